@@ -186,7 +186,7 @@ const fn layout<T>(hash: u64) -> u64 {
 pub const HASH: u64 = {
     let mut hash = fnv1a(0xcbf2_9ce4_8422_2325, REVISION);
     hash = layout::<container::Container>(hash);
-    hash = layout::<container::Event>(hash);
+    hash = layout::<container::LifecycleRecord>(hash);
     hash = layout::<container::Operation>(hash);
     hash = layout::<container::Listener>(hash);
     hash = layout::<container::RecordKey>(hash);
@@ -196,7 +196,7 @@ pub const HASH: u64 = {
     hash = layout::<dns::HistogramKey>(hash);
     hash = layout::<dns::PendingKey>(hash);
     hash = layout::<dns::Pending>(hash);
-    hash = layout::<dns::Event>(hash);
+    hash = layout::<dns::QueryRecord>(hash);
     hash = layout::<Registration>(hash);
     hash = layout::<Meta>(hash);
     hash = layout::<SweepIntent>(hash);

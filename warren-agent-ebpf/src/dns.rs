@@ -16,7 +16,7 @@ use aya_ebpf::{
 };
 use warren_agent_ebpf::abi::{
     counter,
-    dns::{Event, QUESTION_LEN},
+    dns::{QUESTION_LEN, QueryRecord},
 };
 
 use crate::maps::{add, count};
@@ -36,7 +36,7 @@ struct Scratch {
     question: [u8; QUESTION_LEN],
     // Aligns the event to 8 bytes, after 12 + 256 bytes.
     _reserved: u32,
-    event: Event,
+    event: QueryRecord,
     segment: packet::Segment,
     position: message::Position,
 }

@@ -16,7 +16,7 @@ mod signal;
 
 use aya_ebpf::helpers::{bpf_get_current_cgroup_id, bpf_get_current_pid_tgid};
 use warren_agent_ebpf::abi::{
-    container::{CONTAINER_WORDS, Container, Event},
+    container::{CONTAINER_WORDS, Container, LifecycleRecord},
     counter,
 };
 
@@ -63,7 +63,7 @@ unsafe fn clear(container: *mut Container) {
 /// Reports an event of a container, or counts it as lost if the ring buffer is full.
 #[inline(always)]
 unsafe fn emit(kind: u32, at_ns: u64, cgroup: u64, duration_ns: u64, container: *const Container) {
-    let Some(mut record) = LIFECYCLE_RING.reserve::<Event>(0) else {
+    let Some(mut record) = LIFECYCLE_RING.reserve::<LifecycleRecord>(0) else {
         count(counter::LIFECYCLE_RING_FULL);
         return;
     };

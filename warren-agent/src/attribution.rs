@@ -132,7 +132,7 @@ impl Attribution {
             Box::new(cri::Cri::new(CRI_DOCKERD.into())),
             Box::new(docker::Docker::new(sockets.docker.clone())),
             Box::new(podman::Podman::new(sockets.podman.clone())),
-            Box::new(containerd::Containerd::new(sockets.containerd.clone())),
+            Box::new(containerd::ContainerdLabels::new(sockets.containerd.clone())),
         ];
         Self { host, maps, groups, engines, started }
     }

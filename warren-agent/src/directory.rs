@@ -50,7 +50,7 @@ struct Own {
 }
 
 #[derive(Debug)]
-struct Inner {
+struct DirectoryState {
     path: PathBuf,
     tables: watch::Sender<Tables>,
     applied: watch::Sender<Applied>,
@@ -59,14 +59,14 @@ struct Inner {
 
 /// The node's directory. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Directory(Arc<Inner>);
+pub struct Directory(Arc<DirectoryState>);
 
 impl Directory {
     /// Starts with the copy in this directory, if there is one.
     #[must_use]
     pub fn open(data_dir: &Path) -> Self {
         let path = data_dir.join(FILE);
-        Self(Arc::new(Inner {
+        Self(Arc::new(DirectoryState {
             tables: watch::channel(Tables::load(&path)).0,
             applied: watch::channel(Applied::default()).0,
             own: Mutex::default(),

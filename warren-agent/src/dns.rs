@@ -52,7 +52,7 @@ pub struct Options {
 pub struct Resolver {
     options: Options,
     zone: Arc<ArcSwap<Zone>>,
-    counts: Arc<Counts>,
+    counts: Arc<ResolverCounts>,
     problem: Arc<Mutex<Option<String>>>,
 }
 
@@ -198,7 +198,7 @@ const OTHER: &str = "other";
 
 /// The resolver's counters. Atomics, because there may be a hundred thousand queries per second.
 #[derive(Debug, Default)]
-struct Counts {
+struct ResolverCounts {
     requests: [[[AtomicU64; TYPES.len() + 1]; CODES.len() + 1]; ORIGINS.len()],
     durations: [Mutex<Option<Histogram>>; ORIGINS.len()],
     failures: [AtomicU64; REASONS.len()],
@@ -213,7 +213,7 @@ fn label<T>(list: &[(T, &'static str)], place: usize) -> &'static str {
     list.get(place).map_or(OTHER, |(_, label)| label)
 }
 
-impl Observer for Counts {
+impl Observer for ResolverCounts {
     fn answered(&self, kind: RecordType, code: ResponseCode, source: Origin, took: Duration) {
         let origin = place(&ORIGINS, &source).min(ORIGINS.len() - 1);
         self.requests[origin][place(&CODES, &code)][place(&TYPES, &kind)].fetch_add(1, Ordering::Relaxed);
@@ -228,7 +228,7 @@ impl Observer for Counts {
     }
 }
 
-impl Source for Counts {
+impl Source for ResolverCounts {
     fn collect(&self) -> Vec<Series> {
         let mut series = Vec::new();
         let mut count = |metric, labels: &[(&str, &str)], counter: &AtomicU64| {

@@ -35,7 +35,7 @@ const EXECS_PER_CORE: usize = 2;
 
 /// Number of checks by kind and result, and their durations by kind.
 #[derive(Debug, Default)]
-struct Counts {
+struct CheckCounts {
     checks: BTreeMap<(&'static str, &'static str), u64>,
     durations: BTreeMap<&'static str, Histogram>,
 }
@@ -43,12 +43,12 @@ struct Counts {
 /// Runs the health checks of all containers. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Checks {
-    counts: Arc<Mutex<Counts>>,
+    counts: Arc<Mutex<CheckCounts>>,
     execs: Arc<Semaphore>,
 }
 
 /// A container to check.
-pub(crate) struct Subject {
+pub(crate) struct CheckedContainer {
     pub(crate) containerd: Containerd,
     pub(crate) id: String,
     pub(crate) pid: u32,
@@ -71,7 +71,7 @@ impl Checks {
 
     /// Checks a container periodically. Calls `changed` with its health and the reason whenever that changes, until
     /// `changed` returns false.
-    pub(crate) async fn watch(self, subject: Subject, mut changed: impl FnMut(Health, String) -> bool) {
+    pub(crate) async fn watch(self, subject: CheckedContainer, mut changed: impl FnMut(Health, String) -> bool) {
         let duration = |wire: Option<pbjson_types::Duration>, otherwise| {
             wire.and_then(|wire| Duration::try_from(wire).ok()).filter(|d| !d.is_zero()).unwrap_or(otherwise)
         };

@@ -48,7 +48,7 @@ use warren_proto::v1;
 use warren_telemetry::{Measurement, Series, Source};
 
 use crate::directory::Directory;
-pub(crate) use files::{EtcFiles, Mounted};
+pub(crate) use files::{EtcFiles, EtcMount};
 use listeners::Listeners;
 use netlink::Netlink;
 use overlay::{Overlay, VXLAN_OVERHEAD};
@@ -202,7 +202,7 @@ struct NetworkState {
 /// State that other programs may change: values of the metric's `part` label.
 const PARTS: [&str; 5] = ["addresses", "links", "routes", "overlay", "rules"];
 
-struct Inner {
+struct NetworkState {
     options: Options,
     netlink: Netlink,
     /// Address at which other nodes reach this one.
@@ -218,7 +218,7 @@ struct Inner {
 
 /// A node's network. Cheap to clone. Its `Debug` output does not contain the WireGuard key.
 #[derive(Clone)]
-pub struct Network(Arc<Inner>);
+pub struct Network(Arc<NetworkState>);
 
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -258,7 +258,7 @@ impl Network {
             tracing::info!(why, mtu, "no IPv6 on this node: containers have only IPv4");
             directory.remove_ipv6_addresses();
         }
-        let network = Self(Arc::new(Inner {
+        let network = Self(Arc::new(NetworkState {
             netlink,
             v6: AtomicBool::new(v6),
             address,

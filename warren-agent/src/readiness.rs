@@ -159,7 +159,7 @@ impl Listener {
 
 /// A container whose readiness is watched.
 #[derive(Clone, Debug)]
-pub(crate) struct Subject {
+pub(crate) struct WatchedContainer {
     /// PID of its first process.
     pub(crate) process: u32,
     /// Whether it uses the node's network.
@@ -172,7 +172,7 @@ pub(crate) struct Subject {
     pub(crate) is_probed: bool,
 }
 
-impl Subject {
+impl WatchedContainer {
     /// Watches the container's readiness and calls `changed` with every new value. `health` returns the latest result
     /// of the container's health check. `hint` is notified when that or the container's listeners have changed.
     ///

@@ -129,13 +129,13 @@ fn cached(data_dir: &Path) -> (Option<Arc<Sealed>>, Vec<SecretValue>) {
 }
 
 /// A directory or file on the node, and its path in the container.
-pub(crate) type Mounted = (PathBuf, String);
+pub(crate) type SecretBind = (PathBuf, String);
 
 /// Where a container's file is on the node, and what is mounted for it: the file itself, or the directory that it is
 /// in.
 struct SecretFile {
     file: PathBuf,
-    mounted: Mounted,
+    mounted: SecretBind,
 }
 
 impl Secrets {
@@ -305,8 +305,8 @@ impl Secrets {
         container: &str,
         spec: &v1::ContainerSpec,
         owner: impl Fn(&v1::SecretMount) -> Result<(u32, u32), runtime::Error>,
-    ) -> Result<Vec<Mounted>, Error> {
-        let mut mounted: Vec<Mounted> = Vec::new();
+    ) -> Result<Vec<SecretBind>, Error> {
+        let mut mounted: Vec<SecretBind> = Vec::new();
         for (kind, i, mount) in Self::mounts(spec) {
             let place = self.place(container, kind, i, mount);
             let owner = owner(mount).map_err(|error| Error::Owner {

@@ -15,7 +15,7 @@ const COMPRESSION_LEVEL: i32 = 3;
 
 /// Header of a snapshot.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Head {
+struct SnapshotHeader {
     meta: SnapshotMeta,
 }
 
@@ -42,14 +42,14 @@ fn damaged(why: impl std::fmt::Display) -> io::Error {
 
 /// Encodes a state and its metadata as a compressed block with a checksum.
 pub(crate) fn encode(meta: &SnapshotMeta, state: &[u8]) -> io::Result<SnapshotBytes> {
-    let head = serde_json::to_vec(&Head { meta: meta.clone() }).map_err(io::Error::other)?;
+    let head = serde_json::to_vec(&SnapshotHeader { meta: meta.clone() }).map_err(io::Error::other)?;
     Ok(SnapshotBytes(warren_durable::pack(MAGIC, &head, &zstd::encode_all(state, COMPRESSION_LEVEL)?)))
 }
 
 /// Verifies and decodes a snapshot.
 pub(crate) fn decode(snapshot: &SnapshotBytes) -> io::Result<(SnapshotMeta, Vec<u8>)> {
     let (head, state) = warren_durable::unpack(MAGIC, &snapshot.0).map_err(damaged)?;
-    let head: Head = serde_json::from_slice(head).map_err(damaged)?;
+    let head: SnapshotHeader = serde_json::from_slice(head).map_err(damaged)?;
     Ok((head.meta, zstd::decode_all(state).map_err(damaged)?))
 }
 

@@ -19,7 +19,7 @@ const MARK: u8 = 1;
 
 /// Header of a part, followed by the bytes.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct PartHeader {
     vote: Vote,
     meta: SnapshotMeta,
     offset: usize,
@@ -43,7 +43,7 @@ pub(crate) fn parts(
     bytes: &[u8],
 ) -> impl Iterator<Item = Result<Vec<u8>, serde_json::Error>> {
     bytes.chunks(PART).enumerate().map(move |(at, part)| {
-        let head = Head { vote, meta: meta.clone(), offset: at * PART, total: bytes.len() };
+        let head = PartHeader { vote, meta: meta.clone(), offset: at * PART, total: bytes.len() };
         let head = serde_json::to_vec(&head)?;
         let mut message = vec![MARK];
         message.extend((head.len() as u32).to_be_bytes());
@@ -53,7 +53,7 @@ pub(crate) fn parts(
     })
 }
 
-fn read(message: &[u8]) -> Option<(Head, &[u8])> {
+fn read(message: &[u8]) -> Option<(PartHeader, &[u8])> {
     let (len, rest) = message.get(1..)?.split_first_chunk::<4>()?;
     let (head, part) = rest.split_at_checked(u32::from_be_bytes(*len) as usize)?;
     Some((serde_json::from_slice(head).ok()?, part))

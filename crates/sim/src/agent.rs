@@ -69,7 +69,7 @@ pub(crate) struct StopRequest {
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct AgentState {
     containers: BTreeMap<String, Container>,
     unsent: Vec<String>,
     /// Running containers for which the node got a stop request since the last check.
@@ -90,7 +90,7 @@ struct Inner {
 #[derive(Clone)]
 pub(crate) struct Agent {
     pub(crate) id: String,
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<AgentState>>,
     news: Arc<Notify>,
     shared: Shared,
     dice: Arc<Mutex<Xoshiro256PlusPlus>>,
@@ -115,7 +115,7 @@ impl Agent {
         }
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, AgentState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -421,7 +421,7 @@ impl Agent {
     }
 }
 
-impl Inner {
+impl AgentState {
     fn note_stop(&mut self, id: &str, container: &Container) {
         if container.runs() && !container.stopping {
             self.stop_requests.push(StopRequest {

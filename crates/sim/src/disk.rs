@@ -55,7 +55,7 @@ impl Content {
 }
 
 #[derive(Default)]
-struct Inner {
+struct DiskState {
     seen: Content,
     durable: Content,
     snapshot: Option<Vec<u8>>,
@@ -68,7 +68,7 @@ struct Inner {
 /// A disk, which survives crashes of its machine. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Disk {
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<DiskState>>,
     written: Arc<Notify>,
 }
 
@@ -80,11 +80,11 @@ impl std::fmt::Debug for Disk {
 
 impl Disk {
     pub(crate) fn new(latency: Duration) -> Self {
-        let inner = Inner { latency, ..Inner::default() };
+        let inner = DiskState { latency, ..DiskState::default() };
         Self { inner: Arc::new(Mutex::new(inner)), written: Arc::default() }
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, DiskState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -14,7 +14,7 @@ use warren_raft::Node;
 use crate::history::Call;
 
 #[derive(Default)]
-struct Inner {
+struct SharedState {
     managers: BTreeMap<u64, Running>,
     heard: BTreeMap<u64, BTreeSet<String>>,
     members: BTreeSet<u64>,
@@ -36,14 +36,14 @@ struct Inner {
 
 /// The shared state. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Shared(Arc<Mutex<Inner>>);
+pub(crate) struct Shared(Arc<Mutex<SharedState>>);
 
 impl Shared {
     pub(crate) fn new(members: BTreeSet<u64>, says: bool) -> Self {
-        Self(Arc::new(Mutex::new(Inner { members, says, ..Inner::default() })))
+        Self(Arc::new(Mutex::new(SharedState { members, says, ..SharedState::default() })))
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, SharedState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -54,7 +54,7 @@ pub fn exporter(
     let deltas = is_delta.then(|| Arc::new(Mutex::new(Deltas::new(meters.has(Emitter::Manager)))));
     let conventions = options.semantic_conventions;
     Ok(async move {
-        let exporter = Exporter { client, meters, conventions, metrics, deltas };
+        let exporter = MetricsExporter { client, meters, conventions, metrics, deltas };
         let mut tick = tokio::time::interval(interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut shutdown = std::pin::pin!(shutdown);
@@ -84,7 +84,7 @@ pub fn exporter(
     })
 }
 
-struct Exporter {
+struct MetricsExporter {
     client: Client,
     meters: Meters,
     conventions: bool,
@@ -93,7 +93,7 @@ struct Exporter {
     deltas: Option<Arc<Mutex<Deltas>>>,
 }
 
-impl Exporter {
+impl MetricsExporter {
     async fn export(&self) -> Result<(), ExportError> {
         let (meters, conventions, metrics) = (self.meters.clone(), self.conventions, self.metrics);
         // Collecting takes locks and reads BPF maps, which would block the runtime.

@@ -56,7 +56,7 @@ pub mod flag {
     pub const READY: u32 = 1 << 10;
 }
 
-/// Kinds of [`Event`].
+/// Kinds of [`LifecycleRecord`].
 pub mod event {
     /// The runtime's create has finished or failed.
     pub const CREATED: u32 = 1;
@@ -268,7 +268,7 @@ pub const CONTAINER_WORDS: usize = size_of::<Container>() / 8;
 /// A record of the lifecycle ring buffer.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct LifecycleRecord {
     /// When it happened.
     pub at_ns: u64,
     /// The container's cgroup; 0 if its creation failed before it had one.

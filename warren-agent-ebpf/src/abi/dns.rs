@@ -101,7 +101,7 @@ pub struct Pending {
 /// A record of the DNS ring buffer: a slow or failed query.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct QueryRecord {
     /// When the answer arrived.
     pub at_ns: u64,
     /// Time from the first query to the answer.

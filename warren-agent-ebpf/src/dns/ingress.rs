@@ -3,7 +3,7 @@
 use aya_ebpf::helpers::{bpf_ktime_get_ns, generated::bpf_get_socket_cookie};
 use warren_agent_ebpf::abi::{
     counter,
-    dns::{Event, HistogramKey, Pending, PendingKey, QUESTION_LEN, rcode},
+    dns::{HistogramKey, Pending, PendingKey, QUESTION_LEN, QueryRecord, rcode},
 };
 
 use super::{
@@ -115,7 +115,7 @@ unsafe fn report(query: &Pending, flags: u16, now: u64, took: u64, loaded: u32, 
             (&raw mut (*event).question).cast::<[u32; QUESTION_LEN / 4]>(),
             1,
         );
-        if DNS_RING.output::<Event>(&*event, 0).is_err() {
+        if DNS_RING.output::<QueryRecord>(&*event, 0).is_err() {
             count(counter::DNS_RING_FULL);
         }
     }

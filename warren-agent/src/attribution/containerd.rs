@@ -13,17 +13,17 @@ const OTHERS: [&str; 2] = ["moby", "k8s.io"];
 /// Label with the name that nerdctl gave to a container.
 const NERDCTL_NAME: &str = "nerdctl/name";
 
-pub(super) struct Containerd {
+pub(super) struct ContainerdLabels {
     socket: PathBuf,
 }
 
-impl Containerd {
+impl ContainerdLabels {
     pub(super) fn new(socket: PathBuf) -> Self {
         Self { socket }
     }
 }
 
-impl Attributor for Containerd {
+impl Attributor for ContainerdLabels {
     fn engine(&self) -> &'static str {
         "containerd"
     }

@@ -41,11 +41,11 @@ struct PodSandboxMetadata {
 #[derive(Clone, PartialEq, Message)]
 struct ListContainersResponse {
     #[prost(message, repeated, tag = "1")]
-    containers: Vec<Container>,
+    containers: Vec<CriContainer>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Container {
+struct CriContainer {
     #[prost(string, tag = "1")]
     id: String,
     #[prost(string, tag = "2")]

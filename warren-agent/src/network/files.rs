@@ -16,7 +16,7 @@ pub(crate) struct EtcFiles {
 }
 
 /// A file on the node and its path in the container.
-pub(crate) type Mounted = (PathBuf, &'static str);
+pub(crate) type EtcMount = (PathBuf, &'static str);
 
 impl EtcFiles {
     pub(super) fn new(directory: PathBuf, domain: &str) -> Self {
@@ -24,7 +24,7 @@ impl EtcFiles {
     }
 
     /// Writes the files of a container. With `addresses` empty, the container has no network and gets no `resolv.conf`.
-    pub(crate) fn write(&self, container: &str, hostname: &str, addresses: &[IpAddr]) -> io::Result<Vec<Mounted>> {
+    pub(crate) fn write(&self, container: &str, hostname: &str, addresses: &[IpAddr]) -> io::Result<Vec<EtcMount>> {
         let directory = self.directory.join(container);
         fs::create_dir_all(&directory)?;
         let mut hosts = String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
@@ -65,7 +65,7 @@ impl EtcFiles {
     }
 
     /// Returns the node's own files, for a container in the node's network.
-    pub(crate) fn of_the_node() -> Vec<Mounted> {
+    pub(crate) fn of_the_node() -> Vec<EtcMount> {
         let files = ["/etc/hosts", "/etc/resolv.conf"];
         files.into_iter().filter(|file| Path::new(file).exists()).map(|file| (PathBuf::from(file), file)).collect()
     }

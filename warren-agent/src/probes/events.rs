@@ -57,7 +57,7 @@ pub struct LifecycleEvent {
 
 impl LifecycleEvent {
     fn read(bytes: &[u8]) -> Option<Self> {
-        let record: container::Event = read(bytes)?;
+        let record: container::LifecycleRecord = read(bytes)?;
         let kind = match record.kind {
             event::CREATED => LifecycleEventKind::Created,
             event::STARTED => LifecycleEventKind::Started,
@@ -122,7 +122,7 @@ pub struct DnsEvent {
 
 impl DnsEvent {
     fn read(bytes: &[u8]) -> Option<Self> {
-        let record: dns::Event = read(bytes)?;
+        let record: dns::QueryRecord = read(bytes)?;
         let len = usize::from(record.question_len).min(record.question.len());
         Some(Self {
             name: decode_name(&record.question[..len]),

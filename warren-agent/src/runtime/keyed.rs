@@ -8,11 +8,11 @@ use std::{
 
 /// Locks by key. A lock exists as long as a caller holds it or waits for it. Cheap to clone.
 #[derive(Debug)]
-pub(super) struct Keyed<T>(Arc<Mutex<HashMap<String, Weak<Slot<T>>>>>);
+pub(super) struct Keyed<T>(Arc<Mutex<HashMap<String, Weak<KeyLock<T>>>>>);
 
 /// The lock of a key, and state that its holder shares with those that wait.
 #[derive(Debug, Default)]
-pub(super) struct Slot<T> {
+pub(super) struct KeyLock<T> {
     /// Fair: the caller that has waited longest is next.
     pub(super) turn: tokio::sync::Mutex<()>,
     pub(super) shared: T,
@@ -32,13 +32,13 @@ impl<T> Default for Keyed<T> {
 
 impl<T: Default> Keyed<T> {
     /// Returns the lock of a key.
-    pub(super) fn slot(&self, key: &str) -> Arc<Slot<T>> {
+    pub(super) fn slot(&self, key: &str) -> Arc<KeyLock<T>> {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(slot) = slots.get(key).and_then(Weak::upgrade) {
             return slot;
         }
         slots.retain(|_, slot| slot.strong_count() > 0);
-        let slot = Arc::new(Slot::default());
+        let slot = Arc::new(KeyLock::default());
         slots.insert(key.to_owned(), Arc::downgrade(&slot));
         slot
     }

@@ -20,7 +20,7 @@ use rustix::fs::{
 use tokio::sync::OnceCell;
 use warren_proto::v1;
 
-use super::{Containerd, Error, LocalImage, keyed::Slot, layers::inside, users};
+use super::{Containerd, Error, LocalImage, keyed::KeyLock, layers::inside, users};
 
 /// A container's volume on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct RootFs {
     mounts: Vec<Mount>,
     users: users::Users,
     /// The same users, for containers of this image that are created before this value is dropped.
-    shared_users: Arc<Slot<OnceCell<users::Users>>>,
+    shared_users: Arc<KeyLock<OnceCell<users::Users>>>,
     pub(super) identity: users::Identity,
 }
 

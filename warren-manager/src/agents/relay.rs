@@ -63,7 +63,7 @@ fn whole<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct RelayState {
     sessions: Mutex<HashMap<NodeId, Session>>,
     logs: Waiting<v1::StreamLogsResponse>,
     stats: Waiting<v1::StreamStatsResponse>,
@@ -72,7 +72,7 @@ struct Inner {
 
 /// Relays requests to agents, and their answers to the callers. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Relay(Arc<Inner>);
+pub(crate) struct Relay(Arc<RelayState>);
 
 impl Relay {
     /// Sets a node's session. Returns the earlier one if it has not ended.
@@ -99,7 +99,7 @@ impl Relay {
         &self,
         node: &NodeId,
         (id, wish): (String, Message),
-        waiting: fn(&Inner) -> &Waiting<T, B>,
+        waiting: fn(&RelayState) -> &Waiting<T, B>,
         brought: B,
     ) -> Option<mpsc::Receiver<Result<T, Status>>> {
         let (answers, receiver) = mpsc::channel(AHEAD);

@@ -26,7 +26,7 @@ use zeroize::Zeroizing;
 
 pub use self::{challenge::Challenge, dns::DnsHook, external_account::ExternalAccount};
 use self::{
-    client::{Client, Refusal},
+    client::{Client, RetryAfter},
     dns::Records,
     owner::Owner,
     renewal::{FIRST_RETRY, Suggestions},
@@ -122,7 +122,7 @@ pub(crate) struct Issuer {
     context: Context,
     confirmations: Confirmations,
     leads: watch::Receiver<bool>,
-    refusal: Refusal,
+    refusal: RetryAfter,
 }
 
 /// Whether the server answered with an error of this type.
@@ -171,7 +171,7 @@ impl Managed {
 
 impl Issuer {
     pub(crate) fn new(context: Context, confirmations: Confirmations, leads: watch::Receiver<bool>) -> Self {
-        Self { context, confirmations, leads, refusal: Refusal::default() }
+        Self { context, confirmations, leads, refusal: RetryAfter::default() }
     }
 
     /// Keeps all certificates valid while this manager leads. Never ends.

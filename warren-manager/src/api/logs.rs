@@ -27,7 +27,7 @@ enum Whose {
     Service(crate::ids::ServiceId),
 }
 
-type Sender = mpsc::Sender<Result<v1::StreamLogsResponse, Status>>;
+type LogSender = mpsc::Sender<Result<v1::StreamLogsResponse, Status>>;
 
 impl Logs {
     fn containers(whose: &Whose, state: &State) -> Vec<Arc<Container>> {
@@ -46,7 +46,7 @@ impl Logs {
         container: Arc<Container>,
         node: NodeId,
         request: v1::StreamLogsRequest,
-        to: Sender,
+        to: LogSender,
     ) -> Result<(), Status> {
         let wanted = v1::LogRequest {
             container_id: container.id.to_string(),
@@ -106,7 +106,7 @@ impl Logs {
         service: Arc<Service>,
         node: NodeId,
         request: v1::StreamLogsRequest,
-        to: Sender,
+        to: LogSender,
     ) -> Result<(), Status> {
         let known = self.0.store.view();
         let wanted = v1::LogRequest {
@@ -122,7 +122,7 @@ impl Logs {
 
     /// Passes on the logs that nodes still have of a deleted container. The request names it by its id, or by service
     /// and slot.
-    async fn pass_gone(self, request: v1::StreamLogsRequest, to: Sender) {
+    async fn pass_gone(self, request: v1::StreamLogsRequest, to: LogSender) {
         let (state, name) = (self.0.store.view(), request.container.clone());
         let slot = warren_spec::slot(&name)
             .and_then(|(service, slot)| Some((Arc::clone(state.service_named(service)?), slot)));
@@ -152,7 +152,7 @@ impl Logs {
         node: NodeId,
         slot: Option<(Arc<Service>, u32)>,
         request: &v1::StreamLogsRequest,
-        to: &Sender,
+        to: &LogSender,
     ) -> Option<bool> {
         let hostname = self.hostname(&node);
         let wanted = v1::LogRequest {
@@ -191,7 +191,7 @@ impl Logs {
         node: &NodeId,
         wanted: v1::LogRequest,
         about: v1::StreamLogsResponse,
-        to: &Sender,
+        to: &LogSender,
         last: &mut Option<pbjson_types::Timestamp>,
     ) -> Option<Result<(), Status>> {
         let wanted = v1::LogRequest { id: format!("{:032x}", self.0.environment.random()), ..wanted };
@@ -220,7 +220,7 @@ impl Logs {
 
     /// Passes on the logs of all requested containers and, when following, of those that start later. If the logs of
     /// one cannot be read, its error is sent at the end, so that the others are complete.
-    async fn run(self, whose: Whose, mut request: v1::StreamLogsRequest, to: Sender) {
+    async fn run(self, whose: Whose, mut request: v1::StreamLogsRequest, to: LogSender) {
         let mut views = self.0.store.watch();
         let mut begun = HashSet::new();
         let mut passing = JoinSet::new();

@@ -84,11 +84,11 @@ fn interval(request: &v1::StreamStatsRequest) -> Result<Duration, Invalid> {
     }
 }
 
-type Sender = mpsc::Sender<Result<v1::StreamStatsResponse, Status>>;
+type StatsSender = mpsc::Sender<Result<v1::StreamStatsResponse, Status>>;
 
 impl Stats {
     /// Passes on a node's statistics. Resumes after its agent was unavailable.
-    async fn pass(self, node: NodeId, filter: Filter, interval: Duration, to: Sender) {
+    async fn pass(self, node: NodeId, filter: Filter, interval: Duration, to: StatsSender) {
         while !to.is_closed() && self.0.store.view().node(&node).is_some() {
             let id = format!("{:032x}", self.0.environment.random());
             let wish = v1::StatsWish { id, interval: Some(convert::wire_duration(interval)) };
@@ -114,7 +114,7 @@ impl Stats {
     }
 
     /// Requests the statistics of all matching nodes, including nodes that are added later.
-    async fn run(self, filter: Filter, interval: Duration, to: Sender) {
+    async fn run(self, filter: Filter, interval: Duration, to: StatsSender) {
         let mut views = self.0.store.watch();
         let mut asked = HashSet::new();
         loop {

@@ -32,7 +32,7 @@ const QUEUE: usize = 4096;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
-struct Inner {
+struct FeedState {
     remembered: VecDeque<Arc<v1::Event>>,
     news: broadcast::Sender<Arc<v1::Event>>,
 }
@@ -45,14 +45,14 @@ pub(crate) struct Feed {
     metrics: Arc<ManagerMetrics>,
     leads: watch::Receiver<bool>,
     explanations: Explanations,
-    inner: Arc<Mutex<Inner>>,
+    inner: Arc<Mutex<FeedState>>,
     /// Whether the record belongs to this manager's current leadership.
     begun: watch::Sender<bool>,
 }
 
 /// How far the feed has processed the state.
 #[derive(Debug)]
-struct Position {
+struct Cursor {
     revision: u64,
     containers: HashMap<ContainerId, ObservedContainer>,
     nodes: LastSeen<Health>,
@@ -176,7 +176,7 @@ struct Counted {
     restarts: Vec<(String, u32)>,
 }
 
-impl Position {
+impl Cursor {
     /// Begins at the current state, for which there will be no events.
     fn of(state: &State, liveness: &Liveness) -> Self {
         Self {
@@ -277,12 +277,12 @@ impl Feed {
         explanations: Explanations,
     ) -> Self {
         let (news, _) = broadcast::channel(QUEUE);
-        let inner = Inner { remembered: VecDeque::new(), news };
+        let inner = FeedState { remembered: VecDeque::new(), news };
         let (inner, begun) = (Arc::new(Mutex::new(inner)), watch::Sender::new(false));
         Self { store, liveness, metrics, leads, explanations, inner, begun }
     }
 
-    fn inner(&self) -> MutexGuard<'_, Inner> {
+    fn inner(&self) -> MutexGuard<'_, FeedState> {
         // Every change leaves the record consistent, so it can be used after a panic.
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -323,7 +323,7 @@ impl Feed {
                 return;
             }
             let view = state.borrow_and_update().clone();
-            let mut position = Position::of(&view, &self.liveness);
+            let mut position = Cursor::of(&view, &self.liveness);
             // Counters start at 0, because monitoring systems do not notice the increase of a counter that first
             // appears with 1.
             let service = |name: String| [KeyValue::new("service", name)];

@@ -1,4 +1,4 @@
-//! Checks which source files import which.
+//! Checks which source files import which, and the names of their types.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,15 +20,44 @@ struct Name {
 /// The names in each module's file. Modules are called `crate` and `crate::state::nodes`.
 type Names = BTreeMap<String, Vec<Name>>;
 
-#[test]
-fn no_imports_form_a_circle() {
+/// Returns the first source file of each library and program.
+fn crate_roots() -> Vec<String> {
     let output = cargo().args(["metadata", "--no-deps", "--format-version", "1"]).output().expect("cargo runs");
     let metadata: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let packages = metadata["packages"].as_array().expect("a list").iter();
     let targets = packages.flat_map(|package| package["targets"].as_array().expect("a list"));
-    for target in targets.filter(|target| target["kind"][0] == "lib" || target["kind"][0] == "bin") {
-        let root = target["src_path"].as_str().expect("a path");
-        let mut left = uses(Path::new(root));
+    let targets = targets.filter(|target| target["kind"][0] == "lib" || target["kind"][0] == "bin");
+    targets.map(|target| target["src_path"].as_str().expect("a path").to_owned()).collect()
+}
+
+#[test]
+fn no_two_types_of_a_crate_have_the_same_name() {
+    /// By convention each module has its own, and is named with it: `scheduler::Error`.
+    const PER_MODULE: [&str; 4] = ["Arguments", "Command", "Error", "Options"];
+    for root in crate_roots() {
+        let mut modules = BTreeMap::<String, Vec<String>>::new();
+        for (module, code) in sources(Path::new(&root), "crate") {
+            // Lines that are not indented: types in functions cannot be confused.
+            for line in code.lines() {
+                let mut words = line.split([' ', '<', '(', ';', ':']).skip_while(|word| is_visibility(word));
+                if let (Some("struct" | "enum" | "trait" | "type"), Some(name)) = (words.next(), words.next()) {
+                    modules.entry(name.to_owned()).or_default().push(module.clone());
+                }
+            }
+        }
+        modules.retain(|name, modules| modules.len() > 1 && !PER_MODULE.contains(&name.as_str()));
+        assert!(modules.is_empty(), "types of {root} have the same name: {modules:#?}");
+    }
+}
+
+fn is_visibility(word: &str) -> bool {
+    matches!(word, "pub" | "crate)" | "super)")
+}
+
+#[test]
+fn no_imports_form_a_circle() {
+    for root in crate_roots() {
+        let mut left = uses(Path::new(&root));
         // A file that no other uses, or that uses no other, is in no circle.
         let mut before = usize::MAX;
         while left.len() < before {
@@ -73,8 +102,7 @@ fn modules_use_only_modules_below_them() {
 /// Returns which other modules each module of a crate uses. Methods are not counted: those of the manager's `State` are
 /// in the files of the objects that they change.
 fn uses(root: &Path) -> BTreeMap<String, BTreeSet<String>> {
-    let mut names = Names::new();
-    read(root, "crate", &mut names);
+    let names: Names = sources(root, "crate").into_iter().map(|(module, code)| (module, names_in(&code))).collect();
     let mut uses = BTreeMap::new();
     for (module, found) in &names {
         let local = found.iter().filter(|name| ["crate", "super"].contains(&name.segments[0].as_str()));
@@ -87,23 +115,24 @@ fn uses(root: &Path) -> BTreeMap<String, BTreeSet<String>> {
     uses
 }
 
-/// Reads the file of a module, and those of its submodules.
-fn read(file: &Path, module: &str, names: &mut Names) {
+/// Returns the name and the code of a module and of its submodules, without tests and comments.
+fn sources(file: &Path, module: &str) -> Vec<(String, String)> {
     let text = fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
     // Tests may use everything.
     let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let code: Vec<_> = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
     let directory = if module == "crate" { file.with_file_name("") } else { file.with_extension("") };
+    let mut all = vec![(module.to_owned(), code.join("\n"))];
     for line in &code {
         let declared = line.strip_suffix(';').and_then(|line| line.split_once("mod "));
         if let Some((visibility, name)) = declared
             && (visibility.is_empty() || visibility.starts_with("pub"))
             && name != "tests"
         {
-            read(&directory.join(format!("{name}.rs")), &format!("{module}::{name}"), names);
+            all.extend(sources(&directory.join(format!("{name}.rs")), &format!("{module}::{name}")));
         }
     }
-    names.insert(module.to_owned(), names_in(&code.join("\n")));
+    all
 }
 
 /// Returns the paths in code: `a::b` and `a::c` for `a::{b, c}`.

@@ -34,7 +34,7 @@ pub(super) struct Timestamp {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Exemplar {
+pub(super) struct ExemplarMessage {
     #[prost(message, repeated, tag = "1")]
     pub(super) label: Vec<LabelPair>,
     #[prost(double, tag = "2")]
@@ -50,7 +50,7 @@ pub(super) struct Bucket {
     #[prost(double, tag = "2")]
     pub(super) upper_bound: f64,
     #[prost(message, optional, tag = "3")]
-    pub(super) exemplar: Option<Exemplar>,
+    pub(super) exemplar: Option<ExemplarMessage>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
@@ -78,11 +78,11 @@ pub(super) struct Histogram {
     #[prost(sint64, repeated, tag = "13")]
     pub(super) positive_delta: Vec<i64>,
     #[prost(message, repeated, tag = "16")]
-    pub(super) exemplars: Vec<Exemplar>,
+    pub(super) exemplars: Vec<ExemplarMessage>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Metric {
+pub(super) struct SeriesMessage {
     #[prost(message, repeated, tag = "1")]
     pub(super) label: Vec<LabelPair>,
     #[prost(message, optional, tag = "2")]
@@ -102,7 +102,7 @@ pub(super) struct MetricFamily {
     #[prost(enumeration = "MetricType", tag = "3")]
     pub(super) r#type: i32,
     #[prost(message, repeated, tag = "4")]
-    pub(super) metric: Vec<Metric>,
+    pub(super) metric: Vec<SeriesMessage>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
@@ -136,7 +136,7 @@ pub(super) fn convert(family: &Family) -> MetricFamily {
                 .iter()
                 .map(|(name, value)| LabelPair { name: name.clone(), value: value.clone() })
                 .collect();
-            let mut metric = Metric { label, ..Metric::default() };
+            let mut metric = SeriesMessage { label, ..SeriesMessage::default() };
             match &point.value {
                 Value::Number(value) if kind == Kind::Counter => metric.counter = Some(Number { value: *value }),
                 Value::Number(value) => metric.gauge = Some(Number { value: *value }),
@@ -180,10 +180,10 @@ fn histogram(count: u64, sum: f64, buckets: &[(f64, u64)], native: Option<&Expon
     histogram
 }
 
-fn convert_exemplar(exemplar: &crate::Exemplar) -> Exemplar {
+fn convert_exemplar(exemplar: &crate::Exemplar) -> ExemplarMessage {
     let label = |name: &str, value: String| LabelPair { name: name.to_owned(), value };
     let at = exemplar.since_epoch();
-    Exemplar {
+    ExemplarMessage {
         label: vec![label("trace_id", exemplar.trace_id.to_string()), label("span_id", exemplar.span_id.to_string())],
         value: exemplar.value,
         timestamp: Some(Timestamp { seconds: at.as_secs() as i64, nanos: at.subsec_nanos() as i32 }),

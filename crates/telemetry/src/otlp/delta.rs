@@ -12,7 +12,7 @@ use opentelemetry_proto::tonic::{
 };
 
 /// Identifies a time series: scope, metric and attributes.
-type Key = String;
+type SeriesId = String;
 
 /// The cumulative value of a series when it was last exported.
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ struct Exported {
 /// Values that the collector has acknowledged. Differences to them include the data of failed exports.
 #[derive(Debug)]
 pub(super) struct Deltas {
-    exported: HashMap<Key, Exported>,
+    exported: HashMap<SeriesId, Exported>,
     /// Nodes with series in the last snapshot; `None` before the first snapshot.
     nodes: Option<HashSet<String>>,
     /// Whether series come from other processes, which may have counted long before they appear here.
@@ -237,8 +237,8 @@ impl Deltas {
 }
 
 /// Adds all series of a request.
-fn collect(request: &ExportMetricsServiceRequest, seen: &mut HashMap<Key, Seen>) {
-    fn note<Point: Cumulative>(seen: &mut HashMap<Key, Seen>, series: &str, points: &[Point]) {
+fn collect(request: &ExportMetricsServiceRequest, seen: &mut HashMap<SeriesId, Seen>) {
+    fn note<Point: Cumulative>(seen: &mut HashMap<SeriesId, Seen>, series: &str, points: &[Point]) {
         for point in points {
             let node = point.attributes().iter().find(|attribute| attribute.key == "node");
             let node = node.map(|node| format!("{:?}", node.value)).unwrap_or_default();
@@ -260,7 +260,7 @@ fn collect(request: &ExportMetricsServiceRequest, seen: &mut HashMap<Key, Seen>)
     }
 }
 
-fn key(series: &str, attributes: &[KeyValue]) -> Key {
+fn key(series: &str, attributes: &[KeyValue]) -> SeriesId {
     use std::fmt::Write as _;
 
     let mut key = series.to_owned();

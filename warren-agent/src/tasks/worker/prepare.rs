@@ -13,7 +13,7 @@ use warren_spec::{ImageName, InvalidImageName};
 use super::{Ending, PULL_NEWS, Phase, RETRY, RuntimePhase, Worker, label, now};
 use crate::{
     lease,
-    network::{EtcFiles, Mounted},
+    network::{EtcFiles, EtcMount},
     runtime::{self, ContainerOptions, ImageRequest, LocalImage, NetworkNamespace, VolumePath},
 };
 
@@ -187,7 +187,7 @@ impl Worker {
     }
 
     /// Connects the container to the network that its service wants, and writes its network configuration files.
-    pub(super) async fn connect(&self, spec: &v1::ContainerSpec) -> Result<(NetworkNamespace, Vec<Mounted>), Ending> {
+    pub(super) async fn connect(&self, spec: &v1::ContainerSpec) -> Result<(NetworkNamespace, Vec<EtcMount>), Ending> {
         let began = Instant::now();
         let files = self.shared.network.files();
         let hostname = runtime::hostname(&self.id, spec);

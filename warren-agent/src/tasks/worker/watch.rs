@@ -9,7 +9,7 @@ use warren_proto::v1;
 
 use super::{Event, RETRY, Worker, end_trace, timestamp};
 use crate::{
-    health::{Health, Subject},
+    health::{CheckedContainer, Health},
     readiness,
     runtime::TaskState,
 };
@@ -84,7 +84,7 @@ impl Worker {
         if health == Health::Starting {
             self.note_in_memory(|status| status.health = v1::Health::Starting.into());
         }
-        let subject = Subject {
+        let subject = CheckedContainer {
             containerd: self.shared.containerd.clone(),
             id: self.id.clone(),
             pid,
@@ -146,7 +146,7 @@ impl Worker {
             ports.any(|port| port.protocol() == v1::Protocol::Udp)
         };
         let is_timed = self.is_started_by_this_agent() && !wanted.ports().is_empty();
-        let subject = readiness::Subject {
+        let subject = readiness::WatchedContainer {
             process: pid,
             is_host: network == v1::NetworkMode::Host,
             addresses: addresses.iter().filter_map(|address| address.parse().ok()).collect(),

@@ -33,9 +33,9 @@ const LONGEST_RETRY_AFTER: u64 = 365 * 24 * 3600;
 
 /// The time until which the server asked to wait, in its last refusal.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Refusal(Arc<Mutex<Option<Timestamp>>>);
+pub(super) struct RetryAfter(Arc<Mutex<Option<Timestamp>>>);
 
-impl Refusal {
+impl RetryAfter {
     /// Returns the time, and forgets it.
     pub(super) fn take(&self) -> Option<Timestamp> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).take()
@@ -50,7 +50,7 @@ impl Refusal {
 pub(super) struct Client {
     http: legacy::Client<HttpsConnector<HttpConnector>, BodyWrapper<Bytes>>,
     environment: Arc<dyn Environment>,
-    refusal: Refusal,
+    refusal: RetryAfter,
 }
 
 fn other(error: impl error::Error + Send + Sync + 'static) -> Error {
@@ -63,7 +63,11 @@ impl Client {
     /// # Errors
     ///
     /// If the certificates cannot be read.
-    pub(super) fn new(root: Option<&Path>, environment: Arc<dyn Environment>, refusal: Refusal) -> Result<Self, Error> {
+    pub(super) fn new(
+        root: Option<&Path>,
+        environment: Arc<dyn Environment>,
+        refusal: RetryAfter,
+    ) -> Result<Self, Error> {
         let connector = HttpsConnectorBuilder::new();
         let connector = match root {
             None => connector.try_with_platform_verifier().map_err(other)?,
