@@ -334,7 +334,7 @@ fn only_valid_join_tokens_are_accepted() {
     until("it is turned out", || is_told(&world));
     world.agent.take().expect("it runs").terminate();
     world.start_agent(&[]);
-    until("it is not let in", || is_told(&world));
+    until("it is not admitted", || is_told(&world));
     assert!(!manager.warren(&["node", "ls"]).succeeded().contains("node-1"));
 }
 

@@ -323,13 +323,13 @@ impl Managers {
         let wanted = self.authorities.subscribe();
         while wanted.borrow().as_ref() == Some(&digest) {
             if credentials.digest() == digest {
-                let said = async {
+                let reported = async {
                     let channel = self.any().map_err(|error| error.to_string())?.connect().await;
                     let mut cluster = ClusterClient::new(channel.map_err(|error| error.to_string())?);
                     let request = v1::ConfirmAuthoritiesRequest { digest: digest.clone() };
                     cluster.confirm_authorities(request).await.map_err(|status| status.message().to_owned())
                 };
-                match said.await {
+                match reported.await {
                     Ok(_) => return,
                     Err(why) => {
                         tracing::debug!(why, "the cluster has not yet been told which CA certificates this node trusts")

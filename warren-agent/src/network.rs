@@ -202,7 +202,7 @@ struct NetworkState {
 /// State that other programs may change: values of the metric's `part` label.
 const PARTS: [&str; 5] = ["addresses", "links", "routes", "overlay", "rules"];
 
-struct NetworkState {
+struct SharedNetwork {
     options: Options,
     netlink: Netlink,
     /// Address at which other nodes reach this one.
@@ -218,7 +218,7 @@ struct NetworkState {
 
 /// A node's network. Cheap to clone. Its `Debug` output does not contain the WireGuard key.
 #[derive(Clone)]
-pub struct Network(Arc<NetworkState>);
+pub struct Network(Arc<SharedNetwork>);
 
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -258,7 +258,7 @@ impl Network {
             tracing::info!(why, mtu, "no IPv6 on this node: containers have only IPv4");
             directory.remove_ipv6_addresses();
         }
-        let network = Self(Arc::new(NetworkState {
+        let network = Self(Arc::new(SharedNetwork {
             netlink,
             v6: AtomicBool::new(v6),
             address,

@@ -273,17 +273,18 @@ impl Session<'_> {
         backoff: &mut Duration,
     ) -> Result<std::convert::Infallible, Ended> {
         let Opened { sender, mut incoming, mut cluster, dispatcher, mut period, takes_increments } = opened;
-        let mut said_conditions = self.conditions();
-        send(&sender, agent_message::Message::Conditions(said_conditions.clone())).await?;
+        let mut sent_conditions = self.conditions();
+        send(&sender, agent_message::Message::Conditions(sent_conditions.clone())).await?;
         self.link.up();
         *backoff = FIRST_BACKOFF;
         self.options.managers.registered();
         tracing::info!(manager = %self.manager, "connected to the manager");
         self.board.resend();
         let (set_period, periods) = watch::channel(period);
-        let said = Arc::new(Notify::new());
+        let message_sent = Arc::new(Notify::new());
         // In a task of its own, so that the node does not seem to be down while containerd is slow to respond.
-        let _heartbeats = AbortOnDropHandle::new(tokio::spawn(heartbeats(sender.clone(), periods, Arc::clone(&said))));
+        let _heartbeats =
+            AbortOnDropHandle::new(tokio::spawn(heartbeats(sender.clone(), periods, Arc::clone(&message_sent))));
         let mut told = SentTelemetry::default();
         let (leased, shortest) = watch::channel(supervisor.shortest_lease());
         let renewals = renew_leases(self.options.leases.clone(), dispatcher, self.options.node_id.clone(), shortest);
@@ -345,7 +346,7 @@ impl Session<'_> {
                         let snapshot = v1::TelemetrySnapshot { epoch, taken_at, ..part };
                         send(&sender, agent_message::Message::Telemetry(snapshot)).await?;
                     }
-                    said.notify_one();
+                    message_sent.notify_one();
                 }
                 _ = reap.tick() => {
                     supervisor.reap();
@@ -353,9 +354,9 @@ impl Session<'_> {
                     supervisor.note_conflicts();
                     leased.send_replace(supervisor.shortest_lease());
                     let conditions = self.conditions();
-                    if conditions != said_conditions {
+                    if conditions != sent_conditions {
                         send(&sender, agent_message::Message::Conditions(conditions.clone())).await?;
-                        said_conditions = conditions;
+                        sent_conditions = conditions;
                     }
                 }
                 Some(()) = started.recv() => look(supervisor).await,

@@ -143,7 +143,7 @@ impl Core {
             raft.recovered().await?;
         }
         if let Some(founding) = settings.founding {
-            found_cluster(&store, &*environment, settings.id, settings.newest_schema, founding).await?;
+            create_cluster(&store, &*environment, settings.id, settings.newest_schema, founding).await?;
         }
         let liveness = Liveness::new(settings.liveness);
         let leads = leadership(&raft, liveness.clone(), shutdown.clone());
@@ -271,7 +271,7 @@ impl Core {
 }
 
 /// Creates the cluster, unless it exists.
-async fn found_cluster(
+async fn create_cluster(
     store: &Store,
     environment: &dyn Environment,
     manager: u64,
@@ -286,7 +286,7 @@ async fn found_cluster(
     let network = founding.networks.complete(ClusterNetwork::of_random(environment.random()))?;
     let authority = founding.authority;
     let cluster = Cluster { id, created_at: now, network, authority, lock: None, rotation: None };
-    let mut changes = vec![Change::RaiseSchema(schema), Change::FoundCluster(Box::new(cluster))];
+    let mut changes = vec![Change::RaiseSchema(schema), Change::CreateCluster(Box::new(cluster))];
     let founder = Manager { id: manager, hostname: founding.hostname, created_at: now, voter: true };
     changes.push(Change::AdmitManager(founder));
     changes.extend(founding.tokens.into_iter().map(|(hash, role)| {
@@ -468,7 +468,7 @@ async fn advance_rotation(store: &Store, own: u64) -> Result<(), store::Error> {
     if state.unconfirmed_members(&digest).next().is_some() {
         return Ok(());
     }
-    let advance = Change::AdvanceRotation { signs: rotation.signs };
+    let advance = Change::AdvanceRotation { from: rotation.phase };
     store.transact(&own_transaction(store, own, advance)).await.map(drop)
 }
 

@@ -32,7 +32,7 @@ pub(crate) mod tests;
 
 pub(crate) use certificates::is_in_wildcard;
 pub use certificates::{Certification, TlsCertificate};
-pub use cluster::{Cluster, Rotation, Sealed, SealedAuthority};
+pub use cluster::{Cluster, Rotation, RotationPhase, Sealed, SealedAuthority};
 pub use constraints::{Constraint, NodeAttribute};
 use containers::SlotKey;
 pub use containers::{Container, ContainerChange, ContainerState, Desired, NewContainer, Readiness, Status, Timing};

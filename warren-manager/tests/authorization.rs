@@ -152,7 +152,7 @@ impl Manager {
 
     /// Admits an operator like `warren login`.
     async fn log_in(&self, name: &str) -> Credentials {
-        let (joined, request) = self.come(&self.invite(name).await, &[]).await.expect("let in");
+        let (joined, request) = self.come(&self.invite(name).await, &[]).await.expect("admitted");
         assert_eq!(joined.role(), v1::Role::Admin);
         assert!(joined.key_of_secrets.is_empty(), "an operator opens no secrets");
         Credentials::new(&request.key_pem(), &joined.certificate, &joined.authorities).expect("credentials")
@@ -160,7 +160,7 @@ impl Manager {
 
     /// Admits a node like `warren cluster join`.
     async fn join(&self) -> (String, Credentials) {
-        let (joined, request) = self.come(&self.worker_token, &[]).await.expect("let in");
+        let (joined, request) = self.come(&self.worker_token, &[]).await.expect("admitted");
         assert_eq!(joined.role(), v1::Role::Worker);
         assert!(joined.key_of_secrets.is_empty(), "a node opens no secrets itself");
         let credentials = Credentials::new(&request.key_pem(), &joined.certificate, &joined.authorities);
@@ -380,7 +380,7 @@ async fn an_operator_has_remote_access_until_removed() {
     // The token is not for machines. This is detected without using it up.
     let refused = manager.come(&token, &[v1::Role::Admin]).await.expect_err("not wanted");
     assert_eq!((refused.code(), refused.message()), (Code::FailedPrecondition, "the token is for an operator"));
-    let (joined, request) = manager.come(&token, &[]).await.expect("let in");
+    let (joined, request) = manager.come(&token, &[]).await.expect("admitted");
     let refused = manager.come(&token, &[]).await.expect_err("used up");
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused:?}");
     let ada = Credentials::new(&request.key_pem(), &joined.certificate, &joined.authorities).expect("credentials");
@@ -505,6 +505,6 @@ async fn a_manager_with_an_unsupported_schema_is_not_admitted() {
             "{refused}"
         );
     }
-    assert_eq!(come(SCHEMA).await.expect("let in"), "2");
+    assert_eq!(come(SCHEMA).await.expect("admitted"), "2");
     manager.stop().await;
 }

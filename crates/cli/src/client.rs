@@ -87,7 +87,7 @@ async fn socket(address: &str) -> Result<Channel, Error> {
 impl ClientArguments {
     /// Reads the options from the words of a possibly incomplete command line, else from the environment.
     pub(crate) fn of_words(words: &[String]) -> Self {
-        let said = |option: &str, variable: &str| {
+        let value_of = |option: &str, variable: &str| {
             let of = |(at, word): (usize, &String)| match word.strip_prefix(option)?.strip_prefix('=') {
                 Some(value) => Some(value.to_owned()),
                 None => words.get(at + 1).filter(|_| word == option).cloned(),
@@ -95,8 +95,8 @@ impl ClientArguments {
             words.iter().enumerate().rev().find_map(of).or_else(|| env::var(variable).ok())
         };
         Self {
-            manager: said("--manager", "WARREN_MANAGER"),
-            identity: said("--identity", "WARREN_IDENTITY").map(PathBuf::from),
+            manager: value_of("--manager", "WARREN_MANAGER"),
+            identity: value_of("--identity", "WARREN_IDENTITY").map(PathBuf::from),
         }
     }
 

@@ -378,7 +378,7 @@ async fn join(
         }
         joined => joined?.into_inner(),
     };
-    let said = |what: &str, directory: &Path| {
+    let describe = |what: &str, directory: &Path| {
         say!(
             "this machine is {what} {} of cluster {}, with its data in {}",
             joined.id,
@@ -389,14 +389,14 @@ async fn join(
     if joined.role() == v1::Role::Manager {
         let waits = manager_waits(client, directories).await;
         formation::settle(&directories.manager(), &joined, &request.key_pem())?;
-        said("manager", &directories.manager());
+        describe("manager", &directories.manager());
         return manager_answers(client, directories, &joined.cluster_id, waits, settling).await;
     }
     membership::settle(&directories.agent(), &joined, &request.key_pem())?;
     if let Some(hostname) = &settling.hostname {
         membership::store_hostname(&directories.agent(), hostname)?;
     }
-    said("node", &directories.agent());
+    describe("node", &directories.agent());
     if settling.wait { agent_is_in_session(&directories.agent(), settling.timeout).await } else { Ok(()) }
 }
 

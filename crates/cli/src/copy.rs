@@ -114,7 +114,7 @@ async fn out_of(client: &ClientArguments, container: &str, path: &str, to: &Path
             Err(Error::Copy(output::printable(&format!("{path} of {container}: {error}")).into_owned()))
         }
         Ok(()) if ended.has_only_changed() => {
-            eprintln!("{} of {container}: {}", output::printable(path), ended.said());
+            eprintln!("{} of {container}: {}", output::printable(path), ended.complaint());
             Ok(())
         }
         _ => ended.checked(container),
@@ -163,11 +163,11 @@ struct Ended {
 
 impl Ended {
     /// Returns the first line of tar's stderr: the last one only says that it failed.
-    fn said(&self) -> String {
-        let said = self.stderr.lines().map(str::trim).find(|line| !line.is_empty());
-        said.map_or_else(
+    fn complaint(&self) -> String {
+        let complaint = self.stderr.lines().map(str::trim).find(|line| !line.is_empty());
+        complaint.map_or_else(
             || format!("tar in the container exited with code {}", self.code),
-            |said| output::printable(said).into_owned(),
+            |complaint| output::printable(complaint).into_owned(),
         )
     }
 
@@ -179,7 +179,7 @@ impl Ended {
     }
 
     fn checked(self, container: &str) -> Result<(), Error> {
-        if self.code == 0 { Ok(()) } else { Err(Error::Copy(format!("{container}: {}", self.said()))) }
+        if self.code == 0 { Ok(()) } else { Err(Error::Copy(format!("{container}: {}", self.complaint()))) }
     }
 }
 
@@ -286,32 +286,32 @@ fn pack(from: &Path, name: &OsStr, to: mpsc::Sender<Vec<u8>>) -> io::Result<()> 
     let mut left = vec![(from.to_owned(), name)];
     let mut is_first = true;
     while let Some((path, name)) = left.pop() {
-        let said = |error: io::Error| match error.kind() {
+        let complaint = |error: io::Error| match error.kind() {
             io::ErrorKind::BrokenPipe => error,
             kind => io::Error::new(kind, format!("{}: {error}", path.display())),
         };
-        let metadata = fs::symlink_metadata(&path).map_err(said)?;
+        let metadata = fs::symlink_metadata(&path).map_err(complaint)?;
         let mut header = tar::Header::new_gnu();
         header.set_metadata(&metadata);
         let is_wanted = std::mem::take(&mut is_first);
         if metadata.is_dir() {
             if !name.as_os_str().is_empty() {
-                archive.append_data(&mut header, &name, io::empty()).map_err(said)?;
+                archive.append_data(&mut header, &name, io::empty()).map_err(complaint)?;
             }
-            for entry in fs::read_dir(&path).map_err(said)? {
-                let entry = entry.map_err(said)?;
+            for entry in fs::read_dir(&path).map_err(complaint)? {
+                let entry = entry.map_err(complaint)?;
                 left.push((entry.path(), name.join(entry.file_name())));
             }
         } else if metadata.is_symlink() {
-            archive.append_link(&mut header, &name, fs::read_link(&path).map_err(said)?).map_err(said)?;
+            archive.append_link(&mut header, &name, fs::read_link(&path).map_err(complaint)?).map_err(complaint)?;
         } else if metadata.is_file() {
             // Has the size in its header, even if the file changes meanwhile. Holes are written as zeros: not every tar
             // supports sparse files.
-            let file = fs::File::open(&path).map_err(said)?;
+            let file = fs::File::open(&path).map_err(complaint)?;
             let content = file.chain(io::repeat(0)).take(metadata.len());
-            archive.append_data(&mut header, &name, content).map_err(said)?;
+            archive.append_data(&mut header, &name, content).map_err(complaint)?;
         } else if is_wanted {
-            return Err(said(io::Error::other(NO_FILE)));
+            return Err(complaint(io::Error::other(NO_FILE)));
         } else {
             eprintln!("{} is left out: it {NO_FILE}", path.display());
         }
@@ -458,10 +458,10 @@ mod tests {
     fn the_first_error_line_of_tar_is_reported() {
         let ended = |stderr: &str| Ended { code: 1, stderr: stderr.to_owned() };
         let missing = "tar: x: Cannot stat: No such file\ntar: Exiting with failure status due to previous errors\n";
-        assert_eq!(ended(missing).said(), "tar: x: Cannot stat: No such file");
+        assert_eq!(ended(missing).complaint(), "tar: x: Cannot stat: No such file");
         assert!(!ended(missing).has_only_changed() && !ended("").has_only_changed());
         assert!(ended("tar: log: file changed as we read it\n").has_only_changed());
-        assert_eq!(ended("\x1b[2Jgone").said(), "\\u{1b}[2Jgone");
+        assert_eq!(ended("\x1b[2Jgone").complaint(), "\\u{1b}[2Jgone");
     }
 
     #[test]

@@ -233,8 +233,8 @@ mod tests {
             ("id.x=y", "id has no fields"),
         ];
         for (filter, why) in refused {
-            let said = names(&[filter]).unwrap_err();
-            assert!(said.contains(why), "{filter}: {said}");
+            let message = names(&[filter]).unwrap_err();
+            assert!(message.contains(why), "{filter}: {message}");
         }
         assert!("status".parse::<Filter>().is_err());
     }

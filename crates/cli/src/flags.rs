@@ -112,9 +112,9 @@ mod tests {
 
     #[test]
     fn errors_name_flags_instead_of_api_fields() {
-        let said =
+        let described =
             "spec.container.stop_signal: \"NOPE\" is not a signal; spec.ports[1].host_port: 0 is wrong; see there";
-        assert_eq!(translate(said), "--stop-signal: \"NOPE\" is not a signal; --publish: 0 is wrong; see there");
+        assert_eq!(translate(described), "--stop-signal: \"NOPE\" is not a signal; --publish: 0 is wrong; see there");
         assert_eq!(translate("spec.container.mounts[0].target: is the kernel's"), "--mount target: is the kernel's");
         assert_eq!(translate("driver_options.type: \"x\" is wrong"), "--opt type: \"x\" is wrong");
         assert_eq!(translate("something: else"), "something: else");

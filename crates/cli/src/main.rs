@@ -352,7 +352,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
 
     #[test]
     fn unknown_commands_suggest_those_of_the_same_name() {
-        let said = |command: &str| {
+        let printed = |command: &str| {
             let arguments = ["warren", command].map(std::ffi::OsString::from);
             let parsed =
                 warren_config::parse_from::<Program>(arguments, std::path::Path::new("/nonexistent/warren.toml"));
@@ -363,8 +363,8 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
             ("ps", "'warren service ps'"),
             ("run", "'warren service create'"),
         ] {
-            let said = said(command);
-            assert!(said.contains(suggested), "{said}");
+            let printed = printed(command);
+            assert!(printed.contains(suggested), "{printed}");
         }
     }
 

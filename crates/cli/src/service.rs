@@ -181,8 +181,8 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
         let v1::ResourceAmounts { cpu_millis, memory_bytes } = amounts.unwrap_or_default();
         let cpu = (cpu_millis > 0).then(|| format!("{} CPU", cpu_millis as f64 / 1000.0));
         let memory = (memory_bytes > 0).then(|| output::bytes(memory_bytes));
-        let said: Vec<_> = cpu.into_iter().chain(memory).collect();
-        output::joined(&said, ", ")
+        let amounts: Vec<_> = cpu.into_iter().chain(memory).collect();
+        output::joined(&amounts, ", ")
     };
     let (containers, _) = objects::container::list(client, service.id.clone(), String::new()).await?;
     let why = containers.iter().filter_map(objects::container::why_not_ready).min();

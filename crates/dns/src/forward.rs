@@ -92,8 +92,8 @@ impl Forwarded {
         match self.code {
             ResponseCode::NoError if !negative => Some(shortest.min(MAX_TTL)),
             ResponseCode::NoError | ResponseCode::NXDomain => {
-                let said = self.soa.as_ref().map(|soa| Duration::from_secs(soa.ttl.into()));
-                Some(said.unwrap_or(DEFAULT_NEGATIVE_TTL).min(MAX_NEGATIVE_TTL).min(shortest))
+                let of_soa = self.soa.as_ref().map(|soa| Duration::from_secs(soa.ttl.into()));
+                Some(of_soa.unwrap_or(DEFAULT_NEGATIVE_TTL).min(MAX_NEGATIVE_TTL).min(shortest))
             }
             _ => None,
         }

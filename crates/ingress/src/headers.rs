@@ -299,9 +299,9 @@ mod tests {
             ("10.0.0.3", "10.0.0.3"),
         ] {
             let headers = headers(&[("x-forwarded-for", chain), ("x-forwarded-proto", "https")]);
-            let (said, client) = origin(&headers, proxy(), trusts);
+            let (forwarded, client) = origin(&headers, proxy(), trusts);
             assert_eq!((client.address.to_string().as_str(), client.is_tls), (expected, true), "{chain}");
-            assert_eq!(said.expect("it is kept"), format!("{chain}, 10.0.0.1"));
+            assert_eq!(forwarded.expect("it is kept"), format!("{chain}, 10.0.0.1"));
         }
         for (scheme, is_tls) in [("https, http", true), ("wss", true), ("http,https", false), ("ws", false)] {
             let (_, client) = origin(&headers(&[("x-forwarded-proto", scheme)]), proxy(), trusts);

@@ -41,14 +41,14 @@ impl Invalid {
         let line = self.line.or_else(|| Places::of(&source.text).line_of(&self.path));
         let line = line.map(|line| format!(":{}", source.lines_before + line)).unwrap_or_default();
         let parts = [which, self.path.as_str(), self.why.as_str()];
-        let said: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
+        let description: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         // An example does not help if the syntax was right: a referenced object is missing, or a port is taken.
         let is_about_others = ["there is no ", " is published by "].iter().any(|words| self.why.contains(words));
         let example = example(&self.path)
             .filter(|_| !is_about_others)
             .map(|example| format!("; for example: {example}"))
             .unwrap_or_default();
-        format!("{}{line}: {}{example}", shown_path(&source.file), said.join(": "))
+        format!("{}{line}: {}{example}", shown_path(&source.file), description.join(": "))
     }
 }
 
@@ -131,9 +131,9 @@ pub(crate) fn parse<T: DeserializeOwned>(source: &Source) -> Result<T, Invalid> 
     let text = source.text.as_str();
     serde_saphyr::from_str(text).map_err(|error| {
         let error = error.without_snippet();
-        let said = error.render_with_formatter(&UserMessageFormatter);
-        let said = said.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        let mut why = said.split(" at line ").next().unwrap_or_default().to_owned();
+        let description = error.render_with_formatter(&UserMessageFormatter);
+        let description = description.lines().next().unwrap_or_default().trim_start_matches("error: ");
+        let mut why = description.split(" at line ").next().unwrap_or_default().to_owned();
         if let Some(rest) = why.strip_prefix("line ") {
             // "line 3 column 5: ..."
             why = rest.split_once(": ").map_or(rest, |(_, rest)| rest).to_owned();

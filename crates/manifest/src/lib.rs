@@ -237,8 +237,8 @@ mod tests {
             ("backend: {service: web, port: 80}, port: 80", "is not allowed together"),
             ("backend: {service: {name: web, port: {name: http}}}", "unknown field `name`"),
         ] {
-            let said = parsed(path).expect_err(path);
-            assert!(said.starts_with("spec.rules[0].paths[0].backend") && said.contains(why), "{said}");
+            let message = parsed(path).expect_err(path);
+            assert!(message.starts_with("spec.rules[0].paths[0].backend") && message.contains(why), "{message}");
         }
     }
 

@@ -562,10 +562,10 @@ spec:
         // `FULL` has every key of a manifest, so a key that is not written is noticed here.
         let keys = manifest_of(&v1::Service { spec: Some(parsed(FULL)), ..Default::default() });
         let keys = keys["spec"].as_object().expect("a map").keys().cloned().collect::<Vec<_>>();
-        let said = FULL.lines().filter_map(|line| line.strip_prefix("  ")?.split_once(':')).map(|(key, _)| key);
-        let mut said: Vec<_> = said.filter(|key| !key.starts_with(' ')).collect();
-        said.sort_unstable();
-        assert_eq!(keys, said);
+        let documented = FULL.lines().filter_map(|line| line.strip_prefix("  ")?.split_once(':')).map(|(key, _)| key);
+        let mut documented: Vec<_> = documented.filter(|key| !key.starts_with(' ')).collect();
+        documented.sort_unstable();
+        assert_eq!(keys, documented);
     }
 
     #[test]

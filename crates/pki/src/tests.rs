@@ -156,7 +156,7 @@ async fn clients_without_certificates_cannot_block_others() {
     let mut calls = Vec::new();
     let mut enter = async |dialer: Dialer| {
         calls.push(tokio::spawn(async move { dialer.connect().await }));
-        let next = tokio::time::timeout(SOON, incoming.next()).await.expect("let in");
+        let next = tokio::time::timeout(SOON, incoming.next()).await.expect("admitted");
         next.expect("more").expect("a connection")
     };
     let newcomer = || Dialer::newcomer(&address, &token).expect("an address");
@@ -198,7 +198,7 @@ async fn connections_are_limited_per_member() {
     let mut enter = async |credentials: &Credentials| {
         let dialer = Dialer::new(&address, credentials).expect("an address");
         calls.push(tokio::spawn(async move { dialer.connect().await }));
-        let next = tokio::time::timeout(SOON, incoming.next()).await.expect("let in");
+        let next = tokio::time::timeout(SOON, incoming.next()).await.expect("admitted");
         next.expect("more").expect("a connection")
     };
     let mut honest = enter(&other).await;
@@ -223,7 +223,7 @@ async fn only_certificates_of_the_cluster_are_trusted() {
         let credentials = credentials.clone();
         move |address: &str| Dialer::new(address, &credentials).expect("an address")
     };
-    let known = seen(&manager, dial(&worker), SOON).await.expect("let in");
+    let known = seen(&manager, dial(&worker), SOON).await.expect("admitted");
     assert_eq!(known.identity, Some(identity(Role::Worker, "w")));
     assert!(seen(&manager, dial(&stranger), BRIEFLY).await.is_none(), "of another authority");
     assert!(seen(&manager, dial(&late), BRIEFLY).await.is_none(), "run out");
@@ -232,7 +232,7 @@ async fn only_certificates_of_the_cluster_are_trusted() {
         let token = Token::new(authority.certificate_pem(), Secret::random().expect("random")).expect("a token");
         move |address: &str| Dialer::newcomer(address, &token).expect("an address")
     };
-    let nobody = seen(&manager, invite(&ours), SOON).await.expect("let in");
+    let nobody = seen(&manager, invite(&ours), SOON).await.expect("admitted");
     assert_eq!(nobody.identity, None);
     assert!(seen(&manager, invite(&theirs), BRIEFLY).await.is_none(), "the token is another cluster's");
     // The impostor sends the right authority's certificate, but is not signed by it.
@@ -250,7 +250,7 @@ async fn only_certificates_of_the_cluster_are_trusted() {
     let next = ours.sign(request.pem(), &identity(Role::Worker, "v"), now, DAY).expect("a certificate");
     let clone = worker.clone();
     worker.replace(directory.path(), &request.key_pem(), &next, ours.certificate_pem()).expect("kept");
-    let known = seen(&manager, dial(&clone), SOON).await.expect("let in");
+    let known = seen(&manager, dial(&clone), SOON).await.expect("admitted");
     assert_eq!(known.identity, Some(identity(Role::Worker, "v")));
 }
 
@@ -267,7 +267,7 @@ async fn connections_close_when_their_certificate_becomes_invalid() {
     let mut connect = async |worker: &Credentials| {
         let dialer = Dialer::new(&address, worker).expect("an address");
         calls.push(tokio::spawn(async move { dialer.connect().await }));
-        let next = tokio::time::timeout(SOON, incoming.next()).await.expect("let in");
+        let next = tokio::time::timeout(SOON, incoming.next()).await.expect("admitted");
         next.expect("more").expect("a connection")
     };
     // Valid for two more seconds.

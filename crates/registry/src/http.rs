@@ -121,10 +121,10 @@ impl Client {
         let path = format!("manifests/{reference}");
         let wanted = Wanted { repository, path, accept: Some(accept.join(", ")), from: 0 };
         let response = self.get(&wanted).await?;
-        let said = response.headers().get("docker-content-digest").and_then(|value| value.to_str().ok());
-        let said = said.map(str::to_owned);
+        let announced = response.headers().get("docker-content-digest").and_then(|value| value.to_str().ok());
+        let announced = announced.map(str::to_owned);
         let bytes = read_at_most(response, MAX_MANIFEST, "its manifest").await?;
-        let expected = if warren_spec::is_digest(reference) { Some(reference.to_owned()) } else { said };
+        let expected = if warren_spec::is_digest(reference) { Some(reference.to_owned()) } else { announced };
         let own = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
         match expected {
             Some(expected) if warren_spec::is_digest(&expected) => {
@@ -365,7 +365,7 @@ async fn checked(response: Response) -> Result<Response, Failure> {
         _ => {}
     }
     let body = read_at_most(response, MAX_ERROR, "its error").await.unwrap_or_default();
-    let errors = serde_json::from_slice::<Errors>(&body).map(|said| said.errors).unwrap_or_default();
+    let errors = serde_json::from_slice::<Errors>(&body).map(|announced| announced.errors).unwrap_or_default();
     let has = |codes: &[&str]| errors.iter().any(|error| codes.contains(&error.code.as_str()));
     Err(if has(&["MANIFEST_UNKNOWN", "NAME_UNKNOWN", "NOT_FOUND", "BLOB_UNKNOWN"]) {
         Failure::NotFound

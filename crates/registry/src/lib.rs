@@ -126,10 +126,10 @@ const QUOTED: usize = 160;
 /// Formats a parser's error about an untrusted document, with at most a short quote from it.
 #[must_use]
 pub fn not_json(error: &serde_json::Error) -> String {
-    let said = error.to_string();
-    match said.char_indices().nth(QUOTED) {
-        Some((end, _)) => format!("{}\u{2026} (line {}, column {})", &said[..end], error.line(), error.column()),
-        None => said,
+    let description = error.to_string();
+    match description.char_indices().nth(QUOTED) {
+        Some((end, _)) => format!("{}\u{2026} (line {}, column {})", &description[..end], error.line(), error.column()),
+        None => description,
     }
 }
 
@@ -415,9 +415,9 @@ mod tests {
     fn errors_quote_only_the_start_of_invalid_manifests() {
         let document = format!("{{\"manifests\": \"{}\"}}", "x".repeat(1 << 20));
         let error = serde_json::from_str::<std::collections::HashMap<String, Vec<u8>>>(&document).expect_err("no list");
-        let said = not_json(&error);
-        assert!(said.starts_with("invalid type: string \"xxx") && said.len() < 250, "{said}");
-        assert!(said.ends_with("(line 1, column 1048592)"), "{said}");
+        let description = not_json(&error);
+        assert!(description.starts_with("invalid type: string \"xxx") && description.len() < 250, "{description}");
+        assert!(description.ends_with("(line 1, column 1048592)"), "{description}");
     }
 
     #[test]

@@ -99,12 +99,12 @@ fn many(arguments: &Arguments) -> ExitCode {
                     if seed >= end {
                         return;
                     }
-                    let (passed, said) = child(seed);
+                    let (passed, printed) = child(seed);
                     if !passed {
                         failed.lock().unwrap_or_else(PoisonError::into_inner).push(seed);
                     }
                     if !passed || !arguments.quiet {
-                        print!("{said}");
+                        print!("{printed}");
                     }
                 }
             });
@@ -130,11 +130,11 @@ fn child(seed: u64) -> (bool, String) {
         env::current_exe().and_then(|own| Command::new(own).args(["--quiet", "--seed", &seed.to_string()]).output());
     match ran {
         Ok(Output { status, stdout, stderr }) => {
-            let mut said = String::from_utf8_lossy(&stdout).into_owned();
+            let mut printed = String::from_utf8_lossy(&stdout).into_owned();
             if !status.success() {
-                said.push_str(&String::from_utf8_lossy(&stderr));
+                printed.push_str(&String::from_utf8_lossy(&stderr));
             }
-            (status.success(), said)
+            (status.success(), printed)
         }
         Err(error) => (false, format!("seed {seed}: {error}\n")),
     }

@@ -77,8 +77,8 @@ fn guard(directory: &Path, log: &Mutex<Rotating>, copying: mpsc::Receiver<()>) {
         match &guarded {
             Some(guarded) if guarded.look() => {
                 let time = prost_types::Timestamp::from(SystemTime::now());
-                let said = format!("{time} stderr F [warren: killed: its lease has expired]\n");
-                log.lock().unwrap_or_else(PoisonError::into_inner).write(said.as_bytes());
+                let notice = format!("{time} stderr F [warren: killed: its lease has expired]\n");
+                log.lock().unwrap_or_else(PoisonError::into_inner).write(notice.as_bytes());
                 return;
             }
             None if looks > STARTS_WITHIN => return,
@@ -158,9 +158,9 @@ impl Rotating {
     fn write(&mut self, entry: &[u8]) {
         if self.unreported > 0 {
             let time = prost_types::Timestamp::from(SystemTime::now());
-            let said =
+            let notice =
                 format!("{time} stderr F [warren: {} lines were lost: they could not be written]\n", self.unreported);
-            if self.append(said.as_bytes()).is_ok() {
+            if self.append(notice.as_bytes()).is_ok() {
                 self.unreported = 0;
             }
         }

@@ -64,15 +64,15 @@ fn links_that_do_not_forward(v6: bool) -> Vec<String> {
         .iter()
         .flat_map(|family| fs::read_dir(format!("/proc/sys/net/{family}/conf")).into_iter().flatten().flatten());
     let settings = links.map(|link| link.path().join("forwarding"));
-    let is_off = |path: &PathBuf| fs::read_to_string(path).is_ok_and(|said| said.trim() == "0");
+    let is_off = |path: &PathBuf| fs::read_to_string(path).is_ok_and(|printed| printed.trim() == "0");
     settings.filter(is_off).map(|path| path.display().to_string()).collect()
 }
 
 /// Whether this machine has IPv6: it may be switched off at boot, or by sysctl.
 pub(super) fn has_ipv6() -> bool {
     let is_off = |scope: &str| {
-        let said = fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{scope}/disable_ipv6"));
-        said.map_or(true, |said| said.trim() != "0")
+        let printed = fs::read_to_string(format!("/proc/sys/net/ipv6/conf/{scope}/disable_ipv6"));
+        printed.map_or(true, |printed| printed.trim() != "0")
     };
     !["all", "default", "lo"].into_iter().any(is_off)
 }
@@ -133,11 +133,11 @@ pub(super) async fn list_rules() -> Result<Option<String>, Error> {
         io::ErrorKind::NotFound => Error::NoNft,
         _ => Error::Io { action: "running nft".to_owned(), source },
     })?;
-    let said = String::from_utf8_lossy(&listed.stderr);
+    let printed = String::from_utf8_lossy(&listed.stderr);
     match listed.status.success() {
         true => Ok(Some(String::from_utf8_lossy(&listed.stdout).into_owned())),
-        false if said.contains("No such file or directory") => Ok(None),
-        false => Err(Error::Rules(said.lines().next().unwrap_or("nft has crashed").to_owned())),
+        false if printed.contains("No such file or directory") => Ok(None),
+        false => Err(Error::Rules(printed.lines().next().unwrap_or("nft has crashed").to_owned())),
     }
 }
 
@@ -163,8 +163,8 @@ pub(super) async fn load_rules(rules: &str) -> Result<(), Error> {
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default().to_owned();
-    Err(Error::Rules(said))
+    let printed = String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default().to_owned();
+    Err(Error::Rules(printed))
 }
 
 /// Whether a path exists, mount point or not.

@@ -569,9 +569,9 @@ mod tests {
         assert_eq!(rules.matches("tcp . 8080 : goto").count(), 1, "{rules}");
         assert!(!rules.contains("tcp . 9090"), "{rules}");
         assert!(rules.contains("10.127.0.2 : goto service-t"), "{rules}");
-        let said: Vec<_> = conflicts.iter().map(ToString::to_string).collect();
+        let messages: Vec<_> = conflicts.iter().map(ToString::to_string).collect();
         assert_eq!(
-            said,
+            messages,
             [
                 "a process of this node listens on 9090/tcp, which service web publishes",
                 "8080/tcp of service twin is published by service web too",

@@ -298,9 +298,9 @@ mod tests {
 
     #[test]
     fn the_message_has_reason_cause_and_remedy() {
-        let said = Absence::new(Reason::NoCapPerfmon, &program("on_exec", Errno::PERM)).to_string();
-        assert!(said.starts_with("no_cap_perfmon: attaching the eBPF program on_exec: "), "{said}");
-        assert!(said.ends_with("; give the agent the capability CAP_PERFMON"), "{said}");
+        let message = Absence::new(Reason::NoCapPerfmon, &program("on_exec", Errno::PERM)).to_string();
+        assert!(message.starts_with("no_cap_perfmon: attaching the eBPF program on_exec: "), "{message}");
+        assert!(message.ends_with("; give the agent the capability CAP_PERFMON"), "{message}");
     }
 
     #[test]

@@ -169,8 +169,8 @@ impl Configuration {
 
     /// Checks that the image is for this machine's platform. A missing value matches every platform.
     fn check(&self) -> Result<(), String> {
-        let said = |word: &Option<String>| word.clone().filter(|word| !word.is_empty());
-        let (os, architecture) = (said(&self.os), said(&self.architecture));
+        let non_empty = |word: &Option<String>| word.clone().filter(|word| !word.is_empty());
+        let (os, architecture) = (non_empty(&self.os), non_empty(&self.architecture));
         let machine = machine();
         let runs = |own: &String| [Some(machine), fallback(machine)].contains(&Some(warren_spec::architecture(own)));
         if os.as_ref().is_none_or(|os| os == "linux") && architecture.as_ref().is_none_or(runs) {

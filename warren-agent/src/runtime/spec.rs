@@ -431,8 +431,8 @@ mod tests {
                 "device /dev/null is not allowed: to allow it, start managers and agents with --allow-device /dev/null",
             ),
         ] {
-            let said = refused(spec.clone(), &closed).expect_err(why);
-            assert!(said.starts_with(why), "{said}");
+            let message = refused(spec.clone(), &closed).expect_err(why);
+            assert!(message.starts_with(why), "{message}");
             assert_eq!(refused(spec, &Policy::everything()), Ok(()));
         }
         // The resolved path counts, not its name.

@@ -15,12 +15,12 @@ use crate::{
     tasks,
 };
 
-/// Sends a heartbeat one period after the last one. `said` is notified after messages that serve as a heartbeat too.
+/// Sends a heartbeat one period after the last one. `message_sent` is notified after messages that serve as a heartbeat too.
 /// The next heartbeat is then due after one and a half periods, so that the next such message can come first.
 pub(super) async fn heartbeats(
     to: mpsc::Sender<v1::AgentMessage>,
     mut periods: watch::Receiver<Duration>,
-    said: Arc<Notify>,
+    message_sent: Arc<Notify>,
 ) {
     let (mut last, mut is_said) = (Instant::now(), true);
     loop {
@@ -32,7 +32,7 @@ pub(super) async fn heartbeats(
                 }
                 (last, is_said) = (Instant::now(), false);
             }
-            () = said.notified() => (last, is_said) = (Instant::now(), true),
+            () = message_sent.notified() => (last, is_said) = (Instant::now(), true),
             changed = periods.changed() => if changed.is_err() { return },
         }
     }

@@ -350,7 +350,7 @@ impl Issuer {
     /// Obtains a certificate and stores it with its key. Adds to `records` the DNS records that it creates, which the
     /// caller removes.
     async fn issue(&self, options: &Options, managed: &Managed, records: &mut Records) -> Result<(), String> {
-        let said = |error: instant_acme::Error| options.failure(&error);
+        let to_failure = |error: instant_acme::Error| options.failure(&error);
         let owner = &managed.owner;
         // Before the order: the number of certificates is limited.
         self.check_own(owner.secret_name())?;
@@ -377,11 +377,11 @@ impl Issuer {
             // The server may not support replacements, or not know the certificate, or have replaced it already.
             order = account.new_order(&new(None)).await;
         }
-        let mut order = order.map_err(said)?;
+        let mut order = order.map_err(to_failure)?;
         let (mut challenges, mut new_records) = (BTreeMap::new(), Records::new());
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.map_err(said)?;
+            let mut authorization = authorization.map_err(to_failure)?;
             if authorization.status == AuthorizationStatus::Valid {
                 continue;
             }
@@ -413,26 +413,26 @@ impl Issuer {
         }
         let mut authorizations = order.authorizations();
         while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.map_err(said)?;
+            let mut authorization = authorization.map_err(to_failure)?;
             let kind = options.challenge_for(authorization.wildcard);
             if authorization.status != AuthorizationStatus::Valid
                 && let Some(mut challenge) = authorization.challenge(kind.into())
             {
-                challenge.set_ready().await.map_err(said)?;
+                challenge.set_ready().await.map_err(to_failure)?;
             }
         }
         let patience = RetryPolicy::new().initial_delay(POLL).backoff(1.0).timeout(MAX_WAIT);
         let failure = match order.poll_ready(&patience).await {
             Ok(OrderStatus::Ready) => None,
             Ok(status) => Some(format!("{}: the order is {status:?}", options.directory)),
-            Err(error) => Some(said(error)),
+            Err(error) => Some(to_failure(error)),
         };
         if let Some(failure) = failure {
             // The server's error for the host explains more.
             return Err(self.refusal(&mut order).await.unwrap_or(failure));
         }
-        let key = Zeroizing::new(order.finalize().await.map_err(said)?);
-        let chain = order.poll_certificate(&patience).await.map_err(said)?;
+        let key = Zeroizing::new(order.finalize().await.map_err(to_failure)?);
+        let chain = order.poll_certificate(&patience).await.map_err(to_failure)?;
         if !owner.accepts(&self.context.store.view()) {
             return Err(format!("{owner} was changed meanwhile"));
         }

@@ -155,7 +155,7 @@ impl Certificates {
         validate::request_id(&request_id)?;
         let name = spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
         let state = self.0.store.read().await?;
-        if !state.has_done(&request_id) {
+        if !state.is_applied(&request_id) {
             let changes = self.change(&state, spec, None, Expected::Absent)?.into_iter().collect();
             self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
         }
@@ -167,7 +167,7 @@ impl Certificates {
         validate::request_id(&request_id)?;
         let state = self.0.store.read().await?;
         let known = lookup::certificate(&state, &certificate)?;
-        if !state.has_done(&request_id) {
+        if !state.is_applied(&request_id) {
             let expected = Expected::Version(if version == 0 { known.version } else { version });
             if let Some(change) = self.change(&state, spec, Some(&known), expected)? {
                 let changes = vec![change];
@@ -181,7 +181,7 @@ impl Certificates {
         let v1::DeleteTlsCertificateRequest { certificate, request_id } = request;
         validate::request_id(&request_id)?;
         let state = self.0.store.read().await?;
-        if state.has_done(&request_id) {
+        if state.is_applied(&request_id) {
             return Ok(());
         }
         let changes = vec![Change::DeleteCertificate { id: lookup::certificate(&state, &certificate)?.id.clone() }];

@@ -20,7 +20,7 @@ use crate::{
     data::backup,
     ids::{NodeId, OperatorId},
     messages::convert,
-    state::{Change, JoinToken, State, TokenRole, Transaction},
+    state::{Change, JoinToken, RotationPhase, State, TokenRole, Transaction},
     store, telemetry,
 };
 
@@ -48,9 +48,9 @@ fn shown(token: &JoinToken) -> v1::JoinToken {
 /// Returns the progress of a CA rotation, with the members that it waits for.
 fn rotation(state: &State) -> Option<v1::Rotation> {
     let cluster = state.cluster()?;
-    let phase = match cluster.rotation.as_ref()?.signs {
-        false => v1::RotationPhase::Learning,
-        true => v1::RotationPhase::Renewing,
+    let phase = match cluster.rotation.as_ref()?.phase {
+        RotationPhase::Distributing => v1::RotationPhase::Learning,
+        RotationPhase::Renewing => v1::RotationPhase::Renewing,
     };
     let digest = warren_pki::authorities_digest(&cluster.authorities());
     let waits_for = state.unconfirmed_members(&digest).map(|member| named(state, member)).collect();

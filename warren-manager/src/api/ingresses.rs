@@ -221,7 +221,7 @@ impl Ingresses {
     async fn create(&self, request: v1::CreateIngressRequest) -> Result<v1::Ingress, Error> {
         let spec = validate::ingress_spec(request.spec)?;
         let state = self.0.store.read().await?;
-        if !state.has_done(&request.request_id) {
+        if !state.is_applied(&request.request_id) {
             self.check(&state, &spec, None)?;
         }
         let ingress = self.first(spec);
@@ -231,7 +231,7 @@ impl Ingresses {
     async fn update(&self, request: v1::UpdateIngressRequest) -> Result<v1::Ingress, Error> {
         let spec = validate::ingress_spec(request.spec)?;
         let state = self.0.store.read().await?;
-        if state.has_done(&request.request_id) {
+        if state.is_applied(&request.request_id) {
             return self.shown_now(&spec.name);
         }
         let known = lookup::ingress(&state, &request.ingress)?;
@@ -247,7 +247,7 @@ impl Ingresses {
     async fn delete(&self, request: v1::DeleteIngressRequest) -> Result<(), Error> {
         validate::request_id(&request.request_id)?;
         let state = self.0.store.read().await?;
-        if state.has_done(&request.request_id) {
+        if state.is_applied(&request.request_id) {
             return Ok(());
         }
         let changes = vec![Change::DeleteIngress { id: lookup::ingress(&state, &request.ingress)?.id.clone() }];

@@ -173,7 +173,7 @@ impl Secrets {
         // Setting the same value again changes nothing.
         let same =
             || Ok::<_, Error>(*self.0.vault.open_sealed(&known.id, known.sequence, &known.sealed)? == request.data);
-        if !state.has_done(&request.request_id) && !same()? {
+        if !state.is_applied(&request.request_id) && !same()? {
             let secret = self.next(&state, &known, &request.data)?;
             let change = Change::PutSecret { secret: Box::new(secret), expected: Expected::Version(known.version) };
             self.0
@@ -191,7 +191,7 @@ impl Secrets {
     async fn delete(&self, request: v1::DeleteSecretRequest) -> Result<(), Error> {
         validate::request_id(&request.request_id)?;
         let state = self.0.store.read().await?;
-        if state.has_done(&request.request_id) {
+        if state.is_applied(&request.request_id) {
             return Ok(());
         }
         let known = lookup::secret(&state, kind_of(request.kind)?, &request.secret)?;

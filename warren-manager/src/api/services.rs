@@ -259,7 +259,7 @@ impl Services {
         // If a client repeats a request because the response was lost, it receives the service that the first request
         // created.
         let known = self.0.store.read().await?;
-        if !known.has_done(&request.request_id) {
+        if !known.is_applied(&request.request_id) {
             self.check(&known, &spec, None)?;
         }
         let name = spec.name.clone();
@@ -271,7 +271,7 @@ impl Services {
     async fn update(&self, request: v1::UpdateServiceRequest) -> Result<v1::Service, Error> {
         let spec = validate::service_spec(request.spec, &self.0.policy)?;
         let state = self.0.store.read().await?;
-        if state.has_done(&request.request_id) {
+        if state.is_applied(&request.request_id) {
             // The request was repeated because the response was lost. A renamed service is not found by its old name.
             return self.shown(&spec.name).or_else(|_| self.shown(&request.service));
         }
@@ -470,7 +470,7 @@ impl Services {
 
     async fn delete(&self, request: v1::DeleteServiceRequest) -> Result<(), Error> {
         let state = self.0.store.read().await?;
-        if state.has_done(&request.request_id) {
+        if state.is_applied(&request.request_id) {
             return Ok(());
         }
         let known = lookup::service(&state, &request.service)?;

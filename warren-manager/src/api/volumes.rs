@@ -130,7 +130,7 @@ impl Volumes {
     async fn delete(&self, request: v1::DeleteVolumeRequest) -> Result<(), Error> {
         validate::request_id(&request.request_id)?;
         let state = self.0.store.read().await?;
-        if state.has_done(&request.request_id) {
+        if state.is_applied(&request.request_id) {
             return Ok(());
         }
         let known = lookup::volume(&state, &request.volume)?;

@@ -21,7 +21,7 @@ use crate::{
     state::{Actor, Change, Event, Machine, Manager, Origin, State, Transaction},
     trust::{
         founding::CERTIFICATE_LIFETIME,
-        vault::{self, KeptKey, UnlockKey, Vault},
+        vault::{self, StoredKey, UnlockKey, Vault},
     },
 };
 
@@ -87,7 +87,7 @@ pub struct About {
     pub version: String,
     /// The key-encryption key (KEK) of the secrets in it, locked if autolock was on. If it is not locked, anyone with
     /// the file can decrypt the secrets.
-    key: KeptKey,
+    key: StoredKey,
 }
 
 /// Returns the cluster's unlock key; `None` if autolock is off.
@@ -105,7 +105,7 @@ pub(crate) fn encode(state: &State, vault: &Vault, now: Timestamp) -> io::Result
         revision: state.revision(),
         created_at: now,
         version: warren_telemetry::build::LONG_VERSION.to_owned(),
-        key: vault.kept(unlock.as_ref()).map_err(io::Error::other)?,
+        key: vault.stored(unlock.as_ref()).map_err(io::Error::other)?,
     };
     let state = zstd::encode_all(state.to_bytes()?.as_slice(), COMPRESSION_LEVEL)?;
     Ok(warren_durable::pack(KIND, &serde_json::to_vec(&about)?, &state))

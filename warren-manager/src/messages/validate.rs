@@ -173,9 +173,9 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
     if let (Ok(container), Ok(ports)) = (&mut container, &mut ports) {
         fill_in_defaults(container);
         for port in &mut *ports {
-            port.protocol = said(port.protocol(), v1::Protocol::Unspecified, v1::Protocol::Tcp).into();
+            port.protocol = or_default(port.protocol(), v1::Protocol::Unspecified, v1::Protocol::Tcp).into();
             port.publish_mode =
-                said(port.publish_mode(), v1::PublishMode::Unspecified, v1::PublishMode::Ingress).into();
+                or_default(port.publish_mode(), v1::PublishMode::Unspecified, v1::PublishMode::Ingress).into();
         }
         if container.network() != v1::NetworkMode::Cluster
             && let Some(i) = ports.iter().position(|port| port.host_port != 0)
@@ -201,7 +201,7 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
         restart: faults.or(restart(spec.restart), DEFAULT_RESTART),
         ports: faults.take(ports),
         endpoint_mode: match v1::EndpointMode::try_from(spec.endpoint_mode) {
-            Ok(mode) => said(mode, v1::EndpointMode::Unspecified, v1::EndpointMode::Vip),
+            Ok(mode) => or_default(mode, v1::EndpointMode::Unspecified, v1::EndpointMode::Vip),
             Err(_) => {
                 let unknown = invalid("spec.endpoint_mode", format!("{} is not known", spec.endpoint_mode));
                 faults.or(unknown, v1::EndpointMode::Vip)
@@ -277,18 +277,18 @@ fn readiness(container: &v1::ContainerSpec, ports: &[v1::Port]) -> Result<(), In
 }
 
 /// Returns the value, or the default if it is unspecified.
-fn said<T: PartialEq>(value: T, unspecified: T, default: T) -> T {
+fn or_default<T: PartialEq>(value: T, unspecified: T, default: T) -> T {
     if value == unspecified { default } else { value }
 }
 
 /// Fills in the defaults, so that equivalent specs from flags, a manifest or another client are equal. A difference
 /// would cause containers to be replaced.
 pub(crate) fn fill_in_defaults(container: &mut v1::ContainerSpec) {
-    container.network = said(container.network(), v1::NetworkMode::Unspecified, v1::NetworkMode::Cluster).into();
-    let pull = said(container.pull_policy(), v1::PullPolicy::Unspecified, v1::PullPolicy::IfNotPresent);
+    container.network = or_default(container.network(), v1::NetworkMode::Unspecified, v1::NetworkMode::Cluster).into();
+    let pull = or_default(container.pull_policy(), v1::PullPolicy::Unspecified, v1::PullPolicy::IfNotPresent);
     container.pull_policy = pull.into();
     for mount in container.secrets.iter_mut().chain(&mut container.configs) {
-        mount.on_update = said(mount.on_update(), v1::OnUpdate::Unspecified, v1::OnUpdate::Restart).into();
+        mount.on_update = or_default(mount.on_update(), v1::OnUpdate::Unspecified, v1::OnUpdate::Restart).into();
     }
 }
 

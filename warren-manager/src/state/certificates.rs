@@ -249,11 +249,11 @@ mod tests {
         let mut state = founded();
         succeeded(&mut state, put(certificate("a", "shop", &[]), Some(secret("a", "shop"))));
         assert!(state.secret_named(SecretKind::Secret, "shop").is_some());
-        let said = rejected(&mut state, Change::DeleteSecret { id: "a".into() });
-        assert_eq!(said, "secret \"shop\" is in use by certificate shop");
+        let message = rejected(&mut state, Change::DeleteSecret { id: "a".into() });
+        assert_eq!(message, "secret \"shop\" is in use by certificate shop");
         succeeded(&mut state, ingress("shop"));
-        let said = rejected(&mut state, Change::DeleteCertificate { id: "a".into() });
-        assert_eq!(said, "certificate \"shop\" is in use by ingress site");
+        let message = rejected(&mut state, Change::DeleteCertificate { id: "a".into() });
+        assert_eq!(message, "certificate \"shop\" is in use by ingress site");
         succeeded(&mut state, Change::DeleteIngress { id: "i".into() });
         succeeded(&mut state, Change::DeleteCertificate { id: "a".into() });
         assert_eq!((state.certificates().count(), state.secrets().count()), (0, 0));
@@ -263,8 +263,8 @@ mod tests {
     fn no_other_secret_has_the_name_of_a_certificate() {
         let mut state = founded();
         succeeded(&mut state, put_secret(secret("s", "password")));
-        let said = rejected(&mut state, put(certificate("a", "password", &["a.example"]), None));
-        assert_eq!(said, "secret \"password\" already exists");
+        let message = rejected(&mut state, put(certificate("a", "password", &["a.example"]), None));
+        assert_eq!(message, "secret \"password\" already exists");
         succeeded(&mut state, put(certificate("a", "shop", &["a.example"]), None));
         assert_eq!(rejected(&mut state, put_secret(secret("t", "shop"))), "certificate \"shop\" already exists");
         assert_eq!(

@@ -31,9 +31,9 @@ impl Cluster {
     /// other one.
     #[must_use]
     pub fn authorities(&self) -> String {
-        let signs = self.authority.iter().map(|authority| authority.certificate.as_str());
+        let signing = self.authority.iter().map(|authority| authority.certificate.as_str());
         let other = self.rotation.iter().map(|rotation| rotation.other.certificate.as_str());
-        signs.chain(other).map(str::trim).collect::<Vec<_>>().join("\n")
+        signing.chain(other).map(str::trim).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -43,8 +43,31 @@ impl Cluster {
 pub struct Rotation {
     /// The CA that does not sign: the new one in the first step, then the old one.
     pub other: SealedAuthority,
-    /// Whether the new CA signs.
-    pub signs: bool,
+    /// The current step.
+    #[serde(rename = "signs")]
+    pub phase: RotationPhase,
+}
+
+/// A step of a CA rotation. Logs and snapshots store whether the new CA signs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "bool", into = "bool")]
+pub enum RotationPhase {
+    /// Members add the new CA to their trust bundles. The old one signs.
+    Distributing,
+    /// Members get certificates from the new CA. They still trust the old one.
+    Renewing,
+}
+
+impl From<bool> for RotationPhase {
+    fn from(new_ca_signs: bool) -> Self {
+        if new_ca_signs { Self::Renewing } else { Self::Distributing }
+    }
+}
+
+impl From<RotationPhase> for bool {
+    fn from(phase: RotationPhase) -> Self {
+        phase == RotationPhase::Renewing
+    }
 }
 
 /// The cluster's certificate authority (CA), with its key encrypted.
@@ -91,7 +114,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn found_cluster(&mut self, cluster: &Cluster) -> EventDraft {
+    pub(super) fn create_cluster(&mut self, cluster: &Cluster) -> EventDraft {
         self.cluster.get_or_insert_with(|| Arc::new(cluster.clone()));
         EventDraft::new("cluster.founded", &cluster.id, "", "")
     }
@@ -116,7 +139,7 @@ impl State {
         }
         self.certified.clear();
         self.change_cluster(|cluster| {
-            cluster.rotation = Some(Rotation { other: new.clone(), signs: false });
+            cluster.rotation = Some(Rotation { other: new.clone(), phase: RotationPhase::Distributing });
         })?;
         Ok(EventDraft::new("authority.changing", "", "", "distributing the new CA certificate"))
     }
@@ -125,34 +148,29 @@ impl State {
         self.cluster().is_some_and(|cluster| cluster.rotation.is_some())
     }
 
-    pub(super) fn advance_rotation(&mut self, signs: bool) -> Result<EventDraft, Rejection> {
-        let is_there = |cluster: &Arc<Cluster>| cluster.rotation.as_ref().is_some_and(|known| known.signs == signs);
-        if !self.cluster.as_ref().is_some_and(is_there) {
+    pub(super) fn advance_rotation(&mut self, from: RotationPhase) -> Result<EventDraft, Rejection> {
+        let rotation = self.cluster().and_then(|cluster| cluster.rotation.clone());
+        let Some(Rotation { other, .. }) = rotation.filter(|rotation| rotation.phase == from) else {
             return Err(Rejection::Conflict("the CA".to_owned()));
-        }
+        };
         self.certified.clear();
-        if !signs {
-            // Tokens and invitations contain the old CA's digest: joining with them would fail.
-            self.tokens = Table::default();
-            self.operators.retain(|operator| operator.invitation.is_none());
-        }
-        self.change_cluster(|cluster| {
-            let Some(rotation) = cluster.rotation.take() else { return };
-            if !signs {
-                let old = cluster.authority.replace(rotation.other);
-                cluster.rotation = old.map(|other| Rotation { other, signs: true });
+        match from {
+            RotationPhase::Distributing => {
+                // Tokens and invitations contain the old CA's digest: joining with them would fail.
+                self.tokens = Table::default();
+                self.operators.retain(|operator| operator.invitation.is_none());
+                self.change_cluster(|cluster| {
+                    let old = cluster.authority.replace(other);
+                    cluster.rotation = old.map(|other| Rotation { other, phase: RotationPhase::Renewing });
+                })?;
+                let message = "the new CA signs certificates; join and login tokens are no longer valid";
+                Ok(EventDraft::new("authority.changing", "", "", message))
             }
-        })?;
-        Ok(if signs {
-            EventDraft::new("authority.changed", "", "", "")
-        } else {
-            EventDraft::new(
-                "authority.changing",
-                "",
-                "",
-                "the new CA signs certificates; join and login tokens are no longer valid",
-            )
-        })
+            RotationPhase::Renewing => {
+                self.change_cluster(|cluster| cluster.rotation = None)?;
+                Ok(EventDraft::new("authority.changed", "", "", ""))
+            }
+        }
     }
 
     pub(super) fn certify(&mut self, member: &str, digest: &str) {

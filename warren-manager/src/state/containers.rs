@@ -385,8 +385,8 @@ impl Status {
     /// Returns why a running container is not ready, if known.
     #[must_use]
     pub fn why_not_ready(&self) -> Option<&str> {
-        let said = self.readiness.as_ref().map_or("", |readiness| &readiness.message);
-        let why = if said.is_empty() { &self.health_message } else { said };
+        let of_readiness = self.readiness.as_ref().map_or("", |readiness| &readiness.message);
+        let why = if of_readiness.is_empty() { &self.health_message } else { of_readiness };
         (self.state == ContainerState::Running && !self.serves() && !why.is_empty()).then_some(why)
     }
 

@@ -21,7 +21,7 @@ impl State {
         }
         let same = known.filter(|known| known.generation == service.generation);
         let before = same.and_then(|known| self.revisions.get(&(known.id.clone(), known.generation)).cloned());
-        if before.as_ref().is_some_and(|before| before.is_as(&service.spec)) {
+        if before.as_ref().is_some_and(|before| before.matches(&service.spec)) {
             return;
         }
         service.generation += u64::from(before.is_some());

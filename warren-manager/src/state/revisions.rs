@@ -43,7 +43,7 @@ impl PartialEq for Revision {
 
 impl Revision {
     /// Whether the container spec, resources, ports and constraints are those of `spec`.
-    pub(super) fn is_as(&self, spec: &ServiceSpec) -> bool {
+    pub(super) fn matches(&self, spec: &ServiceSpec) -> bool {
         (&self.spec, &self.resources, &self.ports, &self.constraints)
             == (&spec.container, &spec.resources, &spec.ports, &spec.constraints)
     }

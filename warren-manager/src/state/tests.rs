@@ -282,17 +282,20 @@ fn members_confirm_each_step_of_ca_rotation() {
     assert_eq!(state.unconfirmed_members("x").collect::<Vec<_>>(), ["manager 1", "node n", "operator a"]);
     apply(&mut state, [confirm("manager 1", "x"), confirm("node n", "y"), confirm("operator a", "x")]);
     assert_eq!(state.unconfirmed_members("x").collect::<Vec<_>>(), ["node n"]);
-    assert!(apply(&mut state, [Change::AdvanceRotation { signs: true }])[0].is_err(), "that is not where it is");
-    apply(&mut state, [Change::AdvanceRotation { signs: false }]);
+    assert!(
+        apply(&mut state, [Change::AdvanceRotation { from: RotationPhase::Renewing }])[0].is_err(),
+        "that is not where it is"
+    );
+    apply(&mut state, [Change::AdvanceRotation { from: RotationPhase::Distributing }]);
     assert_eq!((believed(&state).as_str(), state.tokens().count()), ("new\nold", 0));
     let left: Vec<_> = state.operators().map(|operator| operator.name.as_str()).collect();
     assert_eq!(left, ["ada"], "invitations name the old one");
     assert_eq!(state.unconfirmed_members("x").count(), 3, "each step is confirmed anew");
     apply(&mut state, [Change::DeleteOperator { id: "a".into() }]);
     assert_eq!(state.unconfirmed_members("x").count(), 2, "who is removed is not waited for");
-    apply(&mut state, [Change::AdvanceRotation { signs: true }]);
+    apply(&mut state, [Change::AdvanceRotation { from: RotationPhase::Renewing }]);
     assert_eq!(believed(&state), "new");
-    assert!(apply(&mut state, [Change::AdvanceRotation { signs: true }])[0].is_err());
+    assert!(apply(&mut state, [Change::AdvanceRotation { from: RotationPhase::Renewing }])[0].is_err());
 }
 
 #[test]

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     ADMITTED_HOSTNAMES, Availability, CERTIFICATES, Certification, Cluster, Container, DRAINING, Expected, INGRESSES,
     Ingress, JoinToken, Manager, NODES_DOWN, NewContainer, Node, OLDEST_WRITTEN_SCHEMA, Operator, Origin, REQUESTS,
-    Rejection, Sealed, SealedAuthority, Secret, Service, State, Status, TRACES, TlsCertificate, TokenRole, Volume,
-    events::EventDraft,
+    Rejection, RotationPhase, Sealed, SealedAuthority, Secret, Service, State, Status, TRACES, TlsCertificate,
+    TokenRole, Volume, events::EventDraft,
 };
 use crate::{
     clock::Timestamp,
@@ -20,7 +20,8 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Change {
     /// Creates the cluster, unless it exists.
-    FoundCluster(Box<Cluster>),
+    #[serde(rename = "FoundCluster")]
+    CreateCluster(Box<Cluster>),
     /// Raises the schema of log and snapshots; never lowers it. Every manager must be able to read the new one.
     RaiseSchema(u32),
     /// Turns autolock on, with this encrypted unlock key, or off.
@@ -29,8 +30,9 @@ pub enum Change {
     BeginRotation(SealedAuthority),
     /// Moves the CA rotation to its next step. Rejected if it is not in the step that the writer saw.
     AdvanceRotation {
-        /// Whether the new CA already signs.
-        signs: bool,
+        /// The step that is complete.
+        #[serde(rename = "signs")]
+        from: RotationPhase,
     },
     /// Records that a member trusts the CAs of a trust bundle.
     Certify {
@@ -295,11 +297,11 @@ impl Change {
             Self::Create(new) if new.beside.is_some() => DRAINING,
             Self::Observe { id: _, node: _, status } => status.since(),
             // Supported since the oldest schema that is written.
-            Self::FoundCluster(_)
+            Self::CreateCluster(_)
             | Self::RaiseSchema(_)
             | Self::SetLock(_)
             | Self::BeginRotation(_)
-            | Self::AdvanceRotation { signs: _ }
+            | Self::AdvanceRotation { from: RotationPhase::Distributing | RotationPhase::Renewing }
             | Self::Certify { member: _, digest: _ }
             | Self::AdmitManager(_)
             | Self::SetManager { id: _, voter: _ }
@@ -376,7 +378,7 @@ pub type Reply = Result<u64, Rejection>;
 impl State {
     /// Whether the transaction with this request id was applied, as far back as requests are kept.
     #[must_use]
-    pub fn has_done(&self, request_id: &str) -> bool {
+    pub fn is_applied(&self, request_id: &str) -> bool {
         matches!(self.replies.get(request_id), Some(Ok(_)))
     }
 
@@ -431,11 +433,11 @@ impl State {
     /// here; watchers receive them through [`Self::changes_since`].
     fn change(&mut self, change: &Change) -> Result<Option<EventDraft>, Rejection> {
         let draft = match change {
-            Change::FoundCluster(cluster) => self.found_cluster(cluster),
+            Change::CreateCluster(cluster) => self.create_cluster(cluster),
             Change::RaiseSchema(schema) => return Ok(self.raise_schema(*schema)),
             Change::SetLock(lock) => self.set_lock(lock.as_ref())?,
             Change::BeginRotation(new) => self.begin_rotation(new)?,
-            Change::AdvanceRotation { signs } => self.advance_rotation(*signs)?,
+            Change::AdvanceRotation { from } => self.advance_rotation(*from)?,
             Change::AdmitManager(manager) => self.admit_manager(manager)?,
             Change::SetManager { id, voter } => self.set_manager(*id, *voter)?,
             Change::RemoveManager { id } => self.remove_manager(*id)?,

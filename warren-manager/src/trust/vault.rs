@@ -102,7 +102,7 @@ impl FromStr for UnlockKey {
 /// The key-encryption key (KEK) as stored in a file: in plain text, or encrypted with the unlock key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum KeptKey {
+pub enum StoredKey {
     /// The key, followed by the first 8 bytes of its SHA-256; in base64. The checksum reveals damage before a secret
     /// cannot be decrypted.
     Open(String),
@@ -110,21 +110,21 @@ pub enum KeptKey {
     Locked(String),
 }
 
-impl fmt::Debug for KeptKey {
+impl fmt::Debug for StoredKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kept = if matches!(self, Self::Open(_)) { "Open" } else { "Locked" };
-        f.debug_tuple(kept).finish_non_exhaustive()
+        let stored = if matches!(self, Self::Open(_)) { "Open" } else { "Locked" };
+        f.debug_tuple(stored).finish_non_exhaustive()
     }
 }
 
-impl Drop for KeptKey {
+impl Drop for StoredKey {
     fn drop(&mut self) {
         let (Self::Open(text) | Self::Locked(text)) = self;
         text.zeroize();
     }
 }
 
-impl KeptKey {
+impl StoredKey {
     /// Returns a key in plain text, with its checksum.
     fn plain(key: &[u8]) -> Self {
         Self::Open(STANDARD.encode(Zeroizing::new([key, &checksum(key)].concat())))
@@ -234,19 +234,19 @@ fn missing(directory: &Path) -> Error {
 }
 
 /// Reads the KEK's file; `None` if it does not exist.
-fn kept(directory: &Path) -> Result<Option<KeptKey>, Error> {
+fn stored(directory: &Path) -> Result<Option<StoredKey>, Error> {
     let path = directory.join(FILE);
     let failed = |source| Error::KeyFile { path: path.display().to_string(), source };
     match fs::read(&path).map(Zeroizing::new) {
         // In format 3 the file contains only the key.
-        Ok(bytes) if is_bare(&bytes) => Ok(Some(KeptKey::plain(&bytes))),
+        Ok(bytes) if is_bare(&bytes) => Ok(Some(StoredKey::plain(&bytes))),
         Ok(bytes) => {
             let damaged = || failed(io::Error::other("it holds no key, or is damaged"));
-            let kept: KeptKey = serde_json::from_slice(&bytes).map_err(|_| damaged())?;
-            match kept.open(None) {
+            let stored: StoredKey = serde_json::from_slice(&bytes).map_err(|_| damaged())?;
+            match stored.open(None) {
                 Err(Error::Sealed) => Err(damaged()),
                 // A locked key can be checked only with the unlock key.
-                _ => Ok(Some(kept)),
+                _ => Ok(Some(stored)),
             }
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -270,7 +270,7 @@ impl Vault {
     ///
     /// When the key's file is missing, cannot be read, or holds no key; [`Error::Locked`] when it is locked.
     pub fn load(directory: &Path) -> Result<Self, Error> {
-        if kept(directory)?.is_none() {
+        if stored(directory)?.is_none() {
             return Err(missing(directory));
         }
         Self::open(directory)
@@ -282,8 +282,8 @@ impl Vault {
     ///
     /// When the key's file cannot be read or written, or holds no key; [`Error::Locked`] when it is locked.
     pub fn open(directory: &Path) -> Result<Self, Error> {
-        match kept(directory)? {
-            Some(KeptKey::Locked(_)) => Err(Error::Locked { path: directory.join(FILE).display().to_string() }),
+        match stored(directory)? {
+            Some(StoredKey::Locked(_)) => Err(Error::Locked { path: directory.join(FILE).display().to_string() }),
             Some(open) => open.open(None),
             None => Self::create(directory, &random::<KEY_LEN>()?[..]),
         }
@@ -295,7 +295,7 @@ impl Vault {
     ///
     /// When the unlock key is wrong, or the key's file cannot be read.
     pub fn unlock(directory: &Path, unlock: &UnlockKey) -> Result<Self, Error> {
-        kept(directory)?.ok_or_else(|| missing(directory))?.open(Some(unlock))
+        stored(directory)?.ok_or_else(|| missing(directory))?.open(Some(unlock))
     }
 
     /// Stores a key in a data directory, and returns the vault with it.
@@ -317,10 +317,10 @@ impl Vault {
     /// # Errors
     ///
     /// When the system's random number generator fails.
-    pub fn kept(&self, unlock: Option<&UnlockKey>) -> Result<KeptKey, Error> {
+    pub fn stored(&self, unlock: Option<&UnlockKey>) -> Result<StoredKey, Error> {
         Ok(match unlock {
-            None => KeptKey::plain(&self.0.bytes[..]),
-            Some(unlock) => KeptKey::Locked(STANDARD.encode(encrypt(&key(&unlock.0[..])?, &self.0.bytes[..], LOCK)?)),
+            None => StoredKey::plain(&self.0.bytes[..]),
+            Some(unlock) => StoredKey::Locked(STANDARD.encode(encrypt(&key(&unlock.0[..])?, &self.0.bytes[..], LOCK)?)),
         })
     }
 
@@ -332,16 +332,18 @@ impl Vault {
     pub fn keep(&self, directory: &Path, unlock: Option<&UnlockKey>) -> Result<(), Error> {
         let path = directory.join(FILE);
         let failed = |source| Error::KeyFile { path: path.display().to_string(), source };
-        let is_so = |known: &KeptKey| match (known, unlock) {
-            (KeptKey::Open(_), None) => self.kept(None).is_ok_and(|own| own == *known),
-            (KeptKey::Locked(_), Some(unlock)) => known.open(Some(unlock)).is_ok_and(|own| own.0.bytes == self.0.bytes),
+        let is_so = |known: &StoredKey| match (known, unlock) {
+            (StoredKey::Open(_), None) => self.stored(None).is_ok_and(|own| own == *known),
+            (StoredKey::Locked(_), Some(unlock)) => {
+                known.open(Some(unlock)).is_ok_and(|own| own.0.bytes == self.0.bytes)
+            }
             _ => false,
         };
         let is_old = fs::read(&path).map(Zeroizing::new).is_ok_and(|bytes| is_bare(&bytes));
-        if !is_old && kept(directory).ok().flatten().is_some_and(|known| is_so(&known)) {
+        if !is_old && stored(directory).ok().flatten().is_some_and(|known| is_so(&known)) {
             return Ok(());
         }
-        let bytes = serde_json::to_vec(&self.kept(unlock)?).map_err(|error| failed(error.into()))?;
+        let bytes = serde_json::to_vec(&self.stored(unlock)?).map_err(|error| failed(error.into()))?;
         warren_durable::replace(&path, &Zeroizing::new(bytes)).map_err(failed)
     }
 

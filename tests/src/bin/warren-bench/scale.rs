@@ -126,7 +126,7 @@ fn waiting(services: u32, replicas: u32, environment: usize) -> State {
         lock: None,
         rotation: None,
     };
-    let mut changes = vec![Change::FoundCluster(Box::new(cluster))];
+    let mut changes = vec![Change::CreateCluster(Box::new(cluster))];
     changes.extend((0..NODES).map(|number| Change::PutNode(Box::new(node(number)))));
     for number in 0..services {
         let made = service(number, replicas, environment);
@@ -515,7 +515,7 @@ async fn join(channel: Channel, token: &Token, number: usize) -> (String, Creden
             Ok(joined) => break joined.into_inner(),
             // A new leader is being elected.
             Err(status) if status.code() == Code::Unavailable => tokio::time::sleep(Duration::from_millis(200)).await,
-            Err(status) => panic!("not let in: {status}"),
+            Err(status) => panic!("not admitted: {status}"),
         }
     };
     let credentials = Credentials::new(&request.key_pem(), &joined.certificate, &joined.authorities);
@@ -586,7 +586,7 @@ pub(crate) fn idle_agents() {
     println!(
         "{IDLE_AGENTS} agents in sessions with the leader of three managers, in TLS, a connection each, of whom nothing changes"
     );
-    println!("  let in, and ready                           {:8.1} s", joined.as_secs_f64());
+    println!("  admitted and ready                          {:8.1} s", joined.as_secs_f64());
     println!(
         "  idle: {by_leader:.1} % of a core, leader (goal: below 10); {by_followers:.1} % both others; {} log entries in {} s (goal: \
          none), after {:.0} s to settle; {nodes} of them ready after it",

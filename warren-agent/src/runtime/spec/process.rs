@@ -83,9 +83,9 @@ pub(super) fn build(image: &ImageConfig, options: &ContainerOptions, identity: &
 /// give access to files that the runtime has open.
 fn working_dir(image: &ImageConfig, spec: &v1::ContainerSpec) -> Result<String, Error> {
     let of_image = image.working_dir().clone().filter(|directory| !directory.is_empty());
-    let said = if spec.working_dir.is_empty() { of_image.unwrap_or_default() } else { spec.working_dir.clone() };
+    let configured = if spec.working_dir.is_empty() { of_image.unwrap_or_default() } else { spec.working_dir.clone() };
     let mut path = PathBuf::from("/");
-    for component in Path::new(&said).components() {
+    for component in Path::new(&configured).components() {
         match component {
             Component::Normal(name) => path.push(name),
             Component::ParentDir => drop(path.pop()),
@@ -94,7 +94,7 @@ fn working_dir(image: &ImageConfig, spec: &v1::ContainerSpec) -> Result<String, 
     }
     let path = path.to_string_lossy().into_owned();
     if warren_spec::inside(&path, "/proc") {
-        return Err(Error::BadSpec(format!("working directory {said}: must not be in /proc")));
+        return Err(Error::BadSpec(format!("working directory {configured}: must not be in /proc")));
     }
     Ok(path)
 }

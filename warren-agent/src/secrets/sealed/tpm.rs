@@ -44,7 +44,7 @@ fn run(arguments: &[&str], input: &[u8]) -> io::Result<Zeroizing<Vec<u8>>> {
     if output.status.success() {
         return Ok(answer);
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let why = said.lines().last().filter(|line| !line.is_empty());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let why = stderr.lines().last().filter(|line| !line.is_empty());
     Err(io::Error::other(why.map_or_else(|| format!("systemd-creds: {}", output.status), str::to_owned)))
 }

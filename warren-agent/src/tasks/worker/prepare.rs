@@ -122,7 +122,7 @@ impl Worker {
                 policy => policy,
             },
         };
-        let mut said = Instant::now();
+        let mut last_report = Instant::now();
         let watch = |come: u64, all: u64| {
             let megabytes = |bytes: u64| bytes as f64 / 1e6;
             let message = match all {
@@ -130,8 +130,8 @@ impl Worker {
                 all => format!("pulling the image: {:.1} of {:.1} MB", megabytes(come), megabytes(all)),
             };
             // Limited, because each report is an entry of the managers' Raft log.
-            if all == 0 || said.elapsed() >= PULL_NEWS {
-                said = Instant::now();
+            if all == 0 || last_report.elapsed() >= PULL_NEWS {
+                last_report = Instant::now();
                 self.note(|status| status.message = message);
             }
         };

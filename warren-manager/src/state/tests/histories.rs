@@ -178,11 +178,11 @@ fn cluster_change() -> impl Strategy<Value = Change> {
     };
     let operator_id = id("o", 3);
     prop_oneof![
-        Just(Change::FoundCluster(Box::new(founded().cluster.map(|known| (*known).clone()).expect("founded")))),
+        Just(Change::CreateCluster(Box::new(founded().cluster.map(|known| (*known).clone()).expect("founded")))),
         (OLDEST_WRITTEN_SCHEMA..=SCHEMA).prop_map(Change::RaiseSchema),
         any::<bool>().prop_map(move |locked| Change::SetLock(locked.then(sealed))),
         id("authority", 2).prop_map(move |certificate| Change::BeginRotation(authority(certificate))),
-        any::<bool>().prop_map(|signs| Change::AdvanceRotation { signs }),
+        any::<bool>().prop_map(|signs| Change::AdvanceRotation { from: signs.into() }),
         (id("node n", 3), id("digest", 2)).prop_map(|(member, digest)| Change::Certify { member, digest }),
         (1u64..4).prop_map(|id| Change::AdmitManager(Manager {
             id,
@@ -221,7 +221,7 @@ fn as_the_api_has_it(state: &State, change: &Change) -> Change {
 /// Numbers the kinds of changes. A new kind has to be added here, and then to the strategies above.
 fn kind_of(change: &Change) -> usize {
     match change {
-        Change::FoundCluster(_) => 0,
+        Change::CreateCluster(_) => 0,
         Change::RaiseSchema(_) => 1,
         Change::SetLock(_) => 2,
         Change::BeginRotation(_) => 3,
