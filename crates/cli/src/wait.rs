@@ -37,7 +37,7 @@ pub(crate) struct WaitArguments {
     /// Timeout of --wait, in total: a number of seconds, or 90s, 5m
     #[arg(long, default_value = "60", value_name = "DURATION", requires = "wait", value_parser = parse::seconds)]
     pub(crate) timeout: u64,
-    /// How long a container without a health check must run to count as ready: a number of seconds, or 10s, 1m
+    /// How long a container without a health check must run before waiting succeeds: a number of seconds, or 10s, 1m
     #[arg(long, default_value = "5", env = "WARREN_STABLE_S", value_name = "DURATION", value_parser = parse::seconds)]
     pub(crate) stable: u64,
 }
@@ -356,7 +356,7 @@ pub(crate) struct Arguments {
     /// Timeout: a number of seconds, or 90s, 5m [default: no limit]
     #[arg(long, value_name = "DURATION", value_parser = parse::seconds)]
     timeout: Option<u64>,
-    /// How long a container without a health check must run to count as ready: a number of seconds, or 10s, 1m
+    /// How long a container without a health check must run before waiting succeeds: a number of seconds, or 10s, 1m
     #[arg(long, default_value = "5", env = "WARREN_STABLE_S", value_name = "DURATION", value_parser = parse::seconds)]
     stable: u64,
 }
