@@ -57,7 +57,7 @@ fn ingresses_route_hosts_and_paths_to_services() {
     let again = of_b.map(|word| if word == "other" { "again" } else { word });
     assert!(world.warren(&again).failed(2).contains("is already used by ingress \"other\""));
     let broken = world.warren(&["secret", "update", "site", &junk.display().to_string()]).failed(2);
-    assert!(broken.contains("it has the certificate of ingress site"), "{broken}");
+    assert!(broken.contains("used for the certificate of ingress site"), "{broken}");
     let https = |path: &str| {
         curl(&["--cacert", &certificate.display().to_string(), &format!("https://a.example{path}")]).stdout
     };

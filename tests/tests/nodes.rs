@@ -158,7 +158,7 @@ fn cordoned_nodes_and_label_constraints_restrict_scheduling() {
     for (wrong, why) in [
         (vec!["node", "label", "node-2", "nonsense"], "is neither NAME=VALUE nor NAME-"),
         (vec!["node", "label", "node-2", "-x=1"], "unexpected argument"),
-        (vec!["node", "label", "node-2", "a b=1"], "is not 1 to 128 of letters"),
+        (vec!["node", "label", "node-2", "a b=1"], "must be 1 to 128 letters"),
         (vec!["node", "label", "node-2", "agent/disk=fast"], "is reserved for labels that the agent sets"),
         (vec!["service", "create", "x", "--image", "x", "--constraint", "zone==eu"], "--constraint: is not"),
         (vec!["service", "create", "x", "--image", "x", "--lost-after", "25h"], "--lost-after: is not between"),

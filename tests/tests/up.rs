@@ -11,7 +11,7 @@ fn up_touches_nothing_that_is_not_its_own() {
     std::fs::create_dir(world.path("up")).expect("writable");
     std::fs::write(&precious, "kept").expect("writable");
     let refused = World::run(&mut world.up_command()).failed(1);
-    assert!(refused.contains("holds something else"), "{refused}");
+    assert!(refused.contains("contains unrelated files"), "{refused}");
     assert!(precious.exists());
     let _ = World::run(world.up_command().args(["--name", "../x"])).failed(1);
 

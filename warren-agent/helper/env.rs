@@ -35,7 +35,7 @@ fn main() -> ExitCode {
         }
         // The command runs as a user other than the container's.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-            eprintln!("secrets in the environment are left out: they are for the container's own user");
+            eprintln!("secret environment variables are left out: only the container's user may read them");
         }
         Err(error) => {
             eprintln!("{}: {error}", file.display());

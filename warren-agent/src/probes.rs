@@ -109,7 +109,7 @@ pub enum Error {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// Counts are in a format that this version does not support.
-    #[error("the counts have the unknown format {0}")]
+    #[error("the eBPF counters have unsupported format version {0}")]
     Form(u64),
     /// A map could not be read or written.
     #[error("accessing the BPF map {map}")]

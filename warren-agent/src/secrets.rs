@@ -295,7 +295,7 @@ impl Secrets {
             chown(&file, Some(uid), Some(gid))?;
             opened.write_all(&entries)
         };
-        write().map_err(io("writing the secrets that are variables".to_owned()))?;
+        write().map_err(io("writing the file of secret environment variables".to_owned()))?;
         Ok(Some(file))
     }
 

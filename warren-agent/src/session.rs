@@ -422,7 +422,7 @@ async fn look(supervisor: &mut Supervisor) {
 async fn follow_starts(containerd: Containerd, hints: mpsc::Sender<()>, is_own: impl Fn(&str) -> bool) {
     while !hints.is_closed() {
         if let Err(error) = runtime::watch_starts(&containerd, &hints, &is_own).await {
-            tracing::debug!(%error, "containerd's events are not followed");
+            tracing::debug!(%error, "could not watch containerd events");
         }
         tokio::time::sleep(MAX_BACKOFF).await;
     }

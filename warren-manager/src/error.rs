@@ -39,7 +39,7 @@ pub enum Error {
     #[error(transparent)]
     Pki(#[from] warren_pki::Error),
     /// The page token is invalid.
-    #[error("page_token: is not from this list")]
+    #[error("page_token: is invalid for this list request")]
     PageToken,
     /// The changes since this revision are no longer stored.
     #[error("changes since revision {0} are no longer known: list again and watch from there")]

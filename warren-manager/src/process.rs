@@ -439,7 +439,7 @@ fn note_socket(options: &Options) {
     let noted = fs::create_dir_all(&options.data_dir)
         .and_then(|()| fs::write(options.data_dir.join(SOCKET), socket.as_os_str().as_encoded_bytes()));
     if let Err(error) = noted {
-        tracing::debug!(%error, "where the socket is cannot be noted");
+        tracing::debug!(%error, "could not save the socket path in the data directory");
     }
 }
 

@@ -153,7 +153,7 @@ impl Store {
                     batches.push(left.to_vec());
                 }
                 Err(Error::Rejected(rejection)) => {
-                    tracing::debug!(%rejection, "a planned change is no longer wanted");
+                    tracing::debug!(%rejection, "planned change rejected; skipping");
                 }
                 Err(error) => return Err(error),
             }

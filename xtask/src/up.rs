@@ -63,7 +63,7 @@ impl Arguments {
         let directory = self.directory();
         let is_empty = fs::read_dir(&directory).map_or(true, |mut entries| entries.next().is_none());
         if !is_empty && !directory.join(MARKER).exists() {
-            bail!("{} holds something else: it would be removed in the end", directory.display());
+            bail!("{} contains unrelated files, which cleanup would delete", directory.display());
         }
         Ok(())
     }

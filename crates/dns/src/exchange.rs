@@ -90,7 +90,7 @@ impl Servers {
                         is_silent = true;
                         silent.push(*server);
                     }
-                    Err(error) => tracing::debug!(%server, %error, "a resolver cannot be asked"),
+                    Err(error) => tracing::debug!(%server, %error, "upstream DNS query failed"),
                 }
             }
             if !is_silent {
@@ -243,7 +243,7 @@ async fn by_tcp(server: SocketAddr, question: &Message, bytes: &[u8]) -> io::Res
     let mut buffer = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut buffer).await?;
     let answer = Message::from_vec(&buffer).map_err(io::Error::other)?;
-    if is_answer(&answer, question) { Ok(answer) } else { Err(io::Error::other("an answer to another question")) }
+    if is_answer(&answer, question) { Ok(answer) } else { Err(io::Error::other("mismatched DNS response")) }
 }
 
 #[cfg(test)]

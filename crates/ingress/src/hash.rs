@@ -43,7 +43,7 @@ impl Key {
     }
 }
 
-/// What requests have in common that the same container gets.
+/// Request attribute that is hashed to choose a container.
 #[derive(Debug)]
 pub(crate) enum HashKey {
     Client,

@@ -557,7 +557,7 @@ impl ServiceSpec {
     pub(super) fn into_proto(self, name: String, labels: BTreeMap<String, String>) -> Result<v1::ServiceSpec, Invalid> {
         let mode = match (self.mode, self.replicas) {
             (Some(ServiceMode::Global), Some(_)) => {
-                return Err(Invalid::new("spec.replicas", "a global service has none"));
+                return Err(Invalid::new("spec.replicas", "cannot be set for a global service"));
             }
             (Some(ServiceMode::Global), None) => Mode::Global(v1::Global {}),
             (_, replicas) => Mode::Replicated(v1::Replicated { replicas: replicas.unwrap_or(1) }),

@@ -58,7 +58,7 @@ impl Incoming {
         match self.over.as_mut().poll(cx) {
             Poll::Ready(()) => {
                 self.over = Box::pin(std::future::ready(()));
-                Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it has been open for long enough"))
+                Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the connection exceeded its maximum lifetime"))
             }
             Poll::Pending => Ok(()),
         }
@@ -89,7 +89,7 @@ impl AsyncRead for Incoming {
         if let (Some((budget, client)), Some(read)) = (&self.budget, read)
             && !matches!(budget.check_key_n(client, read), Ok(Ok(())))
         {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "it has sent too much")));
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "byte rate limit exceeded")));
         }
         polled
     }
@@ -173,7 +173,7 @@ pub fn incoming(listener: TcpListener, credentials: Credentials) -> ReceiverStre
             tokio::spawn(async move {
                 let greeted = tokio::select! {
                     greeted = tokio::time::timeout(HANDSHAKE_TIMEOUT, greet(stream, address, &credentials, &known)) => greeted,
-                    () = turn.given_up() => Ok(Err(io::Error::other("it made room for others"))),
+                    () = turn.given_up() => Ok(Err(io::Error::other("evicted: too many pending TLS handshakes"))),
                 };
                 drop(turn);
                 match greeted {
@@ -204,7 +204,7 @@ async fn greet(
     stream.set_nodelay(true)?;
     // Otherwise the connections of a failed machine would stay open forever.
     SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE))?;
-    let config = credentials.server().ok_or_else(|| io::Error::other("only managers are called"))?;
+    let config = credentials.server().ok_or_else(|| io::Error::other("only managers accept TLS connections"))?;
     let stream = TlsAcceptor::from(config).accept(stream).await?;
     let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let Some((identity, _, not_after)) = shown.map(|own| tls::read(own)).transpose().map_err(io::Error::other)? else {

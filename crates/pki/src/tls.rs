@@ -147,7 +147,7 @@ pub(crate) fn read(certificate: &[u8]) -> Result<(Identity, i64, i64), Error> {
     let cluster = one(Box::new(subject.iter_organization())).ok_or_else(|| unusable("it names no cluster"))?;
     let role =
         one(Box::new(subject.iter_organizational_unit())).ok_or_else(|| unusable("it names no role"))?.parse()?;
-    let id = one(Box::new(subject.iter_common_name())).ok_or_else(|| unusable("it names no one"))?;
+    let id = one(Box::new(subject.iter_common_name())).ok_or_else(|| unusable("it has no common name (CN)"))?;
     let validity = certificate.validity();
     Ok((Identity { cluster, role, id }, validity.not_before.timestamp(), validity.not_after.timestamp()))
 }

@@ -174,7 +174,7 @@ impl Node {
         let Opened { log, snapshots, sync } = opened.map_err(storage_error)?;
         let (log, snapshots) = (LogStore::new(log, Arc::clone(&observer)), SnapshotStore::new(snapshots));
         let failure = log.failure();
-        tracing::debug!(sync_ms = sync.as_secs_f64() * 1e3, "the disk's time to make a write durable");
+        tracing::debug!(sync_ms = sync.as_secs_f64() * 1e3, "measured fsync latency");
         let config = options.raft(sync).map_err(|error| Error::Stopped(error.to_string()))?;
         let full = Arc::new(Notify::new());
         let limit = LogLimit::new(options.snapshot_after_bytes, Arc::clone(&full));

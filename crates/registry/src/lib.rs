@@ -375,7 +375,7 @@ impl Repository {
                 Ok((stream, offset)) => return Ok(Blob { stream, offset }),
                 // The next attempt continues after the data received so far.
                 Err(why @ Failure::Unavailable(_)) => return Err(self.failed(why)),
-                Err(why) => tracing::debug!(digest, ?why, "the registry gives no part of a blob; asking for the whole"),
+                Err(why) => tracing::debug!(digest, ?why, "range request failed; downloading the whole blob"),
             }
         }
         let whole = self.client.blob(repository, digest, 0).await;

@@ -48,7 +48,7 @@ pub enum Value {
 /// Logged for a sample of a metric that this process does not emit. The coverage test searches for it.
 const NOT_IN_TABLE: &str = "a sample is not in the table of metrics";
 /// Logged for a metric without samples. The coverage test searches for it.
-const ASSUMED_ZERO: &str = "nobody has a sample yet: shown as zero";
+const ASSUMED_ZERO: &str = "metric has no samples yet: shown as zero";
 
 /// Merges the SDK's metrics with the sources' series into one family per metric of the table, sorted by name. Includes
 /// metrics without samples, so that a new endpoint shows everything that its process may emit.

@@ -65,7 +65,7 @@ impl Network {
                 // The next agent process has no record of recently released addresses, so it continues after
                 // this position.
                 if let Err(error) = fs::write(self.next_file(), pool.next().to_string()) {
-                    tracing::debug!(%error, "which address comes next could not be noted");
+                    tracing::debug!(%error, "could not save the next container IP address");
                 }
                 changing.owners.insert(container.to_owned(), addresses.clone());
                 Ok(Ok(addresses))

@@ -50,7 +50,7 @@ pub(super) async fn watch(changed: Arc<Notify>, shutdown: CancellationToken) {
 async fn again(protocol: isize, groups: &[u32], changed: &Notify) {
     loop {
         if let Err(error) = follow(protocol, groups, changed).await {
-            tracing::debug!(%error, "the kernel's notifications cannot be followed; trying again");
+            tracing::debug!(%error, "netlink watch failed; retrying");
         }
         tokio::time::sleep(RETRY).await;
     }

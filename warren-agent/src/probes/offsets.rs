@@ -54,7 +54,7 @@ impl Kernel {
             sock_v6_rcv_saddr: btf.offset("sock_common", "skc_v6_rcv_saddr").unwrap_or(0),
         };
         if btf.offset("cgroup", "self")? != 0 {
-            return Err(Error::Btf("struct cgroup does not begin with its self".to_owned()));
+            return Err(Error::Btf("field `self` of struct cgroup is not at offset 0".to_owned()));
         }
         if btf.offset("sock", "__sk_common")? != 0 {
             return Err(Error::Btf("struct sock does not begin with its sock_common".to_owned()));

@@ -183,7 +183,7 @@ impl Containerd {
     pub(super) async fn end_lease(self) {
         if let Err(error) = self.delete_lease(false).await {
             // It expires by itself.
-            tracing::debug!(%error, "a lease could not be ended");
+            tracing::debug!(%error, "could not delete a containerd lease");
         }
     }
 

@@ -295,7 +295,7 @@ impl Containerd {
             match self.usage(key).await {
                 Ok(taken) if taken > left => return Error::image_too_large(&image.name, self.max_image()),
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "how large a layer has become is not known"),
+                Err(error) => tracing::debug!(%error, "could not measure the unpacked size of a layer"),
             }
             pause = POLL_INTERVAL.max(began.elapsed() * 10);
         }

@@ -268,7 +268,7 @@ impl Images {
         if image.labels.get(LAST_USED).is_some_and(is_old)
             && let Err(error) = self.note_use(&image.name).await
         {
-            tracing::debug!(%error, "could not note the use of an image");
+            tracing::debug!(%error, "could not update an image's last-used label");
         }
     }
 
@@ -295,7 +295,7 @@ impl Images {
         let mut tick = tokio::time::interval(COLLECT.min(unused / 2).max(POLL_INTERVAL));
         while shutdown.run_until_cancelled(tick.tick()).await.is_some() {
             if let Err(error) = self.collect_once(unused).await {
-                tracing::debug!(%error, "unused images could not be looked for");
+                tracing::debug!(%error, "image garbage collection failed");
             }
         }
     }

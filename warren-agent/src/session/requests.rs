@@ -45,7 +45,7 @@ impl Requests {
         tokio::spawn(async move {
             match manager.connect().await {
                 Ok(channel) => call(DispatcherClient::new(channel)).await,
-                Err(error) => tracing::debug!(%error, "no connection for an answer"),
+                Err(error) => tracing::debug!(%error, "could not connect to the manager to answer its request"),
             }
         });
     }

@@ -80,7 +80,7 @@ impl Cache {
     /// Marks a container for removal, in case the agent restarts before it is removed.
     pub fn mark_removed(&self, id: &str) {
         if let Err(error) = fs::write(self.mark(id), "") {
-            tracing::warn!(container = id, %error, "cannot note that a container is to be removed");
+            tracing::warn!(container = id, %error, "could not save a container's removal marker");
         }
     }
 

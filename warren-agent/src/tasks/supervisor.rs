@@ -88,7 +88,7 @@ impl std::fmt::Debug for Supervisor {
 
 /// A message does not follow the previous one: the session must be opened again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("assignments apply to {applies_to}, this agent is at {at:?}")]
+#[error("assignments are out of sequence: the update is for set {applies_to}, this agent has set {at:?}")]
 pub struct OutOfSequence {
     applies_to: u64,
     at: Option<u64>,

@@ -247,7 +247,7 @@ impl Issuer {
                     let [start, end] = [window.start, window.end].map(|at| renewal::time(at.unix_timestamp()));
                     suggestions.record(&id, &(start..end), retry_after, now);
                     if let Some(explanation) = info.explanation_url {
-                        tracing::info!(certificate = id, explanation, "ACME server explains when to renew");
+                        tracing::info!(certificate = id, explanation, "ACME server suggested a renewal window");
                     }
                 }
                 // It answers no such request, or none at all.

@@ -202,7 +202,7 @@ impl cluster_server::Cluster for ClusterApi {
     ) -> Result<Response<v1::RequestCertificateResponse>, Status> {
         let caller = caller(&request)?;
         let role = caller.role.filter(|_| !caller.is_root());
-        let role = role.ok_or_else(|| Status::permission_denied("root at a socket has no certificate"))?;
+        let role = role.ok_or_else(|| Status::permission_denied("Unix socket callers have no certificate to renew"))?;
         let state = self.0.store.read().await.map_err(super::status)?;
         let request = request.into_inner();
         let Signed { certificate, authorities } = self.sign(&state, &request.certificate_request, role, &caller.id)?;

@@ -22,9 +22,7 @@ pub(super) struct Exec(pub(super) Context, pub(super) Relay);
 fn check(start: &v1::ExecStart) -> Result<(), Invalid> {
     if !start.signal.is_empty() {
         return match warren_spec::signal(&start.signal) {
-            _ if !start.command.is_empty() => {
-                Err(Invalid::new("start.signal", "is for the container, and not for a command"))
-            }
+            _ if !start.command.is_empty() => Err(Invalid::new("start.signal", "cannot be combined with a command")),
             Some(_) => Ok(()),
             None => {
                 let why = format!("{:?} is not a signal: use a name like TERM or SIGTERM, or a number", start.signal);

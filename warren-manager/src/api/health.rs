@@ -157,7 +157,7 @@ fn services(state: &State, now: Timestamp, health: impl Fn(&NodeId) -> Health) -
             troubles
                 .push(format!("{name}: a container restarted after {failures} failure{plural} and is not stable yet"));
         } else if slots.values().any(fails) {
-            troubles.push(format!("the update of {} fails, and its old containers serve{why}", service.spec.name));
+            troubles.push(format!("rollout of {} is failing; old containers still serve{why}", service.spec.name));
         } else {
             whole += 1;
         }

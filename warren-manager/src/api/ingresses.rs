@@ -166,7 +166,7 @@ impl Ingresses {
         let certificate = state.certificate_named(name);
         if tls.auto_issue {
             if certificate.is_some() {
-                let why = format!("{name:?} is a certificate of its own: turn off automatic issuance to use it");
+                let why = format!("{name:?} is an existing certificate: turn off automatic issuance to use it");
                 return Err(Invalid::new(FIELD, why).into());
             }
             return Ok(());

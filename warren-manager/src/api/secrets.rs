@@ -119,18 +119,18 @@ impl Secrets {
                 check_variable(&mount.env, &known.name, data).map_err(|why| {
                     Invalid::new(
                         "data",
-                        format!("{why}: it is variable {} of service {}", mount.env, service.spec.name),
+                        format!("{why} (used as variable {} by service {})", mount.env, service.spec.name),
                     )
                 })?;
             }
         }
         if state.certificate(&known.id.as_str().into()).is_some() {
             let checked = Certificate::read(data).map(drop);
-            checked.map_err(|error| Invalid::new("data", format!("{error}: it is certificate {}", known.name)))?;
+            checked.map_err(|error| Invalid::new("data", format!("{error} (used by certificate {})", known.name)))?;
         }
         for Ingress { spec, .. } in state.ingresses().map(Arc::as_ref).filter(|_| known.kind == SecretKind::Secret) {
             let invalid = |why: String, what: &str| {
-                Invalid::new("data", format!("{why}: it has the {what} of ingress {}", spec.name))
+                Invalid::new("data", format!("{why} (used for the {what} of ingress {})", spec.name))
             };
             if spec.tls.as_ref().is_some_and(|tls| tls.secret_name == known.name) {
                 Certificate::read(data).map_err(|error| invalid(error.to_string(), "certificate"))?;

@@ -169,7 +169,7 @@ impl Services {
         let hostname = &spec.container.hostname;
         let is_new = !hostname.is_empty() && before.is_none_or(|before| before.container.hostname != *hostname);
         if is_new && *hostname != spec.name && state.service_named(hostname).is_some() {
-            let why = format!("{hostname:?} is another service, which the containers could not reach");
+            let why = format!("{hostname:?} would shadow the DNS name of another service: choose another hostname");
             return Err(validate::Invalid::new("spec.container.hostname", why).into());
         }
         if is_new

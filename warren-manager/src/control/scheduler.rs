@@ -99,7 +99,7 @@ impl Refusal {
 
     fn words(self, revision: &Revision) -> String {
         let words = match self {
-            Self::Pinned => "not the node of this container",
+            Self::Pinned => "not the node this container is pinned to",
             Self::Down => "without heartbeat",
             Self::Unsteady => "went down too often lately",
             Self::NotReady => "not ready",

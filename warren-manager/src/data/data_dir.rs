@@ -123,7 +123,7 @@ pub(crate) fn check_owner(directory: &Path, id: u64, credentials: &Credentials) 
     if (owner.role, owner.id.as_str()) == (Role::Manager, id.to_string().as_str()) {
         return Ok(());
     }
-    let why = format!("it says manager {id}, and the certificate in {IDENTITY} beside it is of {owner}");
+    let why = format!("it names manager {id}, but the certificate in {IDENTITY} belongs to {owner}");
     Err(Error::Damaged { path: directory.join(FILE), why })
 }
 

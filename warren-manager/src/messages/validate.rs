@@ -317,7 +317,7 @@ fn label_name(field: impl Into<Cow<'static, str>>, name: &str) -> Result<(), Inv
     let whole = (1..=MAX_LABEL).contains(&name.len()) && name.chars().all(plain);
     if !whole || !name.starts_with(framed) || !name.ends_with(framed) {
         let why =
-            format!("is not 1 to {MAX_LABEL} of letters, digits, '.', '_', '-' and '/', framed by letters or digits");
+            format!("must be 1 to {MAX_LABEL} letters, digits, '.', '_', '-' or '/', and alphanumeric at both ends");
         return invalid(field, format!("{name:?} {why}"));
     }
     Ok(())

@@ -92,7 +92,7 @@ impl Decode for WalVote {
         match u8::decode(&mut from)? {
             0 => Ok(Self(Vote::new(term, node))),
             1 => Ok(Self(Vote::new_committed(term, node))),
-            _ => Err(invalid("a vote is neither committed nor not")),
+            _ => Err(invalid("invalid committed flag in the stored Raft vote")),
         }
     }
 }

@@ -163,7 +163,7 @@ async fn texts(server: SocketAddr, name: &str) -> io::Result<Vec<Vec<u8>>> {
     let length = socket.recv(&mut buffer).await?;
     let answer = Message::from_vec(&buffer[..length]).map_err(io::Error::other)?;
     if answer.metadata.id != question.metadata.id {
-        return Err(io::Error::other("an answer to another question"));
+        return Err(io::Error::other("mismatched DNS response"));
     }
     // A record can consist of several strings.
     let texts = answer.answers.iter().filter_map(|record| match &record.data {

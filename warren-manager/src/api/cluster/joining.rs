@@ -21,7 +21,7 @@ pub(super) fn token_role(role: v1::Role) -> Result<TokenRole, Invalid> {
     match role {
         v1::Role::Manager => Ok(TokenRole::Manager),
         v1::Role::Worker => Ok(TokenRole::Worker),
-        v1::Role::Admin => Err(Invalid::new("role", "is not for machines: CreateOperator invites operators")),
+        v1::Role::Admin => Err(Invalid::new("role", "must be manager or worker; use CreateOperator for operators")),
         v1::Role::Unspecified => Err(Invalid::new("role", "is not given")),
     }
 }
@@ -88,7 +88,7 @@ impl ClusterApi {
                 other => return other.map(|()| admitted).map_err(Error::from),
             }
         }
-        Err(Error::Precondition("too many join at the same time; try again".to_owned()))
+        Err(Error::Precondition("too many concurrent join requests; try again".to_owned()))
     }
 
     pub(super) async fn join(&self, request: v1::JoinClusterRequest) -> Result<v1::JoinClusterResponse, Error> {

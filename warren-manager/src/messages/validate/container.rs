@@ -160,14 +160,14 @@ fn words(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
             return invalid(format!("{field}[{i}]"), format!("is longer than {LONGEST} bytes"));
         }
         if let Some(i) = words.iter().position(|word| word.contains('\0')) {
-            return invalid(format!("{field}[{i}]"), "has a NUL byte, which ends a text");
+            return invalid(format!("{field}[{i}]"), "has a NUL byte, which is not allowed");
         }
     }
     if spec.env.len() > MAX_VARIABLES {
         return invalid("spec.container.env", format!("has more than {MAX_VARIABLES} variables"));
     }
     if let Some((name, _)) = spec.env.iter().find(|(_, value)| value.contains('\0')) {
-        return invalid("spec.container.env", format!("the value of {name:?} has a NUL byte, which ends a text"));
+        return invalid("spec.container.env", format!("the value of {name:?} has a NUL byte, which is not allowed"));
     }
     for key in spec.env.keys() {
         if !variable(key) {
@@ -247,7 +247,7 @@ fn devices(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
         }
         let permissions: BTreeSet<char> = device.permissions.chars().collect();
         if permissions.len() != device.permissions.len() || !permissions.iter().all(|c| "rwm".contains(*c)) {
-            return invalid(field("permissions"), format!("{:?} is not some of \"rwm\"", device.permissions));
+            return invalid(field("permissions"), format!("{:?} may have r, w and m, once each", device.permissions));
         }
     }
     Ok(())
