@@ -68,7 +68,7 @@ impl Certificates {
 
     fn shown_now(&self, name: &str) -> Result<v1::TlsCertificate, Error> {
         let state = self.0.store.view();
-        Ok(self.shown(&*lookup::certificate(&state, name)?, &state))
+        Ok(self.shown(&*lookup::find::<TlsCertificate>(&state, name)?, &state))
     }
 
     /// Returns the secret with an uploaded certificate, which is not stored yet; `None` if the stored one is the same.
@@ -166,7 +166,7 @@ impl Certificates {
         let v1::UpdateTlsCertificateRequest { certificate, spec, version, request_id } = request;
         validate::request_id(&request_id)?;
         let state = self.0.store.read().await?;
-        let known = lookup::certificate(&state, &certificate)?;
+        let known = lookup::find::<TlsCertificate>(&state, &certificate)?;
         if !state.is_applied(&request_id) {
             let expected = Expected::Version(if version == 0 { known.version } else { version });
             if let Some(change) = self.change(&state, spec, Some(&known), expected)? {
@@ -184,7 +184,8 @@ impl Certificates {
         if state.is_applied(&request_id) {
             return Ok(());
         }
-        let changes = vec![Change::DeleteCertificate { id: lookup::certificate(&state, &certificate)?.id.clone() }];
+        let changes =
+            vec![Change::DeleteCertificate { id: lookup::find::<TlsCertificate>(&state, &certificate)?.id.clone() }];
         self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
         Ok(())
     }
@@ -213,7 +214,7 @@ impl certificates_server::Certificates for Certificates {
         request: Request<v1::GetTlsCertificateRequest>,
     ) -> Result<Response<v1::GetTlsCertificateResponse>, Status> {
         let state = self.0.store.read().await.map_err(super::status)?;
-        let certificate = lookup::certificate(&state, &request.into_inner().certificate)?;
+        let certificate = lookup::find::<TlsCertificate>(&state, &request.into_inner().certificate)?;
         Ok(Response::new(v1::GetTlsCertificateResponse { certificate: Some(self.shown(&certificate, &state)) }))
     }
 

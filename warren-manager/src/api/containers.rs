@@ -13,7 +13,7 @@ use crate::{
     control::reconciler,
     ids::ServiceId,
     messages::convert,
-    state::{Container, ContainerChange, State},
+    state::{Container, ContainerChange, Service, State},
 };
 
 #[derive(Clone, Debug)]
@@ -33,7 +33,9 @@ impl Containers {
         let mut containers: Vec<_> = match (request.service.as_str(), request.node.as_str()) {
             ("", "") => state.containers().map(Arc::clone).collect(),
             ("", node) => state.containers_on(&lookup::node(&state, node)?.id).map(Arc::clone).collect(),
-            (service, _) => state.containers_of(&lookup::service(&state, service)?.id).map(Arc::clone).collect(),
+            (service, _) => {
+                state.containers_of(&lookup::find::<Service>(&state, service)?.id).map(Arc::clone).collect()
+            }
         };
         if !request.service.is_empty() && !request.node.is_empty() {
             let node = lookup::node(&state, &request.node)?;
@@ -104,7 +106,7 @@ impl containers_server::Containers for Containers {
         let state = self.0.store.read().await.map_err(super::status)?;
         let service = match request.service.as_str() {
             "" => None,
-            name => Some(lookup::service(&state, name)?.id.clone()),
+            name => Some(lookup::find::<Service>(&state, name)?.id.clone()),
         };
         let (sender, receiver) = mpsc::channel(QUEUE);
         let mut revision = request.since_revision;

@@ -58,7 +58,7 @@ impl Ingresses {
 
     fn shown_now(&self, name: &str) -> Result<v1::Ingress, Error> {
         let state = self.0.store.view();
-        Ok(self.shown(&*lookup::ingress(&state, name)?, &state))
+        Ok(self.shown(&*lookup::find::<Ingress>(&state, name)?, &state))
     }
 
     /// Checks that all managers support the spec, that no other ingress has one of its rules, that its services exist,
@@ -234,7 +234,7 @@ impl Ingresses {
         if state.is_applied(&request.request_id) {
             return self.shown_now(&spec.name);
         }
-        let known = lookup::ingress(&state, &request.ingress)?;
+        let known = lookup::find::<Ingress>(&state, &request.ingress)?;
         self.check(&state, &spec, Some(&known.spec))?;
         if known.spec == spec {
             return Ok(self.shown(&known, &state));
@@ -250,7 +250,7 @@ impl Ingresses {
         if state.is_applied(&request.request_id) {
             return Ok(());
         }
-        let changes = vec![Change::DeleteIngress { id: lookup::ingress(&state, &request.ingress)?.id.clone() }];
+        let changes = vec![Change::DeleteIngress { id: lookup::find::<Ingress>(&state, &request.ingress)?.id.clone() }];
         let request_id = request.request_id;
         self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
         Ok(())
@@ -280,7 +280,7 @@ impl ingresses_server::Ingresses for Ingresses {
         request: Request<v1::GetIngressRequest>,
     ) -> Result<Response<v1::GetIngressResponse>, Status> {
         let state = self.0.store.read().await.map_err(super::status)?;
-        let ingress = lookup::ingress(&state, &request.into_inner().ingress)?;
+        let ingress = lookup::find::<Ingress>(&state, &request.into_inner().ingress)?;
         Ok(Response::new(v1::GetIngressResponse { ingress: Some(self.shown(&ingress, &state)) }))
     }
 

@@ -289,7 +289,7 @@ impl logs_server::Logs for Logs {
                 }
                 Err(error) => return Err(error.into()),
             },
-            (service, _) => Whose::Service(lookup::service(&state, service)?.id.clone()),
+            (service, _) => Whose::Service(lookup::find::<Service>(&state, service)?.id.clone()),
         };
         tokio::spawn(self.clone().run(whose, request, sender));
         Ok(responses)

@@ -1,16 +1,22 @@
 //! Finds objects by name, id, or a unique prefix of an id.
 
-use std::sync::Arc;
+use std::{borrow::Borrow, sync::Arc};
 
 use super::Error;
 use crate::ids::NodeId;
-use crate::state::{
-    Container, ContainerState, Desired, Ingress, Node, Operator, Secret, Service, State, TlsCertificate, Volume,
-    kind_name,
-};
+use crate::state::{Container, ContainerState, Desired, Node, Record, Secret, State, kind_name};
 use warren_proto::v1;
 
-fn unique<'a, T: 'a>(
+/// Returns the object whose id is `name` or, if there is only one, begins with it.
+fn unique<'a, R: Record<Id: AsRef<str>> + 'a>(
+    kind: &'static str,
+    name: &str,
+    candidates: impl Iterator<Item = &'a Arc<R>>,
+) -> Result<Arc<R>, Error> {
+    by_prefix(kind, name, candidates.map(|record| (record.id().as_ref(), record)))
+}
+
+fn by_prefix<'a, T: 'a>(
     kind: &'static str,
     name: &str,
     candidates: impl Iterator<Item = (&'a str, &'a Arc<T>)>,
@@ -29,50 +35,19 @@ fn unique<'a, T: 'a>(
     found.cloned().ok_or_else(|| Error::NotFound { kind, name: name.to_owned() })
 }
 
-pub(super) fn service(state: &State, name: &str) -> Result<Arc<Service>, Error> {
-    match state.service_named(name) {
-        Some(service) => Ok(Arc::clone(service)),
-        None => unique("service", name, state.services().map(|service| (service.id.as_str(), service))),
-    }
+/// Finds an object of any kind whose name is unique in its table: `find::<Volume>(&state, "data")`.
+pub(super) fn find<R>(state: &State, name: &str) -> Result<Arc<R>, Error>
+where
+    R: Record<Id: AsRef<str>, Name: Borrow<str>>,
+{
+    let table = R::table(state);
+    table.named(name).map_or_else(|| unique(R::KIND, name, table.values()), |record| Ok(Arc::clone(record)))
 }
 
 pub(super) fn secret(state: &State, kind: v1::SecretKind, name: &str) -> Result<Arc<Secret>, Error> {
     match state.secret_named(kind, name) {
         Some(secret) => Ok(Arc::clone(secret)),
-        None => {
-            let of_kind = state.secrets().filter(|secret| secret.kind == kind);
-            unique(kind_name(kind), name, of_kind.map(|secret| (secret.id.as_str(), secret)))
-        }
-    }
-}
-
-pub(super) fn volume(state: &State, name: &str) -> Result<Arc<Volume>, Error> {
-    match state.volume_named(name) {
-        Some(volume) => Ok(Arc::clone(volume)),
-        None => unique("volume", name, state.volumes().map(|volume| (volume.id.as_str(), volume))),
-    }
-}
-
-pub(super) fn ingress(state: &State, name: &str) -> Result<Arc<Ingress>, Error> {
-    match state.ingress_named(name) {
-        Some(ingress) => Ok(Arc::clone(ingress)),
-        None => unique("ingress", name, state.ingresses().map(|ingress| (ingress.id.as_str(), ingress))),
-    }
-}
-
-pub(super) fn certificate(state: &State, name: &str) -> Result<Arc<TlsCertificate>, Error> {
-    match state.certificate_named(name) {
-        Some(certificate) => Ok(Arc::clone(certificate)),
-        None => {
-            unique("certificate", name, state.certificates().map(|certificate| (certificate.id.as_str(), certificate)))
-        }
-    }
-}
-
-pub(super) fn operator(state: &State, name: &str) -> Result<Arc<Operator>, Error> {
-    match state.operator_named(name) {
-        Some(operator) => Ok(Arc::clone(operator)),
-        None => unique("operator", name, state.operators().map(|operator| (operator.id.as_str(), operator))),
+        None => unique(kind_name(kind), name, state.secrets().filter(|secret| secret.kind == kind)),
     }
 }
 
@@ -92,7 +67,7 @@ pub(super) fn container(state: &State, name: &str) -> Result<Arc<Container>, Err
             return Ok(Arc::clone(latest));
         }
     }
-    unique("container", name, state.containers().map(|container| (container.id.as_str(), container)))
+    by_prefix("container", name, state.containers().map(|container| (container.id.as_str(), container)))
 }
 
 pub(super) fn node(state: &State, name: &str) -> Result<Arc<Node>, Error> {
@@ -104,6 +79,6 @@ pub(super) fn node(state: &State, name: &str) -> Result<Arc<Node>, Error> {
     match (named.next(), named.next()) {
         (Some(node), None) => Ok(Arc::clone(node)),
         (Some(_), Some(_)) => Err(Error::Ambiguous { kind: "node", name: name.to_owned() }),
-        _ => unique("node", name, state.nodes().map(|node| (node.id.as_str(), node))),
+        _ => unique("node", name, state.nodes()),
     }
 }

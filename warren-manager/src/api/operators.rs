@@ -51,7 +51,7 @@ impl Operators {
     }
 
     async fn delete(&self, name: &str) -> Result<(), Error> {
-        let id = lookup::operator(&self.0.store.read().await?, name)?.id.clone();
+        let id = lookup::find::<Operator>(&self.0.store.read().await?, name)?.id.clone();
         self.change(vec![Change::DeleteOperator { id }]).await
     }
 

@@ -251,7 +251,7 @@ impl Services {
     /// Returns the current state of a service.
     fn shown(&self, name: &str) -> Result<v1::Service, Error> {
         let state = self.0.store.view();
-        Ok(self.wire(&*lookup::service(&state, name)?, &state))
+        Ok(self.wire(&*lookup::find::<Service>(&state, name)?, &state))
     }
 
     async fn create(&self, request: v1::CreateServiceRequest) -> Result<v1::Service, Error> {
@@ -275,7 +275,7 @@ impl Services {
             // The request was repeated because the response was lost. A renamed service is not found by its old name.
             return self.shown(&spec.name).or_else(|_| self.shown(&request.service));
         }
-        let known = lookup::service(&state, &request.service)?;
+        let known = lookup::find::<Service>(&state, &request.service)?;
         self.check(&state, &spec, Some(&known.spec))?;
         // A restart resolves the tag again.
         let spec = self.pinned(spec, Some(&known.spec).filter(|_| !request.restart)).await?;
@@ -473,7 +473,7 @@ impl Services {
         if state.is_applied(&request.request_id) {
             return Ok(());
         }
-        let known = lookup::service(&state, &request.service)?;
+        let known = lookup::find::<Service>(&state, &request.service)?;
         let change = Change::DeleteService { id: known.id.clone(), expected: Expected::Any, ports_stay: true };
         self.write(request.request_id, change).await
     }

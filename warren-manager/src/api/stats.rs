@@ -12,7 +12,7 @@ use crate::{
     agents::Relay,
     ids::{ContainerId, NodeId, ServiceId},
     messages::{convert, validate::Invalid},
-    state::State,
+    state::{Service, State},
 };
 
 #[derive(Clone, Debug)]
@@ -38,7 +38,7 @@ impl Filter {
     fn new(state: &State, request: &v1::StreamStatsRequest) -> Result<Self, Error> {
         let mut filter = Self::default();
         if !request.service.is_empty() {
-            filter.service = Some(lookup::service(state, &request.service)?.id.clone());
+            filter.service = Some(lookup::find::<Service>(state, &request.service)?.id.clone());
         }
         if !request.container.is_empty() {
             let container = lookup::container(state, &request.container)?;

@@ -124,7 +124,7 @@ impl Volumes {
         let changes = vec![Change::CreateVolume(Box::new(volume))];
         self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
         let state = self.0.store.view();
-        Ok(shown(&*lookup::volume(&state, &name)?, &state))
+        Ok(shown(&*lookup::find::<Volume>(&state, &name)?, &state))
     }
 
     async fn delete(&self, request: v1::DeleteVolumeRequest) -> Result<(), Error> {
@@ -133,7 +133,7 @@ impl Volumes {
         if state.is_applied(&request.request_id) {
             return Ok(());
         }
-        let known = lookup::volume(&state, &request.volume)?;
+        let known = lookup::find::<Volume>(&state, &request.volume)?;
         let changes = vec![Change::DeleteVolume { id: known.id.clone(), force: request.force }];
         self.0
             .store
@@ -158,7 +158,7 @@ impl volumes_server::Volumes for Volumes {
         request: Request<v1::GetVolumeByNameRequest>,
     ) -> Result<Response<v1::GetVolumeByNameResponse>, Status> {
         let state = self.0.store.read().await.map_err(super::status)?;
-        let volume = lookup::volume(&state, &request.into_inner().volume)?;
+        let volume = lookup::find::<Volume>(&state, &request.into_inner().volume)?;
         Ok(Response::new(v1::GetVolumeByNameResponse { volume: Some(shown(&volume, &state)) }))
     }
 

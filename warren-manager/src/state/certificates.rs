@@ -8,7 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::SecretKind;
 
-use super::{Expected, Record, Rejection, Secret, State, events::EventDraft};
+use super::{Expected, Record, Rejection, Secret, State, Table, events::EventDraft};
 use crate::{
     clock::Timestamp,
     ids::{CertificateId, SecretId},
@@ -70,6 +70,10 @@ impl Record for TlsCertificate {
     type Id = CertificateId;
     type Name = String;
     const KIND: &'static str = "certificate";
+
+    fn table(state: &State) -> &Table<Self> {
+        &state.certificates
+    }
 
     fn id(&self) -> &CertificateId {
         &self.id

@@ -7,7 +7,7 @@ use warren_proto::v1;
 
 use super::{
     BALANCING, Certification, Expected, INGRESS_CONDITIONS, INGRESS_PAUSES, INGRESS_POLICIES, INGRESSES,
-    KEPT_CERTIFICATIONS, Record, Rejection, State, events::EventDraft,
+    KEPT_CERTIFICATIONS, Record, Rejection, State, Table, events::EventDraft,
 };
 use crate::{clock::Timestamp, ids::IngressId};
 
@@ -34,6 +34,10 @@ impl Record for Ingress {
     type Id = IngressId;
     type Name = String;
     const KIND: &'static str = "ingress";
+
+    fn table(state: &State) -> &Table<Self> {
+        &state.ingresses
+    }
 
     fn id(&self) -> &IngressId {
         &self.id

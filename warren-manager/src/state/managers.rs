@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Record, Rejection, State, events::EventDraft};
+use super::{Record, Rejection, State, Table, events::EventDraft};
 use crate::clock::Timestamp;
 
 /// A member of the Raft group, or a manager that is joining it.
@@ -29,6 +29,10 @@ impl Record for Manager {
     type Id = u64;
     type Name = String;
     const KIND: &'static str = "manager";
+
+    fn table(state: &State) -> &Table<Self> {
+        &state.managers
+    }
 
     fn id(&self) -> &u64 {
         &self.id
@@ -78,6 +82,10 @@ impl Record for JoinToken {
     type Id = String;
     type Name = String;
     const KIND: &'static str = "token";
+
+    fn table(state: &State) -> &Table<Self> {
+        &state.tokens
+    }
 
     fn id(&self) -> &String {
         &self.hash

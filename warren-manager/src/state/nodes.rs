@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use super::{Amounts, OLDEST_WRITTEN_SCHEMA, Record, Rejection, State, events::EventDraft};
+use super::{Amounts, OLDEST_WRITTEN_SCHEMA, Record, Rejection, State, Table, events::EventDraft};
 use crate::{clock::Timestamp, ids::NodeId};
 
 /// A machine with an agent.
@@ -33,6 +33,10 @@ impl Record for Node {
     type Id = NodeId;
     type Name = String;
     const KIND: &'static str = "node";
+
+    fn table(state: &State) -> &Table<Self> {
+        &state.nodes
+    }
 
     fn id(&self) -> &NodeId {
         &self.id

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Record, Rejection, State, events::EventDraft};
+use super::{Record, Rejection, State, Table, events::EventDraft};
 use crate::{clock::Timestamp, ids::OperatorId};
 
 /// A person or program that uses the cluster from another machine.
@@ -24,6 +24,10 @@ impl Record for Operator {
     type Id = OperatorId;
     type Name = String;
     const KIND: &'static str = "operator";
+
+    fn table(state: &State) -> &Table<Self> {
+        &state.operators
+    }
 
     fn id(&self) -> &OperatorId {
         &self.id

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
 
-use super::{Expected, OLDEST_WRITTEN_SCHEMA, Record, Rejection, Sealed, State, events::EventDraft};
+use super::{Expected, OLDEST_WRITTEN_SCHEMA, Record, Rejection, Sealed, State, Table, events::EventDraft};
 use crate::{clock::Timestamp, ids::SecretId};
 
 /// A secret or config: a small file or environment variable for containers.
@@ -37,6 +37,10 @@ impl Record for Secret {
     type Id = SecretId;
     type Name = (bool, String);
     const KIND: &'static str = "secret";
+
+    fn table(state: &State) -> &Table<Self> {
+        &state.secrets
+    }
 
     fn id(&self) -> &SecretId {
         &self.id

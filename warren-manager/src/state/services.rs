@@ -7,7 +7,7 @@ use warren_proto::v1::{self, health_check::Check};
 
 use super::{
     Amounts, Constraint, DRAINING, Expected, INGRESSES, NodeAttribute, Record, Rejection, Resources, SECRET_OPTIONS,
-    SERVICE_LEASES, State, events::EventDraft, kind_name, needed_secrets, needed_volumes,
+    SERVICE_LEASES, State, Table, events::EventDraft, kind_name, needed_secrets, needed_volumes,
 };
 use crate::{clock::Timestamp, ids::ServiceId};
 
@@ -37,6 +37,10 @@ impl Record for Service {
     type Id = ServiceId;
     type Name = String;
     const KIND: &'static str = "service";
+
+    fn table(state: &State) -> &Table<Self> {
+        &state.services
+    }
 
     fn id(&self) -> &ServiceId {
         &self.id

@@ -5,7 +5,7 @@ use std::{borrow::Borrow, fmt, sync::Arc};
 use imbl::OrdMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::Rejection;
+use super::{Rejection, State};
 
 /// An object that a table stores.
 pub trait Record: Clone {
@@ -15,6 +15,9 @@ pub trait Record: Clone {
     type Name: Clone + Ord;
     /// Name of the kind of object, for errors.
     const KIND: &'static str;
+
+    /// Returns the table of this kind.
+    fn table(state: &State) -> &Table<Self>;
 
     /// Its id.
     fn id(&self) -> &Self::Id;
@@ -76,7 +79,7 @@ impl<R: Record> Default for Table<R> {
 
 impl<R: Record> Table<R> {
     /// All objects, by id.
-    pub(super) fn values(&self) -> impl Iterator<Item = &Arc<R>> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Arc<R>> {
         self.records.values()
     }
 
@@ -84,7 +87,7 @@ impl<R: Record> Table<R> {
         self.records.get(id)
     }
 
-    pub(super) fn named<Q: Ord + ?Sized>(&self, name: &Q) -> Option<&Arc<R>>
+    pub(crate) fn named<Q: Ord + ?Sized>(&self, name: &Q) -> Option<&Arc<R>>
     where
         R::Name: Borrow<Q>,
     {

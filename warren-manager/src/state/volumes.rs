@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
 
-use super::{DELETED_VOLUMES, DRAINING, OLDEST_WRITTEN_SCHEMA, Record, Rejection, State, events::EventDraft};
+use super::{DELETED_VOLUMES, DRAINING, OLDEST_WRITTEN_SCHEMA, Record, Rejection, State, Table, events::EventDraft};
 use crate::{
     clock::Timestamp,
     ids::{NodeId, VolumeId},
@@ -36,6 +36,10 @@ impl Record for Volume {
     type Id = VolumeId;
     type Name = String;
     const KIND: &'static str = "volume";
+
+    fn table(state: &State) -> &Table<Self> {
+        &state.volumes
+    }
 
     fn id(&self) -> &VolumeId {
         &self.id
