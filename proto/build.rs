@@ -7,6 +7,24 @@ use prost::Message;
 /// Directory of the `.proto` files.
 const DIRECTORY: &str = "warren/v1";
 
+/// Messages with a private key, a token or the value of a secret. Their `Debug` output has no fields.
+const CONFIDENTIAL: [&str; 14] = [
+    "BackupResponse",
+    "CreateOperatorResponse",
+    "CreateSecretRequest",
+    "GenerateJoinTokenResponse",
+    "GetUnlockKeyResponse",
+    "IngressConfig",
+    "JoinClusterRequest",
+    "JoinClusterResponse",
+    "Secret",
+    "SecretValue",
+    "SetLockResponse",
+    "TLSCertificateSpec",
+    "UnlockRequest",
+    "UpdateSecretRequest",
+];
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=warren");
     let out = PathBuf::from(env::var("OUT_DIR")?);
@@ -16,6 +34,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     files.sort();
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
+    config.skip_debug(CONFIDENTIAL.map(|message| format!(".warren.v1.{message}")));
+    fs::write(out.join("confidential.rs"), CONFIDENTIAL.map(debug_without_fields).concat())?;
     tonic_prost_build::configure()
         .file_descriptor_set_path(&descriptors)
         .compile_well_known_types(true)
@@ -26,6 +46,18 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("methods.rs"), methods(&descriptors)?)?;
     pbjson_build::Builder::new().register_descriptors(&descriptors)?.btree_map(["."]).build(&[".warren.v1"])?;
     Ok(())
+}
+
+/// Returns the Rust code of an implementation of `Debug` that prints only the message's name.
+fn debug_without_fields(message: &str) -> String {
+    let name = message.replace("TLS", "Tls");
+    format!(
+        "impl std::fmt::Debug for {name} {{
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {{
+                f.debug_struct({name:?}).finish_non_exhaustive()
+            }}
+        }}\n"
+    )
 }
 
 /// Returns the Rust code of an array of all methods, sorted by path.

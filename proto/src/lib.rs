@@ -7,6 +7,7 @@ pub mod v1 {
 
     tonic::include_proto!("warren.v1");
     include!(concat!(env!("OUT_DIR"), "/warren.v1.serde.rs"));
+    include!(concat!(env!("OUT_DIR"), "/confidential.rs"));
 }
 
 /// File descriptors for gRPC reflection.
@@ -49,5 +50,19 @@ impl v1::Endpoint {
             same && (own.protocol() == v1::Protocol::Udp) == (of_service.protocol() == v1::Protocol::Udp)
         };
         own.ports.iter().find(is_alike)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::v1;
+
+    #[test]
+    fn debug_output_has_no_secrets() {
+        let spec = v1::TlsCertificateSpec { private_key: b"key".to_vec(), ..Default::default() };
+        let request = v1::CreateTlsCertificateRequest { spec: Some(spec), ..Default::default() };
+        assert!(format!("{request:?}").contains("Some(TlsCertificateSpec { .. })"), "{request:?}");
+        let value = v1::SecretValue { data: b"password".to_vec(), ..Default::default() };
+        assert_eq!(format!("{value:?}"), "SecretValue { .. }");
     }
 }
