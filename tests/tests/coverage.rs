@@ -73,6 +73,7 @@ fn exactly_the_documented_metrics_are_exported() {
     let site =
         ["ingress", "create", "site", "--host", "a.example", "--service", "http", "--port", "80", "--auto-issue"];
     let _ = world.warren(&site).succeeded();
+    let _ = world.warren(&["ingress", "update", "site", "--label", "tier=front"]).succeeded();
     until("the ingress answers", || (run("curl", &["--silent", "http://127.0.0.1/"]).code == 0).then_some(()));
     // One that a container answers.
     let https = ["--silent", "--insecure", "--resolve", "b.example:443:127.0.0.1", "--write-out", "%{http_code}"];

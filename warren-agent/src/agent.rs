@@ -225,7 +225,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     let leases = Leases::open(renewals.into());
     let traced = Identity { service: "warren-ingress", ..own_identity(&node_id) };
     let relay = options.telemetry.traces.as_ref().map(|settings| Relay::new(&traced, settings)).transpose()?;
-    let ingress = Ingress::new(options.ingress.clone(), directory.clone(), secrets.clone(), relay);
+    let ingress = Ingress::new(options.ingress.clone(), node_id.clone(), directory.clone(), secrets.clone(), relay);
     sources.push(Arc::new(ingress.clone()));
     let supervisor = Supervisor::start(
         tasks::Options {

@@ -195,6 +195,9 @@ pub struct NodeArguments {
     /// DNS queries per second that a container may send; the burst is twice that.
     #[arg(long, env = "WARREN_DNS_RATE", default_value = "1000")]
     pub dns_rate: NonZeroU32,
+    /// Do not serve ingresses on this node. Its containers still get requests from the ingresses of other nodes.
+    #[arg(long, env = "WARREN_NO_INGRESS")]
+    pub no_ingress: bool,
     /// Address on which the ingress serves HTTP, if there are any ingresses. The default is all IPv4 and IPv6
     /// addresses.
     #[arg(long, env = "WARREN_INGRESS_HTTP_ADDR", default_value = "[::]:80")]
@@ -353,6 +356,7 @@ impl AgentArguments {
                 cgroup: with_suffix(&node.cgroup_parent, "-logs"),
             },
             ingress: ingress::Options {
+                is_enabled: !node.no_ingress,
                 http: node.ingress_http_addr,
                 https: node.ingress_https_addr,
                 directory: with_suffix(&node.run_dir, "-ingress"),

@@ -2,6 +2,7 @@
 //! process outlives the agent, and the next agent finds it by its socket. It runs only while there are ingresses.
 
 use std::{
+    collections::HashSet,
     fs, io,
     net::{Ipv4Addr, SocketAddr},
     os::{fd::OwnedFd, unix::process::CommandExt as _},
@@ -66,6 +67,8 @@ impl From<AccessLog> for v1::AccessLog {
 /// Settings of the ingress.
 #[derive(Clone, Debug)]
 pub struct Options {
+    /// Whether this node serves ingresses.
+    pub is_enabled: bool,
     /// Address for HTTP.
     pub http: SocketAddr,
     /// Address for HTTPS.
@@ -101,6 +104,7 @@ struct LastReport {
 #[derive(Clone, Debug)]
 pub(crate) struct Ingress {
     options: Options,
+    node_id: String,
     directory: Directory,
     secrets: Secrets,
     /// Exports the spans of requests. `None` if traces are not exported.
@@ -133,9 +137,15 @@ fn socket(address: SocketAddr) -> Result<OwnedFd, String> {
 }
 
 impl Ingress {
-    pub(crate) fn new(options: Options, directory: Directory, secrets: Secrets, relay: Option<Relay>) -> Self {
+    pub(crate) fn new(
+        options: Options,
+        node_id: String,
+        directory: Directory,
+        secrets: Secrets,
+        relay: Option<Relay>,
+    ) -> Self {
         let relay = relay.map(Arc::new);
-        Self { options, directory, secrets, relay, known: Arc::default(), ended: Arc::default() }
+        Self { options, node_id, directory, secrets, relay, known: Arc::default(), ended: Arc::default() }
     }
 
     fn known(&self) -> MutexGuard<'_, LastReport> {
@@ -166,9 +176,17 @@ impl Ingress {
     pub(crate) async fn run(self, shutdown: CancellationToken) {
         let mut tables = self.directory.tables();
         let mut sent = None;
+        if !self.options.is_enabled {
+            // It may have been enabled before.
+            for socket in others(&self.options.directory, Path::new("")) {
+                drain(&socket, false).await;
+                let _ = fs::remove_file(socket);
+            }
+        }
         loop {
             let current = tables.borrow_and_update().clone();
             let is_needed = !current.ingresses.is_empty() || sent.is_some() || self.control().exists();
+            let is_needed = is_needed && self.options.is_enabled;
             let outcome = if is_needed { self.apply(&mut sent, &current).await } else { Ok(()) };
             if let Err(problem) = &outcome
                 && self.known().problem.as_ref() != Some(problem)
@@ -261,9 +279,9 @@ impl Ingress {
         let backends = backends.map(|backend| backend.service_name.as_str());
         let mirrors = paths().filter_map(|path| Some(path.mirror.as_ref()?.service_name.as_str()));
         let auth = specs().filter_map(|spec| Some(spec.forward_auth.as_ref()?.service_name.as_str()));
-        let names: Vec<&str> = backends.chain(auth).chain(mirrors).collect();
+        let names: HashSet<&str> = backends.chain(auth).chain(mirrors).collect();
         let services =
-            tables.services.values().filter(|service| names.contains(&service.name.as_str())).cloned().collect();
+            tables.services.values().filter(|service| names.contains(service.name.as_str())).cloned().collect();
         let named = specs()
             .flat_map(|spec| {
                 let tls = spec.tls.iter().flat_map(|tls| [&tls.secret_name, &tls.client_ca_secret]);
@@ -284,6 +302,7 @@ impl Ingress {
             trace_share: self.relay.as_ref().map(|_| trace_share),
             http_port: http.port().into(),
             https_port: https.port().into(),
+            node_id: self.node_id.clone(),
         }
     }
 

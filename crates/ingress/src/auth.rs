@@ -14,7 +14,6 @@ use http::{
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use tokio::time::{Instant, timeout_at};
-use warren_proto::v1;
 
 use crate::{
     body::{Body, empty, whole},
@@ -22,6 +21,7 @@ use crate::{
     config::{Affinity, ForwardAuth},
     endpoint::Reuse,
     headers,
+    policy::Selection,
 };
 
 /// Timeout for the service's response, including other containers that are tried.
@@ -99,7 +99,7 @@ pub(crate) async fn check(auth: &ForwardAuth, headers: &HeaderMap) -> Result<Hea
     let (mut tried, mut reuse) = (Vec::new(), Reuse::Any);
     let mut denial = Denial::Failed { container: None, why: "there is no ready container".to_owned() };
     for _ in 0..ATTEMPTS {
-        let picked = auth.target.pick(v1::Balancing::RoundRobin, usize::MAX, &tried, Affinity::default());
+        let picked = auth.target.pick(Selection::default(), &tried, Affinity::default());
         let Some(endpoint) = picked else { break };
         let container = Some(endpoint.address());
         let mut request = Request::new(empty());

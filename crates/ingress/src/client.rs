@@ -9,8 +9,18 @@ use http::HeaderValue;
 pub(crate) struct Client {
     pub(crate) address: IpAddr,
     pub(crate) is_tls: bool,
+    /// The host in the TLS handshake (SNI). `None` without one, and for trusted proxies, which use a connection for all
+    /// hosts.
+    pub(crate) server_name: Option<Arc<str>>,
     /// `None` if the host of the TLS handshake does not require one.
     pub(crate) certificate: Option<Arc<ClientCertificate>>,
+}
+
+impl Client {
+    /// Returns a client without TLS.
+    pub(crate) fn plain(address: IpAddr) -> Self {
+        Self { address, is_tls: false, server_name: None, certificate: None }
+    }
 }
 
 /// A client certificate that was checked in the TLS handshake.

@@ -11,7 +11,7 @@ use brotli::CompressorWriter;
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use http::{
-    HeaderMap, HeaderValue, Response, StatusCode,
+    HeaderMap, HeaderName, HeaderValue, Response, StatusCode,
     header::{ACCEPT_RANGES, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, ETAG, VARY},
 };
 use http_body_util::BodyExt as _;
@@ -148,6 +148,8 @@ fn is_compressible(response: &Response<Body>, is_head: bool) -> bool {
         && !headers.contains_key(CONTENT_ENCODING)
         && !headers.contains_key(CONTENT_RANGE)
         && !has_word(headers, &CACHE_CONTROL, "no-transform")
+        // With this header, applications ask nginx to pass on each part as it is.
+        && !has_word(headers, &HeaderName::from_static("x-accel-buffering"), "no")
         && length(response, is_head).map_or(!is_head, |length| length >= MIN_LENGTH)
         && content.is_some_and(is_compressible_type)
         // They would be wrong after compression.

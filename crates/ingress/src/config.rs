@@ -2,7 +2,7 @@
 //! keep their connections.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     net::{IpAddr, SocketAddr},
     sync::{
         Arc,
@@ -11,6 +11,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, Guard};
+use either::Either;
 use http::{HeaderName, Response, StatusCode, Uri, uri::Authority};
 use ipnet::IpNet;
 use rand::seq::IteratorRandom as _;
@@ -30,7 +31,7 @@ use crate::{
     body::{Body, Content},
     endpoint::{Endpoint, Load},
     hash::Key,
-    policy::{self, Policy},
+    policy::{self, Policy, Selection},
 };
 
 /// Target of a redirect.
@@ -97,12 +98,11 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Returns the endpoint for a request, which is not in `tried` and has fewer than `limit` requests. Endpoints that
-    /// failed recently are only used if there are no others.
+    /// Returns the endpoint for a request, which is not in `tried` and has fewer than the maximum number of requests.
+    /// Endpoints that failed recently are only used if there are no others.
     pub(crate) fn pick(
         &self,
-        balancing: v1::Balancing,
-        limit: usize,
+        Selection { balancing, max_requests: limit, prefers_local }: Selection,
         tried: &[SocketAddr],
         Affinity { cookie, key }: Affinity<'_>,
     ) -> Option<&Arc<Endpoint>> {
@@ -112,20 +112,30 @@ impl Target {
                 (0..self.endpoints.len()).map(|i| &self.endpoints[(turn.wrapping_add(i)) % self.endpoints.len()]);
             endpoints.filter(|endpoint| !tried.contains(&endpoint.address()))
         };
-        let mut available = in_turn().filter(|endpoint| endpoint.is_available() && endpoint.load() < limit);
+        let is_free = |endpoint: &&Arc<Endpoint>| endpoint.is_available() && endpoint.load() < limit;
+        // A session stays at its container, whichever node gets the request.
+        let session = cookie.and_then(|cookie| in_turn().filter(is_free).find(|endpoint| endpoint.cookie() == cookie));
+        if session.is_some() {
+            return session;
+        }
+        let local = || {
+            let local = self.endpoints.iter().filter(|endpoint| endpoint.is_local());
+            local.filter(is_free).filter(|endpoint| !tried.contains(&endpoint.address()))
+        };
+        let local_count = if prefers_local { local().count() } else { 0 };
+        let mut available = match turn.checked_rem(local_count) {
+            Some(first) => Either::Left(local().skip(first).chain(local().take(first))),
+            None => Either::Right(in_turn().filter(is_free)),
+        };
         let chosen = match balancing {
             v1::Balancing::LeastRequests => available.min_by_key(|endpoint| endpoint.load()),
             v1::Balancing::TwoChoices => {
                 let two = available.choose_multiple(&mut rand::rng(), 2);
                 two.into_iter().min_by_key(|endpoint| endpoint.load())
             }
-            v1::Balancing::Cookie => {
-                let known = cookie.and_then(|cookie| available.clone().find(|endpoint| endpoint.cookie() == cookie));
-                known.or_else(|| available.next())
-            }
             // A container and its replacement can have the same name for a moment: all nodes must choose the same one.
             v1::Balancing::Hash => available.max_by_key(|endpoint| (key.rank(endpoint.name()), endpoint.address())),
-            v1::Balancing::Unspecified | v1::Balancing::RoundRobin => available.next(),
+            v1::Balancing::Unspecified | v1::Balancing::RoundRobin | v1::Balancing::Cookie => available.next(),
         };
         chosen.or_else(|| {
             let has_other = in_turn().any(|endpoint| endpoint.is_available());
@@ -138,11 +148,11 @@ impl Target {
         self.endpoints.iter().any(|endpoint| endpoint.cookie() == cookie && endpoint.is_available())
     }
 
-    /// Records that a container did not respond in time. It is then avoided, unless half of the endpoints already are:
-    /// slow requests must not direct all traffic to the last one.
-    pub(crate) fn is_late(&self, endpoint: &Endpoint) {
-        let well = self.endpoints.iter().filter(|endpoint| endpoint.is_available()).count();
-        if well * 2 > self.endpoints.len() {
+    /// Records that a container did not respond in time. It is then avoided, unless fewer than half of the endpoints
+    /// would be left: slow requests must not direct all traffic to the last one.
+    pub(crate) fn note_timeout(&self, endpoint: &Endpoint) {
+        let others = self.endpoints.iter().filter(|other| other.address() != endpoint.address());
+        if others.filter(|other| other.is_available()).count() * 2 >= self.endpoints.len() {
             endpoint.failed();
         }
     }
@@ -215,7 +225,7 @@ impl Route {
         known.or_else(|| {
             let is_available = |target: &Target| target.endpoints.iter().any(|endpoint| endpoint.is_available());
             let weight = |target: &Target| if is_available(target) { target.weight } else { 0 };
-            if self.policy.balancing == v1::Balancing::Hash {
+            if self.policy.selection.balancing == v1::Balancing::Hash {
                 let targets = self.targets.iter().map(|target| (target.name.as_str(), weight(target)));
                 return self.targets.get(key.share(targets)?);
             }
@@ -243,13 +253,13 @@ impl Route {
         tried: &[SocketAddr],
         affinity: Affinity<'_>,
     ) -> Option<(&'a Target, &'a Arc<Endpoint>, Load)> {
-        let Policy { balancing, max_requests, .. } = *self.policy;
+        let selection = self.policy.selection;
         loop {
             let mut targets = first.into_iter().chain(&self.targets);
             let (target, endpoint) =
-                targets.find_map(|target| Some((target, target.pick(balancing, max_requests, tried, affinity)?)))?;
+                targets.find_map(|target| Some((target, target.pick(selection, tried, affinity)?)))?;
             // Another request may have been faster.
-            if let Some(load) = endpoint.begin(max_requests) {
+            if let Some(load) = endpoint.begin(selection.max_requests) {
                 return Some((target, endpoint, load));
             }
         }
@@ -263,7 +273,7 @@ impl Route {
     /// Whether an endpoint has as many requests as it may have.
     pub(crate) fn is_at_limit(&self) -> bool {
         let mut endpoints = self.targets.iter().flat_map(|target| &target.endpoints);
-        endpoints.any(|endpoint| endpoint.load() >= self.policy.max_requests)
+        endpoints.any(|endpoint| endpoint.load() >= self.policy.selection.max_requests)
     }
 
     /// Returns the path for the container, or for a redirect.
@@ -278,8 +288,10 @@ pub(crate) struct Config {
     pub(crate) access_log: AccessLog,
     /// Share of new traces that are sampled; `None` if the agent exports no traces.
     pub(crate) trace_share: Option<f64>,
-    /// By host, as in the rules. Only hosts with TLS: their route if containers terminate it.
-    passthroughs: HashMap<String, Option<Arc<Route>>>,
+    /// By host, as in the rules. Only hosts with TLS: their first route, of the ingress that their connections belong to.
+    tls_hosts: HashMap<String, Arc<Route>>,
+    /// Certificates by the hash of their secret's content: reading one takes far longer than all else of an ingress.
+    parsed: HashMap<[u8; 32], Arc<CertifiedKey>>,
     /// By host, as in the rules.
     certificates: HashMap<String, Arc<CertifiedKey>>,
     /// By host, as in the rules. Only hosts that require client certificates.
@@ -292,6 +304,8 @@ pub(crate) struct Config {
     /// Responses to ACME challenges: to HTTP-01 by token, to TLS-ALPN-01 by host.
     challenges: HashMap<String, String>,
     trusted_proxies: Vec<IpNet>,
+    /// ID of this node.
+    node: String,
     /// Ports of this ingress for HTTP and HTTPS.
     ports: (u16, u16),
     /// For clients that name no host in the TLS handshake, like health checks of load balancers: that of the oldest
@@ -323,7 +337,8 @@ impl Config {
         let port = |wire: u32, default| u16::try_from(wire).ok().filter(|port| *port != 0).unwrap_or(default);
         let ports = (port(wire.http_port, 80), port(wire.https_port, 443));
         let (access_log, trace_share) = (AccessLog::new(wire), wire.trace_share);
-        let mut config = Self { access_log, trace_share, trusted_proxies, ports, ..Self::default() };
+        let node = wire.node_id.clone();
+        let mut config = Self { access_log, trace_share, trusted_proxies, node, ports, ..Self::default() };
         let (mut problems, mut rules) = (Vec::new(), Vec::new());
         let services: Services<'_> = wire.services.iter().map(|service| (service.name.as_str(), service)).collect();
         // Before all rules, because an ingress can require client certificates for the host of another one.
@@ -332,10 +347,10 @@ impl Config {
             problems.extend(config.require_certificates(spec, wire, before));
         }
         for ingress in &wire.ingresses {
-            let spec = ingress.spec.clone().unwrap_or_default();
             config.challenges.extend(ingress.challenges.clone());
+            let Some(spec) = &ingress.spec else { continue };
             let users = wire.secrets.get(&spec.basic_auth_secret).map(Vec::as_slice);
-            let policy = Arc::new(Policy::new(&spec, users, before.policies.get(&spec.name).map(Arc::as_ref)));
+            let policy = Arc::new(Policy::new(spec, users, before.policies.get(&spec.name).map(Arc::as_ref)));
             config.policies.insert(spec.name.clone(), Arc::clone(&policy));
             config.has_pause |= policy.pause.is_some();
             let auth = spec.forward_auth.as_ref().map(|auth| Arc::new(config.forward_auth(auth, &services, before)));
@@ -365,14 +380,13 @@ impl Config {
                         next: AtomicU64::new(rand::random_range(0..1000)),
                     });
                     if tls.is_some() {
-                        let passed = route.is_passthrough.then(|| Arc::clone(&route));
-                        config.passthroughs.entry(rule.host.clone()).or_insert(passed);
+                        config.tls_hosts.entry(rule.host.clone()).or_insert_with(|| Arc::clone(&route));
                     }
                     rules.push((Match::new(&rule.host, path), route));
                 }
             }
         }
-        config.router = rules.into_iter().collect();
+        config.router = Router::new(rules, &before.router);
         (config, problems)
     }
 
@@ -380,10 +394,10 @@ impl Config {
     fn certify(&mut self, spec: &v1::IngressSpec, wire: &v1::IngressConfig, before: &Self) -> Option<String> {
         let tls = spec.tls.as_ref().filter(|tls| !tls.passthrough)?;
         let pem = wire.secrets.get(&tls.secret_name);
-        let read = pem.map(|pem| Certificate::read(pem));
+        let read = pem.map(|pem| self.parse(pem, before));
         for rule in &spec.rules {
             let certificate = match &read {
-                Some(Ok(certificate)) => Some(&certificate.key),
+                Some(Ok(certificate)) => Some(certificate),
                 _ => before.certificates.get(&rule.host),
             };
             if let Some(certificate) = certificate {
@@ -393,12 +407,23 @@ impl Config {
         }
         let why = match read {
             Some(Ok(_)) => return None,
-            Some(Err(error)) => error.to_string(),
+            Some(Err(why)) => why,
             // The status of the ingress explains why.
             None if tls.auto_issue => return None,
             None => UNDELIVERED.to_owned(),
         };
         Some(format!("ingress {}: secret {}: {why}", spec.name, tls.secret_name))
+    }
+
+    /// Reads a certificate with its key, unless it is known.
+    fn parse(&mut self, pem: &[u8], before: &Self) -> Result<Arc<CertifiedKey>, String> {
+        let hash: [u8; 32] = Sha256::digest(pem).into();
+        let key = match self.parsed.get(&hash).or_else(|| before.parsed.get(&hash)) {
+            Some(known) => Arc::clone(known),
+            None => Certificate::read(pem).map_err(|error| error.to_string())?.key,
+        };
+        self.parsed.insert(hash, Arc::clone(&key));
+        Ok(key)
     }
 
     /// Loads the CA certificates for the clients of an ingress. If they are missing or invalid, its hosts keep the
@@ -470,13 +495,14 @@ impl Config {
         let ready = service.endpoints.iter().filter(|endpoint| endpoint.healthy);
         let named = ready.filter_map(|endpoint| {
             let ip = endpoint.addresses.first()?.parse::<IpAddr>().ok()?;
-            Some((SocketAddr::new(ip, u16::try_from(port).ok()?), container_name(&service.name, endpoint)))
+            Some((SocketAddr::new(ip, u16::try_from(port).ok()?), endpoint))
         });
-        let endpoints = named.map(|(address, name)| {
+        let endpoints = named.map(|(address, endpoint)| {
             let known = || {
+                let (name, is_local) = (container_name(&service.name, endpoint), endpoint.node_id == self.node);
                 // Another container may have got the address.
                 let known = before.endpoints.get(&address).filter(|known| known.name() == name).cloned();
-                known.unwrap_or_else(|| Arc::new(Endpoint::new(address, service.name.clone(), name)))
+                known.unwrap_or_else(|| Arc::new(Endpoint::new(address, service.name.clone(), name, is_local)))
             };
             Arc::clone(self.endpoints.entry(address).or_insert_with(known))
         });
@@ -515,7 +541,28 @@ impl Config {
     /// Returns the route of connections whose clients name this host in the TLS handshake, if containers terminate their
     /// TLS.
     pub(crate) fn passthrough(&self, host: &str) -> Option<Arc<Route>> {
-        warren_routing::most_specific(&self.passthroughs, host)?.1.clone()
+        self.tls_host(host).filter(|route| route.is_passthrough).cloned()
+    }
+
+    fn tls_host(&self, host: &str) -> Option<&Arc<Route>> {
+        warren_routing::most_specific(&self.tls_hosts, host).map(|(_, route)| route)
+    }
+
+    /// Whether a connection that was opened for `server_name` belongs to another ingress than connections for `host`.
+    pub(crate) fn is_misdirected(&self, server_name: &str, host: &str) -> bool {
+        let policy = |host| self.tls_host(host).map(|route| &route.policy);
+        server_name != host
+            && policy(server_name).zip(policy(host)).is_some_and(|(own, other)| !Arc::ptr_eq(own, other))
+    }
+
+    /// Returns the hosts and services by which requests are counted.
+    pub(crate) fn labels(&self) -> HashSet<(&str, &str)> {
+        let of_routes = self.router.values().flat_map(|route| {
+            let services = route.targets.iter().map(|target| target.service.as_str()).chain([route.service.as_str()]);
+            services.map(|service| (route.host.as_str(), service))
+        });
+        // Requests that no rule matches.
+        of_routes.chain([("", "")]).collect()
     }
 
     /// Returns the CA certificates for clients that name this host in the TLS handshake; `None` if it does not require
@@ -581,11 +628,11 @@ mod tests {
 
     use super::*;
 
-    /// Returns a target with the containers `web-1` to `web-COUNT`.
+    /// Returns a target with the containers `web-1` to `web-COUNT`. Those from `web-5` on are on this node.
     fn target(count: u8) -> Target {
         let endpoint = |slot: u8| {
             let address = SocketAddr::from(([192, 0, 2, slot], 80));
-            Arc::new(Endpoint::new(address, "web".to_owned(), format!("web-{slot}")))
+            Arc::new(Endpoint::new(address, "web".to_owned(), format!("web-{slot}"), slot > 4))
         };
         Target {
             service: "web".to_owned(),
@@ -596,10 +643,14 @@ mod tests {
         }
     }
 
+    fn selection(balancing: v1::Balancing, max_requests: usize) -> Selection {
+        Selection { balancing, max_requests, prefers_local: false }
+    }
+
     /// Returns the container for a client's requests.
     fn container(target: &Target, limit: usize, tried: &[SocketAddr], client: u32) -> String {
         let affinity = Affinity { cookie: None, key: Key::of_client(Ipv4Addr::from(client).into()) };
-        let endpoint = target.pick(v1::Balancing::Hash, limit, tried, affinity).expect("one is available");
+        let endpoint = target.pick(selection(v1::Balancing::Hash, limit), tried, affinity).expect("one is available");
         endpoint.name().to_owned()
     }
 
@@ -645,7 +696,7 @@ mod tests {
     #[test]
     fn of_two_containers_the_less_busy_one_gets_a_request() {
         let target = target(4);
-        let pick = |limit| target.pick(v1::Balancing::TwoChoices, limit, &[], Affinity::default());
+        let pick = |limit| target.pick(selection(v1::Balancing::TwoChoices, limit), &[], Affinity::default());
         let _busy = target.endpoints[0].begin(usize::MAX);
         let mut chosen: Vec<_> = (0..200).filter_map(|_| pick(usize::MAX)).map(|endpoint| endpoint.name()).collect();
         chosen.sort_unstable();
@@ -653,6 +704,29 @@ mod tests {
         assert_eq!(chosen, ["web-2", "web-3", "web-4"]);
         let _others: Vec<_> = target.endpoints[1..].iter().map(|endpoint| endpoint.begin(usize::MAX)).collect();
         assert!(pick(1).is_none() && pick(2).is_some());
+    }
+
+    #[test]
+    fn containers_of_this_node_come_first_while_they_are_free() {
+        let target = target(6);
+        let local = Selection { prefers_local: true, ..selection(v1::Balancing::Cookie, 1) };
+        let pick = |cookie| target.pick(local, &[], Affinity { cookie, ..Affinity::default() }).map(|it| it.name());
+        let chosen: Vec<_> = (0..6).filter_map(|_| pick(None)).collect();
+        assert_eq!(chosen, ["web-5", "web-6"].repeat(3));
+        assert_eq!(pick(Some(target.endpoints[1].cookie())), Some("web-2"), "sessions stay");
+        let _busy = target.endpoints[4].begin(1);
+        assert_eq!([pick(None), pick(None)], [Some("web-6"); 2]);
+        target.endpoints[5].failed();
+        assert!(pick(None).is_some_and(|name| name < "web-5"));
+    }
+
+    #[test]
+    fn timeouts_leave_at_least_half_of_the_containers() {
+        for (count, left) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3)] {
+            let target = target(count);
+            target.endpoints.iter().for_each(|endpoint| target.note_timeout(endpoint));
+            assert_eq!(target.endpoints.iter().filter(|endpoint| endpoint.is_available()).count(), left, "of {count}");
+        }
     }
 
     #[test]

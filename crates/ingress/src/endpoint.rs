@@ -147,6 +147,8 @@ pub(crate) struct Endpoint {
     address: SocketAddr,
     service: String,
     name: String,
+    /// Whether the container runs on this node.
+    is_local: bool,
     cookie: String,
     /// Unused connections by the thread that opened them, the last used one last.
     idle: Mutex<HashMap<ThreadId, VecDeque<Unused>>>,
@@ -190,12 +192,13 @@ fn take(idle: &mut VecDeque<Unused>, now: Instant, longest: Duration) -> Option<
 
 impl Endpoint {
     /// `name` is the container's.
-    pub(crate) fn new(address: SocketAddr, service: String, name: String) -> Self {
+    pub(crate) fn new(address: SocketAddr, service: String, name: String, is_local: bool) -> Self {
         let hash = Sha256::digest(address.to_string());
         Self {
             address,
             service,
             name,
+            is_local,
             cookie: hash.iter().take(8).map(|byte| format!("{byte:02x}")).collect(),
             idle: Mutex::default(),
             shared: Mutex::default(),
@@ -236,6 +239,11 @@ impl Endpoint {
     /// Returns the container's name.
     pub(crate) fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Whether the container runs on this node.
+    pub(crate) fn is_local(&self) -> bool {
+        self.is_local
     }
 
     /// Whether the endpoint is not being avoided.
@@ -351,6 +359,9 @@ impl Endpoint {
         let io = TokioIo::new(self.connect().await?);
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder.timer(TokioTimer::new()).keep_alive_interval(PING);
+        // Frames that arrive after clients have cancelled their requests count as errors. With a limit, enough of them
+        // would close the connection with the requests of all other clients.
+        builder.max_local_error_reset_streams(None);
         builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
         let (sender, mut connection) = builder.handshake(io).await.map_err(io::Error::other)?;
         let (streams, limit) = (Stream::default(), Arc::new(AtomicUsize::new(MAX_STREAMS)));
@@ -366,8 +377,7 @@ impl Endpoint {
         Ok((sender, streams, false))
     }
 
-    /// Like [`Self::send`], over HTTP/2 without TLS, which gRPC needs. The stream must be kept until the response's
-    /// body has been read.
+    /// Like [`Self::send`], over HTTP/2 without TLS. The stream must be kept until the response's body has been read.
     pub(crate) async fn send_h2(&self, request: Request<Body>) -> Result<(Response<Incoming>, Stream), Box<Failure>> {
         let (mut sender, stream, is_reused) = match self.stream().await {
             Ok(stream) => stream,

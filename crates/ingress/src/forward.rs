@@ -188,6 +188,10 @@ impl Proxy {
         let is_late = response.as_ref().is_err_and(|refused| refused.status() == StatusCode::GATEWAY_TIMEOUT);
         let is_forwarded = response.is_ok();
         let mut response = response.unwrap_or_else(bodiless);
+        if response.status() == StatusCode::MISDIRECTED_REQUEST && response.headers().contains_key(CONNECTION) {
+            // Otherwise HTTP/2 clients keep using it, for example after the CA was replaced.
+            connection.retire();
+        }
         for cookie in cookies {
             response.headers_mut().append(SET_COOKIE, cookie);
         }
@@ -205,10 +209,6 @@ impl Proxy {
             }
         }
         exchange.status = response.status();
-        if exchange.status == StatusCode::MISDIRECTED_REQUEST {
-            // Otherwise HTTP/2 clients keep using it, for example after the CA was replaced.
-            connection.retire();
-        }
         if is_grpc && is_late {
             response = deadline_exceeded(response);
         }
@@ -280,7 +280,15 @@ impl Proxy {
             return refuse(StatusCode::OK, response);
         }
         let host = warren_routing::host(&authority);
+        // Browsers use a connection for all hosts of its certificate. It stays open for those of its own ingress.
+        let check_connection = |server_name: Option<&str>| match server_name {
+            Some(name) if config.is_misdirected(name, &host) => {
+                refuse(StatusCode::MISDIRECTED_REQUEST, "this host belongs to another ingress: open a new connection")
+            }
+            _ => Ok(()),
+        };
         let Some((route, is_preflight)) = find(config, &host, &path, request) else {
+            check_connection(client.server_name.as_deref())?;
             return refuse(StatusCode::NOT_FOUND, "no ingress has a rule for this request");
         };
         // The container might read the path as one for which another ingress demands a password.
@@ -307,11 +315,12 @@ impl Proxy {
         if !client_cas.is_empty() && client.certificate.is_none() {
             return misdirected("this host requires a client certificate: open a new connection for it");
         }
+        check_connection(client.server_name.as_deref())?;
         // Without `cors`, the container answers preflight requests.
         let is_for_container = route.policy.cors.is_none() && route.respond.is_none() && route.redirect.is_none();
         let needs_no_password =
             is_preflight || is_for_container && cors::is_preflight(request.method(), request.headers());
-        route.policy.admit(needs_no_password, request.headers(), client.address).await?;
+        route.policy.admit(needs_no_password, request.headers(), client.address, &path).await?;
         // Before `forward_auth`: browsers send these requests without cookies.
         if let Some(cors) = route.policy.cors.as_ref().filter(|_| is_preflight) {
             return Err(Box::new(cors.preflight(request.headers())));
@@ -370,7 +379,8 @@ impl Proxy {
         let wanted = headers::upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
         let on_client = wanted.is_some().then(|| hyper::upgrade::on(&mut request));
         let is_grpc = request.headers().get(CONTENT_TYPE).is_some_and(is_grpc);
-        let is_sticky = route.policy.balancing == v1::Balancing::Cookie;
+        let is_h2 = is_grpc || route.policy.is_h2c && wanted.is_none();
+        let is_sticky = route.policy.selection.balancing == v1::Balancing::Cookie;
         let session = headers::sticky(request.headers()).find(|cookie| is_sticky && route.has_session(cookie));
         let cookie = session.map(str::to_owned);
         let key = route.policy.hash_key.as_ref().map(|key| key.of(request.headers(), client.address, &path));
@@ -396,13 +406,13 @@ impl Proxy {
         }
         // The header changes may have replaced it.
         let authority = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        let uri = if is_grpc { format!("http://{authority}{path}") } else { path };
+        let uri = if is_h2 { format!("http://{authority}{path}") } else { path };
         let Ok(uri) = Uri::try_from(uri) else { return refuse(StatusCode::BAD_REQUEST, "the path is invalid") };
         parts.uri = uri;
-        parts.version = if is_grpc { Version::HTTP_2 } else { Version::HTTP_11 };
+        parts.version = if is_h2 { Version::HTTP_2 } else { Version::HTTP_11 };
         parts.extensions.clear();
         // `for_container` has removed it, and hyper sends no body of unknown length with a GET by itself.
-        if !is_grpc && !body.is_end_stream() && body.size_hint().exact().is_none() {
+        if !is_h2 && !body.is_end_stream() && body.size_hint().exact().is_none() {
             parts.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         // An idempotent request without a body can be retried.
@@ -412,7 +422,7 @@ impl Proxy {
         let of_response = Some(route.policy.response_timeout).filter(|_| !is_grpc);
         let progress = Arc::new(Progress::new(exchange.began, of_response, end));
         let upload = (!body.is_end_stream()).then(Upload::default);
-        let mirror = route.mirror.as_ref().filter(|_| !is_grpc && on_client.is_none());
+        let mirror = route.mirror.as_ref().filter(|_| !is_h2 && on_client.is_none());
         let copy = mirror.and_then(|it| RequestCopy::new(&parts, it, &self.metrics, &self.connections));
         let body = match &upload {
             Some(upload) => watched(recorded(upload.of(body, route.policy.max_body), copy), Arc::clone(&progress)),
@@ -426,21 +436,23 @@ impl Proxy {
         let mut next = Some(Request::from_parts(parts, body));
         let mut reuse = if again.is_some() { Reuse::Any } else { Reuse::Recent };
         let (mut tried, mut was_sent) = (Vec::<SocketAddr>::new(), false);
-        // The container whose response was not used or came too late, and the number of repetitions that are left.
-        let (mut answered, mut repetitions) = (None::<SocketAddr>, route.policy.retry.attempts);
+        // The containers whose responses were not used or came too late, the latest one last.
+        let mut answered = Vec::<SocketAddr>::new();
+        let retry = &route.policy.retry;
+        retry.count_request();
         while let Some(request) = next.take().filter(|_| tried.len() < ATTEMPTS) {
             // The same container may be tried again: the request must not count twice.
             exchange.load = None;
-            let others: Vec<_> = tried.iter().copied().chain(answered).collect();
-            let picked = reserved.take().or_else(|| route.pick(first, &others, affinity));
-            let picked = picked.or_else(|| route.pick(first, &tried, affinity));
+            // If all have answered, the one that did so first gets the request again.
+            let avoiding = |from: usize| route.pick(first, &[&tried[..], &answered[from..]].concat(), affinity);
+            let picked = reserved.take().or_else(|| (0..=answered.len()).find_map(avoiding));
             let Some((target, endpoint, load)) = picked else { break };
             exchange.service = (target.service != route.service).then(|| target.service.clone());
             exchange.container = exchange.is_recorded().then(|| Arc::clone(endpoint));
             exchange.load = Some(load);
             let began = Instant::now();
             progress.restart(began);
-            let sent = if is_grpc {
+            let sent = if is_h2 {
                 let sent = progress.response(endpoint.send_h2(request)).await;
                 sent.map(|sent| sent.map(|(response, stream)| (response, Some(stream), None)))
             } else {
@@ -449,7 +461,7 @@ impl Proxy {
             };
             // A gRPC service may wait for the client's next message.
             if sent.is_none() && !progress.is_clients_turn() {
-                target.is_late(endpoint);
+                target.note_timeout(endpoint);
                 self.log(&target.service, Some(endpoint.address()), "no response in time");
             }
             let status = match &sent {
@@ -460,13 +472,14 @@ impl Proxy {
                 Some(Err(_)) => None,
                 None => Some(StatusCode::GATEWAY_TIMEOUT),
             };
-            let retry = &route.policy.retry;
-            let is_repeated = repetitions > 0
-                && status.is_some_and(|status| retry.includes(status))
-                && end.is_none_or(|end| Instant::now() + retry.backoff < end);
-            if let Some(parts) = again.as_ref().filter(|_| is_repeated) {
+            let is_repeated = || {
+                answered.len() < retry.attempts
+                    && end.is_none_or(|end| Instant::now() + retry.backoff < end)
+                    && status.is_some_and(|status| retry.allows(status))
+            };
+            if let Some(parts) = again.as_ref().filter(|_| is_repeated()) {
                 next = Some(Request::from_parts(parts.clone(), empty()));
-                (answered, repetitions) = (Some(endpoint.address()), repetitions - 1);
+                answered.push(endpoint.address());
                 exchange.load = None;
                 drop(sent);
                 tokio::time::sleep(retry.backoff).await;

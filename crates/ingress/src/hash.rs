@@ -13,7 +13,7 @@ use warren_proto::v1;
 use crate::headers;
 
 /// Hash of what requests have in common. All nodes and versions must compute the same.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Key(u64);
 
 impl Key {
@@ -43,7 +43,7 @@ impl Key {
     }
 }
 
-/// Request attribute that is hashed to choose a container.
+/// Request attribute that is hashed to choose a container or a rate limit.
 #[derive(Debug)]
 pub(crate) enum HashKey {
     Client,
@@ -64,13 +64,18 @@ impl HashKey {
 
     /// Returns the key of a request. Without the header or cookie, it is that of the client. `path` can have a query.
     pub(crate) fn of(&self, headers: &HeaderMap, client: IpAddr, path: &str) -> Key {
+        self.of_attribute(headers, path).unwrap_or_else(|| Key::of_client(client))
+    }
+
+    /// Returns the key of a request's header, cookie or path; `None` if it is missing, or if the client's address counts.
+    pub(crate) fn of_attribute(&self, headers: &HeaderMap, path: &str) -> Option<Key> {
         let value = match self {
             Self::Client => None,
             Self::Header(name) => headers.get(name).map(HeaderValue::as_bytes),
             Self::Cookie(name) => headers::cookie(headers, name).map(str::as_bytes),
             Self::Path => path.split('?').next().map(str::as_bytes),
         };
-        value.filter(|value| !value.is_empty()).map_or_else(|| Key::of_client(client), Key::new)
+        value.filter(|value| !value.is_empty()).map(Key::new)
     }
 }
 

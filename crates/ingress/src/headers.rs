@@ -248,7 +248,7 @@ mod tests {
         ]);
         changed.append(COOKIE, HeaderValue::from_static("a=1"));
         changed.append(COOKIE, HeaderValue::from_static("b=2"));
-        let client = Client { address: IpAddr::from([192, 0, 2, 7]), is_tls: true, certificate: None };
+        let client = Client { is_tls: true, ..Client::plain(IpAddr::from([192, 0, 2, 7])) };
         for_container(&mut changed, "a.example:8080", &client, None);
         let expected = headers(&[
             ("te", "trailers"),
@@ -274,7 +274,7 @@ mod tests {
             ("x_forwarded_port", "80"),
             ("forwarded", "for=10.0.0.1"),
         ]);
-        let client = Client { address: IpAddr::from([192, 0, 2, 7]), is_tls: true, certificate: None };
+        let client = Client { is_tls: true, ..Client::plain(IpAddr::from([192, 0, 2, 7])) };
         for_container(&mut changed, "a.example", &client, Some(&chain));
         let expected = headers(&[
             ("host", "a.example"),
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn only_trusted_proxies_can_set_the_client_address() {
-        let proxy = || Client { address: IpAddr::from([10, 0, 0, 1]), is_tls: false, certificate: None };
+        let proxy = || Client::plain(IpAddr::from([10, 0, 0, 1]));
         let trusts = |address: IpAddr| matches!(address, IpAddr::V4(it) if it.octets()[0] == 10);
         for (chain, expected) in [
             ("203.0.113.5, 198.51.100.7, 10.0.0.2", "198.51.100.7"),

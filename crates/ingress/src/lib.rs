@@ -18,6 +18,7 @@
 //! | `client`, `forwarded` | address and certificate of a client, also behind load balancers |
 //! | `pause` | requests that wait because their ingress is paused |
 //! | `policy` | which clients are served, and what is changed in requests and responses |
+//! | `rate_limit` | how many requests each client may send |
 //! | `auth` | asks a service whether a request may be forwarded |
 //! | `cors` | which sites' scripts may read responses |
 //! | `headers` | which headers are forwarded |
@@ -54,6 +55,7 @@ mod passthrough;
 mod pause;
 mod policy;
 mod proxy_protocol;
+mod rate_limit;
 mod server;
 mod span;
 mod trace;

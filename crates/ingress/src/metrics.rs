@@ -2,7 +2,8 @@
 //! cannot create series.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
+    mem,
     net::IpAddr,
     sync::{
         Arc, Mutex, PoisonError,
@@ -21,6 +22,9 @@ use warren_telemetry::{Measurement, Series, exponential};
 
 use crate::{pause::Waiting, span::Spans};
 
+/// How long the counts of a removed rule are kept at least, so that its last requests are scraped.
+const KEPT: Duration = Duration::from_secs(300);
+
 /// Requests of a host to a service.
 #[derive(Debug)]
 struct Counts {
@@ -29,11 +33,13 @@ struct Counts {
     upstream: Histogram,
     /// By status code.
     responses: BTreeMap<u16, u64>,
+    /// Number of requests at the last check for unused counts.
+    checked: u64,
 }
 
 impl Default for Counts {
     fn default() -> Self {
-        Self { durations: Histogram::EMPTY, upstream: Histogram::EMPTY, responses: BTreeMap::new() }
+        Self { durations: Histogram::EMPTY, upstream: Histogram::EMPTY, responses: BTreeMap::new(), checked: 0 }
     }
 }
 
@@ -52,6 +58,8 @@ impl Counts {
 pub(crate) struct Metrics {
     /// By host and service.
     counts: Mutex<BTreeMap<String, BTreeMap<String, Counts>>>,
+    /// When unused counts were last removed.
+    checked: Mutex<Option<Instant>>,
     /// Copies of requests by the service that gets them, and by result.
     copies: Mutex<BTreeMap<(String, String), u64>>,
     pub(crate) spans: Spans,
@@ -82,6 +90,28 @@ impl Metrics {
             let services = counts.entry(host.to_owned()).or_default();
             services.entry(service.to_owned()).or_default().add(status, took, upstream);
         }
+    }
+
+    /// Removes the counts of hosts and services that are not in `current`, and have had no request for [`KEPT`].
+    pub(crate) fn retain<'a>(&self, current: impl FnOnce() -> HashSet<(&'a str, &'a str)>) {
+        self.retain_at(Instant::now(), current);
+    }
+
+    fn retain_at<'a>(&self, now: Instant, current: impl FnOnce() -> HashSet<(&'a str, &'a str)>) {
+        let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
+        if now.saturating_duration_since(*checked.get_or_insert(now)) < KEPT {
+            return;
+        }
+        *checked = Some(now);
+        let current = current();
+        self.counts.lock().unwrap_or_else(PoisonError::into_inner).retain(|host, services| {
+            services.retain(|service, counts| {
+                let count = counts.durations.count();
+                mem::replace(&mut counts.checked, count) != count
+                    || current.contains(&(host.as_str(), service.as_str()))
+            });
+            !services.is_empty()
+        });
     }
 
     /// Records a copy of a request. `result` is the status code of the response, or the reason why there is none.
@@ -245,5 +275,24 @@ impl Drop for InProgress {
         if self.0.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
             self.0.metrics.active.fetch_sub(1, Ordering::Relaxed);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_of_removed_rules_expire() {
+        let (metrics, start) = (Metrics::default(), Instant::now());
+        for host in ["stays.example", "removed.example"] {
+            metrics.answered(host, "web", StatusCode::OK, Duration::ZERO, None);
+        }
+        let hosts_after = |periods: u32| {
+            metrics.retain_at(start + KEPT * periods, || [("stays.example", "web")].into());
+            metrics.counts.lock().expect("no panic").keys().cloned().collect::<Vec<_>>()
+        };
+        assert_eq!([hosts_after(0).len(), hosts_after(1).len()], [2, 2]);
+        assert_eq!(hosts_after(2), ["stays.example"]);
     }
 }

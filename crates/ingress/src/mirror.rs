@@ -21,13 +21,13 @@ use tokio::{
     time::timeout,
 };
 use tokio_util::task::TaskTracker;
-use warren_proto::v1;
 
 use crate::{
     body::{Body, whole},
     config::{Affinity, Mirror},
     endpoint::Reuse,
     metrics::Metrics,
+    policy::Selection,
 };
 
 /// Maximum number of copies in progress.
@@ -104,7 +104,7 @@ impl RequestCopy {
         let Self { mut parts, body, mut counted, tasks: _, _permit } = self;
         counted.result = "failed".to_owned();
         // Its load is not counted: a copy must not displace a client's request from a container that serves both.
-        let picked = counted.mirror.target.pick(v1::Balancing::RoundRobin, usize::MAX, &[], Affinity::default());
+        let picked = counted.mirror.target.pick(Selection::default(), &[], Affinity::default());
         let Some(endpoint) = picked.cloned() else { return };
         parts.headers.remove(TRANSFER_ENCODING);
         if !body.is_empty() {

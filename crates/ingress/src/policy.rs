@@ -5,11 +5,11 @@ use std::{
     net::IpAddr,
     num::NonZeroU32,
     sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use governor::{DefaultKeyedRateLimiter, Quota, RateLimiter};
+use governor::Quota;
 use http::{
     HeaderMap, HeaderName, HeaderValue, Response, StatusCode,
     header::{AUTHORIZATION, RETRY_AFTER, WWW_AUTHENTICATE},
@@ -17,6 +17,7 @@ use http::{
 use ipnet::IpNet;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{OnceCell, Semaphore};
+use tower::retry::budget::{Budget as _, TpsBudget};
 use warren_proto::v1;
 
 use crate::{
@@ -25,14 +26,16 @@ use crate::{
     error_page::ErrorPage,
     hash::HashKey,
     headers,
+    rate_limit::{Limit, Quotas},
 };
 
 /// Timeout for the head of a response, after the last part of the request.
 const RESPONSE: Duration = Duration::from_secs(60);
-/// Number of clients in a rate limiter above which idle ones are removed.
-const REMEMBERED: usize = 4096;
-/// Minimum interval between two removals, each of which looks at all clients.
-const REMOVAL: Duration = Duration::from_secs(1);
+/// The retry budget: the share of requests that may be repeated, how many more per second, and for how long requests
+/// count. These are Linkerd's defaults.
+const RETRY_SHARE: f32 = 0.2;
+const RETRIES_PER_SECOND: u32 = 10;
+const RETRY_WINDOW: Duration = Duration::from_secs(10);
 /// Maximum number of cached correct passwords.
 const KNOWN: usize = 1024;
 /// Maximum number of concurrent password checks. Each takes milliseconds: bcrypt is slow by design.
@@ -40,47 +43,6 @@ const CHECKS: usize = 2;
 /// Rate limit and burst of password checks, per client.
 const LOGINS: NonZeroU32 = NonZeroU32::new(2).unwrap();
 const LOGINS_AT_ONCE: NonZeroU32 = NonZeroU32::new(20).unwrap();
-
-/// A rate limiter with a quota per client.
-#[derive(Debug)]
-struct Clients {
-    quotas: DefaultKeyedRateLimiter<IpAddr>,
-    /// When idle clients were last removed.
-    removed: Mutex<Instant>,
-}
-
-impl Clients {
-    fn new(quota: Quota) -> Self {
-        Self { quotas: RateLimiter::keyed(quota), removed: Mutex::new(Instant::now()) }
-    }
-
-    /// Whether a client is within its quota. Each call counts as one request.
-    fn admits(&self, client: IpAddr) -> bool {
-        if self.quotas.len() > REMEMBERED
-            && let Ok(mut removed) = self.removed.try_lock()
-            && removed.elapsed() >= REMOVAL
-        {
-            self.quotas.retain_recent();
-            *removed = Instant::now();
-        }
-        self.quotas.check_key(&warren_connections::client(client)).is_ok()
-    }
-}
-
-/// Limits the requests of each client.
-#[derive(Debug)]
-struct Limit {
-    rate: v1::RateLimit,
-    clients: Clients,
-}
-
-impl Limit {
-    fn new(rate: v1::RateLimit) -> Option<Arc<Self>> {
-        let each = NonZeroU32::new(rate.requests_per_second)?;
-        let quota = Quota::per_second(each).allow_burst(NonZeroU32::new(rate.burst).unwrap_or(each));
-        Some(Arc::new(Self { rate, clients: Clients::new(quota) }))
-    }
-}
 
 fn too_many() -> Box<Response<Body>> {
     let mut response = text(StatusCode::TOO_MANY_REQUESTS, "too many requests");
@@ -105,7 +67,7 @@ struct Users {
     pending: Mutex<HashMap<[u8; 32], Arc<OnceCell<bool>>>>,
     checks: Semaphore,
     /// Limits the checks for each client, so that one cannot keep others from logging in.
-    clients: Clients,
+    clients: Quotas,
 }
 
 impl Users {
@@ -122,7 +84,7 @@ impl Users {
             known: Mutex::default(),
             pending: Mutex::default(),
             checks: Semaphore::new(CHECKS),
-            clients: Clients::new(each),
+            clients: Quotas::new(each),
         }
     }
 
@@ -212,22 +174,51 @@ pub(crate) fn status_code(wire: u32) -> Option<StatusCode> {
 pub(crate) struct Retry {
     codes: Vec<StatusCode>,
     /// Maximum number of repetitions.
-    pub(crate) attempts: u32,
+    pub(crate) attempts: usize,
     /// Pause before each repetition.
     pub(crate) backoff: Duration,
+    /// Keeps repetitions from multiplying the load of containers that fail because of it. `None` without codes.
+    budget: Option<Arc<TpsBudget>>,
 }
 
 impl Retry {
-    fn new(wire: &v1::Retry) -> Self {
+    /// The budget is kept from `before`.
+    fn new(wire: &v1::Retry, before: Option<&Self>) -> Self {
+        let known = before.and_then(|before| before.budget.clone());
         Self {
+            budget: known.or_else(|| Some(Arc::new(TpsBudget::new(RETRY_WINDOW, RETRIES_PER_SECOND, RETRY_SHARE)))),
             codes: wire.codes.iter().filter_map(|code| status_code(*code)).collect(),
-            attempts: wire.attempts,
+            attempts: wire.attempts as usize,
             backoff: wire.backoff.and_then(|backoff| Duration::try_from(backoff).ok()).unwrap_or_default(),
         }
     }
 
-    pub(crate) fn includes(&self, status: StatusCode) -> bool {
-        self.codes.contains(&status)
+    /// Adds a request's share to the budget.
+    pub(crate) fn count_request(&self) {
+        if let Some(budget) = &self.budget {
+            budget.deposit();
+        }
+    }
+
+    /// Whether a request is repeated after this status. If so, the repetition is taken from the budget.
+    pub(crate) fn allows(&self, status: StatusCode) -> bool {
+        self.codes.contains(&status) && self.budget.as_ref().is_some_and(|budget| budget.withdraw())
+    }
+}
+
+/// How the endpoint for a request is chosen.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Selection {
+    pub(crate) balancing: v1::Balancing,
+    /// Maximum number of requests in progress at each endpoint.
+    pub(crate) max_requests: usize,
+    /// Whether endpoints of this node come first.
+    pub(crate) prefers_local: bool,
+}
+
+impl Default for Selection {
+    fn default() -> Self {
+        Self { balancing: v1::Balancing::RoundRobin, max_requests: usize::MAX, prefers_local: false }
     }
 }
 
@@ -249,9 +240,9 @@ pub(crate) struct Policy {
     pub(crate) error_pages: Vec<ErrorPage>,
     /// How long requests wait while the ingress is paused; `None` if it is not.
     pub(crate) pause: Option<Duration>,
-    /// Maximum number of requests in progress at each endpoint.
-    pub(crate) max_requests: usize,
-    pub(crate) balancing: v1::Balancing,
+    pub(crate) selection: Selection,
+    /// Whether containers get requests over HTTP/2.
+    pub(crate) is_h2c: bool,
     /// `None` unless `balancing` needs it.
     pub(crate) hash_key: Option<HashKey>,
     /// Whether responses are compressed.
@@ -269,10 +260,11 @@ pub fn network(text: &str) -> Option<IpNet> {
 }
 
 impl Policy {
-    /// Converts the settings of an ingress. `users` is the content of the secret with its users. Rate limiters and
-    /// cached logins are kept from `before`.
+    /// Converts the settings of an ingress. `users` is the content of the secret with its users. Rate limiters, the
+    /// retry budget and cached logins are kept from `before`.
     pub(crate) fn new(spec: &v1::IngressSpec, users: Option<&[u8]>, before: Option<&Self>) -> Self {
-        let limit = before.and_then(|before| before.limit.clone()).filter(|limit| Some(limit.rate) == spec.rate_limit);
+        let limit = spec.rate_limit.as_ref().and_then(|wire| Limit::new(wire, before.and_then(|it| it.limit.as_ref())));
+        let retry = spec.retry.as_ref().map(|wire| Retry::new(wire, before.map(|before| &before.retry)));
         // Without the secret nobody may log in.
         let users = (!spec.basic_auth_secret.is_empty()).then(|| users.unwrap_or_default());
         let users = users.map(|text| {
@@ -285,19 +277,23 @@ impl Policy {
         Self {
             allowed: spec.allowed_clients.iter().filter_map(|text| network(text)).collect(),
             denied: spec.denied_clients.iter().filter_map(|text| network(text)).collect(),
-            limit: limit.or_else(|| Limit::new(spec.rate_limit?)),
+            limit,
             users,
             max_body: usize::try_from(spec.max_body_bytes).ok().filter(|most| *most > 0).unwrap_or(usize::MAX),
             response_timeout: response_timeout.unwrap_or(RESPONSE),
             request_timeout: spec.request_timeout.and_then(|timeout| Duration::try_from(timeout).ok()),
-            retry: spec.retry.as_ref().map(Retry::new).unwrap_or_default(),
+            retry: retry.unwrap_or_default(),
             error_pages: spec.error_pages.iter().map(ErrorPage::new).collect(),
             pause: spec.pause.and_then(|pause| Duration::try_from(pause).ok()),
-            max_requests: match spec.max_concurrent_requests {
-                0 => usize::MAX,
-                most => usize::try_from(most).unwrap_or(usize::MAX),
+            selection: Selection {
+                balancing: spec.balancing(),
+                max_requests: match spec.max_concurrent_requests {
+                    0 => usize::MAX,
+                    most => usize::try_from(most).unwrap_or(usize::MAX),
+                },
+                prefers_local: spec.prefer_same_node,
             },
-            balancing: spec.balancing(),
+            is_h2c: spec.backend_protocol() == v1::BackendProtocol::H2c,
             hash_key: (spec.balancing() == v1::Balancing::Hash).then(|| HashKey::new(&hash_key)),
             compress: spec.compress,
             cors: spec.cors.as_ref().map(Cors::new),
@@ -323,12 +319,13 @@ impl Policy {
         needs_no_password: bool,
         headers: &HeaderMap,
         client: IpAddr,
+        path: &str,
     ) -> Result<(), Box<Response<Body>>> {
         let client = client.to_canonical();
         if !self.allows(client) {
             return Err(Box::new(text(StatusCode::FORBIDDEN, "this address is not allowed")));
         }
-        if self.limit.as_ref().is_some_and(|limit| !limit.clients.admits(client)) {
+        if self.limit.as_ref().is_some_and(|limit| !limit.admits(headers, client, path)) {
             return Err(too_many());
         }
         let Some(users) = self.users.as_ref().filter(|_| !needs_no_password) else { return Ok(()) };
@@ -354,7 +351,7 @@ mod tests {
     async fn status(policy: &Policy, client: &str, authorization: Option<&str>) -> u16 {
         let value = |text| HeaderValue::from_str(&format!("Basic {}", BASE64_STANDARD.encode(text))).expect("valid");
         let headers = authorization.map(|text| (AUTHORIZATION, value(text))).into_iter().collect();
-        let admitted = policy.admit(false, &headers, client.parse().expect("an address")).await;
+        let admitted = policy.admit(false, &headers, client.parse().expect("an address"), "/").await;
         admitted.map_or_else(|refused| refused.status().as_u16(), |()| 200)
     }
 
@@ -374,15 +371,14 @@ mod tests {
     }
 
     #[test]
-    fn idle_clients_of_a_rate_limiter_are_removed() {
-        let clients = Clients::new(Quota::per_second(NonZeroU32::MAX));
-        for client in 0..=u32::try_from(REMEMBERED).expect("fits") {
-            assert!(clients.admits(std::net::Ipv4Addr::from_bits(client).into()));
-        }
-        assert_eq!(clients.quotas.len(), REMEMBERED + 1, "not more than once in a while");
-        *clients.removed.lock().expect("no panic") -= REMOVAL;
-        assert!(clients.admits([192, 0, 2, 1].into()));
-        assert_eq!(clients.quotas.len(), 1);
+    fn repetitions_have_a_budget_that_survives_reloads() {
+        let wire = v1::Retry { codes: vec![503], attempts: 5, backoff: None };
+        let first = Retry::new(&wire, None);
+        (0..1000).for_each(|_| first.count_request());
+        assert!(!first.allows(StatusCode::BAD_GATEWAY));
+        let retry = Retry::new(&wire, Some(&first));
+        let allowed = (0..5000).filter(|_| retry.allows(StatusCode::SERVICE_UNAVAILABLE)).count();
+        assert_eq!(allowed, 200 + 100, "a fifth of the requests, and ten for each second of the window");
     }
 
     #[tokio::test]
@@ -428,14 +424,15 @@ mod tests {
 
     #[tokio::test]
     async fn rate_limits_are_per_client_and_survive_reloads() {
-        let rate_limit = Some(v1::RateLimit { requests_per_second: 1, burst: 2 });
+        let rate_limit = Some(v1::RateLimit { requests_per_second: 1, burst: 2, key: None });
         let spec = v1::IngressSpec { rate_limit, ..Default::default() };
         let policy = Policy::new(&spec, None, None);
         let ask = async |policy: &Policy, client| status(policy, client, None).await;
         assert_eq!([ask(&policy, "192.0.2.1").await, ask(&policy, "192.0.2.1").await], [200, 200]);
         let next = Policy::new(&spec, None, Some(&policy));
         assert_eq!([ask(&next, "192.0.2.1").await, ask(&next, "192.0.2.2").await], [429, 200]);
-        let other = v1::IngressSpec { rate_limit: Some(v1::RateLimit { requests_per_second: 9, burst: 0 }), ..spec };
+        let other =
+            v1::IngressSpec { rate_limit: Some(v1::RateLimit { requests_per_second: 9, burst: 0, key: None }), ..spec };
         assert_eq!(ask(&Policy::new(&other, None, Some(&next)), "192.0.2.1").await, 200);
     }
 }

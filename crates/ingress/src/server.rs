@@ -170,7 +170,10 @@ impl Server {
         });
         let problems = problems.unwrap_or_default();
         let metrics = &self.proxy.metrics;
-        let (series, containers) = (metrics.series(), self.proxy.config.get().containers());
+        let config = self.proxy.config.get();
+        metrics.retain(|| config.labels());
+        let (series, containers) = (metrics.series(), config.containers());
+        drop(config);
         let spans = if take_spans { metrics.spans.take() } else { Vec::new() };
         let count = spans.len();
         let report = IngressReport { problems, series, containers, spans: span::encode(spans) };
@@ -227,7 +230,7 @@ impl Server {
             match tls {
                 None => {
                     let is_h2 = speaks_h2(&stream).await?;
-                    let client = Client { address, is_tls: false, certificate: None };
+                    let client = Client::plain(address);
                     Ok::<_, io::Error>(Some(Either::Left((Either::Left(stream), client, is_h2))))
                 }
                 Some(tls) => {
@@ -247,7 +250,9 @@ impl Server {
                     drop(config);
                     let (stream, certificate) = handshake::accept(stream, hello, tls, &self.proxy.config).await?;
                     let is_h2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-                    let client = Client { address, is_tls: true, certificate };
+                    let is_proxy = is_trusted && origin.is_none();
+                    let server_name = (!host.is_empty() && !is_proxy).then(|| host.into());
+                    let client = Client { address, is_tls: true, server_name, certificate };
                     Ok(Some(Either::Left((Either::Right(stream), client, is_h2))))
                 }
             }

@@ -38,6 +38,9 @@ pub(crate) struct IngressSpec {
     max_concurrent_requests: u32,
     balancing: Option<Balancing>,
     hash_key: Option<HashKey>,
+    #[serde(default, deserialize_with = "or_default")]
+    prefer_same_node: bool,
+    backend_protocol: Option<BackendProtocol>,
     forward_auth: Option<ForwardAuth>,
     cors: Option<Cors>,
     #[serde(default, deserialize_with = "or_default")]
@@ -119,6 +122,19 @@ struct HashKey {
     path: bool,
 }
 
+impl From<HashKey> for v1::HashKey {
+    fn from(HashKey { header, cookie, path }: HashKey) -> Self {
+        Self { header, cookie, path }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum BackendProtocol {
+    Http,
+    H2c,
+}
+
 fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     let size = Option::<Bytes>::deserialize(deserializer)?.map_or(0, |size| size.0);
     u64::try_from(size).map_err(|_| de::Error::custom("is less than 0"))
@@ -147,6 +163,7 @@ struct RateLimit {
     requests_per_second: u32,
     #[serde(default, deserialize_with = "or_default")]
     burst: u32,
+    key: Option<HashKey>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -369,9 +386,11 @@ impl IngressSpec {
             request_headers: self.request_headers.map(Into::into),
             response_headers: self.response_headers.map(Into::into),
             allowed_clients: self.allowed_clients,
-            rate_limit: self
-                .rate_limit
-                .map(|rate| v1::RateLimit { requests_per_second: rate.requests_per_second, burst: rate.burst }),
+            rate_limit: self.rate_limit.map(|rate| v1::RateLimit {
+                requests_per_second: rate.requests_per_second,
+                burst: rate.burst,
+                key: rate.key.map(Into::into),
+            }),
             basic_auth_secret: self.basic_auth_secret,
             max_body_bytes: self.max_body_size,
             response_timeout: self.timeouts.backend_request.or(self.response_timeout).map(|timeout| timeout.0),
@@ -383,7 +402,13 @@ impl IngressSpec {
                 Some(Balancing::RoundRobin) | None => v1::Balancing::Unspecified,
             }
             .into(),
-            hash_key: self.hash_key.map(|key| v1::HashKey { header: key.header, cookie: key.cookie, path: key.path }),
+            hash_key: self.hash_key.map(Into::into),
+            prefer_same_node: self.prefer_same_node,
+            backend_protocol: match self.backend_protocol {
+                Some(BackendProtocol::H2c) => v1::BackendProtocol::H2c,
+                Some(BackendProtocol::Http) | None => v1::BackendProtocol::Unspecified,
+            }
+            .into(),
             forward_auth: self.forward_auth.map(|auth| v1::ForwardAuth {
                 service_name: auth.service,
                 port: auth.port,

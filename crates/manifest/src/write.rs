@@ -73,6 +73,8 @@ pub fn manifest_of_ingress(ingress: &v1::Ingress) -> Value {
         retry,
         error_pages,
         pause,
+        prefer_same_node,
+        backend_protocol,
     } = spec;
     let backend = |v1::IngressBackend { service_name, port, weight }: v1::IngressBackend| {
         Keys::default().text("service", service_name).number("port", port).any("weight", weight.map(Value::from)).0
@@ -116,15 +118,18 @@ pub fn manifest_of_ingress(ingress: &v1::Ingress) -> Value {
         let v1::HeaderChanges { set, remove, add } = changes.unwrap_or_default();
         Keys::default().pairs("set", set).pairs("add", add).list("remove", remove).0
     };
-    let rate_limit = rate_limit.map(|v1::RateLimit { requests_per_second, burst }| {
-        Keys::default().number("requestsPerSecond", requests_per_second).number("burst", burst).0
+    let attribute = |key: Option<v1::HashKey>| {
+        let v1::HashKey { header, cookie, path } = key.unwrap_or_default();
+        Keys::default().text("header", header).text("cookie", cookie).yes("path", path).0
+    };
+    let rate_limit = rate_limit.map(|v1::RateLimit { requests_per_second, burst, key }| {
+        let keys = Keys::default().number("requestsPerSecond", requests_per_second).number("burst", burst);
+        keys.map("key", attribute(key)).0
     });
+    let backend_protocol = if backend_protocol == i32::from(v1::BackendProtocol::H2c) { "h2c" } else { "" };
     let forward_auth = forward_auth.map(|v1::ForwardAuth { service_name, port, path, response_headers }| {
         let keys = Keys::default().text("service", service_name).number("port", port);
         keys.text("path", path).list("responseHeaders", response_headers).0
-    });
-    let hash_key = hash_key.map(|v1::HashKey { header, cookie, path }| {
-        Keys::default().text("header", header).text("cookie", cookie).yes("path", path).0
     });
     let retry = retry.map(|v1::Retry { codes, attempts, backoff }| {
         Keys::default().list("codes", codes).number("attempts", attempts).duration("backoff", backoff).0
@@ -156,7 +161,9 @@ pub fn manifest_of_ingress(ingress: &v1::Ingress) -> Value {
         .duration("pause", pause)
         .number("maxConcurrentRequests", max_concurrent_requests)
         .text("balancing", balancing.to_owned())
-        .map("hashKey", hash_key.unwrap_or_default())
+        .map("hashKey", attribute(hash_key))
+        .yes("preferSameNode", prefer_same_node)
+        .text("backendProtocol", backend_protocol.to_owned())
         .map("forwardAuth", forward_auth.unwrap_or_default())
         .map("cors", cors.unwrap_or_default())
         .yes("compress", compress);
@@ -595,6 +602,9 @@ spec:
   maxConcurrentRequests: 50
   balancing: hash
   hashKey: {cookie: session}
+  preferSameNode: true
+  backendProtocol: h2c
+  rateLimit: {requestsPerSecond: 5, key: {header: X-Api-Key}}
   retry: {codes: [502, 503], attempts: 2, backoff: 50ms}
   errorPages: [{codes: [502, 503], body: "<p>Sorry</p>", contentType: text/html, forContainers: true}]
   pause: 30s

@@ -9,6 +9,7 @@ use std::{
     borrow::Cow,
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
 };
 
 use http::{HeaderValue, Request};
@@ -83,6 +84,24 @@ impl Match {
             && self.query.iter().all(has_parameter)
     }
 
+    /// Says why this rule takes precedence over another one that matches the same request; `None` if only their order
+    /// decides.
+    #[must_use]
+    pub fn advantage_over(&self, other: &Self) -> Option<&'static str> {
+        let length = |rule: &Self| rule.path.trim_end_matches('/').len();
+        Some(match self.kind {
+            _ if self.host != other.host => "a more specific host",
+            PathKind::Exact if other.kind != PathKind::Exact => "an exact path",
+            PathKind::Pattern if other.kind == PathKind::Prefix => "a regular expression",
+            PathKind::Pattern if self.path.len() != other.path.len() => "a longer regular expression",
+            PathKind::Prefix if length(self) != length(other) => "a longer prefix",
+            _ if self.methods.is_empty() != other.methods.is_empty() => "a condition on the method",
+            _ if self.headers.len() != other.headers.len() => "more conditions on headers",
+            _ if self.query.len() != other.query.len() => "more conditions on the query",
+            _ => return None,
+        })
+    }
+
     /// Sorts rules with the same path by precedence.
     fn rank(&self) -> (bool, Reverse<usize>, Reverse<usize>) {
         (self.methods.is_empty(), Reverse(self.headers.len()), Reverse(self.query.len()))
@@ -94,7 +113,7 @@ impl Match {
 struct Paths<T> {
     exact: HashMap<String, Vec<(Match, T)>>,
     /// The longest first.
-    patterns: Vec<(Regex, (Match, T))>,
+    patterns: Vec<(Arc<Regex>, (Match, T))>,
     /// Without a trailing slash, longest first.
     prefixes: Vec<(Match, T)>,
 }
@@ -147,14 +166,26 @@ impl<T> Default for Router<T> {
 
 impl<T> FromIterator<(Match, T)> for Router<T> {
     fn from_iter<I: IntoIterator<Item = (Match, T)>>(rules: I) -> Self {
+        Self::new(rules, &Self::default())
+    }
+}
+
+impl<T> Router<T> {
+    /// Creates a router. Regular expressions that `before` has are not compiled again.
+    #[must_use]
+    pub fn new(rules: impl IntoIterator<Item = (Match, T)>, before: &Self) -> Self {
+        let patterns = before.0.values().flat_map(|paths| &paths.patterns);
+        let compiled: HashMap<_, _> = patterns.map(|(pattern, (rule, _))| (rule.path.as_str(), pattern)).collect();
         let mut hosts = HashMap::<String, Paths<T>>::new();
         for (mut rule, value) in rules {
             let paths = hosts.entry(rule.host.to_ascii_lowercase()).or_default();
             match rule.kind {
                 PathKind::Exact => paths.exact.entry(rule.path.clone()).or_default().push((rule, value)),
                 PathKind::Pattern => {
+                    let known = compiled.get(rule.path.as_str()).map(|known| Arc::clone(known));
                     // Managers have validated it.
-                    paths.patterns.extend(pattern(&rule.path).ok().map(|pattern| (pattern, (rule, value))));
+                    let pattern = known.or_else(|| pattern(&rule.path).ok().map(Arc::new));
+                    paths.patterns.extend(pattern.map(|pattern| (pattern, (rule, value))));
                 }
                 PathKind::Prefix => {
                     let end = rule.path.trim_end_matches('/').len();
@@ -173,9 +204,16 @@ impl<T> FromIterator<(Match, T)> for Router<T> {
         }
         Self(hosts)
     }
-}
 
-impl<T> Router<T> {
+    /// Returns the values of all rules, in no particular order.
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        let rules = self.0.values().flat_map(|paths| {
+            let patterns = paths.patterns.iter().map(|(_, rule)| rule);
+            paths.exact.values().flatten().chain(patterns).chain(&paths.prefixes)
+        });
+        rules.map(|(_, value)| value)
+    }
+
     /// Returns the value of the rule for a request. `host` must be as [`host`] returns it, and `path` as [`normalize`]
     /// does; those of `request` are not used.
     #[must_use]

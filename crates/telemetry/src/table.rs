@@ -127,6 +127,8 @@ metrics! {
     warren_service_create_duration_seconds Histogram Manager "s" [] CONTROL; "Time until a new service is stored on a majority of managers"
     warren_service_update_duration_seconds Histogram Manager "s" [] CONTROL; "Time until a change of a service is stored on a majority of managers"
     warren_service_delete_duration_seconds Histogram Manager "s" [] CONTROL; "Time until the deletion of a service is stored on a majority of managers"
+    warren_ingress_create_duration_seconds Histogram Manager "s" [] CONTROL; "Time until a new ingress is stored on a majority of managers"
+    warren_ingress_update_duration_seconds Histogram Manager "s" [] CONTROL; "Time until a change of an ingress is stored on a majority of managers"
     // Scheduler and reconciler
     warren_containers_scheduled_total Counter Manager "{container}" [] &[]; "Containers assigned to a node"
     warren_containers_failed_total Counter Manager "{container}" [] &[]; "Failed attempts to place a container, because no node was eligible (not containers that failed: see warren_container_exits_total); a container can count several times"

@@ -5,6 +5,7 @@ pub(super) mod problems;
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
+    time::Instant,
 };
 
 use tonic::{Request, Response, Status};
@@ -263,16 +264,20 @@ impl ingresses_server::Ingresses for Ingresses {
         &self,
         request: Request<v1::CreateIngressRequest>,
     ) -> Result<Response<v1::CreateIngressResponse>, Status> {
-        let ingress = self.create(request.into_inner()).await?;
-        Ok(Response::new(v1::CreateIngressResponse { ingress: Some(ingress) }))
+        let began = Instant::now();
+        let ingress = self.create(request.into_inner()).await;
+        self.0.metrics.ingress_create.record(began.elapsed().as_secs_f64());
+        Ok(Response::new(v1::CreateIngressResponse { ingress: Some(ingress?) }))
     }
 
     async fn update_ingress(
         &self,
         request: Request<v1::UpdateIngressRequest>,
     ) -> Result<Response<v1::UpdateIngressResponse>, Status> {
-        let ingress = self.update(request.into_inner()).await?;
-        Ok(Response::new(v1::UpdateIngressResponse { ingress: Some(ingress) }))
+        let began = Instant::now();
+        let ingress = self.update(request.into_inner()).await;
+        self.0.metrics.ingress_update.record(began.elapsed().as_secs_f64());
+        Ok(Response::new(v1::UpdateIngressResponse { ingress: Some(ingress?) }))
     }
 
     async fn get_ingress(

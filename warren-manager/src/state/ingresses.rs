@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use warren_proto::v1;
 
 use super::{
-    BALANCING, Certification, Expected, INGRESS_CONDITIONS, INGRESS_PAUSES, INGRESS_POLICIES, INGRESSES,
-    KEPT_CERTIFICATIONS, Record, Rejection, State, Table, events::EventDraft,
+    BALANCING, Certification, Expected, INGRESS_CONDITIONS, INGRESS_LOCALITY, INGRESS_PAUSES, INGRESS_POLICIES,
+    INGRESSES, KEPT_CERTIFICATIONS, Record, Rejection, State, Table, events::EventDraft,
 };
 use crate::{clock::Timestamp, ids::IngressId};
 
@@ -78,6 +78,9 @@ impl Ingress {
             | v1::Balancing::TwoChoices
             | v1::Balancing::Hash => {}
         };
+        const _: fn(v1::BackendProtocol) = |protocol| match protocol {
+            v1::BackendProtocol::Unspecified | v1::BackendProtocol::H2c => {}
+        };
         // Lists every field, so that a new one does not compile until its schema has been decided. No field of these
         // messages needs a later schema than the field that contains the message:
         const _: fn(v1::IngressRule) = |v1::IngressRule { host: _, paths: _ }| {};
@@ -85,7 +88,7 @@ impl Ingress {
         const _: fn(v1::IngressMirror) = |v1::IngressMirror { service_name: _, port: _, percent: _ }| {};
         const _: fn(v1::IngressRedirect) = |v1::IngressRedirect { scheme: _, host: _, status: _ }| {};
         const _: fn(v1::FixedResponse) = |v1::FixedResponse { status: _, body: _, content_type: _ }| {};
-        const _: fn(v1::RateLimit) = |v1::RateLimit { requests_per_second: _, burst: _ }| {};
+        const _: fn(v1::RateLimit) = |v1::RateLimit { requests_per_second: _, burst: _, key: _ }| {};
         const _: fn(v1::ForwardAuth) = |v1::ForwardAuth { service_name: _, port: _, path: _, response_headers: _ }| {};
         const _: fn(v1::HashKey) = |v1::HashKey { header: _, cookie: _, path: _ }| {};
         const _: fn(v1::ErrorPage) = |v1::ErrorPage { codes: _, body: _, content_type: _, for_containers: _ }| {};
@@ -123,6 +126,8 @@ impl Ingress {
             retry,
             error_pages,
             pause,
+            prefer_same_node,
+            backend_protocol,
         } = spec;
         let of_path = |path: &v1::IngressPath| {
             let v1::IngressPath {
@@ -160,7 +165,7 @@ impl Ingress {
             let v1::HeaderChanges { set: _, remove: _, add } = changes;
             !add.is_empty()
         };
-        let is_recent = forward_auth.is_some()
+        let needs_conditions = forward_auth.is_some()
             || *compress
             || request_timeout.is_some()
             || *max_concurrent_requests > 0
@@ -168,13 +173,16 @@ impl Ingress {
             || retry.is_some()
             || !denied_clients.is_empty()
             || request_headers.iter().chain(response_headers).any(adds_headers);
-        let is_newest = matches!(spec.balancing(), v1::Balancing::TwoChoices | v1::Balancing::Hash)
+        let needs_pauses = matches!(spec.balancing(), v1::Balancing::TwoChoices | v1::Balancing::Hash)
             || hash_key.is_some()
             || !error_pages.is_empty()
             || pause.is_some();
+        let needs_locality =
+            *prefer_same_node || *backend_protocol != 0 || rate_limit.as_ref().is_some_and(|rate| rate.key.is_some());
         let of_policy = match has_policy {
-            _ if is_newest => INGRESS_PAUSES,
-            _ if is_recent => INGRESS_CONDITIONS,
+            _ if needs_locality => INGRESS_LOCALITY,
+            _ if needs_pauses => INGRESS_PAUSES,
+            _ if needs_conditions => INGRESS_CONDITIONS,
             _ if *balancing != 0 => BALANCING,
             true => INGRESS_POLICIES,
             false => INGRESSES,

@@ -81,6 +81,23 @@ fn find<'a>(ingresses: &'a [v1::Ingress], url: &Url, request: &Request<()>) -> O
     router.find(&url.host, request.uri().path(), request).copied()
 }
 
+/// Describes the other rules that match a request, and why `chosen` takes precedence.
+fn outranked(ingresses: &[v1::Ingress], chosen: Rule<'_>, host: &str, request: &Request<()>) -> Vec<String> {
+    let winner = Match::new(chosen.1, chosen.2);
+    let others = rules(ingresses).filter(|(.., path)| !std::ptr::eq(*path, chosen.2));
+    let describe = |(ingress, rule_host, path): Rule<'_>| {
+        let rule = Match::new(rule_host, path);
+        Router::from_iter([(rule.clone(), ())]).find(host, request.uri().path(), request)?;
+        let why = winner.advantage_over(&rule).map_or_else(|| "comes first".to_owned(), |it| format!("has {it}"));
+        Some(format!(
+            "{} of ingress {} (the chosen rule {why})",
+            rule_name(rule_host, path),
+            ingress.spec.as_ref()?.name
+        ))
+    };
+    others.filter_map(describe).collect()
+}
+
 /// Describes the limits of an ingress that are set.
 fn limits(spec: &v1::IngressSpec) -> Vec<(&'static str, String)> {
     let mut limits = Vec::new();
@@ -127,6 +144,10 @@ pub(super) async fn run(
     let spec = ingress.spec.clone().unwrap_or_default();
     let redirects = spec.tls.as_ref().is_some_and(|tls| !tls.allow_http) && !url.is_https;
     let mut fields = vec![("ingress", spec.name.clone()), ("rule", rule_name(host, path))];
+    if !url.is_https || !spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
+        let others = outranked(&ingresses, (ingress, host, path), &url.host, &request);
+        fields.extend(others.into_iter().map(|other| ("also matches", other)));
+    }
     if redirects {
         fields.push(("https", "HTTP requests are redirected to HTTPS first".to_owned()));
     } else if spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {

@@ -356,6 +356,8 @@ fn passthrough(spec: &v1::IngressSpec, faults: &mut Faults) {
         retry,
         error_pages,
         pause,
+        prefer_same_node: _,
+        backend_protocol,
     } = spec;
     let settings = [
         ("request_headers", request_headers.is_some()),
@@ -374,6 +376,7 @@ fn passthrough(spec: &v1::IngressSpec, faults: &mut Faults) {
         ("retry", retry.is_some()),
         ("error_pages", !error_pages.is_empty()),
         ("pause", pause.is_some()),
+        ("backend_protocol", *backend_protocol != 0),
     ];
     for (name, _) in settings.into_iter().filter(|(_, is_set)| *is_set) {
         faults.take(invalid(format!("spec.{name}"), ENCRYPTED))
@@ -553,29 +556,48 @@ fn retry(retry: &mut v1::Retry) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Validates what the balancing by hash uses.
-fn hash_key(spec: &v1::IngressSpec) -> Result<(), Invalid> {
-    let Some(key) = &spec.hash_key else { return Ok(()) };
-    if spec.balancing() != v1::Balancing::Hash {
-        return invalid("spec.hash_key", "is only allowed with balancing: hash");
+/// Validates how a container is chosen.
+fn balancing(spec: &v1::IngressSpec) -> Result<(), Invalid> {
+    let Ok(balancing) = v1::Balancing::try_from(spec.balancing) else {
+        return invalid("spec.balancing", format!("{} is not known", spec.balancing));
+    };
+    let is_hashed = balancing == v1::Balancing::Hash;
+    if is_hashed && spec.prefer_same_node {
+        let why = "is not allowed with balancing: hash, by which all nodes choose the same container";
+        return invalid("spec.prefer_same_node", why);
     }
+    match &spec.hash_key {
+        Some(_) if !is_hashed => invalid("spec.hash_key", "is only allowed with balancing: hash"),
+        Some(key) => hash_key("spec.hash_key", key),
+        None => Ok(()),
+    }
+}
+
+fn hash_key(field: &'static str, key: &v1::HashKey) -> Result<(), Invalid> {
     let fields = [!key.header.is_empty(), !key.cookie.is_empty(), key.path];
     if fields.into_iter().filter(|is_set| *is_set).count() > 1 {
-        return invalid("spec.hash_key", "must have only one of header, cookie and path");
+        return invalid(field, "must have only one of header, cookie and path");
     }
     let is_name = |text: &str| text.is_empty() || text.parse::<HeaderName>().is_ok();
     if !is_name(&key.header) {
-        return invalid("spec.hash_key.header", format!("{:?} is not the name of a header", key.header));
+        return invalid(format!("{field}.header"), format!("{:?} is not the name of a header", key.header));
     }
     if ["connection", "host"].iter().any(|name| key.header.eq_ignore_ascii_case(name)) {
         let why = format!("{} cannot be used: HTTP/2 requests do not have it", key.header);
-        return invalid("spec.hash_key.header", why);
+        return invalid(format!("{field}.header"), why);
     }
     // Names of cookies consist of the same characters (RFC 6265, section 4.1.1).
     if !is_name(&key.cookie) {
-        return invalid("spec.hash_key.cookie", format!("{:?} is not the name of a cookie", key.cookie));
+        return invalid(format!("{field}.cookie"), format!("{:?} is not the name of a cookie", key.cookie));
     }
     Ok(())
+}
+
+fn rate_limit(rate: &v1::RateLimit) -> Result<(), Invalid> {
+    if rate.requests_per_second == 0 {
+        return invalid("spec.rate_limit.requests_per_second", "must be at least 1");
+    }
+    rate.key.as_ref().map_or(Ok(()), |key| hash_key("spec.rate_limit.key", key))
 }
 
 fn policy(spec: &v1::IngressSpec, faults: &mut Faults) {
@@ -594,17 +616,15 @@ fn policy(spec: &v1::IngressSpec, faults: &mut Faults) {
             }
         }
     }
-    if spec.rate_limit.is_some_and(|rate| rate.requests_per_second == 0) {
-        faults.take(invalid("spec.rate_limit.requests_per_second", "must be at least 1"))
-    }
+    faults.take(spec.rate_limit.as_ref().map_or(Ok(()), rate_limit));
     if !spec.basic_auth_secret.is_empty() {
         let secret = object_name(&spec.basic_auth_secret);
         faults.take(secret.map_err(|it| Invalid::new("spec.basic_auth_secret", it.why)));
     }
-    if v1::Balancing::try_from(spec.balancing).is_err() {
-        faults.take(invalid("spec.balancing", format!("{} is not known", spec.balancing)))
+    faults.take(balancing(spec));
+    if v1::BackendProtocol::try_from(spec.backend_protocol).is_err() {
+        faults.take(invalid("spec.backend_protocol", format!("{} is not known", spec.backend_protocol)))
     }
-    faults.take(hash_key(spec));
     if faults.take(timeout("spec.pause", spec.pause.as_ref())) > Some(MAX_PAUSE) {
         faults.take(invalid("spec.pause", "is more than 10 min"))
     }

@@ -275,6 +275,16 @@ fn every_invalid_field_is_rejected_and_named() {
         (hashing(|key| key.header = "Host".to_owned()), "spec.hash_key.header"),
         (hashing(|key| key.header = "X User".to_owned()), "spec.hash_key.header"),
         (hashing(|key| key.cookie = "a=b".to_owned()), "spec.hash_key.cookie"),
+        (v1::IngressSpec { prefer_same_node: true, ..hashing(|_| {}) }, "spec.prefer_same_node"),
+        (with(|spec| spec.backend_protocol = 9), "spec.backend_protocol"),
+        (passed(|spec| spec.set_backend_protocol(v1::BackendProtocol::H2c)), "spec.backend_protocol"),
+        (
+            with(|spec| {
+                let key = Some(v1::HashKey { header: "X Key".to_owned(), ..Default::default() });
+                spec.rate_limit = Some(v1::RateLimit { requests_per_second: 1, burst: 0, key });
+            }),
+            "spec.rate_limit.key.header",
+        ),
         (with_page(&[], "a", ""), "spec.error_pages[0].codes"),
         (with_page(&[502, 200], "a", ""), "spec.error_pages[0].codes"),
         (with_page(&[502], "", ""), "spec.error_pages[0].body"),

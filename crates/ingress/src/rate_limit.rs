@@ -1,0 +1,116 @@
+//! Rate limits with a quota for each client, in bounded memory.
+
+use std::{
+    net::IpAddr,
+    num::NonZeroU32,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
+use http::HeaderMap;
+use lru::LruCache;
+use warren_proto::v1;
+
+use crate::hash::{HashKey, Key};
+
+/// Maximum number of clients of a limit, each of which takes some 150 bytes. The least recently seen one is forgotten,
+/// and gets a full quota if it returns. An attacker gains nothing by this, because so many keys have as many quotas;
+/// refusing new clients instead would let the attacker lock out all others.
+const MAX_CLIENTS: usize = 32_768;
+
+/// Owner of a quota. Addresses are distinct from attributes, so that no header can use up the quota of an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Owner {
+    /// An IPv4 address, or an IPv6 /64 network.
+    Address(IpAddr),
+    Attribute(Key),
+}
+
+/// A quota for each client.
+#[derive(Debug)]
+pub(crate) struct Quotas {
+    each: Quota,
+    clients: Mutex<LruCache<Owner, DefaultDirectRateLimiter>>,
+}
+
+impl Quotas {
+    pub(crate) fn new(each: Quota) -> Self {
+        // A bounded cache would allocate all its memory at once.
+        Self { each, clients: Mutex::new(LruCache::unbounded()) }
+    }
+
+    /// Whether the client with this address is within its quota. Each call counts as one request.
+    pub(crate) fn admits(&self, client: IpAddr) -> bool {
+        self.take(Owner::Address(warren_connections::client(client)))
+    }
+
+    fn take(&self, owner: Owner) -> bool {
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_admitted = clients.get_or_insert(owner, || RateLimiter::direct(self.each)).check().is_ok();
+        if clients.len() > MAX_CLIENTS {
+            clients.pop_lru();
+        }
+        is_admitted
+    }
+}
+
+/// The rate limit of an ingress.
+#[derive(Debug)]
+pub(crate) struct Limit {
+    wire: v1::RateLimit,
+    key: HashKey,
+    quotas: Quotas,
+}
+
+impl Limit {
+    /// Converts a limit. Returns `before`, with what its clients have used, if it is the same. `None` if it is invalid.
+    pub(crate) fn new(wire: &v1::RateLimit, before: Option<&Arc<Self>>) -> Option<Arc<Self>> {
+        if let Some(same) = before.filter(|before| before.wire == *wire) {
+            return Some(Arc::clone(same));
+        }
+        let rate = NonZeroU32::new(wire.requests_per_second)?;
+        let quotas = Quotas::new(Quota::per_second(rate).allow_burst(NonZeroU32::new(wire.burst).unwrap_or(rate)));
+        let key = wire.key.as_ref().map_or(HashKey::Client, HashKey::new);
+        Some(Arc::new(Self { wire: wire.clone(), key, quotas }))
+    }
+
+    /// Whether a request is within its client's quota, which it then uses.
+    pub(crate) fn admits(&self, headers: &HeaderMap, client: IpAddr, path: &str) -> bool {
+        match self.key.of_attribute(headers, path) {
+            Some(key) => self.quotas.take(Owner::Attribute(key)),
+            None => self.quotas.admits(client),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn a_flood_of_clients_neither_fills_memory_nor_frees_an_active_one() {
+        let quotas = Quotas::new(Quota::per_hour(NonZeroU32::MIN));
+        let greedy = IpAddr::from([192, 0, 2, 1]);
+        assert!(quotas.admits(greedy));
+        for client in 0..2 * u32::try_from(MAX_CLIENTS).expect("fits") {
+            assert!(quotas.admits(Ipv4Addr::from_bits(client).into()), "new clients are admitted");
+            assert!(client % 1000 != 0 || !quotas.admits(greedy));
+        }
+        assert_eq!(quotas.clients.lock().expect("no panic").len(), MAX_CLIENTS);
+    }
+
+    #[test]
+    fn clients_can_be_identified_by_a_header() {
+        let (key, quotas) = (HashKey::Header(http::header::FROM), Quotas::new(Quota::per_hour(NonZeroU32::MIN)));
+        let limit = Limit { wire: v1::RateLimit::default(), key, quotas };
+        let admits = |from: Option<&str>, client: u8| {
+            let headers = from.map(|from| (http::header::FROM, from.parse().expect("valid"))).into_iter().collect();
+            limit.admits(&headers, [192, 0, 2, client].into(), "/")
+        };
+        assert!(admits(Some("eve"), 1) && !admits(Some("eve"), 2) && admits(Some("adam"), 1));
+        assert!(admits(None, 1) && !admits(None, 1), "without the header, the address counts");
+        assert!(admits(Some("192.0.2.3"), 1) && admits(None, 3), "a header is not an address");
+    }
+}
