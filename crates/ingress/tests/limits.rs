@@ -9,6 +9,7 @@ use tokio::{
 };
 use world::start;
 
+#[path = "proxy/world.rs"]
 mod world;
 
 #[tokio::test(flavor = "multi_thread")]

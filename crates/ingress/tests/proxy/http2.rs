@@ -18,7 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::{TcpListener, TcpStream};
 use warren_proto::v1;
 
-mod world;
+use crate::world;
 
 type Client = SendRequest<Empty<Bytes>>;
 

@@ -2,7 +2,6 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use client::trusting;
 use rustls::{
     ClientConnection, DigitallySignedStruct, ServerConfig, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
@@ -17,10 +16,11 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, TlsConnector, client::TlsStream};
 use warren_ingress::control::call;
 use warren_proto::v1;
-use world::{World, service, start};
 
-mod client;
-mod world;
+use crate::{
+    client::trusting,
+    world::{World, service, start},
+};
 
 /// Timeout for what should happen at once. The ingress closes some connections after ten seconds in any case.
 const SOON: Duration = Duration::from_secs(9);
