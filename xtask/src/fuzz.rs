@@ -14,8 +14,8 @@ pub(crate) struct Arguments {
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let mut tests = cargo();
     tests
-        .args(["test", "--quiet", "--workspace", "--exclude", "warren-tests", "--locked", "--lib"])
-        .args(["--", "arbitrary_input_is_parsed_or_rejected"])
+        // The whole workspace: a selection of packages enables fewer features, and would compile everything again.
+        .args(["nextest", "run", "--workspace", "--locked", "--retries", "0", "arbitrary_input"])
         .env("WARREN_FUZZ_INPUTS", arguments.inputs.to_string());
     step(&format!("giving each parser {} inputs", arguments.inputs), &mut tests)
 }

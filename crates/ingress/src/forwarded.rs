@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn arbitrary_input_is_parsed_or_ignored() {
+    fn arbitrary_input_is_parsed_or_rejected() {
         let good = "for=\"[2001:db8::1]:443\";proto=https;host=\"a.example\", for=10.0.0.2;by=_x";
         warren_fuzz::fuzz(&[good.as_bytes()], |input| {
             let Ok(value) = HeaderValue::from_bytes(input) else { return };

@@ -381,3 +381,6 @@ async fn speaks_h2(stream: &TcpStream) -> io::Result<bool> {
     };
     first_bytes(stream, PREFACE.len(), read).await
 }
+
+#[cfg(test)]
+mod tests;

@@ -170,13 +170,10 @@ async fn hosts_can_require_client_certificates() {
     let site = site.pem() + &key.serialize_pem();
     let secrets = [("site", site), ("partners", ca.pem())];
     world.settings.secrets = secrets.map(|(name, pem)| (name.to_owned(), pem.into_bytes())).into();
-    let backend = v1::IngressBackend { service_name: "web".to_owned(), port: server.port().into(), weight: None };
     let ingress = |host: &str, client_ca: &str| {
-        let path = v1::IngressPath { path: "/".to_owned(), backend: Some(backend.clone()), ..Default::default() };
-        let rule = v1::IngressRule { host: host.to_owned(), paths: vec![path] };
         let (secret_name, client_ca_secret) = ("site".to_owned(), client_ca.to_owned());
         let tls = Some(v1::IngressTls { secret_name, client_ca_secret, ..Default::default() });
-        v1::IngressSpec { name: host.to_owned(), rules: vec![rule], tls, ..Default::default() }
+        v1::IngressSpec { tls, ..ingress(host, "/", server) }
     };
     let ingresses = vec![ingress("a.example", "partners"), ingress("b.example", "")];
     world.apply(ingresses, vec![service("web", &[server])]).await;
@@ -232,4 +229,52 @@ async fn hosts_can_require_client_certificates() {
         assert_eq!(&answer[9..12], status, "{name} {host}: {answer}");
     }
     assert!(world.send(GET).await.starts_with("HTTP/1.1 308"), "not even over HTTP");
+}
+
+/// Cases of the Gateway API's conformance test httproute-https-listener-detect-misdirected-requests. An ingress with TLS
+/// takes the place of a listener.
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_on_connections_of_other_ingresses_are_misdirected() {
+    let (mut world, (server, _)) = (start().await, echo("127.0.0.1:0", 99).await);
+    let (ca, issuer) = authority();
+    let (site, key) = issue(&["example.org", "second.org", "unknown.org", "*.wildcard.org"], &issuer);
+    world.settings.secrets = [("site".to_owned(), (site.pem() + &key.serialize_pem()).into_bytes())].into();
+    let tls = Some(v1::IngressTls { secret_name: "site".to_owned(), ..Default::default() });
+    let hosts = ["example.org", "second.org", "*.wildcard.org", "fourth.wildcard.org"];
+    let mut ingresses = hosts.map(|host| v1::IngressSpec { tls: tls.clone(), ..ingress(host, "/", server) }).to_vec();
+    // The first one has the connections of all other hosts.
+    ingresses[0].rules.extend(ingress("", "/elsewhere", server).rules);
+    world.apply(ingresses.clone(), vec![service("web", &[server])]).await;
+    let https = world.https;
+    let status = async |name: &'static str, host: &str| {
+        let connector = TlsConnector::from(Arc::new(trusting(&[ca.der()]).with_no_client_auth()));
+        let stream = TcpStream::connect(https).await.expect("it listens");
+        let mut stream = connector.connect(ServerName::try_from(name).expect("valid"), stream).await.expect("TLS");
+        stream.write_all(format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes()).await.expect("sent");
+        let answer = head(&mut stream).await.expect("an answer");
+        assert!(!answer.contains("connection: close"), "other hosts can still use the connection: {answer}");
+        answer[9..12].to_owned()
+    };
+    for (name, host, expected) in [
+        ("example.org", "example.org", "200"),
+        ("example.org", "second.org", "421"),
+        ("example.org", "unknown.org", "404"),
+        ("second.org", "second.org", "200"),
+        ("second.org", "example.org", "421"),
+        ("second.org", "unknown.org", "421"),
+        ("third.wildcard.org", "third.wildcard.org", "200"),
+        ("third.wildcard.org", "fifth.wildcard.org", "200"),
+        ("third.wildcard.org", "fourth.wildcard.org", "421"),
+        ("third.wildcard.org", "second.org", "421"),
+        ("third.wildcard.org", "unknown.org", "421"),
+        ("fourth.wildcard.org", "fourth.wildcard.org", "200"),
+        ("fourth.wildcard.org", "fifth.wildcard.org", "421"),
+        ("unknown.org", "example.org", "200"),
+        ("unknown.org", "unknown.org", "404"),
+    ] {
+        assert_eq!(status(name, host).await, expected, "{name} {host}");
+    }
+    world.settings.trusted_proxies = vec!["127.0.0.0/8".to_owned()];
+    world.apply(ingresses, vec![service("web", &[server])]).await;
+    assert_eq!(status("example.org", "second.org").await, "200", "load balancers share connections");
 }

@@ -121,3 +121,22 @@ async fn a_busy_container_gets_fewer_requests() {
         assert!(world.send(GET).await.starts_with("HTTP/1.1 200"));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_can_prefer_its_own_containers() {
+    let (mut world, (here, local)) = (start().await, echo("127.0.0.1:0", 1).await);
+    let (there, remote) = echo(&format!("127.0.0.2:{}", here.port()), 1).await;
+    world.settings.node_id = "own".to_owned();
+    let mut web = service("web", &[here, there]);
+    web.endpoints[0].node_id = "own".to_owned();
+    let spec = v1::IngressSpec { prefer_same_node: true, ..ingress("a.example", "/", here) };
+    world.apply(vec![spec.clone()], vec![web.clone()]).await;
+    for _ in 0..4 {
+        assert!(world.send(GET).await.starts_with("HTTP/1.1 200"));
+    }
+    assert_eq!([&local, &remote].map(|connections| connections.load(Ordering::Relaxed)), [4, 0]);
+    web.endpoints[0].healthy = false;
+    world.apply(vec![spec], vec![web]).await;
+    assert!(world.send(GET).await.starts_with("HTTP/1.1 200"));
+    assert_eq!(remote.load(Ordering::Relaxed), 1);
+}

@@ -285,3 +285,23 @@ async fn error_pages_replace_only_the_bodies_that_they_are_for() {
     let (head, _) = ask(&format!("{too_long}content-type: application/grpc\r\n\r\nok")).await;
     assert!(head.starts_with("HTTP/1.1 413") && !head.contains("text/html"), "{head}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_container_gets_a_request_twice_while_another_has_not() {
+    let world = start().await;
+    let busy = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+    let mut servers = vec![scripted("127.0.0.1:0", "\r\n\r\n", busy.to_owned()).await];
+    let port = servers[0].0.port();
+    for host in [2, 3] {
+        servers.push(scripted(&format!("127.0.0.{host}:{port}"), "\r\n\r\n", busy.to_owned()).await);
+    }
+    // By hash, a request prefers the same container at each attempt.
+    let change = |spec: &mut v1::IngressSpec| {
+        spec.retry = Some(v1::Retry { codes: vec![503], attempts: 2, ..Default::default() });
+        spec.set_balancing(v1::Balancing::Hash);
+    };
+    world.forward_as(&servers.iter().map(|(address, _)| *address).collect::<Vec<_>>(), change).await;
+    assert!(world.send(GET).await.starts_with("HTTP/1.1 503"));
+    let requests = servers.iter().map(|(_, received)| received.lock().expect("no panic").matches("GET /").count());
+    assert_eq!(requests.collect::<Vec<_>>(), [1, 1, 1]);
+}

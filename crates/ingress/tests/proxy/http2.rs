@@ -15,7 +15,10 @@ use http::{Request, Response, Version};
 use http_body_util::{BodyExt as _, Empty, Full, combinators::BoxBody};
 use hyper::{body::Incoming, client::conn::http2::SendRequest, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+};
 use warren_proto::v1;
 
 use crate::world;
@@ -135,4 +138,66 @@ async fn a_connection_without_the_required_certificate_is_closed() {
         }
     };
     tokio::time::timeout(Duration::from_secs(30), closed).await.expect("it closes the connection");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn containers_can_get_all_requests_over_http2() {
+    let (world, (server, _)) = (world::start().await, server(10).await);
+    let get = "GET /word HTTP/1.1\r\nhost: a.example\r\nconnection: close\r\n\r\n";
+    let post =
+        "POST /word HTTP/1.1\r\nhost: a\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n";
+    world.forward_as(&[server], |spec| spec.set_backend_protocol(v1::BackendProtocol::H2c)).await;
+    for request in [get, post] {
+        let answer = world.send(request).await;
+        assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("\r\nword"), "{answer}");
+    }
+    world.forward_to(&[server]).await;
+    assert!(world.send(get).await.starts_with("HTTP/1.1 502"), "the server does not support HTTP/1.1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_requests_do_not_end_those_of_other_clients() {
+    let (world, (server, _)) = (world::start().await, server(100).await);
+    world.forward_to(&[server]).await;
+    // Each thread of the ingress has its own connections to the container, and gets clients in turn.
+    let mut waiting = Vec::new();
+    for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+        let mut client = client(world.http).await;
+        waiting.push((ask(&mut client, "/wait").await, client));
+    }
+    for _ in 0..60 {
+        let mut impatient = client(world.http).await;
+        for _ in 0..10 {
+            drop(ask(&mut impatient, "/flood").await);
+        }
+    }
+    for (answer, _) in &mut waiting {
+        let next = tokio::time::timeout(Duration::from_millis(100), answer.body_mut().frame()).await;
+        assert!(next.is_err(), "it still waits: {next:?}");
+    }
+}
+
+/// CVE-2023-44487: a client opens streams and resets them at once, so that it never reaches the limit of streams.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_of_resets_ends_its_connection() {
+    const STREAMS: u32 = 20_000;
+    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+        let length = u32::try_from(payload.len()).expect("short").to_be_bytes();
+        [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    };
+    let (world, (server, _)) = (world::start().await, server(100).await);
+    world.forward_to(&[server]).await;
+    // SETTINGS, then for each stream HEADERS with `GET http://a/`, and RST_STREAM with CANCEL.
+    let mut flood = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, 0, b"")].concat();
+    for stream in (0..STREAMS).map(|i| 2 * i + 1) {
+        flood.extend(frame(1, 5, stream, b"\x82\x86\x84\x01\x01a"));
+        flood.extend(frame(3, 0, stream, &8_u32.to_be_bytes()));
+    }
+    let (mut from, mut to) = TcpStream::connect(world.http).await.expect("it listens").into_split();
+    // Both fail if the connection is reset.
+    let _ = to.write_all(&flood).await;
+    let mut received = Vec::new();
+    let closed = tokio::time::timeout(Duration::from_secs(30), from.read_to_end(&mut received)).await;
+    assert!(closed.is_ok(), "the connection stays open");
+    assert_eq!(ask(&mut client(world.http).await, "/word").await.status(), 200);
 }

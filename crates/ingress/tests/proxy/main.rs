@@ -79,8 +79,8 @@ async fn until_value(world: &World, metric: &str, label: Option<(&str, &str)>, v
     .await;
 }
 
-/// Reads the head of a request.
-async fn head(stream: &mut TcpStream) -> Option<String> {
+/// Reads the head of a request or response.
+async fn head(stream: &mut (impl AsyncRead + Unpin)) -> Option<String> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.ok()?);
@@ -153,4 +153,12 @@ async fn scripted(address: &str, until: &'static str, answer: String) -> (Socket
         }
     });
     (address, received)
+}
+
+/// Returns an ingress that forwards requests for a host and path to this port of the service `web`.
+fn ingress(host: &str, path: &str, server: SocketAddr) -> v1::IngressSpec {
+    let backend = v1::IngressBackend { service_name: "web".to_owned(), port: server.port().into(), weight: None };
+    let path = v1::IngressPath { path: path.to_owned(), backend: Some(backend), ..Default::default() };
+    let rule = v1::IngressRule { host: host.to_owned(), paths: vec![path] };
+    v1::IngressSpec { name: host.to_owned(), rules: vec![rule], ..Default::default() }
 }

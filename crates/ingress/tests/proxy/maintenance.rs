@@ -145,3 +145,38 @@ async fn a_draining_process_refuses_requests_of_paused_ingresses() {
     assert!(answer.starts_with("HTTP/1.1 503") && answer.contains("retry-after: 1\r\n"), "{answer}");
     assert_eq!(connections.load(Ordering::Relaxed), 0, "it is not forwarded");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_request_fails_while_a_thousand_rules_are_replaced() {
+    let (world, (server, connections)) = (start().await, echo("127.0.0.1:0", usize::MAX).await);
+    let configure = async |version: usize| {
+        let others = (0..1000).map(|i| ingress(&format!("host-{i}.example"), &format!("/v{version}"), server));
+        let ingresses = others.chain([ingress("a.example", "/", server)]).collect();
+        world.apply(ingresses, vec![service("web", &[server])]).await;
+    };
+    configure(0).await;
+    let mut client = TcpStream::connect(world.http).await.expect("it listens");
+    let answered = AtomicUsize::new(0);
+    let requests = async {
+        loop {
+            client.write_all(b"GET / HTTP/1.1\r\nhost: a.example\r\n\r\n").await.expect("it stays open");
+            let answer = head(&mut client).await.expect("it stays open");
+            assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+            // The body is the head of the request.
+            head(&mut client).await.expect("a body");
+            answered.fetch_add(1, Ordering::Relaxed);
+        }
+    };
+    let changes = async {
+        for version in 1..=10 {
+            let before = answered.load(Ordering::Relaxed);
+            configure(version).await;
+            until("requests are answered", async || answered.load(Ordering::Relaxed) > before).await;
+        }
+    };
+    tokio::select! {
+        () = requests => {}
+        () = changes => {}
+    }
+    assert!(connections.load(Ordering::Relaxed) < 10, "connections to the container stay too");
+}
