@@ -77,7 +77,7 @@ pub(crate) fn assemble(
         target.points.push(from_series(target.metric, series));
     }
     for family in families.values_mut() {
-        family.points.sort_by(|a, b| a.labels.cmp(&b.labels));
+        family.points.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
         if family.points.is_empty() && family.metric.labels.is_empty() {
             tracing::trace!(metric = family.metric.name, "{ASSUMED_ZERO}");
             family.points.push(Point { labels: Vec::new(), value: zero(family.metric) });

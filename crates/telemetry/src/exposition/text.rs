@@ -33,30 +33,41 @@ impl Syntax {
 
 pub(super) fn encode(families: &[Family], syntax: Syntax) -> String {
     let mut out = String::with_capacity(families.len() * 256);
+    let (mut labels, mut start) = (String::new(), String::new());
     for family in families {
         let name = family.metric.name;
         let (header, help) = syntax.header(family.metric);
         line(&mut out, format_args!("# HELP {header} {help}"));
         line(&mut out, format_args!("# TYPE {header} {}", family.metric.kind));
+        // A large cluster has millions of lines: all that they share is formatted once.
+        let bounds = family.metric.buckets.iter().chain([&f64::INFINITY]);
+        let bounds: Vec<_> = bounds.map(|bound| format!("le=\"{}\"}} ", number_as_float(*bound))).collect();
         for point in &family.points {
+            write_labels(&mut labels, &point.labels);
+            let (open, close) = if labels.is_empty() { ("", " ") } else { ("{", "} ") };
             match &point.value {
                 Value::Number(value) => {
-                    line(&mut out, format_args!("{name}{} {}", labels(&point.labels, None), number(*value)));
+                    out.extend([name, open, &labels, close]);
+                    end_with_number(&mut out, *value);
                 }
                 Value::Histogram { count, sum, buckets, native } => {
                     let exemplars = native.as_ref().map(|native| &native.exemplars);
                     let exemplars = exemplars.filter(|_| syntax == Syntax::OpenMetrics);
+                    start.clear();
+                    start.extend([name, "_bucket{", &labels, if labels.is_empty() { "" } else { "," }]);
                     let mut lower = f64::NEG_INFINITY;
-                    for (bound, cumulative) in buckets.iter().copied().chain([(f64::INFINITY, *count)]) {
-                        let labels = labels(&point.labels, Some(&number_as_float(bound)));
-                        let exemplar = exemplars.and_then(|exemplars| exemplars.of_bucket(lower, bound));
-                        let exemplar = exemplar.map(exemplar_suffix).unwrap_or_default();
-                        line(&mut out, format_args!("{name}_bucket{labels} {cumulative}{exemplar}"));
+                    let buckets = buckets.iter().copied().chain([(f64::INFINITY, *count)]);
+                    for ((bound, cumulative), le) in buckets.zip(&bounds) {
+                        out.extend([start.as_str(), le, itoa::Buffer::new().format(cumulative)]);
+                        if let Some(exemplar) = exemplars.and_then(|exemplars| exemplars.of_bucket(lower, bound)) {
+                            out.push_str(&exemplar_suffix(exemplar));
+                        }
+                        out.push('\n');
                         lower = bound;
                     }
-                    let labels = labels(&point.labels, None);
-                    line(&mut out, format_args!("{name}_sum{labels} {}", number(*sum)));
-                    line(&mut out, format_args!("{name}_count{labels} {count}"));
+                    out.extend([name, "_sum", open, &labels, close]);
+                    end_with_number(&mut out, *sum);
+                    out.extend([name, "_count", open, &labels, close, itoa::Buffer::new().format(*count), "\n"]);
                 }
             }
         }
@@ -80,13 +91,29 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     writeln!(out, "{text}").expect("writing to a string cannot fail");
 }
 
-fn labels(labels: &[(String, String)], bound: Option<&str>) -> String {
-    if labels.is_empty() && bound.is_none() {
-        return String::new();
+/// Replaces `out` by labels, without the braces around them.
+fn write_labels(out: &mut String, labels: &[(String, String)]) {
+    out.clear();
+    for (name, value) in labels {
+        out.extend([if out.is_empty() { "" } else { "," }, name, "=\""]);
+        if value.contains(['\\', '\n', '"']) {
+            out.push_str(&escape_label(value));
+        } else {
+            out.push_str(value);
+        }
+        out.push('"');
     }
-    let pairs = labels.iter().map(|(name, value)| format!("{name}=\"{}\"", escape_label(value)));
-    let bound = bound.map(|bound| format!("le=\"{bound}\""));
-    format!("{{{}}}", pairs.chain(bound).collect::<Vec<_>>().join(","))
+}
+
+/// Ends a line with a sample's value.
+fn end_with_number(out: &mut String, value: f64) {
+    // Most are counts, and integers are formatted several times as fast.
+    if (0.0..1e15).contains(&value) && value.fract() == 0.0 {
+        out.push_str(itoa::Buffer::new().format(value as u64));
+    } else {
+        out.push_str(&number(value));
+    }
+    out.push('\n');
 }
 
 fn escape_help(text: &str) -> String {
