@@ -142,7 +142,8 @@ fn exactly_the_documented_metrics_are_exported() {
 }
 
 /// Metrics that this test does not trigger; other tests do.
-const UNTRIGGERED: [&str; 13] = [
+const UNTRIGGERED: [&str; 14] = [
+    "warren_workload_overflows_total",
     "warren_ingress_spans_lost_total",
     "warren_network_repairs_total",
     "warren_container_out_of_memory_total",

@@ -6,7 +6,7 @@ use std::{
     net::TcpStream,
     process::Command,
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use aya::maps::{Array, HashMap, MapData, MapError};
@@ -153,6 +153,22 @@ fn dnsmasq(world: &World) -> Process {
         (ask(Transport::Udp4, world.dns_port, 1, "ok.test", 1, 1) == Answer::Code(0)).then_some(())
     });
     process
+}
+
+/// Short enough for emulated machines.
+#[test]
+fn queries_to_a_real_resolver_are_counted() {
+    let mut world = World::empty("dns-real");
+    let _dnsmasq = dnsmasq(&world);
+    world.start_observer(&[]);
+    for (transport, label) in [(Transport::Udp4, "transport=\"udp\""), (Transport::Tcp4, "transport=\"tcp\"")] {
+        assert_eq!(ask(transport, world.dns_port, 2, "ok.test", 1, 1), Answer::Code(0));
+        assert_eq!(ask(transport, world.dns_port, 3, "nx.test", 1, 1), Answer::Code(3));
+        let metrics = world.agent_metrics();
+        for rcode in ["rcode=\"noerror\"", "rcode=\"nxdomain\""] {
+            assert_eq!(finished(&metrics, &[label, rcode]), 1.0, "{label} {rcode}");
+        }
+    }
 }
 
 const QUERIES: u16 = 10_000;
@@ -401,7 +417,12 @@ fn names_of_deleted_services_are_evicted_when_full() {
     let number = |groups: &mut Groups, name: &str| groups.number(&maps, name).expect("there is room");
     let kept = number(&mut groups, "kept");
     maps.register("0123456789", kept, 0, &[]).expect("there is room");
-    assert_eq!(groups.forget_unused(&maps).expect("readable"), 0, "there is room: nothing is forgotten");
+    assert_eq!(groups.forget_unused(&maps, Instant::now()).expect("readable"), 0);
+    // Even with room for others, a name does not stay for ever.
+    let (ended, now) = (number(&mut groups, "ended"), Instant::now());
+    let mut forget_after = |hours: u64| groups.forget_unused(&maps, now + Duration::from_secs(hours * 3600));
+    assert_eq!([0, 1, 2].map(|hours| forget_after(hours).expect("readable")), [0, 0, 1]);
+    assert_eq!(groups.name(ended), "unknown");
     let last = (1..100).map(|i| number(&mut groups, &format!("service-{i}"))).last().expect("many");
     assert_eq!((groups.name(kept), groups.name(last)), ("kept", "service-99"));
     // Numbers are never reused, and the names are removed from the kernel's map as well.

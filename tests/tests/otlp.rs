@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_tests::{EXIT_ON_SIGTERM, Process, World, find, free_port, until};
+use warren_tests::{Answer, DnsServer, Process, Transport, World, ask, find, free_port, until};
 
 use crate::ingress::curl;
 
@@ -86,7 +86,8 @@ fn a_collector_receives_all_metrics_traces_and_logs() {
             .then_some(())
     });
     // Only now: spans are not kept for as long as the collector may have needed.
-    world.create("web", 2, &[], EXIT_ON_SIGTERM);
+    let script = "trap 'exit 0' TERM; httpd -f -p 8000 & wait";
+    world.create("web", 2, &["--publish", "name=http,target=8000"], script);
     let received = || collector.log() + &fs::read_to_string(world.path("rotel.log")).unwrap_or_default();
     until("the starts are counted", || {
         world.agent_metrics().names().contains("warren_container_start_duration_seconds").then_some(())
@@ -119,14 +120,27 @@ fn a_collector_receives_all_metrics_traces_and_logs() {
         until(&format!("the collector has {sought}: {}", received()), || received().contains(sought).then_some(()));
     }
     // One trace leads from the call to the container's process, as the kernel saw it.
+    let steps = [
+        "propose",
+        "schedule container",
+        "dispatch container",
+        "start container",
+        "pull image",
+        "unpack image",
+        "prepare network",
+        "create task",
+        "runtime create (kernel)",
+        "start task",
+        "runtime start until exec (kernel)",
+        "exec until listening (kernel)",
+    ];
+    until("the collector has the last step", || received().contains(steps[11]).then_some(()));
     let created = received();
     let spans = self::spans(&created);
     let trace =
         &spans.iter().find(|span| span["Name"] == "warren.v1.Services/CreateService").expect("the call")["Trace ID"];
     let names: BTreeSet<_> = spans.iter().filter(|span| span["Trace ID"] == *trace).map(|span| span["Name"]).collect();
-    for name in ["schedule container", "start container", "unpack image", "runtime start until exec (kernel)"] {
-        assert!(names.contains(name), "{names:?}");
-    }
+    assert_eq!(Vec::from_iter(steps.into_iter().filter(|step| !names.contains(step))), [""; 0], "{names:?}");
     // Exemplars of the histogram lead to the same spans.
     let starts = spans.iter().filter(|span| span["Name"] == "runtime start until exec (kernel)");
     let starts: Vec<_> = starts.filter(|span| span["Trace ID"] == *trace).map(|span| span["ID"]).collect();
@@ -154,6 +168,46 @@ fn a_collector_receives_all_metrics_traces_and_logs() {
     }
     // Metrics that are exported under semantic-convention names are not on the Prometheus endpoint.
     assert!(world.manager_metrics().names().iter().all(|name| !name.starts_with("rpc_")));
+}
+
+#[test]
+fn a_slow_dns_query_is_a_trace_with_an_exemplar() {
+    let mut world = World::empty("otlp-dns");
+    let http = free_port();
+    let collector = collector_at(&world, free_port(), http);
+    let _server = DnsServer::start(world.dns_port);
+    let mut observer = world.observer_command();
+    observer
+        .args([
+            "--otlp-endpoint",
+            &format!("http://127.0.0.1:{http}"),
+            "--otlp-interval-s",
+            "1",
+            "--dns-slow-ms",
+            "300",
+        ])
+        .env("OTEL_BSP_SCHEDULE_DELAY", "200")
+        .env("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")
+        .env("OTEL_EXPORTER_OTLP_COMPRESSION", "none")
+        .env("OTEL_EXPORTER_OTLP_METRICS_TEMPORALITY_PREFERENCE", "delta");
+    world.start_observer_as(observer);
+    // The server answers only when this is sent again.
+    assert_eq!(ask(Transport::Udp4, world.dns_port, 1, "second.test", 12, 2), Answer::Code(0));
+    let received = || collector.log() + &fs::read_to_string(world.path("rotel.log")).unwrap_or_default();
+    let (trace, id) = until("the collector has the span", || {
+        let printed = received();
+        let span = spans(&printed).into_iter().find(|span| span.get("Name") == Some(&"DNS query (kernel)"))?;
+        span.values()
+            .any(|value| value.contains("second.test."))
+            .then(|| (span["Trace ID"].to_owned(), span["ID"].to_owned()))
+    });
+    let openmetrics = "application/openmetrics-text;version=1.0.0";
+    let (_, text) = world.get_as(world.agent_port, "/metrics", openmetrics).expect("metrics");
+    let exemplar = format!(" # {{trace_id=\"{trace}\",span_id=\"{id}\"}} ");
+    let line = text.lines().find(|line| line.contains(&exemplar)).unwrap_or_else(|| panic!("no {exemplar} in {text}"));
+    assert!(line.starts_with("warren_dns_query_duration_seconds_bucket") && line.contains("type=\"PTR\""), "{line}");
+    until("the collector has the exemplar", || received().contains(&format!("-> Span ID: {id}")).then_some(()));
+    assert!(received().to_lowercase().contains("temporality: delta"), "{}", received());
 }
 
 #[test]

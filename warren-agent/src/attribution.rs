@@ -60,6 +60,16 @@ struct Workload {
     name: String,
     /// Name of the container in its pod; empty if it is in none.
     container: String,
+    /// What the CRI knows besides, for the log. It differs between the containers of a workload.
+    instance: Instance,
+}
+
+/// A Kubernetes container's pod and image.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Instance {
+    pod: String,
+    pod_uid: String,
+    image: String,
 }
 
 impl fmt::Display for Workload {
@@ -209,7 +219,21 @@ impl Attribution {
         };
         let mut is_complete = true;
         for (id, cgroup) in unnamed {
-            let known = listed.iter().find_map(|listed| listed.name(&id)).map(ToString::to_string);
+            let workload = listed.iter().find_map(|listed| listed.name(&id));
+            let known = workload.map(ToString::to_string);
+            if let Some((workload, name)) = workload.zip(known.as_deref()) {
+                let Instance { pod, pod_uid, image } = &workload.instance;
+                let [pod, pod_uid, image] =
+                    [pod, pod_uid, image].map(|text| (!text.is_empty()).then_some(text.as_str()));
+                tracing::info!(
+                    container = id,
+                    workload = name.trim_matches('/'),
+                    pod,
+                    pod_uid,
+                    image,
+                    "container attributed"
+                );
+            }
             let waits = since.entry(id.clone()).or_insert_with(Instant::now).elapsed();
             let group = self.maps.group(cgroup);
             let is_late = waits >= patience;

@@ -77,7 +77,7 @@ pub struct ProbeArguments {
     /// BPF filesystem directory where probes are pinned, so that they outlive the agent.
     #[arg(long, env = "WARREN_BPF_PIN_DIR", default_value = "/sys/fs/bpf/warren")]
     pub bpf_pin_dir: PathBuf,
-    /// Log failed DNS queries and those slower than this many milliseconds; 0 disables both.
+    /// Log failed DNS queries, and log and trace those slower than this many milliseconds; 0 disables both.
     #[arg(long, env = "WARREN_DNS_SLOW_MS", default_value_t = 0)]
     pub dns_slow_ms: u64,
     /// Ports treated as DNS, comma-separated; at most four.

@@ -15,8 +15,8 @@ use crate::{
     agent,
     attribution::Attribution,
     probes::{
-        self, Absence, Events, Groups, Labelled, LifecycleEventKind, Maps, ProbeSource, log_dns, log_lifecycle,
-        read_events, sweep,
+        self, Absence, Events, Groups, Labelled, LifecycleEventKind, Maps, ProbeSource, log_lifecycle, read_events,
+        report_dns, sweep,
     },
     runtime, tasks,
 };
@@ -137,7 +137,7 @@ async fn report(
                     started.notify_one();
                 }
             }
-            Some(event) = dns.recv() => log_dns(&event, &groups),
+            Some(event) = dns.recv() => report_dns(&event, &groups),
             else => return,
         }
     }

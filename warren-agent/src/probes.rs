@@ -25,7 +25,7 @@ pub use loader::{MAX_DNS_PORTS, MAX_WORKLOADS, Options, PROGRAMS};
 pub use maps::{DnsStatistics, Maps};
 pub use object::OBJECT;
 pub use reason::{Absence, Reason};
-pub(crate) use service::{Events, Labelled, log_dns, log_lifecycle, read_events, sweep};
+pub(crate) use service::{Events, Labelled, log_lifecycle, read_events, report_dns, sweep};
 pub use source::ProbeSource;
 pub use sweep::{Sweep, monotonic_now};
 pub use warren_telemetry::describe;

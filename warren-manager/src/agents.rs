@@ -15,6 +15,7 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use warren_proto::v1::{self, agent_message, dispatcher_server, manager_message};
+use warren_telemetry::signals;
 
 use crate::{
     agents::pace::{Pace, TokenBucket},
@@ -23,7 +24,7 @@ use crate::{
     control::{liveness::Liveness, reconciler::Moment},
     ids::NodeId,
     metrics::ManagerMetrics,
-    state::{Secret, State},
+    state::{ContainerState, Secret, State},
     store::Store,
     telemetry::{Collected, NotAccepted, SessionNumber},
     trust::vault::Vault,
@@ -40,6 +41,19 @@ const QUEUE: usize = 16;
 /// that starts hundreds of containers per second stays within the limit.
 const MESSAGES: Pace = Pace { burst: 2000, pause: Duration::from_millis(2) };
 const BYTES_OF_ONE: usize = 16 << 10;
+
+/// Exports a span for each traced container that is sent to its node: from the scheduler's decision, over its commit,
+/// until now.
+fn trace_dispatch(message: &v1::Assignments, state: &State, now: Timestamp) {
+    for assignment in message.changed.iter().filter(|assignment| !assignment.traceparent.is_empty()) {
+        let id = assignment.container_id.as_str();
+        let status = state.container(&id.into()).map(|container| &container.status);
+        if let Some(status) = status.filter(|status| status.state == ContainerState::Assigned) {
+            let times = [status.changed_at, now].map(Timestamp::to_system);
+            signals::record(&assignment.traceparent, "dispatch container", times, &[("container.id", id)]);
+        }
+    }
+}
 
 /// The gRPC service for agents.
 #[derive(Clone, Debug)]
@@ -145,9 +159,11 @@ impl Dispatcher {
             // Most changes of the cluster concern other nodes.
             if (told.replace(revision) != Some(revision) || assigned.next_at().is_some_and(|at| at <= now))
                 && let Some(message) = assigned.next(&view, &node, self.moment(now), |secret| self.open(secret))
-                && to.send(Ok(wrap(manager_message::Message::Assignments(message)))).await.is_err()
             {
-                return;
+                trace_dispatch(&message, &view, now);
+                if to.send(Ok(wrap(manager_message::Message::Assignments(message)))).await.is_err() {
+                    return;
+                }
             }
             let authorities = view.is_admitted(&node).then(|| authorities(&view)).flatten();
             if authorities != believed {

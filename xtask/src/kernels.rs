@@ -68,6 +68,7 @@ const SHORT: Boot = Boot {
     told: "warren.tests=short",
     suites: &[
         PACKETS,
+        RESOLVER,
         Suite {
             name: "probes",
             tests: Tests::Only(&[
@@ -132,8 +133,10 @@ enum Tests {
 }
 
 const PACKETS: Suite = Suite { name: "packets", tests: Tests::Except(&["embedded_ebpf_object"]) };
-const SUITES: [Suite; 6] = [
+const RESOLVER: Suite = Suite { name: "dns", tests: Tests::Only(&["to_a_real_resolver"]) };
+const SUITES: [Suite; 7] = [
     PACKETS,
+    RESOLVER,
     Suite {
         name: "probes",
         tests: Tests::Except(&[

@@ -279,16 +279,31 @@ pub fn set_parent(span: &Span, traceparent: &str) {
 pub fn record(
     traceparent: &str,
     name: &'static str,
+    times: [SystemTime; 2],
+    attributes: &[(&'static str, &str)],
+) -> Option<Exemplar> {
+    if traceparent.is_empty() { None } else { record_in(&context_of(traceparent), name, times, attributes) }
+}
+
+/// Like [`record`], for an operation that is a trace of its own.
+pub fn record_root(
+    name: &'static str,
+    times: [SystemTime; 2],
+    attributes: &[(&'static str, &str)],
+) -> Option<Exemplar> {
+    record_in(&Context::new(), name, times, attributes)
+}
+
+fn record_in(
+    parent: &Context,
+    name: &'static str,
     [began, ended]: [SystemTime; 2],
     attributes: &[(&'static str, &str)],
 ) -> Option<Exemplar> {
-    if traceparent.is_empty() {
-        return None;
-    }
     let attributes = attributes.iter().map(|(name, value)| KeyValue::new(*name, (*value).to_owned()));
     let tracer = global::tracer("warren");
     let builder = tracer.span_builder(name).with_start_time(began).with_attributes(attributes);
-    let mut span = builder.start_with_context(&tracer, &context_of(traceparent));
+    let mut span = builder.start_with_context(&tracer, parent);
     let exemplar = span.is_recording().then(|| Exemplar {
         value: ended.duration_since(began).unwrap_or_default().as_secs_f64(),
         at: ended,

@@ -214,6 +214,7 @@ metrics! {
     warren_probe_up Gauge Agent "" ["node" "probe"] &[]; "1 while the probe is attached"
     warren_probes_absent Gauge Agent "" ["node" "reason"] &[]; "1 while the eBPF programs are not loaded, with the reason; 0 and the reason none while they are loaded"
     warren_probe_events_lost_total Counter Agent "{event}" ["node" "probe" "reason"] &[]; "Events that an eBPF probe missed, by reason, for example because a buffer was full"
+    warren_workload_overflows_total Counter Agent "{container}" ["node"] &[]; "Containers that are measured as `other`, because the node has more services or workloads than --max-workloads"
     warren_probe_runs_total Counter Agent "{run}" ["node" "program"] &[]; "Runs of a BPF program; only counted while BPF statistics are on (sysctl kernel.bpf_stats_enabled=1)"
     warren_probe_run_seconds_total Counter Agent "s" ["node" "program"] &[]; "Time in a BPF program; only counted while BPF statistics are on (sysctl kernel.bpf_stats_enabled=1)"
     // Every process

@@ -17,6 +17,19 @@ pub mod qtype {
     pub const SRV: u8 = 4;
     /// Label values, by number.
     pub const NAMES: [&str; 5] = ["other", "A", "AAAA", "PTR", "SRV"];
+
+    /// Converts a query type on the wire.
+    #[inline]
+    #[must_use]
+    pub const fn of(wire: u16) -> u8 {
+        match wire {
+            1 => A,
+            28 => AAAA,
+            12 => PTR,
+            33 => SRV,
+            _ => OTHER,
+        }
+    }
 }
 
 /// Response codes that metrics distinguish.
@@ -35,6 +48,19 @@ pub mod rcode {
     pub const TIMEOUT: u8 = 5;
     /// Label values, by number.
     pub const NAMES: [&str; 6] = ["noerror", "nxdomain", "servfail", "refused", "other", "timeout"];
+
+    /// Converts a response code on the wire.
+    #[inline]
+    #[must_use]
+    pub const fn of(wire: u16) -> u8 {
+        match wire {
+            0 => NOERROR,
+            2 => SERVFAIL,
+            3 => NXDOMAIN,
+            5 => REFUSED,
+            _ => OTHER,
+        }
+    }
 }
 
 /// Transports, as a combination of bits.

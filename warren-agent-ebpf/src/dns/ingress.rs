@@ -3,7 +3,7 @@
 use aya_ebpf::helpers::{bpf_ktime_get_ns, generated::bpf_get_socket_cookie};
 use warren_agent_ebpf::abi::{
     counter,
-    dns::{HistogramKey, Pending, PendingKey, QUESTION_LEN, QueryRecord, rcode},
+    dns::{HistogramKey, Pending, PendingKey, QUESTION_LEN, QueryRecord, qtype, rcode},
 };
 
 use super::{
@@ -30,16 +30,6 @@ pub(super) fn handle(packet: Packet) {
                 received(packet, &segment, start, cookie, scratch)
             });
         });
-    }
-}
-
-fn rcode_class(code: u16) -> u8 {
-    match code {
-        0 => rcode::NOERROR,
-        2 => rcode::SERVFAIL,
-        3 => rcode::NXDOMAIN,
-        5 => rcode::REFUSED,
-        _ => rcode::OTHER,
     }
 }
 
@@ -82,8 +72,8 @@ fn received(packet: Packet, segment: &Segment, start: u32, cookie: u64, scratch:
         let code = flags & RCODE;
         let histogram = HistogramKey {
             group: query.group,
-            qtype: message::qtype_class(query.qtype),
-            rcode: rcode_class(code),
+            qtype: qtype::of(query.qtype),
+            rcode: rcode::of(code),
             transport: query.transport as u8,
             _reserved: 0,
         };

@@ -2,10 +2,7 @@
 
 use core::ptr::read_volatile;
 
-use warren_agent_ebpf::abi::{
-    counter,
-    dns::{QUESTION_LEN, qtype},
-};
+use warren_agent_ebpf::abi::{counter, dns::QUESTION_LEN};
 
 use super::{
     HEADER_LEN, Scratch, forget,
@@ -29,17 +26,6 @@ pub(super) const FLAG_RESPONSE: u16 = 0x8000;
 pub(super) const OPCODE: u16 = 0x7800;
 pub(super) const FLAG_TRUNCATED: u16 = 0x0200;
 pub(super) const RCODE: u16 = 0x000f;
-
-/// Maps a query type on the wire to one of [`qtype`].
-pub(super) fn qtype_class(wire: u16) -> u8 {
-    match wire {
-        1 => qtype::A,
-        28 => qtype::AAAA,
-        12 => qtype::PTR,
-        33 => qtype::SRV,
-        _ => qtype::OTHER,
-    }
-}
 
 /// Messages that are parsed per TCP segment. Further ones are counted as lost.
 const MAX_MESSAGES: u32 = 4;

@@ -7,7 +7,7 @@ use warren_proto::v1;
 use warren_telemetry::{Measurement, Series, Source};
 
 use crate::{
-    probes::{self, Absence, Events, Groups, Maps, Reason, log_dns, read_events},
+    probes::{self, Absence, Events, Groups, Maps, Reason, read_events, report_dns},
     tasks::{Board, handle_kernel_event},
 };
 
@@ -95,7 +95,7 @@ pub(super) fn follow_kernel(
                         groups.lock().unwrap_or_else(PoisonError::into_inner).add_exemplar(&event, exemplar);
                     }
                 }
-                Some(event) = dns.recv() => log_dns(&event, &groups),
+                Some(event) = dns.recv() => report_dns(&event, &groups),
                 else => return,
             }
         }

@@ -7,7 +7,7 @@ use hyper::http::uri::PathAndQuery;
 use prost::Message;
 use tonic::transport::Channel;
 
-use super::{Attributor, Error, Names, PAUSE, Workload, pods};
+use super::{Attributor, Error, Instance, Names, PAUSE, Workload, pods};
 
 // CRI messages, reduced to the fields that are used here.
 
@@ -34,6 +34,8 @@ struct PodSandbox {
 struct PodSandboxMetadata {
     #[prost(string, tag = "1")]
     name: String,
+    #[prost(string, tag = "2")]
+    uid: String,
     #[prost(string, tag = "3")]
     namespace: String,
 }
@@ -52,6 +54,14 @@ struct CriContainer {
     pod_sandbox_id: String,
     #[prost(message, optional, tag = "3")]
     metadata: Option<ContainerMetadata>,
+    #[prost(message, optional, tag = "4")]
+    image: Option<ImageSpec>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ImageSpec {
+    #[prost(string, tag = "1")]
+    image: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -83,12 +93,14 @@ impl Cri {
             .filter_map(|sandbox| {
                 let metadata = sandbox.metadata?;
                 let workload = pods::workload(&metadata.namespace, &metadata.name, &sandbox.labels);
-                Some((sandbox.id, Workload { container: PAUSE.to_owned(), ..workload }))
+                let instance = Instance { pod: metadata.name, pod_uid: metadata.uid, image: String::new() };
+                Some((sandbox.id, Workload { container: PAUSE.to_owned(), instance, ..workload }))
             })
             .collect();
         for container in containers.containers {
-            if let Some(pod) = names.get(&container.pod_sandbox_id).cloned() {
+            if let Some(mut pod) = names.get(&container.pod_sandbox_id).cloned() {
                 let name = container.metadata.unwrap_or_default().name;
+                pod.instance.image = container.image.unwrap_or_default().image;
                 names.insert(container.id, Workload { container: name, ..pod });
             }
         }

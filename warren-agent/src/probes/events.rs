@@ -78,10 +78,7 @@ impl LifecycleEvent {
     /// Returns beginning and end of the duration that ends with this event, by the wall clock.
     #[must_use]
     pub fn times(&self) -> [SystemTime; 2] {
-        let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-        let now = Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or_default());
-        let ended = SystemTime::now() - now.saturating_sub(Duration::from_nanos(self.at_ns));
-        [ended - Duration::from_nanos(self.duration_ns), ended]
+        wall_times(self.at_ns, self.duration_ns)
     }
 
     /// Whether a flag of the container is set; see [`flag`].
@@ -101,6 +98,14 @@ impl LifecycleEvent {
     }
 }
 
+/// Returns beginning and end of a duration that has ended at a time of `CLOCK_MONOTONIC`, by the wall clock.
+fn wall_times(at_ns: u64, duration_ns: u64) -> [SystemTime; 2] {
+    let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+    let now = Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or_default());
+    let ended = SystemTime::now() - now.saturating_sub(Duration::from_nanos(at_ns));
+    [ended - Duration::from_nanos(duration_ns), ended]
+}
+
 /// A record of the DNS ring buffer: a slow or failed query.
 #[derive(Clone, Debug)]
 pub struct DnsEvent {
@@ -110,6 +115,8 @@ pub struct DnsEvent {
     pub qtype: u16,
     /// The response code.
     pub rcode: u16,
+    /// When the answer arrived, as `CLOCK_MONOTONIC`.
+    pub at_ns: u64,
     /// Time from query to answer, in nanoseconds.
     pub duration_ns: u64,
     /// Number of retransmissions.
@@ -128,11 +135,18 @@ impl DnsEvent {
             name: decode_name(&record.question[..len]),
             qtype: record.qtype,
             rcode: record.flags & 0xf,
+            at_ns: record.at_ns,
             duration_ns: record.duration_ns,
             retransmits: record.retransmits,
             cgroup: record.cgroup,
             group: record.group,
         })
+    }
+
+    /// Returns when the query was sent and answered, by the wall clock.
+    #[must_use]
+    pub fn times(&self) -> [SystemTime; 2] {
+        wall_times(self.at_ns, self.duration_ns)
     }
 }
 

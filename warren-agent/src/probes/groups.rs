@@ -1,21 +1,37 @@
 //! Names of the groups that containers and their DNS queries are accounted to, and exemplars of their durations.
 
-use std::collections::{BTreeSet, HashMap};
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::{Duration, Instant},
+};
 
 use warren_agent_ebpf::abi::{
     GROUP_NAME_LEN, GroupName,
     container::{duration, flag},
+    dns::{qtype, rcode},
     group,
 };
-use warren_telemetry::{Exemplar, Exemplars};
+use warren_telemetry::{Exemplar, Exemplars, signals};
 
-use super::{Error, LifecycleEvent, LifecycleEventKind, Maps, Options};
+use super::{DnsEvent, Error, LifecycleEvent, LifecycleEventKind, Maps, Options};
 
 /// Labels that identify a workload of another engine. In the name of a group, their values are separated by slashes.
 const WORKLOAD: [&str; 3] = ["namespace", "workload", "container"];
 
 /// Labels of a group, with their values.
 pub type GroupLabels = Vec<(&'static str, String)>;
+
+/// How long a group is kept after its last container, for the next one: a job that runs every hour continues its counts.
+const RETENTION: Duration = Duration::from_secs(2 * 3600);
+
+/// What a histogram of a group measures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Timed {
+    /// One of [`duration`].
+    Container(u32),
+    /// DNS queries with one of [`qtype`] and one of [`rcode`].
+    Query(u8, u8),
+}
 
 /// Assigns numbers to groups, and finds their names by number. Both are stored in a pinned map beside the counts.
 #[derive(Debug)]
@@ -30,9 +46,13 @@ pub struct Groups {
     names: HashMap<u32, String>,
     /// The highest number that was assigned. Numbers are not reused, because a pending query may still have one.
     last: u32,
-    /// By group and kind of duration; see [`duration`]. DNS queries have none: the trace of a container ends when it is
-    /// ready, and would not show why a query was slow.
-    exemplars: HashMap<(u32, u32), Exemplars>,
+    exemplars: HashMap<(u32, Timed), Exemplars>,
+    /// Queries that take at least this long are traced.
+    dns_slow: Duration,
+    /// When each group that has no container was first found without one.
+    unused_since: HashMap<u32, Instant>,
+    /// How often a name got no group of its own.
+    overflows: u64,
 }
 
 impl Groups {
@@ -47,6 +67,9 @@ impl Groups {
             names: HashMap::new(),
             last: 0,
             exemplars: HashMap::new(),
+            dns_slow: options.dns_slow,
+            unused_since: HashMap::new(),
+            overflows: 0,
         };
         for (number, name) in maps.group_names() {
             let text = String::from_utf8_lossy(&name).trim_end_matches('\0').to_owned();
@@ -67,9 +90,11 @@ impl Groups {
     pub fn number(&mut self, maps: &Maps, name: &str) -> Result<u32, Error> {
         let name = fit(name);
         if let Some(number) = self.by_name.get(&name) {
+            self.unused_since.remove(number);
             return Ok(*number);
         }
-        if self.names.len() >= self.max && self.forget_unused(maps)? == 0 {
+        if self.names.len() >= self.max && self.forget_unused(maps, Instant::now())? == 0 {
+            self.overflows += 1;
             if !std::mem::replace(&mut self.is_full, true) {
                 tracing::warn!(
                     max = self.max,
@@ -88,22 +113,29 @@ impl Groups {
         Ok(number)
     }
 
-    /// Removes the groups that no container is accounted to any more, with their metrics, if there is little room for
-    /// others. Returns how many were removed.
+    /// Removes the groups that no container is accounted to any more, with their metrics: two hours after a call has
+    /// first found them so, or at once if there is little room for others. Returns how many were removed.
     ///
     /// # Errors
     ///
     /// When a map cannot be written.
-    pub fn forget_unused(&mut self, maps: &Maps) -> Result<usize, Error> {
-        if self.names.len() < self.max && !maps.is_filling_up() {
+    pub fn forget_unused(&mut self, maps: &Maps, now: Instant) -> Result<usize, Error> {
+        let is_short_of_room = self.names.len() >= self.max || maps.is_filling_up();
+        let used = maps.used_groups();
+        self.unused_since.retain(|number, _| !used.contains(number));
+        let mut unused: BTreeSet<u32> = self.names.keys().copied().filter(|number| !used.contains(number)).collect();
+        unused.retain(|number| {
+            let since = *self.unused_since.entry(*number).or_insert(now);
+            is_short_of_room || now.saturating_duration_since(since) >= RETENTION
+        });
+        if unused.is_empty() {
             return Ok(0);
         }
-        let used = maps.used_groups();
-        let unused: BTreeSet<u32> = self.names.keys().copied().filter(|number| !used.contains(number)).collect();
         maps.forget_groups(&unused)?;
         self.names.retain(|number, _| !unused.contains(number));
         self.by_name.retain(|_, number| !unused.contains(number));
         self.exemplars.retain(|(number, _), _| !unused.contains(number));
+        self.unused_since.retain(|number, _| !unused.contains(number));
         self.is_full = false;
         Ok(unused.len())
     }
@@ -131,11 +163,39 @@ impl Groups {
             LifecycleEventKind::Ready => duration::READY,
             _ => return,
         };
-        self.exemplars.entry((event.container.group, which)).or_default().add(exemplar);
+        self.exemplars.entry((event.container.group, Timed::Container(which))).or_default().add(exemplar);
     }
 
-    /// Returns the exemplars of a group's durations of one kind.
-    pub(super) fn exemplars(&self, number: u32, which: u32) -> impl Iterator<Item = Exemplar> {
+    /// Exports a slow query as a trace of its own, and adds its exemplar. Ignores queries that have failed quickly: with
+    /// search domains, most do.
+    pub(super) fn trace_query(&mut self, event: &DnsEvent) {
+        if Duration::from_nanos(event.duration_ns) < self.dns_slow {
+            return;
+        }
+        let (kind, code) = (qtype::of(event.qtype), rcode::of(event.rcode));
+        let retransmits = event.retransmits.to_string();
+        let attributes = [
+            ("dns.question.name", event.name.as_str()),
+            ("warren.dns.type", qtype::NAMES[usize::from(kind)]),
+            ("warren.dns.rcode", rcode::NAMES[usize::from(code)]),
+            ("warren.dns.retransmits", &retransmits),
+            ("warren.workload", self.name(event.group).trim_matches('/')),
+        ];
+        if let Some(exemplar) = signals::record_root("DNS query (kernel)", event.times(), &attributes) {
+            // The group may have been removed meanwhile.
+            if event.group < group::FIRST_ASSIGNED || self.names.contains_key(&event.group) {
+                self.exemplars.entry((event.group, Timed::Query(kind, code))).or_default().add(exemplar);
+            }
+        }
+    }
+
+    /// Returns how often a container's service or workload got no group of its own, because there were too many.
+    pub(super) fn overflows(&self) -> u64 {
+        self.overflows
+    }
+
+    /// Returns the exemplars of one of a group's histograms.
+    pub(super) fn exemplars(&self, number: u32, which: Timed) -> impl Iterator<Item = Exemplar> {
         self.exemplars.get(&(number, which)).into_iter().flat_map(Exemplars::iter).copied()
     }
 

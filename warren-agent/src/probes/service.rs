@@ -3,7 +3,7 @@
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use arc_swap::ArcSwap;
@@ -69,11 +69,12 @@ pub(crate) async fn sweep(maps: Arc<Maps>, groups: Arc<Mutex<Groups>>, timeout: 
             maps.settle(now)?;
             if ticks.is_multiple_of(TIDY) {
                 maps.remove_stale_operations(now);
-                let forgotten = groups.lock().unwrap_or_else(PoisonError::into_inner).forget_unused(&maps)?;
+                let forgotten =
+                    groups.lock().unwrap_or_else(PoisonError::into_inner).forget_unused(&maps, Instant::now())?;
                 if forgotten > 0 {
                     tracing::info!(
-                        services = forgotten,
-                        "removed the counts of services that no longer run on this node"
+                        count = forgotten,
+                        "removed the metrics of services or workloads that no longer run on this node"
                     );
                 }
             }
@@ -108,8 +109,9 @@ pub(crate) fn log_lifecycle(event: &LifecycleEvent, maps: &Maps, groups: &Mutex<
     );
 }
 
-/// Logs a DNS event.
-pub(crate) fn log_dns(event: &DnsEvent, groups: &Mutex<Groups>) {
+/// Logs a slow or failed DNS query, and traces a slow one.
+pub(crate) fn report_dns(event: &DnsEvent, groups: &Mutex<Groups>) {
+    groups.lock().unwrap_or_else(PoisonError::into_inner).trace_query(event);
     tracing::info!(
         workload = name_of(groups, event.group),
         name = event.name,

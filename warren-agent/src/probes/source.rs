@@ -17,7 +17,7 @@ use warren_agent_ebpf::abi::{
 use warren_histogram::Histogram;
 use warren_telemetry::{Exemplars, Exponential, Measurement, Series, Source, exponential};
 
-use super::{Error, GroupLabels, Groups, Maps, PROGRAMS, loader};
+use super::{Error, GroupLabels, Groups, Maps, PROGRAMS, groups::Timed, loader};
 
 /// Metrics of containers' durations.
 const DURATIONS: [(u32, &str); 4] = [
@@ -75,6 +75,11 @@ impl ProbeSource {
 
     fn lifecycle(&self, series: &mut Vec<Series>) {
         let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        series.push(Series::new(
+            "warren_workload_overflows_total",
+            &[],
+            Measurement::Counter(groups.overflows() as f64),
+        ));
         let mut durations = BTreeMap::<(u32, GroupLabels), (Histogram, Exemplars)>::new();
         for (key, histogram) in self.maps.container_durations() {
             if histogram.count() > 0 {
@@ -82,7 +87,7 @@ impl ProbeSource {
                 let entry = durations.entry((which, groups.labels(key.group)));
                 let (sum, exemplars) = entry.or_insert((Histogram::EMPTY, Exemplars::default()));
                 sum.merge(&histogram);
-                exemplars.extend(groups.exemplars(key.group, which));
+                exemplars.extend(groups.exemplars(key.group, Timed::Container(which)));
             }
         }
         for ((which, labels), (histogram, exemplars)) in durations {
@@ -107,7 +112,7 @@ impl ProbeSource {
 
     fn dns(&self, series: &mut Vec<Series>) -> Result<(), Error> {
         let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut durations = BTreeMap::<_, Histogram>::new();
+        let mut durations = BTreeMap::<_, (Histogram, Exemplars)>::new();
         let mut queries = BTreeMap::<_, u64>::new();
         let mut failures = BTreeMap::<_, u64>::new();
         let mut count = |key: &dns::HistogramKey, count: u64| {
@@ -122,16 +127,19 @@ impl ProbeSource {
         for (key, histogram) in self.maps.dns_durations().into_iter().filter(|(_, histogram)| histogram.count() > 0) {
             count(&key, histogram.count());
             let kind = (name(&qtype::NAMES, key.qtype), name(&rcode::NAMES, key.rcode));
-            durations.entry((groups.labels(key.group), kind)).or_insert(Histogram::EMPTY).merge(&histogram);
+            let entry = durations.entry((groups.labels(key.group), kind));
+            let (sum, exemplars) = entry.or_insert((Histogram::EMPTY, Exemplars::default()));
+            sum.merge(&histogram);
+            exemplars.extend(groups.exemplars(key.group, Timed::Query(key.qtype, key.rcode)));
         }
         for (key, timeouts) in self.maps.dns_timeouts().into_iter().filter(|(_, timeouts)| *timeouts > 0) {
             count(&key, timeouts);
         }
-        for ((labels, (qtype, rcode)), histogram) in durations {
+        for ((labels, (qtype, rcode)), (histogram, exemplars)) in durations {
             series.push(Series::new(
                 "warren_dns_query_duration_seconds",
                 &with(&labels, &[("type", qtype), ("rcode", rcode)]),
-                Measurement::Histogram(exponential(&histogram)),
+                Measurement::Histogram(Exponential { exemplars, ..exponential(&histogram) }),
             ));
         }
         for ((labels, (qtype, rcode, transport)), count) in queries {

@@ -13,9 +13,12 @@ use anyhow::{Context as _, Result, bail};
 use super::{BOOTS, Tests, package::Package};
 use crate::run::{cargo, find, output, step, target};
 
-/// Programs from Debian that a node needs.
-const PROGRAMS: [&str; 12] = [
+/// Programs from Debian that a node and the tests need.
+const PROGRAMS: [&str; 15] = [
     "busybox",
+    "dnsmasq",
+    "setpriv",
+    "unshare",
     "runc",
     "crun",
     "containerd",
@@ -91,7 +94,12 @@ pub(super) fn programs_archive(directory: &Path) -> Result<PathBuf> {
     // The NFS server's programs need this file to use the network.
     fs::create_dir_all(root.join("etc"))?;
     fs::copy("/etc/netconfig", root.join("etc/netconfig")).context("netconfig, of libtirpc-common, is missing")?;
-    for (file, text) in [("hosts", "127.0.0.1 localhost\n"), ("exports", "")] {
+    for (file, text) in [
+        ("hosts", "127.0.0.1 localhost\n"),
+        ("exports", ""),
+        ("passwd", "root:x:0:0::/:/bin/sh\n"),
+        ("group", "root:x:0:\n"),
+    ] {
         fs::write(root.join("etc").join(file), text)?;
     }
     for applet in APPLETS {
