@@ -39,7 +39,8 @@ spec:
           # `cargo xtask dist` builds this image; push it to a registry of yours.
           image: localhost/warren-agent:0.1.0
           imagePullPolicy: IfNotPresent
-          args: [observe, --hostname, $(NODE_NAME)]
+          # If the probes cannot be loaded, the pod reports the reason in its metrics, and tries again after ten minutes.
+          args: [observe, --hostname, $(NODE_NAME), --exit-delay-s=600]
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}

@@ -2,13 +2,18 @@
 
 use std::{
     fs,
+    os::fd::{AsFd as _, AsRawFd as _},
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
 };
 
-use aya::maps::{Array, HashMap, Map, MapData, PerCpuArray, PerCpuValues};
+use aya::{
+    maps::{Array, HashMap, Map, MapData, PerCpuArray, PerCpuValues},
+    programs::CgroupSkb,
+};
 use serde_json::{Value, json};
+use warren_agent::host::HostPaths;
 use warren_agent_ebpf::abi::{
     container::{RecordKey, Unnamed, UnnamedKey, duration},
     group,
@@ -646,7 +651,7 @@ fn each_reason_for_missing_probes_has_a_name() {
     const BPFFS: &str = "mount -t bpf bpf /sys/fs/bpf";
     const READ_ONLY: &str = "mount -t bpf bpf /sys/fs/bpf && mount -o remount,bind,ro /sys/fs/bpf";
     let world = World::empty("reasons");
-    let observer = world.observer_command();
+    let exclusive = attach_exclusive_program(&world);
     // Only the agent sees these mounts. CAP_SYS_ADMIN includes the others.
     for (prepare, dropped, reason) in [
         (BPFFS, "-bpf,-sys_admin", "no_cap_bpf"),
@@ -655,11 +660,44 @@ fn each_reason_for_missing_probes_has_a_name() {
         ("mount -t tmpfs tmpfs /sys/fs/bpf", "-sys_admin", "no_bpffs"),
         (READ_ONLY, "-sys_admin", "bpffs_read_only"),
         ("mount -t tmpfs tmpfs /sys/kernel/btf", "-sys_boot", "no_btf"),
+        ("mount -t bpf bpf /sys/fs/bpf && umount -l /sys/fs/cgroup", "-sys_admin", "no_cgroup2"),
+        (BPFFS, "-sys_admin", "exclusive_program"),
     ] {
         let script = format!("{prepare} && exec setpriv --bounding-set={dropped} \"$@\"");
-        let refused = World::run(&mut unshared(&["--mount"], &script, &observer));
-        assert!(refused.code == 1 && refused.stderr.contains(&format!("error: {reason}: ")), "{reason}: {refused:?}");
+        let mut observer = world.observer_command();
+        observer.args(["--dns-cgroup", &exclusive, "--exit-delay-s", "600"]);
+        let process = Process::start(reason, &mut unshared(&["--mount"], &script, &observer), world.directory.path());
+        let (status, ready) = until(reason, || world.get(world.agent_port, "/ready"));
+        assert!(status == 503 && ready.contains(&format!("{reason}: ")), "{reason}: {ready}");
+        assert_eq!(world.agent_metrics().sum("warren_probes_absent", &[&format!("reason=\"{reason}\"")]), 1.0);
+        assert!(process.log().contains(&format!("reason=\"{reason}\"")), "{}", process.log());
+        assert_eq!(process.terminate().code(), Some(1));
     }
+    // By default it does not wait.
+    let script = "mount -t tmpfs tmpfs /sys/kernel/btf && exec \"$@\"";
+    let refused = World::run(&mut unshared(&["--mount"], script, &world.observer_command())).failed(1);
+    assert!(refused.starts_with("error: no_btf: "), "{refused}");
+}
+
+/// Creates the world's cgroup with a program for outgoing packets that allows no others. Returns the cgroup's path. The
+/// program is removed with it.
+fn attach_exclusive_program(world: &World) -> String {
+    const BPF_PROG_ATTACH: libc::c_long = 8;
+    const BPF_CGROUP_INET_EGRESS: i32 = 1;
+    let path = world.cgroup_parent();
+    let directory = HostPaths::default().cgroup2().expect("cgroup v2").join(path.trim_start_matches('/'));
+    fs::create_dir(&directory).expect("a cgroup");
+    let cgroup = fs::File::open(directory).expect("readable");
+    let mut programs = aya::Ebpf::load(warren_agent::probes::OBJECT).expect("the object loads");
+    let program: &mut CgroupSkb = programs.program_mut("empty").expect("there").try_into().expect("its kind");
+    program.load().expect("the verifier accepts it");
+    // The last field has no flag BPF_F_ALLOW_MULTI. aya would create a link, which always allows other programs.
+    let attributes = [cgroup.as_raw_fd(), program.fd().expect("loaded").as_fd().as_raw_fd(), BPF_CGROUP_INET_EGRESS, 0];
+    // SAFETY: the kernel only reads these bytes, which are the first fields of `bpf_attr` for this command.
+    let attached =
+        unsafe { libc::syscall(libc::SYS_bpf, BPF_PROG_ATTACH, attributes.as_ptr(), size_of_val(&attributes)) };
+    assert_eq!(attached, 0, "{}", std::io::Error::last_os_error());
+    path
 }
 
 #[test]

@@ -43,7 +43,7 @@ use crate::{
     volumes::Volumes,
 };
 use checks::{conditions, ready};
-use probing::{ProbesAbsent, Probing, follow_kernel};
+use probing::{Probing, follow_kernel};
 
 /// Settings of an agent.
 #[derive(Clone, Debug)]
@@ -215,7 +215,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
             Some((Arc::clone(maps), Arc::clone(groups)))
         }
         Probing::Absent(absence) => {
-            sources.push(Arc::new(ProbesAbsent(absence.reason)));
+            sources.push(Arc::new(probes::ProbesAbsent(absence.reason.name().to_owned())));
             None
         }
     };

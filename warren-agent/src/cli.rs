@@ -422,7 +422,11 @@ struct ObserveArguments {
     /// Detach the probes and discard their counts on exit.
     #[arg(long, env = "WARREN_DETACH")]
     detach: bool,
-    /// Load the probes and exit.
+    /// If the probes cannot be loaded, report the reason in /ready and /metrics for this many seconds, then exit with
+    /// code 1.
+    #[arg(long, env = "WARREN_EXIT_DELAY_S", default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=86_400))]
+    exit_delay_s: u64,
+    /// Load the probes and exit. Prints the reason if the kernel does not accept them.
     #[arg(long, hide = true)]
     load_only: bool,
     #[command(flatten)]
@@ -450,16 +454,18 @@ pub const THREAD_SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::fr
 /// Runs a command and prints an error as one line on stderr. Exit codes are those of [`agent::Error::exit_code`].
 #[must_use]
 pub fn main(arguments: Arguments) -> ExitCode {
-    if matches!(&arguments.command, Command::Observe(observe) if !observe.load_only)
-        && let Err(code) = privileges::load_and_drop()
-    {
-        return code;
-    }
+    let absence = match &arguments.command {
+        Command::Observe(observe) if !observe.load_only => match privileges::load_and_drop() {
+            Ok(absence) => absence,
+            Err(code) => return code,
+        },
+        _ => None,
+    };
     let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&error.into()),
     };
-    let outcome = runtime.block_on(run(arguments.command));
+    let outcome = runtime.block_on(run(arguments.command, absence));
     // Lets pending writes finish, but a thread that is blocked on an unresponsive file server does not prevent the
     // exit.
     runtime.shutdown_timeout(THREAD_SHUTDOWN_TIMEOUT);
@@ -480,7 +486,8 @@ fn fail(error: &anyhow::Error) -> ExitCode {
     error.downcast_ref::<agent::Error>().map_or(ExitCode::FAILURE, |error| error.exit_code().into())
 }
 
-async fn run(command: Command) -> anyhow::Result<()> {
+/// `absence` is why the probes of `observe` are not loaded.
+async fn run(command: Command, absence: Option<String>) -> anyhow::Result<()> {
     let shutdown = cancelled_by_signals()?;
     match command {
         Command::Run(arguments) => {
@@ -513,10 +520,14 @@ async fn run(command: Command) -> anyhow::Result<()> {
                 },
                 telemetry: arguments.telemetry.options(),
             };
-            let outcome = if arguments.load_only {
-                observe::load(options.probes).await
-            } else {
-                observe::run(options, shutdown).await
+            let outcome = match absence {
+                _ if arguments.load_only => {
+                    observe::load(options.probes).await.map(|absence| absence.iter().for_each(|it| println!("{it}")))
+                }
+                Some(why) => {
+                    observe::report_absence(options, why, Duration::from_secs(arguments.exit_delay_s), shutdown).await
+                }
+                None => observe::run(options, shutdown).await,
             };
             signals.shutdown().await;
             outcome?;

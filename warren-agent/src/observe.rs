@@ -8,15 +8,18 @@ use std::{
 
 use arc_swap::ArcSwap;
 use tokio::sync::Notify;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use warren_telemetry::{Checks, Meters, ProcessSource, build::BuildInfo, endpoint, otlp, table::Emitter};
+use tokio_util::{
+    sync::CancellationToken,
+    task::{AbortOnDropHandle, TaskTracker},
+};
+use warren_telemetry::{Checks, Meters, ProcessSource, Source, build::BuildInfo, endpoint, otlp, table::Emitter};
 
 use crate::{
     agent,
     attribution::Attribution,
     probes::{
-        self, Absence, Events, Groups, Labelled, LifecycleEventKind, Maps, ProbeSource, log_lifecycle, read_events,
-        report_dns, sweep,
+        self, Absence, Events, Groups, Labelled, LifecycleEventKind, Maps, ProbeSource, ProbesAbsent, Reason,
+        log_lifecycle, read_events, report_dns, sweep,
     },
     runtime, tasks,
 };
@@ -40,12 +43,12 @@ pub struct Options {
     pub telemetry: warren_telemetry::Options,
 }
 
-/// Loads the probes, which begin to count, unless they are loaded already.
+/// Loads the probes, which begin to count, unless they are loaded already. Returns the reason if they cannot be loaded.
 ///
 /// # Errors
 ///
-/// When the probes cannot be loaded; see [`Absence`].
-pub async fn load(probes: probes::Options) -> anyhow::Result<()> {
+/// When the process is not root's, or the options are invalid.
+pub async fn load(probes: probes::Options) -> anyhow::Result<Option<Absence>> {
     if !rustix::process::geteuid().is_root() {
         return Err(agent::Error::NotRoot.into());
     }
@@ -53,8 +56,37 @@ pub async fn load(probes: probes::Options) -> anyhow::Result<()> {
     if probes.host.pids_of("self").is_empty() {
         return Err(agent::Error::ProcRoot(probes.host.proc_root).into());
     }
-    tokio::task::spawn_blocking(move || Maps::open(&probes).map_err(|error| Absence::of(&error))).await??;
-    Ok(())
+    Ok(tokio::task::spawn_blocking(move || Maps::open(&probes).err().map(|error| Absence::of(&error))).await?)
+}
+
+/// Reports why the probes are not loaded, in `/ready` and the metrics, for `duration` or until `shutdown` is cancelled.
+/// `absence` is the message of an [`Absence`]. Only a new process can try again, because this one has given up its
+/// capabilities.
+///
+/// # Errors
+///
+/// Always: `absence`, or that the address cannot be bound.
+pub async fn report_absence(
+    options: Options,
+    absence: String,
+    duration: Duration,
+    shutdown: CancellationToken,
+) -> anyhow::Result<()> {
+    let reason = absence.split(':').next().unwrap_or_default().to_owned();
+    // The other agent may be about to exit, and then has the same port.
+    if !duration.is_zero() && reason != Reason::PinsInUse.name() {
+        tracing::error!(reason, why = absence, exit_in_s = duration.as_secs(), "the eBPF probes cannot be loaded");
+        let listener = endpoint::bind(options.metrics_addr, &options.telemetry.access).await?;
+        let (mut ready, why) = (Checks::default(), absence.clone());
+        ready.add("probes", move || Err(why.clone()));
+        let end = shutdown.clone();
+        let _timer = AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::time::sleep(duration).await;
+            end.cancel();
+        }));
+        serve(&options, listener, ProbesAbsent(reason), ready, TaskTracker::new(), shutdown).await?;
+    }
+    Err(anyhow::Error::msg(absence))
 }
 
 /// Serves what the loaded probes count, until `shutdown` is cancelled. They stay in the kernel afterwards and keep
@@ -76,13 +108,7 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     let maps = Arc::new(Maps::loaded(&options.probes.pin_dir)?);
     let groups = Arc::new(Mutex::new(Groups::load(&maps, &options.probes)));
 
-    let meters = Meters::new(&agent::own_identity(&options.hostname), &[Emitter::Agent, Emitter::Both]);
-    meters.add_source(Arc::new(ProcessSource));
-    meters.add_source(Arc::new(BuildInfo));
     let source = ProbeSource::new(Arc::clone(&maps), Arc::clone(&groups));
-    meters
-        .add_source(Arc::new(Labelled { hostname: Arc::new(ArcSwap::from_pointee(options.hostname.clone())), source }));
-
     let tracker = TaskTracker::new();
     let events = read_events(&maps, &tracker)?;
     // containerd also lists containers whose cgroups do not have an engine's usual names.
@@ -99,15 +125,31 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     tracker.spawn(attribution.run(shutdown.clone()));
     let reader = tracker.spawn(report(events, (maps, groups), started, shutdown.clone())).abort_handle();
 
-    if let Some(otlp) = &options.telemetry.otlp {
-        tracker.spawn(otlp::exporter(otlp, meters.clone(), shutdown.clone().cancelled_owned())?);
-    }
-
     let mut ready = Checks::default();
     ready.add("probes", move || {
         if reader.is_finished() { Err("the kernel's events are no longer read".to_owned()) } else { Ok(()) }
     });
     tracing::info!(address = %listener.local_addr()?, "observing");
+    serve(&options, listener, source, ready, tracker, shutdown).await
+}
+
+/// Serves and pushes the metrics of `source` until `shutdown` is cancelled, then waits for the tasks of `tracker`.
+async fn serve(
+    options: &Options,
+    listener: endpoint::Listener,
+    source: impl Source + 'static,
+    ready: Checks,
+    tracker: TaskTracker,
+    shutdown: CancellationToken,
+) -> anyhow::Result<()> {
+    let meters = Meters::new(&agent::own_identity(&options.hostname), &[Emitter::Agent, Emitter::Both]);
+    meters.add_source(Arc::new(ProcessSource));
+    meters.add_source(Arc::new(BuildInfo));
+    let hostname = Arc::new(ArcSwap::from_pointee(options.hostname.clone()));
+    meters.add_source(Arc::new(Labelled { hostname, source }));
+    if let Some(otlp) = &options.telemetry.otlp {
+        tracker.spawn(otlp::exporter(otlp, meters.clone(), shutdown.clone().cancelled_owned())?);
+    }
     let native_histograms = options.telemetry.native_histograms;
     let endpoint = endpoint::Endpoint { meters, native_histograms, health: Checks::default(), ready };
     endpoint.serve(listener, shutdown.clone().cancelled_owned()).await;

@@ -27,6 +27,7 @@ pub use object::OBJECT;
 pub use reason::{Absence, Reason};
 pub(crate) use service::{Events, Labelled, log_lifecycle, read_events, report_dns, sweep};
 pub use source::ProbeSource;
+pub(crate) use source::ProbesAbsent;
 pub use sweep::{Sweep, monotonic_now};
 pub use warren_telemetry::describe;
 pub(crate) use warren_telemetry::exponential;

@@ -4,10 +4,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_proto::v1;
-use warren_telemetry::{Measurement, Series, Source};
 
 use crate::{
-    probes::{self, Absence, Events, Groups, Maps, Reason, read_events, report_dns},
+    probes::{self, Absence, Events, Groups, Maps, read_events, report_dns},
     tasks::{Board, handle_kernel_event},
 };
 
@@ -51,17 +50,6 @@ impl Probing {
             Self::Kernel(maps, _) => format!("{:016x}", maps.epoch()),
             Self::Absent(_) => format!("{:016x}", rand::random::<u64>()),
         }
-    }
-}
-
-/// Reports that the probes are not loaded, and why.
-pub(super) struct ProbesAbsent(pub(super) Reason);
-
-impl Source for ProbesAbsent {
-    fn collect(&self) -> Vec<Series> {
-        let down = |probe| Series::new("warren_probe_up", &[("probe", probe)], Measurement::Gauge(0.0));
-        let absent = Series::new("warren_probes_absent", &[("reason", self.0.name())], Measurement::Gauge(1.0));
-        vec![down("lifecycle"), down("dns"), absent]
     }
 }
 

@@ -3,7 +3,7 @@
 
 use std::{
     env,
-    process::{Command, ExitCode},
+    process::{Command, ExitCode, Stdio},
 };
 
 use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities, set_no_new_privs};
@@ -20,26 +20,24 @@ const KEPT: CapabilitySet = CapabilitySet::BPF
 /// Loads the probes in another process with the same arguments, and gives up the capabilities that only this needs.
 /// Must be called while the process has one thread, because each thread has its own capabilities.
 ///
+/// Returns why the kernel has not accepted the probes, which that process prints on its standard output.
+///
 /// # Errors
 ///
 /// The exit code, after the reason was printed.
-pub(super) fn load_and_drop() -> Result<(), ExitCode> {
+pub(super) fn load_and_drop() -> Result<Option<String>, ExitCode> {
     let mut loader = Command::new("/proc/self/exe");
-    loader.args(env::args_os().skip(1)).arg("--load-only");
-    match loader.status() {
-        Ok(status) if status.success() => {}
+    loader.args(env::args_os().skip(1)).arg("--load-only").stderr(Stdio::inherit());
+    let failed = |what: &'static str, error: anyhow::Error| fail(&error.context(what));
+    let loaded = loader.output().map_err(|error| failed("starting the process that loads the probes", error.into()))?;
+    if !loaded.status.success() {
         // It has printed the reason.
-        Ok(status) => {
-            return Err(status
-                .code()
-                .and_then(|code| u8::try_from(code).ok())
-                .map_or(ExitCode::FAILURE, ExitCode::from));
-        }
-        Err(error) => {
-            return Err(fail(&anyhow::Error::from(error).context("starting the process that loads the probes")));
-        }
+        let code = loaded.status.code().and_then(|code| u8::try_from(code).ok());
+        return Err(code.map_or(ExitCode::FAILURE, ExitCode::from));
     }
-    drop_capabilities().map_err(|error| fail(&anyhow::Error::from(error).context("giving up capabilities")))
+    drop_capabilities().map_err(|error| failed("giving up capabilities", error.into()))?;
+    let absence = String::from_utf8_lossy(&loaded.stdout).trim_end().to_owned();
+    Ok((!absence.is_empty()).then_some(absence))
 }
 
 fn drop_capabilities() -> rustix::io::Result<()> {

@@ -233,6 +233,17 @@ impl Source for ProbeSource {
     }
 }
 
+/// Reports that the probes are not loaded, with the name of the reason.
+pub(crate) struct ProbesAbsent(pub(crate) String);
+
+impl Source for ProbesAbsent {
+    fn collect(&self) -> Vec<Series> {
+        let down = |probe| Series::new("warren_probe_up", &[("probe", probe)], Measurement::Gauge(0.0));
+        let absent = Series::new("warren_probes_absent", &[("reason", &self.0)], Measurement::Gauge(1.0));
+        vec![down("lifecycle"), down("dns"), absent]
+    }
+}
+
 /// Returns how often the kernel skipped a program because it was already running on that CPU (since 5.12).
 fn recursion_misses(fd: i32) -> Option<u64> {
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{fd}")).ok()?;

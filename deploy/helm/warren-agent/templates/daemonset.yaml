@@ -63,6 +63,7 @@ spec:
             - observe
             - --hostname
             - $(NODE_NAME)
+            - --exit-delay-s=600
             {{- if not .Values.hostPID }}
             - --proc-root=/host/proc
             {{- end }}
