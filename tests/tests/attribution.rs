@@ -1,6 +1,11 @@
 //! `warren-agent observe` with Docker, Podman and Kubernetes: DNS queries are attributed to workloads.
 
-use std::{collections::BTreeMap, path::Path, process::Command, time::Duration};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
 
 use prost::Message;
 use serde_json::Value;
@@ -104,50 +109,94 @@ fn queries_to_dockers_embedded_dns_are_counted() {
 const WITH_CGROUP2_ONLY: &str = "mount -t cgroup2 none /sys/fs/cgroup \
     && mount --bind /dev/null /sys/fs/cgroup/cgroup.controllers && exec \"$@\"";
 
+/// Podman with its API, and its files in a world's directory.
+struct Podman {
+    directory: PathBuf,
+    socket: String,
+    service: Process,
+}
+
+impl Podman {
+    fn start(world: &World) -> Self {
+        let (directory, archive) = (world.directory.path().to_owned(), world.path("demo.tar"));
+        warren_demo_image::write(&find("busybox"), &archive).expect("an archive");
+        let _ = World::run(Self::command(&directory, "runc").args(["load", "--input"]).arg(archive)).succeeded();
+        let socket = world.path("p.sock").display().to_string();
+        let mut service = Self::command(&directory, "runc");
+        service.args(["system", "service", "--time", "0", &format!("unix://{socket}")]);
+        let service = Process::start("podman", &mut service, &directory);
+        until("podman answers", || std::os::unix::net::UnixStream::connect(&socket).ok());
+        Self { directory, socket, service }
+    }
+
+    fn command(directory: &Path, runtime: &str) -> Command {
+        let mut command = Command::new(find("podman"));
+        if runtime == "crun" {
+            command = Command::new("unshare");
+            command.args(["--mount", "sh", "-c", WITH_CGROUP2_ONLY, "sh"]).arg(find("podman"));
+        }
+        command.arg("--root").arg(directory.join("podman")).arg("--runroot").arg(directory.join("podman-run"));
+        command.args(["--cgroup-manager", "cgroupfs", "--runtime", runtime, "--events-backend", "file"]);
+        command
+    }
+
+    /// Starts a container that sends DNS queries, and is named after its runtime.
+    fn run(&self, world: &World, runtime: &str) {
+        let mut command = Self::command(&self.directory, runtime);
+        command.args(["run", "--detach", "--network", "host", "--name", runtime]);
+        command.args(["--cgroup-parent", &world.cgroup_parent()]);
+        // Podman's default limits are higher than this machine may allow.
+        command.args(["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024"]);
+        if runtime == "crun" {
+            // Otherwise it needs controllers, and may not raise the limit of locked memory to restrict devices.
+            command.args(["--privileged", "--pids-limit", "0"]);
+        }
+        let _ = World::run(command.args([image_name(), "sh", "-c", &repeated_dns_query_script(world.dns_port)]))
+            .succeeded();
+    }
+
+    /// Removes the containers of these runtimes, and stops the API.
+    fn stop(self, runtimes: &[&str]) {
+        for runtime in runtimes {
+            let mut command = Self::command(&self.directory, runtime);
+            let _ = World::run(command.args(["rm", "--force", "--time", "1", runtime])).succeeded();
+        }
+        let _ = self.service.terminate();
+    }
+}
+
 #[test]
 fn podman_containers_are_attributed_by_name() {
     let mut world = World::empty("podman");
-    let archive = world.path("demo.tar");
-    warren_demo_image::write(&find("busybox"), &archive).expect("an archive");
     let _server = DnsServer::start(world.dns_port);
-    let (root, run) = (world.path("podman"), world.path("podman-run"));
-    let with_runtime = |mut command: Command, runtime: &str, arguments: &[&str]| {
-        command.arg("--root").arg(&root).arg("--runroot").arg(&run);
-        command.args(["--cgroup-manager", "cgroupfs", "--runtime", runtime, "--events-backend", "file"]);
-        command.args(arguments);
-        command
-    };
-    let podman = |arguments: &[&str]| with_runtime(Command::new(find("podman")), "runc", arguments);
-    let podman_with_crun = |arguments: &[&str]| {
-        let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", WITH_CGROUP2_ONLY, "sh"]).arg(find("podman"));
-        with_runtime(command, "crun", arguments)
-    };
-    let _ = World::run(&mut podman(&["load", "--input", &archive.display().to_string()])).succeeded();
-    let socket = world.path("p.sock").display().to_string();
-    let mut service = podman(&["system", "service", "--time", "0", &format!("unix://{socket}")]);
-    let service = Process::start("podman", &mut service, world.directory.path());
-    until("podman answers", || std::os::unix::net::UnixStream::connect(&socket).ok());
-    world.start_observer(&["--podman-socket", &socket]);
-    let parent = world.cgroup_parent();
-    // Podman's default limits are higher than this machine may allow.
-    let limits = ["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024"];
-    let arguments = ["run", "--detach", "--network", "host", "--cgroup-parent", &parent];
+    let podman = Podman::start(&world);
+    world.start_observer(&["--podman-socket", &podman.socket]);
+    podman.run(&world, "runc");
+    until_counted(&world, ["", "runc", ""]);
+    podman.stop(&["runc"]);
+}
+
+#[test]
+fn containerd_containers_are_attributed_by_their_labels_up_to_the_limit() {
+    let mut world = World::with_containerd("labels");
+    let _server = DnsServer::start(world.dns_port);
+    world.start_observer(&["--max-workloads", "1"]);
     let script = repeated_dns_query_script(world.dns_port);
-    let start = |podman: &dyn Fn(&[&str]) -> Command, name: &str, more: &[&str]| {
-        let command = [image_name(), "sh", "-c", &script];
-        let arguments = [&arguments[..], &limits, &["--name", name], more, &command].concat();
-        let _ = World::run(&mut podman(&arguments)).succeeded();
-    };
-    start(&podman, "db", &[]);
-    until_counted(&world, ["", "db", ""]);
-    // Otherwise crun needs controllers, and may not raise the limit of locked memory to restrict devices.
-    start(&podman_with_crun, "cache", &["--privileged", "--pids-limit", "0"]);
-    until_counted(&world, ["", "cache", ""]);
-    let _ = World::run(&mut podman(&["rm", "--force", "--time", "1", "db"])).succeeded();
-    let _ = World::run(&mut podman_with_crun(&["rm", "--force", "--time", "1", "cache"])).succeeded();
-    let _ = service.terminate();
-    let _ = world.agent.take().expect("it runs").terminate();
+    // Containers of other tests may take the only place first: each of ours then counts as `other`.
+    for name in ["first", "second"] {
+        let (label, cgroup) = (format!("nerdctl/name={name}"), format!("{}/{name}", world.cgroup_parent()));
+        let id = format!("{name}-{}", world.dns_port);
+        let run = ["run", "--detach", "--net-host", "--label", &label, "--cgroup", &cgroup, image_name(), &id];
+        let _ = world.ctr(&[&run[..], &["sh", "-c", &script]].concat()).succeeded();
+        until("it is attributed", || {
+            world.agent.as_ref()?.log().contains(&format!("container=\"{id}\" workload=\"{name}\"")).then_some(())
+        });
+    }
+    until("the second one is counted with others", || {
+        let metrics = world.agent_metrics();
+        let queries = metrics.sum("warren_dns_queries_total", &["workload=\"other\""]);
+        (queries >= 1.0 && metrics.sum("warren_workload_overflows_total", &[]) >= 1.0).then_some(())
+    });
 }
 
 // Messages of the Container Runtime Interface, as far as they are needed to start a pod as a kubelet does.
@@ -375,6 +424,14 @@ fn pods_are_attributed_to_their_controller() {
     cri.world.start_observer(&[]);
     let api = cri.run_api();
     until_counted(&cri.world, ["shop", "api", "nginx"]);
+    until("the sandbox is counted apart", || {
+        let starts = "warren_container_start_duration_seconds_count";
+        (cri.world.agent_metrics().sum(starts, &["workload=\"api\"", "container=\"pause\""]) == 1.0).then_some(())
+    });
+    let log = cri.world.agent.as_ref().expect("it runs").log();
+    let instance =
+        format!("pod=\"api-7d4b9c6f5-x2x9k\" pod_uid=\"uid-api-7d4b9c6f5-x2x9k\" image=\"{}\"", image_name());
+    assert!(log.contains(&instance), "{log}");
     cri.remove(api);
     let _ = cri.world.agent.take().expect("it runs").terminate();
 }
@@ -434,7 +491,12 @@ fn daemonset(world: &World) -> Container {
 fn the_daemonset_runs_unprivileged_and_keeps_its_counts() {
     let cri = Cri::start("daemonset");
     let _server = DnsServer::start(cri.world.dns_port);
-    let container = daemonset(&cri.world);
+    let parent = cri.world.cgroup_parent();
+    let docker = Docker::start(&cri.world, &["--bridge", "none", "--iptables=false", "--cgroup-parent", &parent]);
+    let podman = Podman::start(&cri.world);
+    let mut container = daemonset(&cri.world);
+    let sockets = ["--docker-socket", docker.socket.trim_start_matches("unix://"), "--podman-socket", &podman.socket];
+    container.arguments.extend(sockets.map(str::to_owned));
     let archive = cri.world.path("agent.tar");
     let image = &container.image.as_ref().expect("an image").id;
     let agent = World::binary("warren-agent");
@@ -449,6 +511,14 @@ fn the_daemonset_runs_unprivileged_and_keeps_its_counts() {
     until_ready("the first pod is ready");
     let api = cri.run_api();
     until_counted(&cri.world, ["shop", "api", "nginx"]);
+    let script = repeated_dns_query_script(cri.world.dns_port);
+    let run = ["run", "--detach", "--network", "host", "--name", "of-docker", image_name(), "sh", "-c", &script];
+    let _ = docker.run(&run).succeeded();
+    podman.run(&cri.world, "crun");
+    until_counted(&cri.world, ["", "of-docker", ""]);
+    until_counted(&cri.world, ["", "crun", ""]);
+    let _ = docker.run(&["rm", "--force", "of-docker"]).succeeded();
+    podman.stop(&["crun"]);
     // Must be 1 both before and after the agent's pod is replaced.
     let starts = || {
         let labels = ["namespace=\"shop\"", "workload=\"api\"", "container=\"nginx\""];
