@@ -2,7 +2,12 @@
 
 use std::{fs, net::SocketAddr, path::Path, process::Command, time::Duration};
 
-use warren_tests::{Output, Process, Requests, Server, Target, World, free_port, run, until, until_within};
+use rustix::process::Signal;
+use warren_tests::{
+    ExternalHost, Output, Process, Requests, Server, Target, World,
+    cluster::{self, Manager},
+    free_port, run, start_second_agent, until, until_within, wait_both_ready,
+};
 
 /// Fetches a URL with curl; the host names resolve to this node.
 pub(crate) fn curl(arguments: &[&str]) -> Output {
@@ -344,6 +349,48 @@ fn an_acme_server_issues_certificates() {
 }
 
 #[test]
+fn a_certificate_is_issued_although_the_leader_dies_during_the_order() {
+    let world = World::empty("ingress-leader");
+    let other = ExternalHost::new(&world);
+    let mut world = world.and_containerd();
+    let acme = Acme::new(&world);
+    let ([names, server], roots) = acme.start(&world, serde_json::json!({}));
+    // The server validates the host at the second node; clients use both.
+    let record = format!(r#"{{"host": "a.example", "addresses": ["{}"]}}"#, ExternalHost::THERE);
+    let _ = curl(&["--fail", "--data", &record, &format!("http://127.0.0.1:{}/add-a", acme.names)]).succeeded();
+    let directory = format!("https://localhost:{}/dir", acme.api);
+    let options = ["--acme-directory", &directory, "--acme-ca", &acme.authority];
+    let mut managers =
+        ["m1", "m2", "m3"].map(|name| Manager::at(&world, name, ExternalHost::HERE, None).with(&options));
+    let token = cluster::found(&mut managers);
+    world.join(&token, &managers[0].address());
+    world.start_agent(&["--advertise-addr", ExternalHost::HERE]);
+    let mut join = other.command(&World::binary("warren").get_program().to_string_lossy());
+    join.args(["cluster", "join", "--token", &token, &managers[0].address(), "--data-dir"]).arg(world.path("second"));
+    let _ = World::run(&mut join).succeeded();
+    fs::rename(world.path("second/agent"), world.path("node-2")).expect("its data directory");
+    let _second = start_second_agent(&world, &other, &[]);
+    let first = cluster::leader(&managers);
+    world.use_manager(managers[(first + 1) % 3].socket());
+    wait_both_ready(&world);
+    page(&world, "one");
+
+    // Without its DNS server, the ACME server cannot finish the order.
+    names.signal(Signal::STOP);
+    create_issued(&world);
+    until("the server has been asked to validate the host", || server.log().contains("Pulled a task").then_some(()));
+    managers[first].kill();
+    names.signal(Signal::CONT);
+    for node in ["127.0.0.1", ExternalHost::THERE] {
+        let https = ["--connect-to", &format!("::{node}:"), "--cacert", &roots, "https://a.example/"];
+        until(&format!("{node} has the certificate"), || (curl(&https).stdout == "one\n").then_some(()));
+    }
+    let leader = &managers[cluster::leader(&managers)];
+    let issued = world.metrics(leader.metrics_port()).sum("warren_acme_operations_total", &["result=\"success\""]);
+    assert_eq!(issued, 1.0, "by the new leader");
+}
+
+#[test]
 fn ingresses_share_a_certificate_from_an_acme_server() {
     let mut world = World::with_containerd("ingress-shared");
     let acme = Acme::new(&world);
@@ -513,6 +560,14 @@ fn an_acme_server_decides_when_certificates_are_renewed() {
     let (_, delay) = log.split_once("retry_s=").expect("it is logged");
     let delay: String = delay.chars().take_while(char::is_ascii_digit).collect();
     assert!((7100..=7200).contains(&delay.parse::<u32>().expect("a number")), "{delay}");
+
+    // A restarted manager waits too.
+    world.manager.take().expect("it runs").kill();
+    let mut manager = acme.manager_command(&world, port);
+    manager.args(["--acme-profile", "shortlived"]);
+    world.start_manager_as(manager);
+    world.wait_for_reports(3);
+    assert_eq!(front.log().matches("identifiers").count(), 1, "{}", front.log());
 
     let manifest = world.path("ingress.yaml");
     let apply = |text: &str| {

@@ -8,14 +8,16 @@ use std::{
     process::Command,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::{self, JoinHandle},
     time::Duration,
 };
 
 use serde_json::{Value, json};
-use warren_tests::{ExternalHost, Requests, Server, Target, World, find, image_name, start_two_nodes, until};
+use warren_tests::{
+    ExternalHost, Requests, Server, Target, World, find, image_name, start_two_nodes, until, until_within,
+};
 
 use crate::ingress::curl;
 
@@ -191,14 +193,16 @@ const PROTOCOLS: [(&str, &[&str]); 3] = [
 /// Clients that send requests over all [`PROTOCOLS`], each on a few connections, until they are stopped.
 struct Clients {
     end: Arc<AtomicBool>,
+    /// Number of requests that were answered.
+    answered: Arc<AtomicUsize>,
     protocols: Vec<JoinHandle<()>>,
 }
 
 impl Clients {
     fn start() -> Self {
-        let end = Arc::<AtomicBool>::default();
+        let (end, answered) = (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default());
         let start = |(protocol, arguments): (&'static str, &'static [&'static str])| {
-            let end = Arc::clone(&end);
+            let (end, answered) = (Arc::clone(&end), Arc::clone(&answered));
             thread::spawn(move || {
                 let mut count = 0;
                 while !end.load(Ordering::Relaxed) {
@@ -209,16 +213,21 @@ impl Clients {
                     let is_complete = report.contains(" 800 succeeded, 0 failed, 0 errored, 0 timeout");
                     assert!(is_complete, "{protocol}: requests were lost after {count}: {report}");
                     count += 800;
+                    answered.fetch_add(800, Ordering::Relaxed);
                 }
                 eprintln!("{protocol}: {count} requests");
             })
         };
         let protocols = PROTOCOLS.into_iter().map(start).collect();
-        Self { end, protocols }
+        Self { end, answered, protocols }
     }
 
-    /// Stops the clients; panics if a request was lost.
+    /// Stops the clients once they have sent 50,000 requests together; panics if one was lost.
     fn stop_without_loss(mut self) {
+        until_within(Duration::from_secs(300), "enough requests are sent", || {
+            let has_failed = self.protocols.iter().any(JoinHandle::is_finished);
+            (has_failed || self.answered.load(Ordering::Relaxed) >= 50_000).then_some(())
+        });
         self.end.store(true, Ordering::Relaxed);
         for protocol in self.protocols.drain(..) {
             protocol.join().expect("no request is lost");
@@ -254,7 +263,7 @@ fn check_hashing(world: &World) {
 
 #[test]
 fn no_request_is_lost_over_any_protocol() {
-    let (world, _other, _second) = start_two_nodes("traffic-moving", &[]);
+    let (mut world, _other, _second) = start_two_nodes("traffic-moving", &[]);
     let trusted = create_certificate(&world);
     let mut server = Server { delay_ms: 500, ..Server::new(2) };
     let _ = server.apply(&world, &["--wait"]).succeeded();
@@ -268,6 +277,9 @@ fn no_request_is_lost_over_any_protocol() {
     let clients = Clients::start();
     server.version = 2;
     let _ = server.apply(&world, &["--wait"]).succeeded();
+    world.agent.take().expect("it runs").kill();
+    world.start_agent(&["--advertise-addr", ExternalHost::HERE]);
+    world.wait_ready();
     let _ = world.warren(&["service", "scale", "api", "1", "--wait"]).succeeded();
     let is_left = |it: &Value| it["desiredState"] == "CONTAINER_STATE_RUNNING";
     let container = world.container_when("api", "one is left", is_left);
