@@ -19,6 +19,8 @@ warren cluster token create --role worker
 warren cluster token create --role cook
 warren cluster token ls
 warren cluster token rotate --role worker
+warren cluster token rotate --role cook
+warren cluster token ls --filter colour=red
 warren cluster rm 7
 warren cluster backup /nonexistent/backup
 warren cluster backup $DIRECTORY/backup
@@ -32,8 +34,10 @@ warren cluster unlock-key
 warren cluster autolock off
 warren cluster ca rotate --help | head -1
 warren operator create alice
+warren operator create alice
 warren operator ls
 warren operator rm bob
+warren operator ls --filter colour=red
 warren login
 warren login 127.0.0.1:7443 < /dev/null
 warren logout
@@ -43,6 +47,7 @@ warren login $(cut -d' ' -f4 $DIRECTORY/login) < $DIRECTORY/login-token
 warren logout
 warren completion tcsh
 warren man $DIRECTORY
+warren man /proc/pages
 
 warren secret ls
 printf s3cret > $DIRECTORY/key
@@ -50,6 +55,8 @@ warren secret create key $DIRECTORY/key
 warren secret create key $DIRECTORY/key
 warren secret create 'my key' $DIRECTORY/key
 warren secret update key $DIRECTORY/key
+warren secret update nothing $DIRECTORY/key
+warren secret ls --filter colour=red
 warren secret ls
 warren secret inspect key
 warren secret inspect nothing
@@ -58,11 +65,16 @@ warren config create motd $DIRECTORY/key
 warren config update motd $DIRECTORY/key
 warren config ls
 warren config inspect motd
+warren config inspect nothing
+warren config update nothing $DIRECTORY/key
+warren config ls --filter colour=red
 warren volume create data
 warren volume create data
 warren volume create share --driver nfs
 warren volume ls
 warren volume inspect data
+warren volume inspect nothing
+warren volume ls --filter colour=red
 
 warren service create web --image $IMAGE --replicas 2 --secret key --mount type=volume,source=data,target=/data -- sh -c 'echo hello; sleep 1000' > $DIRECTORY/created
 warren service wait web --timeout 60 2> $DIRECTORY/progress
@@ -83,6 +95,7 @@ warren service ps job
 warren service ps nothing
 warren service inspect web
 warren service inspect web --format yaml
+warren service inspect nothing
 warren service wait job
 warren service wait big --timeout 1
 warren service scale web many
@@ -107,6 +120,9 @@ warren container logs web-1
 warren container stats web-9
 warren container kill web-9
 warren container wait job-1
+warren container wait web-9
+warren container logs web-9
+warren container ls --service nothing
 
 warren node ls
 warren node inspect node-1 --format json | head -4
@@ -114,6 +130,9 @@ warren node inspect nothing
 warren node cordon node-1
 warren node cordon node-1
 warren node uncordon node-1
+warren node cordon nothing
+warren node uncordon nothing
+warren node ls --filter colour=red
 warren node label node-1 zone=eu
 warren node label node-1 zone
 warren node drain nothing
@@ -131,6 +150,7 @@ warren apply -f $DIRECTORY/b.yaml
 warren image pull Nonsense:1:2 --containerd-socket $DIRECTORY/none.sock
 warren image import $DIRECTORY/key --containerd-socket $CONTAINERD
 warren image ls --containerd-socket $CONTAINERD
+warren image ls --containerd-socket $DIRECTORY/none.sock
 warren image rm nothing --containerd-socket $CONTAINERD
 warren events --type service --format json | head -1
 warren events --type colour
@@ -156,6 +176,8 @@ warren ingress pause site --for 1m
 warren ingress pause site --for 1h
 warren ingress ls
 warren ingress resume site
+warren ingress resume nothing
+warren ingress ls --filter colour=red
 warren ingress test https://www.example.com/shop/cart
 warren ingress test www.example.com/other
 echo '{apiVersion: warren.io/v1, kind: Ingress, metadata: {name: canary}, spec: {rules: [{host: www.example.com, paths: [{path: /shop, headers: {x-canary: "1"}, backends: [{service: web, port: 80, weight: 3}, {service: api, port: 80}]}]}]}}' > $DIRECTORY/c.yaml
@@ -178,6 +200,7 @@ warren certificate create other --cert $DIRECTORY/site.pem --key $DIRECTORY/site
 warren certificate ls
 warren certificate inspect shop
 warren certificate inspect nothing
+warren certificate ls --filter colour=red
 warren certificate update shop --label tier=front
 warren certificate update shop --cert $DIRECTORY/site.pem --key $DIRECTORY/site.key --label tier=front
 warren certificate update nothing --email admin@example.com
@@ -192,6 +215,9 @@ warren volume rm nothing
 warren service rm web nothing
 warren service rm web big job api --wait
 warren --manager unix:///nonexistent/warren.sock service ls
+warren --manager unix:///nonexistent/warren.sock cluster info
+warren --manager unix:///nonexistent/warren.sock cluster health
+warren --manager unix:///nonexistent/warren.sock cluster ca rotate
 "#;
 
 /// Replaces values that differ between runs with placeholders.
@@ -314,9 +340,10 @@ fn command_output_matches_the_reviewed_snapshots() {
             fs::write(&file, text).expect("writable");
         }
         let reviewed = fs::read_to_string(&file).unwrap_or_default();
-        let lines = text.lines().zip(reviewed.lines().chain(std::iter::repeat("")));
-        if let Some((now, before)) = lines.into_iter().find(|(now, before)| now != before).filter(|_| reviewed != *text)
-        {
+        if reviewed != *text {
+            let [now, before] = [text, &reviewed].map(|text| text.lines().chain(std::iter::repeat("")));
+            let lines = text.lines().count().max(reviewed.lines().count());
+            let (now, before) = now.zip(before).take(lines).find(|(now, before)| now != before).unwrap_or_default();
             changed += &format!("\ntests/output/{command}.txt\n  was: {before}\n  is:  {now}");
         }
     }
