@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::{
     ports::free_port,
     process::{Process, until, until_within},
-    world::{Output, World, with_patience},
+    world::{Output, World, copy_environment, of_previous_release, with_patience},
 };
 
 /// One manager of a cluster.
@@ -20,6 +20,8 @@ pub struct Manager {
     network: Option<String>,
     metrics_port: u16,
     more: Vec<String>,
+    /// Whether it is initialized and started with the programs of the previous release; see [`of_previous_release`].
+    pub is_previous: bool,
     /// The running process, if any.
     pub process: Option<Process>,
 }
@@ -43,6 +45,7 @@ impl Manager {
             network: network.map(str::to_owned),
             metrics_port: free_port(),
             more: Vec::new(),
+            is_previous: false,
             process: None,
         }
     }
@@ -77,10 +80,16 @@ impl Manager {
         self.directory.join("w.sock")
     }
 
+    /// Builds the command for a program on its machine.
+    fn program(&self, name: &str) -> Command {
+        let command = World::binary(name);
+        in_network(self.network.as_deref(), if self.is_previous { of_previous_release(command) } else { command })
+    }
+
     /// Builds the command that starts it.
     #[must_use]
     pub fn command(&self) -> Command {
-        let mut command = in_network(self.network.as_deref(), World::binary("warren-manager"));
+        let mut command = self.program("warren-manager");
         command
             .arg("--data-dir")
             .arg(self.directory.join("manager"))
@@ -142,7 +151,7 @@ impl Manager {
     /// Runs `warren cluster init`, `join`, `restore` or `recover` on its directory.
     #[must_use]
     pub fn cluster(&self, arguments: &[&str]) -> Output {
-        let mut command = in_network(self.network.as_deref(), World::binary("warren"));
+        let mut command = self.program("warren");
         World::run(command.arg("cluster").args(arguments).arg("--data-dir").arg(&self.directory))
     }
 
@@ -203,12 +212,7 @@ fn in_network(network: Option<&str>, command: Command) -> Command {
     let Some(network) = network else { return command };
     let mut inside = Command::new("nsenter");
     inside.arg(format!("--net=/run/netns/{network}")).arg(command.get_program());
-    for (variable, value) in command.get_envs() {
-        match value {
-            Some(value) => inside.env(variable, value),
-            None => inside.env_remove(variable),
-        };
-    }
+    copy_environment(&command, &mut inside);
     inside
 }
 

@@ -80,6 +80,28 @@ pub fn run(program: &str, arguments: &[&str]) -> Output {
     Output::of(Command::new(find(program)).args(arguments))
 }
 
+/// Returns a command with the arguments and environment of another one, for the same program of the previous release.
+/// Without `WARREN_PREVIOUS`, the directory of that release's programs, it stays the same.
+#[must_use]
+pub fn of_previous_release(command: Command) -> Command {
+    let Some(directory) = std::env::var_os("WARREN_PREVIOUS") else { return command };
+    let name = Path::new(command.get_program()).file_name().expect("a program");
+    let mut previous = Command::new(Path::new(&directory).join(name));
+    copy_environment(&command, &mut previous).args(command.get_args());
+    previous
+}
+
+/// Sets and removes the variables that `from` does.
+pub(crate) fn copy_environment<'a>(from: &Command, to: &'a mut Command) -> &'a mut Command {
+    for (variable, value) in from.get_envs() {
+        match value {
+            Some(value) => to.env(variable, value),
+            None => to.env_remove(variable),
+        };
+    }
+    to
+}
+
 /// Timeout of [`World::run`]. Some programs need a minute of a processor that is shared with other tests.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -366,13 +388,7 @@ impl World {
         let agent = Self::binary("warren-agent");
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{network}")).arg(agent.get_program());
-        for (variable, value) in agent.get_envs() {
-            match value {
-                Some(value) => command.env(variable, value),
-                None => command.env_remove(variable),
-            };
-        }
-        command
+        copy_environment(&agent, &mut command)
             .args(["run", "--hostname", name, "--no-probes", "--containerd-namespace", name])
             .arg("--socket")
             .arg(self.path("w.sock"))

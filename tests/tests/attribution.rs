@@ -492,6 +492,8 @@ fn the_daemonset_runs_unprivileged_and_keeps_its_counts() {
     let cri = Cri::start("daemonset");
     let _server = DnsServer::start(cri.world.dns_port);
     let parent = cri.world.cgroup_parent();
+    // Docker gets its image from Warren's namespace.
+    let _ = cri.world.warren_image_import(&cri.world.path("demo.tar")).succeeded();
     let docker = Docker::start(&cri.world, &["--bridge", "none", "--iptables=false", "--cgroup-parent", &parent]);
     let podman = Podman::start(&cri.world);
     let mut container = daemonset(&cri.world);

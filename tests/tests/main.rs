@@ -42,5 +42,6 @@ mod suites;
 mod traffic;
 mod up;
 mod updates;
+mod upgrade;
 mod volumes;
 mod waiting;

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::run::{cargo, step};
+use crate::run::{nextest, step};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -12,10 +12,7 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
-    let mut tests = cargo();
-    tests
-        // The whole workspace: a selection of packages enables fewer features, and would compile everything again.
-        .args(["nextest", "run", "--workspace", "--locked", "--retries", "0", "arbitrary_input"])
-        .env("WARREN_FUZZ_INPUTS", arguments.inputs.to_string());
+    let mut tests = nextest();
+    tests.args(["--retries", "0", "arbitrary_input"]).env("WARREN_FUZZ_INPUTS", arguments.inputs.to_string());
     step(&format!("giving each parser {} inputs", arguments.inputs), &mut tests)
 }

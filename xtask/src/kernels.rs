@@ -21,7 +21,7 @@ use anyhow::{Context as _, Result, bail};
 use self::package::Package;
 use crate::{
     build_ebpf,
-    run::{cargo, find, install, step, target, took, workspace},
+    run::{build_tests, find, install, step, target, took, workspace},
     setup,
 };
 
@@ -178,8 +178,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         tools.into_iter().filter(|(program, _)| find(program).is_none()).map(|(_, package)| package).collect();
     install(&missing)?;
     build_ebpf::run()?;
-    // With tests, whose dependencies enable more features: otherwise, much would be compiled again.
-    step("building", cargo().args(["build", "--quiet", "--workspace", "--bins", "--tests", "--locked"]))?;
+    build_tests()?;
 
     let directory = target().join("kernels");
     fs::create_dir_all(&directory)?;

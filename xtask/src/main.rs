@@ -13,6 +13,7 @@ mod setup;
 mod sim;
 mod test;
 mod up;
+mod upgrade;
 
 use std::process::ExitCode;
 
@@ -35,6 +36,8 @@ enum Command {
     Fuzz(fuzz::Arguments),
     /// Test in QEMU with other kernels: the eBPF programs, cgroup v2, WireGuard and NFS.
     Kernels(kernels::Arguments),
+    /// Test an upgrade of a running cluster from an earlier release or commit.
+    Upgrade(upgrade::Arguments),
     /// Render dashboards and alerts from deploy/mixin.
     Mixin,
     /// Build packages: an archive, a .deb, an .rpm, the agent's container image and its Helm chart.
@@ -54,6 +57,7 @@ fn main() -> ExitCode {
         Command::Sim(arguments) => sim::run(arguments),
         Command::Fuzz(arguments) => fuzz::run(arguments),
         Command::Kernels(arguments) => kernels::run(arguments),
+        Command::Upgrade(arguments) => upgrade::run(arguments),
         Command::Mixin => mixin::run(),
         Command::Dist(arguments) => dist::run(arguments),
         Command::Install(arguments) => dist::install(arguments),

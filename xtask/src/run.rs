@@ -42,6 +42,19 @@ pub(crate) fn build(profile: &str, programs: impl IntoIterator<Item = &'static s
     command
 }
 
+/// Builds all programs and tests. Always the whole workspace: a selection of packages enables fewer features, and would
+/// compile everything again.
+pub(crate) fn build_tests() -> Result<()> {
+    step("building", cargo().args(["build", "--quiet", "--workspace", "--bins", "--tests", "--locked"]))
+}
+
+/// Returns the command that runs tests, each in its own process.
+pub(crate) fn nextest() -> Command {
+    let mut command = cargo();
+    command.args(["nextest", "run", "--workspace", "--locked"]);
+    command
+}
+
 /// Runs a command, and prints what it does and how long it took.
 pub(crate) fn step(what: &str, command: &mut Command) -> Result<()> {
     println!("==> {what}");

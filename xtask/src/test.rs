@@ -9,8 +9,8 @@ use anyhow::Result;
 
 use crate::{
     build_ebpf, kernels,
-    run::{cargo, print_step_times, step, workspace},
-    setup, sim,
+    run::{build_tests, cargo, nextest, print_step_times, step, workspace},
+    setup, sim, upgrade,
 };
 
 /// Number of seeds to simulate, which takes three to four minutes. `cargo xtask sim` runs more.
@@ -56,19 +56,14 @@ fn everything(arguments: Arguments) -> Result<()> {
                 .env("RUSTDOCFLAGS", "--deny warnings"),
         )?;
     }
-    // Always the whole workspace: a selection of packages enables fewer features, and would compile everything again.
-    step("building", cargo().args(["build", "--quiet", "--workspace", "--bins", "--tests", "--locked"]))?;
-    let nextest = |arguments: &[&str]| {
-        let mut command = cargo();
-        command.args(["nextest", "run", "--workspace", "--locked"]).args(arguments);
-        command
-    };
-    step("unit and property tests", &mut nextest(&["--filterset", "not package(warren-tests)"]))?;
+    let previous = upgrade::latest_release().map(|release| upgrade::build(&release)).transpose()?;
+    build_tests()?;
+    step("unit and property tests", nextest().args(["--filterset", "not package(warren-tests)"]))?;
     // Not in parallel with the end-to-end tests: even with idle priority, it delays those that measure durations.
     sim::run(sim::Arguments { seeds: SEEDS, first: 1, seed: None })?;
     // .config/nextest.toml defines which tests run in parallel.
     let end_to_end = ["--profile", "e2e", "--filterset", "package(warren-tests) & kind(test)"];
-    step("end-to-end tests", &mut nextest(&end_to_end))?;
+    step("end-to-end tests", nextest().args(end_to_end).envs(previous.map(|programs| (upgrade::VARIABLE, programs))))?;
     // 6.12 is omitted because it has problems in the emulation; see CONTRIBUTING.md.
     kernels::run(kernels::Arguments { versions: ["5.10", "6.1"].map(str::to_owned).into(), short: true })
 }

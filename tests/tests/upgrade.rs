@@ -1,0 +1,60 @@
+//! An upgrade from the programs of the previous release, which `cargo xtask upgrade` builds. Without them, this tests
+//! the same steps with the current programs.
+
+use std::{net::SocketAddr, time::Duration};
+
+use warren_manager::state::SCHEMA;
+use warren_tests::{
+    Process, Requests, Server, Target, World,
+    cluster::{self, Manager},
+    of_previous_release, until,
+};
+
+use crate::ingress::curl;
+
+#[test]
+fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
+    let mut world = World::with_containerd("release");
+    let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name).with(&["--allow-host-path", "/"]));
+    managers.iter_mut().for_each(|manager| manager.is_previous = true);
+    let token = cluster::found(&mut managers);
+    world.join(&token, &managers[0].address());
+    world.agent =
+        Some(Process::start("agent", &mut of_previous_release(world.agent_command()), world.directory.path()));
+    world.wait_ready();
+    world.use_manager(managers[0].socket());
+    let mut server = Server { delay_ms: 0, ..Server::new(2) };
+    let _ = server.apply(&world, &["--wait"]).succeeded();
+    let _ = world.warren(&["ingress", "create", "api", "--service", "api", "--port", "8000"]).succeeded();
+    until("the ingress answers", || (curl(&["http://a.example/"]).stdout == "version=1\n").then_some(()));
+    let clients = [80, server.port].map(|port| {
+        Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], port))), false, 1, Duration::from_millis(20))
+    });
+    let starts = |world: &World| world.agent_metrics().sum("warren_container_start_duration_seconds_count", &[]);
+    let before = (world.tasks(), starts(&world));
+    assert_eq!((before.0.len(), before.1), (2, 2.0));
+
+    // Managers first, one at a time. Both releases write and read the log meanwhile.
+    for one in 0..managers.len() {
+        managers[one].stop();
+        managers[one].is_previous = false;
+        managers[one].start();
+        cluster::follows(&managers, one);
+        let _ = managers[one].warren(&["volume", "create", &format!("after-{one}")]).succeeded();
+    }
+    until("the schema is raised", || (managers[0].info()?["schema"] == SCHEMA).then_some(()));
+    assert!(world.agent.take().expect("it runs").terminate().success());
+    world.start_agent(&[]);
+    world.wait_ready();
+    assert_eq!((world.tasks(), starts(&world)), before, "containers and counts stay");
+
+    server.version = 2;
+    let _ = server.apply(&world, &["--wait"]).succeeded();
+    assert_eq!((curl(&["http://a.example/"]).stdout.as_str(), starts(&world)), ("version=2\n", 4.0));
+    assert_eq!(world.warren(&["volume", "ls"]).succeeded().matches("after-").count(), 3);
+    for requests in clients {
+        assert!(requests.answered() > 0);
+        let outcome = requests.stop();
+        assert!(outcome.failed.is_empty(), "{outcome:?}");
+    }
+}
