@@ -1,4 +1,4 @@
-use std::{net::TcpListener, os::fd::OwnedFd};
+use std::{net::TcpListener, os::fd::OwnedFd, path::PathBuf};
 
 use warren_ingress::control::call;
 use warren_proto::v1;
@@ -19,6 +19,9 @@ pub struct Ingress {
     pub process: Process,
     /// Ports for HTTP and HTTPS.
     pub ports: [u16; 2],
+    /// The configuration that it was started with.
+    pub config: v1::IngressConfig,
+    control: PathBuf,
 }
 
 impl Ingress {
@@ -57,10 +60,16 @@ impl Ingress {
             https_port: ports[1].into(),
             ..Default::default()
         };
+        let ingress = Self { process, ports, config, control };
+        ingress.configure(ingress.config.clone());
+        ingress
+    }
+
+    /// Replaces its configuration, which must have no problems.
+    pub fn configure(&self, config: v1::IngressConfig) {
         let request = v1::IngressControl { config: Some(config), ..Default::default() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let report = until("the ingress answers", || runtime.block_on(call(&control, &request)).ok());
+        let report = until("the ingress answers", || runtime.block_on(call(&self.control, &request)).ok());
         assert!(report.problems.is_empty(), "{:?}", report.problems);
-        Self { process, ports }
     }
 }

@@ -6,45 +6,74 @@
 //! Caddy and Debian's nginx. None writes an access log, all set the same request headers, and all reuse connections to
 //! the backend.
 
-use std::{fs, process::Command};
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::{SocketAddr, TcpStream},
+    process::Command,
+    time::Instant,
+};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use warren_proto::v1;
 use warren_tests::{Ingress, Process, World, find, free_port, until};
 
-use crate::{median, processor_time};
+use crate::{median, ms, processor_time, resident_mib};
 
 const ROUNDS: usize = 5;
 /// Host of all requests, in the certificate.
 const HOST: &str = "bench.test";
 /// Size of a response's body in bytes.
 const BODY: usize = 1024;
+/// Size of `/large` in bytes.
+const LARGE: usize = 4 << 20;
+/// Number of idle connections whose memory is measured.
+const IDLE: usize = 10_000;
 
 /// A kind of requests.
 struct Workload {
     name: &'static str,
     is_tls: bool,
+    path: &'static str,
     /// Arguments of h2load for the highest rate.
     full: &'static [&'static str],
     /// Arguments of h2load for measuring latency at 1600 requests per second, which is below each proxy's capacity.
     steady: Option<&'static [&'static str]>,
 }
 
-const WORKLOADS: [Workload; 3] = [
+const WORKLOADS: [Workload; 5] = [
     Workload {
         name: "HTTP/1.1, 64 connections",
         is_tls: false,
+        path: "/",
         full: &["--h1", "--clients=64", "--duration=2"],
         steady: Some(&["--h1", "--clients=16", "--rps=100", "--duration=2"]),
     },
     Workload {
+        name: "HTTP/1.1 over TLS, 64 connections",
+        is_tls: true,
+        path: "/",
+        full: &["--h1", "--clients=64", "--duration=2"],
+        steady: None,
+    },
+    Workload {
+        name: "HTTP/1.1, responses of 4 MiB, 4 connections",
+        is_tls: false,
+        path: "/large",
+        full: &["--h1", "--clients=4", "--requests=300"],
+        steady: None,
+    },
+    Workload {
         name: "HTTP/2 over TLS, 8 connections with 8 concurrent requests each",
         is_tls: true,
+        path: "/",
         full: &["--clients=8", "--max-concurrent-streams=8", "--duration=2"],
         steady: Some(&["--clients=16", "--rps=100", "--duration=2"]),
     },
     Workload {
         name: "TLS handshakes, each with one request over HTTP/1.1",
         is_tls: true,
+        path: "/",
         // One request for each client: with more, h2load would resume its TLS session.
         full: &["--h1", "--clients=500", "--requests=500"],
         steady: None,
@@ -52,16 +81,20 @@ const WORKLOADS: [Workload; 3] = [
 ];
 
 /// Responds to all requests. Words in capitals are replaced by [`start`].
-const BACKEND: &str = r#"daemon off; user www-data; worker_processes 1; pid DIRECTORY/backend.pid; error_log stderr;
+const BACKEND: &str = r#"daemon off; user root; worker_processes 1; pid DIRECTORY/backend.pid; error_log stderr;
 events { worker_connections 4096; }
 http {
   access_log off; keepalive_requests 1000000000; keepalive_time 1d;
-  server { listen 127.0.0.1:PLAIN_PORT backlog=1024; location / { default_type text/plain; return 200 "RESPONSE"; } }
+  server {
+    listen 127.0.0.1:PLAIN_PORT backlog=1024;
+    location / { default_type text/plain; return 200 "RESPONSE"; }
+    location /large { root DIRECTORY; sendfile on; }
+  }
 }
 "#;
 
 const NGINX: &str = r#"daemon off; user www-data; worker_processes WORKERS; pid DIRECTORY/nginx.pid; error_log stderr;
-events { worker_connections 4096; }
+events { worker_connections 12000; }
 http {
   access_log off; keepalive_requests 1000000000; keepalive_time 1d;
   upstream backend {
@@ -71,7 +104,7 @@ http {
     listen 127.0.0.1:PLAIN_PORT backlog=1024; listen 127.0.0.1:TLS_PORT ssl http2 backlog=1024;
     ssl_certificate DIRECTORY/tls.pem; ssl_certificate_key DIRECTORY/tls.pem; ssl_protocols TLSv1.2 TLSv1.3;
     location / {
-      proxy_pass http://backend; proxy_http_version 1.1;
+      proxy_pass http://backend; proxy_http_version 1.1; proxy_max_temp_file_size 0;
       proxy_set_header Connection ""; proxy_set_header Host $http_host;
       proxy_set_header X-Forwarded-For $remote_addr; proxy_set_header X-Forwarded-Proto $scheme;
       proxy_set_header X-Forwarded-Host $http_host; proxy_set_header X-Real-IP $remote_addr;
@@ -82,7 +115,7 @@ http {
 
 const HAPROXY: &str = "global
   nbthread WORKERS
-  maxconn 4096
+  maxconn 10100
 defaults
   mode http
   timeout connect 5s
@@ -165,18 +198,43 @@ impl HttpServer {
         });
     }
 
-    /// CPU time that the process and its children have used so far, in microseconds.
-    fn processor_time(&self) -> f64 {
+    /// Returns the IDs of the process and its children.
+    fn processes(&self) -> Vec<u32> {
         let process = self.process.id();
         let children = fs::read_to_string(format!("/proc/{process}/task/{process}/children")).expect("it runs");
-        let children = children.split_whitespace().map(|child| child.parse::<u32>().expect("a process id"));
-        children.chain([process]).map(processor_time).sum()
+        children.split_whitespace().map(|child| child.parse().expect("a process id")).chain([process]).collect()
+    }
+
+    /// CPU time that its processes have used so far, in microseconds.
+    fn processor_time(&self) -> f64 {
+        self.processes().into_iter().map(processor_time).sum()
+    }
+
+    /// Returns the memory of its processes in MiB, before and with [`IDLE`] connections that have each had a request.
+    fn idle_memory(&self) -> [f64; 2] {
+        let memory = || self.processes().into_iter().map(resident_mib).sum();
+        let before = memory();
+        let connect = |i: usize| {
+            // One client may have only half of the ingress's connections.
+            let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
+            socket.bind(&SocketAddr::from(([127, 0, 1, 1 + (i % 100) as u8], 0)).into()).expect("an address");
+            socket.connect(&SocketAddr::from(([127, 0, 0, 1], self.ports[0])).into()).expect("it listens");
+            let mut stream = TcpStream::from(socket);
+            stream.write_all(format!("GET / HTTP/1.1\r\nhost: {HOST}\r\n\r\n").as_bytes()).expect("it reads");
+            stream.read_exact(&mut [0; BODY]).expect("it responds");
+            stream
+        };
+        let _connections: Vec<_> = (0..IDLE).map(connect).collect();
+        [before, memory()]
     }
 
     fn h2load(&self, load: &Workload, arguments: &[&str]) -> String {
         let (scheme, port) = if load.is_tls { ("https", self.ports[1]) } else { ("http", self.ports[0]) };
         let mut command = Command::new(find("h2load"));
-        command.args(arguments).arg(format!("--connect-to=127.0.0.1:{port}")).arg(format!("{scheme}://{HOST}:{port}/"));
+        command
+            .args(arguments)
+            .arg(format!("--connect-to=127.0.0.1:{port}"))
+            .arg(format!("{scheme}://{HOST}:{port}{}", load.path));
         let report = World::run(&mut command).succeeded();
         for none in [" 0 failed, 0 errored, 0 timeout", " 0 3xx, 0 4xx, 0 5xx"] {
             assert!(report.contains(none), "requests to {} failed: {report}", self.name);
@@ -234,6 +292,35 @@ fn start(
     HttpServer::new(name, Process::start(name, &mut command, world.directory.path()), ports)
 }
 
+/// Measures how long the ingress takes to apply a changed configuration with a thousand ingresses, each with a
+/// certificate, and a tenth with a regular expression.
+fn changes(ingress: &Ingress) {
+    let mut config = ingress.config.clone();
+    let model = config.ingresses.remove(0);
+    config.ingresses = (0..1000)
+        .map(|i| {
+            let mut spec = model.spec.clone().expect("a spec");
+            (spec.name, spec.rules[0].host) = (format!("site-{i}"), format!("site-{i}.test"));
+            if i % 10 == 0 {
+                spec.rules[0].paths[0].path = format!(r"/users/\d+/{i}");
+                spec.rules[0].paths[0].set_path_type(v1::PathType::RegularExpression);
+            }
+            v1::IngressEntry { spec: Some(spec), ..Default::default() }
+        })
+        .collect();
+    let mut times: Vec<_> = (1..=21)
+        .map(|slot| {
+            config.services[0].endpoints[0].slot = slot;
+            let (changed, began) = (config.clone(), Instant::now());
+            ingress.configure(changed);
+            ms(began.elapsed())
+        })
+        .collect();
+    println!("a change of the ingress's configuration with 1000 rules, from sending it to the answer");
+    println!("  the first one                               {:8.1} ms", times[0]);
+    println!("  later ones, median of 20                    {:8.1} ms   (goal: 10)\n", median(&mut times[1..]));
+}
+
 pub(crate) fn measure() {
     // As the agent does: with a low limit of open files, the ingress accepts only a few connections of one client.
     let maximum = getrlimit(Resource::Nofile).maximum;
@@ -243,11 +330,13 @@ pub(crate) fn measure() {
     let made = rcgen::generate_simple_self_signed(vec![HOST.to_owned()]).expect("a certificate");
     let certificate = made.cert.pem() + &made.signing_key.serialize_pem();
     fs::write(world.path("tls.pem"), &certificate).expect("writable");
+    fs::write(world.path("large"), vec![b'x'; LARGE]).expect("writable");
 
     let nginx = ["nginx", "-e", "stderr", "-c"];
     let backend = start(&world, "backend", &nginx, BACKEND, &workers, 0);
     backend.wait_ready(&world);
     let port = backend.ports[0];
+    changes(&Ingress::start(&world, free_port(), &certificate));
     let ingress = Ingress::start(&world, port, &certificate);
     let mut proxies = [
         start(&world, "nginx", &nginx, NGINX, &workers, port),
@@ -256,6 +345,13 @@ pub(crate) fn measure() {
         HttpServer::new("warren-ingress", ingress.process, ingress.ports),
     ];
     proxies.iter().for_each(|proxy| proxy.wait_ready(&world));
+    println!("memory of a reverse proxy, before and with {IDLE} idle HTTP/1.1 connections");
+    for proxy in &proxies {
+        let [before, with] = proxy.idle_memory();
+        let each = (with - before) * 1024.0 / IDLE as f64;
+        println!("  {:14}  {before:6.1} MiB   {with:6.1} MiB   {each:5.1} KiB each", proxy.name);
+    }
+    println!();
     for _ in 0..ROUNDS {
         proxies.iter_mut().for_each(|proxy| proxy.measure(&world));
     }

@@ -14,7 +14,7 @@ mod updates;
 use std::{
     fs::File,
     hint::black_box,
-    io::{self, Write as _},
+    io::{self, Read as _, Write as _},
     net::{TcpListener, TcpStream},
     path::Path,
     process::Command,
@@ -35,7 +35,7 @@ use warren_tests::{DnsServer, Transport, World, ask, image_name, until};
 fn main() {
     /// Name, function, and the programs that it needs.
     type Section = (&'static str, fn(), &'static [&'static str]);
-    const SECTIONS: [Section; 13] = [
+    const SECTIONS: [Section; 14] = [
         ("containers", containers, &["containerd", "runc"]),
         ("hundred", hundred::measure, &["containerd", "dockerd"]),
         ("network", network::measure, &["containerd", "iptables", "/usr/lib/cni/bridge"]),
@@ -45,6 +45,7 @@ fn main() {
         ("packets", packets, &[]),
         ("raft", raft, &[]),
         ("scale", scale::measure, &[]),
+        ("scrapes", scale::scrapes, &[]),
         ("agents", scale::idle_agents, &[]),
         ("failover", failover::measure, &["dockerd"]),
         ("updates", updates::measure, &["containerd", "dockerd", "docker-compose"]),
@@ -356,6 +357,20 @@ fn processor_time(pid: u32) -> f64 {
     let (_, fields) = stat.rsplit_once(") ").expect("a name");
     // utime and stime, in hundredths of a second.
     fields.split(' ').skip(11).take(2).map(|ticks| ticks.parse::<f64>().expect("a number") * 1e4).sum()
+}
+
+/// Requests metrics. Returns the response's body, and how long it took in milliseconds.
+fn scrape(port: u16, accept: &str, encoding: &str) -> (Vec<u8>, f64) {
+    let headers = format!("host: node-1\r\naccept: {accept}\r\naccept-encoding: {encoding}\r\nconnection: close");
+    let mut response = Vec::new();
+    let began = Instant::now();
+    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
+    stream.write_all(format!("GET /metrics HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).expect("it reads");
+    let _ = stream.read_to_end(&mut response).expect("it responds");
+    let took = ms(began.elapsed());
+    assert!(response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
+    let head = response.windows(4).position(|end| end == b"\r\n\r\n").expect("the end of the headers");
+    (response.split_off(head + 4), took)
 }
 
 fn resident_mib(pid: u32) -> f64 {

@@ -5,8 +5,7 @@
 
 use std::{
     fs,
-    io::{Read as _, Write as _},
-    net::TcpStream,
+    net::TcpListener,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     thread,
@@ -29,7 +28,7 @@ use warren_tests::{Answer, Transport, World, ask, find, image_name, run, until};
 use crate::{
     median, ms,
     names::{responses, start_unbound},
-    processor_time, resident_mib,
+    processor_time, resident_mib, scrape,
 };
 
 const ROUNDS: usize = 5;
@@ -50,9 +49,9 @@ pub(crate) fn measure() {
     let mut world = World::with_containerd("bench-observe");
     queries(&mut world);
     starts(&mut world);
-    println!("a scrape of /metrics, median of {SCRAPES}");
     scrapes(&mut world, "no workloads");
     record_workloads(&world);
+    silent_collector(&mut world);
     scrapes(&mut world, &format!("{MAX_WORKLOADS} workloads with 20 series each"));
     println!();
 }
@@ -98,7 +97,7 @@ fn queries(world: &mut World) {
     fs::write(&file, "web.warren A\n").expect("writable");
 
     let (mut without, mut with) = (Vec::new(), Vec::new());
-    let (mut used, mut answered, mut counted) = (0.0, 0.0, 0.0);
+    let (mut used, mut answered, mut counted, mut lost) = (0.0, 0.0, 0.0, 0.0);
     for _ in 0..ROUNDS {
         without.push(dnsperf(&client, port, &file).1);
         let agent = start_agent(world);
@@ -109,8 +108,15 @@ fn queries(world: &mut World) {
         answered += responses;
         let workload = format!("workload=\"{CLIENT}\"");
         counted += world.agent_metrics().sum("warren_dns_queries_total", &[&workload, "rcode=\"noerror\""]);
+        lost += world.agent_metrics().sum("warren_probe_events_lost_total", &[]);
         stop_agent(world);
     }
+    // A round of its own, because the kernel's statistics take time too.
+    let _statistics = aya::sys::enable_stats(aya::sys::Stats::RunTime).expect("the kernel has statistics");
+    start_agent(world);
+    let (responses, _) = dnsperf(&client, port, &file);
+    let in_kernel = world.agent_metrics().sum("warren_probe_run_seconds_total", &["program=\"dns_"]) / responses;
+    stop_agent(world);
     let (without, with) = (median(&mut without), median(&mut with));
     println!(
         "DNS queries of a container, by dnsperf and unbound on the same machine, in turns; medians of {ROUNDS} rounds of {SECONDS} s"
@@ -118,7 +124,10 @@ fn queries(world: &mut World) {
     println!("  without the agent                           {without:8.0} /s");
     println!("  warren-agent observe                        {with:8.0} /s   {:.2} of that", with / without);
     println!("  its CPU time per million queries            {:8.1} ms", used / 1e3 / (answered / 1e6));
-    println!("  queries that it has counted                 {:8.2} %\n", counted / answered * 100.0);
+    println!("  its eBPF programs' time per query           {:8.2} us", in_kernel * 1e6);
+    let share = (in_kernel + used / 1e6 / answered) * 100_000.0 * 100.0;
+    println!("  both, scaled to 100,000 queries per second  {share:8.1} % of a core");
+    println!("  queries answered, counted; events lost      {answered:8.0}, {counted:.0}; {lost:.0}\n");
 }
 
 /// An OCI bundle whose program exits immediately, and a state directory for runc.
@@ -171,7 +180,7 @@ impl Runc {
 fn starts(world: &mut World) {
     let mut runc = Runc::new(world);
     let (mut without, mut with) = (Vec::new(), Vec::new());
-    let (mut used, mut memory) = (f64::NAN, f64::NAN);
+    let (mut used, mut memory, mut counted, mut lost) = (f64::NAN, f64::NAN, f64::NAN, f64::NAN);
     for round in 1..=ROUNDS {
         without.extend(runc.run(STARTS));
         let agent = start_agent(world);
@@ -180,6 +189,11 @@ fn starts(world: &mut World) {
             let before = processor_time(agent);
             let _ = runc.run(MORE_STARTS);
             (used, memory) = (processor_time(agent) - before, resident_mib(agent));
+            // Containers are counted once they have a name, or have waited ten seconds for one.
+            thread::sleep(Duration::from_secs(13));
+            let metrics = world.agent_metrics();
+            counted = metrics.sum("warren_container_start_duration_seconds_count", &[]);
+            lost = metrics.sum("warren_probe_events_lost_total", &[]);
         }
         stop_agent(world);
     }
@@ -192,7 +206,27 @@ fn starts(world: &mut World) {
     println!("  warren-agent observe                        {with:8.1} ms   {:.2} of that", with / without);
     // Microseconds per start are milliseconds per 1000 starts.
     println!("  its CPU time per 1000 starts                {:8.1} ms", used / MORE_STARTS as f64);
-    println!("  its memory after {:3} starts                 {memory:8.1} MiB\n", STARTS + MORE_STARTS);
+    println!("  its memory after {:3} starts                 {memory:8.1} MiB", STARTS + MORE_STARTS);
+    println!("  starts counted; events lost                 {counted:8.0}; {lost:.0}\n");
+}
+
+/// Measures an agent with many series whose collector accepts connections, but never responds.
+fn silent_collector(world: &mut World) {
+    const PERIOD: Duration = Duration::from_secs(20);
+    let collector = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let endpoint = format!("http://{}", collector.local_addr().expect("an address"));
+    let workloads = MAX_WORKLOADS.to_string();
+    world.start_observer(&["--max-workloads", &workloads, "--otlp-endpoint", &endpoint, "--otlp-interval-s", "1"]);
+    let agent = world.agent.as_ref().expect("it runs").id();
+    let memory = [(); 3].map(|()| {
+        thread::sleep(PERIOD);
+        resident_mib(agent)
+    });
+    let began = Instant::now();
+    stop_agent(world);
+    println!("{workloads} workloads, pushed to a collector that never responds");
+    println!("  the agent's memory, every {} s              {memory:.1?} MiB", PERIOD.as_secs());
+    println!("  from SIGTERM until it has exited            {:8.1} s    (goal: 3)", began.elapsed().as_secs_f64());
 }
 
 /// Returns a histogram of a hundred durations between `shortest` and five times that.
@@ -245,28 +279,16 @@ fn record_workloads(world: &World) {
     }
 }
 
-/// Requests the agent's metrics. Returns the length of the response's body, and how long it took in milliseconds.
-fn scrape(port: u16, encoding: &str) -> (usize, f64) {
-    let request =
-        format!("GET /metrics HTTP/1.1\r\nhost: node-1\r\naccept-encoding: {encoding}\r\nconnection: close\r\n\r\n");
-    let mut response = Vec::new();
-    let began = Instant::now();
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
-    stream.write_all(request.as_bytes()).expect("it reads");
-    let _ = stream.read_to_end(&mut response).expect("it responds");
-    let took = ms(began.elapsed());
-    assert!(response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
-    let head = response.windows(4).position(|end| end == b"\r\n\r\n").expect("the end of the headers");
-    (response.len() - head - 4, took)
-}
-
 /// Measures scrapes of an agent that is started for them.
 fn scrapes(world: &mut World, what: &str) {
     let agent = start_agent(world);
-    println!("  {what}");
+    println!("a scrape of /metrics with {what}, median of {SCRAPES}");
     for (name, encoding) in [("uncompressed", "identity"), ("gzip, as Prometheus requests it", "gzip")] {
         let before = processor_time(agent);
-        let (lengths, mut times): (Vec<_>, Vec<_>) = (0..SCRAPES).map(|_| scrape(world.agent_port, encoding)).unzip();
+        let (lengths, mut times): (Vec<_>, Vec<_>) = (0..SCRAPES)
+            .map(|_| scrape(world.agent_port, "text/plain", encoding))
+            .map(|(body, took)| (body.len(), took))
+            .unzip();
         let used = (processor_time(agent) - before) / 1e3 / SCRAPES as f64;
         let size = lengths.last().copied().unwrap_or_default() as f64 / 1e6;
         println!("    {name:40}  {:8.1} ms   {used:.1} ms of CPU time   {size:.2} MB", median(&mut times));

@@ -50,11 +50,15 @@ use warren_tests::{
     cluster::{self, Manager},
 };
 
+use crate::resident_mib;
+
 const NODES: usize = 1000;
 const CONTAINERS: u32 = 100_000;
 /// Each service takes a virtual address, of which a cluster has 65,534.
 const DISTINCT: u32 = 50_000;
 const SERVICES: usize = 1000;
+/// Services with containers on each node, for scrapes.
+const WORKLOADS: usize = 20;
 const IDLE_AGENTS: usize = 5000;
 /// Number of nodes that join over one connection without a client certificate.
 const JOINED_AT_ONCE: usize = 10;
@@ -252,9 +256,74 @@ fn series() -> Vec<v1::Series> {
     durations.into_iter().chain(counts).collect()
 }
 
+/// Telemetry series of an agent with containers of [`WORKLOADS`] services, each with a few dozen starts and stops, and
+/// with DNS queries.
+fn busy_series() -> Vec<v1::Series> {
+    let of_service = |number: usize| {
+        let series = |metric: &str, labels: &[(&str, &str)], value| {
+            let labels = labels.iter().map(|(label, value)| ((*label).to_owned(), (*value).to_owned()));
+            let labels = labels.chain([("service".to_owned(), format!("service-{number}"))]).collect();
+            v1::Series { metric: format!("warren_{metric}"), labels, value: Some(value) }
+        };
+        let histogram = |offset| {
+            let histogram =
+                v1::ExponentialHistogram { scale: 3, offset, buckets: vec![2; 16], sum: 2.5, exemplars: vec![] };
+            v1::series::Value::Histogram(histogram)
+        };
+        let count = || v1::series::Value::Counter(8);
+        let durations = ["create", "start", "stop", "ready"]
+            .map(|step| series(&format!("container_{step}_duration_seconds"), &[("source", "kernel")], histogram(-40)));
+        let exits = ["completed", "error", "oom", "killed"]
+            .map(|reason| series("container_exits_total", &[("reason", reason)], count()));
+        let others = [
+            series("container_start_failures_total", &[("reason", "create")], count()),
+            series("container_start_failures_total", &[("reason", "start")], count()),
+            series("container_sigterm_ignored_total", &[], count()),
+            series("container_stop_escalations_total", &[], count()),
+            series("dns_query_duration_seconds", &[("type", "A"), ("rcode", "noerror")], histogram(-96)),
+            series("dns_queries_total", &[("type", "A"), ("rcode", "noerror"), ("transport", "udp")], count()),
+        ];
+        durations.into_iter().chain(exits).chain(others)
+    };
+    series().into_iter().chain((0..WORKLOADS).flat_map(of_service)).collect()
+}
+
+/// Measures scrapes of a manager that exports the series of [`NODES`] busy agents.
+pub(crate) fn scrapes() {
+    const PROTOBUF: &str = "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited";
+    let mut world = World::empty("bench-scrapes");
+    world.start_manager();
+    let (agents, series) = (several("agents"), busy_series());
+    agents.block_on(async {
+        let channels: Vec<_> = (0..50).map(|_| Dialer::socket(world.path("w.sock")).expect("a path").lazy()).collect();
+        for (number, channel) in (0..NODES).zip(channels.into_iter().cycle()) {
+            tokio::spawn(agent(channel, format!("n{number:05}"), number, series.clone(), Arc::default()));
+        }
+    });
+    let manager = world.manager.as_ref().expect("it runs").id();
+    let last = format!("service=\"service-{}\",transport", WORKLOADS - 1);
+    warren_tests::until_within(MAX_WAIT, "the manager has all series", || {
+        let (body, _) = crate::scrape(world.manager_port, "text/plain", "identity");
+        (String::from_utf8_lossy(&body).matches(&last).count() == NODES).then_some(())
+    });
+    println!(
+        "a scrape of a manager with {NODES} nodes of {WORKLOADS} services each, mean of 5 (goal: below 1 s of CPU time)"
+    );
+    for (name, accept) in [("protobuf", PROTOBUF), ("text", "text/plain")] {
+        for encoding in ["identity", "gzip"] {
+            let before = processor_time_of(manager);
+            let size = (0..5).map(|_| crate::scrape(world.manager_port, accept, encoding).0.len()).max().unwrap_or(0);
+            let used = (processor_time_of(manager) - before).as_secs_f64() / 5.0;
+            println!("  {:42}  {used:8.2} s of CPU time   {:.1} MB", format!("{name}, {encoding}"), size as f64 / 1e6);
+        }
+    }
+    println!("  memory of the manager afterwards            {:8.1} MiB\n", resident_mib(manager));
+    agents.shutdown_background();
+}
+
 /// Simulates an agent that reports assigned containers as running immediately, and counts the messages it receives.
 /// Returns when its session ends.
-async fn agent(channel: Channel, id: String, number: usize, told: Arc<AtomicUsize>) {
+async fn agent(channel: Channel, id: String, number: usize, series: Vec<v1::Series>, told: Arc<AtomicUsize>) {
     let description = v1::NodeDescription {
         hostname: format!("node-{number:05}"),
         resources: Some(v1::ResourceAmounts { cpu_millis: 64_000, memory_bytes: 1 << 38 }),
@@ -274,7 +343,7 @@ async fn agent(channel: Channel, id: String, number: usize, told: Arc<AtomicUsiz
     let mut period = Duration::from_secs(2);
     let mut heartbeat = tokio::time::interval(period);
     let mut question = tokio::time::Instant::now() + period * 15;
-    let telemetry = v1::TelemetrySnapshot { series: series(), ..Default::default() };
+    let telemetry = v1::TelemetrySnapshot { series, ..Default::default() };
     up.send(say(agent_message::Message::Telemetry(telemetry))).await.expect("sent");
     loop {
         tokio::select! {
@@ -348,12 +417,6 @@ fn processor_time_of(process: u32) -> Duration {
     stat(Path::new(&format!("/proc/{process}"))).map_or(Duration::ZERO, |(_, time)| time)
 }
 
-fn resident_mib(process: u32) -> f64 {
-    let status = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
-    resident.map_or(f64::NAN, |kib: f64| kib / 1024.0)
-}
-
 async fn wait(what: &str, mut check: impl FnMut() -> bool) {
     let end = Instant::now() + MAX_WAIT;
     while !check() {
@@ -401,7 +464,7 @@ fn control_plane() {
         let sessions: Vec<_> = range
             .map(|number| {
                 let channel = channels[number % channels.len()].clone();
-                agents.spawn(agent(channel, format!("n{number:05}"), number, Arc::clone(&told)))
+                agents.spawn(agent(channel, format!("n{number:05}"), number, series(), Arc::clone(&told)))
             })
             .collect();
         agents.block_on(wait("all nodes are there", || leader.state().nodes().count() >= sessions.len()));
@@ -526,7 +589,7 @@ async fn join(channel: Channel, token: &Token, number: usize) -> (String, Creden
 async fn stay(managers: Vec<String>, credentials: Credentials, id: String, number: usize, told: Arc<AtomicUsize>) {
     for address in managers.iter().cycle() {
         let channel = Dialer::new(address, &credentials).expect("an address").lazy();
-        agent(channel, id.clone(), number, Arc::clone(&told)).await;
+        agent(channel, id.clone(), number, series(), Arc::clone(&told)).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }
