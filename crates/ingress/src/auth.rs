@@ -105,7 +105,7 @@ pub(crate) async fn check(auth: &ForwardAuth, headers: &HeaderMap) -> Result<Hea
         let mut request = Request::new(empty());
         (*request.uri_mut(), *request.headers_mut()) = (auth.path.clone(), headers.clone());
         let Ok(sent) = timeout_at(end, endpoint.send(request, reuse)).await else {
-            auth.target.is_late(endpoint);
+            auth.target.note_timeout(endpoint);
             return Err(Denial::Failed { container, why: "no response in time".to_owned() });
         };
         let failure = match sent {
