@@ -104,7 +104,7 @@ pub enum Error {
     /// More DNS ports than the kernel programs can compare.
     #[error("{0} DNS ports were given: there can be {MAX_DNS_PORTS} at most")]
     DnsPorts(usize),
-    /// There is no proc filesystem at the given path, or that of other processes.
+    /// The path is not the host's proc filesystem: this process is not visible in it.
     #[error("invalid --proc-root: {} is not the host's proc filesystem", .0.display())]
     ProcRoot(PathBuf),
     /// The container runtime failed or is unavailable.

@@ -60,7 +60,7 @@ struct Workload {
     name: String,
     /// Name of the container in its pod; empty if it is in none.
     container: String,
-    /// What the CRI knows besides, for the log. It differs between the containers of a workload.
+    /// The pod and image as the CRI reports them, for the log. They may differ between the containers of a workload.
     instance: Instance,
 }
 

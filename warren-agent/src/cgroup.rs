@@ -110,7 +110,7 @@ pub(crate) fn processes_with(pid: u32) -> Vec<u32> {
     Hierarchies::of_this_process().processes(&cgroups)
 }
 
-/// Returns the content of `/proc/PID/cgroup` for a process that is in this cgroup in both versions.
+/// Returns the content of `/proc/PID/cgroup` for a process that is in this cgroup in both cgroup v1 and v2.
 fn everywhere(cgroup: &Path, controller: &str) -> String {
     format!("0::{0}\n1:{controller}:{0}", cgroup.display())
 }

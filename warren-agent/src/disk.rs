@@ -44,8 +44,8 @@ pub(crate) fn start_disk_check(directories: Vec<PathBuf>) -> JoinHandle<Option<S
 /// have no room.
 const ROOM: u64 = 100 << 20;
 
-/// Whether a directory's file system has free space. True if that cannot be determined: files are removed for lack of
-/// space alone.
+/// Whether a directory's file system has free space. True if that cannot be determined: files must only be removed when
+/// the disk is known to be full.
 pub(crate) fn has_room(directory: &Path) -> bool {
     rustix::fs::statvfs(directory).map_or(true, |found| space(&found).2)
 }

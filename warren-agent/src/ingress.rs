@@ -339,8 +339,9 @@ impl Ingress {
         answered.map_err(|_| format!("{} does not answer", program.display()))
     }
 
-    /// Drains processes of other versions. Must follow each answer of the own one, not only its start: the agent may have
-    /// ended in between, and connections to the others would keep their last configuration.
+    /// Drains processes of other versions. Must be called after every response of this version's process, not only
+    /// after its start: the agent may have exited before it drained them, and their connections would keep a stale
+    /// configuration.
     async fn drain_others(&self) {
         for other in others(&self.options.directory, &self.control()) {
             // An older kernel has no such setting.

@@ -133,7 +133,7 @@ impl Dispatcher {
         }
     }
 
-    /// Returns this moment, at which this manager leads.
+    /// Returns `now` together with the time at which this manager became the leader.
     fn moment(&self, now: Timestamp) -> Moment {
         let led = i64::try_from(self.liveness.leads_for().as_millis()).unwrap_or(i64::MAX);
         Moment { now, leads_since: now.shifted(-led) }

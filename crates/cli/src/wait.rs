@@ -227,7 +227,7 @@ fn elapsed(at: Option<&pbjson_types::Timestamp>) -> Duration {
 }
 
 impl Wait<'_> {
-    /// Returns the name of a global service that no node runs.
+    /// Waits until the service is ready. Returns its name if it is a global service with no desired containers.
     async fn until_ready(mut self, mut service: v1::Service) -> Result<Option<String>, Error> {
         let id = service.id.clone();
         let name = service.spec.clone().unwrap_or_default().name;

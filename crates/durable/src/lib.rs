@@ -37,8 +37,9 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// Like [`replace`], for a file that changes often. The previous version stays beside it, with `.new` appended to the
 /// name, and is overwritten next time: for a disk, that is less work than to create one file and delete another.
 ///
-/// The previous exchange must be on disk, or a power loss could leave a partly overwritten file. It is when this
-/// function has returned; a process that continues after another must sync the directory first.
+/// The previous exchange must be on disk, or a power loss could leave a partly overwritten file. This function syncs
+/// before it returns; a process that takes over the file from another one, which may have crashed, must sync the
+/// directory first.
 ///
 /// # Errors
 ///

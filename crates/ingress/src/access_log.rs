@@ -131,7 +131,7 @@ fn milliseconds(duration: Duration) -> f64 {
     duration.as_micros() as f64 / 1000.0
 }
 
-/// Returns the current time as other messages have it.
+/// Returns the current time in the timestamp format of the other log messages.
 fn now() -> String {
     let mut time = String::new();
     // Writing to a string cannot fail.

@@ -28,7 +28,7 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of attempts.
 const ATTEMPTS: usize = 3;
-/// Maximum length of a response's body in bytes. The client gets no longer one.
+/// Maximum length of a response's body in bytes. A longer body is replaced by an empty one.
 const MAX_BODY: usize = 64 << 10;
 
 const FORWARDED_METHOD: HeaderName = HeaderName::from_static("x-forwarded-method");

@@ -186,8 +186,8 @@ const LINGER_PAUSE: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct Received {
     body: Option<Incoming>,
-    /// Cancelled if the client does not send the rest. hyper would wait for it, except over HTTP/2: `None`, as without
-    /// a body.
+    /// Cancelled if the client does not send the rest of the body, which hyper would keep waiting for. `None` for
+    /// HTTP/2 requests and those without a body, which cannot stall the connection.
     stalled: Option<CancellationToken>,
 }
 

@@ -235,7 +235,8 @@ impl Route {
         })
     }
 
-    /// Whether this cookie for sticky sessions leads to an endpoint that is available, even if it has enough requests.
+    /// Whether this cookie for sticky sessions leads to an endpoint that is available, even if it is at its limit of
+    /// concurrent requests.
     pub(crate) fn has_session(&self, cookie: &str) -> bool {
         self.targets.iter().any(|target| target.has_session(cookie))
     }
@@ -246,7 +247,8 @@ impl Route {
     }
 
     /// Returns an endpoint that is not in `tried`, and its target: `first`, or another one if all endpoints of `first`
-    /// have been tried or have enough requests. The request is counted there until the load is dropped.
+    /// have been tried or are at their limit of concurrent requests. The request is counted there until the load is
+    /// dropped.
     pub(crate) fn pick<'a>(
         &'a self,
         first: Option<&'a Target>,

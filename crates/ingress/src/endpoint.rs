@@ -285,9 +285,9 @@ impl Endpoint {
         Ok(stream)
     }
 
-    /// Returns a connection that has been unused for less than `longest`, and the thread that opened it. Those of other
-    /// threads must be woken, but a container may serve only a few connections: it would not answer on a new one while
-    /// unused ones are open.
+    /// Returns a connection that has been unused for less than `longest`, and the thread that opened it. Prefers this
+    /// thread's connections. Using another thread's wakes that thread, but is better than opening a new one: a
+    /// container with a connection limit would not answer on it while unused ones are open.
     fn unused(&self, longest: Duration) -> Option<(http1::SendRequest<Body>, ThreadId)> {
         let (now, own) = (Instant::now(), thread::current().id());
         let mut idle = lock(&self.idle);

@@ -33,8 +33,8 @@ impl Waiting {
         self.0.count()
     }
 
-    /// Waits as long as `paused` returns until when a request of this client may wait. It is called again after each
-    /// change of the configuration.
+    /// Waits until the pause ends. `paused` returns the request's deadline, or `None` if it is no longer paused, and is
+    /// called again after each change of the configuration.
     ///
     /// # Errors
     ///

@@ -138,7 +138,7 @@ fn credentials(authorization: &HeaderValue) -> Option<(String, String)> {
 pub(crate) struct Headers {
     set: Vec<(HeaderName, HeaderValue)>,
     add: Vec<(HeaderName, HeaderValue)>,
-    /// Also those that are set.
+    /// Headers to remove, including those in `set`, whose old values are replaced.
     remove: Vec<HeaderName>,
 }
 

@@ -240,7 +240,7 @@ async fn greet(
     Ok(Incoming { stream, peer: Peer { address, identity: Some(identity) }, over, budget: None })
 }
 
-/// Returns when a certificate expires. `not_after` is in seconds since the Unix epoch. Rechecks the system clock
+/// Waits until a certificate expires. `not_after` is in seconds since the Unix epoch. Rechecks the system clock
 /// regularly, because it may be set meanwhile.
 async fn wait_for_expiry(not_after: i64) {
     let end = SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(not_after).unwrap_or(0));

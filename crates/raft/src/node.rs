@@ -231,7 +231,7 @@ impl Node {
     }
 
     /// Proposes a command, waits until it is committed and applied, and returns the state machine's reply. There is no
-    /// timeout while a quorum answers: after one, the outcome of the command would be unknown.
+    /// timeout while a quorum answers: after a timeout, the outcome of the command would be unknown.
     ///
     /// # Errors
     ///

@@ -134,7 +134,7 @@ struct Noted {
 }
 
 impl Noted {
-    /// Returns the last step in which something was true that was stored at `at`.
+    /// Returns the time until which a fact recorded at `at` held: `until` if it was derived from this state, else `at`.
     fn last(&self, at: Duration) -> Duration {
         if at == self.since { self.until } else { at }
     }

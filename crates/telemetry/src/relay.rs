@@ -45,7 +45,8 @@ impl Relay {
         Ok(Self { exporter, resource: Resource { attributes, ..Default::default() }, exporting: Arc::default() })
     }
 
-    /// Whether no export is in progress. Until then, further spans should stay where they are.
+    /// Whether no export is in progress. While one is, callers should leave further spans in the process that recorded
+    /// them.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         Arc::strong_count(&self.exporting) == 1

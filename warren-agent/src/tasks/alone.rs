@@ -12,7 +12,7 @@ use warren_spec::{HEALTHY_AFTER, backoff};
 /// Default delay before the first restart.
 const DELAY: Duration = Duration::from_secs(1);
 
-/// How a container has ended so far.
+/// A container's consecutive failures and its next restart.
 #[derive(Clone, Copy, Debug, Default)]
 struct Ends {
     /// Failures in a row.

@@ -389,8 +389,9 @@ impl Worker {
         }
     }
 
-    /// Changes the container's status on the board; the next [`Self::note`] stores it too. Only for what a restarted
-    /// agent finds out itself, from containerd, the kernel's routes or a check: a write to disk waits for two syncs.
+    /// Changes the container's status on the board; the next [`Self::note`] stores it too. This saves a write to disk,
+    /// which waits for two syncs. Use it only for what a restarted agent can recover from containerd, the kernel's
+    /// routes or a check.
     fn note_in_memory(&self, change: impl FnOnce(&mut v1::ContainerStatus)) {
         self.shared.board.amend(&self.id, change);
     }

@@ -303,8 +303,8 @@ fn endpoint(state: &State, service: &Service, container: &Container) -> Option<v
     })
 }
 
-/// Returns the ingresses as nodes get them. Certificates are not sent to nodes, so that agents of all versions support
-/// them: their challenges are those of an ingress without rules.
+/// Returns the ingresses as nodes get them. The ACME challenges of a standalone certificate are sent as an ingress
+/// without rules, so that agents that do not know certificate objects can answer them.
 fn served_ingresses(state: &State) -> BTreeMap<IngressId, Arc<Ingress>> {
     let ingresses = state.ingresses().map(|ingress| {
         let mut served = Arc::clone(ingress);

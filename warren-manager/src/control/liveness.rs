@@ -206,9 +206,9 @@ impl Heartbeats {
         Standing { health, down_for }
     }
 
-    /// Whether a node has not been heard from since this manager leads, and was down before or most others have been
-    /// heard from. Agents may take some seconds to notice that their manager is gone, so this takes twice as long as
-    /// for a node that was heard from.
+    /// Whether a node that has sent no heartbeat to this leader counts as missing: at once if it was down before,
+    /// otherwise after twice the heartbeat timeout, provided that at least half of the nodes have sent one. The timeout
+    /// is doubled because agents may take some seconds to notice that their manager is gone.
     fn is_missing(&self, node: &NodeId, was_down: bool, nodes: usize, now: Instant) -> bool {
         let is_late = now.saturating_duration_since(self.since) > self.timing.patience(nodes) * 2;
         !self.heard.contains_key(node) && (was_down || is_late && self.heard.len() * 2 >= nodes)

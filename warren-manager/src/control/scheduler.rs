@@ -143,7 +143,7 @@ impl Explanations {
     /// Number of revisions above which all are dropped.
     const REMEMBERED: usize = 1000;
 
-    /// Adds those of a round.
+    /// Adds the explanations of a scheduling round.
     pub(crate) fn add(&self, new: BTreeMap<(ServiceId, u64), String>) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() > Self::REMEMBERED {
@@ -152,7 +152,7 @@ impl Explanations {
         known.extend(new);
     }
 
-    /// Returns that of a container that was placed a moment ago.
+    /// Returns the latest explanation for a container's service and revision, if it is still kept.
     pub(crate) fn of(&self, container: &Container) -> Option<String> {
         let key = (container.service.clone(), container.revision.number);
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&key).cloned()

@@ -31,7 +31,8 @@ pub struct Certification {
 }
 
 impl Certification {
-    /// Returns it for a changed object: its certificate is requested at once, but pending challenges are still answered.
+    /// Returns a copy without failures and backoff, so that the certificate of a changed object is requested at once.
+    /// Pending challenges and DNS records are kept.
     pub(super) fn restarted(&self) -> Self {
         let (challenges, dns_records) = (self.challenges.clone(), self.dns_records.clone());
         Self { challenges, dns_records, ..Self::default() }

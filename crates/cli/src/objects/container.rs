@@ -57,7 +57,7 @@ pub(crate) async fn list(
     Ok((containers, revision.unwrap_or_default()))
 }
 
-/// A state's name without the enumeration's.
+/// Returns a state's name in lower case, without the prefix `CONTAINER_STATE_`.
 pub(crate) fn state_name(state: v1::ContainerState) -> String {
     state.as_str_name().trim_start_matches("CONTAINER_STATE_").to_ascii_lowercase()
 }

@@ -1,4 +1,4 @@
-//! The objects whose certificates come from the ACME server: certificates of their own, and ingresses.
+//! The objects whose certificates come from the ACME server: standalone certificates (`TlsCertificate`) and ingresses.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
