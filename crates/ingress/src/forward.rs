@@ -265,9 +265,7 @@ impl Proxy {
             return refuse(StatusCode::METHOD_NOT_ALLOWED, "this method is not forwarded");
         }
         // The container would get a compressed body without being told.
-        let mut codings = request.headers().get_all(TRANSFER_ENCODING).iter();
-        let is_chunked = codings.next().is_none_or(|coding| coding.as_bytes().eq_ignore_ascii_case(b"chunked"));
-        if !is_chunked || codings.next().is_some() {
+        if !headers::has_known_coding(request.headers()) {
             return refuse_and_close(StatusCode::NOT_IMPLEMENTED, "the only supported transfer coding is chunked");
         }
         let Some(authority) = authority(request) else {
@@ -406,9 +404,14 @@ impl Proxy {
         }
         // The header changes may have replaced it.
         let authority = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
+        // HTTP/1.0 requests need no host, but HTTP/2 requests do.
+        let authority = if authority.is_empty() { &route.service } else { authority };
         let uri = if is_h2 { format!("http://{authority}{path}") } else { path };
         let Ok(uri) = Uri::try_from(uri) else { return refuse(StatusCode::BAD_REQUEST, "the path is invalid") };
         parts.uri = uri;
+        if is_h2 && parts.headers.get(HOST).is_some_and(HeaderValue::is_empty) {
+            parts.headers.remove(HOST);
+        }
         parts.version = if is_h2 { Version::HTTP_2 } else { Version::HTTP_11 };
         parts.extensions.clear();
         // `for_container` has removed it, and hyper sends no body of unknown length with a GET by itself.
@@ -669,6 +672,10 @@ fn respond(
     connections: &TaskTracker,
     connection: &Arc<Connection>,
 ) -> Response<Body> {
+    // The client would get a compressed body without being told.
+    if !headers::has_known_coding(response.headers()) {
+        return text(StatusCode::BAD_GATEWAY, "the container's response has another transfer coding than chunked");
+    }
     let protocol = response.headers().get(UPGRADE).cloned();
     let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let on_container = switches.then(|| hyper::upgrade::on(&mut response));

@@ -72,10 +72,19 @@ impl HashKey {
         let value = match self {
             Self::Client => None,
             Self::Header(name) => headers.get(name).map(HeaderValue::as_bytes),
-            Self::Cookie(name) => headers::cookie(headers, name).map(str::as_bytes),
+            Self::Cookie(name) => headers::cookie(headers, name).next().map(str::as_bytes),
             Self::Path => path.split('?').next().map(str::as_bytes),
         };
         value.filter(|value| !value.is_empty()).map(Key::new)
+    }
+
+    /// Whether a request has the header or cookie more than once. Servers differ in which one they use.
+    pub(crate) fn is_ambiguous(&self, headers: &HeaderMap) -> bool {
+        match self {
+            Self::Header(name) => headers.get_all(name).iter().nth(1).is_some(),
+            Self::Cookie(name) => headers::cookie(headers, name).nth(1).is_some(),
+            Self::Client | Self::Path => false,
+        }
     }
 }
 

@@ -65,6 +65,12 @@ pub(crate) fn has_word(headers: &HeaderMap, name: &HeaderName, word: &str) -> bo
     values.flat_map(|value| value.split(',')).any(|known| known.trim().eq_ignore_ascii_case(word))
 }
 
+/// Whether a message has no transfer coding, or only `chunked`, which is the only one that the ingress decodes.
+pub(crate) fn has_known_coding(headers: &HeaderMap) -> bool {
+    let mut codings = headers.get_all(TRANSFER_ENCODING).iter();
+    codings.next().is_none_or(|coding| coding.as_bytes().eq_ignore_ascii_case(b"chunked")) && codings.next().is_none()
+}
+
 /// Returns the protocol of an upgrade request, for example `websocket`. HTTP/2 is ignored, because its requests would
 /// bypass the rules.
 pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
@@ -84,9 +90,9 @@ fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     values.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='))
 }
 
-/// Returns the value of a cookie.
-pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    cookies(headers).find(|(known, _)| *known == name).map(|(_, value)| value)
+/// Returns the values of all cookies with this name.
+pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a str> {
+    cookies(headers).filter(move |(known, _)| *known == name).map(|(_, value)| value)
 }
 
 /// Returns the values of the client's cookies for sticky sessions, also of those with other services of the host.
@@ -198,7 +204,7 @@ pub(crate) fn for_container(
     }
     // The client gets `100 Continue` when the container reads the body.
     headers.remove(EXPECT);
-    // Without it, hyper sends no trailers over HTTP/1.1. Some servers treat them as headers, and these are not checked.
+    // The trailers that it announces are not forwarded.
     headers.remove(TRAILER);
     if has_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));

@@ -76,7 +76,10 @@ impl Limit {
 
     /// Whether a request is within its client's quota, which it then uses.
     pub(crate) fn admits(&self, headers: &HeaderMap, client: IpAddr, path: &str) -> bool {
-        match self.key.of_attribute(headers, path) {
+        // Other spellings of a path or credential must not get quotas of their own.
+        let lenient = warren_routing::lenient(path);
+        let key = self.key.of_attribute(headers, lenient.as_deref().unwrap_or(path));
+        match key.filter(|_| !self.key.is_ambiguous(headers)) {
             Some(key) => self.quotas.take(Owner::Attribute(key)),
             None => self.quotas.admits(client),
         }
@@ -99,6 +102,21 @@ mod tests {
             assert!(client % 1000 != 0 || !quotas.admits(greedy));
         }
         assert_eq!(quotas.clients.lock().expect("no panic").len(), MAX_CLIENTS);
+    }
+
+    #[test]
+    fn other_spellings_get_no_quota_of_their_own() {
+        let limit =
+            |key| Limit { wire: v1::RateLimit::default(), key, quotas: Quotas::new(Quota::per_hour(NonZeroU32::MIN)) };
+        let (by_path, by_cookie) = (limit(HashKey::Path), limit(HashKey::Cookie("session".to_owned())));
+        let admitted = ["/login", "/login;1", "//login"]
+            .map(|path| by_path.admits(&HeaderMap::new(), [192, 0, 2, 1].into(), path));
+        assert_eq!(admitted, [true, false, false]);
+        let admitted = ["session=1; session=real", "session=2; session=real"].map(|cookies| {
+            let headers = [(http::header::COOKIE, cookies.parse().expect("valid"))].into_iter().collect();
+            by_cookie.admits(&headers, [192, 0, 2, 1].into(), "/")
+        });
+        assert_eq!(admitted, [true, false]);
     }
 
     #[test]

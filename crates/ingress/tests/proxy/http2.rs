@@ -41,7 +41,8 @@ async fn ask(client: &mut Client, path: &str) -> Response<Incoming> {
 }
 
 /// Starts an HTTP/2 server that sends 8 MiB for `/flood`, nothing for `/wait`, and a word for other paths. It does not
-/// respond to `/never`. Returns its address and the number of its connections.
+/// respond to `/never`, and says whether `/trailers` has any.
+/// Returns its address and the number of its connections.
 async fn server(streams: u32) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -53,6 +54,10 @@ async fn server(streams: u32) -> (SocketAddr, Arc<AtomicUsize>) {
             let service = service_fn(async |request: Request<Incoming>| {
                 let body: BoxBody<Bytes, Infallible> = match request.uri().path() {
                     "/flood" => Full::new(Bytes::from(vec![0; 8 << 20])).boxed(),
+                    "/trailers" => {
+                        let has_some = request.into_body().collect().await.is_ok_and(|body| body.trailers().is_some());
+                        Full::new(Bytes::from(format!("trailers: {has_some}"))).boxed()
+                    }
                     "/never" => std::future::pending().await,
                     "/wait" => http_body_util::StreamBody::new(futures::stream::pending()).boxed(),
                     _ => Full::new(Bytes::from("word")).boxed(),
@@ -147,10 +152,12 @@ async fn containers_can_get_all_requests_over_http2() {
     let post =
         "POST /word HTTP/1.1\r\nhost: a\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n";
     world.forward_as(&[server], |spec| spec.set_backend_protocol(v1::BackendProtocol::H2c)).await;
-    for request in [get, post] {
+    for request in [get, post, "GET /word HTTP/1.0\r\n\r\n"] {
         let answer = world.send(request).await;
-        assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("\r\nword"), "{answer}");
+        assert!(answer.contains(" 200 OK\r\n") && answer.ends_with("\r\nword"), "{answer}");
     }
+    let forged = post.replace("/word", "/trailers").replace("0\r\n\r\n", "0\r\nx-real-ip: 10.0.0.1\r\n\r\n");
+    assert!(world.send(&forged).await.ends_with("trailers: false"));
     world.forward_to(&[server]).await;
     assert!(world.send(get).await.starts_with("HTTP/1.1 502"), "the server does not support HTTP/1.1");
 }
