@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use regex::Regex;
 use warren_tests::{Ingress, Process, World, find, free_port, until};
 
 use crate::suites::{certificate, nginx};
@@ -27,6 +28,39 @@ fn messages_arrive_as_http_demands() {
         varnishtest.arg("-D").arg(format!("ingress=127.0.0.1:{}", ingress.ports[0]));
         varnishtest.arg("-D").arg(format!("backend=127.0.0.1:{server}"));
         let _ = World::run(varnishtest.args(["-t", "60"]).arg(script)).succeeded();
+    }
+}
+
+/// HAProxy's tests that apply to other proxies: the file, its server, and its clients that use this server. The others
+/// test rules of its configuration, or expect its choice of status codes and HTTP/2 frames.
+const OF_HAPROXY: [(&str, &str, &[&str]); 3] = [
+    ("h1_to_h1", "s1", &["c1h1", "c2h1", "c3h1"]),
+    ("http_transfer_encoding", "s2", &["c8", "c9", "c11"]),
+    ("http_transfer_encoding", "s1", &["c1"]),
+];
+
+#[test]
+fn tests_of_haproxy_pass() {
+    let world = World::empty("reg-tests");
+    for (name, server, clients) in OF_HAPROXY {
+        let file = format!("{}/../target/tools/haproxy/http-messaging/{name}.vtc", env!("CARGO_MANIFEST_DIR"));
+        let text = fs::read_to_string(file).expect("run `cargo xtask setup --tests`");
+        // Returns what follows the opening brace of a server or client, and how it is started.
+        let block = |kind: &str, name: &str| {
+            let pattern = Regex::new(&format!(r"(?ms)^{kind} {name} [^\n]*?\{{\n(.*?^\}} [^\n]*)")).expect("valid");
+            pattern.captures(&text).unwrap_or_else(|| panic!("there is no {kind} {name}"))[1].to_owned()
+        };
+        let port = free_port();
+        let ingress = Ingress::start(&world, port, &certificate());
+        let mut script =
+            format!("varnishtest {name}\nserver s1 -listen 127.0.0.1:{port} {{\n{}\n", block("server", server));
+        for client in clients {
+            script +=
+                &format!("client {client} -connect 127.0.0.1:{} {{\n{}\n", ingress.ports[0], block("client", client));
+        }
+        fs::write(world.path("test.vtc"), script).expect("writable");
+        let _ =
+            World::run(Command::new(find("varnishtest")).args(["-t", "60"]).arg(world.path("test.vtc"))).succeeded();
     }
 }
 

@@ -136,6 +136,30 @@ fn tls_offers_nothing_weak() {
     assert_eq!(all(r#"(<heartbleed [^>]* vulnerable="1"|<renegotiation supported="1")"#), [""; 0], "{report}");
 }
 
+/// testssl.sh: protocols, classes of ciphers, and the known vulnerabilities that it checks in seconds.
+#[test]
+fn tls_has_no_known_vulnerability() {
+    let world = World::empty("testssl");
+    let (_files, port) = files(&world);
+    let ingress = Ingress::start(&world, port, &certificate());
+    let mut testssl = suite("testssl");
+    testssl.args(["--quiet", "--warnings", "off", "--nodns", "none", "--ip", "127.0.0.1", "--jsonfile"]);
+    testssl.arg(world.path("report.json")).args([
+        "--protocols",
+        "--standard",
+        "--renegotiation",
+        "--crime",
+        "--lucky13",
+    ]);
+    let output = World::run(testssl.arg(format!("a.example:{}", ingress.ports[1])));
+    let report = fs::read(world.path("report.json")).unwrap_or_else(|error| panic!("{error}: {output:?}"));
+    let findings: Vec<serde_json::Value> = serde_json::from_slice(&report).expect("JSON");
+    let with = |severities: &[&str]| -> Vec<_> {
+        findings.iter().filter(|finding| severities.iter().any(|it| finding["severity"] == *it)).collect()
+    };
+    assert!(with(&["OK"]).len() > 10 && with(&["LOW", "MEDIUM", "HIGH", "CRITICAL"]).is_empty(), "{findings:#?}");
+}
+
 /// Returns WebSocket messages to their sender. Its argument is the port.
 const ECHO: &str = r#"
 import asyncio, sys

@@ -47,7 +47,7 @@ const TOOLS: [Tool; 9] = [
     tool("git", "git", "names the commit a binary is built from"),
 ];
 
-const TEST_TOOLS: [Tool; 27] = [
+const TEST_TOOLS: [Tool; 28] = [
     tool("prometheus", "prometheus", "scrapes Warren in tests"),
     tool("promtool", "prometheus", "checks metrics in tests"),
     tool("dig", "bind9-dnsutils", "asks DNS queries in tests"),
@@ -66,6 +66,7 @@ const TEST_TOOLS: [Tool; 27] = [
     tool("h2load", "nghttp2-client", "sends requests over HTTP/2 in tests"),
     tool("slowhttptest", "slowhttptest", "is a client that is slow on purpose"),
     tool("sslscan", "sslscan", "looks for weak TLS settings"),
+    tool("testssl", "testssl.sh", "looks for known TLS vulnerabilities"),
     tool("varnishtest", "varnish", "is client and server of the ingress in tests"),
     tool("haproxy", "haproxy", "gets the same requests as the ingress"),
     tool("dockerd", "docker.io", "runs containers that the agent observes in tests"),
@@ -116,6 +117,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         unpack_helm()?;
         install_kubernetes_validate()?;
         unpack_victoria_metrics()?;
+        unpack_haproxy_tests()?;
     }
     build_ebpf::setup()?;
     println!("==> this machine has all that Warren needs");
@@ -217,25 +219,18 @@ fn install_kubernetes_validate() -> Result<()> {
     step("fetching kubernetes-validate, which has the schemas of the Kubernetes API for tests", &mut install)
 }
 
-/// Sources of Debian 13: the VictoriaMetrics of Debian 12 does not receive OTLP.
-const DEBIAN_13: &str =
-    "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian trixie main\n";
-
-/// Unpacks VictoriaMetrics and its collector vmagent, which tests push metrics to. apt verifies the package; the machine's
-/// own sources and packages do not change.
-fn unpack_victoria_metrics() -> Result<()> {
-    let directory = workspace().join("target/tools/victoria-metrics");
-    if directory.join("usr/bin/victoria-metrics").exists() {
-        return Ok(());
-    }
+/// Downloads a package to `directory`, and returns its file that ends with `suffix`. `kind` is `deb` or `deb-src`. apt
+/// verifies the package; the machine's own sources and packages do not change.
+fn download(directory: &Path, kind: &str, suite: &str, package: &str, suffix: &str) -> Result<PathBuf> {
     let lists = directory.join("lists");
     fs::create_dir_all(lists.join("partial"))?;
     let sources = directory.join("sources.list");
-    fs::write(&sources, DEBIAN_13)?;
+    let keyring = "/usr/share/keyrings/debian-archive-keyring.gpg";
+    fs::write(&sources, format!("{kind} [signed-by={keyring}] http://deb.debian.org/debian {suite} main\n"))?;
     let apt = |arguments: &[&str]| {
         let mut command = Command::new("apt-get");
         command
-            .current_dir(&directory)
+            .current_dir(directory)
             .arg("--quiet=2")
             .arg(format!("--option=Dir::Etc::SourceList={}", sources.display()))
             .arg("--option=Dir::Etc::SourceParts=/dev/null")
@@ -246,12 +241,34 @@ fn unpack_victoria_metrics() -> Result<()> {
             .args(arguments);
         command
     };
-    step("fetching the package list of Debian 13", &mut apt(&["update"]))?;
-    step("fetching VictoriaMetrics, which receives OTLP in tests", &mut apt(&["download", "victoria-metrics"]))?;
-    let mut files = fs::read_dir(&directory)?.flatten().map(|entry| entry.path());
-    let package = files.find(|path| path.extension().is_some_and(|extension| extension == "deb"));
-    let package = package.context("apt fetched no package")?;
+    step(&format!("fetching the package list of Debian {suite}"), &mut apt(&["update"]))?;
+    let fetch: &[&str] = if kind == "deb" { &["download"] } else { &["source", "--download-only"] };
+    step(&format!("fetching {package} for tests"), apt(fetch).arg(package))?;
+    let mut files = fs::read_dir(directory)?.flatten().map(|entry| entry.path());
+    files.find(|path| path.to_string_lossy().ends_with(suffix)).context("apt fetched no package")
+}
+
+/// Unpacks VictoriaMetrics and its collector vmagent, which tests push metrics to. That of Debian 12 does not receive
+/// OTLP.
+fn unpack_victoria_metrics() -> Result<()> {
+    let directory = workspace().join("target/tools/victoria-metrics");
+    if directory.join("usr/bin/victoria-metrics").exists() {
+        return Ok(());
+    }
+    let package = download(&directory, "deb", "trixie", "victoria-metrics", ".deb")?;
     step("unpacking it", Command::new("dpkg-deb").arg("--extract").arg(package).arg(&directory))
+}
+
+/// Unpacks HAProxy's tests of HTTP messages, some of which also apply to the ingress.
+fn unpack_haproxy_tests() -> Result<()> {
+    let directory = workspace().join("target/tools/haproxy");
+    if directory.join("http-messaging").exists() {
+        return Ok(());
+    }
+    let sources = download(&directory, "deb-src", "bookworm", "haproxy", ".orig.tar.gz")?;
+    let mut tar = Command::new("tar");
+    tar.current_dir(&directory).arg("--extract").arg("--file").arg(sources);
+    step("unpacking its tests", tar.args(["--strip-components=2", "--wildcards", "*/reg-tests/http-messaging/*.vtc"]))
 }
 
 /// Returns the path of nfpm, which is fetched if it is missing.
