@@ -481,7 +481,7 @@ async fn implausible_node_descriptions_are_rejected() {
     let invented = Some(v1::ResourceAmounts { cpu_millis: i64::MAX, memory_bytes: 1 });
     let at = |address: &str| v1::NodeDescription { address: address.to_owned(), ..one() };
     for (description, why) in [
-        (v1::NodeDescription { labels: labels("a b", "c"), ..one() }, "description.labels: \"agent/a b\" is not"),
+        (v1::NodeDescription { labels: labels("a b", "c"), ..one() }, "description.labels: \"agent/a b\" must be"),
         (
             v1::NodeDescription { labels: labels("zone", &"x".repeat(200)), ..one() },
             "description.labels: the value of \"zone\" is longer",

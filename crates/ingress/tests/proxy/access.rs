@@ -207,9 +207,9 @@ async fn hosts_can_require_client_certificates() {
     assert_eq!(connections.load(Ordering::Relaxed), 0, "none of them was forwarded");
     let answer = ask("a.example", "a.example", Some(&partner)).await.expect("an answer");
     assert!(answer.starts_with("HTTP/1.1 200") && answer.contains("client-cert: :MI"), "{answer}");
-    for name in ["a.example", "b.example"] {
+    for (name, status) in [("a.example", "HTTP/1.1 421"), ("b.example", "HTTP/1.1 200")] {
         let answer = ask(name, "b.example", Some(&partner)).await.expect("an answer");
-        assert!(answer.starts_with("HTTP/1.1 200") && !answer.contains("client-cert"), "{answer}");
+        assert!(answer.starts_with(status) && !answer.contains("client-cert"), "{answer}");
     }
     assert!(world.send(GET).await.starts_with("HTTP/1.1 308"), "HTTP is redirected to HTTPS");
 
