@@ -2,6 +2,7 @@
 
 use std::{
     fs, io,
+    num::NonZeroU64,
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
@@ -9,6 +10,7 @@ use std::{
 
 use openraft::entry::RaftEntry as _;
 use raft_log::{RaftLog, api::raft_log_writer::RaftLogWriter as _};
+use rustix::thread::set_current_timer_slack;
 
 use super::wal::{Waiter, Wal, WalLogId, WalPayload, WalVote};
 use crate::{
@@ -45,7 +47,7 @@ pub(crate) fn open(directory: &Path) -> io::Result<RaftLog<Wal>> {
     fs::create_dir_all(directory)?;
     let deadline = Instant::now() + LOCK_PATIENCE;
     loop {
-        match RaftLog::open(Arc::new(wal_config(directory))) {
+        match with_exact_timers(|| RaftLog::open(Arc::new(wal_config(directory)))) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline => {
                 std::thread::sleep(Duration::from_millis(50));
             }
@@ -55,6 +57,16 @@ pub(crate) fn open(directory: &Path) -> io::Result<RaftLog<Wal>> {
             other => return other,
         }
     }
+}
+
+/// Calls `start`, whose threads get exact timers. By default, Linux may extend each wait by 50 µs, which is several times
+/// [`BATCH_WAIT`].
+fn with_exact_timers<T>(start: impl FnOnce() -> T) -> T {
+    // Threads inherit the setting. If it cannot be changed, writes are only slower.
+    let _ = set_current_timer_slack(Some(NonZeroU64::MIN));
+    let started = start();
+    let _ = set_current_timer_slack(None);
+    started
 }
 
 impl Log for RaftLog<Wal> {
