@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use warren_histogram::Histogram;
 use warren_proto::v1::{self, health_check::Check};
 use warren_telemetry::{Measurement, Series, Source};
@@ -30,8 +30,11 @@ const STARTING_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval between reports of why a starting container fails its checks: each becomes an entry of the
 /// managers' Raft log.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum number of checks by command that are being started, per core: each starts two processes.
+/// Maximum number of checks by command that are being started for containers that are not healthy, per core: each starts
+/// two processes.
 const EXECS_PER_CORE: usize = 2;
+/// Longest time for which a check by command keeps others waiting, for example if its container is frozen.
+const LONGEST_TURN: Duration = Duration::from_millis(500);
 
 /// Number of checks by kind and result, and their durations by kind.
 #[derive(Debug, Default)]
@@ -44,7 +47,11 @@ struct CheckCounts {
 #[derive(Clone, Debug)]
 pub(crate) struct Checks {
     counts: Arc<Mutex<CheckCounts>>,
-    execs: Arc<Semaphore>,
+    /// Turns for starting the commands of containers that are not healthy: users or an update wait for their results.
+    urgent_execs: Arc<Semaphore>,
+    /// The same for healthy containers: one for two cores. Starting a command keeps a core busy, and many containers with
+    /// a short interval would otherwise leave none for applications and for starts of containers.
+    routine_execs: Arc<Semaphore>,
 }
 
 /// A container to check.
@@ -61,7 +68,9 @@ pub(crate) struct CheckedContainer {
 impl Checks {
     pub(crate) fn new() -> Self {
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-        Self { counts: Arc::default(), execs: Arc::new(Semaphore::new(cores * EXECS_PER_CORE)) }
+        let [urgent_execs, routine_execs] =
+            [cores * EXECS_PER_CORE, cores.div_ceil(2)].map(Semaphore::new).map(Arc::new);
+        Self { counts: Arc::default(), urgent_execs, routine_execs }
     }
 
     /// Returns the checks' metrics.
@@ -91,7 +100,7 @@ impl Checks {
         let began = Instant::now();
         let mut told = None;
         loop {
-            let result = self.check(&probe).await;
+            let result = self.check(&probe, tracker.health()).await;
             let now = tracker.on(result.is_ok(), began.elapsed());
             let why = result.err().unwrap_or_default();
             // Report why a starting container fails its checks before it counts as unhealthy.
@@ -112,13 +121,18 @@ impl Checks {
         }
     }
 
-    async fn check(&self, probe: &Probe) -> Result<(), String> {
+    async fn check(&self, probe: &Probe, health: Health) -> Result<(), String> {
         let is_exec = matches!(probe.check, Check::Exec(_));
+        let execs = if health == Health::Healthy { &self.routine_execs } else { &self.urgent_execs };
         // The semaphore is never closed.
-        let turn = if is_exec { self.execs.acquire().await.ok() } else { None };
+        let turn = if is_exec { execs.acquire().await.ok() } else { None };
         let began = Instant::now();
         // A command that hangs does not keep others from being started.
-        let result = probe.run(|| drop(turn)).await;
+        let (starting, started) = oneshot::channel::<()>();
+        let (result, ()) = tokio::join!(probe.run(|| drop(starting)), async {
+            let _ = tokio::time::timeout(LONGEST_TURN, started).await;
+            drop(turn);
+        });
         let took = u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX);
         let kind = kind(&probe.check);
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
