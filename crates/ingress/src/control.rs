@@ -9,6 +9,7 @@ use tokio::{
     time::timeout,
 };
 use warren_proto::v1::{IngressControl, IngressReport};
+use zeroize::Zeroizing;
 
 /// Maximum size of a message in bytes.
 const MAX_MESSAGE: u32 = 256 << 20;
@@ -30,7 +31,8 @@ pub async fn call(socket: &Path, request: &IngressControl) -> io::Result<Ingress
 }
 
 pub(crate) async fn write(to: &mut (impl AsyncWrite + Unpin), message: &impl Message) -> io::Result<()> {
-    let bytes = message.encode_to_vec();
+    // A configuration contains private keys.
+    let bytes = Zeroizing::new(message.encode_to_vec());
     to.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
     to.write_all(&bytes).await
 }
@@ -40,7 +42,7 @@ pub(crate) async fn read<T: Message + Default>(from: &mut (impl AsyncRead + Unpi
     if length > MAX_MESSAGE {
         return Err(io::Error::other("the message is too long"));
     }
-    let mut bytes = vec![0; length as usize];
+    let mut bytes = Zeroizing::new(vec![0; length as usize]);
     from.read_exact(&mut bytes).await?;
-    T::decode(&*bytes).map_err(io::Error::other)
+    T::decode(bytes.as_slice()).map_err(io::Error::other)
 }

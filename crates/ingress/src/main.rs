@@ -11,6 +11,10 @@ use tracing_subscriber::EnvFilter;
 use warren_ingress::{Control, Listeners};
 use warren_telemetry::{build::LONG_VERSION, logs};
 
+/// The allocator of glibc took a tenth of a request's CPU time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// User and group ID of the process. No other program uses them.
 const USER: u32 = 65_533;
 

@@ -30,6 +30,7 @@ use tokio::{
 use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
 use warren_connections::{Connections, Place, at_most};
 use warren_proto::v1::{IngressControl, IngressReport};
+use zeroize::Zeroize;
 
 use crate::{
     client::Client,
@@ -163,8 +164,9 @@ impl Server {
     /// Answers a request of the agent.
     async fn handle_request(&self, mut stream: UnixStream) -> io::Result<()> {
         let IngressControl { config, drain, take_spans } = control::read(&mut stream).await?;
-        let problems = config.map(|config| {
+        let problems = config.map(|mut config| {
             let problems = self.proxy.config.set(&config);
+            config.secrets.values_mut().for_each(Zeroize::zeroize);
             self.is_configured.cancel();
             problems
         });
@@ -280,10 +282,11 @@ impl Server {
         let shared = Arc::new((Arc::clone(&self.proxy), client, Arc::clone(&state)));
         let service = service_fn(move |request: Request<Incoming>| {
             let shared = Arc::clone(&shared);
-            async move {
+            // Boxed: it has kilobytes, which HTTP/2 would copy several times, and idle HTTP/1 connections would keep.
+            Box::pin(async move {
                 let (proxy, client, connection) = &*shared;
                 Ok::<_, Infallible>(proxy.answer(request, client.clone(), connection).await)
-            }
+            })
         });
         let ended = if is_h2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
