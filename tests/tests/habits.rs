@@ -166,7 +166,7 @@ fn container_names_are_unique_across_services() {
         world.warren(&["service", "create", name, "--image", image_name(), "--hostname", hostname])
     };
     let refused = named("db", "web").failed(2);
-    assert!(refused.contains("--hostname: \"web\" is another service"), "{refused}");
+    assert!(refused.contains("--hostname: \"web\" would shadow the DNS name"), "{refused}");
     let _ = named("db", "db").succeeded();
     let _ = named("cache", "store").succeeded();
     let refused = create("store", "1").failed(2);

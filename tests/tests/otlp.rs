@@ -207,7 +207,7 @@ fn a_slow_dns_query_is_a_trace_with_an_exemplar() {
     let line = text.lines().find(|line| line.contains(&exemplar)).unwrap_or_else(|| panic!("no {exemplar} in {text}"));
     assert!(line.starts_with("warren_dns_query_duration_seconds_bucket") && line.contains("type=\"PTR\""), "{line}");
     until("the collector has the exemplar", || received().contains(&format!("-> Span ID: {id}")).then_some(()));
-    assert!(received().to_lowercase().contains("temporality: delta"), "{}", received());
+    assert!(received().contains("AGGREGATION_TEMPORALITY_DELTA"), "{}", received());
 }
 
 #[test]

@@ -185,8 +185,8 @@ fn the_helm_chart_matches_the_manifest_and_validates_values() {
     let changed = ["maxWorkloads=900", "otlp.endpoint=http://$(HOST_IP):4317", "podMonitor.enabled=true", "global.x=y"];
     let changed = render(&changed);
     let arguments = &changed["DaemonSet"]["spec"]["template"]["spec"]["containers"][0]["args"];
-    assert_eq!(arguments[3], "--max-workloads=900");
-    assert_eq!(arguments[4], "--otlp-endpoint=http://$(HOST_IP):4317");
+    assert_eq!(arguments[4], "--max-workloads=900");
+    assert_eq!(arguments[5], "--otlp-endpoint=http://$(HOST_IP):4317");
     assert_eq!(changed["PodMonitor"]["spec"]["podMetricsEndpoints"][0]["honorLabels"], true);
     let files = ["extraVolumes[0].name=ca", "extraVolumeMounts[0].name=ca", "extraVolumeMounts[0].mountPath=/ca"];
     let pod = render(&files)["DaemonSet"]["spec"]["template"]["spec"].clone();

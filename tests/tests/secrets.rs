@@ -286,7 +286,7 @@ fn secrets_in_environment_variables_appear_nowhere_else() {
     assert_eq!(ended["status"]["exitCode"], 127);
     // Values that cannot be environment variables.
     let refused = secret(&world, "secret", "update", "password", "a\0b").failed(2);
-    assert!(refused.contains("has a NUL byte") && refused.contains("variable DB_PASSWORD of service"), "{refused}");
+    assert!(refused.contains("has a NUL byte") && refused.contains("variable DB_PASSWORD by service"), "{refused}");
     let refused = secret(&world, "secret", "update", "password", &"x".repeat(200_000)).failed(2);
     assert!(refused.contains("200000 bytes"), "{refused}");
     let _ = secret(&world, "secret", "create", "zero", "a\0b").succeeded();
