@@ -135,6 +135,17 @@ fn capabilities_devices_and_privileged_mode_are_applied() {
     assert_eq!(privileged.shell(&world, "test -c /dev/fuse && : > /dev/fuse && test -w /proc/sys").0, 0);
 }
 
+/// Whether the kernel stores a memory reservation. With cgroup v1, recent kernels accept the value and ignore it.
+fn has_soft_limits(world: &World) -> bool {
+    let file = format!("/sys/fs/cgroup/memory{}/memory.soft_limit_in_bytes", world.cgroup_parent());
+    let limit = (1u64 << 30).to_string();
+    let is_v2 = !fs::exists(&file).expect("accessible");
+    is_v2 || {
+        fs::write(&file, &limit).expect("writable");
+        fs::read_to_string(&file).expect("readable").trim() == limit
+    }
+}
+
 #[test]
 fn limits_and_reservations_reach_the_kernel() {
     let world = World::with_warren("limits");
@@ -154,7 +165,9 @@ fn limits_and_reservations_reach_the_kernel() {
     let memory = inside.cgroup(&world, "memory", "memory.limit_in_bytes", "memory.max");
     assert_eq!(memory, (64 << 20).to_string());
     let reserved = inside.cgroup(&world, "memory", "memory.soft_limit_in_bytes", "memory.low");
-    assert_eq!(reserved, (32 << 20).to_string());
+    if has_soft_limits(&world) {
+        assert_eq!(reserved, (32 << 20).to_string());
+    }
     assert_eq!(inside.cgroup(&world, "pids", "pids.max", "pids.max"), "20");
     let quota = inside.cgroup(&world, "cpu", "cpu.cfs_quota_us", "cpu.max");
     assert!(quota == "50000" || quota == "50000 100000", "{quota}");
