@@ -35,6 +35,8 @@ pub(super) struct Deltas {
     nodes: Option<HashSet<String>>,
     /// Whether series come from other processes, which may have counted long before they appear here.
     is_relay: bool,
+    /// Times of the previous and the current snapshot, in nanoseconds since the epoch; 0 if there is none.
+    snapshots: [u64; 2],
 }
 
 /// A series in a snapshot.
@@ -67,7 +69,7 @@ impl Cumulative for NumberDataPoint {
             Some(Value::AsInt(value)) => value as f64,
             None => 0.0,
         };
-        Exported { at: self.time_unix_nano, count: 0, sum, buckets: Vec::new(), offset: 0, exemplar_at: 0 }
+        Exported { sum, ..Exported::zero(self.time_unix_nano) }
     }
 
     fn subtract(&mut self, before: &Exported) {
@@ -152,6 +154,10 @@ fn latest(exemplars: &[Exemplar]) -> u64 {
 }
 
 impl Exported {
+    fn zero(at: u64) -> Self {
+        Self { at, count: 0, sum: 0.0, buckets: Vec::new(), offset: 0, exemplar_at: 0 }
+    }
+
     fn bucket(&self, index: i32) -> u64 {
         usize::try_from(index - self.offset).ok().and_then(|at| self.buckets.get(at)).copied().unwrap_or(0)
     }
@@ -165,7 +171,7 @@ impl Exported {
 
 impl Deltas {
     pub(super) fn new(is_relay: bool) -> Self {
-        Self { exported: HashMap::new(), nodes: None, is_relay }
+        Self { exported: HashMap::new(), nodes: None, is_relay, snapshots: [0; 2] }
     }
 
     /// Registers a complete snapshot before its export. Kernel counts of a new node are assumed to be exported already,
@@ -175,6 +181,8 @@ impl Deltas {
         for part in snapshot {
             collect(part, &mut seen);
         }
+        let now = seen.values().map(|series| series.value.at).max().unwrap_or(self.snapshots[1]);
+        self.snapshots = [self.snapshots[1], now];
         self.exported.retain(|key, _| seen.contains_key(key));
         let nodes = seen.values().map(|series| series.node.clone()).collect();
         let known = self.nodes.replace(nodes);
@@ -222,6 +230,8 @@ impl Deltas {
                 // First seen in this snapshot.
                 Some(before) if before.at == value.at => return false,
                 Some(before) if value.continues(before) => point.subtract(before),
+                // New or reset since the previous snapshot. Backends reject a difference without a start time.
+                _ if point.is_older_than_process() => point.subtract(&Exported::zero(self.snapshots[0])),
                 _ => {}
             }
             true
@@ -366,7 +376,11 @@ mod tests {
         deltas.begin(&[before]);
         let after = request(20, 5.0, 3, &[9]);
         deltas.begin(std::slice::from_ref(&after));
-        assert_eq!(read(&deltas.of(&after)).2, Some(vec![9]));
+        let exported = deltas.of(&after);
+        assert_eq!(read(&exported).2, Some(vec![9]));
+        let metrics = &exported.resource_metrics[0].scope_metrics[0].metrics;
+        let Some(Data::ExponentialHistogram(histogram)) = &metrics[1].data else { panic!("another metric") };
+        assert_eq!(histogram.data_points[0].start_time_unix_nano, 10);
     }
 
     #[test]
