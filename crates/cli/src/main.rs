@@ -282,8 +282,10 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
             Ok(())
         }
         Command::Man { directory } => {
+            let failed = |source| Error::File { path: directory.clone(), source };
+            std::fs::create_dir_all(&directory).map_err(failed)?;
             for program in [Program::command(), manager_command(), warren_agent::cli::Arguments::command()] {
-                clap_mangen::generate_to(program, &directory)?;
+                clap_mangen::generate_to(program, &directory).map_err(failed)?;
             }
             Ok(())
         }
