@@ -24,6 +24,26 @@ fn page(world: &World, name: &str) {
 }
 
 #[test]
+fn a_node_can_opt_out_of_serving_ingresses() {
+    let mut world = World::with_warren("no-ingress");
+    page(&world, "one");
+    let _ = world.warren(&["ingress", "create", "site", "--service", "one", "--port", "80"]).succeeded();
+    let answers = || (curl(&["http://a.example/"]).stdout == "one\n").then_some(());
+    until("it answers", answers);
+
+    let _ = world.agent.take().expect("it runs").terminate();
+    world.start_agent(&["--no-ingress"]);
+    until("the earlier process has ended", || world.ingress_processes().is_empty().then_some(()));
+    // An update waits until all nodes have confirmed the new endpoints.
+    let _ = world.warren(&["service", "restart", "one", "--wait"]).succeeded();
+    assert_eq!(curl(&["http://a.example/"]).code, 7, "nobody listens");
+
+    let _ = world.agent.take().expect("it runs").terminate();
+    world.start_agent(&[]);
+    until("it answers again", answers);
+}
+
+#[test]
 fn ingresses_route_hosts_and_paths_to_services() {
     let world = World::with_warren("ingress");
     for name in ["one", "two"] {
