@@ -72,7 +72,7 @@ impl HashKey {
         let value = match self {
             Self::Client => None,
             Self::Header(name) => headers.get(name).map(HeaderValue::as_bytes),
-            Self::Cookie(name) => headers::cookie(headers, name).next().map(str::as_bytes),
+            Self::Cookie(name) => headers::cookie(headers, name).next(),
             Self::Path => path.split('?').next().map(str::as_bytes),
         };
         value.filter(|value| !value.is_empty()).map(Key::new)

@@ -84,20 +84,24 @@ pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
 /// Beginning of the names of the cookies for sticky sessions.
 const STICKY: &str = "warren-container-";
 
-/// Returns the names and values of all cookies.
-fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
-    let values = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='))
+/// Returns the names and values of all cookies. Browsers send any bytes that a site has set, not only ASCII.
+fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let pairs = headers.get_all(COOKIE).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+    pairs.filter_map(|pair| {
+        let mut parts = pair.trim_ascii().splitn(2, |byte| *byte == b'=');
+        parts.next().zip(parts.next())
+    })
 }
 
 /// Returns the values of all cookies with this name.
-pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a str> {
-    cookies(headers).filter(move |(known, _)| *known == name).map(|(_, value)| value)
+pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<Item = &'a [u8]> {
+    cookies(headers).filter(move |(known, _)| *known == name.as_bytes()).map(|(_, value)| value)
 }
 
 /// Returns the values of the client's cookies for sticky sessions, also of those with other services of the host.
 pub(crate) fn sticky(headers: &HeaderMap) -> impl Iterator<Item = &str> {
-    cookies(headers).filter(|(name, _)| name.starts_with(STICKY)).map(|(_, value)| value)
+    let own = cookies(headers).filter(|(name, _)| name.starts_with(STICKY.as_bytes()));
+    own.filter_map(|(_, value)| str::from_utf8(value).ok())
 }
 
 /// Adds the cookie for sticky sessions to a response. It lasts as long as the browser's session. `target` is the
@@ -235,6 +239,15 @@ mod tests {
 
     fn headers(list: &[(&'static str, &'static str)]) -> HeaderMap {
         list.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))).collect()
+    }
+
+    #[test]
+    fn a_cookie_that_is_not_ascii_does_not_hide_others() {
+        let line = HeaderValue::from_bytes(b"name=Jos\xe9; session=a=b; warren-container-web=7").expect("valid");
+        let headers = HeaderMap::from_iter([(COOKIE, line)]);
+        assert_eq!(cookie(&headers, "name").collect::<Vec<_>>(), [b"Jos\xe9"]);
+        assert_eq!(cookie(&headers, "session").collect::<Vec<_>>(), [b"a=b"]);
+        assert_eq!(sticky(&headers).collect::<Vec<_>>(), ["7"]);
     }
 
     #[test]
