@@ -141,9 +141,12 @@ fn length(response: &Response<Body>, is_head: bool) -> Option<u64> {
     }
 }
 
+fn has_compressible_type(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).and_then(|content| content.to_str().ok()).is_some_and(is_compressible_type)
+}
+
 fn is_compressible(response: &Response<Body>, is_head: bool) -> bool {
     let headers = response.headers();
-    let content = headers.get(CONTENT_TYPE).and_then(|content| content.to_str().ok());
     ![101, 204, 206, 304].contains(&response.status().as_u16())
         && !headers.contains_key(CONTENT_ENCODING)
         && !headers.contains_key(CONTENT_RANGE)
@@ -151,7 +154,7 @@ fn is_compressible(response: &Response<Body>, is_head: bool) -> bool {
         // With this header, applications ask nginx to pass on each part as it is.
         && !has_word(headers, &HeaderName::from_static("x-accel-buffering"), "no")
         && length(response, is_head).map_or(!is_head, |length| length >= MIN_LENGTH)
-        && content.is_some_and(is_compressible_type)
+        && has_compressible_type(headers)
         // They would be wrong after compression.
         && !CHECKSUMS.iter().any(|name| headers.contains_key(*name))
 }
@@ -203,6 +206,10 @@ pub(crate) fn compress(
 ) -> Response<Body> {
     if response.status() == StatusCode::NOT_MODIFIED {
         describe_known(response.headers_mut(), known);
+    }
+    // A range is never compressed, but has the `Vary` of the whole (RFC 9110, 15.3.7).
+    if response.status() == StatusCode::PARTIAL_CONTENT && has_compressible_type(response.headers()) {
+        add_vary(response.headers_mut());
     }
     if !is_compressible(&response, is_head) {
         return response;
@@ -349,6 +356,12 @@ mod tests {
         }
         let headers = compressed(200, &[("vary", "Cookie")]);
         assert_eq!(headers.get_all(VARY).iter().collect::<Vec<_>>(), ["Cookie", "Accept-Encoding"]);
+    }
+
+    #[test]
+    fn ranges_vary_like_the_whole_body() {
+        let headers = compressed(206, &[("content-range", "bytes 0-1999/4000")]);
+        assert!(!headers.contains_key(CONTENT_ENCODING) && headers.contains_key(VARY), "{headers:?}");
     }
 
     #[test]
