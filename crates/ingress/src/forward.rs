@@ -409,7 +409,8 @@ impl Proxy {
         let uri = if is_h2 { format!("http://{authority}{path}") } else { path };
         let Ok(uri) = Uri::try_from(uri) else { return refuse(StatusCode::BAD_REQUEST, "the path is invalid") };
         parts.uri = uri;
-        if is_h2 && parts.headers.get(HOST).is_some_and(HeaderValue::is_empty) {
+        if is_h2 {
+            // `:authority` replaces it, and nginx rejects a request with both.
             parts.headers.remove(HOST);
         }
         parts.version = if is_h2 { Version::HTTP_2 } else { Version::HTTP_11 };

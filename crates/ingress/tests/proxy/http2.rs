@@ -41,7 +41,7 @@ async fn ask(client: &mut Client, path: &str) -> Response<Incoming> {
 }
 
 /// Starts an HTTP/2 server that sends 8 MiB for `/flood`, nothing for `/wait`, and a word for other paths. It does not
-/// respond to `/never`, and says whether `/trailers` has any.
+/// respond to `/never`, and says whether `/trailers` has any. Like nginx, it rejects `Host` beside `:authority`.
 /// Returns its address and the number of its connections.
 async fn server(streams: u32) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -52,6 +52,7 @@ async fn server(streams: u32) -> (SocketAddr, Arc<AtomicUsize>) {
         while let Ok((stream, _)) = listener.accept().await {
             count.fetch_add(1, Ordering::Relaxed);
             let service = service_fn(async |request: Request<Incoming>| {
+                assert!(request.uri().authority().is_some() && !request.headers().contains_key("host"), "{request:?}");
                 let body: BoxBody<Bytes, Infallible> = match request.uri().path() {
                     "/flood" => Full::new(Bytes::from(vec![0; 8 << 20])).boxed(),
                     "/trailers" => {
