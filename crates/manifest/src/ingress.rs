@@ -59,8 +59,7 @@ struct Timeouts {
 #[serde(deny_unknown_fields)]
 struct Retry {
     codes: Vec<u32>,
-    #[serde(default, deserialize_with = "or_default")]
-    attempts: u32,
+    attempts: Option<std::num::NonZeroU32>,
     backoff: Option<Duration>,
 }
 
@@ -421,7 +420,7 @@ impl IngressSpec {
             denied_clients: self.denied_clients,
             retry: self.retry.map(|retry| v1::Retry {
                 codes: retry.codes,
-                attempts: retry.attempts,
+                attempts: retry.attempts.map_or(0, u32::from),
                 backoff: retry.backoff.map(|backoff| backoff.0),
             }),
             error_pages: self.error_pages.into_iter().map(error_page).collect(),

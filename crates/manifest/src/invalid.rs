@@ -110,7 +110,7 @@ fn example(path: &str) -> Option<&'static str> {
         "requestHeaders" | "responseHeaders" => {
             "responseHeaders: {set: {X-Frame-Options: DENY}, add: {Vary: Cookie}, remove: [Server]}"
         }
-        "rateLimit" => "rateLimit: {requestsPerSecond: 10, burst: 20}",
+        "rateLimit" => "rateLimit: {requestsPerSecond: 10, burst: 20, key: {header: X-Api-Key}}",
         "forwardAuth" => "forwardAuth: {service: auth, port: 9091, path: /verify, responseHeaders: [Remote-User]}",
         "cors" => {
             "cors: {allowOrigins: [\"https://www.example.com\"], allowMethods: [PUT], allowHeaders: [Content-Type]}"
@@ -173,6 +173,7 @@ pub fn path_in_manifest(field: &str, why: &str, object: &Object) -> String {
             "spec.name" => "metadata.name".to_owned(),
             "spec.labels" => "metadata.labels".to_owned(),
             "spec.max_body_bytes" => "spec.maxBodySize".to_owned(),
+            "spec.backend_protocol" => "spec.backendProtocol".to_owned(),
             "spec.request_timeout" => "spec.timeouts.request".to_owned(),
             "spec.response_timeout" => "spec.timeouts.backendRequest".to_owned(),
             field if [".backends", ".forward_auth", ".mirror"].iter().any(|part| field.contains(part)) => {

@@ -60,6 +60,8 @@ fn host(field: String, host: &str) -> Result<(), Invalid> {
         ": leave it out for all hosts"
     } else if host.ends_with('.') {
         ": leave out the dot at its end"
+    } else if host.contains("://") {
+        ": leave out the scheme"
     } else if host.contains(':') {
         ": leave out the port"
     } else if !host.is_ascii() {
