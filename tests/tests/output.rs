@@ -207,6 +207,8 @@ warren certificate update nothing --email admin@example.com
 warren ingress create secure --host shop.example --service web --port 80 --certificate nothing
 warren ingress create secure --host shop.example --service web --port 80 --certificate shop
 warren ingress inspect secure
+openssl req -x509 -newkey ed25519 -nodes -subj /CN=other.example -addext subjectAltName=DNS:other.example -keyout $DIRECTORY/other.key -out $DIRECTORY/other.pem 2>/dev/null
+warren certificate update shop --cert $DIRECTORY/other.pem --key $DIRECTORY/other.key
 warren ingress rm secure
 warren certificate rm shop nothing
 

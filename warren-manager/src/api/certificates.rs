@@ -19,8 +19,9 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(super) struct Certificates(pub(super) Context);
 
-/// Reads an uploaded certificate, and checks that servers can use it now. Returns it with its chain and private key.
-fn uploaded(spec: &v1::TlsCertificateSpec, now: Timestamp) -> Result<Zeroizing<Vec<u8>>, Invalid> {
+/// Reads an uploaded certificate, and checks that the ingresses that refer to it can use it now. Returns it with its
+/// chain and private key.
+fn uploaded(spec: &v1::TlsCertificateSpec, state: &State, now: Timestamp) -> Result<Zeroizing<Vec<u8>>, Invalid> {
     use warren_certificate::Error;
 
     const CERTIFICATE: &str = "spec.certificate";
@@ -33,6 +34,15 @@ fn uploaded(spec: &v1::TlsCertificateSpec, now: Timestamp) -> Result<Zeroizing<V
     })?;
     certificate.check_chain().map_err(|error| Invalid::new(CERTIFICATE, error.to_string()))?;
     problems::validity(&certificate, now).map_err(|why| Invalid::new(CERTIFICATE, why))?;
+    for ingress in state.ingresses().filter(|ingress| ingress.certificate() == Some(spec.name.as_str())) {
+        if let Some(host) = problems::uncovered_host(&certificate, &ingress.spec) {
+            let why = format!(
+                "is not valid for {host}, a host of ingress {:?}; to change hosts, create a certificate with another name",
+                ingress.spec.name
+            );
+            return Err(Invalid::new(CERTIFICATE, why));
+        }
+    }
     Ok(pem)
 }
 
@@ -111,7 +121,7 @@ impl Certificates {
             self.0.policy.check_requested(format!("spec.hosts[{i}]"), host)?;
         }
         let now = self.0.environment.now();
-        let pem = spec.hosts.is_empty().then(|| uploaded(&spec, now)).transpose()?;
+        let pem = spec.hosts.is_empty().then(|| uploaded(&spec, state, now)).transpose()?;
         let has_own = |ingress: &&Arc<Ingress>| {
             ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue && tls.secret_name == spec.name)
         };

@@ -38,7 +38,7 @@ pub(in crate::api) fn read(vault: &Vault, secret: &Secret) -> Option<Result<Cert
 }
 
 /// Returns a host of an ingress for which a certificate is not valid.
-fn uncovered_host<'a>(certificate: &Certificate, spec: &'a v1::IngressSpec) -> Option<&'a str> {
+pub(in crate::api) fn uncovered_host<'a>(certificate: &Certificate, spec: &'a v1::IngressSpec) -> Option<&'a str> {
     let mut hosts = spec.rules.iter().map(|rule| rule.host.as_str());
     hosts.find(|host| !host.is_empty() && !certificate.is_valid_for(host))
 }
