@@ -2,7 +2,10 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use http::{HeaderName, HeaderValue, Method, Request, Uri, header::ORIGIN};
+use http::{
+    HeaderName, HeaderValue, Method, Request, Uri,
+    header::{HOST, ORIGIN},
+};
 use warren_proto::v1;
 use warren_routing::{Match, Router};
 
@@ -109,6 +112,24 @@ fn limits(spec: &v1::IngressSpec) -> Vec<(&'static str, String)> {
     if spec.max_concurrent_requests > 0 {
         limits.push(("concurrent requests", format!("{} per container and node", spec.max_concurrent_requests)));
     }
+    if let Some(limit) = &spec.rate_limit {
+        let per = match &limit.key {
+            Some(key) if !key.header.is_empty() => format!("header {}", key.header),
+            Some(key) if !key.cookie.is_empty() => format!("cookie {}", key.cookie),
+            Some(key) if key.path => "path".to_owned(),
+            _ => "client".to_owned(),
+        };
+        limits.push(("rate limit", format!("{}/s per {per} and node", limit.requests_per_second)));
+    }
+    if let Some(tls) = spec.tls.as_ref().filter(|tls| !tls.client_ca_secret.is_empty()) {
+        limits.push(("client certificate", format!("from the CA in secret {}", tls.client_ca_secret)));
+    }
+    if !spec.basic_auth_secret.is_empty() {
+        limits.push(("basic auth", format!("users in secret {}", spec.basic_auth_secret)));
+    }
+    if let Some(auth) = &spec.forward_auth {
+        limits.push(("forward auth", format!("{}:{}{}", auth.service_name, auth.port, auth.path)));
+    }
     if let Some(retry) = &spec.retry {
         let codes: Vec<_> = retry.codes.iter().map(ToString::to_string).collect();
         limits.push(("retries", format!("up to {} after status {}", retry.attempts, codes.join(", "))));
@@ -128,6 +149,12 @@ pub(super) async fn run(
     headers: Vec<(HeaderName, HeaderValue)>,
 ) -> Result<(), Error> {
     let url = parse(url)?;
+    if matches!(method, Method::CONNECT | Method::TRACE) {
+        return Err(Error::Usage(format!("no ingress accepts {method}: requests get status 405")));
+    }
+    if headers.iter().any(|(name, _)| name == HOST) {
+        return Err(Error::Usage("--header: put the host in the URL instead".to_owned()));
+    }
     let mut request = Request::new(());
     (*request.method_mut(), *request.uri_mut()) = (method, url.target.clone());
     request.headers_mut().extend(headers);
@@ -230,6 +257,8 @@ mod tests {
         let spec = v1::IngressSpec {
             denied_clients: vec!["192.0.2.0/24".to_owned(), "::1".to_owned()],
             max_concurrent_requests: 50,
+            rate_limit: Some(v1::RateLimit { requests_per_second: 5, burst: 0, key: None }),
+            basic_auth_secret: "users".to_owned(),
             retry: Some(v1::Retry { codes: vec![502, 503], attempts: 2, backoff: None }),
             response_timeout: Some(Duration::from_millis(1500).into()),
             ..Default::default()
@@ -237,6 +266,8 @@ mod tests {
         let expected = [
             ("clients", "all except 192.0.2.0/24, ::1"),
             ("concurrent requests", "50 per container and node"),
+            ("rate limit", "5/s per client and node"),
+            ("basic auth", "users in secret users"),
             ("retries", "up to 2 after status 502, 503"),
             ("response timeout", "1.5s"),
         ];
