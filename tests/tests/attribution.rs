@@ -50,8 +50,7 @@ fn docker_containers_are_attributed_to_their_service() {
     // named like a container's, as if Docker itself ran in a container.
     let inside = format!("{parent}/{}", "0123".repeat(16));
     start("before", &["--cgroup-parent", &inside]);
-    let socket = docker.socket.trim_start_matches("unix://").to_owned();
-    world.start_observer(&["--docker-socket", &socket]);
+    world.start_observer(&["--docker-socket", &docker.socket]);
     until_counted(&world, ["", "before", ""]);
     start("after", &[]);
     let label = |name: &str, value: &str| format!("com.docker.compose.{name}={value}");
@@ -64,6 +63,17 @@ fn docker_containers_are_attributed_to_their_service() {
     until("its exit is counted", || {
         let exits = ["workload=\"short\"", "reason=\"completed\""];
         (world.agent_metrics().sum("warren_container_exits_total", &exits) == 1.0).then_some(())
+    });
+    // Docker does not list the container of a step of BuildKit.
+    let context = world.path("context");
+    std::fs::create_dir(&context).expect("writable");
+    let steps = format!("FROM {}\nRUN sleep 4\n", image_name());
+    std::fs::write(context.join("Dockerfile"), steps).expect("writable");
+    let mut build = Command::new("docker");
+    build.env("DOCKER_BUILDKIT", "1").args(["--host", &docker.socket, "build", "--network", "host"]);
+    let _ = World::run(build.arg(context)).succeeded();
+    until("the step's exit is counted", || {
+        (world.agent_metrics().sum("warren_container_exits_total", &["workload=\"buildkit\""]) == 1.0).then_some(())
     });
     // Without access to the engine, only the runtime and the container's ID are known.
     let _ = world.agent.take().expect("it runs").terminate();

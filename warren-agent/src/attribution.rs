@@ -234,9 +234,12 @@ impl Attribution {
                     "container attributed"
                 );
             }
+            // No engine lists the steps of a build, and most end before the wait would. One search of the cgroups is enough.
+            let is_build =
+                known.is_none() && !since.contains_key(&id) && cgroups::runtime_of(&self.host, cgroup) == BUILDKIT;
             let waits = since.entry(id.clone()).or_insert_with(Instant::now).elapsed();
             let group = self.maps.group(cgroup);
-            let is_late = waits >= patience;
+            let is_late = is_build || waits >= patience;
             if known.is_none() && !is_late {
                 is_complete &= group.is_some_and(|group| group != UNASSIGNED);
                 continue;

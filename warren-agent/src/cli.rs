@@ -92,6 +92,12 @@ pub struct ProbeArguments {
     pub max_workloads: u64,
 }
 
+/// Parses the path of a socket, also as `unix:///path` like in `DOCKER_HOST`.
+fn socket_path(text: &str) -> Result<PathBuf, &'static str> {
+    let path = text.strip_prefix("unix://").unwrap_or(text);
+    if path.contains("://") { Err("only Unix sockets are supported") } else { Ok(path.into()) }
+}
+
 impl ProbeArguments {
     /// Converts the arguments to probe options; see [`probes::Options`] for `dns_cgroup` and `registered_only`.
     #[must_use]
@@ -408,16 +414,16 @@ struct ObserveArguments {
     #[arg(long, env = "WARREN_CGROUP_ROOT")]
     cgroup_root: Option<PathBuf>,
     /// containerd socket. Containers get their names from the engines at these sockets; missing sockets are skipped.
-    #[arg(long, env = "WARREN_CONTAINERD_SOCKET", default_value = "/run/containerd/containerd.sock")]
+    #[arg(long, env = "WARREN_CONTAINERD_SOCKET", default_value = "/run/containerd/containerd.sock", value_parser = socket_path)]
     containerd_socket: PathBuf,
     /// CRI-O socket.
-    #[arg(long, env = "WARREN_CRIO_SOCKET", default_value = "/run/crio/crio.sock")]
+    #[arg(long, env = "WARREN_CRIO_SOCKET", default_value = "/run/crio/crio.sock", value_parser = socket_path)]
     crio_socket: PathBuf,
     /// Docker socket.
-    #[arg(long, env = "WARREN_DOCKER_SOCKET", default_value = "/run/docker.sock")]
+    #[arg(long, env = "WARREN_DOCKER_SOCKET", default_value = "/run/docker.sock", value_parser = socket_path)]
     docker_socket: PathBuf,
     /// Podman socket. If it does not exist, names are read from Podman's storage.
-    #[arg(long, env = "WARREN_PODMAN_SOCKET", default_value = "/run/podman/podman.sock")]
+    #[arg(long, env = "WARREN_PODMAN_SOCKET", default_value = "/run/podman/podman.sock", value_parser = socket_path)]
     podman_socket: PathBuf,
     /// Detach the probes and discard their counts on exit.
     #[arg(long, env = "WARREN_DETACH")]

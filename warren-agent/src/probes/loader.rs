@@ -161,6 +161,9 @@ fn cgroup_directory(options: &Options) -> Result<PathBuf, Error> {
     let mount = host.cgroup2().ok_or_else(|| Error::NoCgroup2(host.expected_cgroups().to_owned()))?;
     let relative = options.dns_cgroup.strip_prefix("/").unwrap_or(&options.dns_cgroup);
     let directory = mount.join(relative);
+    if !options.registered_only && !directory.exists() {
+        tracing::warn!(cgroup = %directory.display(), "--dns-cgroup does not exist: it is created, and has no processes yet");
+    }
     fs::create_dir_all(&directory).map_err(|source| Error::Cgroup {
         action: "creating",
         path: directory.clone(),
