@@ -45,6 +45,12 @@ pub fn init(filter: &str, style: Style, signals: &Signals) {
 
 /// Returns the filter unchanged, or an error if it is invalid.
 pub(crate) fn checked(filter: &str) -> Result<String, String> {
+    // Any other word would be the name of a module, and turn off all other output.
+    let is_unknown =
+        |rule: &&str| !rule.contains(['=', '[']) && rule.trim().parse::<tracing::level_filters::LevelFilter>().is_err();
+    if let Some(rule) = filter.split(',').find(is_unknown) {
+        return Err(format!("{rule:?} is not a level: use error, warn, info, debug or trace, or MODULE=LEVEL"));
+    }
     EnvFilter::try_new(filter).map(|_| filter.to_owned()).map_err(|error| error.to_string())
 }
 
