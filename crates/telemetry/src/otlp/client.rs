@@ -104,8 +104,18 @@ fn method(signal: Signal) -> PathAndQuery {
     })
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, InvalidEndpoint> {
-    fs::read(path).map_err(|error| InvalidEndpoint::File { path: path.to_owned(), why: error.to_string() })
+/// Settings that name a file, for errors.
+const CA: &str = "OTEL_EXPORTER_OTLP_CERTIFICATE";
+const CERTIFICATE: &str = "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE";
+const KEY: &str = "OTEL_EXPORTER_OTLP_CLIENT_KEY";
+const HEADERS: &str = "--otlp-headers-file";
+
+fn unusable(setting: &'static str, path: &Path, why: String) -> InvalidEndpoint {
+    InvalidEndpoint::File { setting, path: path.to_owned(), why }
+}
+
+fn read(setting: &'static str, path: &Path) -> Result<Vec<u8>, InvalidEndpoint> {
+    fs::read(path).map_err(|error| unusable(setting, path, error.to_string()))
 }
 
 impl Client {
@@ -231,10 +241,10 @@ async fn read_answer(mut response: reqwest::Response) -> Result<Vec<u8>, ExportE
 }
 
 fn headers_of(path: &Path) -> Result<HeaderMap, InvalidEndpoint> {
-    let text = String::from_utf8(read(path)?);
-    let text = text.map_err(|_| InvalidEndpoint::File { path: path.to_owned(), why: "is not text".to_owned() })?;
+    let text = String::from_utf8(read(HEADERS, path)?);
+    let text = text.map_err(|_| unusable(HEADERS, path, "is not text".to_owned()))?;
     settings::headers(text.lines().filter(|line| !line.starts_with('#')), false)
-        .map_err(|why| InvalidEndpoint::File { path: path.to_owned(), why })
+        .map_err(|why| unusable(HEADERS, path, why))
 }
 
 fn compressed(body: &[u8]) -> Vec<u8> {
@@ -254,7 +264,7 @@ fn channel(settings: &Settings) -> Result<Channel, InvalidEndpoint> {
         .keep_alive_timeout(CONNECT_TIMEOUT);
     if endpoint.uri().scheme_str() == Some("https") {
         let mut tls = match &settings.ca {
-            Some(path) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(path)?)),
+            Some(path) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(CA, path)?)),
             None if rustls_native_certs::load_native_certs().certs.is_empty() => {
                 return Err(InvalidEndpoint::NoAuthorities);
             }
@@ -262,7 +272,7 @@ fn channel(settings: &Settings) -> Result<Channel, InvalidEndpoint> {
         };
         tls = tls.timeout(CONNECT_TIMEOUT);
         if let Some((certificate, key)) = &settings.identity {
-            tls = tls.identity(Identity::from_pem(read(certificate)?, Zeroizing::new(read(key)?)));
+            tls = tls.identity(Identity::from_pem(read(CERTIFICATE, certificate)?, Zeroizing::new(read(KEY, key)?)));
         }
         endpoint = endpoint.tls_config(tls).map_err(|error| invalid_file(settings, &error))?;
     }
@@ -276,8 +286,8 @@ fn http_client(settings: &Settings) -> Result<reqwest::Client, InvalidEndpoint> 
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(settings.timeout);
     let authorities = match &settings.ca {
-        Some(path) => reqwest::Certificate::from_pem_bundle(&read(path)?)
-            .map_err(|error| InvalidEndpoint::File { path: path.clone(), why: describe(&error) })?,
+        Some(path) => reqwest::Certificate::from_pem_bundle(&read(CA, path)?)
+            .map_err(|error| unusable(CA, path, describe(&error)))?,
         None => {
             let system = rustls_native_certs::load_native_certs().certs;
             system.iter().filter_map(|certificate| reqwest::Certificate::from_der(certificate).ok()).collect()
@@ -288,10 +298,10 @@ fn http_client(settings: &Settings) -> Result<reqwest::Client, InvalidEndpoint> 
     }
     client = client.tls_certs_only(authorities);
     if let Some((certificate, key)) = &settings.identity {
-        let key = Zeroizing::new(read(key)?);
-        let pem = Zeroizing::new([&read(certificate)?[..], b"\n", &key[..]].concat());
-        let identity = reqwest::Identity::from_pem(&pem)
-            .map_err(|error| InvalidEndpoint::File { path: certificate.clone(), why: describe(&error) })?;
+        let key = Zeroizing::new(read(KEY, key)?);
+        let pem = Zeroizing::new([&read(CERTIFICATE, certificate)?[..], b"\n", &key[..]].concat());
+        let identity =
+            reqwest::Identity::from_pem(&pem).map_err(|error| unusable(CERTIFICATE, certificate, describe(&error)))?;
         client = client.identity(identity);
     }
     client.build().map_err(|error| invalid_file(settings, &error))
@@ -299,9 +309,9 @@ fn http_client(settings: &Settings) -> Result<reqwest::Client, InvalidEndpoint> 
 
 /// Converts a TLS error about certificates, and names the file that most probably caused it.
 fn invalid_file(settings: &Settings, error: &dyn std::error::Error) -> InvalidEndpoint {
-    let file = settings.identity.as_ref().map(|(certificate, _)| certificate).or(settings.ca.as_ref());
-    match file {
-        Some(path) => InvalidEndpoint::File { path: path.clone(), why: describe(error) },
+    let own = settings.identity.as_ref().map(|(certificate, _)| (CERTIFICATE, certificate));
+    match own.or(settings.ca.as_ref().map(|path| (CA, path))) {
+        Some((setting, path)) => unusable(setting, path, describe(error)),
         None => InvalidEndpoint::Address(settings.url.clone()),
     }
 }

@@ -22,7 +22,7 @@ const HTTP_PORT: u16 = 4318;
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidEndpoint {
     /// The endpoint is not a URL.
-    #[error("{0:?} is not an OTLP endpoint: use http://HOST:PORT or https://HOST:PORT")]
+    #[error("--otlp-endpoint or OTEL_EXPORTER_OTLP_ENDPOINT: {0:?} is not like http://HOST:PORT or https://HOST:PORT")]
     Address(String),
     /// The endpoint contains credentials.
     #[error("the OTLP endpoint must not contain credentials: use --otlp-headers-file")]
@@ -43,8 +43,10 @@ pub enum InvalidEndpoint {
         why: String,
     },
     /// A certificate, a key or a file with headers cannot be used.
-    #[error("{}: {why}", path.display())]
+    #[error("{setting}: {}: {why}", path.display())]
     File {
+        /// The variable or option that names it.
+        setting: &'static str,
         /// Its path.
         path: PathBuf,
         /// What is wrong with it.
@@ -210,11 +212,16 @@ impl Settings {
         };
         let certificate = variables.path("CLIENT_CERTIFICATE")?;
         let key = variables.path("CLIENT_KEY")?;
-        if certificate.is_some() != key.is_some() {
+        let alone = match (&certificate, &key) {
+            (Some(path), None) => Some(("CERTIFICATE", path, "KEY")),
+            (None, Some(path)) => Some(("KEY", path, "CERTIFICATE")),
+            _ => None,
+        };
+        if let Some((given, path, missing)) = alone {
             return Err(InvalidEndpoint::Variable {
-                variable: "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE".to_owned(),
-                value: certificate.unwrap_or_default().display().to_string(),
-                why: "needs OTEL_EXPORTER_OTLP_CLIENT_KEY, and the key needs the certificate".to_owned(),
+                variable: format!("OTEL_EXPORTER_OTLP_CLIENT_{given}"),
+                value: path.display().to_string(),
+                why: format!("needs OTEL_EXPORTER_OTLP_CLIENT_{missing}"),
             });
         }
         let mut timeout = variables.exporter("TIMEOUT", milliseconds)?.unwrap_or(DEFAULT_TIMEOUT);
@@ -420,7 +427,7 @@ fn propagators(value: &str) -> Result<bool, String> {
 
 fn milliseconds(value: &str) -> Result<Duration, String> {
     let number = value.trim().parse::<u64>().ok().filter(|ms| *ms > 0);
-    number.map(Duration::from_millis).ok_or_else(|| "is not a number of milliseconds".to_owned())
+    number.map(Duration::from_millis).ok_or_else(|| "is not a number of milliseconds above 0".to_owned())
 }
 
 /// Parses headers as NAME=VALUE; values in variables are percent-encoded.
@@ -549,7 +556,11 @@ mod tests {
             ("OTEL_METRICS_EXPORTER", "console", "otlp, prometheus and none"),
             ("OTEL_EXPORTER_OTLP_HEADERS", "secret", "HEADERS=...: headers are NAME=VALUE"),
             ("OTEL_EXPORTER_OTLP_HEADERS", "a b=c", "is not a header's name"),
-            ("OTEL_EXPORTER_OTLP_CLIENT_KEY", "/key.pem", "needs OTEL_EXPORTER_OTLP_CLIENT_KEY"),
+            (
+                "OTEL_EXPORTER_OTLP_CLIENT_KEY",
+                "/key.pem",
+                "CLIENT_KEY=/key.pem: needs OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE",
+            ),
             ("OTEL_EXPORTER_OTLP_METRICS_ENDPOINT", "collector:4317", "supported are http://HOST:PORT"),
             ("OTEL_EXPORTER_OTLP_INSECURE", "yes", "INSECURE=yes: supported are true and false"),
             ("OTEL_SDK_DISABLED", "1", "DISABLED=1: supported are true and false"),
