@@ -65,13 +65,13 @@ fn docker_containers_are_attributed_to_their_service() {
         (world.agent_metrics().sum("warren_container_exits_total", &exits) == 1.0).then_some(())
     });
     // Docker does not list the container of a step of BuildKit.
-    let context = world.path("context");
-    std::fs::create_dir(&context).expect("writable");
     let steps = format!("FROM {}\nRUN sleep 4\n", image_name());
-    std::fs::write(context.join("Dockerfile"), steps).expect("writable");
-    let mut build = Command::new("docker");
-    build.env("DOCKER_BUILDKIT", "1").args(["--host", &docker.socket, "build", "--network", "host"]);
-    let _ = World::run(build.arg(context)).succeeded();
+    std::fs::write(world.path("Dockerfile"), steps).expect("writable");
+    // By the API, because the CLI may need a plugin for it.
+    let build = "tar -c Dockerfile | curl --silent --fail --unix-socket \"${0#unix://}\" --data-binary @- \
+        --header 'Content-Type: application/x-tar' 'http://docker/build?version=2&networkmode=host'";
+    let built = World::run(Command::new("sh").current_dir(world.directory.path()).args(["-c", build, &docker.socket]));
+    assert!(built.code == 0 && !built.stdout.contains("errorDetail"), "{built:?}");
     until("the step's exit is counted", || {
         (world.agent_metrics().sum("warren_container_exits_total", &["workload=\"buildkit\""]) == 1.0).then_some(())
     });

@@ -119,8 +119,8 @@ fn an_agent_that_cannot_start_says_why() {
     assert!(ports.contains("DNS ports were given: there can be 4 at most"), "{ports}");
     let filter = World::run(world.manager_command().env("WARREN_LOG", "debugg=="));
     assert!(filter.code == 2 && filter.stderr.contains("--log"), "{filter:?}");
-    let level = World::run(world.manager_command().env("WARREN_LOG", "warning")).failed(2);
-    assert!(level.contains("\"warning\" is not a level"), "{level}");
+    let level = World::run(world.manager_command().env("WARREN_LOG", "warning"));
+    assert!(level.code == 2 && level.stderr.contains("\"warning\" is not a level"), "{level:?}");
 
     // Runs as the user `nobody`.
     let nobody = World::run(world.agent_command().uid(65534).gid(65534)).failed(6);
