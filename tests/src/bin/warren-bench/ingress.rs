@@ -116,6 +116,7 @@ http {
 const HAPROXY: &str = "global
   nbthread WORKERS
   maxconn 10100
+  no strict-limits
 defaults
   mode http
   timeout connect 5s
