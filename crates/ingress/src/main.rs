@@ -11,7 +11,7 @@ use tracing_subscriber::EnvFilter;
 use warren_ingress::{Control, Listeners};
 use warren_telemetry::{build::LONG_VERSION, logs};
 
-/// The allocator of glibc took a tenth of a request's CPU time.
+/// The allocator of glibc had a tenth of the samples in a profile. For HTTP/1.1, the gain is within the benchmark's noise.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
