@@ -257,7 +257,7 @@ impl Source for ResolverCounts {
                 series.push(Series::new(
                     "warren_dns_server_request_duration_seconds",
                     &[("source", origin)],
-                    Measurement::Histogram(exponential(histogram)),
+                    Measurement::from(exponential(histogram)),
                 ));
             }
         }

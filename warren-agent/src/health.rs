@@ -150,7 +150,7 @@ impl Source for Checks {
             Series::new("warren_health_checks_total", &labels, Measurement::Counter(*count as f64))
         });
         let durations = counts.durations.iter().map(|(kind, histogram)| {
-            let value = Measurement::Histogram(exponential(histogram));
+            let value = Measurement::from(exponential(histogram));
             Series::new("warren_health_check_duration_seconds", &[("type", *kind)], value)
         });
         checks.chain(durations).collect()

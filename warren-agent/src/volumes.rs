@@ -366,7 +366,7 @@ impl Source for Volumes {
             Series::new("warren_volume_operations_total", &labels, Measurement::Counter(*count as f64))
         });
         let durations = known.durations.iter().map(|(operation, histogram)| {
-            let value = Measurement::Histogram(exponential(histogram));
+            let value = Measurement::from(exponential(histogram));
             Series::new("warren_volume_operation_duration_seconds", &[("operation", *operation)], value)
         });
         operations.chain(durations).collect()

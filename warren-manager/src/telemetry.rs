@@ -27,13 +27,14 @@ struct Snapshot {
     hostname: String,
     received: Instant,
     session: SessionNumber,
-    series: HashMap<Key, Measurement>,
+    /// In the order of a scrape, which then has little to sort.
+    series: BTreeMap<Key, Measurement>,
     /// Approximate size in memory, in bytes.
     weight: usize,
 }
 
-/// Approximate maximum size of a node's series in memory, in bytes: some tens of thousands of counters, or several
-/// thousand histograms.
+/// Approximate maximum size of a node's series in memory, in bytes: some 100,000 counters, or 10,000 to 30,000
+/// histograms.
 const MAX_WEIGHT: usize = 16 << 20;
 
 /// Why a telemetry snapshot was rejected, or accepted only in part.
@@ -134,7 +135,7 @@ impl Collected {
             _ if snapshot.incremental => return Err(NotAccepted::Unknown),
             _ => {
                 let hostname = hostname.to_owned();
-                let mut snapshot = Snapshot { hostname, received, session, series: HashMap::new(), weight: 0 };
+                let mut snapshot = Snapshot { hostname, received, session, series: BTreeMap::new(), weight: 0 };
                 let room = snapshot.add(series);
                 snapshots.by_node.insert(node.clone(), snapshot);
                 room
@@ -188,7 +189,9 @@ impl Source for AgentSeries {
                 *known = snapshot;
             }
         }
-        newest.values().flat_map(|snapshot| &snapshot.series).map(Series::of_entry).collect()
+        let mut series = Vec::with_capacity(newest.values().map(|snapshot| snapshot.series.len()).sum());
+        series.extend(newest.values().flat_map(|snapshot| &snapshot.series).map(Series::of_entry));
+        series
     }
 }
 
@@ -352,8 +355,7 @@ mod tests {
         let series = snapshots.by_node[node].series.iter();
         let counts = series.map(|((_, labels), value)| {
             let Measurement::Counter(count) = value else { panic!("{value:?}") };
-            let program = labels.iter().find(|(label, _)| label == "program").expect("it has one");
-            (program.1.clone(), *count)
+            (labels.get("program").expect("it has one").to_owned(), *count)
         });
         counts.collect()
     }

@@ -134,14 +134,14 @@ impl Metrics {
                 Series::new(
                     "warren_ingress_request_duration_seconds",
                     &labels,
-                    Measurement::Histogram(exponential(&counts.durations)),
+                    Measurement::from(exponential(&counts.durations)),
                 ),
             ]
         });
         let forwarded = counts.iter().filter(|(_, _, counts)| counts.upstream.count() > 0);
         let upstream = forwarded.map(|(host, service, counts)| {
             let labels = [("host", host.as_str()), ("backend", service.as_str())];
-            let durations = Measurement::Histogram(exponential(&counts.upstream));
+            let durations = Measurement::from(exponential(&counts.upstream));
             Series::new("warren_ingress_upstream_duration_seconds", &labels, durations)
         });
         let responses = counts.iter().flat_map(|(host, service, counts)| {

@@ -3,7 +3,6 @@
 use std::{
     future::Future,
     io,
-    io::Write as _,
     net::{IpAddr, SocketAddr},
     pin::pin,
     sync::Arc,
@@ -244,8 +243,7 @@ async fn metrics(State(Served { endpoint, access, collecting }): State<Served>, 
     let turn = collecting.acquire_owned().await;
     // Collecting takes locks and reads BPF maps, which must not block the async runtime.
     let encoded = tokio::task::spawn_blocking(move || {
-        let body = format.encode(&endpoint.meters.families());
-        let body = if gzip { compress(&body) } else { Ok(body) };
+        let body = scrape(&endpoint.meters, format, gzip);
         drop(turn);
         body
     })
@@ -271,10 +269,16 @@ fn accepts_gzip(accept_encoding: &str) -> bool {
     })
 }
 
-fn compress(body: &[u8]) -> io::Result<Vec<u8>> {
-    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-    encoder.write_all(body)?;
-    encoder.finish()
+fn scrape(meters: &Meters, format: Format, gzip: bool) -> io::Result<Vec<u8>> {
+    let (families, mut body) = (meters.families(), Vec::new());
+    if gzip {
+        // While it is encoded: the text of a large cluster has hundreds of megabytes.
+        let mut encoder = GzEncoder::new(body, Compression::fast());
+        format.encode(&families, &mut encoder)?;
+        return encoder.finish();
+    }
+    format.encode(&families, &mut body)?;
+    Ok(body)
 }
 
 #[cfg(test)]

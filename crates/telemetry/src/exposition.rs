@@ -4,6 +4,8 @@
 mod protobuf;
 mod text;
 
+use std::io::{self, Write};
+
 use crate::family::Family;
 use text::Syntax;
 
@@ -63,13 +65,12 @@ impl Format {
         }
     }
 
-    /// Encodes the metrics.
-    #[must_use]
-    pub fn encode(self, families: &[Family]) -> Vec<u8> {
+    /// Encodes the metrics, and writes them in parts of many lines.
+    pub(crate) fn encode(self, families: &[Family], out: &mut impl Write) -> io::Result<()> {
         match self {
-            Self::Text => text::encode(families, Syntax::Classic).into_bytes(),
-            Self::OpenMetrics => text::encode(families, Syntax::OpenMetrics).into_bytes(),
-            Self::Protobuf => protobuf::encode(families),
+            Self::Text => text::encode(families, Syntax::Classic, out),
+            Self::OpenMetrics => text::encode(families, Syntax::OpenMetrics, out),
+            Self::Protobuf => protobuf::encode(families, out),
         }
     }
 }

@@ -1,48 +1,86 @@
 //! Merges series from the OpenTelemetry SDK and from other sources into one family per metric.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
+use either::Either;
 use prometheus::proto;
 
 use crate::{
+    labels::Labels,
     series::{Exponential, Measurement, Series},
     table::{Kind, METRICS, Metric},
 };
 
 /// A metric with all its series, ready to be encoded in any exposition format.
 #[derive(Clone, Debug)]
-pub struct Family {
-    /// Its definition.
-    pub metric: &'static Metric,
-    /// Its series, sorted by labels.
-    pub points: Vec<Point>,
+pub(crate) struct Family {
+    pub(crate) metric: &'static Metric,
+    /// Sorted by labels.
+    pub(crate) points: Vec<Point>,
 }
 
 /// The value of one series.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Point {
-    /// Labels with their values, sorted by label.
-    pub labels: Vec<(String, String)>,
-    /// The value.
-    pub value: Value,
+#[derive(Clone, Debug)]
+pub(crate) struct Point {
+    pub(crate) labels: Labels,
+    pub(crate) value: Value,
 }
 
-/// A point's value.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Value {
-    /// A counter's or a gauge's.
+#[derive(Clone, Debug)]
+pub(crate) enum Value {
+    /// Of a counter or a gauge.
     Number(f64),
-    /// A histogram's.
-    Histogram {
-        /// Number of observations.
-        count: u64,
-        /// Sum of the observations.
-        sum: f64,
-        /// Upper bounds with the cumulative number of observations, without the infinite bound.
-        buckets: Vec<(f64, u64)>,
-        /// The same observations in exponential buckets, if they were aggregated that way.
-        native: Option<Exponential>,
-    },
+    Histogram(Distribution),
+}
+
+/// The observations of a histogram.
+#[derive(Clone, Debug)]
+pub(crate) enum Distribution {
+    Fixed(Box<FixedBuckets>),
+    Exponential(Arc<Exponential>),
+}
+
+/// Observations in the buckets that the table has for their metric.
+#[derive(Clone, Debug)]
+pub(crate) struct FixedBuckets {
+    count: u64,
+    sum: f64,
+    /// Number of observations up to each bound.
+    cumulative: Vec<u64>,
+}
+
+impl Distribution {
+    pub(crate) fn count(&self) -> u64 {
+        match self {
+            Self::Fixed(fixed) => fixed.count,
+            Self::Exponential(exponential) => exponential.count(),
+        }
+    }
+
+    pub(crate) fn sum(&self) -> f64 {
+        match self {
+            Self::Fixed(fixed) => fixed.sum,
+            Self::Exponential(exponential) => exponential.sum,
+        }
+    }
+
+    /// Returns the upper bounds of the metric's buckets, the infinite one last, each with the number of observations up
+    /// to it.
+    pub(crate) fn buckets(&self, metric: &Metric) -> impl Iterator<Item = (f64, u64)> {
+        let cumulative = match self {
+            Self::Fixed(fixed) => Either::Left(fixed.cumulative.iter().copied()),
+            Self::Exponential(exponential) => Either::Right(exponential.cumulative(metric.buckets)),
+        };
+        metric.buckets.iter().copied().zip(cumulative).chain([(f64::INFINITY, self.count())])
+    }
+
+    /// Returns the exponential buckets, if the observations were aggregated that way.
+    pub(crate) fn exponential(&self) -> Option<&Exponential> {
+        match self {
+            Self::Fixed(_) => None,
+            Self::Exponential(exponential) => Some(exponential),
+        }
+    }
 }
 
 /// Logged for a sample of a metric that this process does not emit. The coverage test searches for it.
@@ -54,7 +92,7 @@ const ASSUMED_ZERO: &str = "metric has no samples yet: shown as zero";
 /// metrics without samples, so that a new endpoint shows everything that its process may emit.
 pub(crate) fn assemble(
     gathered: Vec<proto::MetricFamily>,
-    contributed: Vec<Series>,
+    contributed: impl IntoIterator<Item = Series>,
     emits: impl Fn(&Metric) -> bool,
 ) -> Vec<Family> {
     let mut families: BTreeMap<&'static str, Family> = METRICS
@@ -74,13 +112,14 @@ pub(crate) fn assemble(
             tracing::error!(metric = series.metric, "{NOT_IN_TABLE}");
             continue;
         };
-        target.points.push(from_series(target.metric, series));
+        target.points.push(from_series(series));
     }
     for family in families.values_mut() {
-        family.points.sort_unstable_by(|a, b| a.labels.cmp(&b.labels));
+        // This sort takes linear time for series that are in order already, as most of a manager's are.
+        family.points.sort_by(|a, b| a.labels.cmp(&b.labels));
         if family.points.is_empty() && family.metric.labels.is_empty() {
             tracing::trace!(metric = family.metric.name, "{ASSUMED_ZERO}");
-            family.points.push(Point { labels: Vec::new(), value: zero(family.metric) });
+            family.points.push(Point { labels: Labels::default(), value: zero(family.metric) });
         }
     }
     families.into_values().collect()
@@ -89,47 +128,32 @@ pub(crate) fn assemble(
 fn zero(metric: &Metric) -> Value {
     match metric.kind {
         Kind::Counter | Kind::Gauge => Value::Number(0.0),
-        Kind::Histogram => Value::Histogram {
-            count: 0,
-            sum: 0.0,
-            buckets: metric.buckets.iter().map(|bound| (*bound, 0)).collect(),
-            native: None,
-        },
+        Kind::Histogram => fixed(FixedBuckets { count: 0, sum: 0.0, cumulative: vec![0; metric.buckets.len()] }),
     }
 }
 
+fn fixed(buckets: FixedBuckets) -> Value {
+    Value::Histogram(Distribution::Fixed(Box::new(buckets)))
+}
+
 fn from_sdk(kind: Kind, metric: &proto::Metric) -> Point {
-    let labels = metric.get_label().iter().map(|pair| (pair.name().to_owned(), pair.value().to_owned())).collect();
+    let labels = metric.get_label().iter().map(|pair| (pair.name(), pair.value())).collect();
     let value = match kind {
         Kind::Counter => Value::Number(metric.get_counter().get_value()),
         Kind::Gauge => Value::Number(metric.get_gauge().get_value()),
         Kind::Histogram => {
             let histogram = metric.get_histogram();
-            Value::Histogram {
-                count: histogram.get_sample_count(),
-                sum: histogram.get_sample_sum(),
-                buckets: histogram
-                    .get_bucket()
-                    .iter()
-                    .filter(|bucket| bucket.upper_bound().is_finite())
-                    .map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()))
-                    .collect(),
-                native: None,
-            }
+            let cumulative = histogram.get_bucket().iter().map(proto::Bucket::cumulative_count).collect();
+            fixed(FixedBuckets { count: histogram.get_sample_count(), sum: histogram.get_sample_sum(), cumulative })
         }
     };
     Point { labels, value }
 }
 
-fn from_series(metric: &Metric, series: Series) -> Point {
+fn from_series(series: Series) -> Point {
     let value = match series.value {
         Measurement::Counter(value) | Measurement::Gauge(value) => Value::Number(value),
-        Measurement::Histogram(histogram) => Value::Histogram {
-            count: histogram.count(),
-            sum: histogram.sum,
-            buckets: metric.buckets.iter().map(|bound| (*bound, histogram.count_up_to(*bound))).collect(),
-            native: Some(histogram),
-        },
+        Measurement::Histogram(histogram) => Value::Histogram(Distribution::Exponential(histogram)),
     };
     Point { labels: series.labels, value }
 }

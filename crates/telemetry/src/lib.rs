@@ -16,6 +16,7 @@ pub mod exposition;
 mod family;
 mod health;
 mod identity;
+mod labels;
 pub mod logs;
 mod meters;
 pub mod otlp;
@@ -30,9 +31,9 @@ use cli::NativeHistograms;
 
 pub use access::{Access, FileError};
 pub use exemplar::{Exemplar, Exemplars};
-pub use family::{Family, Point, Value};
 pub use health::{Checks, Outcome};
 pub use identity::Identity;
+pub use labels::Labels;
 pub use meters::{GaugeObserver, Meters};
 pub use process::{ProcessSource, keep_memory_private};
 pub use relay::Relay;

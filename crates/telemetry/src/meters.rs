@@ -186,9 +186,9 @@ impl Meters {
     ///
     /// If a thread panicked while adding a source.
     #[must_use]
-    pub fn families(&self) -> Vec<Family> {
+    pub(crate) fn families(&self) -> Vec<Family> {
         let sources = self.inner.sources.lock().expect("adding a source does not panic").clone();
-        let contributed = sources.iter().flat_map(|source| source.collect()).collect();
+        let contributed = sources.iter().flat_map(|source| source.collect());
         assemble(self.inner.registry.gather(), contributed, |metric| self.inner.emitters.contains(&metric.emitter))
     }
 }

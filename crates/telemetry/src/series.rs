@@ -7,6 +7,7 @@ use warren_proto::v1;
 
 use crate::{
     exemplar::{Exemplar, Exemplars},
+    labels::Labels,
     table::{self, Kind, Metric},
 };
 
@@ -33,14 +34,18 @@ impl Exponential {
         self.buckets.iter().copied().fold(0, u64::saturating_add)
     }
 
-    /// Number of observations up to and including `bound`. Exact if `bound` is a bucket boundary.
-    #[must_use]
-    pub fn count_up_to(&self, bound: f64) -> u64 {
+    /// Returns the number of observations up to and including each of `bounds`, which must be in ascending order. Exact
+    /// for those that are bucket boundaries.
+    pub fn cumulative(&self, bounds: &[f64]) -> impl Iterator<Item = u64> {
         let per_octave = 2f64.powi(self.scale);
-        // Bucket i ends at 2^((offset + i + 1) / per_octave). The epsilon absorbs the logarithm's rounding.
-        let last = (bound.log2() * per_octave + 1e-9).floor() as i64 - 1 - i64::from(self.offset);
-        let included = usize::try_from(last + 1).unwrap_or(0).min(self.buckets.len());
-        self.buckets[..included].iter().copied().fold(0, u64::saturating_add)
+        bounds.iter().scan((0, 0u64), move |(included, count), bound| {
+            // Bucket i ends at 2^((offset + i + 1) / per_octave). The epsilon absorbs the logarithm's rounding.
+            let end = (bound.log2() * per_octave + 1e-9 - f64::from(self.offset)) as usize;
+            let end = end.clamp(*included, self.buckets.len());
+            *count = self.buckets[*included..end].iter().copied().fold(*count, u64::saturating_add);
+            *included = end;
+            Some(*count)
+        })
     }
 }
 
@@ -66,19 +71,25 @@ pub enum Measurement {
     /// A current value.
     Gauge(f64),
     /// Pre-aggregated observations.
-    Histogram(Exponential),
+    Histogram(Arc<Exponential>),
 }
 
-/// Identifies a series: the metric, and its labels with their values, sorted by label.
-pub type Key = (&'static str, Vec<(String, String)>);
+impl From<Exponential> for Measurement {
+    fn from(histogram: Exponential) -> Self {
+        Self::Histogram(Arc::new(histogram))
+    }
+}
 
-/// A series of a metric in the [`table`], created outside the OpenTelemetry SDK.
+/// Identifies a series: the metric, and its labels.
+pub type Key = (&'static str, Labels);
+
+/// A series of a metric in the [`table`], created outside the OpenTelemetry SDK. Cheap to clone.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Series {
     /// The metric.
     pub metric: &'static str,
-    /// Its labels with their values, sorted by label.
-    pub labels: Vec<(String, String)>,
+    /// Its labels.
+    pub labels: Labels,
     /// Its value.
     pub value: Measurement,
 }
@@ -87,17 +98,13 @@ impl Series {
     /// Creates a series. `labels` may be in any order.
     #[must_use]
     pub fn new(metric: &'static str, labels: &[(&str, &str)], value: Measurement) -> Self {
-        let mut labels: Vec<_> = labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
-        labels.sort();
-        Self { metric, labels, value }
+        Self { metric, labels: labels.iter().copied().collect(), value }
     }
 
     /// Adds a label.
     #[must_use]
-    pub fn with_label(mut self, label: &str, value: &str) -> Self {
-        self.labels.push((label.to_owned(), value.to_owned()));
-        self.labels.sort();
-        self
+    pub fn with_label(self, label: &str, value: &str) -> Self {
+        Self { labels: self.labels.iter().chain([(label, value)]).collect(), ..self }
     }
 
     /// Splits the series into its key and value.
@@ -117,7 +124,7 @@ impl Series {
     pub fn to_proto(&self) -> v1::Series {
         v1::Series {
             metric: self.metric.to_owned(),
-            labels: self.labels.iter().cloned().collect(),
+            labels: self.labels.iter().map(|(label, value)| (label.to_owned(), value.to_owned())).collect(),
             value: Some(match &self.value {
                 Measurement::Counter(count) => v1::series::Value::Counter(*count as u64),
                 Measurement::Gauge(value) => v1::series::Value::Gauge(*value),
@@ -150,7 +157,7 @@ impl Series {
                 if (-4..=8).contains(&h.scale) && h.buckets.len() <= 1024 && h.offset.unsigned_abs() < 1 << 16 =>
             {
                 let exemplars = h.exemplars.into_iter().take(MAX_EXEMPLARS).filter_map(Exemplar::from_proto).collect();
-                Measurement::Histogram(Exponential {
+                Measurement::from(Exponential {
                     scale: h.scale,
                     offset: h.offset,
                     buckets: h.buckets,
@@ -160,19 +167,21 @@ impl Series {
             }
             _ => return None,
         };
-        Some(Self { metric: metric.name, labels: series.labels.into_iter().collect(), value })
+        let labels = series.labels.iter().map(|(label, value)| (label.as_str(), value.as_str())).collect();
+        Some(Self { metric: metric.name, labels, value })
     }
 }
 
 /// Approximate memory use of a series, in bytes.
 #[must_use]
 pub fn weight((key, value): (&Key, &Measurement)) -> usize {
-    let labels = key.1.iter().map(|(label, value)| size_of::<(String, String)>() + label.len() + value.len());
-    let buckets = match value {
+    let of_value = match value {
         Measurement::Counter(_) | Measurement::Gauge(_) => 0,
-        Measurement::Histogram(histogram) => size_of_val(histogram.buckets.as_slice()) + histogram.exemplars.weight(),
+        Measurement::Histogram(histogram) => {
+            size_of::<Exponential>() + size_of_val(histogram.buckets.as_slice()) + histogram.exemplars.weight()
+        }
     };
-    size_of::<(Key, Measurement)>() + labels.sum::<usize>() + buckets
+    size_of::<(Key, Measurement)>() + key.1.weight() + of_value
 }
 
 /// Maximum length in bytes of a label value from an agent. Names of services, images and nodes are shorter.
@@ -201,10 +210,7 @@ mod tests {
         // One observation in the bucket that ends at 1 s (index -1), one in the next.
         let h = Exponential { scale: 3, offset: -1, buckets: vec![1, 1], sum: 2.0, exemplars: Exemplars::default() };
         assert_eq!(h.count(), 2);
-        assert_eq!(h.count_up_to(0.5), 0);
-        assert_eq!(h.count_up_to(1.0), 1);
-        assert_eq!(h.count_up_to(2.0), 2);
-        assert_eq!(h.count_up_to(8.0), 2);
+        assert_eq!(Vec::from_iter(h.cumulative(&[0.5, 1.0, 2.0, 8.0])), [0, 1, 2, 2]);
     }
 
     #[test]

@@ -94,7 +94,7 @@ impl ProbeSource {
             let Some((_, metric)) = DURATIONS.iter().find(|(duration, _)| *duration == which) else { continue };
             let labels = with(&labels, &[("source", "kernel")]);
             let histogram = Exponential { exemplars, ..exponential(&histogram) };
-            series.push(Series::new(metric, &labels, Measurement::Histogram(histogram)));
+            series.push(Series::new(metric, &labels, Measurement::from(histogram)));
         }
         let mut counts = BTreeMap::<(u32, GroupLabels), u64>::new();
         for (key, count) in self.maps.container_counts() {
@@ -139,7 +139,7 @@ impl ProbeSource {
             series.push(Series::new(
                 "warren_dns_query_duration_seconds",
                 &with(&labels, &[("type", qtype), ("rcode", rcode)]),
-                Measurement::Histogram(Exponential { exemplars, ..exponential(&histogram) }),
+                Measurement::from(Exponential { exemplars, ..exponential(&histogram) }),
             ));
         }
         for ((labels, (qtype, rcode, transport)), count) in queries {

@@ -141,7 +141,7 @@ mod tests {
         let mut shown: Vec<_> = series
             .into_iter()
             .map(|series| {
-                let values: Vec<_> = series.labels.iter().map(|(_, value)| value.as_str()).collect();
+                let values: Vec<_> = series.labels.iter().map(|(_, value)| value).collect();
                 let value = match series.value {
                     Measurement::Counter(value) | Measurement::Gauge(value) => value,
                     Measurement::Histogram(_) => panic!("no histogram"),

@@ -74,7 +74,7 @@ impl Durations {
     }
 
     fn measurement(&self) -> Measurement {
-        Measurement::Histogram(Exponential { exemplars: self.exemplars.clone(), ..exponential(&self.histogram) })
+        Measurement::from(Exponential { exemplars: self.exemplars.clone(), ..exponential(&self.histogram) })
     }
 }
 

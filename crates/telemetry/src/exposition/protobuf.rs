@@ -3,12 +3,13 @@
 //! The messages are Prometheus's own (`io/prometheus/client/metrics.proto` of prometheus/client_model), with the fields
 //! that Warren writes.
 
+use std::io::{self, Write};
+
 use prost::Message as _;
 
 use crate::{
-    family::{Family, Value},
-    series::Exponential,
-    table::Kind,
+    family::{Distribution, Family, Point, Value},
+    table::{Kind, Metric},
 };
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -117,59 +118,64 @@ pub(super) enum MetricType {
 /// observations as a classic one.
 const ZERO_THRESHOLD: f64 = 2.938_735_877_055_719e-39;
 
-pub(super) fn encode(families: &[Family]) -> Vec<u8> {
-    let mut out = Vec::new();
-    for family in families.iter().filter(|family| !family.points.is_empty()) {
-        convert(family).encode_length_delimited(&mut out).expect("a Vec grows as needed");
+pub(super) fn encode(families: &[Family], out: &mut impl Write) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    // Decoders merge concatenated messages. So one message can be reused for all series, which saves millions of
+    // allocations in a large cluster.
+    let mut one = MetricFamily { metric: vec![SeriesMessage::default()], ..MetricFamily::default() };
+    for Family { metric, points } in families.iter().filter(|family| !family.points.is_empty()) {
+        bytes.clear();
+        header(metric).encode(&mut bytes)?;
+        for point in points {
+            one.metric[0].set(metric, point);
+            one.encode(&mut bytes)?;
+        }
+        let mut length = Vec::new();
+        prost::encode_length_delimiter(bytes.len(), &mut length)?;
+        out.write_all(&length)?;
+        out.write_all(&bytes)?;
     }
-    out
+    Ok(())
 }
 
-pub(super) fn convert(family: &Family) -> MetricFamily {
-    let kind = family.metric.kind;
-    let metric = family
-        .points
-        .iter()
-        .map(|point| {
-            let label = point
-                .labels
-                .iter()
-                .map(|(name, value)| LabelPair { name: name.clone(), value: value.clone() })
-                .collect();
-            let mut metric = SeriesMessage { label, ..SeriesMessage::default() };
-            match &point.value {
-                Value::Number(value) if kind == Kind::Counter => metric.counter = Some(Number { value: *value }),
-                Value::Number(value) => metric.gauge = Some(Number { value: *value }),
-                Value::Histogram { count, sum, buckets, native } => {
-                    metric.histogram = Some(histogram(*count, *sum, buckets, native.as_ref()));
-                }
-            }
-            metric
-        })
-        .collect();
-    let r#type = match kind {
+/// Returns a family without series.
+fn header(metric: &Metric) -> MetricFamily {
+    let kind = match metric.kind {
         Kind::Counter => MetricType::Counter,
         Kind::Gauge => MetricType::Gauge,
         Kind::Histogram => MetricType::Histogram,
     };
-    MetricFamily {
-        name: family.metric.name.to_owned(),
-        help: family.metric.help.to_owned(),
-        r#type: r#type.into(),
-        metric,
+    MetricFamily { name: metric.name.to_owned(), help: metric.help.to_owned(), r#type: kind.into(), metric: Vec::new() }
+}
+
+impl SeriesMessage {
+    /// Replaces the content by a point of this metric.
+    fn set(&mut self, metric: &Metric, point: &Point) {
+        self.label.resize_with(point.labels.iter().count(), LabelPair::default);
+        for (pair, (name, value)) in self.label.iter_mut().zip(point.labels.iter()) {
+            name.clone_into(&mut pair.name);
+            value.clone_into(&mut pair.value);
+        }
+        (self.counter, self.gauge, self.histogram) = match &point.value {
+            Value::Number(value) if metric.kind == Kind::Counter => (Some(Number { value: *value }), None, None),
+            Value::Number(value) => (None, Some(Number { value: *value }), None),
+            Value::Histogram(observed) => (None, None, Some(histogram(metric, observed))),
+        };
     }
 }
 
-fn histogram(count: u64, sum: f64, buckets: &[(f64, u64)], native: Option<&Exponential>) -> Histogram {
-    let mut lower = f64::NEG_INFINITY;
-    let bucket = buckets.iter().copied().chain([(f64::INFINITY, count)]).map(|(upper_bound, cumulative_count)| {
+fn histogram(metric: &Metric, observed: &Distribution) -> Histogram {
+    let (native, mut lower) = (observed.exponential(), f64::NEG_INFINITY);
+    let bucket = observed.buckets(metric).map(|(upper_bound, cumulative_count)| {
         let exemplar = native.and_then(|native| native.exemplars.of_bucket(lower, upper_bound)).map(convert_exemplar);
         lower = upper_bound;
         Bucket { cumulative_count, upper_bound, exemplar }
     });
+    let mut histogram =
+        Histogram { sample_count: observed.count(), sample_sum: observed.sum(), ..Histogram::default() };
+    histogram.bucket.reserve(metric.buckets.len() + 1);
     // The infinite bucket is implied by the count, and only needed for its exemplar.
-    let bucket = bucket.filter(|bucket| bucket.upper_bound.is_finite() || bucket.exemplar.is_some()).collect();
-    let mut histogram = Histogram { sample_count: count, sample_sum: sum, bucket, ..Histogram::default() };
+    histogram.bucket.extend(bucket.filter(|bucket| bucket.upper_bound.is_finite() || bucket.exemplar.is_some()));
     if let Some(native) = native {
         histogram.schema = native.scale;
         histogram.zero_threshold = ZERO_THRESHOLD;
@@ -197,7 +203,7 @@ const BRIDGED_GAP: i32 = 2;
 /// index `first`. The first span's offset is absolute, the others' are relative to the end of the previous span.
 pub(super) fn spans(first: i32, counts: &[u64]) -> (Vec<BucketSpan>, Vec<i64>) {
     let mut spans: Vec<BucketSpan> = Vec::new();
-    let mut deltas = Vec::new();
+    let mut deltas = Vec::with_capacity(counts.len());
     let mut previous = 0i64;
     let mut next = 0i32;
     for (index, count) in (first..).zip(counts) {

@@ -1,14 +1,14 @@
 use proptest::prelude::*;
+use prost::Message as _;
 
 use super::{
     Format,
-    protobuf::{convert, spans},
-    text::{self, Syntax},
+    protobuf::{MetricFamily, spans},
 };
 use crate::{
     Exemplars,
     exemplar::tests::exemplar,
-    family::assemble,
+    family::{Family, assemble},
     series::{Exponential, Measurement, Series},
 };
 
@@ -27,12 +27,27 @@ fn protobuf_is_served_only_on_request() {
     }
 }
 
-fn stop_durations(exemplars: Exemplars) -> Vec<crate::Family> {
+fn encode(families: &[Family], format: Format) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    format.encode(families, &mut bytes).expect("in memory");
+    bytes
+}
+
+fn text(families: &[Family], format: Format) -> String {
+    String::from_utf8(encode(families, format)).expect("text")
+}
+
+/// Encodes families in protobuf, and decodes the first one.
+fn decoded(families: &[Family]) -> MetricFamily {
+    MetricFamily::decode_length_delimited(&*encode(families, Format::Protobuf)).expect("valid")
+}
+
+fn stop_durations(exemplars: Exemplars) -> Vec<Family> {
     let histogram = Exponential { scale: 3, offset: -1, buckets: vec![2, 0, 1], sum: 3.5, exemplars };
     let series = Series::new(
         "warren_container_stop_duration_seconds",
         &[("source", "kernel"), ("node", "a\"b")],
-        Measurement::Histogram(histogram),
+        Measurement::from(histogram),
     );
     assemble(Vec::new(), vec![series], |metric| metric.name == "warren_container_stop_duration_seconds")
 }
@@ -40,7 +55,7 @@ fn stop_durations(exemplars: Exemplars) -> Vec<crate::Family> {
 #[test]
 fn text_has_cumulative_buckets_and_escaped_labels() {
     let exemplars = Exemplars::from_iter([exemplar(0.95, 10)]);
-    let text = text::encode(&stop_durations(exemplars), Syntax::Classic);
+    let text = text(&stop_durations(exemplars), Format::Text);
     for line in [
         "# TYPE warren_container_stop_duration_seconds histogram",
         r#"warren_container_stop_duration_seconds_bucket{node="a\"b",source="kernel",le="0.5"} 0"#,
@@ -57,7 +72,7 @@ fn text_has_cumulative_buckets_and_escaped_labels() {
 #[test]
 fn openmetrics_has_exemplars_in_the_buckets_that_contain_them() {
     let exemplars = Exemplars::from_iter([exemplar(0.95, 10), exemplar(1.25, 12), exemplar(600.0, 11)]);
-    let text = text::encode(&stop_durations(exemplars), Syntax::OpenMetrics);
+    let text = text(&stop_durations(exemplars), Format::OpenMetrics);
     let with_exemplar: Vec<_> = text.lines().filter(|line| line.contains(" # ")).collect();
     let ids = r#"trace_id="0000000000000000000000000000000a",span_id="000000000000000b""#;
     let bucket = r#"warren_container_stop_duration_seconds_bucket{node="a\"b",source="kernel","#;
@@ -74,7 +89,7 @@ fn openmetrics_has_exemplars_in_the_buckets_that_contain_them() {
 
 #[test]
 fn openmetrics_declares_counters_without_their_suffix() {
-    let text = text::encode(&assemble(Vec::new(), Vec::new(), |_| true), Syntax::OpenMetrics);
+    let text = text(&assemble(Vec::new(), Vec::new(), |_| true), Format::OpenMetrics);
     let mut declared = std::collections::HashSet::new();
     for line in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let (name, kind) = line.split_once(' ').expect("a name and a type");
@@ -87,7 +102,7 @@ fn openmetrics_declares_counters_without_their_suffix() {
 #[test]
 fn protobuf_has_exemplars_of_classic_buckets_and_of_the_native_histogram() {
     let histogram = |exemplars: &[crate::Exemplar]| {
-        let family = convert(&stop_durations(exemplars.iter().copied().collect())[0]);
+        let family = decoded(&stop_durations(exemplars.iter().copied().collect()));
         family.metric[0].histogram.clone().expect("a histogram")
     };
     let without = histogram(&[]);
@@ -104,7 +119,7 @@ fn protobuf_has_exemplars_of_classic_buckets_and_of_the_native_histogram() {
 
 #[test]
 fn native_histogram_buckets_add_up_to_the_count() {
-    let family = convert(&stop_durations(Exemplars::default())[0]);
+    let family = decoded(&stop_durations(Exemplars::default()));
     let histogram = family.metric[0].histogram.as_ref().expect("a histogram");
     assert_eq!(histogram.schema, 3);
     // OpenTelemetry's buckets -1 and 1 are Prometheus's 0 and 2.
@@ -115,13 +130,33 @@ fn native_histogram_buckets_add_up_to_the_count() {
 #[test]
 fn metrics_without_samples_are_declared() {
     let families = assemble(Vec::new(), Vec::new(), |_| true);
-    let text = text::encode(&families, Syntax::Classic);
+    let text = text(&families, Format::Text);
     for metric in crate::table::METRICS {
         assert!(text.contains(&format!("# TYPE {} {}", metric.name, metric.kind)), "{}", metric.name);
         if metric.labels.is_empty() {
             assert!(text.contains(&format!("\n{}", metric.name)), "{} has no zero", metric.name);
         }
     }
+}
+
+#[test]
+fn large_families_have_every_series_with_only_its_own_labels() {
+    const NAME: &str = "warren_container_exits_total";
+    let series = (0..5000).map(|number| {
+        let node = format!("node-{number:04}");
+        let labels = [("node", node.as_str()), ("reason", "oom")];
+        Series::new(NAME, &labels[..2 - number % 2], Measurement::Counter(number as f64))
+    });
+    let families = assemble(Vec::new(), series.rev(), |metric| metric.name == NAME);
+    let family = decoded(&families);
+    assert_eq!((family.name.as_str(), family.metric.len()), (NAME, 5000));
+    for (number, series) in family.metric.iter().enumerate() {
+        assert_eq!((series.label.len(), &series.label[0].value), (2 - number % 2, &format!("node-{number:04}")));
+        assert_eq!(series.counter.map(|counter| counter.value), Some(number as f64));
+    }
+    let text = text(&families, Format::Text);
+    let counts = text.lines().skip(2).map(|line| line.rsplit(' ').next().and_then(|count| count.parse().ok()));
+    assert!(counts.eq((0..5000).map(Some)));
 }
 
 fn total(deltas: &[i64]) -> u64 {

@@ -1,12 +1,16 @@
 //! Prometheus's text format 0.0.4, and OpenMetrics 1.0.0 (<https://prometheus.io/docs/specs/om/open_metrics_spec/>).
 
-use std::fmt::Write as _;
+use std::{fmt::Write as _, io};
 
 use crate::{
     exemplar::Exemplar,
     family::{Family, Value},
+    labels::Labels,
     table::{Kind, Metric},
 };
+
+/// Number of bytes from which on the lines so far are written.
+const PART: usize = 64 << 10;
 
 /// The two text formats. Their samples are the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +35,8 @@ impl Syntax {
     }
 }
 
-pub(super) fn encode(families: &[Family], syntax: Syntax) -> String {
-    let mut out = String::with_capacity(families.len() * 256);
+pub(super) fn encode(families: &[Family], syntax: Syntax, to: &mut impl io::Write) -> io::Result<()> {
+    let mut out = String::new();
     let (mut labels, mut start) = (String::new(), String::new());
     for family in families {
         let name = family.metric.name;
@@ -50,14 +54,13 @@ pub(super) fn encode(families: &[Family], syntax: Syntax) -> String {
                     out.extend([name, open, &labels, close]);
                     end_with_number(&mut out, *value);
                 }
-                Value::Histogram { count, sum, buckets, native } => {
-                    let exemplars = native.as_ref().map(|native| &native.exemplars);
+                Value::Histogram(histogram) => {
+                    let exemplars = histogram.exponential().map(|native| &native.exemplars);
                     let exemplars = exemplars.filter(|_| syntax == Syntax::OpenMetrics);
                     start.clear();
                     start.extend([name, "_bucket{", &labels, if labels.is_empty() { "" } else { "," }]);
                     let mut lower = f64::NEG_INFINITY;
-                    let buckets = buckets.iter().copied().chain([(f64::INFINITY, *count)]);
-                    for ((bound, cumulative), le) in buckets.zip(&bounds) {
+                    for ((bound, cumulative), le) in histogram.buckets(family.metric).zip(&bounds) {
                         out.extend([start.as_str(), le, itoa::Buffer::new().format(cumulative)]);
                         if let Some(exemplar) = exemplars.and_then(|exemplars| exemplars.of_bucket(lower, bound)) {
                             out.push_str(&exemplar_suffix(exemplar));
@@ -66,9 +69,21 @@ pub(super) fn encode(families: &[Family], syntax: Syntax) -> String {
                         lower = bound;
                     }
                     out.extend([name, "_sum", open, &labels, close]);
-                    end_with_number(&mut out, *sum);
-                    out.extend([name, "_count", open, &labels, close, itoa::Buffer::new().format(*count), "\n"]);
+                    end_with_number(&mut out, histogram.sum());
+                    out.extend([
+                        name,
+                        "_count",
+                        open,
+                        &labels,
+                        close,
+                        itoa::Buffer::new().format(histogram.count()),
+                        "\n",
+                    ]);
                 }
+            }
+            if out.len() >= PART {
+                to.write_all(out.as_bytes())?;
+                out.clear();
             }
         }
         debug_assert!(family.metric.kind != Kind::Histogram || !family.metric.buckets.is_empty());
@@ -76,7 +91,7 @@ pub(super) fn encode(families: &[Family], syntax: Syntax) -> String {
     if syntax == Syntax::OpenMetrics {
         line(&mut out, format_args!("# EOF"));
     }
-    out
+    to.write_all(out.as_bytes())
 }
 
 /// Formats an exemplar as OpenMetrics has it at the end of a bucket's line.
@@ -92,11 +107,11 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
 }
 
 /// Replaces `out` by labels, without the braces around them.
-fn write_labels(out: &mut String, labels: &[(String, String)]) {
+fn write_labels(out: &mut String, labels: &Labels) {
     out.clear();
-    for (name, value) in labels {
+    for (name, value) in labels.iter() {
         out.extend([if out.is_empty() { "" } else { "," }, name, "=\""]);
-        if value.contains(['\\', '\n', '"']) {
+        if value.bytes().any(|byte| matches!(byte, b'\\' | b'\n' | b'"')) {
             out.push_str(&escape_label(value));
         } else {
             out.push_str(value);

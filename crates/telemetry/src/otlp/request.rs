@@ -1,6 +1,6 @@
 //! Metrics as OTLP messages. Kernel histograms become exponential ones, bucket for bucket.
 
-use std::time::SystemTime;
+use std::{sync::Arc, time::SystemTime};
 
 use opentelemetry_proto::tonic::{
     collector::metrics::v1::ExportMetricsServiceRequest,
@@ -16,9 +16,10 @@ use prost::Message as _;
 
 use super::settings::MetricSettings;
 use crate::{
-    Exemplars, Family, Meters, Point, Value,
+    Exemplars, Meters,
+    family::{Distribution, Family, Point, Value},
     series::Exponential,
-    table::{Emitter, Kind},
+    table::{self, Emitter, Kind},
 };
 
 /// Bytes of metrics in one request: the default limit of collectors is 4 MiB.
@@ -121,8 +122,8 @@ pub(super) fn request(meters: &Meters, conventions: bool, settings: MetricSettin
 }
 
 fn remove_exemplars(point: &mut Point) {
-    if let Value::Histogram { native: Some(histogram), .. } = &mut point.value {
-        histogram.exemplars = Exemplars::default();
+    if let Value::Histogram(Distribution::Exponential(histogram)) = &mut point.value {
+        Arc::make_mut(histogram).exemplars = Exemplars::default();
     }
 }
 
@@ -132,7 +133,7 @@ fn metric(family: &Family, since: u64, now: u64, explicit_buckets: bool) -> Metr
     // Kernel counts are older than this process: their start time is unknown.
     let start = if metric.emitter == Emitter::Agent { 0 } else { since };
     let cumulative = AggregationTemporality::Cumulative.into();
-    let is_native = |point: &Point| matches!(&point.value, Value::Histogram { native: Some(_), .. });
+    let is_native = |point: &Point| matches!(&point.value, Value::Histogram(Distribution::Exponential(_)));
     let is_native = !explicit_buckets && family.points.iter().any(is_native);
     let numbers = || family.points.iter().filter_map(|point| number(point, start, now)).collect();
     let data = match metric.kind {
@@ -145,7 +146,7 @@ fn metric(family: &Family, since: u64, now: u64, explicit_buckets: bool) -> Metr
             aggregation_temporality: cumulative,
         }),
         Kind::Histogram => Data::Histogram(Histogram {
-            data_points: family.points.iter().filter_map(|point| explicit(point, start, now)).collect(),
+            data_points: family.points.iter().filter_map(|point| explicit(metric, point, start, now)).collect(),
             aggregation_temporality: cumulative,
         }),
     };
@@ -173,35 +174,30 @@ fn number(point: &Point, start: u64, now: u64) -> Option<NumberDataPoint> {
     })
 }
 
-fn explicit(point: &Point, start: u64, now: u64) -> Option<HistogramDataPoint> {
-    let Value::Histogram { count, sum, buckets, native } = &point.value else { return None };
+fn explicit(metric: &table::Metric, point: &Point, start: u64, now: u64) -> Option<HistogramDataPoint> {
+    let Value::Histogram(histogram) = &point.value else { return None };
     let mut before = 0;
-    let mut counts = Vec::with_capacity(buckets.len() + 1);
-    for (_, cumulative) in buckets {
-        counts.push(cumulative - before);
-        before = *cumulative;
-    }
-    counts.push(count - before);
+    let counts = histogram.buckets(metric).map(|(_, up_to)| up_to - std::mem::replace(&mut before, up_to));
     Some(HistogramDataPoint {
         attributes: attributes(point),
         start_time_unix_nano: start,
         time_unix_nano: now,
-        count: *count,
-        sum: Some(*sum),
-        bucket_counts: counts,
-        explicit_bounds: buckets.iter().map(|(bound, _)| *bound).collect(),
-        exemplars: native.as_ref().map(exemplars).unwrap_or_default(),
+        count: histogram.count(),
+        sum: Some(histogram.sum()),
+        bucket_counts: counts.collect(),
+        explicit_bounds: metric.buckets.to_vec(),
+        exemplars: histogram.exponential().map(exemplars).unwrap_or_default(),
         ..Default::default()
     })
 }
 
 fn exponential(point: &Point, start: u64, now: u64) -> Option<ExponentialHistogramDataPoint> {
-    let Value::Histogram { native: Some(histogram), count, .. } = &point.value else { return None };
+    let Value::Histogram(Distribution::Exponential(histogram)) = &point.value else { return None };
     Some(ExponentialHistogramDataPoint {
         attributes: attributes(point),
         start_time_unix_nano: start,
         time_unix_nano: now,
-        count: *count,
+        count: histogram.count(),
         sum: Some(histogram.sum),
         scale: histogram.scale,
         positive: Some(Buckets { offset: histogram.offset, bucket_counts: histogram.buckets.clone() }),
@@ -223,8 +219,6 @@ fn exemplars(histogram: &Exponential) -> Vec<Exemplar> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::{Identity, Measurement, Series, Source, exemplar::tests::exemplar};
 
@@ -240,7 +234,7 @@ mod tests {
             let histogram = Exponential { scale: 3, offset: -5, buckets: vec![1, 0, 2], sum: 1.5, exemplars };
             let labels = [("node", "a"), ("source", "kernel")];
             let name = "warren_container_stop_duration_seconds";
-            vec![Series::new(name, &labels, Measurement::Histogram(histogram))]
+            vec![Series::new(name, &labels, Measurement::from(histogram))]
         }
     }
 
