@@ -54,7 +54,7 @@ pub fn exporter(
     let deltas = is_delta.then(|| Arc::new(Mutex::new(Deltas::new(meters.has(Emitter::Manager)))));
     let conventions = options.semantic_conventions;
     Ok(async move {
-        let exporter = MetricsExporter { client, meters, conventions, metrics, deltas };
+        let mut exporter = MetricsExporter { client, meters, conventions, metrics, deltas, had_rejections: false };
         let mut tick = tokio::time::interval(interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut shutdown = std::pin::pin!(shutdown);
@@ -91,10 +91,12 @@ struct MetricsExporter {
     metrics: MetricSettings,
     /// Set only for delta temporality.
     deltas: Option<Arc<Mutex<Deltas>>>,
+    /// Whether the collector rejected data points of the previous export. Only the first time is logged.
+    had_rejections: bool,
 }
 
 impl MetricsExporter {
-    async fn export(&self) -> Result<(), ExportError> {
+    async fn export(&mut self) -> Result<(), ExportError> {
         let (meters, conventions, metrics) = (self.meters.clone(), self.conventions, self.metrics);
         // Collecting takes locks and reads BPF maps, which would block the runtime.
         let parts =
@@ -103,7 +105,7 @@ impl MetricsExporter {
         if let Some(deltas) = &self.deltas {
             deltas.lock().await.begin(&parts);
         }
-        let mut exported = Ok(());
+        let (mut exported, mut has_rejections) = (Ok(()), false);
         for part in parts {
             let answer = match &self.deltas {
                 Some(deltas) => {
@@ -119,13 +121,15 @@ impl MetricsExporter {
             let refused = answer.as_ref().ok().and_then(|answer: &ExportMetricsServiceResponse| {
                 answer.partial_success.as_ref().filter(|refused| refused.rejected_data_points > 0)
             });
-            if let Some(refused) = refused {
+            if let Some(refused) = refused.filter(|_| !self.had_rejections && !has_rejections) {
                 let (points, why) = (refused.rejected_data_points, &refused.error_message);
                 tracing::warn!(points, why, "the collector refused some of the metrics");
             }
+            has_rejections |= refused.is_some();
             exported = exported.and(answer.map(drop));
         }
-        self.meters.count_export(exported.is_ok());
+        self.had_rejections = has_rejections;
+        self.meters.count_export(exported.is_ok() && !has_rejections);
         exported
     }
 }

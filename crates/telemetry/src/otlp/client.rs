@@ -42,7 +42,14 @@ pub(crate) struct ExportError {
 impl ExportError {
     /// Creates a connection error.
     fn connection(error: &dyn std::error::Error) -> Self {
-        Self { reason: describe(error), is_temporary: true }
+        let mut reason = describe(error);
+        // rustls's name for it. `openssl req -x509` makes such certificates by default.
+        if reason.contains("CaUsedAsEndEntity") {
+            reason.push_str(
+                "; the collector's certificate is a CA certificate: create it with basicConstraints=CA:FALSE",
+            );
+        }
+        Self { reason, is_temporary: true }
     }
 
     fn status(status: StatusCode, message: &str) -> Self {

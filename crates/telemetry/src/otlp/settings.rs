@@ -17,6 +17,9 @@ use percent_encoding::percent_decode_str;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The port that collectors use for OTLP over HTTP.
 const HTTP_PORT: u16 = 4318;
+/// Endpoints of the specification, for a signal whose exporter is set to `otlp`.
+const DEFAULT_GRPC_ENDPOINT: &str = "http://localhost:4317";
+const DEFAULT_HTTP_ENDPOINT: &str = "http://localhost:4318";
 
 /// An invalid exporter setting.
 #[derive(Debug, thiserror::Error)]
@@ -183,10 +186,18 @@ impl Settings {
         let own_variable = format!("OTEL_EXPORTER_OTLP_{}_ENDPOINT", signal.variable());
         let own = variables.value(&own_variable);
         let given = own.as_deref().or(endpoint).filter(|endpoint| !endpoint.is_empty());
-        let Some(given) = given else { return Ok(None) };
-        if variables.other("OTEL_SDK_DISABLED", boolean)?.unwrap_or(false) || !variables.is_exported()? {
+        let wanted = variables.is_exported();
+        // Without an endpoint, other variables may be meant for another program.
+        if given.is_none() && !matches!(wanted, Ok(Some(true))) {
             return Ok(None);
         }
+        if variables.other("OTEL_SDK_DISABLED", boolean)?.unwrap_or(false) || wanted? == Some(false) {
+            return Ok(None);
+        }
+        let given = given.unwrap_or(match variables.exporter("PROTOCOL", protocol)? {
+            Some(Protocol::Http) => DEFAULT_HTTP_ENDPOINT,
+            Some(Protocol::Grpc) | None => DEFAULT_GRPC_ENDPOINT,
+        });
         variables.check_sdk()?;
         // A scheme has precedence. Without this variable, an endpoint needs one.
         let given = match variables.exporter("INSECURE", boolean)?.filter(|_| !given.contains("://")) {
@@ -254,6 +265,7 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
             "OTEL_ATTRIBUTE_COUNT_LIMIT",
             "OTEL_ATTRIBUTE_VALUE_LENGTH_LIMIT",
         ])?;
+        self.other("OTEL_RESOURCE_ATTRIBUTES", resource_attributes)?;
         match self.signal {
             Signal::Metrics => Ok(()),
             Signal::Traces => {
@@ -315,8 +327,8 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
         Ok(())
     }
 
-    /// Reads `OTEL_{signal}_EXPORTER`, a list of exporters.
-    fn is_exported(&self) -> Result<bool, InvalidEndpoint> {
+    /// Reads `OTEL_{signal}_EXPORTER`, a list of exporters. Returns whether it has `otlp`; `None` if it is not set.
+    fn is_exported(&self) -> Result<Option<bool>, InvalidEndpoint> {
         let is_metrics = self.signal == Signal::Metrics;
         let parse = |value: &str| {
             let exporters: Vec<_> = value.split(',').map(|name| name.trim().to_lowercase()).collect();
@@ -330,7 +342,7 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
                 Err("supported are otlp and none".to_owned())
             }
         };
-        Ok(self.other(&format!("OTEL_{}_EXPORTER", self.signal.variable()), parse)?.unwrap_or(true))
+        self.other(&format!("OTEL_{}_EXPORTER", self.signal.variable()), parse)
     }
 }
 
@@ -410,6 +422,14 @@ fn boolean(value: &str) -> Result<bool, String> {
     }
 }
 
+fn resource_attributes(value: &str) -> Result<(), String> {
+    let is_valid = |pair: &str| pair.is_empty() || pair.split_once('=').is_some_and(|(name, _)| !name.is_empty());
+    match value.split(',').map(str::trim).find(|pair| !is_valid(pair)) {
+        Some(pair) => Err(format!("{pair:?} is not NAME=VALUE; a comma in a value is written as %2C")),
+        None => Ok(()),
+    }
+}
+
 fn number(value: &str) -> Result<u32, String> {
     value.parse().map_err(|_| "is not a whole number".to_owned())
 }
@@ -466,6 +486,14 @@ mod tests {
 
     fn right(signal: Signal, endpoint: &str, set: &[(&'static str, &str)]) -> Settings {
         settings(signal, endpoint, set).expect("valid").expect("exported")
+    }
+
+    #[test]
+    fn the_otlp_exporter_has_the_default_endpoints_of_the_specification() {
+        let (otlp, http) = (("OTEL_METRICS_EXPORTER", "otlp"), ("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf"));
+        assert_eq!(right(Signal::Metrics, "", &[otlp]).url, "http://localhost:4317");
+        assert_eq!(right(Signal::Metrics, "", &[otlp, http]).url, "http://localhost:4318/v1/metrics");
+        assert_eq!(settings(Signal::Traces, "", &[otlp, http]).expect("valid"), None);
     }
 
     #[test]
@@ -564,6 +592,7 @@ mod tests {
             ("OTEL_EXPORTER_OTLP_METRICS_ENDPOINT", "collector:4317", "supported are http://HOST:PORT"),
             ("OTEL_EXPORTER_OTLP_INSECURE", "yes", "INSECURE=yes: supported are true and false"),
             ("OTEL_SDK_DISABLED", "1", "DISABLED=1: supported are true and false"),
+            ("OTEL_RESOURCE_ATTRIBUTES", "a=1,team:shop", "\"team:shop\" is not NAME=VALUE"),
             ("OTEL_PROPAGATORS", "b3", "PROPAGATORS=b3: supported are tracecontext, baggage and none"),
             ("OTEL_METRICS_EXEMPLAR_FILTER", "always_on", "supported are always_off and trace_based"),
             ("OTEL_ATTRIBUTE_COUNT_LIMIT", "9", "this variable is not supported; unset it"),
