@@ -6,7 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use clap::{Arg, Command, builder::OsStr};
+use clap::{
+    Arg, ArgAction, Command,
+    builder::{BoolishValueParser, OsStr},
+};
 use toml::{Table, Value};
 
 use super::{key, tree};
@@ -134,7 +137,12 @@ impl Settings {
             Some(values) => argument.default_values(values.iter().map(OsStr::from)),
             None => argument,
         };
-        let mut command = command.mut_args(with_default);
+        // Environment variables of switches are often 1 or 0.
+        let lenient = |argument: Arg| match argument.get_action() {
+            ArgAction::SetTrue if key(&argument).is_some() => argument.value_parser(BoolishValueParser::new()),
+            _ => argument,
+        };
+        let mut command = command.mut_args(with_default).mut_args(lenient);
         let names: Vec<String> = command.get_subcommands().map(|command| command.get_name().to_owned()).collect();
         for name in names {
             command = command.mut_subcommand(name, |command| self.set_defaults(command));

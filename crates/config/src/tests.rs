@@ -84,6 +84,12 @@ fn flags_override_environment_which_overrides_the_file() {
 }
 
 #[test]
+fn switches_can_be_set_with_1_and_0() {
+    let is_quiet = |file| with(file, &["run"]).map(|arguments| run(arguments).quiet).ok();
+    assert_eq!(["quiet = 1", "quiet = 0", "quiet = 2"].map(is_quiet), [Some(true), Some(false), None]);
+}
+
+#[test]
 fn defaults_apply_without_a_configuration_file() {
     let arguments = ["test", "run"].map(OsString::from);
     let parsed: Arguments = parse_from(arguments, &PathBuf::from("/nonexistent/test.toml")).expect("valid");

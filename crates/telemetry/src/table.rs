@@ -218,7 +218,7 @@ metrics! {
     warren_probe_runs_total Counter Agent "{run}" ["node" "program"] &[]; "Runs of a BPF program; only counted while BPF statistics are on (sysctl kernel.bpf_stats_enabled=1)"
     warren_probe_run_seconds_total Counter Agent "s" ["node" "program"] &[]; "Time in a BPF program; only counted while BPF statistics are on (sysctl kernel.bpf_stats_enabled=1)"
     // Every process
-    warren_otlp_exports_total Counter Both "{export}" ["result" "signal"] &[]; "Batches exported by OTLP: of metrics, traces and logs"
+    warren_otlp_exports_total Counter Both "{export}" ["result" "signal"] &[]; "Batches of metrics, traces and logs exported by OTLP; metrics of which the collector rejects a part count as a failure"
     warren_build_info Gauge Both "" ["version" "revision"] &[]; "1, with the version as labels"
     process_cpu_seconds_total Counter Both "s" [] &[]; "User and system CPU time"
     process_resident_memory_bytes Gauge Both "By" [] &[]; "Resident memory"
