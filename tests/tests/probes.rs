@@ -21,6 +21,9 @@ use warren_agent_ebpf::abi::{
 use warren_histogram::Histogram;
 use warren_tests::{EXIT_ON_SIGTERM, Output, Process, World, find, until};
 
+/// Log filter with a line for each event of a container.
+const WITH_EVENTS: &str = "info,warren_agent::probes=debug";
+
 /// Bit of SIGTERM in the signal masks of `/proc/PID/status`.
 const TERM_BIT: u64 = 1 << 14;
 
@@ -140,7 +143,7 @@ fn crun_operations_are_timed() {
 
 fn is_timed(program: &str) {
     let mut world = World::empty(program);
-    world.start_observer(&[]);
+    world.start_observer(&["--log", WITH_EVENTS]);
     let mut runc = Runc::new(&world);
     runc.program = find(program);
     // Other containers on the host are counted too, so the test compares differences.
@@ -182,7 +185,7 @@ fn is_timed(program: &str) {
 #[test]
 fn kernel_durations_match_those_of_runtime_calls() {
     let mut world = World::empty("bounds");
-    world.start_observer(&[]);
+    world.start_observer(&["--log", WITH_EVENTS]);
     let runc = Runc::new(&world);
     let mut expected = counts(&world);
     // For each operation, how much longer it took by the wall clock than by the kernel's measurement.
@@ -269,7 +272,7 @@ fn oom_kills_by_container_or_pod_limits_are_counted() {
 #[test]
 fn unobservable_sandbox_starts_are_not_failures() {
     let mut world = World::empty("sandbox");
-    world.start_observer(&[]);
+    world.start_observer(&["--log", WITH_EVENTS]);
     let mut runc = Runc::new(&world);
     let named = world.path("runsc");
     fs::copy(find("runc"), &named).expect("runc can be copied");

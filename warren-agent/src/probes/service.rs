@@ -91,21 +91,19 @@ fn name_of(groups: &Mutex<Groups>, group: u32) -> String {
     groups.lock().unwrap_or_else(PoisonError::into_inner).name(group).trim_matches('/').to_owned()
 }
 
-/// Logs a lifecycle event.
+/// Logs a lifecycle event, at level `debug`: a busy node has several per second, and the metrics count them all.
 pub(crate) fn log_lifecycle(event: &LifecycleEvent, maps: &Maps, groups: &Mutex<Groups>) {
     if event.kind == LifecycleEventKind::ListenersChanged {
         return;
     }
-    // The container may have got its name after the event.
-    let group = maps.group(event.cgroup).unwrap_or(event.container.group);
-    tracing::info!(
+    tracing::debug!(
         container = event.id,
-        workload = name_of(groups, group),
-        phase = ?event.kind,
+        // The container may have got its name after the event.
+        workload = name_of(groups, maps.group(event.cgroup).unwrap_or(event.container.group)),
+        event = ?event.kind,
         took_ms = event.duration_ns as f64 / 1e6,
         exit_code = event.exit_code(),
-        flags = event.container.flags,
-        "container"
+        "container event"
     );
 }
 
