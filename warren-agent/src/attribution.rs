@@ -12,10 +12,11 @@ mod podman;
 mod pods;
 
 use std::{
+    cell::LazyCell,
     collections::HashMap,
     fmt,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, Once, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -48,6 +49,9 @@ const K0S: &str = "/run/k0s/containerd.sock";
 /// Socket of Kubernetes' adapter for Docker.
 const CRI_DOCKERD: &str = "/run/cri-dockerd.sock";
 
+/// Workloads that [`Groups::name`] has for other purposes.
+const RESERVED: [&str; 3] = ["host", "other", "unknown"];
+
 /// Names of containers by their full id.
 type Names = HashMap<String, Workload>;
 
@@ -75,7 +79,9 @@ struct Instance {
 impl fmt::Display for Workload {
     /// Formats the workload as the name of a group; see [`Groups::labels`].
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}/{}", self.namespace, self.name, self.container)
+        let Self { namespace, name, container, .. } = self;
+        let is_taken = namespace.is_empty() && container.is_empty() && RESERVED.contains(&name.as_str());
+        write!(f, "{namespace}/{name}{}/{container}", if is_taken { "-container" } else { "" })
     }
 }
 
@@ -124,6 +130,8 @@ pub(crate) struct Attribution {
     /// The most specific first: Docker's containers are containerd's too.
     engines: Vec<Box<dyn Attributor>>,
     started: Arc<Notify>,
+    /// For the warning about the first container with a fallback name.
+    warned: Once,
 }
 
 impl Attribution {
@@ -144,7 +152,7 @@ impl Attribution {
             Box::new(podman::Podman::new(sockets.podman.clone())),
             Box::new(containerd::ContainerdLabels::new(sockets.containerd.clone())),
         ];
-        Self { host, maps, groups, engines, started }
+        Self { host, maps, groups, engines, started, warned: Once::new() }
     }
 
     /// Adds the containers that run already, so that their stops are timed, and names all of them.
@@ -234,9 +242,10 @@ impl Attribution {
                     "container attributed"
                 );
             }
-            // No engine lists the steps of a build, and most end before the wait would. One search of the cgroups is enough.
-            let is_build =
-                known.is_none() && !since.contains_key(&id) && cgroups::runtime_of(&self.host, cgroup) == BUILDKIT;
+            // Searches the cgroups, so at most once.
+            let runtime = LazyCell::new(|| cgroups::runtime_of(&self.host, cgroup));
+            // No engine lists the steps of a build, and most end before the wait would.
+            let is_build = known.is_none() && !since.contains_key(&id) && *runtime == BUILDKIT;
             let waits = since.entry(id.clone()).or_insert_with(Instant::now).elapsed();
             let group = self.maps.group(cgroup);
             let is_late = is_build || waits >= patience;
@@ -244,8 +253,11 @@ impl Attribution {
                 is_complete &= group.is_some_and(|group| group != UNASSIGNED);
                 continue;
             }
+            if known.is_none() && group.is_some() && !is_build {
+                self.warned.call_once(|| self.warn_of_fallback(&id, &listed));
+            }
             // A container that has ended and that no engine lists stays `unknown`.
-            let name = known.or_else(|| group.map(|_| fallback(&self.host, &id, cgroup)));
+            let name = known.or_else(|| group.map(|_| fallback(&runtime, &id)));
             let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
             let number = name.map_or(Ok(UNASSIGNED), |name| groups.number(&self.maps, &name));
             let named = number.and_then(|group| {
@@ -261,6 +273,18 @@ impl Attribution {
             }
         }
         is_complete
+    }
+
+    /// Explains why a container gets a fallback name.
+    fn warn_of_fallback(&self, id: &str, listed: &[Listed]) {
+        let answered = self.engines.iter().zip(listed).filter(|(_, listed)| matches!(listed, Listed::Names(_)));
+        let answered: Vec<_> = answered.map(|(engine, _)| engine.engine()).collect();
+        tracing::warn!(
+            container = id,
+            engines_found = if answered.is_empty() { "none".to_owned() } else { answered.join(", ") },
+            "no container engine lists this container, so its workload is named after its ID; if its engine was not \
+             found, set --containerd-socket, --crio-socket, --docker-socket or --podman-socket (logged once)"
+        );
     }
 
     /// Lists the containers with a fallback name, with their cgroups.
@@ -314,10 +338,23 @@ const PAUSE: &str = "pause";
 const BUILDKIT: &str = "buildkit";
 
 /// Names a container after its runtime, like `docker-0123456789ab`. The steps of image builds share a name.
-fn fallback(host: &HostPaths, id: &str, cgroup: u64) -> String {
-    let name = match cgroups::runtime_of(host, cgroup) {
+fn fallback(runtime: &str, id: &str) -> String {
+    let name = match runtime {
         BUILDKIT => BUILDKIT.to_owned(),
         runtime => format!("{runtime}-{}", short_id(id)),
     };
     Workload { name, ..Workload::default() }.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_named_host_is_not_counted_as_the_host() {
+        let group = |namespace: &str| {
+            Workload { namespace: namespace.to_owned(), name: "host".to_owned(), ..Workload::default() }.to_string()
+        };
+        assert_eq!([group(""), group("shop")], ["/host-container/", "shop/host/"]);
+    }
 }

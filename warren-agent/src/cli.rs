@@ -86,8 +86,8 @@ pub struct ProbeArguments {
     /// Timeout in seconds after which a DNS query counts as unanswered.
     #[arg(long, env = "WARREN_DNS_TIMEOUT_S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=3600))]
     pub dns_timeout_s: u64,
-    /// Maximum number of services or workloads that have their own metrics. Further ones are counted together, as
-    /// `other`.
+    /// Maximum number of services or workloads that have their own metrics, up to 1000. Further ones are counted
+    /// together, as `other`.
     #[arg(long, env = "WARREN_MAX_WORKLOADS", default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..=probes::MAX_WORKLOADS as u64))]
     pub max_workloads: u64,
 }

@@ -133,11 +133,19 @@ pub(super) fn runtime_of(host: &HostPaths, cgroup: u64) -> &'static str {
     path.map_or("container", |path| engine(&path))
 }
 
+/// Whether a cgroup is that of a step of a build, with Docker's systemd driver. It is named like that of a container, but
+/// BuildKit's IDs have 25 characters.
+fn is_build_step(name: &str) -> bool {
+    let id = name.strip_prefix("docker-").and_then(|name| name.strip_suffix(".scope"));
+    // Versions that run runc without `--systemd-cgroup` get systemd's notation as the name.
+    id.or_else(|| name.split_once(":docker:").map(|(_, id)| id)).is_some_and(|id| id.len() == 25)
+}
+
 fn engine(path: &Path) -> &'static str {
     let names: Vec<_> = path.iter().filter_map(|name| name.to_str()).collect();
     let by_name = names.iter().rev().find_map(|name| parse(name)).map(|(_, engine)| engine);
     // The builder of Docker runs each step of an image in a container.
-    if names.contains(&super::BUILDKIT) {
+    if names.contains(&super::BUILDKIT) || names.last().is_some_and(|name| is_build_step(name)) {
         return super::BUILDKIT;
     }
     match by_name.filter(|engine| !engine.is_empty()) {
@@ -193,6 +201,9 @@ mod tests {
         ] {
             assert_eq!(engine(Path::new(&path)), expected, "{path}");
             assert!(Path::new(&path).iter().any(|name| parse(name.to_str().expect("text")).is_some()), "{path}");
+        }
+        for step in ["docker-o3wn4zcyvj5b1b2rbzn0wq3xk.scope", "system.slice:docker:o3wn4zcyvj5b1b2rbzn0wq3xk"] {
+            assert_eq!(engine(&Path::new("system.slice").join(step)), "buildkit", "{step}");
         }
         for other in ["crio-conmon-0123.scope", "docker.service", "user.slice", &id[1..]] {
             assert_eq!(parse(other), None, "{other}");
