@@ -77,7 +77,7 @@ impl Limit {
     /// Whether a request is within its client's quota, which it then uses.
     pub(crate) fn admits(&self, headers: &HeaderMap, client: IpAddr, path: &str) -> bool {
         // Other spellings of a path or credential must not get quotas of their own.
-        let lenient = warren_routing::lenient(path);
+        let lenient = if matches!(self.key, HashKey::Path) { warren_routing::lenient(path) } else { None };
         let key = self.key.of_attribute(headers, lenient.as_deref().unwrap_or(path));
         match key.filter(|_| !self.key.is_ambiguous(headers)) {
             Some(key) => self.quotas.take(Owner::Attribute(key)),

@@ -173,7 +173,6 @@ pub fn path_in_manifest(field: &str, why: &str, object: &Object) -> String {
             "spec.name" => "metadata.name".to_owned(),
             "spec.labels" => "metadata.labels".to_owned(),
             "spec.max_body_bytes" => "spec.maxBodySize".to_owned(),
-            "spec.backend_protocol" => "spec.backendProtocol".to_owned(),
             "spec.request_timeout" => "spec.timeouts.request".to_owned(),
             "spec.response_timeout" => "spec.timeouts.backendRequest".to_owned(),
             field if [".backends", ".forward_auth", ".mirror"].iter().any(|part| field.contains(part)) => {
@@ -184,7 +183,7 @@ pub fn path_in_manifest(field: &str, why: &str, object: &Object) -> String {
                 &field
                     .replace("backend.port", "service_port")
                     .replace("backend.service", "service")
-                    .replace(".backend", ".service_name"),
+                    .replace("].backend", "].service_name"),
             ),
         };
     }
