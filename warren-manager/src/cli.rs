@@ -101,6 +101,10 @@ pub struct ManagerArguments {
     /// Directory URL of the ACME server that issues certificates for ingresses.
     #[arg(long, env = "WARREN_ACME_DIRECTORY", value_name = "URL", default_value = acme::LETS_ENCRYPT)]
     pub acme_directory: String,
+    /// Use the staging server of Let's Encrypt instead of --acme-directory. Its rate limits are higher, but browsers do
+    /// not trust its certificates.
+    #[arg(long, env = "WARREN_ACME_STAGING")]
+    pub acme_staging: bool,
     /// File with the ACME server's CA certificate, in PEM [default: the CAs that this machine trusts]
     #[arg(long, env = "WARREN_ACME_CA", value_name = "FILE")]
     pub acme_ca: Option<PathBuf>,
@@ -152,7 +156,7 @@ impl ManagerArguments {
     fn acme(&self) -> acme::Options {
         let external_account = self.acme_eab_key_id.clone().zip(self.acme_eab_key_file.clone());
         acme::Options {
-            directory: self.acme_directory.clone(),
+            directory: if self.acme_staging { acme::STAGING } else { &self.acme_directory }.to_owned(),
             root: self.acme_ca.clone(),
             external_account: external_account.map(|(key_id, key_file)| acme::ExternalAccount { key_id, key_file }),
             profile: self.acme_profile.clone(),

@@ -62,6 +62,8 @@ const DIRECTORY: &str = "acme-directory";
 const LONGEST: Duration = Duration::from_secs(300);
 /// Directory URL of the default ACME server.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
+/// Directory URL of its server for tests.
+pub const STAGING: &str = "https://acme-staging-v02.api.letsencrypt.org/directory";
 
 /// The ACME server that issues certificates.
 #[derive(Clone, Debug)]
@@ -114,6 +116,8 @@ struct Managed {
     certificate: Option<Certificate>,
     /// Identifies the current certificate. `None` if it is from another server.
     id: Option<CertificateIdentifier<'static>>,
+    /// Whether it is from the staging server, which is no longer used: no client trusts it.
+    is_leftover: bool,
 }
 
 /// Requests and renews certificates.
@@ -160,7 +164,8 @@ fn is_good(certificate: &Certificate, hosts: &BTreeSet<String>, suggested: Optio
 impl Managed {
     fn is_due(&self, suggestions: &Suggestions, now: Timestamp) -> bool {
         let suggested = self.id.as_ref().and_then(|id| suggestions.renew_at(&id.to_string()));
-        self.certificate.as_ref().is_none_or(|current| !is_good(current, &self.owner.hosts(), suggested, now))
+        let is_good = |current| is_good(current, &self.owner.hosts(), suggested, now);
+        self.is_leftover || !self.certificate.as_ref().is_some_and(is_good)
     }
 
     /// Whether others with these hosts can use the certificate too, instead of requesting another one.
@@ -212,10 +217,12 @@ impl Issuer {
         let secret = state.secret_named(SecretKind::Secret, owner.secret_name());
         let pem = secret.and_then(|it| self.context.vault.open_sealed(&it.id, it.sequence, &it.sealed).ok());
         let certificate = pem.and_then(|pem| Certificate::read(&pem).ok());
-        let is_from_server = secret.is_some_and(|it| it.labels.get(DIRECTORY) == Some(&options.directory));
+        let issued_by = secret.and_then(|it| it.labels.get(DIRECTORY));
+        let is_from_server = issued_by == Some(&options.directory);
+        let is_leftover = !is_from_server && issued_by.is_some_and(|directory| directory == STAGING);
         let own = certificate.as_ref().filter(|_| is_from_server).and_then(|it| it.key.cert.first());
         let id = own.and_then(|own| CertificateIdentifier::try_from(own).ok());
-        Managed { owner, certificate, id }
+        Managed { owner, certificate, id, is_leftover }
     }
 
     /// Returns the name of the secret with a certificate that the server has already issued for the same hosts, for
@@ -567,7 +574,8 @@ mod tests {
         };
         let id = CertificateIdentifier { authority_key_identifier: "authority".into(), serial: "1".into() };
         let certificate = Some(renewal::tests::certificate(90));
-        let mut managed = Managed { owner: Owner::Ingress(Arc::new(ingress)), certificate, id: Some(id) };
+        let mut managed =
+            Managed { owner: Owner::Ingress(Arc::new(ingress)), certificate, id: Some(id), is_leftover: false };
         let is_shared = |managed: &Managed, host: &str, at| {
             managed.is_shared_with(&BTreeSet::from([host.to_owned()]), &Suggestions::default(), at)
         };
@@ -575,6 +583,9 @@ mod tests {
         assert!(!is_shared(&managed, "a.example", day(61)));
         managed.id = None;
         assert!(!is_shared(&managed, "a.example", day(1)), "it is from another server");
+        assert!(!managed.is_due(&Suggestions::default(), day(1)));
+        managed.is_leftover = true;
+        assert!(managed.is_due(&Suggestions::default(), day(1)), "one from the staging server is replaced at once");
     }
 
     #[test]

@@ -484,8 +484,10 @@ fn tls(spec: &mut v1::IngressSpec) -> Result<(), Invalid> {
         return invalid("spec.tls.proxy_protocol", "is only allowed together with passthrough");
     }
     if tls.auto_issue {
-        if let Some(i) = spec.rules.iter().position(|rule| rule.host.is_empty()) {
-            let why = "is missing: an ACME server issues certificates only for host names";
+        if let Some(i) = spec.rules.iter().position(|rule| rule.host.is_empty() || rule.host.parse::<IpAddr>().is_ok())
+        {
+            let what = if spec.rules[i].host.is_empty() { "is missing" } else { "is an IP address" };
+            let why = format!("{what}: certificates are issued automatically only for host names");
             return invalid(format!("spec.rules[{i}].host"), why);
         }
         email("spec.tls.email", &tls.email)?;
