@@ -142,7 +142,8 @@ fn exactly_the_documented_metrics_are_exported() {
 }
 
 /// Metrics that this test does not trigger; other tests do.
-const UNTRIGGERED: [&str; 14] = [
+const UNTRIGGERED: [&str; 15] = [
+    "warren_ingress_retries_total",
     "warren_workload_overflows_total",
     "warren_ingress_spans_lost_total",
     "warren_network_repairs_total",

@@ -376,6 +376,9 @@ fn an_ingress_applies_all_its_settings() {
     assert!(test("http://a.example/old").contains("status 410"));
     assert!(test("http://a.example/copied").contains("web:8000 (100% of the requests)"));
     assert!(test("https://b.example/").contains("passed through"));
+    until("the retry is counted", || {
+        (world.agent_metrics().sum("warren_ingress_retries_total", &["backend=\"web\""]) >= 1.0).then_some(())
+    });
     until("the mirror has answered", || {
         let answered = ["backend=\"web\"", "result=\"200\""];
         (world.agent_metrics().sum("warren_ingress_mirrored_requests_total", &answered) >= 1.0).then_some(())

@@ -90,6 +90,8 @@ pub(crate) struct Outcome<'a> {
     pub(crate) took: Duration,
     /// Time from forwarding the request to the beginning of the container's response.
     pub(crate) upstream: Option<Duration>,
+    /// Number of attempts after the first.
+    pub(crate) retries: u32,
     pub(crate) service: &'a str,
     /// Name of the container to which the request was last sent.
     pub(crate) container: &'a str,
@@ -120,6 +122,7 @@ struct RequestLine<'a> {
     duration_ms: f64,
     #[serde(skip_serializing_if = "Option::is_none")]
     upstream_ms: Option<f64>,
+    retries: u32,
     service: &'a str,
     container: &'a str,
     #[serde(skip_serializing_if = "str::is_empty")]
@@ -163,6 +166,7 @@ impl Entry {
             bytes = outcome.bytes,
             ms = milliseconds(outcome.took),
             upstream_ms = outcome.upstream.map(milliseconds),
+            retries = outcome.retries,
             service = outcome.service,
             container = outcome.container,
             trace_id = self.trace_id,
@@ -183,6 +187,7 @@ impl Entry {
             bytes: outcome.bytes,
             duration_ms: milliseconds(outcome.took),
             upstream_ms: outcome.upstream.map(milliseconds),
+            retries: outcome.retries,
             service: outcome.service,
             container: outcome.container,
             trace_id: &self.trace_id,
@@ -215,6 +220,7 @@ mod tests {
             bytes: 9,
             took: Duration::from_micros(2500),
             upstream: Some(Duration::from_micros(1500)),
+            retries: 1,
             service: "web",
             container: "web-1",
         };
@@ -233,6 +239,7 @@ mod tests {
             "bytes": 9,
             "duration_ms": 2.5,
             "upstream_ms": 1.5,
+            "retries": 1,
             "service": "web",
             "container": "web-1",
             "trace_id": "0af7651916cd43dd8448eb211c80319c",

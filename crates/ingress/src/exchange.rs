@@ -44,6 +44,8 @@ pub(crate) struct Exchange {
     pub(crate) container: Option<Arc<Endpoint>>,
     /// Time from forwarding the request to the beginning of the container's response.
     pub(crate) upstream: Option<Duration>,
+    /// How often the request was sent to a container, or could not be.
+    pub(crate) attempts: u32,
     pub(crate) status: StatusCode,
     /// Number of bytes of the response's body that were sent.
     bytes: usize,
@@ -67,6 +69,7 @@ impl Exchange {
             service: None,
             container: None,
             upstream: None,
+            attempts: 0,
             status: GIVEN_UP,
             bytes: 0,
             stream: None,
@@ -92,13 +95,15 @@ impl Drop for Exchange {
         let took = self.began.elapsed();
         let (host, first) = self.route.as_ref().map_or(("", ""), |route| (&route.host, &route.service));
         let service = self.service.as_deref().unwrap_or(first);
-        self.in_progress.metrics().answered(host, service, self.status, took, self.upstream);
+        let retries = self.attempts.saturating_sub(1);
+        self.in_progress.metrics().answered(host, service, self.status, took, self.upstream, retries);
         let outcome = Outcome {
             client: self.client.address.to_canonical(),
             status: self.status,
             bytes: self.bytes,
             took,
             upstream: self.upstream,
+            retries,
             service,
             container: self.container.as_ref().map_or("", |container| container.name()),
         };

@@ -454,6 +454,7 @@ impl Proxy {
             exchange.service = (target.service != route.service).then(|| target.service.clone());
             exchange.container = exchange.is_recorded().then(|| Arc::clone(endpoint));
             exchange.load = Some(load);
+            exchange.attempts += 1;
             let began = Instant::now();
             progress.restart(began);
             let sent = if is_h2 {

@@ -33,18 +33,26 @@ struct Counts {
     upstream: Histogram,
     /// By status code.
     responses: BTreeMap<u16, u64>,
+    retries: u64,
     /// Number of requests at the last check for unused counts.
     checked: u64,
 }
 
 impl Default for Counts {
     fn default() -> Self {
-        Self { durations: Histogram::EMPTY, upstream: Histogram::EMPTY, responses: BTreeMap::new(), checked: 0 }
+        Self {
+            durations: Histogram::EMPTY,
+            upstream: Histogram::EMPTY,
+            responses: BTreeMap::new(),
+            retries: 0,
+            checked: 0,
+        }
     }
 }
 
 impl Counts {
-    fn add(&mut self, status: StatusCode, took: Duration, upstream: Option<Duration>) {
+    fn add(&mut self, status: StatusCode, took: Duration, upstream: Option<Duration>, retries: u32) {
+        self.retries += u64::from(retries);
         let nanoseconds = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.durations.observe(nanoseconds(took));
         if let Some(upstream) = upstream {
@@ -82,13 +90,14 @@ impl Metrics {
         status: StatusCode,
         took: Duration,
         upstream: Option<Duration>,
+        retries: u32,
     ) {
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = counts.get_mut(host).and_then(|services| services.get_mut(service)) {
-            known.add(status, took, upstream);
+            known.add(status, took, upstream, retries);
         } else {
             let services = counts.entry(host.to_owned()).or_default();
-            services.entry(service.to_owned()).or_default().add(status, took, upstream);
+            services.entry(service.to_owned()).or_default().add(status, took, upstream, retries);
         }
     }
 
@@ -131,6 +140,7 @@ impl Metrics {
             let count = Measurement::Counter(counts.durations.count() as f64);
             [
                 Series::new("warren_ingress_requests_total", &labels, count),
+                Series::new("warren_ingress_retries_total", &labels, Measurement::Counter(counts.retries as f64)),
                 Series::new(
                     "warren_ingress_request_duration_seconds",
                     &labels,
@@ -286,7 +296,7 @@ mod tests {
     fn counts_of_removed_rules_expire() {
         let (metrics, start) = (Metrics::default(), Instant::now());
         for host in ["stays.example", "removed.example"] {
-            metrics.answered(host, "web", StatusCode::OK, Duration::ZERO, None);
+            metrics.answered(host, "web", StatusCode::OK, Duration::ZERO, None, 0);
         }
         let hosts_after = |periods: u32| {
             metrics.retain_at(start + KEPT * periods, || [("stays.example", "web")].into());

@@ -170,6 +170,7 @@ mod tests {
                 bytes: 0,
                 took: Duration::ZERO,
                 upstream: None,
+                retries: 0,
                 service: "web",
                 container: "web-1",
             };

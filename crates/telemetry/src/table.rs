@@ -179,6 +179,7 @@ metrics! {
     // Ingress
     warren_ingress_requests_total Counter Agent "{request}" ["node" "host" "backend"] &[]; "Requests through the node's ingress, by host and service (backend)"
     warren_ingress_responses_total Counter Agent "{response}" ["node" "host" "backend" "code"] &[]; "Responses of the node's ingress, by status code; 499 if the client disconnected before the response"
+    warren_ingress_retries_total Counter Agent "{retry}" ["node" "host" "backend"] &[]; "Attempts to send a request after its first: because a container could not be reached, closed the connection, or gave a response that the ingress is set to retry"
     warren_ingress_request_duration_seconds Histogram Agent "s" ["node" "host" "backend"] KERNEL_FAST; "Time from the headers of a request to the end of its response"
     warren_ingress_upstream_duration_seconds Histogram Agent "s" ["node" "host" "backend"] KERNEL_FAST; "Time from forwarding a request to the beginning of the container's response, including the time to send the request's body"
     warren_ingress_mirrored_requests_total Counter Agent "{request}" ["node" "backend" "result"] &[]; "Copies of requests for mirrors (backend), by result: the status code of the response, or failed (no response), incomplete (the request's body was not received completely), too_large or too_many"
