@@ -2,6 +2,7 @@
 
 mod hosts;
 mod pause;
+mod settings;
 mod test;
 mod update;
 
@@ -101,7 +102,7 @@ pub(crate) enum Command {
         #[arg(add = complete::ingresses())]
         ingress: String,
     },
-    /// Show which rule a URL matches, and where its requests go.
+    /// Show which rule a URL matches, and where its requests go; exits 3 if none does.
     Test {
         /// URL, like www.example.com/shop
         url: String,
@@ -111,6 +112,8 @@ pub(crate) enum Command {
         /// Header of the request, like x-canary:1; may be repeated.
         #[arg(long, value_name = "NAME:VALUE", value_parser = test::header)]
         header: Vec<(http::HeaderName, http::HeaderValue)>,
+        #[command(flatten)]
+        format: FormatArguments,
     },
     /// Remove ingresses.
     Rm {
@@ -278,23 +281,25 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                     format!("secret {}{issued}{http}{clients}", tls.secret_name)
                 },
             );
-            output::fields(&[
-                ("id", ingress.id),
-                ("name", spec.name.clone()),
-                ("rules", rules(&spec).join(", ")),
-                ("tls", tls),
+            let mut fields =
+                vec![("id", ingress.id), ("name", spec.name.clone()), ("rules", rules(&spec).join(", ")), ("tls", tls)];
+            fields.extend(settings::describe(&spec));
+            fields.extend([
                 ("problems", problems),
                 ("labels", output::pairs(&spec.labels)),
                 ("created", output::ago(ingress.created_at.as_ref())),
                 ("updated", output::ago(ingress.updated_at.as_ref())),
             ]);
+            output::fields(&fields);
             say!("");
             return hosts::show(client, &spec, ingress.certificate_not_after.as_ref()).await;
         }
         Command::Update(arguments) => return update::run(arguments, client).await,
         Command::Pause { ingress, longest } => return pause::pause(client, ingress, longest).await,
         Command::Resume { ingress } => return pause::resume(client, ingress).await,
-        Command::Test { url, method, header } => return test::run(client, &url, method, header).await,
+        Command::Test { url, method, header, format } => {
+            return test::run(client, &url, method, header, format.format).await;
+        }
         Command::Rm { ingresses } => {
             let mut outcome = Ok(());
             for ingress in ingresses {

@@ -1,20 +1,21 @@
 //! `warren ingress test`: which rule a URL matches, and where its requests go.
 
-use std::{collections::HashMap, time::Duration};
+use std::collections::HashMap;
 
 use http::{
     HeaderName, HeaderValue, Method, Request, Uri,
     header::{HOST, ORIGIN},
 };
+use serde_json::{Map, Value};
 use warren_proto::v1;
 use warren_routing::{Match, Router};
 
-use super::{rule_name, target};
+use super::{rule_name, settings, target};
 use crate::{
     client::ClientArguments,
     error::Error,
     objects::{ingress, service},
-    output,
+    output::{self, Format},
 };
 
 /// The parts of a URL.
@@ -101,52 +102,12 @@ fn outranked(ingresses: &[v1::Ingress], chosen: Rule<'_>, host: &str, request: &
     others.filter_map(describe).collect()
 }
 
-/// Describes the limits of an ingress that are set.
-fn limits(spec: &v1::IngressSpec) -> Vec<(&'static str, String)> {
-    let mut limits = Vec::new();
-    if !spec.allowed_clients.is_empty() || !spec.denied_clients.is_empty() {
-        let allowed = if spec.allowed_clients.is_empty() { "all".to_owned() } else { spec.allowed_clients.join(", ") };
-        let except = if spec.denied_clients.is_empty() { "" } else { " except " };
-        limits.push(("clients", format!("{allowed}{except}{}", spec.denied_clients.join(", "))));
-    }
-    if spec.max_concurrent_requests > 0 {
-        limits.push(("concurrent requests", format!("{} per container and node", spec.max_concurrent_requests)));
-    }
-    if let Some(limit) = &spec.rate_limit {
-        let per = match &limit.key {
-            Some(key) if !key.header.is_empty() => format!("header {}", key.header),
-            Some(key) if !key.cookie.is_empty() => format!("cookie {}", key.cookie),
-            Some(key) if key.path => "path".to_owned(),
-            _ => "client".to_owned(),
-        };
-        limits.push(("rate limit", format!("{}/s per {per} and node", limit.requests_per_second)));
-    }
-    if let Some(tls) = spec.tls.as_ref().filter(|tls| !tls.client_ca_secret.is_empty()) {
-        limits.push(("client certificate", format!("from the CA in secret {}", tls.client_ca_secret)));
-    }
-    if !spec.basic_auth_secret.is_empty() {
-        limits.push(("basic auth", format!("users in secret {}", spec.basic_auth_secret)));
-    }
-    if let Some(auth) = &spec.forward_auth {
-        limits.push(("forward auth", format!("{}:{}{}", auth.service_name, auth.port, auth.path)));
-    }
-    if let Some(retry) = &spec.retry {
-        let codes: Vec<_> = retry.codes.iter().map(ToString::to_string).collect();
-        limits.push(("retries", format!("up to {} after status {}", retry.attempts, codes.join(", "))));
-    }
-    for (name, timeout) in [("request timeout", spec.request_timeout), ("response timeout", spec.response_timeout)] {
-        if let Some(timeout) = timeout.and_then(|timeout| Duration::try_from(timeout).ok()) {
-            limits.push((name, format!("{timeout:?}")));
-        }
-    }
-    limits
-}
-
 pub(super) async fn run(
     client: &ClientArguments,
     url: &str,
     method: Method,
     headers: Vec<(HeaderName, HeaderValue)>,
+    format: Format,
 ) -> Result<(), Error> {
     let url = parse(url)?;
     if matches!(method, Method::CONNECT | Method::TRACE) {
@@ -163,17 +124,14 @@ pub(super) async fn run(
     // Older ingresses take precedence.
     ingresses.sort_by_key(|ingress| ingress.created_at.as_ref().map(|at| (at.seconds, at.nanos)));
     let Some((ingress, host, path)) = find(&ingresses, &url, &request) else {
-        return Err(Error::Usage(format!(
-            "no ingress has a rule for {}{requested}: requests get status 404",
-            url.host
-        )));
+        return Err(Error::NoRule(format!("{}{requested}", url.host)));
     };
     let spec = ingress.spec.clone().unwrap_or_default();
     let redirects = spec.tls.as_ref().is_some_and(|tls| !tls.allow_http) && !url.is_https;
     let mut fields = vec![("ingress", spec.name.clone()), ("rule", rule_name(host, path))];
     if !url.is_https || !spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
         let others = outranked(&ingresses, (ingress, host, path), &url.host, &request);
-        fields.extend(others.into_iter().map(|other| ("also matches", other)));
+        fields.extend(others.into_iter().map(|other| (ALSO_MATCHES, other)));
     }
     if redirects {
         fields.push(("https", "HTTP requests are redirected to HTTPS first".to_owned()));
@@ -192,7 +150,7 @@ pub(super) async fn run(
     } else {
         fields.push(("path at target", warren_routing::replace(requested, &path.path, &path.replace_path)));
     }
-    fields.extend(limits(&spec));
+    fields.extend(settings::describe(&spec));
     if let Some(cors) = &spec.cors {
         let origin = request.headers().get(ORIGIN).and_then(|origin| origin.to_str().ok());
         let includes =
@@ -216,8 +174,22 @@ pub(super) async fn run(
         fields.push(("ready containers", ready.join(", ")));
     }
     fields.push(("problems", output::joined(&ingress.problems, "; ")));
-    output::fields(&fields);
+    if !output::to_program(format, &document(&fields))? {
+        output::fields(&fields);
+    }
     Ok(())
+}
+
+/// The only field that can occur several times.
+const ALSO_MATCHES: &str = "also matches";
+
+/// Converts fields to an object with keys in camel case.
+fn document(fields: &[(&str, String)]) -> Map<String, Value> {
+    let key = |name: &str| warren_manifest::camel_case(&name.replace(' ', "_"));
+    let mut document: Map<_, _> = fields.iter().map(|(name, value)| (key(name), value.as_str().into())).collect();
+    let others = fields.iter().filter(|(name, _)| *name == ALSO_MATCHES).map(|(_, rule)| rule.as_str());
+    document.insert(key(ALSO_MATCHES), others.collect());
+    document
 }
 
 #[cfg(test)]
@@ -250,29 +222,6 @@ mod tests {
             let found = find(&ingresses, &url, &request).and_then(|(ingress, ..)| Some(&ingress.spec.as_ref()?.name));
             assert_eq!(found.map(String::as_str), expected, "{text}");
         }
-    }
-
-    #[test]
-    fn limits_are_described() {
-        let spec = v1::IngressSpec {
-            denied_clients: vec!["192.0.2.0/24".to_owned(), "::1".to_owned()],
-            max_concurrent_requests: 50,
-            rate_limit: Some(v1::RateLimit { requests_per_second: 5, burst: 0, key: None }),
-            basic_auth_secret: "users".to_owned(),
-            retry: Some(v1::Retry { codes: vec![502, 503], attempts: 2, backoff: None }),
-            response_timeout: Some(Duration::from_millis(1500).into()),
-            ..Default::default()
-        };
-        let expected = [
-            ("clients", "all except 192.0.2.0/24, ::1"),
-            ("concurrent requests", "50 per container and node"),
-            ("rate limit", "5/s per client and node"),
-            ("basic auth", "users in secret users"),
-            ("retries", "up to 2 after status 502, 503"),
-            ("response timeout", "1.5s"),
-        ];
-        assert_eq!(limits(&spec), expected.map(|(name, text)| (name, text.to_owned())));
-        assert!(limits(&v1::IngressSpec::default()).is_empty());
     }
 
     #[test]
