@@ -201,7 +201,8 @@ pub struct NodeArguments {
     /// DNS queries per second that a container may send; the burst is twice that.
     #[arg(long, env = "WARREN_DNS_RATE", default_value = "1000")]
     pub dns_rate: NonZeroU32,
-    /// Do not serve ingresses on this node. Its containers still get requests from the ingresses of other nodes.
+    /// Do not serve ingresses on this node, and label it agent/ingress=off. Its containers still get requests from the
+    /// ingresses of other nodes.
     #[arg(long, env = "WARREN_NO_INGRESS")]
     pub no_ingress: bool,
     /// Address on which the ingress serves HTTP, if there are any ingresses. The default is all IPv4 and IPv6
@@ -318,6 +319,8 @@ impl AgentArguments {
         let node = &self.node;
         // Only containers' DNS queries are timed: the host's own would bear the overhead for nothing.
         let probes = node.probes.options(node.cgroup_parent.clone(), true);
+        let (name, value) = warren_spec::NO_INGRESS_LABEL;
+        let no_ingress = node.no_ingress.then(|| (name.to_owned(), value.to_owned()));
         agent::Options {
             data_dir: self.data_dir.clone(),
             socket: self.socket.clone(),
@@ -325,7 +328,7 @@ impl AgentArguments {
                 Some(name) => Hostname::fixed(name.clone()),
                 None => Hostname::of_node(&self.data_dir),
             },
-            labels: self.labels.iter().cloned().collect(),
+            labels: self.labels.iter().cloned().chain(no_ingress).collect(),
             metrics_addr: self.metrics_addr,
             containerd_socket: node.containerd_socket.clone(),
             containerd_namespace: node.containerd_namespace.clone(),

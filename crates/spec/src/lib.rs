@@ -31,6 +31,9 @@ pub use sysctl::{SafeSysctl, sysctl};
 pub use ulimit::{ULIMITS, ulimit};
 pub use user::{InvalidUser, MAX_ID, Principal, User};
 
+/// Name and value of the label that an agent gives its node if it serves no ingresses.
+pub const NO_INGRESS_LABEL: (&str, &str) = ("ingress", "off");
+
 /// Maximum size of one argument or environment variable (`NAME=VALUE`) of a process, in bytes without the trailing NUL
 /// (MAX_ARG_STRLEN in the kernel's binfmts.h).
 pub const MAX_STRING: usize = (128 << 10) - 1;

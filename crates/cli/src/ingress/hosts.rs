@@ -31,7 +31,14 @@ fn targets(addresses: &BTreeSet<IpAddr>, nodes: &[v1::Node]) -> String {
     let target = |address: &IpAddr| {
         let mut known = nodes.iter().filter_map(|node| node.description.as_ref());
         let node = known.find(|node| node.address.parse::<IpAddr>() == Ok(*address));
-        node.map_or_else(|| format!("{address} (not a node)"), |node| node.hostname.clone())
+        let (label, off) = warren_spec::NO_INGRESS_LABEL;
+        match node {
+            Some(node) if node.labels.get(label).is_some_and(|value| value == off) => {
+                format!("{} (serves no ingresses)", node.hostname)
+            }
+            Some(node) => node.hostname.clone(),
+            None => format!("{address} (not a node)"),
+        }
     };
     if addresses.is_empty() {
         return "nothing".to_owned();
@@ -104,13 +111,15 @@ mod tests {
             let description = Some(v1::NodeDescription { hostname, address, ..Default::default() });
             v1::Node { description, ..Default::default() }
         };
-        let nodes = [node("local", ""), node("a", "192.0.2.1"), node("b", "2001:db8::2")];
+        let mut nodes = [node("local", ""), node("a", "192.0.2.1"), node("b", "2001:db8::2"), node("c", "192.0.2.3")];
+        nodes[3].description.get_or_insert_default().labels.insert("ingress".to_owned(), "off".to_owned());
         let shown = |addresses: &[&str]| {
             let addresses = addresses.iter().map(|address| address.parse::<IpAddr>().expect("an address"));
             targets(&addresses.collect::<BTreeSet<_>>(), &nodes)
         };
         assert_eq!(shown(&["2001:db8:0::2", "192.0.2.1"]), "a, b");
         assert_eq!(shown(&["198.51.100.7"]), "198.51.100.7 (not a node)");
+        assert_eq!(shown(&["192.0.2.3"]), "c (serves no ingresses)");
         assert_eq!(shown(&[]), "nothing");
     }
 
