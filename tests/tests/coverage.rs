@@ -81,6 +81,9 @@ fn exactly_the_documented_metrics_are_exported() {
         let answer = run("curl", &[&https[..], &["--output", "/dev/null", "https://b.example/"]].concat());
         (answer.code == 0 && answer.stdout != "503").then_some(())
     });
+    let tcp = ["ingress", "create", "tcp", "--tcp-port", "81", "--service", "http", "--port", "80"];
+    let _ = world.warren(&tcp).succeeded();
+    until("the TCP port is open", || (run("curl", &["--silent", "http://127.0.0.1:81/"]).code == 0).then_some(()));
     // Queries to the node's resolver: a service's name, and an external name, without an upstream server.
     for name in ["dns", "elsewhere.example"] {
         let _ = run("dig", &["@169.254.1.1", "+tries=1", "+timeout=5", name]);

@@ -236,6 +236,21 @@ fn a_node_reports_why_its_ingress_fails() {
     until("the condition is gone", || {
         (!world.warren(&["cluster", "health"]).stdout.contains("ingress_failed")).then_some(())
     });
+
+    // Ports of TCP ingresses.
+    let create =
+        |name, port| world.warren(&["ingress", "create", name, "--tcp-port", port, "--service", "web", "--port", "80"]);
+    let _ = create("raw", "443").succeeded();
+    said("port 443 serves HTTP or HTTPS");
+    let taken = std::net::TcpListener::bind("0.0.0.0:25").expect("the port is free");
+    let _ = world.warren(&["ingress", "update", "raw", "--tcp-port", "25"]).succeeded();
+    said("cannot listen on [::]:25");
+    drop(taken);
+    until("it is forwarded", || (curl(&["http://127.0.0.1:25/"]).stdout == "web\n").then_some(()));
+    let refused = create("second", "25").failed(2);
+    assert!(refused.contains("--tcp-port: 25 is already used by ingress \"raw\""), "{refused}");
+    let _ = world.warren(&["ingress", "rm", "raw"]).succeeded();
+    until("the port is free", || std::net::TcpListener::bind("0.0.0.0:25").ok());
 }
 
 /// An ACME server that resolves all hosts to this machine.

@@ -119,6 +119,7 @@ fn connections_outlive_the_agent_and_upgrades() {
         ("Service", "web", upstream()),
         ("Ingress", "site", json!({"rules": [{"host": "a.example", "paths": paths}], "tls": tls})),
         ("Ingress", "all", json!({"rules": [{"paths": paths}]})),
+        ("Ingress", "tcp", json!({"tcp": {"port": 81, "backends": [{"service": "web", "port": 8000}]}})),
     ];
     apply(&world, &objects);
     let has_begun = |count: usize| {
@@ -128,7 +129,7 @@ fn connections_outlive_the_agent_and_upgrades() {
     until("it answers", || has_begun(0));
 
     // Two downloads over HTTP/1.1 and HTTP/2 that last for the whole test, a WebSocket, and requests on kept and new
-    // connections.
+    // connections, also to a TCP ingress.
     let downloads = ["http", "https"].map(|scheme| {
         let (trusted, url) = (trusted.clone(), format!("{scheme}://a.example/download"));
         thread::spawn(move || curl(&["--max-time", "150", "--cacert", &trusted, &url]))
@@ -137,6 +138,8 @@ fn connections_outlive_the_agent_and_upgrades() {
     let mut socket = WebSocket::open();
     let target = Target::Address(SocketAddr::from(([127, 0, 0, 1], 80)));
     let [kept, new] = [true, false].map(|keep| Requests::start(&target, keep, 1, PAUSE));
+    until("the TCP port is open", || TcpStream::connect("127.0.0.1:81").ok());
+    let tcp = Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], 81))), false, 1, PAUSE);
     wait_for_answers(&kept);
 
     let process = world.ingress_processes();
@@ -163,7 +166,7 @@ fn connections_outlive_the_agent_and_upgrades() {
     start_agent(&mut world);
     assert_eq!(world.ingress_processes().len(), 2, "the old one still serves its connections");
     socket.echo("the ingress has been replaced");
-    for requests in [&kept, &new] {
+    for requests in [&kept, &new, &tcp] {
         wait_for_answers(requests);
     }
     assert!(!downloads.iter().any(JoinHandle::is_finished), "they last until now");
@@ -174,7 +177,7 @@ fn connections_outlive_the_agent_and_upgrades() {
         assert_eq!(lines.pop(), Some("end"));
         assert!(lines.iter().enumerate().all(|(i, line)| *line == i.to_string()), "a part is missing: {text}");
     }
-    for requests in [kept, new] {
+    for requests in [kept, new, tcp] {
         let outcome = requests.stop();
         assert!(outcome.failed.is_empty(), "{outcome:?}");
     }

@@ -205,8 +205,8 @@ pub struct NodeArguments {
     /// ingresses of other nodes.
     #[arg(long, env = "WARREN_NO_INGRESS")]
     pub no_ingress: bool,
-    /// Address on which the ingress serves HTTP, if there are any ingresses. The default is all IPv4 and IPv6
-    /// addresses.
+    /// Address on which the ingress serves HTTP, if there are any ingresses. TCP ingresses use the same IP address. The
+    /// default is all IPv4 and IPv6 addresses.
     #[arg(long, env = "WARREN_INGRESS_HTTP_ADDR", default_value = "[::]:80")]
     pub ingress_http_addr: SocketAddr,
     /// Address on which the ingress serves HTTPS.

@@ -19,7 +19,7 @@ use tokio::{
     sync::Notify,
 };
 use tokio_util::sync::CancellationToken;
-use warren_ingress::control::call;
+use warren_ingress::control::{call, hand_over};
 use warren_proto::v1::{self, IngressControl, IngressReport, SecretKind};
 use warren_telemetry::{Measurement, Relay, Series, Source, build};
 
@@ -243,6 +243,8 @@ impl Ingress {
         if let Some(relay) = relay.filter(|_| !report.spans.is_empty()) {
             relay.export(&report.spans);
         }
+        // Before other processes close theirs.
+        let closed_ports = self.open_ports(&report.missing_ports).await;
         self.drain_others().await;
         let mut known = self.known();
         known.series = report.series.into_iter().filter_map(Series::from_proto).collect();
@@ -250,13 +252,32 @@ impl Ingress {
         if is_new {
             known.problems = report.problems;
         }
-        let problems: Vec<_> = known.problems.iter().cloned().chain(self.hidden(tables)).collect();
+        let problems: Vec<_> = known.problems.iter().cloned().chain(closed_ports).chain(self.hidden(tables)).collect();
         if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
+    }
+
+    /// Opens ports of TCP ingresses, and hands them to the process. Returns why some stay closed.
+    async fn open_ports(&self, ports: &[u32]) -> Vec<String> {
+        let Options { http, https, .. } = self.options;
+        let open = async |port: u16| {
+            // The kernel would share its connections between both sockets.
+            if [http.port(), https.port()].contains(&port) {
+                return Err(format!("port {port} serves HTTP or HTTPS: choose another one"));
+            }
+            let listener = socket(SocketAddr::new(http.ip(), port))?.into();
+            hand_over(&self.control(), listener).await.map_err(|error| format!("port {port}: {error}"))
+        };
+        let mut problems = Vec::new();
+        for port in ports.iter().filter_map(|port| u16::try_from(*port).ok()) {
+            problems.extend(open(port).await.err().map(|why| format!("TCP ingress: {why}")));
+        }
+        problems
     }
 
     /// Describes a service that publishes a port of the ingress: only one of them gets its connections.
     fn hidden(&self, tables: &Tables) -> Option<String> {
-        let own = [self.options.http.port(), self.options.https.port()].map(u32::from);
+        let tcp = tables.ingresses.values().filter_map(|ingress| Some(ingress.spec.as_ref()?.tcp.as_ref()?.port));
+        let own: Vec<_> = tcp.chain([self.options.http.port(), self.options.https.port()].map(u32::from)).collect();
         let published = tables.services.values().flat_map(|service| {
             service.ports.iter().filter(|port| port.protocol() != v1::Protocol::Udp).map(move |port| (service, port))
         });
@@ -276,6 +297,7 @@ impl Ingress {
         let specs = || ingresses.iter().filter_map(|ingress| ingress.spec.as_ref());
         let paths = || specs().flat_map(|spec| &spec.rules).flat_map(|rule| &rule.paths);
         let backends = paths().flat_map(|path| path.backend.iter().chain(&path.backends));
+        let backends = backends.chain(specs().flat_map(|spec| &spec.tcp).flat_map(|tcp| &tcp.backends));
         let backends = backends.map(|backend| backend.service_name.as_str());
         let mirrors = paths().filter_map(|path| Some(path.mirror.as_ref()?.service_name.as_str()));
         let auth = specs().filter_map(|spec| Some(spec.forward_auth.as_ref()?.service_name.as_str()));

@@ -167,7 +167,7 @@ impl Default for Schema {
 }
 
 /// Newest schema of states and transactions.
-pub const SCHEMA: u32 = 15;
+pub const SCHEMA: u32 = 16;
 /// First schema in which a secret can be an environment variable, and the first whose managers all support named owners
 /// of a secret's file and `no_new_privileges`.
 const SECRET_OPTIONS: u32 = 7;
@@ -192,6 +192,8 @@ pub(crate) const INGRESS_CONDITIONS: u32 = 13;
 pub(crate) const INGRESS_PAUSES: u32 = 14;
 /// First schema in which ingresses prefer their node's containers, use HTTP/2 to containers, and limit rates by a key.
 const INGRESS_LOCALITY: u32 = 15;
+/// First schema in which ingresses forward TCP ports.
+const INGRESS_TCP: u32 = 16;
 /// First schema in which a change of an ingress restarts the request for its certificate only if it concerns the hosts
 /// or TLS.
 const KEPT_CERTIFICATIONS: u32 = 14;

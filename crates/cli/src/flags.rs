@@ -5,7 +5,7 @@ use tonic::{Code, Status};
 use crate::error::Error;
 
 /// The beginnings of fields' names, with their options; a longer one precedes a shorter one.
-const OPTIONS: [(&str, &str); 68] = [
+const OPTIONS: [(&str, &str); 71] = [
     ("spec.name", "NAME"),
     ("spec.labels", "--label"),
     ("spec.replicated", "--replicas"),
@@ -58,6 +58,9 @@ const OPTIONS: [(&str, &str); 68] = [
     ("spec.rules[0].paths[0].path", "--path"),
     ("spec.rules[0].paths[0].backend.service_name", "--service"),
     ("spec.rules[0].paths[0].backend.port", "--port"),
+    ("spec.tcp.port", "--tcp-port"),
+    ("spec.tcp.backends[0].service_name", "--service"),
+    ("spec.tcp.backends[0].port", "--port"),
     ("spec.tls.secret_name", "--tls-secret"),
     ("spec.tls.auto_issue", "--auto-issue"),
     ("spec.tls.allow_http", "--allow-http"),

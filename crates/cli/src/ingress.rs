@@ -26,7 +26,8 @@ const EXAMPLES: &str = "\
 Examples:
   warren ingress create web --host www.example.com --service web --port 80 --auto-issue
   warren ingress create api --host api.example.com --path /v1 --service api --port 8000 --certificate example
-  warren ingress create internal --service dashboard --port 3000";
+  warren ingress create internal --service dashboard --port 3000
+  warren ingress create db --tcp-port 5432 --service postgres --port 5432";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -67,6 +68,13 @@ pub(crate) enum Command {
         /// Serve HTTP too, instead of redirecting it to HTTPS.
         #[arg(long)]
         allow_http: bool,
+        /// Forward the TCP connections to this port of the nodes, instead of HTTP requests.
+        #[arg(
+            long,
+            value_name = "PORT",
+            conflicts_with_all = ["host", "path", "exact", "certificate", "tls_secret", "auto_issue", "allow_http"]
+        )]
+        tcp_port: Option<u32>,
         /// Label, as NAME=VALUE; may be repeated.
         #[arg(long, value_parser = parse::pair)]
         label: Vec<(String, String)>,
@@ -170,22 +178,27 @@ fn target(host: &str, path: &v1::IngressPath) -> String {
             let scheme = if to.scheme.is_empty() { String::new() } else { format!("{}://", to.scheme) };
             format!("redirect to {scheme}{}", if to.host.is_empty() { host } else { &to.host })
         }
-        (None, None) => {
-            let share = |to: &v1::IngressBackend| {
-                format!("{}:{} (weight {})", to.service_name, to.port, to.weight.unwrap_or(1))
-            };
-            path.backends.iter().map(share).collect::<Vec<_>>().join(" + ")
-        }
+        (None, None) => shares(&path.backends),
     }
 }
 
-/// Formats the rules and where their requests go: `www.example.com/api -> api:8000`.
+/// Formats services that share requests or connections.
+fn shares(backends: &[v1::IngressBackend]) -> String {
+    let share = |to: &v1::IngressBackend| match backends {
+        [_] => format!("{}:{}", to.service_name, to.port),
+        _ => format!("{}:{} (weight {})", to.service_name, to.port, to.weight.unwrap_or(1)),
+    };
+    backends.iter().map(share).collect::<Vec<_>>().join(" + ")
+}
+
+/// Formats the rules and where their requests go: `www.example.com/api -> api:8000`, or `5432/tcp -> db:5432`.
 fn rules(spec: &v1::IngressSpec) -> Vec<String> {
     let of_rule = |rule: &v1::IngressRule| {
         let path = |path: &v1::IngressPath| format!("{} -> {}", rule_name(&rule.host, path), target(&rule.host, path));
         rule.paths.iter().map(path).collect::<Vec<_>>()
     };
-    spec.rules.iter().flat_map(of_rule).collect()
+    let tcp = spec.tcp.as_ref().map(|tcp| format!("{}/tcp -> {}", tcp.port, shares(&tcp.backends)));
+    spec.rules.iter().flat_map(of_rule).chain(tcp).collect()
 }
 
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
@@ -203,12 +216,15 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             auto_issue,
             email,
             allow_http,
+            tcp_port,
             label,
         } => {
             let has_certificate = certificate.is_some();
             let tls_secret = secret_name(client, certificate, tls_secret).await?;
             let path_type = if exact { v1::PathType::Exact } else { v1::PathType::Prefix };
             let backend = Some(v1::IngressBackend { service_name: service, port, weight: None });
+            let backends = Vec::from_iter(backend.clone());
+            let tcp = tcp_port.map(|port| v1::IngressTcp { port, backends, ..Default::default() });
             let path = v1::IngressPath { path, path_type: path_type.into(), backend, ..Default::default() };
             let tls = (auto_issue || tls_secret.is_some()).then(|| v1::IngressTls {
                 secret_name: tls_secret.unwrap_or_default(),
@@ -223,7 +239,8 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             let spec = v1::IngressSpec {
                 name,
                 labels: label.into_iter().collect(),
-                rules: vec![v1::IngressRule { host, paths: vec![path] }],
+                rules: Vec::from_iter(tcp.is_none().then(|| v1::IngressRule { host, paths: vec![path] })),
+                tcp,
                 tls,
                 ..Default::default()
             };

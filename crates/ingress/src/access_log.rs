@@ -1,5 +1,5 @@
-//! The access log: a line for each request on standard error, as text or JSON. Connections whose TLS a container
-//! terminates have a line too.
+//! The access log: a line for each request on standard error, as text or JSON. Connections that are forwarded
+//! as they are have a line too.
 
 use std::{io::Write as _, net::IpAddr, time::Duration};
 
@@ -35,13 +35,14 @@ impl AccessLog {
         self.format != v1::AccessLog::Unspecified && rand::random::<f64>() < self.share
     }
 
-    /// Writes the line of a connection whose TLS a container terminates. `host` is that of the TLS handshake.
-    pub(crate) fn connection(self, client: IpAddr, host: &str, service: &str, container: &str) {
+    /// Writes the line of a connection that is forwarded as it is. `host` is that of the TLS handshake; `None` for TCP.
+    pub(crate) fn connection(self, client: IpAddr, host: Option<&str>, service: &str, container: &str) {
         if !self.has_next() {
             return;
         }
         if self.format == v1::AccessLog::Json {
-            write(&ConnectionLine { time: &now(), client, host, protocol: "TLS", service, container });
+            let (host, protocol) = host.map_or(("", "TCP"), |host| (host, "TLS"));
+            write(&ConnectionLine { time: &now(), client, host, protocol, service, container });
         } else {
             tracing::info!(%client, host, service, container, "connection passed through");
         }

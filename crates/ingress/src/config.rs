@@ -196,8 +196,10 @@ pub(crate) struct Route {
     pub(crate) needs_tls: bool,
     /// Whether its containers terminate TLS.
     pub(crate) is_passthrough: bool,
-    /// Whether these containers get a PROXY header.
+    /// Whether connections that are forwarded as they are begin with a PROXY header.
     pub(crate) sends_proxy_header: bool,
+    /// Whether connections from trusted proxies must begin with a PROXY header. Only for TCP ports.
+    pub(crate) expects_proxy_header: bool,
     /// ID of the CA certificates for clients of the host; `None` if it does not require client certificates.
     pub(crate) client_ca: Option<[u8; 32]>,
     pub(crate) redirect: Option<Redirect>,
@@ -287,6 +289,8 @@ impl Route {
 #[derive(Debug, Default)]
 pub(crate) struct Config {
     pub(crate) router: Router<Arc<Route>>,
+    /// Routes of TCP ingresses, by port.
+    pub(crate) tcp: BTreeMap<u16, Arc<Route>>,
     pub(crate) access_log: AccessLog,
     /// Share of new traces that are sampled; `None` if the agent exports no traces.
     pub(crate) trace_share: Option<f64>,
@@ -356,36 +360,45 @@ impl Config {
             config.policies.insert(spec.name.clone(), Arc::clone(&policy));
             config.has_pause |= policy.pause.is_some();
             let auth = spec.forward_auth.as_ref().map(|auth| Arc::new(config.forward_auth(auth, &services, before)));
-            for rule in &spec.rules {
-                let client_ca = config.client_cas.get(&rule.host).map(|ca| ca.id);
-                for path in &rule.paths {
-                    let target = |backend: &v1::IngressBackend| config.target(backend, &services, before);
-                    let backends = path.backend.iter().chain(&path.backends);
-                    let targets: Vec<_> = backends.filter(|backend| backend.weight != Some(0)).map(target).collect();
-                    let mirror = path.mirror.as_ref().map(|mirror| Arc::new(config.mirror(mirror, &services, before)));
-                    let tls = spec.tls.as_ref();
-                    let route = Arc::new(Route {
-                        host: if rule.host.is_empty() { "*".to_owned() } else { rule.host.clone() },
-                        service: targets.first().map(|target| target.service.clone()).unwrap_or_default(),
-                        needs_tls: tls.is_some_and(|tls| !tls.allow_http) || client_ca.is_some(),
-                        is_passthrough: tls.is_some_and(|tls| tls.passthrough),
-                        sends_proxy_header: tls.is_some_and(|tls| tls.proxy_protocol),
-                        client_ca,
-                        redirect: path.redirect.as_ref().map(Redirect::new),
-                        respond: path.respond.as_ref().map(FixedResponse::new),
-                        policy: Arc::clone(&policy),
-                        auth: auth.clone(),
-                        mirror,
-                        path: path.path.clone(),
-                        replace_path: path.replace_path.clone(),
-                        targets,
-                        next: AtomicU64::new(rand::random_range(0..1000)),
-                    });
-                    if tls.is_some() {
-                        config.tls_hosts.entry(rule.host.clone()).or_insert_with(|| Arc::clone(&route));
-                    }
-                    rules.push((Match::new(&rule.host, path), route));
+            let mut route = |host: &str, path: &v1::IngressPath| {
+                let client_ca = config.client_cas.get(host).map(|ca| ca.id);
+                let target = |backend: &v1::IngressBackend| config.target(backend, &services, before);
+                let backends = path.backend.iter().chain(&path.backends);
+                let targets: Vec<_> = backends.filter(|backend| backend.weight != Some(0)).map(target).collect();
+                let mirror = path.mirror.as_ref().map(|mirror| Arc::new(config.mirror(mirror, &services, before)));
+                let (tls, tcp) = (spec.tls.as_ref(), spec.tcp.as_ref());
+                let route = Arc::new(Route {
+                    host: if host.is_empty() { "*" } else { host }.to_owned(),
+                    service: targets.first().map(|target| target.service.clone()).unwrap_or_default(),
+                    needs_tls: tls.is_some_and(|tls| !tls.allow_http) || client_ca.is_some(),
+                    is_passthrough: tls.is_some_and(|tls| tls.passthrough),
+                    sends_proxy_header: tls.is_some_and(|tls| tls.proxy_protocol)
+                        || tcp.is_some_and(|tcp| tcp.proxy_protocol),
+                    expects_proxy_header: tcp.is_some_and(|tcp| tcp.accept_proxy_protocol),
+                    client_ca,
+                    redirect: path.redirect.as_ref().map(Redirect::new),
+                    respond: path.respond.as_ref().map(FixedResponse::new),
+                    policy: Arc::clone(&policy),
+                    auth: auth.clone(),
+                    mirror,
+                    path: path.path.clone(),
+                    replace_path: path.replace_path.clone(),
+                    targets,
+                    next: AtomicU64::new(rand::random_range(0..1000)),
+                });
+                if tls.is_some() {
+                    config.tls_hosts.entry(host.to_owned()).or_insert_with(|| Arc::clone(&route));
                 }
+                route
+            };
+            for rule in &spec.rules {
+                rules.extend(rule.paths.iter().map(|path| (Match::new(&rule.host, path), route(&rule.host, path))));
+            }
+            if let Some(tcp) = &spec.tcp
+                && let Ok(port) = u16::try_from(tcp.port)
+            {
+                let route = route("", &v1::IngressPath { backends: tcp.backends.clone(), ..Default::default() });
+                config.tcp.entry(port).or_insert(route);
             }
         }
         config.router = Router::new(rules, &before.router);

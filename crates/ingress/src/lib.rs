@@ -12,7 +12,7 @@
 //! | `workers` | the threads that serve them |
 //! | `handshake` | TLS handshakes |
 //! | `validation` | handshakes of ACME servers that validate a host |
-//! | `passthrough` | connections whose TLS a container terminates |
+//! | `passthrough` | connections to TCP ingresses, and those whose TLS a container terminates |
 //! | `proxy_protocol` | addresses of clients behind load balancers that forward TCP |
 //! | `forward` | one request |
 //! | `client`, `forwarded` | address and certificate of a client, also behind load balancers |

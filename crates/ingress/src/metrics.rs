@@ -62,14 +62,34 @@ impl Counts {
     }
 }
 
+/// Counts by service and result.
+#[derive(Debug, Default)]
+struct Results(Mutex<BTreeMap<(String, String), u64>>);
+
+impl Results {
+    fn add(&self, service: &str, result: String) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner).entry((service.to_owned(), result)).or_default() += 1;
+    }
+
+    fn series(&self, metric: &'static str) -> Vec<Series> {
+        let counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let series = counts.iter().map(|((service, result), count)| {
+            Series::new(metric, &[("backend", service), ("result", result)], Measurement::Counter(*count as f64))
+        });
+        series.collect()
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
     /// By host and service.
     counts: Mutex<BTreeMap<String, BTreeMap<String, Counts>>>,
     /// When unused counts were last removed.
     checked: Mutex<Option<Instant>>,
-    /// Copies of requests by the service that gets them, and by result.
-    copies: Mutex<BTreeMap<(String, String), u64>>,
+    /// Copies of requests for mirrors.
+    copies: Results,
+    /// Connections that are forwarded as they are.
+    connections: Results,
     pub(crate) spans: Spans,
     /// Requests that wait because their ingress is paused.
     pub(crate) waiting: Waiting,
@@ -125,8 +145,12 @@ impl Metrics {
 
     /// Records a copy of a request. `result` is the status code of the response, or the reason why there is none.
     pub(crate) fn mirrored(&self, service: &str, result: String) {
-        let mut copies = self.copies.lock().unwrap_or_else(PoisonError::into_inner);
-        *copies.entry((service.to_owned(), result)).or_default() += 1;
+        self.copies.add(service, result);
+    }
+
+    /// Records a connection that is to be forwarded as it is, and whether it was.
+    pub(crate) fn connected(&self, service: &str, result: &str) {
+        self.connections.add(service, result.to_owned());
     }
 
     pub(crate) fn series(&self) -> Vec<v1::Series> {
@@ -161,11 +185,8 @@ impl Metrics {
             let labels = [("host", host.as_str()), ("backend", service.as_str()), ("code", code.as_str())];
             Series::new("warren_ingress_responses_total", &labels, Measurement::Counter(*count as f64))
         });
-        let copies = self.copies.lock().unwrap_or_else(PoisonError::into_inner);
-        let copies = copies.iter().map(|((service, result), count)| {
-            let labels = [("backend", service.as_str()), ("result", result.as_str())];
-            Series::new("warren_ingress_mirrored_requests_total", &labels, Measurement::Counter(*count as f64))
-        });
+        let mut results = self.copies.series("warren_ingress_mirrored_requests_total");
+        results.extend(self.connections.series("warren_ingress_tcp_connections_total"));
         let (open, active) = (self.open.load(Ordering::Relaxed), self.active.load(Ordering::Relaxed));
         let connections = [("active", active), ("idle", open.saturating_sub(active))].map(|(state, count)| {
             Series::new("warren_ingress_connections", &[("state", state)], Measurement::Gauge(count as f64))
@@ -174,7 +195,8 @@ impl Metrics {
         let waiting = [Series::new("warren_ingress_paused_requests", &[], waiting)];
         let lost = Measurement::Counter(self.spans.lost() as f64);
         let lost = [Series::new("warren_ingress_spans_lost_total", &[], lost)];
-        let all = requests.chain(upstream).chain(responses).chain(copies).chain(connections).chain(waiting).chain(lost);
+        let all =
+            requests.chain(upstream).chain(responses).chain(results).chain(connections).chain(waiting).chain(lost);
         all.map(|series| series.to_proto()).collect()
     }
 }

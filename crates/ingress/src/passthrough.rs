@@ -1,4 +1,5 @@
-//! Connections whose TLS a container terminates: their bytes are forwarded as they are.
+//! Connections whose bytes are forwarded as they are: those to the port of a TCP ingress, and those whose TLS a container
+//! terminates.
 
 use std::{
     io,
@@ -20,13 +21,13 @@ use crate::{
     proxy_protocol,
 };
 
-/// A connection whose TLS a container terminates.
+/// A connection that is forwarded as it is.
 #[derive(Debug)]
 pub(crate) struct Passthrough {
     pub(crate) stream: TcpStream,
     pub(crate) client: SocketAddr,
-    /// The host that the client named; empty if it named none.
-    pub(crate) host: String,
+    /// The host in the client's TLS handshake, which may be empty. `None` for the port of a TCP ingress.
+    pub(crate) host: Option<String>,
     /// What the client has sent so far.
     pub(crate) received: Vec<u8>,
     pub(crate) route: Arc<Route>,
@@ -41,14 +42,18 @@ impl Passthrough {
     /// If the client is not allowed, no container can be reached, or one side ends the connection with an error.
     pub(crate) async fn forward(self, proxy: &Proxy, connection: &Arc<Connection>) -> io::Result<()> {
         let Self { mut stream, client, host, received, route } = self;
+        let count = |service, result| proxy.metrics.connected(service, result);
         if !route.policy.allows(client.ip()) {
+            count(&route.service, "denied");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "this address is not allowed"));
         }
         let in_progress = connection.begin();
         let forwarded = async {
-            let (mut container, endpoint, _load) = connect(proxy, &route, client.ip()).await?;
+            let connected = connect(proxy, &route, client.ip()).await;
+            let (mut container, endpoint, _load) = connected.inspect_err(|_| count(&route.service, "unreachable"))?;
+            count(endpoint.service(), "forwarded");
             let log = proxy.config.get().access_log;
-            log.connection(client.ip().to_canonical(), &host, endpoint.service(), endpoint.name());
+            log.connection(client.ip().to_canonical(), host.as_deref(), endpoint.service(), endpoint.name());
             let header =
                 if route.sends_proxy_header { proxy_protocol::write(client, stream.local_addr()?) } else { Vec::new() };
             container.write_all(&[header, received].concat()).await?;

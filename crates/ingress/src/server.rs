@@ -1,13 +1,14 @@
 //! Accepts clients' connections, and serves the agent's requests.
 
 use std::{
+    collections::HashMap,
     convert::Infallible,
     io,
     net::{IpAddr, SocketAddr},
     os::fd::OwnedFd,
     path::Path,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -27,7 +28,11 @@ use tokio::{
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     time::timeout,
 };
-use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
+use tokio_util::{
+    either::Either,
+    sync::{CancellationToken, DropGuard},
+    task::TaskTracker,
+};
 use warren_connections::{Connections, Place, at_most};
 use warren_proto::v1::{IngressControl, IngressReport};
 use zeroize::Zeroize;
@@ -50,7 +55,7 @@ use crate::{
 const REQUEST_HEAD: Duration = Duration::from_secs(75);
 /// Timeout for a TLS handshake, and for the first bytes of a connection.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Maximum number of connections for HTTP, and as many for HTTPS. One client can have half of them.
+/// Maximum number of connections for HTTP, as many for HTTPS, and as many for all TCP ingresses. One client can have half of them.
 const MAX_CONNECTIONS: usize = 16_384;
 /// Maximum size of a request's headers in bytes, and their maximum number.
 const MAX_HEADERS_SIZE: u32 = 96 << 10;
@@ -117,15 +122,10 @@ impl Control {
 pub async fn run(listeners: Listeners, control: Control) -> io::Result<()> {
     let proxy = Arc::new(Proxy::default());
     let tls = handshake::settings(&proxy.config, WebPkiClientVerifier::no_client_auth())?;
-    let (drain, connections) = (CancellationToken::new(), proxy.connections.clone());
-    let server = Server { proxy, connections, is_configured: CancellationToken::new(), drain };
+    let server = Server::new(proxy)?;
     let agent = UnixListener::from_std(control.listener.try_clone()?)?;
-    let workers = Arc::new(Workers::start()?);
-    for (listener, tls) in [(listeners.http, None), (listeners.https, Some(Arc::new(tls)))] {
-        listener.set_nonblocking(true)?;
-        let accept = server.clone().accept(TcpListener::from_std(listener)?, tls, Arc::clone(&workers));
-        // Tracked as well: it still accepts the pending connections when the process is replaced.
-        server.connections.spawn(accept);
+    for (listener, protocol) in [(listeners.http, Protocol::Http), (listeners.https, Protocol::Https(Arc::new(tls)))] {
+        server.listen(listener, protocol, limits(), server.drain.clone())?;
     }
     loop {
         tokio::select! {
@@ -150,10 +150,33 @@ pub async fn run(listeners: Listeners, control: Control) -> io::Result<()> {
     Ok(())
 }
 
+/// What the clients of a listener speak.
+#[derive(Clone)]
+enum Protocol {
+    Http,
+    Https(Arc<ServerConfig>),
+    /// Anything: it is the port of a TCP ingress.
+    Tcp(u16),
+}
+
+/// The listeners of TCP ingresses.
+struct Ports {
+    /// Removing a port closes its listener.
+    open: Mutex<HashMap<u16, DropGuard>>,
+    limits: Connections<IpAddr>,
+}
+
+fn limits() -> Connections<IpAddr> {
+    let most = at_most(MAX_CONNECTIONS);
+    Connections::new(most, most.div_ceil(2))
+}
+
 #[derive(Clone)]
 struct Server {
     proxy: Arc<Proxy>,
     connections: TaskTracker,
+    workers: Arc<Workers>,
+    ports: Arc<Ports>,
     /// Cancelled once there is a configuration. Connections wait until then.
     is_configured: CancellationToken,
     /// Cancelled when no more connections are accepted.
@@ -161,9 +184,21 @@ struct Server {
 }
 
 impl Server {
+    /// Starts the threads that serve connections.
+    fn new(proxy: Arc<Proxy>) -> io::Result<Self> {
+        Ok(Self {
+            connections: proxy.connections.clone(),
+            proxy,
+            workers: Arc::new(Workers::start()?),
+            ports: Arc::new(Ports { open: Mutex::default(), limits: limits() }),
+            is_configured: CancellationToken::new(),
+            drain: CancellationToken::new(),
+        })
+    }
+
     /// Answers a request of the agent.
     async fn handle_request(&self, mut stream: UnixStream) -> io::Result<()> {
-        let IngressControl { config, drain, take_spans } = control::read(&mut stream).await?;
+        let (IngressControl { config, drain, take_spans }, listener) = control::read(&mut stream).await?;
         let problems = config.map(|mut config| {
             let problems = self.proxy.config.set(&config);
             config.secrets.values_mut().for_each(Zeroize::zeroize);
@@ -171,6 +206,7 @@ impl Server {
             problems
         });
         let problems = problems.unwrap_or_default();
+        let missing_ports = self.update_ports(listener)?;
         let metrics = &self.proxy.metrics;
         let config = self.proxy.config.get();
         metrics.retain(|| config.labels());
@@ -178,37 +214,68 @@ impl Server {
         drop(config);
         let spans = if take_spans { metrics.spans.take() } else { Vec::new() };
         let count = spans.len();
-        let report = IngressReport { problems, series, containers, spans: span::encode(spans) };
-        control::write(&mut stream, &report).await.inspect_err(|_| metrics.spans.lose(count))?;
+        let report = IngressReport { problems, series, containers, spans: span::encode(spans), missing_ports };
+        control::write(&mut stream, &report, None).await.inspect_err(|_| metrics.spans.lose(count))?;
         if drain {
             self.drain.cancel();
         }
         Ok(())
     }
 
-    async fn accept(self, listener: TcpListener, tls: Option<Arc<ServerConfig>>, workers: Arc<Workers>) {
-        let most = at_most(MAX_CONNECTIONS);
-        let connections = Connections::new(most, most.div_ceil(2));
+    /// Adds a listener for a TCP ingress, and closes those of removed ones. Returns the ports that have none.
+    fn update_ports(&self, new: Option<std::net::TcpListener>) -> io::Result<Vec<u32>> {
+        let mut open = self.ports.open.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(listener) = new {
+            let (port, close) = (listener.local_addr()?.port(), self.drain.child_token());
+            self.listen(listener, Protocol::Tcp(port), self.ports.limits.clone(), close.clone())?;
+            open.insert(port, close.drop_guard());
+        }
+        let wanted = &self.proxy.config.get().tcp;
+        open.retain(|port, _| wanted.contains_key(port));
+        Ok(wanted.keys().filter(|port| !open.contains_key(port)).map(|port| u32::from(*port)).collect())
+    }
+
+    /// Accepts connections in the background, until `close` is cancelled.
+    fn listen(
+        &self,
+        listener: std::net::TcpListener,
+        protocol: Protocol,
+        limits: Connections<IpAddr>,
+        close: CancellationToken,
+    ) -> io::Result<()> {
+        listener.set_nonblocking(true)?;
+        // Tracked as well: it still accepts the pending connections when the process is replaced.
+        self.connections.spawn(self.clone().accept(TcpListener::from_std(listener)?, protocol, limits, close));
+        Ok(())
+    }
+
+    async fn accept(
+        self,
+        listener: TcpListener,
+        protocol: Protocol,
+        limits: Connections<IpAddr>,
+        close: CancellationToken,
+    ) {
         loop {
             let next = async {
                 self.is_configured.cancelled().await;
-                connections.accept(&listener).await
+                limits.accept(&listener).await
             };
             let (stream, client, place) = tokio::select! {
                 biased;
                 accepted = next => accepted,
                 // Checked last: pending connections would be reset.
-                () = self.drain.cancelled() => break,
+                () = close.cancelled() => break,
             };
             // Another runtime can only use it once this one does not.
             let Ok(stream) = stream.into_std() else { continue };
-            let (server, tls) = (self.clone(), tls.clone());
+            let (server, protocol) = (self.clone(), protocol.clone());
             let served = async move {
-                if let Err(error) = server.connection(stream, client, tls, place).await {
+                if let Err(error) = server.connection(stream, client, protocol, place).await {
                     tracing::debug!(%error, %client, "a connection ended");
                 }
             };
-            self.connections.spawn_on(served, workers.next());
+            self.connections.spawn_on(served, self.workers.next());
         }
         // Closing is not enough: standard input or output is the same socket, which would still receive connections.
         let _ = rustix::net::shutdown(&listener, rustix::net::Shutdown::Both);
@@ -218,7 +285,7 @@ impl Server {
         &self,
         stream: std::net::TcpStream,
         client: SocketAddr,
-        tls: Option<Arc<ServerConfig>>,
+        protocol: Protocol,
         place: Place<IpAddr>,
     ) -> io::Result<()> {
         let mut stream = TcpStream::from_std(stream)?;
@@ -226,16 +293,28 @@ impl Server {
         keep_alive(&stream)?;
         let greet = async {
             let is_trusted = self.proxy.config.get().trusts(client.ip());
-            let origin = if is_trusted { origin(&mut stream).await? } else { None };
+            if let Protocol::Tcp(port) = protocol {
+                let Some(route) = self.proxy.config.get().tcp.get(&port).cloned() else { return Ok(None) };
+                let is_proxied = is_trusted && route.expects_proxy_header;
+                let client = if is_proxied { origin(&mut stream, true).await?.unwrap_or(client) } else { client };
+                return Ok(Some(Either::Right(Passthrough {
+                    stream,
+                    client,
+                    host: None,
+                    received: Vec::new(),
+                    route,
+                })));
+            }
+            let origin = if is_trusted { origin(&mut stream, false).await? } else { None };
             let client = origin.unwrap_or(client);
             let address = client.ip();
-            match tls {
-                None => {
+            match protocol {
+                Protocol::Http | Protocol::Tcp(_) => {
                     let is_h2 = speaks_h2(&stream).await?;
                     let client = Client::plain(address);
                     Ok::<_, io::Error>(Some(Either::Left((Either::Left(stream), client, is_h2))))
                 }
-                Some(tls) => {
+                Protocol::Https(tls) => {
                     let hello = Hello::receive(&mut stream).await?;
                     let (config, host) = (self.proxy.config.get(), hello.host());
                     // Also for a host that has no certificate yet. If the challenge is not ours, a container may answer it.
@@ -246,7 +325,7 @@ impl Server {
                         return Ok(None);
                     }
                     if let Some(route) = config.passthrough(&host) {
-                        let received = hello.received;
+                        let (host, received) = (Some(host), hello.received);
                         return Ok(Some(Either::Right(Passthrough { stream, client, host, received, route })));
                     }
                     drop(config);
@@ -363,16 +442,17 @@ async fn first_bytes<T>(stream: &TcpStream, length: usize, read: impl Fn(&[u8]) 
     }
 }
 
-/// Receives the PROXY header of a trusted load balancer, if it sends one. Returns the client's address.
-async fn origin(stream: &mut TcpStream) -> io::Result<Option<SocketAddr>> {
+/// Receives the PROXY header of a trusted load balancer, which need not send one unless it `is_required`. Returns the
+/// client's address.
+async fn origin(stream: &mut TcpStream, is_required: bool) -> io::Result<Option<SocketAddr>> {
     let read = |first: &[u8]| Some(proxy_protocol::read(first)).filter(|start| *start != Start::Incomplete);
     match first_bytes(stream, proxy_protocol::MAX_LENGTH, read).await? {
         Start::Header { length, client } => {
             stream.read_exact(&mut vec![0; length]).await?;
             Ok(client)
         }
-        Start::Invalid => Err(io::Error::new(io::ErrorKind::InvalidData, "invalid PROXY header")),
-        Start::Data | Start::Incomplete => Ok(None),
+        Start::Data | Start::Incomplete if !is_required => Ok(None),
+        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "missing or invalid PROXY header")),
     }
 }
 

@@ -13,7 +13,9 @@ use crate::{
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct IngressSpec {
+    #[serde(default, deserialize_with = "or_default")]
     rules: Vec<Rule>,
+    tcp: Option<Tcp>,
     tls: Option<Tls>,
     request_headers: Option<Headers>,
     response_headers: Option<Headers>,
@@ -300,6 +302,17 @@ struct Tls {
     proxy_protocol: bool,
 }
 
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct Tcp {
+    port: u32,
+    backends: Vec<Backend>,
+    #[serde(default, deserialize_with = "or_default")]
+    proxy_protocol: bool,
+    #[serde(default, deserialize_with = "or_default")]
+    accept_proxy_protocol: bool,
+}
+
 impl IngressSpec {
     /// Moves the services of `backend` to `serviceName` and `servicePort` of their paths.
     ///
@@ -373,6 +386,12 @@ impl IngressSpec {
             name,
             labels,
             rules: self.rules.into_iter().map(rule).collect(),
+            tcp: self.tcp.map(|tcp| v1::IngressTcp {
+                port: tcp.port,
+                backends: tcp.backends.into_iter().map(backend).collect(),
+                proxy_protocol: tcp.proxy_protocol,
+                accept_proxy_protocol: tcp.accept_proxy_protocol,
+            }),
             tls: self.tls.map(|tls| v1::IngressTls {
                 secret_name: tls.secret_name,
                 allow_http: tls.allow_http,

@@ -253,7 +253,9 @@ pub fn path_in_manifest(field: &str, why: &str, object: &Object) -> String {
     format!("spec.{}", camel_case(&path))
 }
 
-fn camel_case(path: &str) -> String {
+/// Converts a name or path in snake case to camel case.
+#[must_use]
+pub fn camel_case(path: &str) -> String {
     let mut capital = false;
     let letters = path.chars().filter_map(|c| {
         if c == '_' {

@@ -9,7 +9,7 @@ mod places;
 mod shapes;
 mod write;
 
-pub use invalid::{Invalid, Source, path_in_manifest};
+pub use invalid::{Invalid, Source, camel_case, path_in_manifest};
 pub use write::{manifest_of, manifest_of_ingress, time};
 
 use std::collections::BTreeMap;

@@ -75,6 +75,7 @@ pub fn manifest_of_ingress(ingress: &v1::Ingress) -> Value {
         pause,
         prefer_same_node,
         backend_protocol,
+        tcp,
     } = spec;
     let backend = |v1::IngressBackend { service_name, port, weight }: v1::IngressBackend| {
         Keys::default().text("service", service_name).number("port", port).any("weight", weight.map(Value::from)).0
@@ -108,6 +109,10 @@ pub fn manifest_of_ingress(ingress: &v1::Ingress) -> Value {
     let rule = |rule: v1::IngressRule| {
         Keys::default().text("host", rule.host).list("paths", rule.paths.into_iter().map(path)).0
     };
+    let tcp = tcp.map(|v1::IngressTcp { port, backends, proxy_protocol, accept_proxy_protocol }| {
+        let keys = Keys::default().number("port", port).list("backends", backends.into_iter().map(backend));
+        keys.yes("proxyProtocol", proxy_protocol).yes("acceptProxyProtocol", accept_proxy_protocol).0
+    });
     let tls = tls.map(|tls| {
         let keys = Keys::default().text("secretName", tls.secret_name).yes("allowHttp", tls.allow_http);
         let keys = keys.yes("autoIssue", tls.auto_issue).text("email", tls.email);
@@ -147,6 +152,7 @@ pub fn manifest_of_ingress(ingress: &v1::Ingress) -> Value {
     let timeouts = Keys::default().duration("request", request_timeout).duration("backendRequest", response_timeout).0;
     let spec = Keys::default()
         .list("rules", rules.into_iter().map(rule))
+        .any("tcp", tcp.map(Value::Object))
         .any("tls", tls.map(Value::Object))
         .map("requestHeaders", headers(request_headers))
         .map("responseHeaders", headers(response_headers))
@@ -627,6 +633,12 @@ spec:
         };
         let passed = text
             .replace("{secretName: certificate, clientCaSecret: partners}", "{passthrough: true, proxyProtocol: true}");
+        let tcp = parsed(
+            "apiVersion: warren.io/v1\nkind: Ingress\nmetadata: {name: db}\nspec:\n  tcp: {port: 5432, backends: \
+             [{service: db, port: 5433}], proxyProtocol: true, acceptProxyProtocol: true}",
+        );
+        let written = manifest_of_ingress(&v1::Ingress { spec: Some(*tcp.clone()), ..Default::default() });
+        assert!(tcp.tcp.is_some() && parsed(&written.to_string()) == tcp, "{written}");
         for text in [text, &passed] {
             let spec = parsed(text);
             let weights: Vec<_> = spec.rules[0].paths[0].backends.iter().map(|backend| backend.weight).collect();

@@ -32,9 +32,23 @@ fn paths(spec: &v1::IngressSpec) -> impl Iterator<Item = (Match, String, &v1::In
     })
 }
 
-/// Returns the services of a spec's paths, each with the name of its field in its path.
-fn backends(spec: &v1::IngressSpec) -> impl Iterator<Item = (String, &v1::IngressBackend)> {
-    spec.rules.iter().flat_map(|rule| &rule.paths).flat_map(validate::backends)
+/// Returns the services of a spec's paths, or of its TCP port.
+fn backends(spec: &v1::IngressSpec) -> impl Iterator<Item = &v1::IngressBackend> {
+    let of_paths = spec.rules.iter().flat_map(|rule| &rule.paths).flat_map(validate::backends);
+    of_paths.map(|(_, backend)| backend).chain(spec.tcp.iter().flat_map(|tcp| &tcp.backends))
+}
+
+/// Checks that no service publishes a TCP port, and none of `others` forwards it.
+fn check_port<'a>(port: u32, state: &State, mut others: impl Iterator<Item = &'a Arc<Ingress>>) -> Result<(), Invalid> {
+    let taken = |user| Err(Invalid::new("spec.tcp.port", format!("{port} is already used by {user}")));
+    if let Some(other) = others.find(|other| other.spec.tcp.as_ref().is_some_and(|tcp| tcp.port == port)) {
+        return taken(format!("ingress {:?}", other.spec.name));
+    }
+    let is_same = |published: &v1::Port| published.host_port == port && published.protocol() != v1::Protocol::Udp;
+    match state.services().find(|service| service.spec.ports.iter().any(is_same)) {
+        Some(service) => taken(format!("service {:?}, which publishes it", service.spec.name)),
+        None => Ok(()),
+    }
 }
 
 /// Returns the services that get copies of a spec's requests.
@@ -121,7 +135,7 @@ impl Ingresses {
         let taken: HashMap<Match, &str> =
             others().flat_map(|other| paths(&other.spec).map(|(rule, ..)| (rule, other.spec.name.as_str()))).collect();
         let known_auth = before.and_then(|before| before.forward_auth.as_ref()).map(|auth| &auth.service_name);
-        let known = before.into_iter().flat_map(backends).map(|(_, to)| &to.service_name);
+        let known = before.into_iter().flat_map(backends).map(|to| &to.service_name);
         let known_mirrors = before.into_iter().flat_map(mirrors).map(|mirror| &mirror.service_name);
         let known: BTreeSet<_> = known.chain(known_auth).chain(known_mirrors).collect();
         let check_service = |field: String, name: &String| {
@@ -140,6 +154,12 @@ impl Ingresses {
             }
             if let Some(mirror) = &path.mirror {
                 check_service(format!("{field}.mirror"), &mirror.service_name)?;
+            }
+        }
+        if let Some(tcp) = &spec.tcp {
+            check_port(tcp.port, state, others())?;
+            for (i, backend) in tcp.backends.iter().enumerate() {
+                check_service(format!("spec.tcp.backends[{i}]"), &backend.service_name)?;
             }
         }
         if let Some(auth) = &spec.forward_auth {

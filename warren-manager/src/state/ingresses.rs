@@ -7,7 +7,7 @@ use warren_proto::v1;
 
 use super::{
     BALANCING, Certification, Expected, INGRESS_CONDITIONS, INGRESS_LOCALITY, INGRESS_PAUSES, INGRESS_POLICIES,
-    INGRESSES, KEPT_CERTIFICATIONS, Record, Rejection, State, Table, events::EventDraft,
+    INGRESS_TCP, INGRESSES, KEPT_CERTIFICATIONS, Record, Rejection, State, Table, events::EventDraft,
 };
 use crate::{clock::Timestamp, ids::IngressId};
 
@@ -93,6 +93,8 @@ impl Ingress {
         const _: fn(v1::HashKey) = |v1::HashKey { header: _, cookie: _, path: _ }| {};
         const _: fn(v1::ErrorPage) = |v1::ErrorPage { codes: _, body: _, content_type: _, for_containers: _ }| {};
         const _: fn(v1::Retry) = |v1::Retry { codes: _, attempts: _, backoff: _ }| {};
+        const _: fn(v1::IngressTcp) =
+            |v1::IngressTcp { port: _, backends: _, proxy_protocol: _, accept_proxy_protocol: _ }| {};
         const _: fn(v1::Cors) = |cors| {
             let v1::Cors {
                 allow_origins: _,
@@ -128,6 +130,7 @@ impl Ingress {
             pause,
             prefer_same_node,
             backend_protocol,
+            tcp,
         } = spec;
         let of_path = |path: &v1::IngressPath| {
             let v1::IngressPath {
@@ -180,6 +183,7 @@ impl Ingress {
         let needs_locality =
             *prefer_same_node || *backend_protocol != 0 || rate_limit.as_ref().is_some_and(|rate| rate.key.is_some());
         let of_policy = match has_policy {
+            _ if tcp.is_some() => INGRESS_TCP,
             _ if needs_locality => INGRESS_LOCALITY,
             _ if needs_pauses => INGRESS_PAUSES,
             _ if needs_conditions => INGRESS_CONDITIONS,

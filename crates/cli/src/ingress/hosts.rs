@@ -71,6 +71,7 @@ fn validity(
 fn ready(spec: &v1::IngressSpec, host: &str, services: &[v1::Service]) -> String {
     let paths = spec.rules.iter().filter(|rule| rule.host == host).flat_map(|rule| &rule.paths);
     let backends = paths.flat_map(|path| path.backend.iter().chain(&path.backends));
+    let backends = backends.chain(spec.tcp.iter().flat_map(|tcp| &tcp.backends));
     let names: BTreeSet<_> = backends.map(|backend| backend.service_name.as_str()).collect();
     let count = |name: &str| {
         let service = services.iter().find(|service| service.spec.as_ref().is_some_and(|spec| spec.name == name));
@@ -89,7 +90,9 @@ pub(super) async fn show(
     let (nodes, services) = (node::list(client).await?, service::list(client).await?);
     let is_missing = not_after.is_none() && spec.tls.as_ref().is_some_and(|tls| !tls.passthrough);
     let certificates = if is_missing { certificate::list(client).await? } else { Vec::new() };
-    let hosts: BTreeSet<_> = spec.rules.iter().map(|rule| rule.host.as_str()).collect();
+    // A TCP port is for all hosts.
+    let hosts: BTreeSet<_> =
+        spec.rules.iter().map(|rule| rule.host.as_str()).chain(spec.tcp.as_ref().map(|_| "")).collect();
     let resolved = join_all(hosts.iter().map(|host| resolve(host, &nodes))).await;
     let row = |(host, resolved): (&str, String)| {
         let name = if host.is_empty() { "*" } else { host };

@@ -53,6 +53,11 @@ pub(super) fn describe(spec: &v1::IngressSpec) -> Vec<(&'static str, String)> {
     if !balancing.is_empty() {
         lines.push(("balancing", balancing.join(", ")));
     }
+    if let Some(tcp) = &spec.tcp {
+        let sides = [("from trusted proxies", tcp.accept_proxy_protocol), ("to the containers", tcp.proxy_protocol)];
+        let sides: Vec<_> = sides.into_iter().filter_map(|(side, is_used)| is_used.then_some(side)).collect();
+        lines.extend((!sides.is_empty()).then(|| ("proxy protocol", sides.join(", "))));
+    }
     if spec.backend_protocol() == v1::BackendProtocol::H2c {
         lines.push(("backend protocol", "h2c".to_owned()));
     }

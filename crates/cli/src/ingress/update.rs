@@ -56,6 +56,9 @@ struct Changes {
     /// Serve HTTP too, instead of redirecting it to HTTPS.
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_http: Option<bool>,
+    /// Port of the nodes, for an ingress that forwards TCP connections.
+    #[arg(long, value_name = "PORT")]
+    tcp_port: Option<u32>,
     /// NAME=VALUE sets a label, NAME- removes it; may be repeated.
     #[arg(long, value_parser = labels::change)]
     label: Vec<labels::Change>,
@@ -65,6 +68,7 @@ struct Changes {
 fn only<T>(list: &mut [T]) -> Result<&mut T, Error> {
     match list {
         [one] => Ok(one),
+        [] => Err(Error::Usage("the ingress forwards TCP connections, which have no host or path".to_owned())),
         _ => Err(needs_manifest("the ingress has several rules")),
     }
 }
@@ -89,14 +93,22 @@ impl Changes {
             only(&mut only(&mut spec.rules)?.paths)?.set_path_type(path_type);
         }
         if self.service.is_some() || self.port.is_some() {
-            let backend = &mut only(&mut only(&mut spec.rules)?.paths)?.backend;
-            let backend = backend.as_mut().ok_or_else(|| needs_manifest("the ingress has no single service"))?;
+            let backend = match &mut spec.tcp {
+                Some(tcp) => only(&mut tcp.backends).ok(),
+                None => only(&mut only(&mut spec.rules)?.paths)?.backend.as_mut(),
+            };
+            let backend = backend.ok_or_else(|| needs_manifest("the ingress has no single service"))?;
             if let Some(service) = self.service {
                 backend.service_name = service;
             }
             if let Some(port) = self.port {
                 backend.port = port;
             }
+        }
+        if let Some(port) = self.tcp_port {
+            let is_http =
+                || Error::Usage("--tcp-port: the ingress forwards HTTP requests; create another one".to_owned());
+            spec.tcp.as_mut().ok_or_else(is_http)?.port = port;
         }
         match self.tls_secret {
             Some(none) if none.is_empty() => {

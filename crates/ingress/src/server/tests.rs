@@ -1,5 +1,3 @@
-use std::sync::Mutex;
-
 use http::Response;
 use http_body_util::BodyExt as _;
 use tokio::io::AsyncWriteExt as _;
@@ -58,8 +56,7 @@ fn server(port: u16) -> Server {
         ..Default::default()
     });
     assert!(problems.is_empty(), "{problems:?}");
-    let connections = proxy.connections.clone();
-    Server { proxy, connections, is_configured: CancellationToken::new(), drain: CancellationToken::new() }
+    Server::new(proxy).expect("threads")
 }
 
 const REQUESTS: [&[u8]; 7] = [

@@ -36,6 +36,7 @@ mod messages;
 mod observability;
 mod passthrough;
 mod rules;
+mod tcp;
 mod world;
 
 /// Timeout for what should happen at once. The ingress closes some connections after ten seconds in any case.

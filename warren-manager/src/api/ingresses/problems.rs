@@ -214,11 +214,11 @@ pub(in crate::api) fn of(
     health: impl Fn(&NodeId) -> Health,
 ) -> Vec<String> {
     let spec = &ingress.spec;
-    let backends = super::backends(spec).filter(|(_, to)| to.weight != Some(0));
+    let backends = super::backends(spec).filter(|to| to.weight != Some(0));
     let auth = spec.forward_auth.iter().map(|auth| (auth.service_name.as_str(), auth.port));
     let mirrors = super::mirrors(spec).filter(|mirror| mirror.percent != Some(0));
     let mirrors = mirrors.map(|mirror| (mirror.service_name.as_str(), mirror.port));
-    let backends = backends.map(|(_, to)| (to.service_name.as_str(), to.port));
+    let backends = backends.map(|to| (to.service_name.as_str(), to.port));
     let services: BTreeSet<_> = backends.chain(auth).chain(mirrors).collect();
     let mut problems = Vec::new();
     if let Some(pause) = &spec.pause {

@@ -330,15 +330,13 @@ fn forward_auth(auth: &mut v1::ForwardAuth) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Checks that an ingress whose containers terminate TLS has only settings for connections.
-fn passthrough(spec: &v1::IngressSpec, faults: &mut Faults) {
-    const ENCRYPTED: &str = "is not allowed together with tls.passthrough: the ingress cannot read the requests, which are \
-                             encrypted";
+/// Checks that an ingress has no settings for requests. `why` is the error for each one.
+fn only_connections(spec: &v1::IngressSpec, why: &str, faults: &mut Faults) {
     // Lists every field, so that a new one does not compile until it has been decided.
     let v1::IngressSpec {
         name: _,
         labels: _,
-        rules,
+        rules: _,
         tls: _,
         request_headers,
         response_headers,
@@ -360,6 +358,7 @@ fn passthrough(spec: &v1::IngressSpec, faults: &mut Faults) {
         pause,
         prefer_same_node: _,
         backend_protocol,
+        tcp: _,
     } = spec;
     let settings = [
         ("request_headers", request_headers.is_some()),
@@ -381,9 +380,36 @@ fn passthrough(spec: &v1::IngressSpec, faults: &mut Faults) {
         ("backend_protocol", *backend_protocol != 0),
     ];
     for (name, _) in settings.into_iter().filter(|(_, is_set)| *is_set) {
-        faults.take(invalid(format!("spec.{name}"), ENCRYPTED))
+        faults.take(invalid(format!("spec.{name}"), why))
     }
-    for (i, rule) in rules.iter().enumerate() {
+}
+
+/// Validates an ingress that forwards a TCP port.
+fn tcp(spec: &v1::IngressSpec, tcp: &v1::IngressTcp, faults: &mut Faults) {
+    const RAW: &str = "is not allowed together with tcp, whose connections are forwarded as they are: create another ingress \
+                       for HTTP";
+    for (field, _) in
+        [("spec.rules", !spec.rules.is_empty()), ("spec.tls", spec.tls.is_some())].iter().filter(|it| it.1)
+    {
+        faults.take(invalid(*field, RAW))
+    }
+    only_connections(spec, RAW, faults);
+    if !(1..=65535).contains(&tcp.port) {
+        faults.take(invalid("spec.tcp.port", format!("{} is not between 1 and 65535", tcp.port)))
+    }
+    if tcp.backends.is_empty() {
+        return faults.take(invalid("spec.tcp.backends", "are missing"));
+    }
+    let path = v1::IngressPath { backends: tcp.backends.clone(), ..Default::default() };
+    faults.take(targets(|name| format!("spec.tcp.{name}"), &path))
+}
+
+/// Checks that an ingress whose containers terminate TLS has only settings for connections.
+fn passthrough(spec: &v1::IngressSpec, faults: &mut Faults) {
+    const ENCRYPTED: &str = "is not allowed together with tls.passthrough: the ingress cannot read the requests, which are \
+                             encrypted";
+    only_connections(spec, ENCRYPTED, faults);
+    for (i, rule) in spec.rules.iter().enumerate() {
         let is_plain = |path: &v1::IngressPath| {
             let (backend, backends) = (path.backend.clone(), path.backends.clone());
             let mut plain = v1::IngressPath { path: "/".to_owned(), backend, backends, ..Default::default() };
@@ -650,6 +676,11 @@ pub(crate) fn ingress_spec(spec: Option<v1::IngressSpec>) -> Result<v1::IngressS
     faults.take(name(&spec.name));
     if text(&spec.labels) > MAX_TEXT {
         faults.take(invalid("spec.labels", format!("are longer than {MAX_TEXT} bytes together")))
+    }
+    if let Some(port) = &spec.tcp {
+        tcp(&spec, port, &mut faults);
+        policy(&spec, &mut faults);
+        return faults.end().map(|()| spec);
     }
     if spec.rules.is_empty() {
         faults.take(invalid("spec.rules", "are missing"))

@@ -27,6 +27,14 @@ fn passed(change: impl Fn(&mut v1::IngressSpec)) -> v1::IngressSpec {
     spec
 }
 
+/// Forwards a TCP port, with a change.
+fn port(change: impl Fn(&mut v1::IngressTcp)) -> v1::IngressSpec {
+    let backends = vec![v1::IngressBackend { service_name: "db".to_owned(), port: 5432, weight: None }];
+    let mut tcp = v1::IngressTcp { port: 5432, backends, ..Default::default() };
+    change(&mut tcp);
+    v1::IngressSpec { name: "db".to_owned(), tcp: Some(tcp), ..Default::default() }
+}
+
 fn with(change: impl Fn(&mut v1::IngressSpec)) -> v1::IngressSpec {
     let mut spec = spec("a.b", &["/"]);
     change(&mut spec);
@@ -309,6 +317,12 @@ fn every_invalid_field_is_rejected_and_named() {
             with(|spec| spec.tls = Some(v1::IngressTls { secret_name: ACME_ACCOUNT.to_owned(), ..issued() })),
             "spec.tls.secret_name",
         ),
+        (port(|tcp| tcp.port = 65_536), "spec.tcp.port"),
+        (port(|tcp| tcp.backends.clear()), "spec.tcp.backends"),
+        (port(|tcp| tcp.backends[0].port = 0), "spec.tcp.backends[0].port"),
+        (with(|spec| spec.tcp = port(|_| {}).tcp), "spec.rules"),
+        (v1::IngressSpec { compress: true, ..port(|_| {}) }, "spec.compress"),
+        (v1::IngressSpec { tls: Some(issued()), ..spec("192.0.2.1", &["/"]) }, "spec.rules[0].host"),
         (passed(|spec| spec.compress = true), "spec.compress"),
         (passed(|spec| spec.error_pages = with_page(&[502], "a", "").error_pages), "spec.error_pages"),
         (passed(|spec| spec.basic_auth_secret = "users".to_owned()), "spec.basic_auth_secret"),
