@@ -66,6 +66,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Error> {
         service_network: None,
         no_ipv6: false,
         acme_directory: LETS_ENCRYPT.to_owned(),
+        acme_staging: false,
         acme_ca: None,
         acme_eab_key_id: None,
         acme_eab_key_file: None,

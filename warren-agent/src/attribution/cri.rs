@@ -62,6 +62,9 @@ struct CriContainer {
 struct ImageSpec {
     #[prost(string, tag = "1")]
     image: String,
+    /// As in the pod's spec, where `image` is an ID. Since Kubernetes 1.28.
+    #[prost(string, tag = "18")]
+    user_specified_image: String,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -100,7 +103,8 @@ impl Cri {
         for container in containers.containers {
             if let Some(mut pod) = names.get(&container.pod_sandbox_id).cloned() {
                 let name = container.metadata.unwrap_or_default().name;
-                pod.instance.image = container.image.unwrap_or_default().image;
+                let ImageSpec { image: id, user_specified_image: image } = container.image.unwrap_or_default();
+                pod.instance.image = if image.is_empty() { id } else { image };
                 names.insert(container.id, Workload { container: name, ..pod });
             }
         }
