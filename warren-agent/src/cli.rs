@@ -271,8 +271,8 @@ pub struct NodeArguments {
     /// Do not load the eBPF probes; measure container timings around runtime calls instead.
     #[arg(long, env = "WARREN_NO_PROBES")]
     pub no_probes: bool,
-    /// Seconds between telemetry snapshots; at least the heartbeat interval (2 s, longer with more than a thousand
-    /// nodes).
+    /// Seconds between the agent's reports of its metrics to the leader; at least the heartbeat interval (2 s, longer
+    /// with more than a thousand nodes).
     #[arg(long, env = "WARREN_TELEMETRY_INTERVAL_S", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     pub telemetry_interval_s: u64,
     #[command(flatten)]

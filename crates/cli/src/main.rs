@@ -324,8 +324,9 @@ endpoint = \"http://127.0.0.1:4317\"
 Lists are arrays: `ingress_trusted_proxies = [\"10.0.0.0/8\"]`. Unknown keys and invalid values are errors. Files are read at the start:
 restart the service after a change.
 
-Not every command uses every setting. In the table of `warren-agent`, the settings from `dns_cgroup` to `detach` are for `warren-agent observe`
-alone. In the table of `warren`, most are for `warren up`, which runs a manager and an agent in one process: the services `warren-manager` and
+Not every command uses every setting. In the table of `warren-agent`, the settings from `dns_cgroup` to the end are for
+`warren-agent observe` alone. In the table of `warren`, most are for `warren up`, which runs a manager and an agent in
+one process: the services `warren-manager` and
 `warren-agent` do not read `warren.toml`. `token` is the login token for `warren login`, or the join token for `warren cluster join`
 (`WARREN_JOIN_TOKEN`).
 

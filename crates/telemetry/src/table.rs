@@ -158,8 +158,8 @@ metrics! {
     // Sessions
     warren_agent_sessions Gauge Manager "{session}" [] &[]; "Agents that are connected"
     warren_agent_session_reconnects_total Counter Manager "{session}" ["node"] &[]; "Reconnections of agents"
-    warren_telemetry_snapshots_total Counter Manager "{snapshot}" ["node" "result"] &[]; "Telemetry snapshots received from agents, by result: accepted or rejected"
-    warren_telemetry_age_seconds Gauge Manager "s" ["node"] &[]; "Age of a node's latest telemetry snapshot"
+    warren_telemetry_snapshots_total Counter Manager "{snapshot}" ["node" "result"] &[]; "Reports of metrics received from agents, by result: accepted or rejected"
+    warren_telemetry_age_seconds Gauge Manager "s" ["node"] &[]; "Time since a node's agent last reported its metrics"
     warren_events_total Counter Manager "{event}" ["type"] &[]; "Events, counted by the leader"
     warren_secret_deliveries_total Counter Manager "{secret}" ["result"] &[]; "Secrets and configs sent to nodes that need them"
     warren_acme_operations_total Counter Manager "{operation}" ["operation" "result"] &[]; "Requests to the ACME server for a certificate: success or failure"

@@ -395,7 +395,7 @@ impl Issuer {
             let host = authorization.identifier().to_string();
             let kind = options.challenge_for(authorization.wildcard);
             if kind == Challenge::Dns01 && options.dns_hook.is_none() {
-                return Err(format!("{host} needs a DNS record: set --acme-dns-hook on all managers"));
+                return Err(format!("{host} needs the DNS-01 challenge: set --acme-dns-hook on all managers"));
             }
             let Some(challenge) = authorization.challenge(kind.into()) else {
                 return Err(format!("{} does not offer the {kind} challenge", options.directory));

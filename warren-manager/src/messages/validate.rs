@@ -116,7 +116,7 @@ impl Policy {
     /// Checks that a certificate can be requested for a host.
     pub(crate) fn check_requested(&self, field: String, host: &str) -> Result<(), Invalid> {
         if host.starts_with('*') && !self.wildcard_certificates {
-            let why = "needs a DNS record before its certificate is issued: set --acme-dns-hook on all managers";
+            let why = "needs the DNS-01 challenge for its certificate: set --acme-dns-hook on all managers";
             return invalid(field, format!("{host:?} {why}"));
         }
         Ok(())
