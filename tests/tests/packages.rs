@@ -214,8 +214,9 @@ fn the_helm_chart_matches_the_manifest_and_validates_values() {
 }
 
 /// Each value of the chart with an example, as JSON. Texts that look like numbers must stay texts in the objects.
-const EXAMPLES: [(&str, &str); 32] = [
+const EXAMPLES: [(&str, &str); 33] = [
     ("affinity", r#"{"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}}"#),
+    ("capabilities", r#"["BPF", "PERFMON", "NET_ADMIN"]"#),
     ("detachOnExit", "true"),
     ("dnsPorts", "[53, 5353]"),
     ("enabled", "true"),

@@ -13,7 +13,7 @@ maxWorkloads: null
 # Ports treated as DNS; 53 unless set.
 dnsPorts: []
 # On exit, detach the probes and discard their counts. Without it, the kernel keeps counting while a pod is replaced, and
-# also after `helm uninstall`: set it with `helm upgrade` before you uninstall.
+# also after `helm uninstall`: set it, and wait for the rollout, before you uninstall.
 detachOnExit: false
 
 otlp:
@@ -56,3 +56,8 @@ hostPID: true
 podAnnotations: {}
 podLabels: {}
 seccompProfile: {type: RuntimeDefault}
+capabilities:
+  - BPF             # loads the eBPF programs and their maps
+  - PERFMON         # attaches programs to tracepoints and reads kernel memory in them
+  - NET_ADMIN       # attaches programs to the sockets of a cgroup, for DNS
+  - SYS_RESOURCE    # only before Linux 5.11, where maps count against the limit of locked memory

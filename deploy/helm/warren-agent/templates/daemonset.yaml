@@ -117,10 +117,7 @@ spec:
             capabilities:
               drop: [ALL]
               add:
-                - BPF             # loads the eBPF programs and their maps
-                - PERFMON         # attaches programs to tracepoints and reads kernel memory in them
-                - NET_ADMIN       # attaches programs to the sockets of a cgroup, for DNS
-                - SYS_RESOURCE    # before Linux 5.11, maps count against the limit of locked memory
+                {{- toYaml .Values.capabilities | nindent 16 }}
           volumeMounts:
             # Programs and counts are pinned here, so that they outlive the pod.
             - {name: bpf, mountPath: /sys/fs/bpf, mountPropagation: HostToContainer}
