@@ -23,7 +23,7 @@ use warren_agent_ebpf::abi::{
     dns::{HistogramKey, qtype, rcode},
 };
 use warren_histogram::Histogram;
-use warren_tests::{Answer, Transport, World, ask, find, image_name, run, until};
+use warren_tests::{Answer, Process, Transport, World, ask, find, free_port, image_name, run, until};
 
 use crate::{
     median, ms,
@@ -44,6 +44,7 @@ const MORE_STARTS: usize = 300;
 /// Interval of starts: a thousand per minute.
 const INTERVAL: Duration = Duration::from_millis(60);
 const SCRAPES: usize = 20;
+const CADVISOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/cadvisor/usr/bin/cadvisor");
 
 pub(crate) fn measure() {
     let mut world = World::with_containerd("bench-observe");
@@ -207,7 +208,27 @@ fn starts(world: &mut World) {
     // Microseconds per start are milliseconds per 1000 starts.
     println!("  its CPU time per 1000 starts                {:8.1} ms", used / MORE_STARTS as f64);
     println!("  its memory after {:3} starts                 {memory:8.1} MiB", STARTS + MORE_STARTS);
-    println!("  starts counted; events lost                 {counted:8.0}; {lost:.0}\n");
+    println!("  starts counted; events lost                 {counted:8.0}; {lost:.0}");
+    cadvisor(world, &mut runc, used);
+}
+
+/// Measures cAdvisor, the agent for container metrics that each kubelet contains, with as many starts. It reports other
+/// things: the resource usage of containers. `own` is the CPU time of Warren's agent in microseconds.
+fn cadvisor(world: &World, runc: &mut Runc, own: f64) {
+    let (mut command, port) = (Command::new(CADVISOR), free_port());
+    command.args(["-listen_ip=127.0.0.1", &format!("-port={port}")]);
+    let process = Process::start("cadvisor", &mut command, world.directory.path());
+    until("cAdvisor answers", || world.get(port, "/healthz"));
+    let mut times = runc.run(STARTS);
+    let before = processor_time(process.id());
+    times.extend(runc.run(MORE_STARTS));
+    let used = processor_time(process.id()) - before;
+    println!("  cAdvisor 0.38                               {:8.1} ms", median(&mut times));
+    let (per_start, ratio) = (used / MORE_STARTS as f64, own / used);
+    println!(
+        "  its CPU time per 1000 starts                {per_start:8.1} ms   Warren's agent uses {ratio:.2} of that"
+    );
+    println!("  its memory afterwards                       {:8.1} MiB\n", resident_mib(process.id()));
 }
 
 /// Measures an agent with many series whose collector accepts connections, but never responds.
