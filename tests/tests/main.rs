@@ -30,6 +30,7 @@ mod output;
 mod packages;
 mod packets;
 mod pipelines;
+mod platforms;
 mod probes;
 mod readme;
 mod reboot;

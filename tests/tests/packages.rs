@@ -150,7 +150,7 @@ fn a_package_is_installed_upgraded_and_purged_without_a_trace() {
 
 /// Runs helm on the agent's chart.
 fn helm(arguments: &[&str]) -> Output {
-    let helm = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/helm/helm/helm");
+    let helm = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/helm/bin/helm");
     assert!(Path::new(helm).exists(), "helm is missing: run `cargo xtask setup --tests`");
     let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/helm/warren-agent");
     // Prevents helm from using the settings of this machine's user.

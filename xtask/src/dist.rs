@@ -20,10 +20,10 @@ use crate::{
 pub(crate) struct Arguments {
     /// Build profile of the packaged programs.
     #[arg(long, default_value = PACKAGED)]
-    profile: String,
+    pub(crate) profile: String,
     /// Skip the build.
     #[arg(long)]
-    no_build: bool,
+    pub(crate) no_build: bool,
 }
 
 /// The programs, each with the package that builds it.

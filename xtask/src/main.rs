@@ -8,6 +8,7 @@ mod fuzz;
 mod kernels;
 mod mixin;
 mod network;
+mod platforms;
 mod run;
 mod setup;
 mod sim;
@@ -36,6 +37,8 @@ enum Command {
     Fuzz(fuzz::Arguments),
     /// Test in QEMU with other kernels: the eBPF programs, cgroup v2, WireGuard and NFS.
     Kernels(kernels::Arguments),
+    /// Test the packages under systemd and in a Kubernetes cluster. Needs micromamba.
+    Platforms,
     /// Test an upgrade of a running cluster from an earlier release or commit.
     Upgrade(upgrade::Arguments),
     /// Render dashboards and alerts from deploy/mixin.
@@ -57,6 +60,7 @@ fn main() -> ExitCode {
         Command::Sim(arguments) => sim::run(arguments),
         Command::Fuzz(arguments) => fuzz::run(arguments),
         Command::Kernels(arguments) => kernels::run(arguments),
+        Command::Platforms => platforms::run(),
         Command::Upgrade(arguments) => upgrade::run(arguments),
         Command::Mixin => mixin::run(),
         Command::Dist(arguments) => dist::run(arguments),

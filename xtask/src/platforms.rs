@@ -1,0 +1,20 @@
+//! Tests the packages under systemd and in Kubernetes.
+
+use anyhow::Result;
+
+use crate::{
+    build_ebpf, dist,
+    run::{build_tests, nextest, step},
+    setup,
+};
+
+pub(crate) fn run() -> Result<()> {
+    setup::run(setup::Arguments { tests: true, bench: false })?;
+    setup::platforms()?;
+    build_ebpf::run()?;
+    build_tests()?;
+    dist::run(dist::Arguments { profile: "dev".to_owned(), no_build: true })?;
+    // One after the other: each agent sees all containers of the machine.
+    let tests = ["--profile", "e2e", "--test-threads", "1", "--run-ignored", "only", "platforms::"];
+    step("systemd and Kubernetes", nextest().args(tests))
+}
