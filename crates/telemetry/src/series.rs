@@ -40,13 +40,21 @@ impl Exponential {
         let per_octave = 2f64.powi(self.scale);
         bounds.iter().scan((0, 0u64), move |(included, count), bound| {
             // Bucket i ends at 2^((offset + i + 1) / per_octave). The epsilon absorbs the logarithm's rounding.
-            let end = (bound.log2() * per_octave + 1e-9 - f64::from(self.offset)) as usize;
+            let end = (log2(*bound) * per_octave + 1e-9 - f64::from(self.offset)) as usize;
             let end = end.clamp(*included, self.buckets.len());
             *count = self.buckets[*included..end].iter().copied().fold(*count, u64::saturating_add);
             *included = end;
             Some(*count)
         })
     }
+}
+
+/// Returns the logarithm of a positive number, and does not compute it for a power of two, as nearly all bounds are.
+fn log2(number: f64) -> f64 {
+    const FRACTION_BITS: u32 = f64::MANTISSA_DIGITS - 1;
+    let bits = number.to_bits();
+    let exponent = (bits >> FRACTION_BITS) as i32 - (f64::MAX_EXP - 1);
+    if bits.trailing_zeros() >= FRACTION_BITS { exponent.into() } else { number.log2() }
 }
 
 /// Converts a histogram of nanoseconds to seconds, without the empty slots at its ends. It has no exemplars.
@@ -210,7 +218,7 @@ mod tests {
         // One observation in the bucket that ends at 1 s (index -1), one in the next.
         let h = Exponential { scale: 3, offset: -1, buckets: vec![1, 1], sum: 2.0, exemplars: Exemplars::default() };
         assert_eq!(h.count(), 2);
-        assert_eq!(Vec::from_iter(h.cumulative(&[0.5, 1.0, 2.0, 8.0])), [0, 1, 2, 2]);
+        assert_eq!(Vec::from_iter(h.cumulative(&[0.5, 1.0, 1.05, 1.1, 8.0])), [0, 1, 1, 2, 2]);
     }
 
     #[test]

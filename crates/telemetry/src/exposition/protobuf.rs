@@ -1,117 +1,87 @@
 //! The protobuf exposition: `io.prometheus.client.MetricFamily`, length-delimited.
 //!
-//! The messages are Prometheus's own (`io/prometheus/client/metrics.proto` of prometheus/client_model), with the fields
-//! that Warren writes.
+//! The messages are Prometheus's own (`io/prometheus/client/metrics.proto` of prometheus/client_model). They are written
+//! directly: a large cluster has millions of buckets, and building prost's structures first takes twice as long.
 
 use std::io::{self, Write};
 
-use prost::Message as _;
-
 use crate::{
+    Exemplar,
     family::{Distribution, Family, Point, Value},
     table::{Kind, Metric},
 };
 
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct LabelPair {
-    #[prost(string, tag = "1")]
-    pub(super) name: String,
-    #[prost(string, tag = "2")]
-    pub(super) value: String,
+/// Writes the fields of a message (<https://protobuf.dev/programming-guides/encoding/>). Methods take a field's number.
+#[derive(Default)]
+struct Encoder(Vec<u8>);
+
+impl Encoder {
+    const VARINT: u64 = 0;
+    const I64: u64 = 1;
+    const LEN: u64 = 2;
+
+    fn varint(&mut self, mut value: u64) {
+        while value >= 0x80 {
+            self.0.push(value as u8 | 0x80);
+            value >>= 7;
+        }
+        self.0.push(value as u8);
+    }
+
+    fn zigzag(&mut self, value: i64) {
+        self.varint(((value << 1) ^ (value >> 63)) as u64);
+    }
+
+    /// Omits 0, which is the default.
+    fn uint(&mut self, field: u64, value: u64) {
+        if value != 0 {
+            self.varint(field << 3 | Self::VARINT);
+            self.varint(value);
+        }
+    }
+
+    fn sint(&mut self, field: u64, value: i32) {
+        self.varint(field << 3 | Self::VARINT);
+        self.zigzag(value.into());
+    }
+
+    fn double(&mut self, field: u64, value: f64) {
+        self.varint(field << 3 | Self::I64);
+        self.0.extend_from_slice(&value.to_le_bytes());
+    }
+
+    fn string(&mut self, field: u64, value: &str) {
+        self.nested(field, |text| text.0.extend_from_slice(value.as_bytes()));
+    }
+
+    /// Writes a message, or a packed list.
+    fn nested(&mut self, field: u64, content: impl FnOnce(&mut Self)) {
+        self.varint(field << 3 | Self::LEN);
+        self.delimited(content);
+    }
+
+    /// Writes the length of `content`, then itself.
+    fn delimited(&mut self, content: impl FnOnce(&mut Self)) {
+        // Most lengths fit in one byte.
+        let at = self.0.len();
+        self.0.push(0);
+        content(self);
+        let length = self.0.len() - at - 1;
+        if length < 0x80 {
+            self.0[at] = length as u8;
+        } else {
+            let mut prefix = Self::default();
+            prefix.varint(length as u64);
+            self.0.splice(at..=at, prefix.0);
+        }
+    }
 }
 
-#[derive(Clone, Copy, PartialEq, prost::Message)]
-pub(super) struct Number {
-    #[prost(double, tag = "1")]
-    pub(super) value: f64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
-pub(super) struct Timestamp {
-    #[prost(int64, tag = "1")]
-    pub(super) seconds: i64,
-    #[prost(int32, tag = "2")]
-    pub(super) nanos: i32,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct ExemplarMessage {
-    #[prost(message, repeated, tag = "1")]
-    pub(super) label: Vec<LabelPair>,
-    #[prost(double, tag = "2")]
-    pub(super) value: f64,
-    #[prost(message, optional, tag = "3")]
-    pub(super) timestamp: Option<Timestamp>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Bucket {
-    #[prost(uint64, tag = "1")]
-    pub(super) cumulative_count: u64,
-    #[prost(double, tag = "2")]
-    pub(super) upper_bound: f64,
-    #[prost(message, optional, tag = "3")]
-    pub(super) exemplar: Option<ExemplarMessage>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
+/// Consecutive buckets of a native histogram.
+#[derive(Clone, Copy, Debug)]
 pub(super) struct BucketSpan {
-    #[prost(sint32, tag = "1")]
     pub(super) offset: i32,
-    #[prost(uint32, tag = "2")]
     pub(super) length: u32,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct Histogram {
-    #[prost(uint64, tag = "1")]
-    pub(super) sample_count: u64,
-    #[prost(double, tag = "2")]
-    pub(super) sample_sum: f64,
-    #[prost(message, repeated, tag = "3")]
-    pub(super) bucket: Vec<Bucket>,
-    #[prost(sint32, tag = "5")]
-    pub(super) schema: i32,
-    #[prost(double, tag = "6")]
-    pub(super) zero_threshold: f64,
-    #[prost(message, repeated, tag = "12")]
-    pub(super) positive_span: Vec<BucketSpan>,
-    #[prost(sint64, repeated, tag = "13")]
-    pub(super) positive_delta: Vec<i64>,
-    #[prost(message, repeated, tag = "16")]
-    pub(super) exemplars: Vec<ExemplarMessage>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct SeriesMessage {
-    #[prost(message, repeated, tag = "1")]
-    pub(super) label: Vec<LabelPair>,
-    #[prost(message, optional, tag = "2")]
-    pub(super) gauge: Option<Number>,
-    #[prost(message, optional, tag = "3")]
-    pub(super) counter: Option<Number>,
-    #[prost(message, optional, tag = "7")]
-    pub(super) histogram: Option<Histogram>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(super) struct MetricFamily {
-    #[prost(string, tag = "1")]
-    pub(super) name: String,
-    #[prost(string, tag = "2")]
-    pub(super) help: String,
-    #[prost(enumeration = "MetricType", tag = "3")]
-    pub(super) r#type: i32,
-    #[prost(message, repeated, tag = "4")]
-    pub(super) metric: Vec<SeriesMessage>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
-#[repr(i32)]
-pub(super) enum MetricType {
-    Counter = 0,
-    Gauge = 1,
-    Histogram = 4,
 }
 
 /// Width of the zero bucket, the same as in client_golang. Without one, Prometheus treats a histogram without
@@ -119,81 +89,97 @@ pub(super) enum MetricType {
 const ZERO_THRESHOLD: f64 = 2.938_735_877_055_719e-39;
 
 pub(super) fn encode(families: &[Family], out: &mut impl Write) -> io::Result<()> {
-    let mut bytes = Vec::new();
-    // Decoders merge concatenated messages. So one message can be reused for all series, which saves millions of
-    // allocations in a large cluster.
-    let mut one = MetricFamily { metric: vec![SeriesMessage::default()], ..MetricFamily::default() };
-    for Family { metric, points } in families.iter().filter(|family| !family.points.is_empty()) {
-        bytes.clear();
-        header(metric).encode(&mut bytes)?;
-        for point in points {
-            one.metric[0].set(metric, point);
-            one.encode(&mut bytes)?;
-        }
-        let mut length = Vec::new();
-        prost::encode_length_delimiter(bytes.len(), &mut length)?;
-        out.write_all(&length)?;
-        out.write_all(&bytes)?;
+    let mut encoder = Encoder::default();
+    for family in families.iter().filter(|family| !family.points.is_empty()) {
+        encoder.0.clear();
+        encoder.delimited(|message| metric_family(message, family));
+        out.write_all(&encoder.0)?;
     }
     Ok(())
 }
 
-/// Returns a family without series.
-fn header(metric: &Metric) -> MetricFamily {
-    let kind = match metric.kind {
-        Kind::Counter => MetricType::Counter,
-        Kind::Gauge => MetricType::Gauge,
-        Kind::Histogram => MetricType::Histogram,
+// One function for each message.
+
+fn metric_family(out: &mut Encoder, Family { metric: definition, points }: &Family) {
+    out.string(1, definition.name);
+    out.string(2, definition.help);
+    let metric_type = match definition.kind {
+        Kind::Counter => 0,
+        Kind::Gauge => 1,
+        Kind::Histogram => 4,
     };
-    MetricFamily { name: metric.name.to_owned(), help: metric.help.to_owned(), r#type: kind.into(), metric: Vec::new() }
-}
-
-impl SeriesMessage {
-    /// Replaces the content by a point of this metric.
-    fn set(&mut self, metric: &Metric, point: &Point) {
-        self.label.resize_with(point.labels.iter().count(), LabelPair::default);
-        for (pair, (name, value)) in self.label.iter_mut().zip(point.labels.iter()) {
-            name.clone_into(&mut pair.name);
-            value.clone_into(&mut pair.value);
-        }
-        (self.counter, self.gauge, self.histogram) = match &point.value {
-            Value::Number(value) if metric.kind == Kind::Counter => (Some(Number { value: *value }), None, None),
-            Value::Number(value) => (None, Some(Number { value: *value }), None),
-            Value::Histogram(observed) => (None, None, Some(histogram(metric, observed))),
-        };
+    out.uint(3, metric_type);
+    for point in points {
+        out.nested(4, |out| metric(out, definition, point));
     }
 }
 
-fn histogram(metric: &Metric, observed: &Distribution) -> Histogram {
+fn metric(out: &mut Encoder, definition: &Metric, point: &Point) {
+    for (name, value) in point.labels.iter() {
+        out.nested(1, |out| label_pair(out, name, value));
+    }
+    match &point.value {
+        Value::Number(value) if definition.kind == Kind::Gauge => out.nested(2, |gauge| gauge.double(1, *value)),
+        Value::Number(value) => out.nested(3, |counter| counter.double(1, *value)),
+        Value::Histogram(observed) => out.nested(7, |out| histogram(out, definition, observed)),
+    }
+}
+
+fn label_pair(out: &mut Encoder, name: &str, value: &str) {
+    out.string(1, name);
+    out.string(2, value);
+}
+
+fn histogram(out: &mut Encoder, definition: &Metric, observed: &Distribution) {
+    out.uint(1, observed.count());
+    out.double(2, observed.sum());
     let (native, mut lower) = (observed.exponential(), f64::NEG_INFINITY);
-    let bucket = observed.buckets(metric).map(|(upper_bound, cumulative_count)| {
-        let exemplar = native.and_then(|native| native.exemplars.of_bucket(lower, upper_bound)).map(convert_exemplar);
-        lower = upper_bound;
-        Bucket { cumulative_count, upper_bound, exemplar }
-    });
-    let mut histogram =
-        Histogram { sample_count: observed.count(), sample_sum: observed.sum(), ..Histogram::default() };
-    histogram.bucket.reserve(metric.buckets.len() + 1);
-    // The infinite bucket is implied by the count, and only needed for its exemplar.
-    histogram.bucket.extend(bucket.filter(|bucket| bucket.upper_bound.is_finite() || bucket.exemplar.is_some()));
-    if let Some(native) = native {
-        histogram.schema = native.scale;
-        histogram.zero_threshold = ZERO_THRESHOLD;
-        // Prometheus indexes a bucket by its upper bound, OpenTelemetry by its lower bound.
-        (histogram.positive_span, histogram.positive_delta) = spans(native.offset + 1, &native.buckets);
-        histogram.exemplars = native.exemplars.iter().map(convert_exemplar).collect();
+    for (upper, cumulative) in observed.buckets(definition) {
+        let example = native.and_then(|native| native.exemplars.of_bucket(lower, upper));
+        lower = upper;
+        // The infinite bucket is implied by the count, and only needed for its exemplar.
+        if upper.is_finite() || example.is_some() {
+            out.nested(3, |out| bucket(out, cumulative, upper, example));
+        }
     }
-    histogram
+    let Some(native) = native else { return };
+    out.sint(5, native.scale);
+    out.double(6, ZERO_THRESHOLD);
+    // Prometheus indexes a bucket by its upper bound, OpenTelemetry by its lower bound.
+    let (spans, deltas) = spans(native.offset + 1, &native.buckets);
+    for span in spans {
+        out.nested(12, |out| bucket_span(out, span));
+    }
+    if !deltas.is_empty() {
+        out.nested(13, |packed| deltas.into_iter().for_each(|delta| packed.zigzag(delta)));
+    }
+    for example in native.exemplars.iter() {
+        out.nested(16, |out| exemplar(out, example));
+    }
 }
 
-fn convert_exemplar(exemplar: &crate::Exemplar) -> ExemplarMessage {
-    let label = |name: &str, value: String| LabelPair { name: name.to_owned(), value };
-    let at = exemplar.since_epoch();
-    ExemplarMessage {
-        label: vec![label("trace_id", exemplar.trace_id.to_string()), label("span_id", exemplar.span_id.to_string())],
-        value: exemplar.value,
-        timestamp: Some(Timestamp { seconds: at.as_secs() as i64, nanos: at.subsec_nanos() as i32 }),
+fn bucket(out: &mut Encoder, cumulative_count: u64, upper_bound: f64, example: Option<&Exemplar>) {
+    out.uint(1, cumulative_count);
+    out.double(2, upper_bound);
+    if let Some(example) = example {
+        out.nested(3, |out| exemplar(out, example));
     }
+}
+
+fn bucket_span(out: &mut Encoder, span: BucketSpan) {
+    out.sint(1, span.offset);
+    out.uint(2, span.length.into());
+}
+
+fn exemplar(out: &mut Encoder, exemplar: &Exemplar) {
+    out.nested(1, |out| label_pair(out, "trace_id", &exemplar.trace_id.to_string()));
+    out.nested(1, |out| label_pair(out, "span_id", &exemplar.span_id.to_string()));
+    out.double(2, exemplar.value);
+    let at = exemplar.since_epoch();
+    out.nested(3, |timestamp| {
+        timestamp.uint(1, at.as_secs());
+        timestamp.uint(2, at.subsec_nanos().into());
+    });
 }
 
 /// Maximum number of empty buckets that are encoded as zeros: a new span would take more space.

@@ -1,10 +1,10 @@
+mod messages;
+
+use messages::MetricFamily;
 use proptest::prelude::*;
 use prost::Message as _;
 
-use super::{
-    Format,
-    protobuf::{MetricFamily, spans},
-};
+use super::{Format, protobuf::spans};
 use crate::{
     Exemplars,
     exemplar::tests::exemplar,

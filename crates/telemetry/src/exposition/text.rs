@@ -61,7 +61,9 @@ pub(super) fn encode(families: &[Family], syntax: Syntax, to: &mut impl io::Writ
                     start.extend([name, "_bucket{", &labels, if labels.is_empty() { "" } else { "," }]);
                     let mut lower = f64::NEG_INFINITY;
                     for ((bound, cumulative), le) in histogram.buckets(family.metric).zip(&bounds) {
-                        out.extend([start.as_str(), le, itoa::Buffer::new().format(cumulative)]);
+                        out.push_str(&start);
+                        out.push_str(le);
+                        out.push_str(itoa::Buffer::new().format(cumulative));
                         if let Some(exemplar) = exemplars.and_then(|exemplars| exemplars.of_bucket(lower, bound)) {
                             out.push_str(&exemplar_suffix(exemplar));
                         }
@@ -110,7 +112,11 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
 fn write_labels(out: &mut String, labels: &Labels) {
     out.clear();
     for (name, value) in labels.iter() {
-        out.extend([if out.is_empty() { "" } else { "," }, name, "=\""]);
+        if !out.is_empty() {
+            out.push(',');
+        }
+        out.push_str(name);
+        out.push_str("=\"");
         if value.bytes().any(|byte| matches!(byte, b'\\' | b'\n' | b'"')) {
             out.push_str(&escape_label(value));
         } else {
