@@ -31,7 +31,7 @@ impl Identity {
         let given = variable("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default();
         let given = given.split(',').filter_map(|pair| pair.split_once('='));
         let plain = |value: &str| percent_encoding::percent_decode_str(value.trim()).decode_utf8_lossy().into_owned();
-        attributes.extend(given.map(|(key, value)| (key.trim().to_owned(), plain(value))));
+        attributes.extend(given.map(|(key, value)| (plain(key), plain(value))));
         if let Some(name) = variable("OTEL_SERVICE_NAME").filter(|name| !name.is_empty()) {
             attributes.insert("service.name".to_owned(), name);
         }

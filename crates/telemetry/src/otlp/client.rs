@@ -125,6 +125,13 @@ fn read(setting: &'static str, path: &Path) -> Result<Vec<u8>, InvalidEndpoint> 
     fs::read(path).map_err(|error| unusable(setting, path, error.to_string()))
 }
 
+/// Reads CA certificates. The TLS libraries would take a file without any as "trust nothing".
+fn read_ca(path: &Path) -> Result<Vec<u8>, InvalidEndpoint> {
+    let pem = read(CA, path)?;
+    let has_certificate = String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE-----");
+    if has_certificate { Ok(pem) } else { Err(unusable(CA, path, "has no certificate in PEM".to_owned())) }
+}
+
 impl Client {
     /// Creates a client, which connects at the first export. Must be called within tokio.
     ///
@@ -271,7 +278,7 @@ fn channel(settings: &Settings) -> Result<Channel, InvalidEndpoint> {
         .keep_alive_timeout(CONNECT_TIMEOUT);
     if endpoint.uri().scheme_str() == Some("https") {
         let mut tls = match &settings.ca {
-            Some(path) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(CA, path)?)),
+            Some(path) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read_ca(path)?)),
             None if rustls_native_certs::load_native_certs().certs.is_empty() => {
                 return Err(InvalidEndpoint::NoAuthorities);
             }
@@ -293,7 +300,7 @@ fn http_client(settings: &Settings) -> Result<reqwest::Client, InvalidEndpoint> 
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(settings.timeout);
     let authorities = match &settings.ca {
-        Some(path) => reqwest::Certificate::from_pem_bundle(&read(CA, path)?)
+        Some(path) => reqwest::Certificate::from_pem_bundle(&read_ca(path)?)
             .map_err(|error| unusable(CA, path, describe(&error)))?,
         None => {
             let system = rustls_native_certs::load_native_certs().certs;

@@ -298,8 +298,9 @@ impl<F: Fn(&str) -> Option<String>> Variables<F> {
             self.other(&format!("{prefix}_{name}"), milliseconds)?;
         }
         for name in ["MAX_QUEUE_SIZE", "MAX_EXPORT_BATCH_SIZE"] {
-            let positive =
-                |value: &str| number(value).and_then(|size| if size > 0 { Ok(()) } else { Err("is 0".to_owned()) });
+            let positive = |value: &str| {
+                number(value).and_then(|size| if size > 0 { Ok(()) } else { Err("must be at least 1".to_owned()) })
+            };
             self.other(&format!("{prefix}_{name}"), positive)?;
         }
         Ok(())
@@ -365,7 +366,7 @@ impl MetricSettings {
                       and others have fixed buckets"
                 .to_owned()),
         };
-        let omits_exemplars = |value: &str| match value {
+        let omits_exemplars = |value: &str| match value.to_lowercase().as_str() {
             "always_off" => Ok(true),
             // The default. Exemplars always have a trace, so there is no `always_on`.
             "trace_based" => Ok(false),
