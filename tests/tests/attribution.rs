@@ -80,6 +80,8 @@ fn docker_containers_are_attributed_to_their_service() {
     world.start_observer(&["--docker-socket", "/nonexistent"]);
     let id = docker.run(&["run", "--detach", "--network", "host", image_name(), "sh", "-c", &script]).succeeded();
     until_counted(&world, ["", &format!("container-{}", &id[..12]), ""]);
+    let log = world.agent.as_ref().expect("it runs").log();
+    assert!(log.contains("path=/nonexistent") && log.contains("no container engine lists this container"), "{log}");
     let all = docker.run(&["ps", "--quiet"]).succeeded();
     for id in all.lines() {
         let _ = docker.run(&["rm", "--force", id]).succeeded();

@@ -15,7 +15,8 @@ use std::{
     cell::LazyCell,
     collections::HashMap,
     fmt,
-    path::PathBuf,
+    os::unix::fs::FileTypeExt as _,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, Once, PoisonError},
     time::{Duration, Instant},
 };
@@ -120,6 +121,27 @@ pub struct Sockets {
     pub docker: PathBuf,
     /// Podman. Without it, the names are read from Podman's files.
     pub podman: PathBuf,
+}
+
+impl Sockets {
+    /// Default path of containerd's socket.
+    pub const CONTAINERD: &str = "/run/containerd/containerd.sock";
+    /// Default path of CRI-O's socket.
+    pub const CRIO: &str = "/run/crio/crio.sock";
+    /// Default path of Docker's socket.
+    pub const DOCKER: &str = "/run/docker.sock";
+    /// Default path of Podman's socket.
+    pub const PODMAN: &str = "/run/podman/podman.sock";
+
+    /// Warns of paths that users have set, and that are no sockets. It is no error: the engine may start later.
+    pub(crate) fn check(&self) {
+        let paths = [&self.containerd, &self.crio, &self.docker, &self.podman];
+        for (path, default) in paths.into_iter().zip([Self::CONTAINERD, Self::CRIO, Self::DOCKER, Self::PODMAN]) {
+            if path != Path::new(default) && !path.metadata().is_ok_and(|file| file.file_type().is_socket()) {
+                tracing::warn!(path = %path.display(), "there is no socket at this path: its engine's containers get no names");
+            }
+        }
+    }
 }
 
 /// Names containers as they start.

@@ -400,8 +400,8 @@ struct ResetArguments {
 
 #[derive(Args, Debug)]
 struct ObserveArguments {
-    /// Address of the HTTP endpoint for /metrics, /health, /ready and /live.
-    #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = "0.0.0.0:9465")]
+    /// Address of the HTTP endpoint for /metrics, /health, /ready and /live. The default is all IPv4 and IPv6 addresses.
+    #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = "[::]:9465")]
     metrics_addr: SocketAddr,
     /// Value of the node label in metrics [default: the machine's hostname]
     #[arg(long, env = "WARREN_HOSTNAME")]
@@ -417,16 +417,16 @@ struct ObserveArguments {
     #[arg(long, env = "WARREN_CGROUP_ROOT")]
     cgroup_root: Option<PathBuf>,
     /// containerd socket. Containers get their names from the engines at these sockets; missing sockets are skipped.
-    #[arg(long, env = "WARREN_CONTAINERD_SOCKET", default_value = "/run/containerd/containerd.sock", value_parser = socket_path)]
+    #[arg(long, env = "WARREN_CONTAINERD_SOCKET", default_value = observe::Sockets::CONTAINERD, value_parser = socket_path)]
     containerd_socket: PathBuf,
     /// CRI-O socket.
-    #[arg(long, env = "WARREN_CRIO_SOCKET", default_value = "/run/crio/crio.sock", value_parser = socket_path)]
+    #[arg(long, env = "WARREN_CRIO_SOCKET", default_value = observe::Sockets::CRIO, value_parser = socket_path)]
     crio_socket: PathBuf,
     /// Docker socket.
-    #[arg(long, env = "WARREN_DOCKER_SOCKET", default_value = "/run/docker.sock", value_parser = socket_path)]
+    #[arg(long, env = "WARREN_DOCKER_SOCKET", default_value = observe::Sockets::DOCKER, value_parser = socket_path)]
     docker_socket: PathBuf,
     /// Podman socket. If it does not exist, names are read from Podman's storage.
-    #[arg(long, env = "WARREN_PODMAN_SOCKET", default_value = "/run/podman/podman.sock", value_parser = socket_path)]
+    #[arg(long, env = "WARREN_PODMAN_SOCKET", default_value = observe::Sockets::PODMAN, value_parser = socket_path)]
     podman_socket: PathBuf,
     /// Detach the probes and discard their counts on exit.
     #[arg(long, env = "WARREN_DETACH")]

@@ -105,6 +105,7 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
              agent's container with `--cgroupns host`"
         );
     }
+    options.sockets.check();
     let maps = Arc::new(Maps::loaded(&options.probes.pin_dir)?);
     let groups = Arc::new(Mutex::new(Groups::load(&maps, &options.probes)));
 

@@ -3,7 +3,7 @@
 use std::{
     future::Future,
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     pin::pin,
     sync::Arc,
     time::Duration,
@@ -124,7 +124,14 @@ impl Listener {
 /// When the address is in use or does not belong to this machine, or a token, certificate or key file cannot be used.
 pub async fn bind(address: SocketAddr, access: &Access) -> Result<Listener, BindError> {
     let tls = access.open()?;
-    let tcp = TcpListener::bind(address).await.map_err(|source| BindError::Address { address, source })?;
+    let tcp = match TcpListener::bind(address).await {
+        // The machine has no IPv6.
+        Err(error) if address.ip() == Ipv6Addr::UNSPECIFIED && error.kind() != io::ErrorKind::AddrInUse => {
+            TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await
+        }
+        bound => bound,
+    };
+    let tcp = tcp.map_err(|source| BindError::Address { address, source })?;
     Ok(Listener { tcp, tls, access: access.clone() })
 }
 
