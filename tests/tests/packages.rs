@@ -192,6 +192,14 @@ fn the_helm_chart_matches_the_manifest_and_validates_values() {
     let pod = render(&files)["DaemonSet"]["spec"]["template"]["spec"].clone();
     let mounted = |list: &Value| list.as_array().is_some_and(|list| list.iter().any(|it| it["name"] == "ca"));
     assert!(mounted(&pod["volumes"]) && mounted(&pod["containers"][0]["volumeMounts"]), "{pod}");
+    // Values do not repeat a name that the chart sets.
+    let own =
+        [r"podAnnotations.prometheus\.io/scrape=no", "env[0].name=OTEL_RESOURCE_ATTRIBUTES", "env[0].value=team=shop"];
+    let pod = render(&own)["DaemonSet"]["spec"]["template"].clone();
+    assert_eq!(pod["metadata"]["annotations"]["prometheus.io/scrape"], "no");
+    let variables = pod["spec"]["containers"][0]["env"].as_array().expect("a list");
+    assert_eq!(variables.len(), 3, "{variables:?}");
+    assert_eq!(variables[2]["value"], "host.name=$(NODE_NAME),k8s.node.name=$(NODE_NAME),team=shop");
     let own_pids = helm(&["template", "x", "--set", "hostPID=false"]).succeeded();
     for part in ["hostPID: false", "--proc-root=/host/proc", "mountPath: /host/proc, readOnly: true", "{path: /proc,"] {
         assert!(own_pids.contains(part), "{own_pids}");

@@ -17,7 +17,8 @@ dnsPorts: []
 detachOnExit: false
 
 otlp:
-  # Collector that telemetry is pushed to, for example http://$(HOST_IP):4317 for one on the same node.
+  # Collector that telemetry is pushed to, for example http://$(HOST_IP):4317 for one on the same node; with IPv6,
+  # http://[$(HOST_IP)]:4317.
   endpoint: ""
   # Secret whose key `headers` has one NAME=VALUE per line, such as an Authorization token.
   headersSecret: ""

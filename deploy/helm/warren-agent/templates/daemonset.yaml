@@ -1,4 +1,23 @@
 {{- $hasAppArmorField := semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version -}}
+{{- /* Annotations and resource attributes of the values are merged with these: Kubernetes rejects repeated names. */ -}}
+{{- $annotations := dict -}}
+{{- if not .Values.podMonitor.enabled -}}
+{{- $annotations = dict "prometheus.io/scrape" "true" "prometheus.io/port" "9465" -}}
+{{- end -}}
+{{- if not $hasAppArmorField -}}
+{{- $_ := set $annotations "container.apparmor.security.beta.kubernetes.io/agent" "unconfined" -}}
+{{- end -}}
+{{- $attributes := dict "name" "OTEL_RESOURCE_ATTRIBUTES" "value" "host.name=$(NODE_NAME),k8s.node.name=$(NODE_NAME)" -}}
+{{- $env := list -}}
+{{- range .Values.env -}}
+{{- if ne .name $attributes.name -}}
+{{- $env = append $env . -}}
+{{- else if .value -}}
+{{- $_ := set $attributes "value" (printf "%s,%s" $attributes.value .value) -}}
+{{- else -}}
+{{- $attributes = . -}}
+{{- end -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -20,16 +39,7 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       annotations:
-        {{- if not .Values.podMonitor.enabled }}
-        prometheus.io/scrape: "true"
-        prometheus.io/port: "9465"
-        {{- end }}
-        {{- if not $hasAppArmorField }}
-        container.apparmor.security.beta.kubernetes.io/agent: unconfined
-        {{- end }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- toYaml (mergeOverwrite $annotations (.Values.podAnnotations | default dict)) | nindent 8 }}
     spec:
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets:
@@ -90,9 +100,9 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: HOST_IP
               valueFrom: {fieldRef: {fieldPath: status.hostIP}}
-            # Otherwise it would be the pod's name.
-            - {name: OTEL_RESOURCE_ATTRIBUTES, value: "host.name=$(NODE_NAME),k8s.node.name=$(NODE_NAME)"}
-            {{- with .Values.env }}
+            # Otherwise host.name would be the pod's name.
+            - {{ toJson $attributes }}
+            {{- with $env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports: [{name: metrics, containerPort: 9465}]
