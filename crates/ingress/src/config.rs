@@ -20,6 +20,7 @@ use rustls::{
     sign::CertifiedKey,
 };
 use sha2::{Digest as _, Sha256};
+use siphasher::sip128::SipHasher13;
 use tokio::sync::{Notify, futures::Notified};
 use tokio_util::sync::CancellationToken;
 use warren_certificate::Certificate;
@@ -297,7 +298,7 @@ pub(crate) struct Config {
     /// By host, as in the rules. Only hosts with TLS: their first route, of the ingress that their connections belong to.
     tls_hosts: HashMap<String, Arc<Route>>,
     /// Certificates by the hash of their secret's content: reading one takes far longer than all else of an ingress.
-    parsed: HashMap<[u8; 32], Arc<CertifiedKey>>,
+    parsed: HashMap<u128, Arc<CertifiedKey>>,
     /// By host, as in the rules.
     certificates: HashMap<String, Arc<CertifiedKey>>,
     /// By host, as in the rules. Only hosts that require client certificates.
@@ -432,7 +433,8 @@ impl Config {
 
     /// Reads a certificate with its key, unless it is known.
     fn parse(&mut self, pem: &[u8], before: &Self) -> Result<Arc<CertifiedKey>, String> {
-        let hash: [u8; 32] = Sha256::digest(pem).into();
+        // SHA-256 would take as long as all else of a change. Only operators write certificates.
+        let hash = SipHasher13::new().hash(pem).as_u128();
         let key = match self.parsed.get(&hash).or_else(|| before.parsed.get(&hash)) {
             Some(known) => Arc::clone(known),
             None => Certificate::read(pem).map_err(|error| error.to_string())?.key,

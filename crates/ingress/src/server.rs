@@ -199,13 +199,14 @@ impl Server {
     /// Answers a request of the agent.
     async fn handle_request(&self, mut stream: UnixStream) -> io::Result<()> {
         let (IngressControl { config, drain, take_spans }, listener) = control::read(&mut stream).await?;
-        let problems = config.map(|mut config| {
-            let problems = self.proxy.config.set(&config);
+        // Both are freed only after the answer, because that takes milliseconds for a thousand rules.
+        let (_replaced, mut received) = (Arc::clone(&self.proxy.config.get()), config);
+        let mut problems = Vec::new();
+        if let Some(config) = &mut received {
+            problems = self.proxy.config.set(config);
             config.secrets.values_mut().for_each(Zeroize::zeroize);
             self.is_configured.cancel();
-            problems
-        });
-        let problems = problems.unwrap_or_default();
+        }
         let missing_ports = self.update_ports(listener)?;
         let metrics = &self.proxy.metrics;
         let config = self.proxy.config.get();
