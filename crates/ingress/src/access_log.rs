@@ -36,15 +36,15 @@ impl AccessLog {
     }
 
     /// Writes the line of a connection that is forwarded as it is. `host` is that of the TLS handshake; `None` for TCP.
-    pub(crate) fn connection(self, client: IpAddr, host: Option<&str>, service: &str, container: &str) {
+    pub(crate) fn connection(self, client: IpAddr, host: Option<&str>, port: u16, service: &str, container: &str) {
         if !self.has_next() {
             return;
         }
         if self.format == v1::AccessLog::Json {
             let (host, protocol) = host.map_or(("", "TCP"), |host| (host, "TLS"));
-            write(&ConnectionLine { time: &now(), client, host, protocol, service, container });
+            write(&ConnectionLine { time: &now(), client, host, port, protocol, service, container });
         } else {
-            tracing::info!(%client, host, service, container, "connection passed through");
+            tracing::info!(%client, host, port, service, container, "connection passed through");
         }
     }
 
@@ -104,6 +104,7 @@ struct ConnectionLine<'a> {
     time: &'a str,
     client: IpAddr,
     host: &'a str,
+    port: u16,
     protocol: &'a str,
     service: &'a str,
     container: &'a str,

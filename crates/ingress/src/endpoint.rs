@@ -42,6 +42,8 @@ const AVOID: Duration = Duration::from_secs(2);
 const LONGEST_AVOID: Duration = Duration::from_secs(60);
 /// Time without traffic after which the kernel checks that the other side of a connection still exists.
 const KEEPALIVE: Duration = Duration::from_secs(60);
+/// Interval of further checks, of which nine may fail.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval of HTTP/2 pings.
 const PING: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent requests of an HTTP/2 connection. Further ones open another connection.
@@ -393,5 +395,6 @@ impl Endpoint {
 pub(crate) fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
     Ok(())
 }

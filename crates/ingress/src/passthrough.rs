@@ -3,13 +3,21 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
+use rustix::net::sockopt;
 use tokio::{
-    io::{AsyncWriteExt as _, copy_bidirectional},
-    net::TcpStream,
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::{
+        TcpStream,
+        tcp::{ReadHalf, WriteHalf},
+    },
 };
 
 use crate::{
@@ -18,14 +26,19 @@ use crate::{
     forward::{ATTEMPTS, Proxy},
     hash::Key,
     metrics::Connection,
-    proxy_protocol,
+    proxy_protocol::{self, Addresses},
 };
+
+/// Size of the buffer of each direction in bytes.
+const BUFFER: usize = 8 << 10;
+/// How long the last bytes of a side that has reset its connection may take to be forwarded.
+const LAST_BYTES: Duration = Duration::from_secs(1);
 
 /// A connection that is forwarded as it is.
 #[derive(Debug)]
 pub(crate) struct Passthrough {
     pub(crate) stream: TcpStream,
-    pub(crate) client: SocketAddr,
+    pub(crate) addresses: Addresses,
     /// The host in the client's TLS handshake, which may be empty. `None` for the port of a TCP ingress.
     pub(crate) host: Option<String>,
     /// What the client has sent so far.
@@ -41,7 +54,8 @@ impl Passthrough {
     ///
     /// If the client is not allowed, no container can be reached, or one side ends the connection with an error.
     pub(crate) async fn forward(self, proxy: &Proxy, connection: &Arc<Connection>) -> io::Result<()> {
-        let Self { mut stream, client, host, received, route } = self;
+        let Self { mut stream, addresses, host, received, route } = self;
+        let Addresses { client, destination } = addresses;
         let count = |service, result| proxy.metrics.connected(service, result);
         if !route.policy.allows(client.ip()) {
             count(&route.service, "denied");
@@ -53,15 +67,57 @@ impl Passthrough {
             let (mut container, endpoint, _load) = connected.inspect_err(|_| count(&route.service, "unreachable"))?;
             count(endpoint.service(), "forwarded");
             let log = proxy.config.get().access_log;
-            log.connection(client.ip().to_canonical(), host.as_deref(), endpoint.service(), endpoint.name());
-            let header =
-                if route.sends_proxy_header { proxy_protocol::write(client, stream.local_addr()?) } else { Vec::new() };
+            log.connection(
+                client.ip().to_canonical(),
+                host.as_deref(),
+                destination.port(),
+                endpoint.service(),
+                endpoint.name(),
+            );
+            let header = if route.sends_proxy_header { proxy_protocol::write(addresses) } else { Vec::new() };
             container.write_all(&[header, received].concat()).await?;
-            copy_bidirectional(&mut stream, &mut container).await
+            relay(&mut stream, &mut container).await
         };
         tokio::select! {
-            ended = forwarded => ended.map(drop),
+            ended = forwarded => ended,
             () = in_progress.given_up() => Ok(()),
+        }
+    }
+}
+
+/// Forwards bytes in both directions until both sides have closed their connection. If one resets it, the other one gets
+/// its last bytes and a reset too: an aborted transfer must not look complete.
+async fn relay(client: &mut TcpStream, container: &mut TcpStream) -> io::Result<()> {
+    let ((from_client, to_client), (from_container, to_container)) = (client.split(), container.split());
+    let is_reset = AtomicBool::new(false);
+    let copied =
+        tokio::try_join!(copy(from_client, to_container, &is_reset), copy(from_container, to_client, &is_reset));
+    if copied.is_err() {
+        for stream in [client, container] {
+            sockopt::set_socket_linger(&*stream, Some(Duration::ZERO))?;
+        }
+    }
+    copied.map(drop)
+}
+
+/// Forwards one direction. The kernel reports a reset only once: if a write has got it, the other direction reads the
+/// remaining bytes and then an ordinary end, and learns of it by `is_reset`.
+async fn copy(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, is_reset: &AtomicBool) -> io::Result<()> {
+    let mut buffer = vec![0; BUFFER];
+    loop {
+        let length = from.read(&mut buffer).await?;
+        if length == 0 && is_reset.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
+        if length == 0 {
+            // Fails only after a reset, which the other direction then reads.
+            let _ = to.shutdown().await;
+            return Ok(());
+        }
+        if let Err(error) = to.write_all(&buffer[..length]).await {
+            is_reset.store(true, Ordering::Relaxed);
+            tokio::time::sleep(LAST_BYTES).await;
+            return Err(error);
         }
     }
 }

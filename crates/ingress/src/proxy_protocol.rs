@@ -1,6 +1,6 @@
 //! The PROXY protocol, versions 1 and 2: a load balancer that forwards TCP sends the client's address in a header
-//! before the client's data (<https://www.haproxy.org/download/3.2/doc/proxy-protocol.txt>). The ingress sends one to
-//! containers that terminate TLS.
+//! before the client's data (<https://www.haproxy.org/download/3.2/doc/proxy-protocol.txt>). The ingress can send one
+//! with connections that it forwards as they are.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -22,6 +22,14 @@ const TCP6: u8 = 0x21;
 /// Length of a header of version 2 without addresses and extensions.
 const FIXED: usize = 16;
 
+/// Both ends of a client's connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Addresses {
+    pub(crate) client: SocketAddr,
+    /// The address that the client has connected to.
+    pub(crate) destination: SocketAddr,
+}
+
 /// What a connection begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
@@ -34,7 +42,7 @@ pub(crate) enum Start {
         length: usize,
         /// `None` if the load balancer itself opened the connection, for example for a health check, or does not know
         /// the address.
-        client: Option<SocketAddr>,
+        addresses: Option<Addresses>,
     },
     /// A malformed header.
     Invalid,
@@ -61,13 +69,26 @@ fn read_text(first: &[u8]) -> Start {
     let length = end + 2;
     let text = String::from_utf8_lossy(&line[..end]);
     let words: Vec<&str> = text.split(' ').collect();
-    let client = match words[..] {
-        ["PROXY", "UNKNOWN", ..] => return Start::Header { length, client: None },
-        ["PROXY", "TCP4", client, _, port, _] => client.parse().ok().map(IpAddr::V4).zip(port.parse::<u16>().ok()),
-        ["PROXY", "TCP6", client, _, port, _] => client.parse().ok().map(IpAddr::V6).zip(port.parse::<u16>().ok()),
+    let addresses = match words[..] {
+        ["PROXY", "UNKNOWN", ..] => return Start::Header { length, addresses: None },
+        ["PROXY", family @ ("TCP4" | "TCP6"), client, destination, client_port, port] => {
+            let address = |ip: &str, port: &str| {
+                let ip = ip.parse::<IpAddr>().ok().filter(|ip| ip.is_ipv4() == (family == "TCP4"));
+                ip.zip(port.parse().ok()).map(SocketAddr::from)
+            };
+            address(client, client_port).zip(address(destination, port))
+        }
         _ => None,
     };
-    client.map_or(Start::Invalid, |client| Start::Header { length, client: Some(client.into()) })
+    header(length, addresses)
+}
+
+/// Returns a header with the addresses of the client and of its destination; invalid without them.
+fn header(length: usize, addresses: Option<(SocketAddr, SocketAddr)>) -> Start {
+    match addresses {
+        Some((client, destination)) => Start::Header { length, addresses: Some(Addresses { client, destination }) },
+        None => Start::Invalid,
+    }
 }
 
 /// Reads a header of version 2.
@@ -78,29 +99,29 @@ fn read_binary(first: &[u8]) -> Start {
         return Start::Invalid;
     }
     let Some(rest) = first.get(FIXED..length) else { return Start::Incomplete };
-    let client = match (command, family) {
-        (PROXIED, TCP4) => client::<4>(rest),
-        (PROXIED, TCP6) => client::<16>(rest),
+    match (command, family) {
+        (PROXIED, TCP4) => header(length, addresses::<4>(rest)),
+        (PROXIED, TCP6) => header(length, addresses::<16>(rest)),
         // A connection of the load balancer itself, or of a client without an IP address.
-        (LOCAL | PROXIED, _) => return Start::Header { length, client: None },
-        _ => None,
-    };
-    client.map_or(Start::Invalid, |client| Start::Header { length, client: Some(client) })
+        (LOCAL | PROXIED, _) => Start::Header { length, addresses: None },
+        _ => Start::Invalid,
+    }
 }
 
-/// Reads the client's address, which has `N` bytes, and its port. The load balancer's address follows the client's, then
-/// both ports.
-fn client<const N: usize>(addresses: &[u8]) -> Option<SocketAddr>
+/// Reads the IP addresses of the client and of its destination, which have `N` bytes each, and then their ports.
+fn addresses<const N: usize>(bytes: &[u8]) -> Option<(SocketAddr, SocketAddr)>
 where
     IpAddr: From<[u8; N]>,
 {
-    let (client, rest) = addresses.split_first_chunk::<N>()?;
-    let [high, low, _, _] = *rest.get(N..)?.first_chunk::<4>()?;
-    Some((IpAddr::from(*client), u16::from_be_bytes([high, low])).into())
+    let (client, rest) = bytes.split_first_chunk::<N>()?;
+    let (destination, rest) = rest.split_first_chunk::<N>()?;
+    let (client_port, rest) = rest.split_first_chunk()?;
+    let address = |ip: &[u8; N], port: &[u8; 2]| SocketAddr::new(IpAddr::from(*ip), u16::from_be_bytes(*port));
+    Some((address(client, client_port), address(destination, rest.first_chunk()?)))
 }
 
-/// Returns a header of version 2 for a client's connection to this address.
-pub(crate) fn write(client: SocketAddr, to: SocketAddr) -> Vec<u8> {
+/// Returns a header of version 2.
+pub(crate) fn write(Addresses { client, destination: to }: Addresses) -> Vec<u8> {
     let (family, addresses) = match (client.ip().to_canonical(), to.ip().to_canonical()) {
         (IpAddr::V4(client), IpAddr::V4(to)) => (TCP4, [client.octets(), to.octets()].concat()),
         (client, to) => (TCP6, [client, to].map(octets).concat()),
@@ -131,8 +152,13 @@ mod tests {
         [BINARY, &[command, family], &length, rest, b"GET /"].concat()
     }
 
-    fn header(length: usize, client: &str) -> Start {
-        Start::Header { length, client: client.parse().ok() }
+    /// `addresses` are those of the client and of its destination, if there are any.
+    fn header(length: usize, addresses: &str) -> Start {
+        Start::Header { length, addresses: addresses.split_once(' ').map(|(client, to)| parse(client, to)) }
+    }
+
+    fn parse(client: &str, to: &str) -> Addresses {
+        Addresses { client: client.parse().expect("an address"), destination: to.parse().expect("an address") }
     }
 
     const V4: [u8; 12] = [203, 0, 113, 7, 192, 0, 2, 1, 0x12, 0x67, 0, 80];
@@ -147,10 +173,13 @@ mod tests {
         for (first, expected) in [
             (
                 b"PROXY TCP4 255.255.255.255 255.255.255.255 65535 65535\r\n".to_vec(),
-                header(56, "255.255.255.255:65535"),
+                header(56, "255.255.255.255:65535 255.255.255.255:65535"),
             ),
-            (b"PROXY TCP4 203.0.113.7 192.0.2.1 4711 80\r\nGET /".to_vec(), header(42, "203.0.113.7:4711")),
-            (b"PROXY TCP6 2001:db8::1 ::1 4711 80\r\n".to_vec(), header(36, "[2001:db8::1]:4711")),
+            (
+                b"PROXY TCP4 203.0.113.7 192.0.2.1 4711 80\r\nGET /".to_vec(),
+                header(42, "203.0.113.7:4711 192.0.2.1:80"),
+            ),
+            (b"PROXY TCP6 2001:db8::1 ::1 4711 80\r\n".to_vec(), header(36, "[2001:db8::1]:4711 [::1]:80")),
             (b"PROXY UNKNOWN\r\n".to_vec(), header(15, "")),
             (longest.into_bytes(), header(MAX_LINE, "")),
             (b"PROXY TCP4 203.0.113.7 192.0.2.1 4711 80\r".to_vec(), Start::Incomplete),
@@ -161,9 +190,9 @@ mod tests {
             (b"PROXY TCP4 203.0.113.7 192.0.2.1 a 80\r\n".to_vec(), Start::Invalid),
             (b"PROXY \r\n".to_vec(), Start::Invalid),
             ([TEXT, &[b'a'; MAX_LINE]].concat(), Start::Invalid),
-            (binary(0x21, 0x11, &V4), header(28, "203.0.113.7:4711")),
-            (binary(0x21, 0x11, &extended), header(32, "203.0.113.7:4711")),
-            (binary(0x21, 0x21, &v6), header(52, "[2001:db8::1]:0")),
+            (binary(0x21, 0x11, &V4), header(28, "203.0.113.7:4711 192.0.2.1:80")),
+            (binary(0x21, 0x11, &extended), header(32, "203.0.113.7:4711 192.0.2.1:80")),
+            (binary(0x21, 0x21, &v6), header(52, "[2001:db8::1]:0 [::]:0")),
             (binary(0x20, 0x11, &V4), header(28, "")),
             (binary(0x20, 0, &[]), header(16, "")),
             (binary(0x21, 0x31, &[0; 216]), header(232, "")),
@@ -184,15 +213,15 @@ mod tests {
     fn written_headers_can_be_read() {
         let ingress = "[::ffff:192.0.2.1]:443";
         for (client, to, expected) in [
-            ("203.0.113.7:4711", "192.0.2.1:80", header(28, "203.0.113.7:4711")),
-            ("[::ffff:203.0.113.7]:4711", ingress, header(28, "203.0.113.7:4711")),
-            ("[2001:db8::1]:4711", "[2001:db8::2]:443", header(52, "[2001:db8::1]:4711")),
-            ("[2001:db8::1]:4711", ingress, header(52, "[2001:db8::1]:4711")),
+            ("203.0.113.7:4711", "192.0.2.1:80", header(28, "203.0.113.7:4711 192.0.2.1:80")),
+            ("[::ffff:203.0.113.7]:4711", ingress, header(28, "203.0.113.7:4711 192.0.2.1:443")),
+            ("[2001:db8::1]:4711", "[2001:db8::2]:443", header(52, "[2001:db8::1]:4711 [2001:db8::2]:443")),
+            ("[2001:db8::1]:4711", ingress, header(52, "[2001:db8::1]:4711 [::ffff:192.0.2.1]:443")),
         ] {
-            let written = write(client.parse().expect("an address"), to.parse().expect("an address"));
+            let written = write(parse(client, to));
             assert_eq!(read(&written), expected, "{client} {to}");
         }
-        let written = write(SocketAddr::from(([203, 0, 113, 7], 4711)), SocketAddr::from(([192, 0, 2, 1], 80)));
+        let written = write(parse("203.0.113.7:4711", "192.0.2.1:80"));
         assert_eq!(written, [BINARY, &[0x21, 0x11, 0, 12], &V4].concat());
     }
 

@@ -45,7 +45,7 @@ use crate::{
     handshake::{self, Hello},
     metrics::Connection,
     passthrough::Passthrough,
-    proxy_protocol::{self, Start},
+    proxy_protocol::{self, Addresses, Start},
     span,
     workers::Workers,
 };
@@ -294,21 +294,30 @@ impl Server {
         keep_alive(&stream)?;
         let greet = async {
             let is_trusted = self.proxy.config.get().trusts(client.ip());
+            let direct = Addresses { client, destination: stream.local_addr()? };
             if let Protocol::Tcp(port) = protocol {
                 let Some(route) = self.proxy.config.get().tcp.get(&port).cloned() else { return Ok(None) };
-                let is_proxied = is_trusted && route.expects_proxy_header;
-                let client = if is_proxied { origin(&mut stream, true).await?.unwrap_or(client) } else { client };
+                let mut addresses = direct;
+                if is_trusted && route.expects_proxy_header {
+                    let count = |error: &io::Error| {
+                        // Health checks often only connect.
+                        if error.kind() == io::ErrorKind::InvalidData {
+                            self.proxy.metrics.connected(&route.service, "invalid_header");
+                        }
+                    };
+                    addresses = origin(&mut stream, true).await.inspect_err(count)?.unwrap_or(direct);
+                }
                 return Ok(Some(Either::Right(Passthrough {
                     stream,
-                    client,
+                    addresses,
                     host: None,
                     received: Vec::new(),
                     route,
                 })));
             }
             let origin = if is_trusted { origin(&mut stream, false).await? } else { None };
-            let client = origin.unwrap_or(client);
-            let address = client.ip();
+            let addresses = origin.unwrap_or(direct);
+            let address = addresses.client.ip();
             match protocol {
                 Protocol::Http | Protocol::Tcp(_) => {
                     let is_h2 = speaks_h2(&stream).await?;
@@ -327,7 +336,7 @@ impl Server {
                     }
                     if let Some(route) = config.passthrough(&host) {
                         let (host, received) = (Some(host), hello.received);
-                        return Ok(Some(Either::Right(Passthrough { stream, client, host, received, route })));
+                        return Ok(Some(Either::Right(Passthrough { stream, addresses, host, received, route })));
                     }
                     drop(config);
                     let (stream, certificate) = handshake::accept(stream, hello, tls, &self.proxy.config).await?;
@@ -444,13 +453,13 @@ async fn first_bytes<T>(stream: &TcpStream, length: usize, read: impl Fn(&[u8]) 
 }
 
 /// Receives the PROXY header of a trusted load balancer, which need not send one unless it `is_required`. Returns the
-/// client's address.
-async fn origin(stream: &mut TcpStream, is_required: bool) -> io::Result<Option<SocketAddr>> {
+/// addresses in it.
+async fn origin(stream: &mut TcpStream, is_required: bool) -> io::Result<Option<Addresses>> {
     let read = |first: &[u8]| Some(proxy_protocol::read(first)).filter(|start| *start != Start::Incomplete);
     match first_bytes(stream, proxy_protocol::MAX_LENGTH, read).await? {
-        Start::Header { length, client } => {
+        Start::Header { length, addresses } => {
             stream.read_exact(&mut vec![0; length]).await?;
-            Ok(client)
+            Ok(addresses)
         }
         Start::Data | Start::Incomplete if !is_required => Ok(None),
         _ => Err(io::Error::new(io::ErrorKind::InvalidData, "missing or invalid PROXY header")),

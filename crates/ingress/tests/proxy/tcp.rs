@@ -1,6 +1,6 @@
 //! Ingresses that forward a TCP port.
 
-use std::net::SocketAddr;
+use std::{io, net::SocketAddr, time::Duration};
 
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -114,8 +114,34 @@ async fn the_address_from_a_load_balancer_is_checked_and_passed_on() {
     let send = async |text: &str| finish(TcpStream::connect(address).await.expect("it listens"), text.as_bytes()).await;
     let answer = send("PROXY TCP4 192.0.2.7 192.0.2.1 4000 25\r\nEHLO").await;
     let header = answer.strip_prefix(GREETING).and_then(|rest| rest.strip_suffix(b"EHLO")).expect("it is forwarded");
-    assert!(header.starts_with(b"\r\n\r\n\0\r\nQUIT\n") && header[16..20] == [192, 0, 2, 7], "{header:?}");
+    assert!(
+        header.starts_with(b"\r\n\r\n\0\r\nQUIT\n") && header[16..] == [192, 0, 2, 7, 192, 0, 2, 1, 15, 160, 0, 25],
+        "{header:?}"
+    );
     assert_eq!(send("PROXY TCP4 198.51.100.7 192.0.2.1 4000 25\r\nEHLO").await, b"");
     assert_eq!(send("EHLO without a header").await, b"");
     until_counted(&world, "denied", 1).await;
+    until_counted(&world, "invalid_header", 1).await;
+}
+
+/// Envoy's issue 44148: a reset became an ordinary end.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reset_arrives_as_a_reset_after_the_last_bytes() {
+    let (world, server) = (start().await, TcpListener::bind("127.0.0.1:0").await.expect("a port"));
+    let address = forward(&world, &[server.local_addr().expect("an address")], |_| {}).await;
+    for is_uploading in [false, true] {
+        let mut client = TcpStream::connect(address).await.expect("it listens");
+        let (mut container, _) = server.accept().await.expect("it is forwarded");
+        // Until all buffers are full, so that the ingress is writing.
+        while is_uploading && timeout(Duration::from_millis(200), client.write_all(&[0; 1 << 16])).await.is_ok() {}
+        container.write_all(b"550 too big").await.expect("sent");
+        rustix::net::sockopt::set_socket_linger(&container, Some(Duration::ZERO)).expect("set");
+        drop(container);
+        let mut answer = Vec::new();
+        let ended = timeout(SOON, client.read_to_end(&mut answer)).await.expect("in time");
+        assert_eq!(
+            (&*answer, ended.map_err(|error| error.kind())),
+            (&b"550 too big"[..], Err(io::ErrorKind::ConnectionReset))
+        );
+    }
 }
