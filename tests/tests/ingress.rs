@@ -240,15 +240,29 @@ fn a_node_reports_why_its_ingress_fails() {
     // Ports of TCP ingresses.
     let create =
         |name, port| world.warren(&["ingress", "create", name, "--tcp-port", port, "--service", "web", "--port", "80"]);
-    let _ = create("raw", "443").succeeded();
-    said("port 443 serves HTTP or HTTPS");
-    let taken = std::net::TcpListener::bind("0.0.0.0:25").expect("the port is free");
-    let _ = world.warren(&["ingress", "update", "raw", "--tcp-port", "25"]).succeeded();
-    said("cannot listen on [::]:25");
+    let refused = create("raw", &world.api_port.to_string()).failed(2);
+    assert!(refused.contains("is used by Warren itself"), "{refused}");
+    // The manager is not told of listeners on loopback addresses. This one would share its port with others of root.
+    let taken = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
+    rustix::net::sockopt::set_socket_reuseport(&taken, true).expect("set");
+    taken
+        .bind(&std::net::SocketAddr::from(([127, 0, 0, 1], 25)).into())
+        .and_then(|()| taken.listen(1))
+        .expect("it is free");
+    let _ = create("raw", "25").succeeded();
+    until("the ingress has a problem", || {
+        world.warren(&["ingress", "ls"]).stdout.contains("node node-1: cannot listen on [::]:25").then_some(())
+    });
     drop(taken);
     until("it is forwarded", || (curl(&["http://127.0.0.1:25/"]).stdout == "web\n").then_some(()));
     let refused = create("second", "25").failed(2);
-    assert!(refused.contains("--tcp-port: 25 is already used by ingress \"raw\""), "{refused}");
+    assert!(refused.contains("--tcp-port: 25/tcp is already used by ingress \"raw\""), "{refused}");
+    let refused = world.warren(&["service", "create", "mail", "--image", "x", "--publish", "25:25"]).failed(2);
+    assert!(refused.contains("25/tcp is already used by ingress"), "{refused}");
+    assert!(world.warren(&["ingress", "test", "localhost:25"]).succeeded().contains("25/tcp"));
+    // The port can be used again at once.
+    let _ = world.warren(&["ingress", "rm", "raw"]).succeeded();
+    let _ = create("raw", "25").succeeded();
     let _ = world.warren(&["ingress", "rm", "raw"]).succeeded();
     until("the port is free", || std::net::TcpListener::bind("0.0.0.0:25").ok());
 }

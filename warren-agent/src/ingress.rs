@@ -114,8 +114,9 @@ pub(crate) struct Ingress {
     ended: Arc<Notify>,
 }
 
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+fn listen(address: SocketAddr, owner: Option<u32>) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+    std::os::unix::fs::fchown(&socket, owner, None)?;
     socket.set_reuseaddr(true)?;
     // So that the process of another version can take over while this one still serves.
     socket.set_reuseport(true)?;
@@ -123,11 +124,12 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Opens a listening socket. Without IPv6, the unspecified IPv6 address stands for the IPv4 one.
-fn socket(address: SocketAddr) -> Result<OwnedFd, String> {
-    let opened = listen(address).or_else(|error| match address {
+/// Opens a listening socket. Without IPv6, the unspecified IPv6 address stands for the IPv4 one. The kernel shares
+/// its port only with sockets of the same `owner`, which is root by default.
+fn socket(address: SocketAddr, owner: Option<u32>) -> Result<OwnedFd, String> {
+    let opened = listen(address, owner).or_else(|error| match address {
         SocketAddr::V6(v6) if v6.ip().is_unspecified() && error.kind() != io::ErrorKind::AddrInUse => {
-            listen((Ipv4Addr::UNSPECIFIED, v6.port()).into())
+            listen((Ipv4Addr::UNSPECIFIED, v6.port()).into(), owner)
         }
         _ => Err(error),
     });
@@ -244,7 +246,7 @@ impl Ingress {
             relay.export(&report.spans);
         }
         // Before other processes close theirs.
-        let closed_ports = self.open_ports(&report.missing_ports).await;
+        let closed_ports = self.open_ports(&report.missing_ports, tables).await;
         self.drain_others().await;
         let mut known = self.known();
         known.series = report.series.into_iter().filter_map(Series::from_proto).collect();
@@ -257,19 +259,22 @@ impl Ingress {
     }
 
     /// Opens ports of TCP ingresses, and hands them to the process. Returns why some stay closed.
-    async fn open_ports(&self, ports: &[u32]) -> Vec<String> {
+    async fn open_ports(&self, ports: &[u32], tables: &Tables) -> Vec<String> {
         let Options { http, https, .. } = self.options;
         let open = async |port: u16| {
             // The kernel would share its connections between both sockets.
             if [http.port(), https.port()].contains(&port) {
                 return Err(format!("port {port} serves HTTP or HTTPS: choose another one"));
             }
-            let listener = socket(SocketAddr::new(http.ip(), port))?.into();
+            let listener = socket(SocketAddr::new(http.ip(), port), Some(warren_ingress::USER))?.into();
             hand_over(&self.control(), listener).await.map_err(|error| format!("port {port}: {error}"))
         };
         let mut problems = Vec::new();
-        for port in ports.iter().filter_map(|port| u16::try_from(*port).ok()) {
-            problems.extend(open(port).await.err().map(|why| format!("TCP ingress: {why}")));
+        for spec in tables.ingresses.values().filter_map(|ingress| ingress.spec.as_ref()) {
+            let missing = spec.tcp.as_ref().map(|tcp| tcp.port).filter(|port| ports.contains(port));
+            if let Some(port) = missing.and_then(|port| u16::try_from(port).ok()) {
+                problems.extend(open(port).await.err().map(|why| format!("ingress {}: {why}", spec.name)));
+            }
         }
         problems
     }
@@ -332,7 +337,8 @@ impl Ingress {
     async fn start(&self, request: &IngressControl) -> Result<IngressReport, String> {
         let Options { http, https, directory, program, .. } = &self.options;
         let control = self.control();
-        let sockets = (socket(*http)?, socket(*https)?);
+        // Those of earlier versions belong to root too.
+        let sockets = (socket(*http, None)?, socket(*https, None)?);
         let spawn = || {
             fs::create_dir_all(directory)?;
             // It may be left from a process that was killed.

@@ -17,6 +17,7 @@ mod lookup;
 mod nodes;
 mod operators;
 mod pages;
+mod ports;
 mod raft;
 mod secrets;
 mod services;

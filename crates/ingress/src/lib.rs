@@ -64,3 +64,6 @@ mod workers;
 
 pub use policy::network;
 pub use server::{Control, Listeners, run};
+
+/// User and group ID of the process. No other program uses them.
+pub const USER: u32 = 65_533;

@@ -8,15 +8,12 @@ use rustix::{
     thread::{set_no_new_privs, set_thread_groups, set_thread_res_gid, set_thread_res_uid},
 };
 use tracing_subscriber::EnvFilter;
-use warren_ingress::{Control, Listeners};
+use warren_ingress::{Control, Listeners, USER};
 use warren_telemetry::{build::LONG_VERSION, logs};
 
 /// The allocator of glibc had a tenth of the samples in a profile. For HTTP/1.1, the gain is within the benchmark's noise.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// User and group ID of the process. No other program uses them.
-const USER: u32 = 65_533;
 
 /// Forward HTTP requests to the containers of services. The agent starts this program.
 #[derive(Debug, Parser)]

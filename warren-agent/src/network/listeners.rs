@@ -80,13 +80,14 @@ impl Listeners {
 }
 
 /// Parses a line of the kernel's table. Returns the local address if the socket listens, which every unconnected UDP
-/// socket does.
+/// socket does. Ignores those of TCP ingresses: the managers know their ports, and know at once when they are free.
 fn listener(line: &str, is_tcp: bool) -> Option<SocketAddr> {
     let mut fields = line.split_whitespace().skip(1);
     let (local, remote, state) = (fields.next()?, fields.next()?, fields.next()?);
     let local = address_of(local)?;
     let is_listening = if is_tcp { state == LISTEN } else { remote.ends_with(":0000") };
-    (is_listening && local.port() != 0).then_some(local)
+    let is_ingress = fields.nth(3).and_then(|user| user.parse().ok()) == Some(warren_ingress::USER);
+    (is_listening && !is_ingress && local.port() != 0).then_some(local)
 }
 
 #[cfg(test)]

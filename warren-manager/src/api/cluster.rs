@@ -147,10 +147,7 @@ impl cluster_server::Cluster for ClusterApi {
             self.0.environment.now(),
             |node| self.0.liveness.health(node),
             |node| self.0.liveness.conditions(node),
-            |ingress| {
-                let health = |node: &NodeId| self.0.liveness.health(node);
-                problems::of(ingress, &state, &self.0.vault, self.0.environment.now(), health)
-            },
+            |ingress| problems::of(ingress, &state, &self.0),
             |certificate| problems::of_certificate(certificate, &state, &self.0.vault, self.0.environment.now()),
         );
         Ok(Response::new(v1::GetClusterHealthResponse { checks }))

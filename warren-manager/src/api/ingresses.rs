@@ -12,7 +12,11 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, ingresses_server};
 use warren_routing::Match;
 
-use super::{Context, Error, lookup, pages::page};
+use super::{
+    Context, Error, lookup,
+    pages::page,
+    ports::{self, FreeOn},
+};
 use crate::{
     ids::IngressId,
     messages::validate::{self, Invalid},
@@ -38,19 +42,6 @@ fn backends(spec: &v1::IngressSpec) -> impl Iterator<Item = &v1::IngressBackend>
     of_paths.map(|(_, backend)| backend).chain(spec.tcp.iter().flat_map(|tcp| &tcp.backends))
 }
 
-/// Checks that no service publishes a TCP port, and none of `others` forwards it.
-fn check_port<'a>(port: u32, state: &State, mut others: impl Iterator<Item = &'a Arc<Ingress>>) -> Result<(), Invalid> {
-    let taken = |user| Err(Invalid::new("spec.tcp.port", format!("{port} is already used by {user}")));
-    if let Some(other) = others.find(|other| other.spec.tcp.as_ref().is_some_and(|tcp| tcp.port == port)) {
-        return taken(format!("ingress {:?}", other.spec.name));
-    }
-    let is_same = |published: &v1::Port| published.host_port == port && published.protocol() != v1::Protocol::Udp;
-    match state.services().find(|service| service.spec.ports.iter().any(is_same)) {
-        Some(service) => taken(format!("service {:?}, which publishes it", service.spec.name)),
-        None => Ok(()),
-    }
-}
-
 /// Returns the services that get copies of a spec's requests.
 fn mirrors(spec: &v1::IngressSpec) -> impl Iterator<Item = &v1::IngressMirror> {
     spec.rules.iter().flat_map(|rule| &rule.paths).filter_map(|path| path.mirror.as_ref())
@@ -64,9 +55,7 @@ impl Ingresses {
             created_at: Some(ingress.created_at.to_proto()),
             updated_at: Some(ingress.updated_at.to_proto()),
             spec: Some(ingress.spec.clone()),
-            problems: problems::of(ingress, state, &self.0.vault, self.0.environment.now(), |node| {
-                self.0.liveness.health(node)
-            }),
+            problems: problems::of(ingress, state, &self.0),
             certificate_not_after: problems::certificate_expiry(ingress, state, &self.0.vault),
         }
     }
@@ -157,7 +146,9 @@ impl Ingresses {
             }
         }
         if let Some(tcp) = &spec.tcp {
-            check_port(tcp.port, state, others())?;
+            if before.and_then(|before| before.tcp.as_ref()).is_none_or(|before| before.port != tcp.port) {
+                self.check_port(state, tcp.port).map_err(|why| Invalid::new("spec.tcp.port", why))?;
+            }
             for (i, backend) in tcp.backends.iter().enumerate() {
                 check_service(format!("spec.tcp.backends[{i}]"), &backend.service_name)?;
             }
@@ -172,6 +163,15 @@ impl Ingresses {
                 .map_err(|why| Invalid::new("spec.basic_auth_secret", format!("{:?}: {why}", secret.name)))?;
         }
         self.check_certificate(state, spec, before)
+    }
+
+    /// Checks that a TCP port is free on all nodes. Otherwise the ingress would take it when its user restarts.
+    fn check_port(&self, state: &State, port: u32) -> Result<(), String> {
+        let is_same = |published: &v1::Port| published.host_port == port && published.protocol() != v1::Protocol::Udp;
+        if let Some(service) = state.services().find(|service| service.spec.ports.iter().any(is_same)) {
+            return Err(format!("{port}/tcp is published by service {:?}", service.spec.name));
+        }
+        ports::check(&self.0, state, port, v1::Protocol::Tcp, FreeOn::AllNodes)
     }
 
     /// Checks that the certificate of a spec, if it exists, is for its hosts.

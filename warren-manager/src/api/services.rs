@@ -19,6 +19,7 @@ use super::{
     ingresses::Ingresses,
     lookup,
     pages::page,
+    ports::{self, FreeOn},
     secrets::{Secrets, check_variable},
     volumes::Volumes,
 };
@@ -27,8 +28,7 @@ use crate::{
     ids::{NodeId, ServiceId},
     messages::{convert, validate},
     state::{
-        Change, DRAINING, Expected, Mode, Node, Rejection, Service, ServiceSpec, State, TRACES, Transaction,
-        protocol_name,
+        Change, DRAINING, Expected, Mode, Rejection, Service, ServiceSpec, State, TRACES, Transaction, protocol_name,
     },
     store,
 };
@@ -193,42 +193,18 @@ impl Services {
         Ok(())
     }
 
-    /// Checks that newly published ports are not in use by Warren itself or by processes on the nodes. Conflicts with
+    /// Checks that newly published ports are not in use by Warren, ingresses or processes on the nodes. Conflicts with
     /// other services are checked by the state, except for ports in host mode on nodes that both services already use.
     fn check_ports(&self, state: &State, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Error> {
-        /// Default ports of the agents' metrics, VXLAN and WireGuard.
-        const OWN: [(u32, v1::Protocol, &str); 3] = [
-            (9465, v1::Protocol::Tcp, "the agents' metrics"),
-            (4789, v1::Protocol::Udp, "the overlay between nodes"),
-            (51820, v1::Protocol::Udp, "the encrypted overlay between nodes"),
-        ];
-        let [api, metrics] = self.0.policy.own_ports.map(u32::from);
-        let managers =
-            [(api, v1::Protocol::Tcp, "the managers' API"), (metrics, v1::Protocol::Tcp, "the managers' metrics")];
-        let nodes: Vec<_> = state.nodes().filter(|node| self.0.liveness.health(&node.id).is_reachable()).collect();
         for (i, port) in spec.ports.iter().enumerate().filter(|(_, port)| port.host_port != 0) {
             let (number, protocol) = (port.host_port, port.protocol());
             let is_alike = |other: &&v1::Port| (other.host_port, other.protocol()) == (number, protocol);
             if before.is_some_and(|before| before.ports.iter().find(is_alike).is_some()) {
                 continue;
             }
-            let shown = format!("{number}/{}", protocol_name(port));
-            let taken = |why: String| validate::Invalid::new(format!("spec.ports[{i}].host_port"), why);
-            if let Some((.., what)) = managers.iter().chain(&OWN).find(|own| (own.0, own.1) == (number, protocol)) {
-                return Err(taken(format!("{shown} is used by Warren itself: {what}")).into());
-            }
-            let listens = |node: &&&Arc<Node>| self.0.liveness.listens(&node.id, number, protocol);
-            let listening = nodes.iter().filter(listens).count();
-            // In host mode, one node where the port is free is enough.
-            let is_taken = if port.publish_mode() == v1::PublishMode::Host {
-                listening > 0 && listening == nodes.len()
-            } else {
-                listening > 0
-            };
-            if let Some(node) = nodes.iter().find(listens).filter(|_| is_taken) {
-                let hostname = &node.description.hostname;
-                return Err(taken(format!("a process of node {hostname} listens on {shown}")).into());
-            }
+            let free = if port.publish_mode() == v1::PublishMode::Host { FreeOn::OneNode } else { FreeOn::AllNodes };
+            ports::check(&self.0, state, number, protocol, free)
+                .map_err(|why| validate::Invalid::new(format!("spec.ports[{i}].host_port"), why))?;
             // A published port applies to running containers immediately, not only to new ones, so it would conflict on
             // every node that runs both services.
             let own = before.and_then(|before| state.service_named(&before.name));
@@ -237,8 +213,8 @@ impl Services {
                 theirs && own.is_some_and(|own| own.id != other.id && share_a_node(state, own, other))
             };
             if let Some(other) = state.services().find(shares) {
-                let service = other.spec.name.clone();
-                return Err(store::Error::Rejected(Rejection::PortTaken { port: shown, service }).into());
+                let (port, service) = (format!("{number}/{}", protocol_name(port)), other.spec.name.clone());
+                return Err(store::Error::Rejected(Rejection::PortTaken { port, service }).into());
             }
         }
         Ok(())

@@ -14,7 +14,6 @@ use warren_telemetry::Meters;
 use crate::{
     api::Context,
     clock::Timestamp,
-    control::liveness::Health,
     ids::{NodeId, SecretId},
     messages::convert,
     state::{Ingress, Secret, State, TlsCertificate},
@@ -22,6 +21,8 @@ use crate::{
     trust::vault::Vault,
 };
 
+/// Maximum number of nodes whose problems are listed. Usually all have the same one.
+const MAX_NODES: usize = 3;
 /// Longest time before its expiry at which a certificate is reported, in seconds.
 const EXPIRES_SOON_S: i64 = 7 * 24 * 3600;
 
@@ -205,22 +206,38 @@ pub(crate) fn export(meters: &Meters, context: &Context) {
     export("warren_certificate_lifetime_seconds", |period| period.end - period.start);
 }
 
+/// Returns why nodes do not listen for an ingress.
+fn of_nodes(spec: &v1::IngressSpec, state: &State, context: &Context) -> Vec<String> {
+    let (label, off) = warren_spec::NO_INGRESS_LABEL;
+    let mut serves =
+        state.nodes().map(|node| node.description.labels.get(label).is_none_or(|value| value != off)).peekable();
+    if serves.peek().is_some() && !serves.any(|serves| serves) {
+        return vec!["no node serves ingresses: all agents run with --no-ingress".to_owned()];
+    }
+    // Others have no port of their own.
+    if spec.tcp.is_none() {
+        return Vec::new();
+    }
+    let own = format!("ingress {}: ", spec.name);
+    let failed = state.nodes().filter_map(|node| {
+        let condition = context.liveness.conditions(&node.id).into_iter().find(|it| it.kind == "ingress_failed")?;
+        let why = condition.message.split("; ").find_map(|problem| problem.strip_prefix(&own))?;
+        Some(format!("node {}: {why}", node.description.hostname))
+    });
+    failed.take(MAX_NODES).collect()
+}
+
 /// Returns the reasons why an ingress cannot answer all its requests, or soon will not.
-pub(in crate::api) fn of(
-    ingress: &Ingress,
-    state: &State,
-    vault: &Vault,
-    now: Timestamp,
-    health: impl Fn(&NodeId) -> Health,
-) -> Vec<String> {
-    let spec = &ingress.spec;
+pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) -> Vec<String> {
+    let (spec, vault, now) = (&ingress.spec, &context.vault, context.environment.now());
+    let health = |node: &NodeId| context.liveness.health(node);
     let backends = super::backends(spec).filter(|to| to.weight != Some(0));
     let auth = spec.forward_auth.iter().map(|auth| (auth.service_name.as_str(), auth.port));
     let mirrors = super::mirrors(spec).filter(|mirror| mirror.percent != Some(0));
     let mirrors = mirrors.map(|mirror| (mirror.service_name.as_str(), mirror.port));
     let backends = backends.map(|to| (to.service_name.as_str(), to.port));
     let services: BTreeSet<_> = backends.chain(auth).chain(mirrors).collect();
-    let mut problems = Vec::new();
+    let mut problems = of_nodes(spec, state, context);
     if let Some(pause) = &spec.pause {
         let (longest, name) = (convert::duration(pause), &spec.name);
         problems.push(format!("it is paused: requests wait up to {longest:?}, until `warren ingress resume {name}`"));
@@ -233,7 +250,7 @@ pub(in crate::api) fn of(
         let mut declared = service.spec.ports.iter().filter(|port| port.protocol() != v1::Protocol::Udp).peekable();
         if declared.peek().is_some() && !declared.any(|known| known.container_port == port) {
             problems.push(format!("service {name} does not declare port {port}"));
-        } else if convert::status(service, state, &health).ready == 0 {
+        } else if convert::status(service, state, health).ready == 0 {
             problems.push(format!("service {name} has no ready container"));
         }
     }

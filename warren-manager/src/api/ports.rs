@@ -1,0 +1,54 @@
+//! Finds out what uses a port of the nodes, before a service publishes it or an ingress listens on it.
+
+use std::sync::Arc;
+
+use warren_proto::v1;
+
+use super::Context;
+use crate::state::{Node, State};
+
+/// Default ports of the agents' metrics, VXLAN and WireGuard.
+const OF_AGENTS: [(u32, v1::Protocol, &str); 3] = [
+    (9465, v1::Protocol::Tcp, "the agents' metrics"),
+    (4789, v1::Protocol::Udp, "the overlay between nodes"),
+    (51820, v1::Protocol::Udp, "the encrypted overlay between nodes"),
+];
+
+/// On how many nodes a port must be free.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FreeOn {
+    AllNodes,
+    OneNode,
+}
+
+/// Checks that neither Warren itself, nor an ingress, nor processes on the nodes use a port.
+///
+/// # Errors
+///
+/// What uses it.
+pub(super) fn check(
+    context: &Context,
+    state: &State,
+    port: u32,
+    protocol: v1::Protocol,
+    free: FreeOn,
+) -> Result<(), String> {
+    let is_udp = protocol == v1::Protocol::Udp;
+    let shown = format!("{port}/{}", if is_udp { "udp" } else { "tcp" });
+    let [api, metrics] = context.policy.own_ports.map(u32::from);
+    let managers =
+        [(api, v1::Protocol::Tcp, "the managers' API"), (metrics, v1::Protocol::Tcp, "the managers' metrics")];
+    if let Some((.., what)) = managers.iter().chain(&OF_AGENTS).find(|own| (own.0, own.1) == (port, protocol)) {
+        return Err(format!("{shown} is used by Warren itself: {what}"));
+    }
+    let mut ingresses = state.ingresses().map(|ingress| &ingress.spec);
+    if let Some(ingress) = ingresses.find(|spec| !is_udp && spec.tcp.as_ref().is_some_and(|tcp| tcp.port == port)) {
+        return Err(format!("{shown} is already used by ingress {:?}", ingress.name));
+    }
+    let nodes = || state.nodes().filter(|node| context.liveness.health(&node.id).is_reachable());
+    let listens = |node: &Arc<Node>| context.liveness.listens(&node.id, port, protocol);
+    match nodes().find(|node| listens(node)).filter(|_| free == FreeOn::AllNodes || nodes().all(listens)) {
+        Some(node) => Err(format!("a process of node {} listens on {shown}", node.description.hostname)),
+        None => Ok(()),
+    }
+}
