@@ -379,7 +379,7 @@ fn an_ingress_applies_all_its_settings() {
     assert!(test("http://a.example/old").contains("status 410"));
     let shown = world.warren(&["ingress", "test", "a.example/copied", "--format", "json"]).succeeded();
     let shown: Value = serde_json::from_str(&shown).expect("JSON");
-    assert_eq!((&shown["target"], shown["alsoMatches"].as_array().map(Vec::len)), (&json!("web:8000"), Some(1)));
+    assert_eq!((&shown["backends"][0]["ready"], shown["alsoMatches"].as_array().map(Vec::len)), (&json!(1), Some(1)));
     assert!(test("http://a.example/copied").contains("web:8000 (100% of the requests)"));
     assert!(test("https://b.example/").contains("passed through"));
     until("the retry is counted", || {

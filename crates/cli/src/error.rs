@@ -72,6 +72,8 @@ pub(crate) enum Error {
     Usage(String),
     #[error("no ingress has a rule for {0}: requests get status 404")]
     NoRule(String),
+    #[error("no ingress forwards this TCP port")]
+    NoTcpIngress,
     #[error("service {service} is not ready after {} s ({ready} of {desired} containers ready): {why}", after.as_secs())]
     NotReady { service: String, ready: usize, desired: usize, after: Duration, why: String },
     #[error("service {service} exited with code {code}")]
@@ -192,7 +194,7 @@ impl Error {
                 _ => 1,
             },
             Self::NotLocked | Self::Unhealthy => 1,
-            Self::NoSuchManager(_) | Self::NoRule(_) => 3,
+            Self::NoSuchManager(_) | Self::NoRule(_) | Self::NoTcpIngress => 3,
             Self::SeveralManagers(_) => 2,
             Self::Backup(backup::Error::Formation(formation::Error::Taken(_))) => 5,
             Self::Backup(backup::Error::Vault(VaultError::UnlockKey | VaultError::NoUnlockKey))

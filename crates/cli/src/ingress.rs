@@ -72,7 +72,7 @@ pub(crate) enum Command {
         #[arg(
             long,
             value_name = "PORT",
-            conflicts_with_all = ["host", "path", "exact", "certificate", "tls_secret", "auto_issue", "allow_http"]
+            conflicts_with_all = ["host", "path", "exact", "certificate", "tls_secret", "auto_issue", "email", "allow_http"]
         )]
         tcp_port: Option<u32>,
         /// Label, as NAME=VALUE; may be repeated.
@@ -112,7 +112,7 @@ pub(crate) enum Command {
     },
     /// Show which rule a URL matches, and where its requests go; exits 3 if none does.
     Test {
-        /// URL, like www.example.com/shop
+        /// URL, like www.example.com/shop or tcp://example.com:5432
         url: String,
         /// Method of the request.
         #[arg(long, default_value = "GET")]

@@ -29,7 +29,14 @@ async fn set(
 ) -> Result<String, Error> {
     let is_paused = pause.is_some();
     let mut known = ingress::get(client, ingress).await?;
-    known.spec.get_or_insert_default().pause = pause;
+    let spec = known.spec.get_or_insert_default();
+    if spec.tcp.is_some() || spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
+        return Err(Error::Usage(format!(
+            "ingress {} forwards connections as they are, and cannot be paused",
+            spec.name
+        )));
+    }
+    spec.pause = pause;
     let stored = ingress::store(&mut client.ingresses().await?, known).await.map_err(flags::named)?;
     let spec = stored.spec.unwrap_or_default();
     check(&spec, is_paused)?;

@@ -5,12 +5,13 @@ use std::collections::HashMap;
 use http::{
     HeaderName, HeaderValue, Method, Request, Uri,
     header::{HOST, ORIGIN},
+    uri::Authority,
 };
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 use warren_proto::v1;
 use warren_routing::{Match, Router};
 
-use super::{rule_name, settings, target};
+use super::{rule_name, settings, shares, target};
 use crate::{
     client::ClientArguments,
     error::Error,
@@ -22,6 +23,7 @@ use crate::{
 struct Url {
     is_https: bool,
     host: String,
+    port: Option<u16>,
     /// Normalized path, and query.
     target: Uri,
 }
@@ -37,9 +39,9 @@ fn parse(url: &str) -> Result<Url, Error> {
     let invalid = |why: &str| Error::Usage(format!("{url:?} is not a URL like https://www.example.com/shop: {why}"));
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
     let is_https = match scheme {
-        "http" => false,
+        "http" | "tcp" => false,
         "https" => true,
-        _ => return Err(invalid("only http and https are served")),
+        _ => return Err(invalid("only http, https and tcp are served")),
     };
     let rest = rest.split('#').next().unwrap_or_default();
     let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -51,7 +53,8 @@ fn parse(url: &str) -> Result<Url, Error> {
     let path = warren_routing::normalize(path).ok_or_else(|| invalid("its path is ambiguous, and would be refused"))?;
     let target = format!("{path}{query}").parse::<Uri>();
     let target = target.map_err(|_| invalid("spaces, quotes and the like must be encoded, for example as %20"))?;
-    Ok(Url { is_https, host: warren_routing::host(authority), target })
+    let port = authority.parse().ok().and_then(|authority: Authority| authority.port_u16());
+    Ok(Url { is_https, host: warren_routing::host(authority), port, target })
 }
 
 /// A rule of an ingress: its ingress, its host and its path.
@@ -109,7 +112,7 @@ pub(super) async fn run(
     headers: Vec<(HeaderName, HeaderValue)>,
     format: Format,
 ) -> Result<(), Error> {
-    let url = parse(url)?;
+    let (is_tcp, url) = (url.starts_with("tcp://"), parse(url)?);
     if matches!(method, Method::CONNECT | Method::TRACE) {
         return Err(Error::Usage(format!("no ingress accepts {method}: requests get status 405")));
     }
@@ -123,11 +126,27 @@ pub(super) async fn run(
     let mut ingresses = ingress::list(client).await?;
     // Older ingresses take precedence.
     ingresses.sort_by_key(|ingress| ingress.created_at.as_ref().map(|at| (at.seconds, at.nanos)));
+    for ingress in &ingresses {
+        let Some(spec) = &ingress.spec else { continue };
+        if let Some(tcp) = spec.tcp.as_ref().filter(|tcp| Some(tcp.port) == url.port.map(u32::from)) {
+            let rule = format!("{}/tcp", tcp.port);
+            let mut fields = vec![("ingress", spec.name.clone()), ("rule", rule), ("target", shares(&tcp.backends))];
+            fields.extend(settings::describe(spec));
+            return show(client, format, ingress, fields, tcp.backends.iter().collect()).await;
+        }
+    }
+    if is_tcp {
+        return Err(Error::NoTcpIngress);
+    }
     let Some((ingress, host, path)) = find(&ingresses, &url, &request) else {
         return Err(Error::NoRule(format!("{}{requested}", url.host)));
     };
     let spec = ingress.spec.clone().unwrap_or_default();
-    let redirects = spec.tls.as_ref().is_some_and(|tls| !tls.allow_http) && !url.is_https;
+    // Until an ACME server has issued the certificate, HTTP is served, unless it would carry passwords.
+    let has_login = !spec.basic_auth_secret.is_empty() || spec.forward_auth.is_some();
+    let is_pending = |tls: &v1::IngressTls| tls.auto_issue && ingress.certificate_not_after.is_none();
+    let needs_tls = |tls: &v1::IngressTls| !tls.allow_http && (has_login || !is_pending(tls));
+    let redirects = spec.tls.as_ref().is_some_and(needs_tls) && !url.is_https;
     let mut fields = vec![("ingress", spec.name.clone()), ("rule", rule_name(host, path))];
     if !url.is_https || !spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
         let others = outranked(&ingresses, (ingress, host, path), &url.host, &request);
@@ -137,7 +156,7 @@ pub(super) async fn run(
         fields.push(("https", "HTTP requests are redirected to HTTPS first".to_owned()));
     } else if spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
         fields.push(("https", "passed through: the container terminates TLS, and has the certificate".to_owned()));
-    } else if url.is_https && spec.tls.is_none() {
+    } else if url.is_https && spec.tls.as_ref().is_none_or(is_pending) {
         fields.push(("https", "fails: the ingress has no certificate".to_owned()));
     }
     fields.push(("target", target(host, path)));
@@ -162,19 +181,31 @@ pub(super) async fn run(
         };
         fields.push(("cors", answer));
     }
-    let mut ready = Vec::new();
-    for backend in path.backend.iter().chain(&path.backends) {
-        let count = match service::get(client, &backend.service_name).await {
-            Ok(service) => service.status.unwrap_or_default().ready.to_string(),
-            Err(error) => error.to_string(),
-        };
-        ready.push(if path.backend.is_some() { count } else { format!("{} {count}", backend.service_name) });
+    show(client, format, ingress, fields, path.backend.iter().chain(&path.backends).collect()).await
+}
+
+/// Prints fields, the ready containers of these services, and the problems of the ingress.
+async fn show(
+    client: &ClientArguments,
+    format: Format,
+    ingress: &v1::Ingress,
+    mut fields: Vec<(&str, String)>,
+    backends: Vec<&v1::IngressBackend>,
+) -> Result<(), Error> {
+    let mut document = document(&fields);
+    let (mut ready, mut services) = (Vec::new(), Vec::new());
+    for v1::IngressBackend { service_name: name, port, weight } in &backends {
+        let count = service::get(client, name).await.map(|service| service.status.unwrap_or_default().ready);
+        services
+            .push(json!({"service": name, "port": port, "weight": weight.unwrap_or(1), "ready": count.as_ref().ok()}));
+        let count = count.map_or_else(|error| error.to_string(), |count| count.to_string());
+        ready.push(if backends.len() == 1 { count } else { format!("{name} {count}") });
     }
-    if !ready.is_empty() {
-        fields.push(("ready containers", ready.join(", ")));
-    }
-    fields.push(("problems", output::joined(&ingress.problems, "; ")));
-    if !output::to_program(format, &document(&fields))? {
+    document.insert("backends".to_owned(), services.into());
+    document.insert("problems".to_owned(), ingress.problems.clone().into());
+    if !output::to_program(format, &document)? {
+        fields.extend((!ready.is_empty()).then(|| ("ready containers", ready.join(", "))));
+        fields.push(("problems", output::joined(&ingress.problems, "; ")));
         output::fields(&fields);
     }
     Ok(())
