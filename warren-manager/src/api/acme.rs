@@ -99,7 +99,7 @@ impl Default for Options {
 impl Options {
     /// Returns an error of the server as users read it.
     fn failure(&self, error: &instant_acme::Error) -> String {
-        format!("{}: {error}", self.directory)
+        format!("{}: {}", self.directory, warren_telemetry::describe(error))
     }
 
     /// Returns how the server checks a host.
