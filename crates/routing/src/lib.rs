@@ -403,7 +403,7 @@ mod tests {
     /// Cases of the Gateway API's conformance tests httproute-path-match-order, httproute-matching and
     /// httproute-exact-path-matching.
     #[test]
-    fn the_most_specific_path_wins() {
+    fn httproute_path_match_order() {
         let router =
             router(&["/", "/match/prefix", "/match", "=/match/exact", "=/match/exact/one", "/match/prefix/one/"]);
         for (path, expected) in [
@@ -446,7 +446,7 @@ mod tests {
 
     /// Cases of httproute-hostname-intersection and httproute-matching-across-routes.
     #[test]
-    fn the_most_specific_host_with_a_matching_path_wins() {
+    fn httproute_hostname_intersection() {
         let router = router(&["very.example.com/s", "*.example.com/", "/any", "example.com/"]);
         for (host, path, expected) in [
             ("very.example.com", "/s", Some("very.example.com/s")),
@@ -463,7 +463,7 @@ mod tests {
 
     /// Cases of httproute-method-matching.
     #[test]
-    fn methods_are_matched() {
+    fn httproute_method_matching() {
         let rules = [
             "POST /",
             "GET /",
@@ -496,7 +496,7 @@ mod tests {
 
     /// Cases of httproute-header-matching.
     #[test]
-    fn headers_are_matched() {
+    fn httproute_header_matching() {
         let rules = [
             "/ version:one",
             "/ version:two",
@@ -525,7 +525,7 @@ mod tests {
 
     /// Cases of httproute-query-param-matching.
     #[test]
-    fn query_parameters_are_matched() {
+    fn httproute_query_param_matching() {
         let rules = [
             "/?animal=whale",
             "/?animal=dolphin",
@@ -584,7 +584,7 @@ mod tests {
 
     /// The case of httproute-weight, with exact numbers.
     #[test]
-    fn requests_are_shared_by_weight() {
+    fn httproute_weight() {
         for weights in [[70, 30, 0], [3, 1, 0], [0, 0, 1], [1, 1, 1], [950, 49, 1]] {
             let mut counts = [0; 3];
             for turn in 0..weights.iter().sum::<u32>() {
