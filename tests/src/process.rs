@@ -66,8 +66,13 @@ impl Process {
     }
 
     /// Sends SIGTERM and waits until it exits.
-    pub fn terminate(mut self) -> ExitStatus {
+    pub fn terminate(self) -> ExitStatus {
         self.signal(Signal::TERM);
+        self.wait()
+    }
+
+    /// Waits until it exits.
+    pub fn wait(mut self) -> ExitStatus {
         let what = format!("{} ends", self.name);
         until(&what, || self.child.try_wait().expect("a child"))
     }

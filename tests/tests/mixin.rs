@@ -8,7 +8,7 @@ use std::{
     process::Command,
 };
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use warren_telemetry::table::{self, Kind};
 use warren_tests::{
     DnsServer, Docker, EXIT_ON_SIGTERM, Prometheus, World, find, image_name, repeated_dns_query_script, run, until,
@@ -58,6 +58,23 @@ fn rendered_alerts_and_dashboards_match_the_mixin() {
 fn alert_rules_pass_their_promtool_tests() {
     let mut promtool = Command::new(find("promtool"));
     succeed(promtool.args(["test", "rules", "alerts.test.yaml"]).current_dir(deploy().join("prometheus")));
+}
+
+#[test]
+fn the_documented_query_finds_an_oom_kill_before_the_first_scrape() {
+    let page = fs::read_to_string(deploy().join("../docs/agent.md")).expect("readable");
+    let query = page.lines().find(|line| line.contains(" unless ")).expect("the query").trim();
+    let kills = |workload: &str, values: &str| json!({"series": format!("warren_container_exits_total{{workload=\"{workload}\",reason=\"oom\"}}"), "values": values});
+    let test = json!({"tests": [{
+        "interval": "1m",
+        "input_series": [kills("new", "_x100 1+0x20"), kills("old", "1+0x120")],
+        "promql_expr_test": [
+            {"expr": query, "eval_time": "2h", "exp_samples": [{"labels": "{workload=\"new\"}", "value": 1}]},
+        ],
+    }]});
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, test.to_string()).expect("writable");
+    succeed(Command::new(find("promtool")).args(["test", "rules"]).arg(file.path()));
 }
 
 /// Metrics that a query uses, by their names in the table.

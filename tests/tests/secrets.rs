@@ -3,12 +3,13 @@
 use std::{
     fs,
     io::Write as _,
-    os::unix::fs::MetadataExt as _,
+    os::unix::{fs::MetadataExt as _, process::ExitStatusExt as _},
     path::Path,
     process::{Command, Stdio},
 };
 
-use warren_tests::{Inside, Registry, RegistryOptions, World, image_name, until};
+use rustix::process::Signal;
+use warren_tests::{Inside, Registry, RegistryOptions, World, image_name, run, until};
 
 /// A value that does not occur anywhere by chance.
 const VALUE: &str = "Xyzzy-fROTz-4711-plugh";
@@ -308,4 +309,15 @@ fn secrets_in_environment_variables_appear_nowhere_else() {
     assert!(refused.code == 2 && refused.stderr.contains("names no variable"), "{}", refused.stderr);
     let refused = create(&["--secret", "source=password,env=A,on-update=signal"]);
     assert!(refused.contains("--secret on-update: signal is only for files"), "{refused}");
+}
+
+#[test]
+fn processes_with_keys_in_memory_dump_no_core() {
+    let mut world = World::with_warren("no-core");
+    for process in [world.agent.take(), world.manager.take()].into_iter().flatten() {
+        let _ = run("prlimit", &["--core=unlimited", "--pid", &process.id().to_string()]).succeeded();
+        process.signal(Signal::ABORT);
+        let status = process.wait();
+        assert_eq!((status.signal(), status.core_dumped()), (Some(Signal::ABORT.as_raw()), false));
+    }
 }
