@@ -100,11 +100,11 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: HOST_IP
               valueFrom: {fieldRef: {fieldPath: status.hostIP}}
-            # Otherwise host.name would be the pod's name.
-            - {{ toJson $attributes }}
             {{- with $env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+            # Otherwise host.name would be the pod's name. Last, so that it can refer to the other variables.
+            - {{ toJson $attributes }}
           ports: [{name: metrics, containerPort: 9465}]
           readinessProbe: {httpGet: {path: /ready, port: metrics}}
           livenessProbe: {httpGet: {path: /live, port: metrics}, initialDelaySeconds: 10}
@@ -127,7 +127,8 @@ spec:
             capabilities:
               drop: [ALL]
               add:
-                {{- toYaml .Values.capabilities | nindent 16 }}
+                {{- /* With --reuse-values, a release of an earlier chart lacks this value. */}}
+                {{- .Values.capabilities | default (list "BPF" "PERFMON" "NET_ADMIN" "SYS_RESOURCE") | toYaml | nindent 16 }}
           volumeMounts:
             # Programs and counts are pinned here, so that they outlive the pod.
             - {name: bpf, mountPath: /sys/fs/bpf, mountPropagation: HostToContainer}
