@@ -396,6 +396,7 @@ impl Services {
             _ => None,
         });
         let renewed: BTreeSet<String> = renewed.collect();
+        let mut with_services = now.clone();
         for (index, object) in (0..).zip(objects) {
             let planned = self.planned(&state, object).and_then(|change| {
                 let Some(change) = change else { return Ok(()) };
@@ -413,6 +414,7 @@ impl Services {
                 state.preview(&change).map_err(store::Error::Rejected)?;
                 if let Change::PutService { service, .. } = change {
                     services.push((index, service));
+                    with_services = state.clone();
                 }
                 Ok(())
             });
@@ -420,7 +422,9 @@ impl Services {
                 invalid.extend(refusals(index, &error));
             }
         }
-        // Ports are checked against the final state, because one service may take over a port from another.
+        // Ports are checked once all services are applied, because one may take over a port from another. Ingresses are
+        // applied later, and free none for them.
+        let state = with_services;
         for (at, (index, service)) in services.iter().enumerate() {
             let (index, before) = (*index, now.service(&service.id).map(|known| &known.spec));
             // If two services publish the same port, the error is reported for the second one.
