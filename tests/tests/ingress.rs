@@ -238,8 +238,9 @@ fn a_node_reports_why_its_ingress_fails() {
     });
 
     // Ports of TCP ingresses.
-    let create =
-        |name, port| world.warren(&["ingress", "create", name, "--tcp-port", port, "--service", "web", "--port", "80"]);
+    let create = |name: &str, port: &str| {
+        world.warren(&["ingress", "create", name, "--tcp-port", port, "--service", "web", "--port", "80"])
+    };
     let refused = create("raw", &world.api_port.to_string()).failed(2);
     assert!(refused.contains("is used by Warren itself"), "{refused}");
     // The manager is not told of listeners on loopback addresses. This one would share its port with others of root.

@@ -85,19 +85,17 @@ impl Passthrough {
     }
 }
 
-/// Forwards bytes in both directions until both sides have closed their connection. If one resets it, the other one gets
-/// its last bytes and a reset too: an aborted transfer must not look complete.
+/// Forwards bytes in both directions until both sides have closed their connection. If it ends in any other way, even by
+/// a crash, both get a reset: an aborted transfer must not look complete. As on a direct connection, a reset discards
+/// what the receiver has no room for yet.
 async fn relay(client: &mut TcpStream, container: &mut TcpStream) -> io::Result<()> {
+    let linger =
+        |streams: [&TcpStream; 2], time| streams.into_iter().try_for_each(|it| sockopt::set_socket_linger(it, time));
+    linger([client, container], Some(Duration::ZERO))?;
     let ((from_client, to_client), (from_container, to_container)) = (client.split(), container.split());
     let is_reset = AtomicBool::new(false);
-    let copied =
-        tokio::try_join!(copy(from_client, to_container, &is_reset), copy(from_container, to_client, &is_reset));
-    if copied.is_err() {
-        for stream in [client, container] {
-            sockopt::set_socket_linger(&*stream, Some(Duration::ZERO))?;
-        }
-    }
-    copied.map(drop)
+    tokio::try_join!(copy(from_client, to_container, &is_reset), copy(from_container, to_client, &is_reset))?;
+    Ok(linger([client, container], None)?)
 }
 
 /// Forwards one direction. The kernel reports a reset only once: if a write has got it, the other direction reads the

@@ -132,8 +132,14 @@ async fn a_reset_arrives_as_a_reset_after_the_last_bytes() {
     for is_uploading in [false, true] {
         let mut client = TcpStream::connect(address).await.expect("it listens");
         let (mut container, _) = server.accept().await.expect("it is forwarded");
+        // A reset before the ingress has noticed the connection would count as a failure to connect.
+        client.write_u8(0).await.expect("sent");
+        container.read_u8().await.expect("received");
         // Until all buffers are full, so that the ingress is writing.
-        while is_uploading && timeout(Duration::from_millis(200), client.write_all(&[0; 1 << 16])).await.is_ok() {}
+        while is_uploading && let Ok(sent) = timeout(Duration::from_millis(200), client.write_all(&[0; 1 << 16])).await
+        {
+            sent.expect("sent");
+        }
         container.write_all(b"550 too big").await.expect("sent");
         rustix::net::sockopt::set_socket_linger(&container, Some(Duration::ZERO)).expect("set");
         drop(container);
