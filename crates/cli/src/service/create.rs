@@ -28,8 +28,8 @@ enum Pull {
     /// Pull the image if it is not on the node.
     #[value(alias = "IfNotPresent")]
     IfNotPresent,
-    /// Ask the registry at each container start. The image digest only changes with `warren service restart` or another
-    /// image.
+    /// Like if-not-present, unless the manager could not resolve the tag to a digest: then pull the tag for each new
+    /// container. To roll out an image that was pushed under the same tag, use `warren service restart`.
     Always,
     /// Do not pull; fail if the image is not on the node.
     Never,
