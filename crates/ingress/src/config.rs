@@ -346,7 +346,12 @@ impl Config {
         let (access_log, trace_share) = (AccessLog::new(wire), wire.trace_share);
         let node = wire.node_id.clone();
         let mut config = Self { access_log, trace_share, trusted_proxies, node, ports, ..Self::default() };
-        let (mut problems, mut rules) = (Vec::new(), Vec::new());
+        // Most ingresses have one host and one rule.
+        let count = wire.ingresses.len();
+        config.policies.reserve(count);
+        config.tls_hosts.reserve(count);
+        config.certificates.reserve(count);
+        let (mut problems, mut rules) = (Vec::new(), Vec::with_capacity(count));
         let services: Services<'_> = wire.services.iter().map(|service| (service.name.as_str(), service)).collect();
         // Before all rules, because an ingress can require client certificates for the host of another one.
         for spec in wire.ingresses.iter().filter_map(|ingress| ingress.spec.as_ref()) {

@@ -176,7 +176,7 @@ impl<T> Router<T> {
     pub fn new(rules: impl IntoIterator<Item = (Match, T)>, before: &Self) -> Self {
         let patterns = before.0.values().flat_map(|paths| &paths.patterns);
         let compiled: HashMap<_, _> = patterns.map(|(pattern, (rule, _))| (rule.path.as_str(), pattern)).collect();
-        let mut hosts = HashMap::<String, Paths<T>>::new();
+        let mut hosts = HashMap::<String, Paths<T>>::with_capacity(before.0.len());
         for (mut rule, value) in rules {
             let paths = hosts.entry(rule.host.to_ascii_lowercase()).or_default();
             match rule.kind {
