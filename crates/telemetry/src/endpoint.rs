@@ -1,18 +1,20 @@
 //! The HTTP endpoint of a process: `/metrics`, `/health`, `/ready`, `/live`.
 
+mod scrapes;
+
 use std::{
     future::Future,
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     pin::pin,
-    sync::Arc,
     time::Duration,
 };
 
 use axum::{
     Json, Router,
+    body::to_bytes,
     extract::State,
-    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header},
     response::{IntoResponse, Response},
     routing::get,
 };
@@ -28,11 +30,11 @@ use hyper_util::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
-    sync::Semaphore,
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_connections::{Connections, Place};
 
+use self::scrapes::Scrapes;
 use crate::{Access, Checks, FileError, Meters, access::Tls, cli::NativeHistograms, exposition::Format};
 
 /// Maximum number of connections, in total and per client. A scraper keeps one.
@@ -45,8 +47,6 @@ const FIRST_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum lifetime of a connection, after which scrapers reconnect. Also the limit for clients that read responses
 /// slowly.
 const LIFETIME: Duration = Duration::from_secs(600);
-/// Maximum number of scrapes that are processed concurrently. Others wait.
-const COLLECTING: usize = 2;
 /// Grace period for the request in progress when a connection is closed.
 const LAST_ANSWER: Duration = Duration::from_secs(10);
 
@@ -144,7 +144,7 @@ impl Endpoint {
             .route("/health", get(health))
             .route("/live", get(health))
             .route("/ready", get(ready))
-            .with_state(Served { endpoint: self, access, collecting: Arc::new(Semaphore::new(COLLECTING)) });
+            .with_state(Served { endpoint: self, access, scrapes: Scrapes::default() });
         let connections = Connections::new(warren_connections::at_most(CONNECTIONS), CONNECTIONS_PER_CLIENT);
         let (tasks, end) = (TaskTracker::new(), CancellationToken::new());
         let mut shutdown = pin!(shutdown);
@@ -222,7 +222,7 @@ async fn answer_on<S: AsyncRead + AsyncWrite + Unpin>(stream: S, router: Router,
 struct Served {
     endpoint: Endpoint,
     access: Access,
-    collecting: Arc<Semaphore>,
+    scrapes: Scrapes,
 }
 
 async fn health(State(Served { endpoint, .. }): State<Served>) -> Response {
@@ -239,23 +239,34 @@ fn report(checks: &Checks) -> Response {
     (status, Json(report)).into_response()
 }
 
-async fn metrics(State(Served { endpoint, access, collecting }): State<Served>, headers: HeaderMap) -> Response {
+async fn metrics(
+    State(Served { endpoint, access, scrapes }): State<Served>,
+    version: Version,
+    headers: HeaderMap,
+) -> Response {
     if !access.allows(&headers) {
         return (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, "Bearer")]).into_response();
     }
     let has_native = endpoint.native_histograms == NativeHistograms::Auto;
     let format = Format::negotiate(&joined(&headers, header::ACCEPT), has_native);
     let gzip = accepts_gzip(&joined(&headers, header::ACCEPT_ENCODING));
-    // Cannot fail: the semaphore is never closed.
-    let turn = collecting.acquire_owned().await;
-    // Collecting takes locks and reads BPF maps, which must not block the async runtime.
-    let encoded = tokio::task::spawn_blocking(move || {
-        let body = scrape(&endpoint.meters, format, gzip);
-        drop(turn);
-        body
-    })
-    .await;
-    let Ok(Ok(body)) = encoded else { return StatusCode::INTERNAL_SERVER_ERROR.into_response() };
+    let started = scrapes.start(move |out| {
+        let families = endpoint.meters.families();
+        if !gzip {
+            return format.encode(&families, out);
+        }
+        let mut encoder = GzEncoder::new(out, Compression::fast());
+        format.encode(&families, &mut encoder)?;
+        encoder.try_finish()
+    });
+    let mut body = started.await;
+    // Without chunks, only its length tells the client that the body is complete.
+    if version == Version::HTTP_10 {
+        let Ok(whole) = to_bytes(body, usize::MAX).await else {
+            return StatusCode::INTERNAL_SERVER_ERROR.into_response();
+        };
+        body = whole.into();
+    }
     let types = [(header::CONTENT_TYPE, format.content_type()), (header::VARY, "Accept, Accept-Encoding")];
     let mut response = (types, body).into_response();
     if gzip {
@@ -274,18 +285,6 @@ fn accepts_gzip(accept_encoding: &str) -> bool {
         let refused = |parameter: &str| parameter.strip_prefix("q=").is_some_and(|q| q.parse() == Ok(0.0f32));
         parts.next() == Some("gzip") && !parts.any(refused)
     })
-}
-
-fn scrape(meters: &Meters, format: Format, gzip: bool) -> io::Result<Vec<u8>> {
-    let (families, mut body) = (meters.families(), Vec::new());
-    if gzip {
-        // While it is encoded: the text of a large cluster has hundreds of megabytes.
-        let mut encoder = GzEncoder::new(body, Compression::fast());
-        format.encode(&families, &mut encoder)?;
-        return encoder.finish();
-    }
-    format.encode(&families, &mut body)?;
-    Ok(body)
 }
 
 #[cfg(test)]
@@ -315,6 +314,27 @@ mod tests {
         let mut answer = String::new();
         stream.read_to_string(&mut answer).await.expect("answered");
         answer
+    }
+
+    #[tokio::test]
+    async fn all_addresses_include_those_of_ipv6() {
+        let listener = bind((Ipv6Addr::UNSPECIFIED, 0).into(), &Access::default()).await.expect("a port");
+        let port = listener.local_addr().expect("an address").port();
+        TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await.expect("connected over IPv4");
+        let has_ipv6 = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await.is_ok();
+        assert_eq!(TcpStream::connect((Ipv6Addr::LOCALHOST, port)).await.is_ok(), has_ipv6);
+    }
+
+    #[tokio::test]
+    async fn clients_can_tell_whether_a_response_is_complete() {
+        let (address, ..) = start().await;
+        let chunked = get(&mut TcpStream::connect(address).await.expect("connected"), "/metrics").await;
+        assert!(chunked.contains("transfer-encoding: chunked") && chunked.ends_with("\r\n0\r\n\r\n"), "{chunked}");
+        let (mut old, mut whole) = (TcpStream::connect(address).await.expect("connected"), String::new());
+        old.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.expect("written");
+        old.read_to_string(&mut whole).await.expect("answered");
+        let (head, body) = whole.split_once("\r\n\r\n").expect("a response");
+        assert!(head.lines().any(|line| line == format!("content-length: {}", body.len())), "{head}");
     }
 
     #[tokio::test]

@@ -14,7 +14,7 @@ mod updates;
 use std::{
     fs::File,
     hint::black_box,
-    io::{self, Read as _, Write as _},
+    io::{self, Write as _},
     net::{TcpListener, TcpStream},
     path::Path,
     process::Command,
@@ -361,16 +361,11 @@ fn processor_time(pid: u32) -> f64 {
 
 /// Requests metrics. Returns the response's body, and how long it took in milliseconds.
 fn scrape(port: u16, accept: &str, encoding: &str) -> (Vec<u8>, f64) {
-    let headers = format!("host: node-1\r\naccept: {accept}\r\naccept-encoding: {encoding}\r\nconnection: close");
-    let mut response = Vec::new();
+    let request = ureq::get(format!("http://127.0.0.1:{port}/metrics")).header("accept", accept);
     let began = Instant::now();
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
-    stream.write_all(format!("GET /metrics HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).expect("it reads");
-    let _ = stream.read_to_end(&mut response).expect("it responds");
-    let took = ms(began.elapsed());
-    assert!(response.starts_with(b"HTTP/1.1 200"), "{}", String::from_utf8_lossy(&response));
-    let head = response.windows(4).position(|end| end == b"\r\n\r\n").expect("the end of the headers");
-    (response.split_off(head + 4), took)
+    let mut response = request.header("accept-encoding", encoding).call().expect("it responds");
+    let body = response.body_mut().with_config().read_to_vec().expect("it is complete");
+    (body, ms(began.elapsed()))
 }
 
 fn resident_mib(pid: u32) -> f64 {
