@@ -53,6 +53,28 @@ impl v1::Endpoint {
     }
 }
 
+impl v1::IngressPath {
+    /// Returns the services that get its requests: `backend`, or those of `backends`.
+    pub fn all_backends(&self) -> impl Iterator<Item = &v1::IngressBackend> {
+        self.backend.iter().chain(&self.backends)
+    }
+}
+
+impl v1::IngressSpec {
+    /// Returns the services that get its requests or TCP connections, once for each path. Mirrors and the service of
+    /// `forward_auth` are not among them.
+    pub fn all_backends(&self) -> impl Iterator<Item = &v1::IngressBackend> {
+        let of_paths = self.rules.iter().flat_map(|rule| &rule.paths).flat_map(v1::IngressPath::all_backends);
+        of_paths.chain(self.tcp.iter().flat_map(|tcp| &tcp.backends))
+    }
+
+    /// Whether clients send passwords or tokens, which must not be sent in plain text while a certificate is missing.
+    #[must_use]
+    pub fn has_login(&self) -> bool {
+        !self.basic_auth_secret.is_empty() || self.forward_auth.is_some()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::v1;

@@ -301,9 +301,7 @@ impl Ingress {
         });
         let specs = || ingresses.iter().filter_map(|ingress| ingress.spec.as_ref());
         let paths = || specs().flat_map(|spec| &spec.rules).flat_map(|rule| &rule.paths);
-        let backends = paths().flat_map(|path| path.backend.iter().chain(&path.backends));
-        let backends = backends.chain(specs().flat_map(|spec| &spec.tcp).flat_map(|tcp| &tcp.backends));
-        let backends = backends.map(|backend| backend.service_name.as_str());
+        let backends = specs().flat_map(v1::IngressSpec::all_backends).map(|backend| backend.service_name.as_str());
         let mirrors = paths().filter_map(|path| Some(path.mirror.as_ref()?.service_name.as_str()));
         let auth = specs().filter_map(|spec| Some(spec.forward_auth.as_ref()?.service_name.as_str()));
         let names: HashSet<&str> = backends.chain(auth).chain(mirrors).collect();

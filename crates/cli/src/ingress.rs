@@ -68,7 +68,7 @@ pub(crate) enum Command {
         /// Serve HTTP too, instead of redirecting it to HTTPS.
         #[arg(long)]
         allow_http: bool,
-        /// Forward the TCP connections to this port of the nodes, instead of HTTP requests.
+        /// Listen on this port of the nodes, and forward TCP connections instead of HTTP requests.
         #[arg(
             long,
             value_name = "PORT",

@@ -34,6 +34,13 @@ pub use user::{InvalidUser, MAX_ID, Principal, User};
 /// Name and value of the label that an agent gives its node if it serves no ingresses.
 pub const NO_INGRESS_LABEL: (&str, &str) = ("ingress", "off");
 
+/// Whether a node with these labels of its agent serves ingresses.
+#[must_use]
+pub fn serves_ingresses(labels: &std::collections::BTreeMap<String, String>) -> bool {
+    let (name, off) = NO_INGRESS_LABEL;
+    labels.get(name).is_none_or(|value| value != off)
+}
+
 /// Maximum size of one argument or environment variable (`NAME=VALUE`) of a process, in bytes without the trailing NUL
 /// (MAX_ARG_STRLEN in the kernel's binfmts.h).
 pub const MAX_STRING: usize = (128 << 10) - 1;

@@ -318,8 +318,7 @@ fn served_ingresses(state: &State) -> BTreeMap<IngressId, Arc<Ingress>> {
                 tls.auto_issue |= is_issued;
                 // A website that is in use must not be redirected to HTTPS before that works, unless clients log in: their
                 // passwords would be sent in plain text.
-                let has_login = !ingress.spec.basic_auth_secret.is_empty() || ingress.spec.forward_auth.is_some();
-                tls.allow_http |= is_missing && !has_login;
+                tls.allow_http |= is_missing && !ingress.spec.has_login();
             }
         }
         (ingress.id.clone(), served)

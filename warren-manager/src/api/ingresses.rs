@@ -36,12 +36,6 @@ fn paths(spec: &v1::IngressSpec) -> impl Iterator<Item = (Match, String, &v1::In
     })
 }
 
-/// Returns the services of a spec's paths, or of its TCP port.
-fn backends(spec: &v1::IngressSpec) -> impl Iterator<Item = &v1::IngressBackend> {
-    let of_paths = spec.rules.iter().flat_map(|rule| &rule.paths).flat_map(validate::backends);
-    of_paths.map(|(_, backend)| backend).chain(spec.tcp.iter().flat_map(|tcp| &tcp.backends))
-}
-
 /// Returns the services that get copies of a spec's requests.
 fn mirrors(spec: &v1::IngressSpec) -> impl Iterator<Item = &v1::IngressMirror> {
     spec.rules.iter().flat_map(|rule| &rule.paths).filter_map(|path| path.mirror.as_ref())
@@ -124,7 +118,7 @@ impl Ingresses {
         let taken: HashMap<Match, &str> =
             others().flat_map(|other| paths(&other.spec).map(|(rule, ..)| (rule, other.spec.name.as_str()))).collect();
         let known_auth = before.and_then(|before| before.forward_auth.as_ref()).map(|auth| &auth.service_name);
-        let known = before.into_iter().flat_map(backends).map(|to| &to.service_name);
+        let known = before.into_iter().flat_map(v1::IngressSpec::all_backends).map(|to| &to.service_name);
         let known_mirrors = before.into_iter().flat_map(mirrors).map(|mirror| &mirror.service_name);
         let known: BTreeSet<_> = known.chain(known_auth).chain(known_mirrors).collect();
         let check_service = |field: String, name: &String| {

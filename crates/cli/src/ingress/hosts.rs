@@ -31,9 +31,8 @@ fn targets(addresses: &BTreeSet<IpAddr>, nodes: &[v1::Node]) -> String {
     let target = |address: &IpAddr| {
         let mut known = nodes.iter().filter_map(|node| node.description.as_ref());
         let node = known.find(|node| node.address.parse::<IpAddr>() == Ok(*address));
-        let (label, off) = warren_spec::NO_INGRESS_LABEL;
         match node {
-            Some(node) if node.labels.get(label).is_some_and(|value| value == off) => {
+            Some(node) if !warren_spec::serves_ingresses(&node.labels) => {
                 format!("{} (serves no ingresses)", node.hostname)
             }
             Some(node) => node.hostname.clone(),
@@ -70,7 +69,7 @@ fn validity(
 /// Counts the ready containers of each service that gets requests for a host, like `web 2/3`.
 fn ready(spec: &v1::IngressSpec, host: &str, services: &[v1::Service]) -> String {
     let paths = spec.rules.iter().filter(|rule| rule.host == host).flat_map(|rule| &rule.paths);
-    let backends = paths.flat_map(|path| path.backend.iter().chain(&path.backends));
+    let backends = paths.flat_map(v1::IngressPath::all_backends);
     let backends = backends.chain(spec.tcp.iter().flat_map(|tcp| &tcp.backends));
     let names: BTreeSet<_> = backends.map(|backend| backend.service_name.as_str()).collect();
     let count = |name: &str| {

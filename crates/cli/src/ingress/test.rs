@@ -142,10 +142,9 @@ pub(super) async fn run(
         return Err(Error::NoRule(format!("{}{requested}", url.host)));
     };
     let spec = ingress.spec.clone().unwrap_or_default();
-    // Until an ACME server has issued the certificate, HTTP is served, unless it would carry passwords.
-    let has_login = !spec.basic_auth_secret.is_empty() || spec.forward_auth.is_some();
-    let is_pending = |tls: &v1::IngressTls| tls.auto_issue && ingress.certificate_not_after.is_none();
-    let needs_tls = |tls: &v1::IngressTls| !tls.allow_http && (has_login || !is_pending(tls));
+    // While the certificate is missing, HTTP is served, unless it would carry passwords.
+    let is_pending = spec.tls.as_ref().is_some_and(|tls| !tls.passthrough) && ingress.certificate_not_after.is_none();
+    let needs_tls = |tls: &v1::IngressTls| !tls.allow_http && (spec.has_login() || !is_pending);
     let redirects = spec.tls.as_ref().is_some_and(needs_tls) && !url.is_https;
     let mut fields = vec![("ingress", spec.name.clone()), ("rule", rule_name(host, path))];
     if !url.is_https || !spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
@@ -156,7 +155,7 @@ pub(super) async fn run(
         fields.push(("https", "HTTP requests are redirected to HTTPS first".to_owned()));
     } else if spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
         fields.push(("https", "passed through: the container terminates TLS, and has the certificate".to_owned()));
-    } else if url.is_https && spec.tls.as_ref().is_none_or(is_pending) {
+    } else if url.is_https && (spec.tls.is_none() || is_pending) {
         fields.push(("https", "fails: the ingress has no certificate".to_owned()));
     }
     fields.push(("target", target(host, path)));
@@ -181,7 +180,7 @@ pub(super) async fn run(
         };
         fields.push(("cors", answer));
     }
-    show(client, format, ingress, fields, path.backend.iter().chain(&path.backends).collect()).await
+    show(client, format, ingress, fields, path.all_backends().collect()).await
 }
 
 /// Prints fields, the ready containers of these services, and the problems of the ingress.

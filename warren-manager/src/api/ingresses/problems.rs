@@ -208,9 +208,7 @@ pub(crate) fn export(meters: &Meters, context: &Context) {
 
 /// Returns why nodes do not listen for an ingress.
 fn of_nodes(spec: &v1::IngressSpec, state: &State, context: &Context) -> Vec<String> {
-    let (label, off) = warren_spec::NO_INGRESS_LABEL;
-    let mut serves =
-        state.nodes().map(|node| node.description.labels.get(label).is_none_or(|value| value != off)).peekable();
+    let mut serves = state.nodes().map(|node| warren_spec::serves_ingresses(&node.description.labels)).peekable();
     if serves.peek().is_some() && !serves.any(|serves| serves) {
         return vec!["no node serves ingresses: all agents run with --no-ingress".to_owned()];
     }
@@ -234,7 +232,7 @@ fn of_nodes(spec: &v1::IngressSpec, state: &State, context: &Context) -> Vec<Str
 pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) -> Vec<String> {
     let (spec, vault, now) = (&ingress.spec, &context.vault, context.environment.now());
     let health = |node: &NodeId| context.liveness.health(node);
-    let backends = super::backends(spec).filter(|to| to.weight != Some(0));
+    let backends = spec.all_backends().filter(|to| to.weight != Some(0));
     let auth = spec.forward_auth.iter().map(|auth| (auth.service_name.as_str(), auth.port));
     let mirrors = super::mirrors(spec).filter(|mirror| mirror.percent != Some(0));
     let mirrors = mirrors.map(|mirror| (mirror.service_name.as_str(), mirror.port));
