@@ -370,6 +370,15 @@ fn an_acme_server_issues_certificates() {
         curl(&["--write-out", "%{http_code}", "http://a.example/"]).stdout.ends_with("308").then_some(())
     });
     assert!(inspect().contains("valid until 20"), "{}", inspect());
+    let json = world.warren(&["ingress", "inspect", "site", "--format", "json"]).succeeded();
+    let json: serde_json::Value = serde_json::from_str(&json).expect("JSON");
+    let expected = serde_json::json!([{
+        "host": "a.example",
+        "resolvesTo": [],
+        "certificate": {"state": "valid", "notAfter": json["certificateNotAfter"]},
+        "services": [{"name": "one", "exists": true, "ready": 1, "desired": 1}],
+    }]);
+    assert_eq!(json["hosts"], expected);
     let health = world.warren(&["cluster", "health"]).succeeded();
     assert!(health.contains("1 of 1 have no problems"), "{health}");
     let secrets = world.warren(&["secret", "ls"]).succeeded();

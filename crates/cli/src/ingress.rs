@@ -201,6 +201,14 @@ fn rules(spec: &v1::IngressSpec) -> Vec<String> {
     spec.rules.iter().flat_map(of_rule).chain(tcp).collect()
 }
 
+/// The output of `inspect` as JSON.
+#[derive(serde::Serialize)]
+struct Inspected<'a> {
+    #[serde(flatten)]
+    ingress: &'a v1::Ingress,
+    hosts: &'a [hosts::Host],
+}
+
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     let mut api = client.ingresses().await?;
     match command {
@@ -273,11 +281,11 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Inspect { ingress, format } => {
             let request = v1::GetIngressRequest { ingress };
             let ingress = api.get_ingress(request).await?.into_inner().ingress.unwrap_or_default();
-            let shown = match format.format {
-                Format::Yaml => output::to_program(format.format, &manifest_of_ingress(&ingress))?,
-                Format::Table | Format::Json => output::to_program(format.format, &ingress)?,
-            };
-            if shown {
+            if matches!(format.format, Format::Yaml) {
+                return output::to_program(format.format, &manifest_of_ingress(&ingress)).map(drop);
+            }
+            let hosts = hosts::status(client, &ingress).await?;
+            if output::to_program(format.format, &Inspected { ingress: &ingress, hosts: &hosts })? {
                 return Ok(());
             }
             let problems = output::joined(&ingress.problems, "; ");
@@ -309,7 +317,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             ]);
             output::fields(&fields);
             say!("");
-            return hosts::show(client, &spec, ingress.certificate_not_after.as_ref()).await;
+            hosts::show(&hosts);
         }
         Command::Update(arguments) => return update::run(arguments, client).await,
         Command::Pause { ingress, longest } => return pause::pause(client, ingress, longest).await,

@@ -1,8 +1,9 @@
 //! Status of an ingress's hosts: DNS, certificate and ready containers.
 
-use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, fmt, net::IpAddr, time::Duration};
 
 use futures::future::join_all;
+use serde::Serialize;
 use warren_proto::v1;
 
 use crate::{
@@ -15,77 +16,152 @@ use crate::{
 /// Timeout of DNS queries.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Resolves a host on this machine, and describes the result. `-` for all hosts and wildcards, which have no single DNS
-/// record.
-async fn resolve(host: &str, nodes: &[v1::Node]) -> String {
+/// Status of a host.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Host {
+    /// `*` for all hosts.
+    host: String,
+    /// As this machine resolves the host. `None` for all hosts and wildcards, which have no single DNS record.
+    resolves_to: Option<Vec<Address>>,
+    certificate: CertificateState,
+    services: Vec<Backend>,
+}
+
+/// An address of a host.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Address {
+    address: IpAddr,
+    /// `None` if no node has it; it may be a load balancer's.
+    node: Option<String>,
+    /// Whether it is that of a node that serves ingresses.
+    serves_ingresses: bool,
+}
+
+/// State of an ingress's certificate.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase", tag = "state")]
+enum CertificateState {
+    /// The ingress has no TLS.
+    Unused,
+    Passthrough,
+    Valid {
+        not_after: pbjson_types::Timestamp,
+    },
+    Expired {
+        not_after: pbjson_types::Timestamp,
+    },
+    /// It is requested from an ACME server.
+    Pending,
+    /// Its secret is missing or invalid.
+    Missing,
+}
+
+/// A service that gets requests for a host.
+#[derive(Debug, Serialize)]
+struct Backend {
+    name: String,
+    exists: bool,
+    /// Numbers of containers.
+    ready: u32,
+    desired: u32,
+}
+
+impl Address {
+    fn new(address: IpAddr, nodes: &[v1::Node]) -> Self {
+        let mut known = nodes.iter().filter_map(|node| node.description.as_ref());
+        let node = known.find(|node| node.address.parse::<IpAddr>() == Ok(address));
+        let serves_ingresses = node.is_some_and(|node| warren_spec::serves_ingresses(&node.labels));
+        Self { address, node: node.map(|node| node.hostname.clone()), serves_ingresses }
+    }
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.node {
+            Some(node) if self.serves_ingresses => f.write_str(node),
+            Some(node) => write!(f, "{node} (serves no ingresses)"),
+            None => write!(f, "{} (not a node)", self.address),
+        }
+    }
+}
+
+impl CertificateState {
+    /// The certificate expires at `not_after`. `certificates` are those of `warren certificate`.
+    fn new(
+        tls: Option<&v1::IngressTls>,
+        not_after: Option<pbjson_types::Timestamp>,
+        certificates: &[v1::TlsCertificate],
+    ) -> Self {
+        let Some(tls) = tls else { return Self::Unused };
+        let is_requested = |known: &v1::TlsCertificate| {
+            known.spec.as_ref().is_some_and(|spec| spec.name == tls.secret_name && !spec.hosts.is_empty())
+        };
+        match not_after {
+            _ if tls.passthrough => Self::Passthrough,
+            Some(not_after) if output::left(Some(&not_after)) == Some(Duration::ZERO) => Self::Expired { not_after },
+            Some(not_after) => Self::Valid { not_after },
+            None if tls.auto_issue || certificates.iter().any(is_requested) => Self::Pending,
+            None => Self::Missing,
+        }
+    }
+}
+
+impl fmt::Display for CertificateState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unused => f.write_str("-"),
+            Self::Passthrough => f.write_str("in the containers"),
+            Self::Valid { not_after } => write!(f, "valid until {}", output::time(not_after)),
+            Self::Expired { not_after } => write!(f, "expired {}", output::time(not_after)),
+            Self::Pending => f.write_str("not issued yet"),
+            Self::Missing => f.write_str("none (see problems)"),
+        }
+    }
+}
+
+impl Backend {
+    /// Returns the services that get requests for a host.
+    fn all(spec: &v1::IngressSpec, host: &str, services: &[v1::Service]) -> Vec<Self> {
+        let paths = spec.rules.iter().filter(|rule| rule.host == host).flat_map(|rule| &rule.paths);
+        let backends = paths.flat_map(v1::IngressPath::all_backends);
+        let backends = backends.chain(spec.tcp.iter().flat_map(|tcp| &tcp.backends));
+        let names: BTreeSet<_> = backends.map(|backend| backend.service_name.as_str()).collect();
+        let backend = |name: &str| {
+            let service = services.iter().find(|service| service.spec.as_ref().is_some_and(|spec| spec.name == name));
+            let v1::ServiceStatus { ready, desired, .. } = service.and_then(|it| it.status).unwrap_or_default();
+            Self { name: name.to_owned(), exists: service.is_some(), ready, desired }
+        };
+        names.into_iter().map(backend).collect()
+    }
+}
+
+/// Like `web 2/3`.
+impl fmt::Display for Backend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { name, exists, ready, desired } = self;
+        if *exists { write!(f, "{name} {ready}/{desired}") } else { write!(f, "{name} missing") }
+    }
+}
+
+/// Resolves a host on this machine; see [`Host::resolves_to`].
+async fn resolve(host: &str, nodes: &[v1::Node]) -> Option<Vec<Address>> {
     if host.is_empty() || host.starts_with("*.") {
-        return "-".to_owned();
+        return None;
     }
     let found = tokio::time::timeout(DNS_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
-    let addresses = found.ok().and_then(Result::ok).into_iter().flatten();
-    targets(&addresses.map(|address| address.ip()).collect::<BTreeSet<_>>(), nodes)
+    let addresses: BTreeSet<_> = found.ok().and_then(Result::ok).into_iter().flatten().map(|it| it.ip()).collect();
+    Some(addresses.into_iter().map(|address| Address::new(address, nodes)).collect())
 }
 
-/// Lists the nodes that have these addresses, and addresses that no node has, like those of a load balancer.
-fn targets(addresses: &BTreeSet<IpAddr>, nodes: &[v1::Node]) -> String {
-    let target = |address: &IpAddr| {
-        let mut known = nodes.iter().filter_map(|node| node.description.as_ref());
-        let node = known.find(|node| node.address.parse::<IpAddr>() == Ok(*address));
-        match node {
-            Some(node) if !warren_spec::serves_ingresses(&node.labels) => {
-                format!("{} (serves no ingresses)", node.hostname)
-            }
-            Some(node) => node.hostname.clone(),
-            None => format!("{address} (not a node)"),
-        }
-    };
-    if addresses.is_empty() {
-        return "nothing".to_owned();
-    }
-    addresses.iter().map(target).collect::<Vec<_>>().join(", ")
+fn listed(items: &[impl ToString]) -> String {
+    output::joined(&items.iter().map(ToString::to_string).collect::<Vec<_>>(), ", ")
 }
 
-/// Describes an ingress's certificate, which expires at `not_after`. `certificates` are those of `warren certificate`.
-fn validity(
-    tls: Option<&v1::IngressTls>,
-    not_after: Option<&pbjson_types::Timestamp>,
-    certificates: &[v1::TlsCertificate],
-) -> String {
-    let Some(tls) = tls else { return "-".to_owned() };
-    if tls.passthrough {
-        return "in the containers".to_owned();
-    }
-    let is_requested = |known: &v1::TlsCertificate| {
-        known.spec.as_ref().is_some_and(|spec| spec.name == tls.secret_name && !spec.hosts.is_empty())
-    };
-    match not_after {
-        Some(end) if output::left(not_after) == Some(Duration::ZERO) => format!("expired {}", output::time(end)),
-        Some(end) => format!("valid until {}", output::time(end)),
-        None if tls.auto_issue || certificates.iter().any(is_requested) => "not issued yet".to_owned(),
-        None => "none (see problems)".to_owned(),
-    }
-}
-
-/// Counts the ready containers of each service that gets requests for a host, like `web 2/3`.
-fn ready(spec: &v1::IngressSpec, host: &str, services: &[v1::Service]) -> String {
-    let paths = spec.rules.iter().filter(|rule| rule.host == host).flat_map(|rule| &rule.paths);
-    let backends = paths.flat_map(v1::IngressPath::all_backends);
-    let backends = backends.chain(spec.tcp.iter().flat_map(|tcp| &tcp.backends));
-    let names: BTreeSet<_> = backends.map(|backend| backend.service_name.as_str()).collect();
-    let count = |name: &str| {
-        let service = services.iter().find(|service| service.spec.as_ref().is_some_and(|spec| spec.name == name));
-        let status = service.and_then(|service| service.status);
-        status.map_or_else(|| format!("{name} missing"), |status| format!("{name} {}/{}", status.ready, status.desired))
-    };
-    output::joined(&names.into_iter().map(count).collect::<Vec<_>>(), ", ")
-}
-
-/// Prints a table of an ingress's hosts. Its certificate expires at `not_after`.
-pub(super) async fn show(
-    client: &ClientArguments,
-    spec: &v1::IngressSpec,
-    not_after: Option<&pbjson_types::Timestamp>,
-) -> Result<(), Error> {
+/// Returns the status of an ingress's hosts.
+pub(super) async fn status(client: &ClientArguments, ingress: &v1::Ingress) -> Result<Vec<Host>, Error> {
+    let (Some(spec), not_after) = (&ingress.spec, ingress.certificate_not_after) else { return Ok(Vec::new()) };
     let (nodes, services) = (node::list(client).await?, service::list(client).await?);
     let is_missing = not_after.is_none() && spec.tls.as_ref().is_some_and(|tls| !tls.passthrough);
     let certificates = if is_missing { certificate::list(client).await? } else { Vec::new() };
@@ -93,13 +169,25 @@ pub(super) async fn show(
     let hosts: BTreeSet<_> =
         spec.rules.iter().map(|rule| rule.host.as_str()).chain(spec.tcp.as_ref().map(|_| "")).collect();
     let resolved = join_all(hosts.iter().map(|host| resolve(host, &nodes))).await;
-    let row = |(host, resolved): (&str, String)| {
-        let name = if host.is_empty() { "*" } else { host };
-        let certificate = validity(spec.tls.as_ref(), not_after, &certificates);
-        [name.to_owned(), resolved, certificate, ready(spec, host, &services)]
+    let status = |(host, resolves_to): (&str, _)| Host {
+        host: if host.is_empty() { "*" } else { host }.to_owned(),
+        resolves_to,
+        certificate: CertificateState::new(spec.tls.as_ref(), not_after, &certificates),
+        services: Backend::all(spec, host, &services),
     };
-    output::table(["HOST", "RESOLVES TO", "CERTIFICATE", "READY"], hosts.into_iter().zip(resolved).map(row));
-    Ok(())
+    Ok(hosts.into_iter().zip(resolved).map(status).collect())
+}
+
+/// Prints a table of hosts.
+pub(super) fn show(hosts: &[Host]) {
+    let row = |Host { host, resolves_to, certificate, services }: &Host| {
+        let addresses = match resolves_to.as_deref() {
+            Some([]) => "nothing".to_owned(),
+            addresses => listed(addresses.unwrap_or_default()),
+        };
+        [host.clone(), addresses, certificate.to_string(), listed(services)]
+    };
+    output::table(["HOST", "RESOLVES TO", "CERTIFICATE", "READY"], hosts.iter().map(row));
 }
 
 #[cfg(test)]
@@ -115,14 +203,10 @@ mod tests {
         };
         let mut nodes = [node("local", ""), node("a", "192.0.2.1"), node("b", "2001:db8::2"), node("c", "192.0.2.3")];
         nodes[3].description.get_or_insert_default().labels.insert("ingress".to_owned(), "off".to_owned());
-        let shown = |addresses: &[&str]| {
-            let addresses = addresses.iter().map(|address| address.parse::<IpAddr>().expect("an address"));
-            targets(&addresses.collect::<BTreeSet<_>>(), &nodes)
-        };
-        assert_eq!(shown(&["2001:db8:0::2", "192.0.2.1"]), "a, b");
-        assert_eq!(shown(&["198.51.100.7"]), "198.51.100.7 (not a node)");
-        assert_eq!(shown(&["192.0.2.3"]), "c (serves no ingresses)");
-        assert_eq!(shown(&[]), "nothing");
+        let shown = |address: &str| Address::new(address.parse().expect("an address"), &nodes).to_string();
+        assert_eq!([shown("2001:db8:0::2"), shown("192.0.2.1")], ["b", "a"]);
+        assert_eq!(shown("198.51.100.7"), "198.51.100.7 (not a node)");
+        assert_eq!(shown("192.0.2.3"), "c (serves no ingresses)");
     }
 
     #[test]
@@ -136,7 +220,7 @@ mod tests {
         let shown = |secret_name: &str, auto_issue: bool, not_after: Option<i64>| {
             let tls = v1::IngressTls { secret_name: secret_name.to_owned(), auto_issue, ..Default::default() };
             let not_after = not_after.map(|seconds| pbjson_types::Timestamp { seconds, nanos: 0 });
-            validity(Some(&tls), not_after.as_ref(), &known)
+            CertificateState::new(Some(&tls), not_after, &known).to_string()
         };
         for (seconds, expected) in [(4_000_000_000, "valid until 2096-10-02"), (1_000_000_000, "expired 2001-09-09")] {
             let shown = shown("own", false, Some(seconds));
@@ -144,7 +228,7 @@ mod tests {
         }
         assert_eq!([shown("site", true, None), shown("requested", false, None)], ["not issued yet"; 2]);
         assert_eq!([shown("own", false, None), shown("uploaded", false, None)], ["none (see problems)"; 2]);
-        assert_eq!(validity(None, None, &known), "-");
+        assert_eq!(CertificateState::new(None, None, &known).to_string(), "-");
     }
 
     #[test]
@@ -162,7 +246,7 @@ mod tests {
         let rules = vec![rule("a.example", &["web", "api", "web"]), rule("b.example", &["old"]), rule("", &[])];
         let spec = v1::IngressSpec { rules, ..Default::default() };
         let services = [service("web", 2), service("api", 0)];
-        let shown = ["a.example", "b.example", ""].map(|host| ready(&spec, host, &services));
+        let shown = ["a.example", "b.example", ""].map(|host| listed(&Backend::all(&spec, host, &services)));
         assert_eq!(shown, ["api 0/2, web 2/2", "old missing", "-"]);
     }
 }
