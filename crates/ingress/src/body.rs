@@ -13,11 +13,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
 use http_body_util::{BodyExt as _, Empty, Full, LengthLimitError, Limited, combinators::BoxBody};
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
 use tokio::time::Sleep;
 use tokio_util::sync::CancellationToken;
+
+use crate::headers::MAX_TRAILERS;
 
 /// Streamed body of a request or response.
 pub(crate) type Body = BoxBody<Bytes, Box<dyn Error + Send + Sync>>;
@@ -189,11 +191,18 @@ pub(crate) struct Received {
     /// Cancelled if the client does not send the rest of the body, which hyper would keep waiting for. `None` for
     /// HTTP/2 requests and those without a body, which cannot stall the connection.
     stalled: Option<CancellationToken>,
+    /// The trailers that are passed on.
+    trailers: Vec<HeaderName>,
 }
 
 impl Received {
     pub(crate) fn new(body: Incoming, stalled: Option<CancellationToken>) -> Self {
-        Self { body: Some(body), stalled }
+        Self { body: Some(body), stalled, trailers: Vec::new() }
+    }
+
+    /// Passes on these trailers. All others are dropped.
+    pub(crate) fn forward_trailers(&mut self, names: Vec<HeaderName>) {
+        self.trailers = names;
     }
 }
 
@@ -204,12 +213,16 @@ impl hyper::body::Body for Received {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         let frame = std::task::ready!(Pin::new(body).poll_frame(cx));
-        // Trailers end the body, and are dropped: some servers treat them as headers, and these are not checked.
-        if frame.as_ref().is_some_and(|frame| frame.as_ref().is_ok_and(Frame::is_trailers)) {
-            self.body = None;
-            return Poll::Ready(None);
-        }
-        Poll::Ready(frame)
+        let Some(Ok(frame)) = frame else { return Poll::Ready(frame) };
+        let received = match frame.into_trailers() {
+            Ok(trailers) => trailers,
+            Err(data) => return Poll::Ready(Some(Ok(data))),
+        };
+        self.body = None;
+        let allowed = received.iter().filter(|(name, _)| self.trailers.contains(name));
+        let allowed: HeaderMap =
+            allowed.take(MAX_TRAILERS).map(|(name, value)| (name.clone(), value.clone())).collect();
+        Poll::Ready((!allowed.is_empty()).then(|| Ok(Frame::trailers(allowed))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -390,7 +390,12 @@ impl Proxy {
             reserved = Box::pin(reserve(&route, first, affinity, end)).await;
             exchange.waited = exchange.began.elapsed();
         }
-        let (mut parts, body) = request.into_parts();
+        let (mut parts, mut body) = request.into_parts();
+        // The service of `forward_auth` cannot check trailers, and HTTP/1.1 has none after a body of known length.
+        let may_have_trailers = route.auth.is_none()
+            && !body.is_end_stream()
+            && (parts.version == Version::HTTP_2 || body.size_hint().exact().is_none());
+        let trailers = if may_have_trailers { headers::announced_trailers(&parts.headers) } else { Vec::new() };
         headers::for_container(&mut parts.headers, &authority, &client, forwarded_for.as_ref());
         route.policy.request_headers.apply(&mut parts.headers);
         if let Some(auth) = &route.auth {
@@ -402,6 +407,10 @@ impl Proxy {
             parts.headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
             parts.headers.insert(UPGRADE, protocol);
         }
+        let trailers = headers::allow_trailers(&mut parts.headers, trailers, route.policy.request_headers.removed());
+        let is_chunked =
+            !is_h2 && !body.is_end_stream() && (body.size_hint().exact().is_none() || !trailers.is_empty());
+        body.forward_trailers(trailers);
         // The header changes may have replaced it.
         let authority = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         // HTTP/1.0 requests need no host, but HTTP/2 requests do.
@@ -416,7 +425,8 @@ impl Proxy {
         parts.version = if is_h2 { Version::HTTP_2 } else { Version::HTTP_11 };
         parts.extensions.clear();
         // `for_container` has removed it, and hyper sends no body of unknown length with a GET by itself.
-        if !is_h2 && !body.is_end_stream() && body.size_hint().exact().is_none() {
+        if is_chunked {
+            parts.headers.remove(CONTENT_LENGTH);
             parts.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         // An idempotent request without a body can be retried.

@@ -59,6 +59,34 @@ const REMOVED: [&str; 3] = ["client-cert", "client-cert-chain", "forwarded"];
 /// Headers with a checksum of the body (RFC 9530, and the older ones that it replaces).
 pub(crate) const CHECKSUMS: [&str; 4] = ["content-digest", "content-md5", "digest", "repr-digest"];
 
+/// Fields that a server needs before the body, and that are therefore never trailers (RFC 9110, section 6.5.1).
+const ONLY_HEADERS: [&str; 22] = [
+    "authorization",
+    "cache-control",
+    "content-encoding",
+    "content-length",
+    "content-range",
+    "content-type",
+    "cookie",
+    "expect",
+    "host",
+    "if-match",
+    "if-modified-since",
+    "if-none-match",
+    "if-range",
+    "if-unmodified-since",
+    "max-forwards",
+    "origin",
+    "proxy",
+    "range",
+    "traceparent",
+    "tracestate",
+    "trailer",
+    "x-http-method-override",
+];
+/// Maximum number of trailers of a request that are forwarded.
+pub(crate) const MAX_TRAILERS: usize = 16;
+
 /// Whether a header with a comma-separated list contains `word`.
 pub(crate) fn has_word(headers: &HeaderMap, name: &HeaderName, word: &str) -> bool {
     let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
@@ -208,7 +236,7 @@ pub(crate) fn for_container(
     }
     // The client gets `100 Continue` when the container reads the body.
     headers.remove(EXPECT);
-    // The trailers that it announces are not forwarded.
+    // Not all trailers that it announces are forwarded.
     headers.remove(TRAILER);
     if has_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
@@ -231,6 +259,39 @@ pub(crate) fn for_container(
         headers.insert(REAL_IP, own);
     }
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if client.is_tls { "https" } else { "http" }));
+}
+
+/// Returns the trailers that a request announces, except hop-by-hop ones.
+pub(crate) fn announced_trailers(headers: &HeaderMap) -> Vec<HeaderName> {
+    let values = headers.get_all(TRAILER).iter().filter_map(|value| value.to_str().ok());
+    let mut names: Vec<HeaderName> = values
+        .flat_map(|value| value.split(','))
+        .filter_map(|name| name.trim().parse().ok())
+        .take(MAX_TRAILERS)
+        .collect();
+    names.retain(|name| !has_word(headers, &CONNECTION, name.as_str()));
+    names.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+    names.dedup();
+    names
+}
+
+/// Returns the trailers that a container may get with these final headers, and announces them. Some servers merge
+/// trailers into the headers: none may have the name of a header, or one that is `removed` from the headers.
+pub(crate) fn allow_trailers(
+    headers: &mut HeaderMap,
+    mut names: Vec<HeaderName>,
+    removed: &[HeaderName],
+) -> Vec<HeaderName> {
+    names.retain(|name| {
+        let known = headers.keys().chain(removed).chain(&HOP_BY_HOP).map(HeaderName::as_str);
+        !known.chain(CLIENT_HEADERS).chain(REMOVED).chain(ONLY_HEADERS).any(|known| is_alias(name.as_str(), known))
+    });
+    if !names.is_empty()
+        && let Ok(list) = HeaderValue::try_from(names.join(", "))
+    {
+        headers.insert(TRAILER, list);
+    }
+    names
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use http::{
     Request,
-    header::{CONTENT_LENGTH, TRANSFER_ENCODING},
+    header::{CONTENT_LENGTH, TRAILER, TRANSFER_ENCODING},
     request::Parts,
 };
 use http_body_util::BodyExt as _;
@@ -107,6 +107,7 @@ impl RequestCopy {
         let picked = counted.mirror.target.pick(Selection::default(), &[], Affinity::default());
         let Some(endpoint) = picked.cloned() else { return };
         parts.headers.remove(TRANSFER_ENCODING);
+        parts.headers.remove(TRAILER);
         if !body.is_empty() {
             parts.headers.insert(CONTENT_LENGTH, body.len().into());
         }

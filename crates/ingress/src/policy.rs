@@ -153,6 +153,11 @@ impl Headers {
         Self { set: pairs(&wire.set), add: pairs(&wire.add), remove: remove.collect() }
     }
 
+    /// Returns the headers whose values the client may not choose.
+    pub(crate) fn removed(&self) -> &[HeaderName] {
+        &self.remove
+    }
+
     pub(crate) fn apply(&self, headers: &mut HeaderMap) {
         headers::remove(headers, &self.remove);
         for (name, value) in &self.set {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, Response, Version};
+use http::{HeaderMap, HeaderName, Request, Response, Version};
 use http_body_util::{BodyExt as _, Empty, Full, combinators::BoxBody};
 use hyper::{body::Incoming, client::conn::http2::SendRequest, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -159,6 +159,8 @@ async fn containers_can_get_all_requests_over_http2() {
     }
     let forged = post.replace("/word", "/trailers").replace("0\r\n\r\n", "0\r\nx-real-ip: 10.0.0.1\r\n\r\n");
     assert!(world.send(&forged).await.ends_with("trailers: false"));
+    let announced = forged.replace("x-real-ip", "x-sum").replace("host: a", "host: a\r\ntrailer: x-sum");
+    assert!(world.send(&announced).await.ends_with("trailers: true"));
     world.forward_to(&[server]).await;
     assert!(world.send(get).await.starts_with("HTTP/1.1 502"), "the server does not support HTTP/1.1");
 }
@@ -208,4 +210,23 @@ async fn a_flood_of_resets_ends_its_connection() {
     let closed = tokio::time::timeout(Duration::from_secs(30), from.read_to_end(&mut received)).await;
     assert!(closed.is_ok(), "the connection stays open");
     assert_eq!(ask(&mut client(world.http).await, "/word").await.status(), 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn trailers_after_a_body_of_known_length_reach_a_container_with_http1() {
+    let world = world::start().await;
+    let ok = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n".to_owned();
+    let (server, received) = crate::scripted("127.0.0.1:0", "x-sum: 7\r\n\r\n", ok).await;
+    world.forward_to(&[server]).await;
+    let io = TokioIo::new(TcpStream::connect(world.http).await.expect("it listens"));
+    let (mut client, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await.expect("HTTP/2");
+    tokio::spawn(connection);
+    let trailers = HeaderMap::from_iter([(HeaderName::from_static("x-sum"), 7.into())]);
+    let body = Full::new(Bytes::from("ab")).with_trailers(std::future::ready(Some(Ok(trailers))));
+    let request = Request::post("http://a.example/").header("content-length", 2).header("trailer", "x-sum, X-Sum");
+    let answer = tokio::time::timeout(Duration::from_secs(30), client.send_request(request.body(body).expect("valid")));
+    assert_eq!(answer.await.expect("in time").expect("an answer").status(), 200);
+    let received = received.lock().expect("no panic");
+    assert!(received.contains("\r\ntrailer: x-sum\r\n") && !received.contains("content-length"), "{received}");
 }

@@ -162,15 +162,24 @@ async fn long_headers_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn trailers_of_requests_are_not_forwarded() {
+async fn trailers_of_requests_are_forwarded_unless_they_could_replace_a_header() {
     let world = start().await;
     let ok = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".to_owned();
-    let (server, received) = scripted("127.0.0.1:0", "0\r\n\r\n", ok).await;
-    world.forward_to(&[server]).await;
-    let request = "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\ntrailer: x-real-ip\r\n\
-                   transfer-encoding: chunked\r\n\r\n2\r\nab\r\n0\r\nx-real-ip: 10.0.0.1\r\n\r\n";
-    assert!(world.send(request).await.starts_with("HTTP/1.1 200"));
-    assert!(!received.lock().expect("no panic").contains("10.0.0.1"), "{received:?}");
+    let (server, received) = scripted("127.0.0.1:0", "x-sum: 7\r\n\r\n", ok).await;
+    let changes = v1::HeaderChanges { remove: vec!["x-admin".to_owned()], ..Default::default() };
+    world.forward_as(&[server], |spec| spec.request_headers = Some(changes)).await;
+    let forged =
+        ["x-real-ip", "x_forwarded_port", "client-cert", "cookie", "x-admin", "x-tenant", "upgrade", "traceparent"];
+    let request = format!(
+        "POST / HTTP/1.1\r\nhost: a\r\nconnection: close\r\nx-tenant: own\r\ntrailer: {}, X-Sum\r\n\
+         transfer-encoding: chunked\r\n\r\n2\r\nab\r\n0\r\n{}: forged\r\nx-unannounced: forged\r\nx-sum: 7\r\n\r\n",
+        forged.join(", "),
+        forged.join(": forged\r\n"),
+    );
+    assert!(world.send(&request).await.starts_with("HTTP/1.1 200"));
+    let received = received.lock().expect("no panic");
+    assert!(received.contains("\r\ntrailer: x-sum\r\n"), "{received}");
+    assert!(received.ends_with("\r\nab\r\n0\r\nx-sum: 7\r\n\r\n"), "{received}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
