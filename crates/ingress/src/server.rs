@@ -28,6 +28,7 @@ use tokio::{
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     time::timeout,
 };
+use tokio_rustls::server::TlsStream;
 use tokio_util::{
     either::Either,
     sync::{CancellationToken, DropGuard},
@@ -55,7 +56,8 @@ use crate::{
 const REQUEST_HEAD: Duration = Duration::from_secs(75);
 /// Timeout for a TLS handshake, and for the first bytes of a connection.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Maximum number of connections for HTTP, as many for HTTPS, and as many for all TCP ingresses. One client can have half of them.
+/// Maximum number of connections for HTTP, as many for HTTPS, and as many for all TCP ingresses. One client can have
+/// half of them.
 const MAX_CONNECTIONS: usize = 16_384;
 /// Maximum size of a request's headers in bytes, and their maximum number.
 const MAX_HEADERS_SIZE: u32 = 96 << 10;
@@ -157,6 +159,16 @@ enum Protocol {
     Https(Arc<ServerConfig>),
     /// Anything: it is the port of a TCP ingress.
     Tcp(u16),
+}
+
+/// A connection after its first bytes.
+enum Greeted {
+    /// It carries HTTP requests. TLS is boxed: its state has kilobytes, which other connections would keep too.
+    Requests { stream: Either<TcpStream, Box<TlsStream<TcpStream>>>, client: Client, is_h2: bool },
+    /// It is forwarded as it is.
+    Bytes(Passthrough),
+    /// It can be closed.
+    Done,
 }
 
 /// The listeners of TCP ingresses.
@@ -289,76 +301,84 @@ impl Server {
         protocol: Protocol,
         place: Place<IpAddr>,
     ) -> io::Result<()> {
-        let mut stream = TcpStream::from_std(stream)?;
+        let stream = TcpStream::from_std(stream)?;
         stream.set_nodelay(true)?;
         keep_alive(&stream)?;
         let greet = async {
-            let is_trusted = self.proxy.config.get().trusts(client.ip());
-            let direct = Addresses { client, destination: stream.local_addr()? };
-            if let Protocol::Tcp(port) = protocol {
-                let Some(route) = self.proxy.config.get().tcp.get(&port).cloned() else { return Ok(None) };
-                let mut addresses = direct;
-                if is_trusted && route.expects_proxy_header {
-                    let count = |error: &io::Error| {
-                        // Health checks often only connect.
-                        if error.kind() == io::ErrorKind::InvalidData {
-                            self.proxy.metrics.connected(&route.service, "invalid_header");
-                        }
-                    };
-                    addresses = origin(&mut stream, true).await.inspect_err(count)?.unwrap_or(direct);
-                }
-                return Ok(Some(Either::Right(Passthrough {
-                    stream,
-                    addresses,
-                    host: None,
-                    received: Vec::new(),
-                    route,
-                })));
-            }
-            let origin = if is_trusted { origin(&mut stream, false).await? } else { None };
-            let addresses = origin.unwrap_or(direct);
-            let address = addresses.client.ip();
             match protocol {
-                Protocol::Http | Protocol::Tcp(_) => {
-                    let is_h2 = speaks_h2(&stream).await?;
-                    let client = Client::plain(address);
-                    Ok::<_, io::Error>(Some(Either::Left((Either::Left(stream), client, is_h2))))
-                }
-                Protocol::Https(tls) => {
-                    let hello = Hello::receive(&mut stream).await?;
-                    let (config, host) = (self.proxy.config.get(), hello.host());
-                    // Also for a host that has no certificate yet. If the challenge is not ours, a container may answer it.
-                    if hello.is_validation()
-                        && let Some(response) = config.tls_challenge(&host)
-                    {
-                        hello.prove(stream, response).await?;
-                        return Ok(None);
-                    }
-                    if let Some(route) = config.passthrough(&host) {
-                        let (host, received) = (Some(host), hello.received);
-                        return Ok(Some(Either::Right(Passthrough { stream, addresses, host, received, route })));
-                    }
-                    drop(config);
-                    let (stream, certificate) = handshake::accept(stream, hello, tls, &self.proxy.config).await?;
-                    let is_h2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-                    let is_proxy = is_trusted && origin.is_none();
-                    let server_name = (!host.is_empty() && !is_proxy).then(|| host.into());
-                    let client = Client { address, is_tls: true, server_name, certificate };
-                    Ok(Some(Either::Left((Either::Right(stream), client, is_h2))))
-                }
+                Protocol::Http => self.greet_http(stream, client).await,
+                Protocol::Https(tls) => self.greet_https(stream, client, tls).await,
+                Protocol::Tcp(port) => self.greet_tcp(stream, client, port).await,
             }
         };
         let greeted = tokio::select! {
-            greeted = timeout(HANDSHAKE, greet) => greeted??,
+            // Boxed: the connection would keep its memory.
+            greeted = timeout(HANDSHAKE, Box::pin(greet)) => greeted??,
             () = place.given_up() => return Ok(()),
         };
         match greeted {
-            Some(Either::Left((stream, client, is_h2))) => self.serve(TokioIo::new(stream), client, is_h2, place).await,
-            Some(Either::Right(passed)) => {
-                passed.forward(&self.proxy, &Connection::new(&self.proxy.metrics, place)).await
-            }
-            None => Ok(()),
+            Greeted::Requests { stream, client, is_h2 } => self.serve(TokioIo::new(stream), client, is_h2, place).await,
+            Greeted::Bytes(passed) => passed.forward(&self.proxy, &Connection::new(&self.proxy.metrics, place)).await,
+            Greeted::Done => Ok(()),
         }
+    }
+
+    /// Receives the PROXY header of a trusted load balancer, and finds the HTTP version.
+    async fn greet_http(&self, mut stream: TcpStream, peer: SocketAddr) -> io::Result<Greeted> {
+        let is_trusted = self.proxy.config.get().trusts(peer.ip());
+        let origin = if is_trusted { origin(&mut stream, false).await? } else { None };
+        let client = Client::plain(origin.map_or(peer, |origin| origin.client).ip());
+        let is_h2 = speaks_h2(&stream).await?;
+        Ok(Greeted::Requests { stream: Either::Left(stream), client, is_h2 })
+    }
+
+    /// Receives the PROXY header of a trusted load balancer, and does the TLS handshake, unless a container does.
+    async fn greet_https(
+        &self,
+        mut stream: TcpStream,
+        peer: SocketAddr,
+        tls: Arc<ServerConfig>,
+    ) -> io::Result<Greeted> {
+        let is_trusted = self.proxy.config.get().trusts(peer.ip());
+        let origin = if is_trusted { origin(&mut stream, false).await? } else { None };
+        let hello = Hello::receive(&mut stream).await?;
+        let (config, host) = (self.proxy.config.get(), hello.host());
+        // Also for a host that has no certificate yet. If the challenge is not ours, a container may answer it.
+        if hello.is_validation()
+            && let Some(response) = config.tls_challenge(&host)
+        {
+            hello.prove(stream, response).await?;
+            return Ok(Greeted::Done);
+        }
+        if let Some(route) = config.passthrough(&host) {
+            let addresses = origin.unwrap_or(Addresses { client: peer, destination: stream.local_addr()? });
+            let (host, received) = (Some(host), hello.received);
+            return Ok(Greeted::Bytes(Passthrough { stream, addresses, host, received, route }));
+        }
+        drop(config);
+        let (stream, certificate) = handshake::accept(stream, hello, tls, &self.proxy.config).await?;
+        let is_h2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+        let is_proxy = is_trusted && origin.is_none();
+        let server_name = (!host.is_empty() && !is_proxy).then(|| host.into());
+        let address = origin.map_or(peer, |origin| origin.client).ip();
+        let client = Client { address, is_tls: true, server_name, certificate };
+        Ok(Greeted::Requests { stream: Either::Right(Box::new(stream)), client, is_h2 })
+    }
+
+    /// Receives the PROXY header of a trusted load balancer, if the TCP ingress of this port expects one.
+    async fn greet_tcp(&self, mut stream: TcpStream, peer: SocketAddr, port: u16) -> io::Result<Greeted> {
+        let Some(route) = self.proxy.config.get().tcp.get(&port).cloned() else { return Ok(Greeted::Done) };
+        let mut addresses = Addresses { client: peer, destination: stream.local_addr()? };
+        if route.expects_proxy_header && self.proxy.config.get().trusts(peer.ip()) {
+            let count = |error: &io::Error| {
+                // Health checks often only connect.
+                if error.kind() == io::ErrorKind::InvalidData {
+                    self.proxy.metrics.connected(&route.service, "invalid_header");
+                }
+            };
+            addresses = origin(&mut stream, true).await.inspect_err(count)?.unwrap_or(addresses);
+        }
+        Ok(Greeted::Bytes(Passthrough { stream, addresses, host: None, received: Vec::new(), route }))
     }
 
     async fn serve<T>(&self, io: T, client: Client, is_h2: bool, place: Place<IpAddr>) -> io::Result<()>
