@@ -141,7 +141,8 @@ fn serve_tcp(listener: &TcpListener, stop: &AtomicBool, answered: &AtomicU64) {
 }
 
 /// Encodes a query.
-fn query(id: u16, name: &str, qtype: u16) -> Vec<u8> {
+#[must_use]
+pub fn query(id: u16, name: &str, qtype: u16) -> Vec<u8> {
     let mut message = id.to_be_bytes().to_vec();
     message.extend([1, 0, 0, 1, 0, 0, 0, 0, 0, 0]);
     for label in name.split('.') {

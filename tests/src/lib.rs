@@ -23,7 +23,7 @@ mod watch;
 mod world;
 
 pub use dns::{
-    Answer, DnsServer, Transport, ask, dns_query_script, framed_query, repeated_dns_query_script,
+    Answer, DnsServer, Transport, ask, dns_query_script, framed_query, query, repeated_dns_query_script,
     send_unanswered_queries,
 };
 pub use docker::Docker;

@@ -5,7 +5,7 @@
 
 use std::{
     fs,
-    net::TcpListener,
+    net::{Ipv4Addr, TcpListener, UdpSocket},
     path::{Path, PathBuf},
     process::{Command, Stdio},
     thread,
@@ -13,6 +13,7 @@ use std::{
 };
 
 use aya::maps::{HashMap, Map, MapData};
+use rustix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use warren_agent::{
     host::HostPaths,
@@ -23,7 +24,7 @@ use warren_agent_ebpf::abi::{
     dns::{HistogramKey, qtype, rcode},
 };
 use warren_histogram::Histogram;
-use warren_tests::{Answer, Process, Transport, World, ask, find, free_port, image_name, run, until};
+use warren_tests::{Answer, Process, Transport, World, ask, find, free_port, image_name, query, run, until};
 
 use crate::{
     median, ms,
@@ -34,6 +35,8 @@ use crate::{
 const ROUNDS: usize = 5;
 /// Duration of a round of DNS queries.
 const SECONDS: &str = "3";
+/// Queries per second at which the agent's CPU time is measured.
+const RATE: u32 = 100_000;
 /// Container that sends the DNS queries.
 const CLIENT: &str = "client";
 /// Containers that are started in each round.
@@ -48,7 +51,10 @@ const CADVISOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/cad
 
 pub(crate) fn measure() {
     let mut world = World::with_containerd("bench-observe");
-    queries(&mut world);
+    let _ = world.ctr(&["run", "--detach", image_name(), CLIENT, "sleep", "100000"]).succeeded();
+    let (_, client) = world.tasks().into_iter().find(|(id, _)| id == CLIENT).expect("it runs");
+    queries(&mut world, &cgroup(client));
+    steady_queries(&mut world, &cgroup(client));
     starts(&mut world);
     scrapes(&mut world, "no workloads");
     record_workloads(&world);
@@ -87,35 +93,32 @@ fn dnsperf(cgroup: &Path, port: u16, queries: &Path) -> (f64, f64) {
     responses(&run("sh", &[&["-c", MOVE, &processes][..], &server, &load].concat()).succeeded())
 }
 
-/// Measures DNS queries of a container.
-fn queries(world: &mut World) {
+/// Measures how many DNS queries of a container are answered. `client` is its cgroup.
+fn queries(world: &mut World, client: &Path) {
     let port = world.dns_port;
     let _unbound = start_unbound(world, port, "  local-data: \"web.warren. 5 IN A 192.0.2.1\"\n");
     until("unbound answers", || (ask(Transport::Udp4, port, 1, "web.warren", 1, 1) == Answer::Code(0)).then_some(()));
-    let _ = world.ctr(&["run", "--detach", image_name(), CLIENT, "sleep", "100000"]).succeeded();
-    let (_, client) = world.tasks().into_iter().find(|(id, _)| id == CLIENT).expect("it runs");
-    let (client, file) = (cgroup(client), world.path("queries"));
+    let file = world.path("queries");
     fs::write(&file, "web.warren A\n").expect("writable");
 
     let (mut without, mut with) = (Vec::new(), Vec::new());
     let (mut used, mut answered, mut counted, mut lost) = (0.0, 0.0, 0.0, 0.0);
     for _ in 0..ROUNDS {
-        without.push(dnsperf(&client, port, &file).1);
+        without.push(dnsperf(client, port, &file).1);
         let agent = start_agent(world);
         let before = processor_time(agent);
-        let (responses, rate) = dnsperf(&client, port, &file);
+        let (responses, rate) = dnsperf(client, port, &file);
         used += processor_time(agent) - before;
         with.push(rate);
         answered += responses;
-        let workload = format!("workload=\"{CLIENT}\"");
-        counted += world.agent_metrics().sum("warren_dns_queries_total", &[&workload, "rcode=\"noerror\""]);
+        counted += counted_queries(world);
         lost += world.agent_metrics().sum("warren_probe_events_lost_total", &[]);
         stop_agent(world);
     }
     // A round of its own, because the kernel's statistics take time too.
     let _statistics = aya::sys::enable_stats(aya::sys::Stats::RunTime).expect("the kernel has statistics");
     start_agent(world);
-    let (responses, _) = dnsperf(&client, port, &file);
+    let (responses, _) = dnsperf(client, port, &file);
     let in_kernel = world.agent_metrics().sum("warren_probe_run_seconds_total", &["program=\"dns_"]) / responses;
     stop_agent(world);
     let (without, with) = (median(&mut without), median(&mut with));
@@ -126,9 +129,100 @@ fn queries(world: &mut World) {
     println!("  warren-agent observe                        {with:8.0} /s   {:.2} of that", with / without);
     println!("  its CPU time per million queries            {:8.1} ms", used / 1e3 / (answered / 1e6));
     println!("  its eBPF programs' time per query           {:8.2} us", in_kernel * 1e6);
-    let share = (in_kernel + used / 1e6 / answered) * 100_000.0 * 100.0;
-    println!("  both, scaled to 100,000 queries per second  {share:8.1} % of a core");
     println!("  queries answered, counted; events lost      {answered:8.0}, {counted:.0}; {lost:.0}\n");
+}
+
+/// Returns how many queries of [`CLIENT`] the agent has counted as answered.
+fn counted_queries(world: &World) -> f64 {
+    world.agent_metrics().sum("warren_dns_queries_total", &[&format!("workload=\"{CLIENT}\""), "rcode=\"noerror\""])
+}
+
+/// A DNS client and its server. They share a thread and never wait for each other, so that they need less than half
+/// the CPU time of dnsperf and a resolver.
+struct Pair {
+    client: UdpSocket,
+    server: UdpSocket,
+}
+
+impl Pair {
+    /// Queries that are sent at a time.
+    const BURST: u32 = 50;
+
+    /// `client` is the cgroup of the client's container.
+    fn new(server: (Ipv4Addr, u16), client: &Path) -> Self {
+        let move_to = |cgroup: &Path| fs::write(cgroup.join("cgroup.procs"), "0").expect("this process can be moved");
+        let (server, own) = (UdpSocket::bind(server).expect("a free port"), cgroup(std::process::id()));
+        // A socket stays in the cgroup in which it was created.
+        move_to(client);
+        let client = UdpSocket::bind("127.0.0.1:0").expect("a socket");
+        move_to(&own);
+        client.connect(server.local_addr().expect("an address")).expect("connected");
+        server.connect(client.local_addr().expect("an address")).expect("connected");
+        for socket in [&client, &server] {
+            socket.set_read_timeout(Some(Duration::from_secs(5))).expect("a socket option");
+        }
+        Self { client, server }
+    }
+
+    /// Sends and answers `count` queries at even intervals over `duration`. Returns the thread's CPU time in seconds,
+    /// which includes that of the kernel and of the eBPF programs.
+    fn exchange(&self, count: u32, duration: Duration) -> f64 {
+        let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("not negative");
+        let (mut message, mut received) = (query(0, "web.warren", 1), [0; 512]);
+        let (began, before) = (Instant::now(), used());
+        for first in (0..count).step_by(Self::BURST as usize) {
+            thread::sleep((duration * first / count).saturating_sub(began.elapsed()));
+            for id in first..first + Self::BURST {
+                message[..2].copy_from_slice(&(id as u16).to_be_bytes());
+                self.client.send(&message).expect("sent");
+            }
+            for _ in 0..Self::BURST {
+                let length = self.server.recv(&mut received).expect("a query");
+                // The flag of a response.
+                received[2] |= 0x80;
+                self.server.send(&received[..length]).expect("sent");
+            }
+            for _ in 0..Self::BURST {
+                self.client.recv(&mut received).expect("a response");
+            }
+        }
+        (used() - before).as_secs_f64()
+    }
+}
+
+/// Measures the CPU time of [`RATE`] DNS queries per second of a container. `client` is its cgroup.
+fn steady_queries(world: &mut World, client: &Path) {
+    const DURATION: Duration = Duration::from_secs(3);
+    const COUNT: u32 = RATE * DURATION.as_secs() as u32;
+    let pairs = [1, 2].map(|i| Pair::new((Ipv4Addr::new(127, 0, 0, i), world.dns_port), client));
+    // Returns the queries per second, and the cores that they take.
+    let load = || {
+        let began = Instant::now();
+        let used: f64 = thread::scope(|scope| {
+            let threads = pairs.each_ref().map(|pair| scope.spawn(|| pair.exchange(COUNT / 2, DURATION)));
+            threads.into_iter().map(|thread| thread.join().expect("no panic")).sum()
+        });
+        (f64::from(COUNT) / began.elapsed().as_secs_f64(), used / DURATION.as_secs_f64())
+    };
+    let (mut without, mut with, mut rates, mut counted) = (Vec::new(), Vec::new(), Vec::new(), 0.0);
+    for _ in 0..ROUNDS {
+        without.push(load().1);
+        let agent = start_agent(world);
+        let before = processor_time(agent);
+        let (rate, cores) = load();
+        with.push(cores + (processor_time(agent) - before) / 1e6 / DURATION.as_secs_f64());
+        rates.push(rate);
+        counted += counted_queries(world);
+        stop_agent(world);
+    }
+    let (without, with) = (median(&mut without) * 100.0, median(&mut with) * 100.0);
+    println!(
+        "{RATE} DNS queries per second of a container, with minimal clients and servers, in turns; medians of {ROUNDS} rounds"
+    );
+    println!("  CPU time without the agent                  {without:8.1} % of a core");
+    println!("  with the agent and its eBPF programs        {with:8.1} %    {:+.1} % of a core", with - without);
+    println!("  rate that was reached with the agent        {:8.0} /s", median(&mut rates));
+    println!("  queries answered, counted                   {:8}, {counted:.0}\n", COUNT * ROUNDS as u32);
 }
 
 /// An OCI bundle whose program exits immediately, and a state directory for runc.
