@@ -1,4 +1,9 @@
-use std::{net::TcpListener, os::fd::OwnedFd, path::PathBuf};
+use std::{
+    net::TcpListener,
+    os::fd::OwnedFd,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use warren_ingress::control::call;
 use warren_proto::v1;
@@ -65,11 +70,16 @@ impl Ingress {
         ingress
     }
 
-    /// Replaces its configuration, which must have no problems.
-    pub fn configure(&self, config: v1::IngressConfig) {
+    /// Replaces its configuration, which must have no problems. Returns the time from encoding the request to the
+    /// answer.
+    pub fn configure(&self, config: v1::IngressConfig) -> Duration {
         let request = v1::IngressControl { config: Some(config), ..Default::default() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let report = until("the ingress answers", || runtime.block_on(call(&self.control, &request)).ok());
+        let (report, took) = until("the ingress answers", || {
+            let began = Instant::now();
+            Some((runtime.block_on(call(&self.control, &request)).ok()?, began.elapsed()))
+        });
         assert!(report.problems.is_empty(), "{:?}", report.problems);
+        took
     }
 }

@@ -11,7 +11,6 @@ use std::{
     io::{Read as _, Write as _},
     net::{SocketAddr, TcpStream},
     process::Command,
-    time::Instant,
 };
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -312,9 +311,7 @@ fn changes(ingress: &Ingress) {
     let mut times: Vec<_> = (1..=21)
         .map(|slot| {
             config.services[0].endpoints[0].slot = slot;
-            let (changed, began) = (config.clone(), Instant::now());
-            ingress.configure(changed);
-            ms(began.elapsed())
+            ms(ingress.configure(config.clone()))
         })
         .collect();
     println!("a change of the ingress's configuration with 1000 rules, from sending it to the answer");
