@@ -13,13 +13,14 @@ mod reference;
 use std::{
     env,
     ffi::OsString,
-    fs, io,
+    fs, io, iter,
     path::{Path, PathBuf},
     process,
 };
 
 use clap::{
-    Arg, Command, Parser,
+    Arg, ArgMatches, Command, Parser,
+    builder::StyledStr,
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
@@ -71,6 +72,9 @@ pub fn parse_from<T: Parser>(arguments: impl IntoIterator<Item = OsString>, path
         if !namesakes.is_empty() {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(namesakes));
         }
+        if error.get(ContextKind::Usage).is_some() {
+            error.insert(ContextKind::Usage, ContextValue::StyledStr(usage(T::command(), &arguments)));
+        }
         let of_a_value = matches!(error.kind(), ErrorKind::InvalidValue | ErrorKind::ValueValidation);
         // The arguments are valid without the file, so the invalid value is in the file.
         if of_a_value && T::command().try_get_matches_from(&arguments).is_ok() {
@@ -79,6 +83,16 @@ pub fn parse_from<T: Parser>(arguments: impl IntoIterator<Item = OsString>, path
             Error::Usage(error)
         }
     })
+}
+
+/// Returns the usage line of the subcommand that `arguments` name, as in its help. The one in clap's errors lists options
+/// from the environment as if they were required.
+fn usage(mut command: Command, arguments: &[OsString]) -> StyledStr {
+    let matches = command.clone().ignore_errors(true).try_get_matches_from(arguments).ok();
+    command.build();
+    let names = iter::successors(matches.as_ref().and_then(ArgMatches::subcommand), |(_, inner)| inner.subcommand());
+    let mut named = names.fold(&command, |outer, (name, _)| outer.find_subcommand(name).unwrap_or(outer)).clone();
+    named.render_usage()
 }
 
 /// Returns the commands below `command` that have this name or alias, like `warren service ps` for `ps`.
