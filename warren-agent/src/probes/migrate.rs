@@ -187,7 +187,7 @@ fn copy_dns(from: &Path, to: &Path) -> Result<(), Error> {
     // Pending queries are not counted yet: if their format differs, only those of a few seconds are missing.
     match copy::<dns::PendingKey, dns::Pending>(from, to, "DNS_PENDING") {
         Err(Error::Map { source: MapError::InvalidKeySize { .. } | MapError::InvalidValueSize { .. }, .. }) => {
-            tracing::info!("DNS queries that are being answered now are not counted");
+            tracing::info!("DNS queries that were in flight during the upgrade of the probes are not counted");
             Ok(())
         }
         other => other,
