@@ -87,7 +87,8 @@ fn updates_lose_no_request_when_the_leader_dies() {
     let worker_token = cluster::found(&mut managers);
     world.join(&worker_token, &managers[0].address());
     world.start_agent(&[]);
-    let mut server = Server::new(2);
+    // Also on a busy machine, the test must see a container that is not ready yet.
+    let mut server = Server { delay_ms: 4000, ..Server::new(2) };
     world.use_manager(managers[0].socket());
     let _ = server.apply(&world, &WAIT).succeeded();
     type Moment = fn(&Value) -> bool;

@@ -13,7 +13,7 @@ use netlink_packet_netfilter::{
     conntrack::{ConntrackAttribute, ConntrackMessage, IPTuple, ProtoTuple, Protocol, Tuple},
 };
 use rtnetlink::{
-    packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST},
+    packet_core::{DefaultNla, Emitable as _, NLA_F_NESTED, NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkSerializable},
     sys::{Socket, protocols::NETLINK_NETFILTER},
 };
 use warren_proto::v1;
@@ -87,20 +87,56 @@ impl Expected {
     }
 }
 
-/// Sends a connection tracking request and calls `each` with the attributes of every returned connection.
-fn ask(
-    socket: &Socket,
-    family: NetfilterProtoFamily,
-    flags: u16,
-    message: ConntrackMessage,
-    mut each: impl FnMut(Vec<ConntrackAttribute>),
-) -> io::Result<()> {
-    let request = NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), message);
-    exchange::ask(socket, NLM_F_REQUEST | flags, request, |answer| {
-        if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = answer.inner {
-            each(attributes);
-        }
-    })
+fn request(family: NetfilterProtoFamily, message: ConntrackMessage) -> NetfilterMessage {
+    NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), message)
+}
+
+/// A request for all UDP flows. A busy node also tracks hundreds of thousands of TCP connections, and an update waits
+/// until the flows are listed. Kernels before 5.8 ignore the filter.
+struct UdpFlows {
+    message: NetfilterMessage,
+    /// Which parts of the tuple in `message` must match. `ConntrackAttribute` cannot encode it.
+    filter: DefaultNla,
+}
+
+impl UdpFlows {
+    fn new(family: NetfilterProtoFamily) -> Self {
+        // From the kernel's nfnetlink_conntrack.h and nf_internals.h.
+        const CTA_FILTER: u16 = 25;
+        const CTA_FILTER_ORIG_FLAGS: u16 = 1;
+        const FLAG_PROTO_NUM: u32 = 1 << 3;
+        let udp = ConntrackAttribute::CtaTupleOrig(vec![Tuple::Proto(vec![ProtoTuple::Protocol(Protocol::Udp)])]);
+        let flags = DefaultNla::new(CTA_FILTER_ORIG_FLAGS, FLAG_PROTO_NUM.to_ne_bytes().into());
+        let mut nested = vec![0; flags.buffer_len()];
+        flags.emit(&mut nested);
+        let filter = DefaultNla::new(CTA_FILTER | NLA_F_NESTED, nested);
+        Self { message: request(family, ConntrackMessage::Get(vec![udp])), filter }
+    }
+
+    /// Calls `each` with the attributes of every flow.
+    fn list(self, socket: &Socket, mut each: impl FnMut(Vec<ConntrackAttribute>)) -> io::Result<()> {
+        exchange::ask(socket, NLM_F_REQUEST | NLM_F_DUMP, self, |answer: NetfilterMessage| {
+            if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(attributes)) = answer.inner {
+                each(attributes);
+            }
+        })
+    }
+}
+
+impl NetlinkSerializable for UdpFlows {
+    fn message_type(&self) -> u16 {
+        NetlinkSerializable::message_type(&self.message)
+    }
+
+    fn buffer_len(&self) -> usize {
+        NetlinkSerializable::buffer_len(&self.message) + self.filter.buffer_len()
+    }
+
+    fn serialize(&self, buffer: &mut [u8]) {
+        let (message, filter) = buffer.split_at_mut(NetlinkSerializable::buffer_len(&self.message));
+        self.message.serialize(message);
+        self.filter.emit(filter);
+    }
 }
 
 /// Returns the source address, destination address and destination port of one direction of a UDP flow; `None` for
@@ -144,7 +180,7 @@ pub(super) fn delete_stale_flows(expected: &Expected, own: &BTreeSet<IpAddr>) ->
     let mut forgotten = 0;
     for family in [NetfilterProtoFamily::IPv4, NetfilterProtoFamily::IPv6] {
         let mut stale = Vec::new();
-        ask(&socket, family, NLM_F_DUMP, ConntrackMessage::Get(Vec::new()), |attributes| {
+        UdpFlows::new(family).list(&socket, |attributes| {
             let (mut sent, mut answer) = (None, None);
             for attribute in &attributes {
                 match attribute {
@@ -160,9 +196,9 @@ pub(super) fn delete_stale_flows(expected: &Expected, own: &BTreeSet<IpAddr>) ->
             }
         })?;
         for tuples in stale {
-            let delete = ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(tuples)]);
+            let delete = request(family, ConntrackMessage::Delete(vec![ConntrackAttribute::CtaTupleOrig(tuples)]));
             // It may have expired already.
-            if ask(&socket, family, NLM_F_ACK, delete, |_| {}).is_ok() {
+            if exchange::ask(&socket, NLM_F_REQUEST | NLM_F_ACK, delete, |_: NetfilterMessage| {}).is_ok() {
                 forgotten += 1;
             }
         }
@@ -172,7 +208,43 @@ pub(super) fn delete_stale_flows(expected: &Expected, own: &BTreeSet<IpAddr>) ->
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use rtnetlink::packet_core::NLM_F_CREATE;
+    use rustix::thread::{UnshareFlags, unshare_unsafe};
+
+    use super::{super::namespace::in_thread, *};
+
+    /// Requires root. Compare <https://github.com/kubernetes/kubernetes/issues/135323>.
+    #[test]
+    fn the_kernel_does_not_list_tcp_connections() {
+        let listed = in_thread(|| {
+            // SAFETY: the thread is new and ends with this closure.
+            unsafe { unshare_unsafe(UnshareFlags::NEWNET) }?;
+            let (socket, family) = (exchange::open(NETLINK_NETFILTER)?, NetfilterProtoFamily::IPv4);
+            for protocol in [Protocol::Tcp, Protocol::Udp] {
+                let tuple = |from: &str, to: &str| {
+                    let ends = vec![IPTuple::SourceAddress(address(from)), IPTuple::DestinationAddress(address(to))];
+                    let ports = [ProtoTuple::SourcePort(53), ProtoTuple::DestinationPort(53)];
+                    vec![Tuple::Ip(ends), Tuple::Proto([&[ProtoTuple::Protocol(protocol)], &ports[..]].concat())]
+                };
+                let new = ConntrackMessage::New(vec![
+                    ConntrackAttribute::CtaTupleOrig(tuple("192.0.2.1", "192.0.2.2")),
+                    ConntrackAttribute::CtaTupleReply(tuple("192.0.2.2", "192.0.2.1")),
+                    ConntrackAttribute::CtaTimeout(600),
+                ]);
+                let flags = NLM_F_REQUEST | NLM_F_CREATE | NLM_F_ACK;
+                exchange::ask(&socket, flags, request(family, new), |_: NetfilterMessage| {})?;
+            }
+            let mut listed = Vec::new();
+            UdpFlows::new(family).list(&socket, |attributes| {
+                listed.extend(attributes.iter().filter_map(|attribute| match attribute {
+                    ConntrackAttribute::CtaTupleOrig(tuples) => Some(direction(tuples)),
+                    _ => None,
+                }));
+            })?;
+            Ok(listed)
+        });
+        assert_eq!(listed.expect("listed"), [Some((address("192.0.2.1"), address("192.0.2.2"), 53))]);
+    }
 
     fn address(text: &str) -> IpAddr {
         text.parse().expect("an address")

@@ -20,10 +20,12 @@ pub(super) fn open(protocol: isize) -> io::Result<Socket> {
 /// # Errors
 ///
 /// When the kernel refuses it, or its answer cannot be read.
-pub(super) fn ask<M>(socket: &Socket, flags: u16, request: M, mut each: impl FnMut(M)) -> io::Result<()>
-where
-    M: NetlinkSerializable + NetlinkDeserializable,
-{
+pub(super) fn ask<M: NetlinkDeserializable>(
+    socket: &Socket,
+    flags: u16,
+    request: impl NetlinkSerializable,
+    mut each: impl FnMut(M),
+) -> io::Result<()> {
     let mut header = NetlinkHeader::default();
     header.flags = flags;
     let mut packet = NetlinkMessage::new(header, NetlinkPayload::InnerMessage(request));

@@ -10,7 +10,7 @@ use warren_proto::v1;
 
 use super::{
     RESOLVER,
-    sockets::{LISTEN, address_of},
+    sockets::{self, address_of},
 };
 
 /// A port and its protocol.
@@ -28,21 +28,27 @@ impl Listeners {
     /// Reads the current listeners.
     pub(super) fn here() -> Self {
         let mut found = Self::default();
-        for (file, protocol) in [("tcp", "tcp"), ("tcp6", "tcp"), ("udp", "udp"), ("udp6", "udp")] {
+        // Not those of TCP ingresses: the managers know their ports, and know at once when they are free.
+        for socket in sockets::here().into_iter().flatten().filter(|socket| socket.user != warren_ingress::USER) {
+            found.add(SocketAddr::new(socket.listener.address, socket.listener.port), "tcp");
+        }
+        for file in ["udp", "udp6"] {
             let table = fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
-            for at in table.lines().skip(1).filter_map(|line| listener(line, protocol == "tcp")) {
-                let port = (at.port().into(), protocol);
-                match at.ip().to_canonical() {
-                    // The agent's own resolver has an address that is never published.
-                    ip if ip == RESOLVER => {}
-                    ip if !ip.is_loopback() => drop(found.open.insert(port)),
-                    IpAddr::V4(ip) => drop(found.loopback.insert((ip, port))),
-                    // Ports are never published on the IPv6 loopback address.
-                    IpAddr::V6(_) => {}
-                }
-            }
+            table.lines().skip(1).filter_map(udp_listener).for_each(|at| found.add(at, "udp"));
         }
         found
+    }
+
+    fn add(&mut self, at: SocketAddr, protocol: &'static str) {
+        let port = (at.port().into(), protocol);
+        match at.ip().to_canonical() {
+            // The agent's own resolver has an address that is never published.
+            ip if ip == RESOLVER => {}
+            ip if !ip.is_loopback() => drop(self.open.insert(port)),
+            IpAddr::V4(ip) => drop(self.loopback.insert((ip, port))),
+            // Ports are never published on the IPv6 loopback address.
+            IpAddr::V6(_) => {}
+        }
     }
 
     /// Returns the listeners to report to the manager.
@@ -79,15 +85,11 @@ impl Listeners {
     }
 }
 
-/// Parses a line of the kernel's table. Returns the local address if the socket listens, which every unconnected UDP
-/// socket does. Ignores those of TCP ingresses: the managers know their ports, and know at once when they are free.
-fn listener(line: &str, is_tcp: bool) -> Option<SocketAddr> {
+/// Parses a line of the kernel's table of UDP sockets. Returns the local address of one that is not connected.
+fn udp_listener(line: &str) -> Option<SocketAddr> {
     let mut fields = line.split_whitespace().skip(1);
-    let (local, remote, state) = (fields.next()?, fields.next()?, fields.next()?);
-    let local = address_of(local)?;
-    let is_listening = if is_tcp { state == LISTEN } else { remote.ends_with(":0000") };
-    let is_ingress = fields.nth(3).and_then(|user| user.parse().ok()) == Some(warren_ingress::USER);
-    (is_listening && !is_ingress && local.port() != 0).then_some(local)
+    let (local, remote) = (address_of(fields.next()?)?, fields.next()?);
+    (remote.ends_with(":0000") && local.port() != 0).then_some(local)
 }
 
 #[cfg(test)]
@@ -98,14 +100,13 @@ mod tests {
 
     #[test]
     fn kernel_socket_tables_are_parsed() {
-        let line =
-            |local: &str, state: &str| format!("   0: {local} 00000000:0000 {state} 00000000:00000000 00:00000000");
+        let parsed = |local: &str, remote: &str| udp_listener(&format!("   0: {local} {remote} 07 00000000:00000000"));
         let at = |text: &str| Some(text.parse().expect("an address"));
-        assert_eq!(listener(&line("00000000:0016", "0A"), true), at("0.0.0.0:22"));
-        assert_eq!(listener(&line("0100007F:1F90", "0A"), true), at("127.0.0.1:8080"));
-        assert_eq!(listener(&line("010200C0:1F90", "01"), true), None, "a connection");
-        assert_eq!(listener(&line("00000000000000000000000001000000:0050", "0A"), true), at("[::1]:80"));
-        assert_eq!(listener("junk", true), None);
+        assert_eq!(parsed("00000000:0016", "00000000:0000"), at("0.0.0.0:22"));
+        assert_eq!(parsed("0100007F:1F90", "00000000:0000"), at("127.0.0.1:8080"));
+        assert_eq!(parsed("010200C0:1F90", "020200C0:0035"), None, "it is connected");
+        assert_eq!(parsed("00000000000000000000000001000000:0050", "00000000:0000"), at("[::1]:80"));
+        assert_eq!(udp_listener("junk"), None);
         let (before, now) = (Listeners::of(&[(53, "udp")]), Listeners::of(&[(53, "udp"), (99, "udp"), (22, "tcp")]));
         assert_eq!(now.settled(&before), Listeners::of(&[(53, "udp"), (22, "tcp")]));
     }

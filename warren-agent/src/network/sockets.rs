@@ -2,7 +2,8 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    fs,
+    io::{self, BufRead as _, BufReader},
     net::{IpAddr, SocketAddr},
     os::fd::AsFd as _,
     path::Path,
@@ -22,7 +23,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::{exchange, namespace::in_thread};
 
 /// `TCP_LISTEN`, as `/proc/net/tcp` shows it.
-pub(super) const LISTEN: &str = "0A";
+const LISTEN: &str = "0A";
 
 /// A TCP socket that listens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +32,19 @@ pub(crate) struct Listener {
     pub(crate) port: u16,
     /// Whether a socket on `::` accepts only IPv6 connections.
     pub(crate) only_v6: bool,
+}
+
+/// A listening socket with its owner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Socket {
+    pub(super) listener: Listener,
+    pub(super) user: u32,
+    inode: u32,
+}
+
+/// Returns the listening sockets in this thread's network namespace.
+pub(super) fn here() -> io::Result<Vec<Socket>> {
+    dump().or_else(|_| from_files("thread-self"))
 }
 
 /// Returns the listening sockets in a process's network namespace. With `owners`, only sockets that these processes
@@ -46,14 +60,14 @@ pub(crate) fn listeners(process: u32, owners: Option<&[u32]>) -> io::Result<BTre
         dump()
     });
     // The kernel may lack socket diagnostics, or be unable to load its module.
-    let found = found.or_else(|_| from_files(process))?;
+    let found = found.or_else(|_| from_files(&process.to_string()))?;
     let owned = owners.map(|owners| owners.iter().flat_map(|process| sockets_of(*process)).collect::<BTreeSet<u32>>());
     let is_owned = |inode: &u32| owned.as_ref().is_none_or(|owned| owned.contains(inode));
-    Ok(found.into_iter().filter(|(inode, _)| is_owned(inode)).map(|(_, listener)| listener).collect())
+    Ok(found.into_iter().filter(|socket| is_owned(&socket.inode)).map(|socket| socket.listener).collect())
 }
 
-/// Lists the listening sockets of this thread's network namespace, with their inodes.
-fn dump() -> io::Result<Vec<(u32, Listener)>> {
+/// Lists the listening sockets of this thread's network namespace. The kernel does not search its connections.
+fn dump() -> io::Result<Vec<Socket>> {
     let socket = exchange::open(NETLINK_SOCK_DIAG)?;
     let mut found = Vec::new();
     for (family, socket_id) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
@@ -64,13 +78,18 @@ fn dump() -> io::Result<Vec<(u32, Listener)>> {
             states: StateFlags::LISTEN,
             socket_id,
         };
-        let asked =
-            exchange::ask(&socket, NLM_F_REQUEST | NLM_F_DUMP, SockDiagMessage::InetRequest(request), |answer| {
+        let asked = exchange::ask(
+            &socket,
+            NLM_F_REQUEST | NLM_F_DUMP,
+            SockDiagMessage::InetRequest(request),
+            |answer: SockDiagMessage| {
                 let SockDiagMessage::InetResponse(answer) = answer else { return };
                 let only_v6 = answer.nlas.iter().any(|nla| matches!(nla, Nla::SkV6Only(true)));
-                let (id, inode) = (&answer.header.socket_id, answer.header.inode);
-                found.push((inode, Listener { address: id.source_address, port: id.source_port, only_v6 }));
-            });
+                let id = &answer.header.socket_id;
+                let listener = Listener { address: id.source_address, port: id.source_port, only_v6 };
+                found.push(Socket { listener, user: answer.header.uid, inode: answer.header.inode });
+            },
+        );
         match asked {
             // A kernel without IPv6.
             Err(error) if family == AF_INET6 && error.kind() == io::ErrorKind::NotFound => {}
@@ -82,13 +101,14 @@ fn dump() -> io::Result<Vec<(u32, Listener)>> {
 
 /// Like [`dump`], but reads the files in `/proc` of a process in that namespace. They do not show whether a socket on
 /// `::` accepts only IPv6 connections.
-fn from_files(process: u32) -> io::Result<Vec<(u32, Listener)>> {
-    let mut found: Vec<_> =
-        fs::read_to_string(format!("/proc/{process}/net/tcp"))?.lines().filter_map(listener).collect();
-    // Missing without IPv6.
-    let of_v6 = fs::read_to_string(format!("/proc/{process}/net/tcp6")).unwrap_or_default();
-    found.extend(of_v6.lines().filter_map(listener));
-    Ok(found)
+fn from_files(process: &str) -> io::Result<Vec<Socket>> {
+    let read = |file: &str| -> io::Result<Vec<_>> {
+        let lines = BufReader::new(fs::File::open(format!("/proc/{process}/net/{file}"))?).lines();
+        // Listening sockets come first, before any number of connections.
+        Ok(lines.skip(1).map_while(|line| listener(&line.ok()?)).collect())
+    };
+    // The second is missing without IPv6.
+    Ok([read("tcp")?, read("tcp6").unwrap_or_default()].concat())
 }
 
 /// Parses an address and port in the format of these files.
@@ -107,12 +127,16 @@ pub(super) fn address_of(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(address, u16::from_str_radix(port, 16).ok()?))
 }
 
-/// Parses a line of such a file. Returns the socket with its inode if it listens.
-fn listener(line: &str) -> Option<(u32, Listener)> {
+/// Parses a line of such a file. Returns the socket if it listens.
+fn listener(line: &str) -> Option<Socket> {
     let fields: Vec<_> = line.split_whitespace().collect();
     let local = address_of(fields.get(1)?)?;
     let listener = Listener { address: local.ip(), port: local.port(), only_v6: false };
-    (*fields.get(3)? == LISTEN).then_some((fields.get(9)?.parse().ok()?, listener))
+    (*fields.get(3)? == LISTEN).then_some(Socket {
+        listener,
+        user: fields.get(7)?.parse().ok()?,
+        inode: fields.get(9)?.parse().ok()?,
+    })
 }
 
 /// Returns the inodes of the sockets that a process has open; empty if the process has exited.
@@ -140,13 +164,13 @@ mod tests {
         assert!(listeners(own, None).expect("readable").contains(&expected));
         assert!(listeners(own, Some(&[own])).expect("readable").contains(&expected));
         assert!(!listeners(own, Some(&[])).expect("readable").contains(&expected), "nobody's");
-        let (by_files, by_kernel) = (from_files(own).expect("readable"), dump().expect("readable"));
-        let inode = |all: &[(u32, Listener)]| all.iter().find(|(_, listener)| *listener == expected).map(|one| one.0);
-        assert!(inode(&by_files).is_some() && inode(&by_files) == inode(&by_kernel), "{by_files:?}");
+        let (by_files, by_kernel) = (from_files("self").expect("readable"), dump().expect("readable"));
+        let find = |all: &[Socket]| all.iter().find(|socket| socket.listener == expected).copied();
+        assert!(find(&by_files).is_some() && find(&by_files) == find(&by_kernel), "{by_files:?}");
         let on_v6 =
-            "   1: 00000000000000000000000001000000:0050 00000000000000000000000000000000:0000 0A 0:0 0:0 0 0 0 77 1 0";
+            "   1: 00000000000000000000000001000000:0050 00000000000000000000000000000000:0000 0A 0:0 0:0 0 5 0 77 1 0";
         let loopback = Listener { address: Ipv6Addr::LOCALHOST.into(), port: 80, only_v6: false };
-        assert_eq!(listener(on_v6), Some((77, loopback)));
+        assert_eq!(listener(on_v6), Some(Socket { listener: loopback, user: 5, inode: 77 }));
         assert_eq!(listener(&on_v6.replace(" 0A ", " 01 ")), None, "a connection");
         drop(socket);
         assert!(!listeners(own, None).expect("readable").contains(&expected));
