@@ -13,7 +13,7 @@ mod pods;
 
 use std::{
     cell::LazyCell,
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fmt,
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
@@ -22,7 +22,7 @@ use std::{
 };
 
 use futures::future::{BoxFuture, join_all};
-use tokio::sync::Notify;
+use tokio::{sync::mpsc, time::MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use warren_agent_ebpf::abi::{container::DEFAULT_STOP_SIGNALS, group::UNASSIGNED};
 use warren_spec::short_id;
@@ -34,7 +34,8 @@ use crate::{
 
 /// Timeout for listing an engine's containers.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval of retries while a container has no name.
+/// Interval of retries while a container has no name. A retry reads all records that wait for a name, which would take
+/// too long for each start of a busy node.
 const RETRY: Duration = Duration::from_secs(1);
 /// Time after which a container without a name gets the fallback. An engine may list a container only after it has
 /// started. If no engine runs, there is nothing to wait for.
@@ -52,6 +53,9 @@ const CRI_DOCKERD: &str = "/run/cri-dockerd.sock";
 
 /// Workloads that [`Groups::name`] has for other purposes.
 const RESERVED: [&str; 3] = ["host", "other", "unknown"];
+
+/// A container's full id, and the id of its cgroup.
+pub(crate) type ContainerCgroup = (String, u64);
 
 /// Names of containers by their full id.
 type Names = HashMap<String, Workload>;
@@ -151,19 +155,13 @@ pub(crate) struct Attribution {
     groups: Arc<Mutex<Groups>>,
     /// The most specific first: Docker's containers are containerd's too.
     engines: Vec<Box<dyn Attributor>>,
-    started: Arc<Notify>,
     /// For the warning about the first container with a fallback name.
     warned: Once,
 }
 
 impl Attribution {
-    /// Prepares to name the containers in these maps. `started` is notified when a container starts.
-    pub(crate) fn new(
-        host: HostPaths,
-        (maps, groups): (Arc<Maps>, Arc<Mutex<Groups>>),
-        sockets: &Sockets,
-        started: Arc<Notify>,
-    ) -> Self {
+    /// Prepares to name the containers in these maps.
+    pub(crate) fn new(host: HostPaths, (maps, groups): (Arc<Maps>, Arc<Mutex<Groups>>), sockets: &Sockets) -> Self {
         let engines: Vec<Box<dyn Attributor>> = vec![
             Box::new(cri::Cri::new(sockets.containerd.clone())),
             Box::new(cri::Cri::new(sockets.crio.clone())),
@@ -174,30 +172,39 @@ impl Attribution {
             Box::new(podman::Podman::new(sockets.podman.clone())),
             Box::new(containerd::ContainerdLabels::new(sockets.containerd.clone())),
         ];
-        Self { host, maps, groups, engines, started, warned: Once::new() }
+        Self { host, maps, groups, engines, warned: Once::new() }
     }
 
     /// Adds the containers that run already, so that their stops are timed, and names all of them.
     pub(crate) async fn begin(&self) {
         self.scan().await;
-        self.name(&mut HashMap::new(), true).await;
+        self.name_all(&mut HashMap::new(), true).await;
     }
 
-    /// Names containers until `shutdown`.
-    pub(crate) async fn run(self, shutdown: CancellationToken) {
-        let mut unnamed = HashMap::new();
-        let mut is_due = false;
-        let mut scans = tokio::time::interval_at(tokio::time::Instant::now() + SCAN, SCAN);
-        scans.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    /// Names containers until `shutdown`. `started` has those that have just been created or started.
+    pub(crate) async fn run(self, mut started: mpsc::Receiver<ContainerCgroup>, shutdown: CancellationToken) {
+        let every = |period| {
+            let mut interval = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
+            interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            interval
+        };
+        let (mut retries, mut scans) = (every(RETRY), every(SCAN));
+        let (mut since, mut new, mut is_complete) = (HashMap::new(), Vec::new(), false);
         loop {
-            let is_complete = self.name(&mut unnamed, std::mem::take(&mut is_due)).await;
             tokio::select! {
                 () = shutdown.cancelled() => return,
-                () = self.started.notified() => {}
-                () = tokio::time::sleep(RETRY), if !is_complete => {}
+                1.. = started.recv_many(&mut new, usize::MAX) => {
+                    // At once: engines remove short-lived containers. Those that still run are found in the maps,
+                    // and those that failed before they had a cgroup have been counted as `unknown`.
+                    new.retain(|(_, cgroup)| *cgroup != 0 && self.maps.group(*cgroup).is_none());
+                    new.extend(self.maps.in_group(|group| group == UNASSIGNED));
+                    self.name(std::mem::take(&mut new), &mut since).await;
+                    is_complete = false;
+                }
+                _ = retries.tick(), if !is_complete => is_complete = self.name_all(&mut since, false).await,
                 _ = scans.tick() => {
                     self.scan().await;
-                    is_due = true;
+                    is_complete = self.name_all(&mut since, true).await;
                 }
             }
         }
@@ -224,18 +231,24 @@ impl Attribution {
         scanned.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     }
 
-    /// Names the unnamed containers, and with `again` also those with a fallback name. Returns false if any must be
-    /// retried. `since` has the time at which each container was first seen without a name.
-    async fn name(&self, since: &mut HashMap<String, Instant>, again: bool) -> bool {
+    /// Names all unnamed containers as [`Self::name`] does, and with `again` also those with a fallback name.
+    async fn name_all(&self, since: &mut HashMap<String, Instant>, again: bool) -> bool {
         let mut unnamed = self.maps.in_group(|group| group == UNASSIGNED);
         // Some may have ended already.
         unnamed.extend(self.maps.unnamed());
-        unnamed.sort();
-        unnamed.dedup();
-        since.retain(|id, _| unnamed.iter().any(|(unnamed, _)| unnamed == id));
+        let ids: HashSet<_> = unnamed.iter().map(|(id, _)| id).collect();
+        since.retain(|id, _| ids.contains(id));
         if again {
             unnamed.extend(self.with_fallback());
         }
+        self.name(unnamed, since).await
+    }
+
+    /// Names containers. Returns false if any must be retried. `since` has the time at which each container was first
+    /// seen without a name.
+    async fn name(&self, mut unnamed: Vec<ContainerCgroup>, since: &mut HashMap<String, Instant>) -> bool {
+        unnamed.sort();
+        unnamed.dedup();
         if unnamed.is_empty() {
             return true;
         }
@@ -247,7 +260,7 @@ impl Attribution {
         } else {
             MAX_WAIT
         };
-        let mut is_complete = true;
+        let (mut named, mut is_complete) = (Vec::new(), true);
         for (id, cgroup) in unnamed {
             let workload = listed.iter().find_map(|listed| listed.name(&id));
             let known = workload.map(ToString::to_string);
@@ -267,9 +280,9 @@ impl Attribution {
             // Searches the cgroups, so at most once.
             let runtime = LazyCell::new(|| cgroups::runtime_of(&self.host, cgroup));
             // No engine lists the steps of a build, and most end before the wait would.
-            let is_build = known.is_none() && !since.contains_key(&id) && *runtime == BUILDKIT;
-            let waits = since.entry(id.clone()).or_insert_with(Instant::now).elapsed();
             let group = self.maps.group(cgroup);
+            let is_build = known.is_none() && group.is_some() && !since.contains_key(&id) && *runtime == BUILDKIT;
+            let waits = since.entry(id.clone()).or_insert_with(Instant::now).elapsed();
             let is_late = is_build || waits >= patience;
             if known.is_none() && !is_late {
                 is_complete &= group.is_some_and(|group| group != UNASSIGNED);
@@ -279,22 +292,26 @@ impl Attribution {
                 self.warned.call_once(|| self.warn_of_fallback(&id, &listed));
             }
             // A container that has ended and that no engine lists stays `unknown`.
-            let name = known.or_else(|| group.map(|_| fallback(&runtime, &id)));
-            let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
-            let number = name.map_or(Ok(UNASSIGNED), |name| groups.number(&self.maps, &name));
-            let named = number.and_then(|group| {
-                self.maps.set_group(cgroup, group)?;
-                self.maps.attribute(cgroup, group)
-            });
-            if let Err(error) = named {
-                tracing::warn!(
-                    container = id,
-                    error = probes::describe(&error),
-                    "the measurements of a container have no workload name"
-                );
-            }
+            named.push((cgroup, known.or_else(|| group.map(|_| fallback(&runtime, &id)))));
+        }
+        if !named.is_empty() {
+            self.assign(named);
         }
         is_complete
+    }
+
+    /// Assigns cgroups to the groups with these names, and adds what has been recorded of them so far.
+    fn assign(&self, names: Vec<(u64, Option<String>)>) {
+        let warn = |error: probes::Error| {
+            tracing::warn!(error = probes::describe(&error), "the measurements of a container have no workload name");
+        };
+        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut assign = |cgroup, name: Option<String>| {
+            let group = name.map_or(Ok(UNASSIGNED), |name| groups.number(&self.maps, &name))?;
+            self.maps.set_group(cgroup, group).map(|()| (cgroup, group))
+        };
+        let assigned = names.into_iter().filter_map(|(cgroup, name)| assign(cgroup, name).map_err(warn).ok()).collect();
+        self.maps.attribute(&assigned).unwrap_or_else(warn);
     }
 
     /// Explains why a container gets a fallback name.
@@ -310,10 +327,10 @@ impl Attribution {
     }
 
     /// Lists the containers with a fallback name, with their cgroups.
-    fn with_fallback(&self) -> Vec<(String, u64)> {
+    fn with_fallback(&self) -> Vec<ContainerCgroup> {
         let known = self.maps.in_group(|group| group != UNASSIGNED);
         let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_fallback = |(id, cgroup): &(String, u64)| {
+        let has_fallback = |(id, cgroup): &ContainerCgroup| {
             let group = self.maps.group(*cgroup).unwrap_or(UNASSIGNED);
             groups.name(group).ends_with(&format!("-{}/", short_id(id)))
         };

@@ -7,7 +7,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use tokio::sync::Notify;
+use tokio::sync::mpsc;
 use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
@@ -16,7 +16,7 @@ use warren_telemetry::{Checks, Meters, ProcessSource, Source, build::BuildInfo, 
 
 use crate::{
     agent,
-    attribution::Attribution,
+    attribution::{Attribution, ContainerCgroup},
     probes::{
         self, Absence, Events, Groups, Labelled, LifecycleEventKind, Maps, ProbeSource, ProbesAbsent, Reason,
         log_lifecycle, read_events, report_dns, sweep,
@@ -117,13 +117,13 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
         Ok(found) => tasks::seed(host, &maps, &groups, &found),
         Err(_) => tracing::warn!("containerd does not respond: stops of its running containers may not be timed"),
     }
-    let started = Arc::new(Notify::new());
+    let (started, to_name) = mpsc::channel(STARTS_AHEAD);
     let measured = (Arc::clone(&maps), Arc::clone(&groups));
-    let attribution = Attribution::new(host.clone(), measured, &options.sockets, Arc::clone(&started));
+    let attribution = Attribution::new(host.clone(), measured, &options.sockets);
     attribution.begin().await;
     // Only now: what was recorded while no agent ran would count as unknown.
     tracker.spawn(sweep(Arc::clone(&maps), Arc::clone(&groups), options.dns_timeout, shutdown.clone()));
-    tracker.spawn(attribution.run(shutdown.clone()));
+    tracker.spawn(attribution.run(to_name, shutdown.clone()));
     let reader = tracker.spawn(report(events, (maps, groups), started, shutdown.clone())).abort_handle();
 
     let mut ready = Checks::default();
@@ -160,14 +160,16 @@ async fn serve(
     Ok(())
 }
 
+/// Maximum number of containers that wait to be named at once. Further ones are named by the next retry.
+const STARTS_AHEAD: usize = 1024;
 /// Timeout for listing containerd's containers.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Logs single events, and notifies `started` of each container that starts.
+/// Logs single events, and sends `started` each container that starts.
 async fn report(
     Events { mut lifecycle, mut dns }: Events,
     (maps, groups): (Arc<Maps>, Arc<Mutex<Groups>>),
-    started: Arc<Notify>,
+    started: mpsc::Sender<ContainerCgroup>,
     shutdown: CancellationToken,
 ) {
     loop {
@@ -177,7 +179,7 @@ async fn report(
                 log_lifecycle(&event, &maps, &groups);
                 // Both kinds: a successful `runc run` emits no `Created` event.
                 if matches!(event.kind, LifecycleEventKind::Created | LifecycleEventKind::Started) {
-                    started.notify_one();
+                    let _ = started.try_send((event.id, event.cgroup));
                 }
             }
             Some(event) = dns.recv() => report_dns(&event, &groups),

@@ -5,7 +5,7 @@
 //! it writes the result into the entry: an agent that continues after a crash writes the same value, so
 //! that nothing is lost or counted twice.
 
-use std::time::Duration;
+use std::{collections::HashMap, time::Duration};
 
 use warren_agent_ebpf::abi::{
     container::{self, RecordKey, Unnamed, UnnamedKey},
@@ -32,16 +32,17 @@ impl Maps {
         found
     }
 
-    /// Adds a container's records to a group.
+    /// Adds the records of containers to groups, which are given by cgroup.
     ///
     /// # Errors
     ///
     /// When a map cannot be written. The next call of [`Maps::settle`] continues where this one stopped.
-    pub(crate) fn attribute(&self, cgroup: u64, group: u32) -> Result<(), Error> {
+    pub(crate) fn attribute(&self, groups: &HashMap<u64, u32>) -> Result<(), Error> {
         let mut written = self.written();
         complete(&mut written)?;
-        let own: Vec<_> = written.unnamed.iter().flatten().filter(|(key, _)| key.cgroup == cgroup).collect();
-        own.into_iter().try_for_each(|(key, record)| add(&mut written, key, record, group))
+        let records = written.unnamed.iter().flatten();
+        let own: Vec<_> = records.filter_map(|(key, record)| Some((key, record, *groups.get(&key.cgroup)?))).collect();
+        own.into_iter().try_for_each(|(key, record, group)| add(&mut written, key, record, group))
     }
 
     /// Attributes the records of containers that have a group by now, and those older than `MAX_WAIT`.
