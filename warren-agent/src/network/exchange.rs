@@ -39,6 +39,8 @@ pub(super) fn ask<M: NetlinkDeserializable>(
         while !rest.is_empty() {
             let packet = NetlinkMessage::<M>::deserialize(rest).map_err(|error| io::Error::other(error.to_string()))?;
             match packet.payload {
+                // A list that has failed would look like a short one.
+                NetlinkPayload::Done(done) if done.code < 0 => return Err(io::Error::from_raw_os_error(-done.code)),
                 NetlinkPayload::Done(_) => return Ok(()),
                 NetlinkPayload::Error(error) if error.code.is_none() => return Ok(()),
                 NetlinkPayload::Error(error) => return Err(error.to_io()),
@@ -48,5 +50,36 @@ pub(super) fn ask<M: NetlinkDeserializable>(
             let length = (packet.header.length as usize).next_multiple_of(4);
             rest = rest.get(length.max(4)..).unwrap_or_default();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use netlink_packet_sock_diag::{
+        SockDiagMessage,
+        constants::AF_INET,
+        inet::{ExtensionFlags, InetRequest, SocketId, StateFlags},
+    };
+    use rtnetlink::{
+        packet_core::{NLM_F_DUMP, NLM_F_REQUEST},
+        sys::protocols::NETLINK_SOCK_DIAG,
+    };
+
+    use super::*;
+
+    #[test]
+    fn a_list_that_the_kernel_cannot_make_is_an_error() {
+        // Reserved for experiments: no module lists its sockets.
+        const PROTOCOL: u8 = 253;
+        let request = SockDiagMessage::InetRequest(InetRequest {
+            family: AF_INET,
+            protocol: PROTOCOL,
+            extensions: ExtensionFlags::empty(),
+            states: StateFlags::LISTEN,
+            socket_id: SocketId::new_v4(),
+        });
+        let socket = open(NETLINK_SOCK_DIAG).expect("a socket");
+        let listed = ask(&socket, NLM_F_REQUEST | NLM_F_DUMP, request, |_: SockDiagMessage| {});
+        assert_eq!(listed.map_err(|error| error.kind()), Err(io::ErrorKind::NotFound));
     }
 }
