@@ -81,6 +81,12 @@
           target('sum by (node, service) (1 - warren_ingress_backend_up{%s, node=~"$node"})' % c.agentSelector, '{{service}}, from {{node}}'),
         ], 'Ready containers that get no requests from the ingress of a node, because it could not reach them or they did not respond in time.'),
         graph('HTTP connections', 'short', [target('sum by (node, state) (warren_ingress_connections{%s})' % node, '{{node}} {{state}}')]),
+        graph('Certificates expire in', 's', [
+          target('min by (name) (warren_certificate_expiry_timestamp_seconds{%s}) - time()' % manager, '{{name}}'),
+        ]),
+        graph('Certificate requests', 'short', [
+          target('sum by (result) (warren_acme_operations_total{%s})' % manager, '{{result}}'),
+        ], 'Requests to the ACME server since the managers started.'),
       ],
     },
     {

@@ -117,13 +117,19 @@ fn dashboard_and_alert_queries_return_data() {
     let deaf = ["--restart", "never", "--stop-timeout", "1"];
     world.create("deaf", 1, &deaf, "sleep 1000");
     let _ = world.warren(&["service", "rm", "deaf", "--wait"]).succeeded();
-    let _ = world.warren(&["ingress", "create", "site", "--service", "web", "--port", "80"]).succeeded();
+    let pem = world.path("tls.pem");
+    fs::write(&pem, crate::suites::certificate()).expect("writable");
+    let _ = world.warren(&["secret", "create", "tls", &pem.display().to_string()]).succeeded();
+    let create =
+        ["ingress", "create", "site", "--service", "web", "--port", "80", "--tls-secret", "tls", "--allow-http"];
+    let _ = world.warren(&create).succeeded();
     let is_served = || run("curl", &["--silent", "--fail", "http://127.0.0.1/"]).code == 0;
     until("the ingress forwards requests", || is_served().then_some(()));
-    // Panels that may be empty: nothing sends DNS queries here, and nothing has failed.
+    // Panels that may be empty: nothing sends DNS queries or requests certificates here, and nothing has failed.
     let nothing_to_show = |title: &str| {
         ["Queries", "Duration", "Failures", "Container restarts", "Lost by probes", "HTTP requests", "HTTP errors"]
             .contains(&title)
+            || title == "Certificate requests"
     };
     for (title, query) in panels.iter().filter(|(title, _)| !nothing_to_show(title)) {
         let query = query.replace("$__rate_interval", "1m").replace("$node", ".*");
