@@ -183,7 +183,7 @@ warren ingress test www.example.com/other
 echo '{apiVersion: warren.io/v1, kind: Ingress, metadata: {name: canary}, spec: {rules: [{host: www.example.com, paths: [{path: /shop, headers: {x-canary: "1"}, backends: [{service: web, port: 80, weight: 3}, {service: api, port: 80}]}]}]}}' > $DIRECTORY/c.yaml
 warren apply -f $DIRECTORY/c.yaml
 warren ingress ls
-warren ingress test www.example.com/shop --header x-canary:1
+warren ingress test www.example.com:8080/shop --header x-canary:1
 warren ingress update site --host shop.example --label tier=front
 warren ingress update site --label tier=front
 warren ingress update site --allow-http

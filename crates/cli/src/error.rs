@@ -70,7 +70,7 @@ pub(crate) enum Error {
     Membership(#[from] warren_agent::membership::Error),
     #[error("{0}")]
     Usage(String),
-    #[error("no ingress has a rule for {0}: requests get status 404")]
+    #[error("no ingress has a rule for {0}: requests get status 404, or a TLS error if the host has no certificate")]
     NoRule(String),
     #[error("no ingress forwards this TCP port")]
     NoTcpIngress,

@@ -151,6 +151,10 @@ pub(super) async fn run(
         let others = outranked(&ingresses, (ingress, host, path), &url.host, &request);
         fields.extend(others.into_iter().map(|other| (ALSO_MATCHES, other)));
     }
+    if let Some(port) = url.port.filter(|port| *port != if url.is_https { 443 } else { 80 }) {
+        let option = if url.is_https { "--ingress-https-addr" } else { "--ingress-http-addr" };
+        fields.push(("port", format!("works only on nodes whose agent has port {port} in {option}")));
+    }
     if redirects {
         fields.push(("https", "HTTP requests are redirected to HTTPS first".to_owned()));
     } else if spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
