@@ -194,7 +194,8 @@ async fn answer(stream: TcpStream, tls: Option<Tls>, router: Router, place: Plac
 
 async fn answer_on<S: AsyncRead + AsyncWrite + Unpin>(stream: S, router: Router, end: CancellationToken) {
     let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT);
+    // Health checks with `nc` close their side after the request.
+    http.timer(TokioTimer::new()).header_read_timeout(HEAD_TIMEOUT).half_close(true);
     let asked = CancellationToken::new();
     let first = asked.clone();
     let service = service_fn(move |request| {
@@ -332,6 +333,7 @@ mod tests {
         assert!(chunked.contains("transfer-encoding: chunked") && chunked.ends_with("\r\n0\r\n\r\n"), "{chunked}");
         let (mut old, mut whole) = (TcpStream::connect(address).await.expect("connected"), String::new());
         old.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await.expect("written");
+        old.shutdown().await.expect("its side is closed");
         old.read_to_string(&mut whole).await.expect("answered");
         let (head, body) = whole.split_once("\r\n\r\n").expect("a response");
         assert!(head.lines().any(|line| line == format!("content-length: {}", body.len())), "{head}");
