@@ -4,10 +4,18 @@ use std::{
     io,
     sync::atomic::{AtomicUsize, Ordering},
     thread,
+    time::Duration,
 };
 
-use tokio::runtime::{Builder, Handle};
+use tokio::{
+    runtime::{Builder, Handle},
+    time::timeout,
+};
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Interval of a timer that does nothing. tokio wakes its runtime with a system call whenever a timer is set that expires
+/// before all others; without this one, that would be the timeout of almost every second request.
+const TICK: Duration = Duration::from_secs(5);
 
 /// Threads that run until this is dropped.
 #[derive(Debug)]
@@ -30,7 +38,7 @@ impl Workers {
         let start = |i: usize| -> io::Result<Handle> {
             let runtime = Builder::new_current_thread().enable_all().build()?;
             let (handle, end) = (runtime.handle().clone(), end.clone());
-            thread::Builder::new().name(format!("worker-{i}")).spawn(move || runtime.block_on(end.cancelled()))?;
+            thread::Builder::new().name(format!("worker-{i}")).spawn(move || runtime.block_on(run(end)))?;
             Ok(handle)
         };
         let runtimes = (0..count).map(start).collect::<io::Result<Vec<_>>>()?;
@@ -41,4 +49,9 @@ impl Workers {
     pub(crate) fn next(&self) -> &Handle {
         &self.runtimes[self.next.fetch_add(1, Ordering::Relaxed) % self.runtimes.len()]
     }
+}
+
+/// Keeps a runtime running until `end` is cancelled.
+async fn run(end: CancellationToken) {
+    while timeout(TICK, end.cancelled()).await.is_err() {}
 }
