@@ -7,7 +7,10 @@ use http::HeaderValue;
 /// The client of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
+    /// Changed with [`Self::set_address`].
     pub(crate) address: IpAddr,
+    /// The address as the value of a header, which is formatted once for all requests of a connection.
+    pub(crate) header: HeaderValue,
     pub(crate) is_tls: bool,
     /// The host in the TLS handshake (SNI). `None` without one, and for trusted proxies, which use a connection for all
     /// hosts.
@@ -19,8 +22,16 @@ pub(crate) struct Client {
 impl Client {
     /// Returns a client without TLS.
     pub(crate) fn plain(address: IpAddr) -> Self {
-        Self { address, is_tls: false, server_name: None, certificate: None }
+        Self { address, header: header(address), is_tls: false, server_name: None, certificate: None }
     }
+
+    pub(crate) fn set_address(&mut self, address: IpAddr) {
+        (self.address, self.header) = (address, header(address));
+    }
+}
+
+fn header(address: IpAddr) -> HeaderValue {
+    HeaderValue::try_from(address.to_canonical().to_string()).expect("an address has only visible ASCII characters")
 }
 
 /// A client certificate that was checked in the TLS handshake.

@@ -1,7 +1,7 @@
 //! Connections to a container.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::VecDeque,
     error::Error,
     io,
     net::SocketAddr,
@@ -129,9 +129,11 @@ impl Drop for Busy {
         // It may still have to receive or send the rest of a body: `Endpoint::unused` checks whether it is ready.
         let Some(sender) = self.sender.take().filter(|sender| !sender.is_closed()) else { return };
         let mut idle = lock(&self.endpoint.idle);
-        let idle = idle.entry(self.thread).or_default();
-        if idle.len() < MAX_IDLE {
-            idle.push_back(Unused { sender, since: Instant::now() });
+        let unused = Unused { sender, since: Instant::now() };
+        match idle.iter_mut().find(|(thread, _)| *thread == self.thread) {
+            Some((_, idle)) if idle.len() >= MAX_IDLE => {}
+            Some((_, idle)) => idle.push_back(unused),
+            None => idle.push((self.thread, [unused].into())),
         }
     }
 }
@@ -153,7 +155,7 @@ pub(crate) struct Endpoint {
     is_local: bool,
     cookie: String,
     /// Unused connections by the thread that opened them, the last used one last.
-    idle: Mutex<HashMap<ThreadId, VecDeque<Unused>>>,
+    idle: Mutex<Vec<(ThreadId, VecDeque<Unused>)>>,
     shared: Mutex<Vec<Shared>>,
     /// Held by the request that opens an HTTP/2 connection; others wait for the outcome.
     connecting: tokio::sync::Mutex<()>,
@@ -293,7 +295,9 @@ impl Endpoint {
     fn unused(&self, longest: Duration) -> Option<(http1::SendRequest<Body>, ThreadId)> {
         let (now, own) = (Instant::now(), thread::current().id());
         let mut idle = lock(&self.idle);
-        if let Some(sender) = idle.get_mut(&own).and_then(|idle| take(idle, now, longest)) {
+        if let Some(sender) =
+            idle.iter_mut().find(|(thread, _)| *thread == own).and_then(|(_, idle)| take(idle, now, longest))
+        {
             return Some((sender, own));
         }
         idle.iter_mut().find_map(|(thread, idle)| Some((take(idle, now, longest)?, *thread)))
@@ -344,16 +348,13 @@ impl Endpoint {
         shared.iter().find(is_free).map(|connection| (connection.sender.clone(), Arc::clone(&connection.streams)))
     }
 
-    /// Returns an HTTP/2 connection for another request, and whether it was already open. Opens one if necessary.
-    async fn stream(&self) -> io::Result<(http2::SendRequest<Body>, Stream, bool)> {
+    /// Opens an HTTP/2 connection for a request that has found no free stream.
+    async fn open_h2(&self) -> io::Result<(http2::SendRequest<Body>, Stream)> {
         let began = Instant::now();
-        if let Some((sender, stream)) = self.free() {
-            return Ok((sender, stream, true));
-        }
         let _connecting = self.connecting.lock().await;
         // Another request may have opened one meanwhile, or failed to.
-        if let Some((sender, stream)) = self.free() {
-            return Ok((sender, stream, false));
+        if let Some(free) = self.free() {
+            return Ok(free);
         }
         if lock(&self.failures).is_some_and(|failures| failures.last > began) {
             return Err(io::ErrorKind::NotConnected.into());
@@ -376,14 +377,20 @@ impl Endpoint {
         }));
         let thread = thread::current().id();
         lock(&self.shared).push(Shared { sender: sender.clone(), streams: Arc::clone(&streams), limit, thread });
-        Ok((sender, streams, false))
+        Ok((sender, streams))
     }
 
     /// Like [`Self::send`], over HTTP/2 without TLS. The stream must be kept until the response's body has been read.
     pub(crate) async fn send_h2(&self, request: Request<Body>) -> Result<(Response<Incoming>, Stream), Box<Failure>> {
-        let (mut sender, stream, is_reused) = match self.stream().await {
-            Ok(stream) => stream,
-            Err(error) => return Err(Failure::unreachable(error, request)),
+        let free = self.free();
+        let is_reused = free.is_some();
+        let (mut sender, stream) = match free {
+            Some(free) => free,
+            // Boxed: requests on open connections would carry its memory.
+            None => match Box::pin(self.open_h2()).await {
+                Ok(opened) => opened,
+                Err(error) => return Err(Failure::unreachable(error, request)),
+            },
         };
         let response = sender.try_send_request(request).await.map_err(|error| Failure::of(error, is_reused))?;
         self.responded();

@@ -3,6 +3,7 @@
 use std::{
     net::SocketAddr,
     ops::Range,
+    pin::{Pin, pin},
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -379,8 +380,8 @@ impl Proxy {
         let is_grpc = request.headers().get(CONTENT_TYPE).is_some_and(is_grpc);
         let is_h2 = is_grpc || route.policy.is_h2c && wanted.is_none();
         let is_sticky = route.policy.selection.balancing == v1::Balancing::Cookie;
-        let session = headers::sticky(request.headers()).find(|cookie| is_sticky && route.has_session(cookie));
-        let cookie = session.map(str::to_owned);
+        let session = || headers::sticky(request.headers()).find(|cookie| route.has_session(cookie));
+        let cookie = is_sticky.then(session).flatten().map(str::to_owned);
         let key = route.policy.hash_key.as_ref().map(|key| key.of(request.headers(), client.address, &path));
         let affinity = Affinity { cookie: cookie.as_deref(), key: key.unwrap_or_default() };
         let first = route.target(affinity);
@@ -468,10 +469,10 @@ impl Proxy {
             let began = Instant::now();
             progress.restart(began);
             let sent = if is_h2 {
-                let sent = progress.response(endpoint.send_h2(request)).await;
+                let sent = progress.response(pin!(endpoint.send_h2(request))).await;
                 sent.map(|sent| sent.map(|(response, stream)| (response, Some(stream), None)))
             } else {
-                let sent = progress.response(endpoint.send(request, reuse)).await;
+                let sent = progress.response(pin!(endpoint.send(request, reuse))).await;
                 sent.map(|sent| sent.map(|(response, busy)| (response, None, Some(busy))))
             };
             // A gRPC service may wait for the client's next message.
@@ -634,9 +635,9 @@ impl Progress {
         self.timeout.map(|timeout| last + timeout).into_iter().chain(self.latest).min()
     }
 
-    /// Waits for a response. `None` after a timeout.
-    async fn response<T>(&self, response: impl Future<Output = T>) -> Option<T> {
-        let mut response = std::pin::pin!(response);
+    /// Waits for a response. `None` after a timeout. The caller pins it: a future that is moved here takes its memory
+    /// twice.
+    async fn response<T>(&self, mut response: Pin<&mut impl Future<Output = T>>) -> Option<T> {
         loop {
             let Some(end) = self.end() else { return Some(response.await) };
             if let Ok(response) = tokio::time::timeout_at(end.into(), &mut response).await {

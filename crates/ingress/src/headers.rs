@@ -5,24 +5,21 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::{
     HeaderMap, HeaderValue,
-    header::{
-        CONNECTION, COOKIE, EXPECT, HOST, HeaderName, PROXY_AUTHORIZATION, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING,
-        UPGRADE,
-    },
+    header::{CONNECTION, COOKIE, HOST, HeaderName, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE},
 };
 use siphasher::sip::SipHasher13;
 
 use crate::client::Client;
 
-static HOP_BY_HOP: [HeaderName; 8] = [
-    CONNECTION,
-    TE,
-    TRANSFER_ENCODING,
-    UPGRADE,
-    PROXY_AUTHORIZATION,
-    HeaderName::from_static("http2-settings"),
-    HeaderName::from_static("keep-alive"),
-    HeaderName::from_static("proxy-connection"),
+const HOP_BY_HOP: [&str; 8] = [
+    "connection",
+    "http2-settings",
+    "keep-alive",
+    "proxy-authorization",
+    "proxy-connection",
+    "te",
+    "transfer-encoding",
+    "upgrade",
 ];
 
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -146,21 +143,14 @@ pub(crate) fn set_sticky(headers: &mut HeaderMap, target: &str, value: &str, is_
 
 /// Removes hop-by-hop headers.
 pub(crate) fn strip(headers: &mut HeaderMap) {
-    let listed: Vec<HeaderName> = headers
-        .get_all(CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(',').map(str::trim))
-        // The usual one is hop-by-hop anyway, and parsing it would allocate memory.
-        .filter(|name| !name.eq_ignore_ascii_case("keep-alive"))
-        .filter_map(|name| name.parse().ok())
-        .collect();
-    // Comparing the few names that are there is faster than looking for all that could be.
-    let is_listed = |name: &&HeaderName| HOP_BY_HOP.contains(name) || listed.contains(name);
-    let found: Vec<_> = headers.keys().filter(is_listed).cloned().collect();
-    for name in found {
-        headers.remove(name);
+    let mut listed = Vec::new();
+    // The usual value names a header that is hop-by-hop anyway.
+    for value in headers.get_all(CONNECTION).iter().filter(|value| *value != "keep-alive") {
+        let names = value.to_str().unwrap_or_default().split(',');
+        listed.extend(names.filter_map(|name| name.trim().parse::<HeaderName>().ok()));
     }
+    // Comparing the few names that are there is faster than looking for all that could be.
+    remove_if(headers, |name| HOP_BY_HOP.contains(&name) || listed.iter().any(|known| known.as_str() == name));
 }
 
 /// Whether servers may treat both names, in lower case, as the same. CGI and PHP turn punctuation into `_`, so that
@@ -172,7 +162,9 @@ fn is_alias(name: &str, known: &str) -> bool {
 
 /// Removes headers by their names in lower case, and their aliases.
 pub(crate) fn remove(headers: &mut HeaderMap, names: &[impl AsRef<str>]) {
-    remove_if(headers, |name| names.iter().any(|known| is_alias(name, known.as_ref())));
+    if !names.is_empty() {
+        remove_if(headers, |name| names.iter().any(|known| is_alias(name, known.as_ref())));
+    }
 }
 
 fn remove_if(headers: &mut HeaderMap, is_listed: impl Fn(&str) -> bool) {
@@ -199,13 +191,16 @@ pub(crate) fn origin(
     let lines = headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes);
     let chain = lines.collect::<Vec<_>>().join(&b", "[..]);
     let text = String::from_utf8_lossy(&chain);
-    let own = proxy.address.to_canonical().to_string();
-    let mut client = proxy;
+    let own = proxy.header.clone();
+    let (mut client, mut last) = (proxy, None);
     for address in text.rsplit(',').map_while(address) {
-        client.address = address;
+        last = Some(address);
         if !trusts(address) {
             break;
         }
+    }
+    if let Some(address) = last {
+        client.set_address(address);
     }
     // With several proxies this is a list, the client's connection first. Traefik sends `wss` for WebSockets.
     if let Some(schemes) = headers.get(FORWARDED_PROTO).and_then(|schemes| schemes.to_str().ok()) {
@@ -226,38 +221,34 @@ pub(crate) fn for_container(
 ) {
     let has_trailers = has_word(headers, &TE, "trailers");
     strip(headers);
-    let original = headers.get(FORWARDED_HOST).cloned().filter(|_| forwarded_for.is_some());
+    let original = forwarded_for.and_then(|_| headers.get(FORWARDED_HOST).cloned());
     // Trusted proxies replace only the usual names: aliases are the client's.
     let is_trusted = |name: &str| forwarded_for.is_some() && CLIENT_HEADERS.contains(&name);
-    remove_if(headers, |name| !is_trusted(name) && CLIENT_HEADERS.iter().any(|known| is_alias(name, known)));
-    remove(headers, &REMOVED);
+    let is_forged = |name: &str| CLIENT_HEADERS.iter().chain(&REMOVED).any(|known| is_alias(name, known));
+    // The client gets `100 Continue` when the container reads the body, and not all trailers are forwarded.
+    remove_if(headers, |name| matches!(name, "expect" | "trailer") || is_forged(name) && !is_trusted(name));
     if let Some(certificate) = &client.certificate {
         headers.insert(CLIENT_CERT, certificate.header.clone());
     }
-    // The client gets `100 Continue` when the container reads the body.
-    headers.remove(EXPECT);
-    // Not all trailers that it announces are forwarded.
-    headers.remove(TRAILER);
     if has_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     // HTTP/2 clients may send several cookies, which HTTP/1.1 does not allow (RFC 9113, section 8.2.3).
-    let cookies: Vec<_> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    if cookies.len() > 1
-        && let Ok(together) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    let cookies = headers.get_all(COOKIE);
+    if cookies.iter().nth(1).is_some()
+        && let Ok(together) =
+            HeaderValue::from_bytes(&Vec::from_iter(cookies.iter().map(HeaderValue::as_bytes)).join(&b"; "[..]))
     {
         headers.insert(COOKIE, together);
     }
     // Usually the client's own value, which is not copied.
     let host = headers.get(HOST).filter(|host| host.as_bytes() == authority.as_bytes()).cloned();
-    if let Some(host) = host.or_else(|| HeaderValue::from_str(authority).ok()) {
-        headers.insert(HOST, host.clone());
+    let replaced = || HeaderValue::from_str(authority).ok().inspect(|host| drop(headers.insert(HOST, host.clone())));
+    if let Some(host) = host.or_else(replaced) {
         headers.insert(FORWARDED_HOST, original.unwrap_or(host));
     }
-    if let Ok(own) = HeaderValue::try_from(client.address.to_canonical().to_string()) {
-        headers.insert(FORWARDED_FOR, forwarded_for.cloned().unwrap_or_else(|| own.clone()));
-        headers.insert(REAL_IP, own);
-    }
+    headers.insert(FORWARDED_FOR, forwarded_for.unwrap_or(&client.header).clone());
+    headers.insert(REAL_IP, client.header.clone());
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if client.is_tls { "https" } else { "http" }));
 }
 
@@ -283,7 +274,7 @@ pub(crate) fn allow_trailers(
     removed: &[HeaderName],
 ) -> Vec<HeaderName> {
     names.retain(|name| {
-        let known = headers.keys().chain(removed).chain(&HOP_BY_HOP).map(HeaderName::as_str);
+        let known = headers.keys().chain(removed).map(HeaderName::as_str).chain(HOP_BY_HOP);
         !known.chain(CLIENT_HEADERS).chain(REMOVED).chain(ONLY_HEADERS).any(|known| is_alias(name.as_str(), known))
     });
     if !names.is_empty()

@@ -361,7 +361,7 @@ impl Server {
         let is_proxy = is_trusted && origin.is_none();
         let server_name = (!host.is_empty() && !is_proxy).then(|| host.into());
         let address = origin.map_or(peer, |origin| origin.client).ip();
-        let client = Client { address, is_tls: true, server_name, certificate };
+        let client = Client { is_tls: true, server_name, certificate, ..Client::plain(address) };
         Ok(Greeted::Requests { stream: Either::Right(Box::new(stream)), client, is_h2 })
     }
 
