@@ -185,7 +185,7 @@ const LINGER_PAUSE: Duration = Duration::from_secs(1);
 
 /// Body of a client's request. If it is dropped before its end, the rest is received and ignored for a while: if the
 /// connection were closed with unread data, the client might not receive the response.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Received {
     body: Option<Incoming>,
     /// Cancelled if the client does not send the rest of the body, which hyper would keep waiting for. `None` for

@@ -7,10 +7,9 @@ use http::HeaderValue;
 /// The client of a request.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
-    /// Changed with [`Self::set_address`].
-    pub(crate) address: IpAddr,
+    address: IpAddr,
     /// The address as the value of a header, which is formatted once for all requests of a connection.
-    pub(crate) header: HeaderValue,
+    header: HeaderValue,
     pub(crate) is_tls: bool,
     /// The host in the TLS handshake (SNI). `None` without one, and for trusted proxies, which use a connection for all
     /// hosts.
@@ -23,6 +22,24 @@ impl Client {
     /// Returns a client without TLS.
     pub(crate) fn plain(address: IpAddr) -> Self {
         Self { address, header: header(address), is_tls: false, server_name: None, certificate: None }
+    }
+
+    /// Returns a client after its TLS handshake.
+    pub(crate) fn tls(
+        address: IpAddr,
+        server_name: Option<Arc<str>>,
+        certificate: Option<Arc<ClientCertificate>>,
+    ) -> Self {
+        Self { is_tls: true, server_name, certificate, ..Self::plain(address) }
+    }
+
+    pub(crate) fn address(&self) -> IpAddr {
+        self.address
+    }
+
+    /// Returns the address as the value of a header.
+    pub(crate) fn header(&self) -> &HeaderValue {
+        &self.header
     }
 
     pub(crate) fn set_address(&mut self, address: IpAddr) {

@@ -1,6 +1,7 @@
 //! Metrics and access log of a request, from its headers to the end of the response.
 
 use std::{
+    net::IpAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -32,9 +33,9 @@ pub(crate) struct Exchange {
     pub(crate) waited: Duration,
     /// When a request whose ingress was paused must stop waiting; `None` for others.
     pub(crate) waits_until: Option<Instant>,
-    client: Client,
+    client: IpAddr,
     /// `None` if the request is not logged.
-    entry: Option<Entry>,
+    entry: Option<Box<Entry>>,
     /// `None` if the request's trace is not sampled.
     pub(crate) span: Option<Box<Span>>,
     pub(crate) route: Option<Arc<Route>>,
@@ -62,8 +63,8 @@ impl Exchange {
             began: Instant::now(),
             waited: Duration::ZERO,
             waits_until: None,
-            client: client.clone(),
-            entry: log.begin(request),
+            client: client.address(),
+            entry: log.begin(request).map(Box::new),
             span: None,
             route: None,
             service: None,
@@ -98,7 +99,7 @@ impl Drop for Exchange {
         let retries = self.attempts.saturating_sub(1);
         self.in_progress.metrics().answered(host, service, self.status, took, self.upstream, retries);
         let outcome = Outcome {
-            client: self.client.address.to_canonical(),
+            client: self.client.to_canonical(),
             status: self.status,
             bytes: self.bytes,
             took,

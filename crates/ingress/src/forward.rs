@@ -3,16 +3,13 @@
 use std::{
     net::SocketAddr,
     ops::Range,
-    pin::{Pin, pin},
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    pin::pin,
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
     header::{
         ACCEPT_ENCODING, CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, IF_NONE_MATCH, LOCATION, ORIGIN, RETRY_AFTER,
         SET_COOKIE, TRANSFER_ENCODING, UPGRADE,
@@ -29,7 +26,7 @@ use warren_proto::v1;
 
 use crate::{
     auth::{self, Denial},
-    body::{Body, Fault, Received, Upload, Watch, empty, ending, holding, text, watched},
+    body::{Body, Fault, Received, Upload, empty, ending, holding, text},
     client::Client,
     compress::compress,
     config::{Affinity, Config, Current, ForwardAuth, Redirect, Route, Target},
@@ -38,7 +35,7 @@ use crate::{
     exchange::{Exchange, GIVEN_UP},
     forwarded, headers,
     metrics::{Connection, Metrics},
-    mirror::{RequestCopy, recorded},
+    outgoing::{Accepted, Outgoing},
     span, trace,
 };
 
@@ -78,17 +75,13 @@ fn authority(request: &Request<Received>) -> Option<String> {
     warren_routing::is_authority(named).then(|| named.to_owned())
 }
 
-/// A request that is to be forwarded.
-struct Accepted {
-    route: Arc<Route>,
-    authority: String,
-    /// Path and query.
-    path: String,
+/// A request whose head has been received.
+pub(crate) struct Arrived {
+    request: Request<Received>,
     client: Client,
     /// `X-Forwarded-For` of trusted proxies.
     forwarded_for: Option<HeaderValue>,
-    /// Headers from the service of `forward_auth`. `Set-Cookie` is for the client.
-    identity: HeaderMap,
+    pub(crate) exchange: Exchange,
 }
 
 /// Finds the rule of a request. Also returns whether the ingress answers it as a preflight request: it then belongs to
@@ -106,7 +99,7 @@ fn paused<'a>(config: &'a Config, request: &Request<Received>, client: &Client) 
     let path = warren_routing::normalize(request.uri().path()).filter(|path| config.challenge(path).is_none())?;
     let (route, is_preflight) = find(config, &host, &path, request)?;
     let is_answered = is_preflight || route.respond.is_some() || route.redirect.is_some();
-    let is_refused = route.needs_tls && !client.is_tls || !route.policy.allows(client.address);
+    let is_refused = route.needs_tls && !client.is_tls || !route.policy.allows(client.address());
     let longest = route.policy.pause.filter(|_| !is_answered && !is_refused)?;
     Some((route, longest))
 }
@@ -136,51 +129,61 @@ fn unavailable(why: &str) -> Refused {
 }
 
 impl Proxy {
-    /// Answers a request, and counts it.
-    pub(crate) async fn answer(
+    /// Begins to count a request, and finds its client behind trusted proxies.
+    pub(crate) fn receive(
         &self,
         mut request: Request<Incoming>,
-        client: Client,
+        peer: Client,
         connection: &Arc<Connection>,
-    ) -> Response<Body> {
-        let mut config = self.config.get();
+    ) -> Arrived {
+        let config = self.config.get();
         let traced = trace::begin(request.headers_mut(), config.trace_share);
-        let (forwarded_for, client) = if config.trusts(client.address) {
+        let (forwarded_for, client) = if config.trusts(peer.address()) {
             let trusts = |address| config.trusts(address);
             forwarded::convert(request.headers_mut(), trusts);
-            headers::origin(request.headers(), client, trusts)
+            headers::origin(request.headers(), peer, trusts)
         } else {
-            (None, client)
+            (None, peer)
         };
-        let in_progress = connection.begin();
-        let mut exchange = Exchange::new(&request, &client, config.access_log, in_progress);
+        let mut exchange = Exchange::new(&request, &client, config.access_log, connection.begin());
         exchange.span = traced.map(|ids| Box::new(span::begin(ids, &request, &client)));
-        let is_head = request.method() == Method::HEAD;
-        let accepted = request.headers().get(ACCEPT_ENCODING).cloned();
-        let known = request.headers().get(IF_NONE_MATCH).cloned();
-        let origin = request.headers().get(ORIGIN).cloned();
-        let is_grpc = request.headers().get(CONTENT_TYPE).is_some_and(is_grpc);
         let can_stall = request.version() != Version::HTTP_2 && !request.body().is_end_stream();
         let stalled = can_stall.then(|| connection.stalled());
-        let request = request.map(|body| Received::new(body, stalled));
-        let mut cookies = Vec::new();
+        Arrived { request: request.map(|body| Received::new(body, stalled)), client, forwarded_for, exchange }
+    }
+
+    /// Answers a request.
+    ///
+    /// This function and those that it calls borrow what is large: a future keeps two copies of each argument, and its
+    /// memory is not in the processor's cache when a request begins.
+    pub(crate) async fn answer(&self, arrived: &mut Arrived, connection: &Arc<Connection>) -> Response<Body> {
+        let Arrived { request, client, forwarded_for, exchange } = arrived;
+        let is_head = request.method() == Method::HEAD;
+        let is_grpc = request.headers().get(CONTENT_TYPE).is_some_and(is_grpc);
+        let mut config = self.config.get();
         let mut resumed = Ok(());
         if config.has_pause {
             drop(config);
             // Boxed: other requests would carry its memory.
-            resumed = Box::pin(self.wait_while_paused(&request, &client, connection, &mut exchange)).await;
+            resumed = Box::pin(self.wait_while_paused(request, client, connection, exchange)).await;
             config = self.config.get();
         }
-        let admitted = match resumed {
-            Ok(()) => self.accept(&config, &request, client, forwarded_for, &mut exchange).await,
+        let mut admitted = match resumed {
+            Ok(()) => self.accept(&config, request, client, forwarded_for.as_ref(), is_grpc, exchange).await,
             Err(refused) => Err(refused),
         };
         drop(config);
+        let policy = exchange.route.as_ref().map(|route| &route.policy);
+        let (compresses, has_cors) = policy.map_or((false, false), |policy| (policy.compress, policy.cors.is_some()));
+        let kept = |name, is_needed: bool| is_needed.then(|| request.headers().get(name).cloned()).flatten();
+        let (encodings, known) = (kept(ACCEPT_ENCODING, compresses), kept(IF_NONE_MATCH, compresses));
+        let origin = kept(ORIGIN, has_cors);
+        let mut cookies = Vec::new();
         let response = match admitted {
-            Ok(mut accepted) => {
+            Ok(ref mut accepted) => {
                 cookies.extend(accepted.identity.get_all(SET_COOKIE).iter().cloned());
                 accepted.identity.remove(SET_COOKIE);
-                self.forward(request, accepted, &mut exchange, connection).await
+                self.forward(request, accepted, exchange, connection).await
             }
             Err(refused) => Err(refused),
         };
@@ -206,14 +209,11 @@ impl Proxy {
             }
             route.policy.response_headers.apply(response.headers_mut());
             if route.policy.compress {
-                response = compress(response, accepted.as_ref(), known.as_ref(), is_head);
+                response = compress(response, encodings.as_ref(), known.as_ref(), is_head);
             }
         }
         exchange.status = response.status();
-        if is_grpc && is_late {
-            response = deadline_exceeded(response);
-        }
-        response.map(|body| watched(body, exchange))
+        if is_grpc && is_late { deadline_exceeded(response) } else { response }
     }
 
     /// Waits while the ingress of a request is paused. The request's body is not received meanwhile.
@@ -236,7 +236,7 @@ impl Proxy {
             exchange.waits_until = Some(began + longest);
             exchange.waits_until
         };
-        if let Err(why) = self.metrics.waiting.wait(&self.config, client.address, paused).await {
+        if let Err(why) = self.metrics.waiting.wait(&self.config, client.address(), paused).await {
             if self.config.frozen.is_cancelled() {
                 // The client's next request can then wait in the process that replaces this one.
                 connection.retire();
@@ -254,14 +254,15 @@ impl Proxy {
     /// # Errors
     ///
     /// The response if it is not forwarded.
-    async fn accept(
+    async fn accept<'a>(
         &self,
         config: &Config,
         request: &Request<Received>,
-        mut client: Client,
-        forwarded_for: Option<HeaderValue>,
+        client: &'a mut Client,
+        forwarded_for: Option<&'a HeaderValue>,
+        is_grpc: bool,
         exchange: &mut Exchange,
-    ) -> Result<Accepted, Refused> {
+    ) -> Result<Accepted<'a>, Refused> {
         if matches!(*request.method(), Method::CONNECT | Method::TRACE) {
             return refuse(StatusCode::METHOD_NOT_ALLOWED, "this method is not forwarded");
         }
@@ -303,14 +304,14 @@ impl Proxy {
         if (route.needs_tls || !client_cas.is_empty()) && !client.is_tls {
             let (host, status) = (config.https_authority(&authority), StatusCode::PERMANENT_REDIRECT);
             let https = Redirect { is_https: Some(true), host, status };
-            return redirect(&https, &client, &authority, &format!("{path}{query}"));
+            return redirect(&https, client, &authority, &format!("{path}{query}"));
         }
         // The connection may have been opened for another host, or before the configuration changed.
         if route.is_passthrough {
             return misdirected("a container terminates the TLS of this host: open a new connection for it");
         }
         let is_checked = |by: &[u8; 32]| !client_cas.is_empty() && client_cas.iter().all(|ca| ca == by);
-        client.certificate = client.certificate.filter(|certificate| is_checked(&certificate.ca));
+        client.certificate = client.certificate.take().filter(|certificate| is_checked(&certificate.ca));
         if !client_cas.is_empty() && client.certificate.is_none() {
             return misdirected("this host requires a client certificate: open a new connection for it");
         }
@@ -319,7 +320,7 @@ impl Proxy {
         let is_for_container = route.policy.cors.is_none() && route.respond.is_none() && route.redirect.is_none();
         let needs_no_password =
             is_preflight || is_for_container && cors::is_preflight(request.method(), request.headers());
-        route.policy.admit(needs_no_password, request.headers(), client.address, &path).await?;
+        route.policy.admit(needs_no_password, request.headers(), client.address(), &path).await?;
         // Before `forward_auth`: browsers send these requests without cookies.
         if let Some(cors) = route.policy.cors.as_ref().filter(|_| is_preflight) {
             return Err(Box::new(cors.preflight(request.headers())));
@@ -327,7 +328,7 @@ impl Proxy {
         let mut identity = HeaderMap::new();
         if let Some(auth) = &route.auth {
             let uri = format!("{path}{query}");
-            let Ok(headers) = auth::describe(request, &uri, &authority, &client) else {
+            let Ok(headers) = auth::describe(request, &uri, &authority, client) else {
                 return refuse(StatusCode::BAD_REQUEST, "the path is invalid");
             };
             // Boxed: requests without it would carry its memory.
@@ -338,12 +339,12 @@ impl Proxy {
         }
         let path = route.replaced(&path) + &query;
         if let Some(to) = &route.redirect {
-            return redirect(to, &client, &authority, &path);
+            return redirect(to, client, &authority, &path);
         }
         if request.body().size_hint().lower() > u64::try_from(route.policy.max_body).unwrap_or(u64::MAX) {
             return refuse(StatusCode::PAYLOAD_TOO_LARGE, "the body is too long");
         }
-        Ok(Accepted { route, authority, path, client, forwarded_for, identity })
+        Ok(Accepted { route, authority, path, client, forwarded_for, identity, is_grpc })
     }
 
     /// Asks the service of `forward_auth` whether a request with these headers may be forwarded. Returns the headers
@@ -370,19 +371,16 @@ impl Proxy {
     /// The response to send if no container has responded.
     async fn forward(
         &self,
-        mut request: Request<Received>,
-        Accepted { route, authority, path, client, forwarded_for, identity }: Accepted,
+        request: &mut Request<Received>,
+        accepted: &mut Accepted<'_>,
         exchange: &mut Exchange,
         connection: &Arc<Connection>,
     ) -> Result<Response<Body>, Refused> {
-        let wanted = headers::upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
-        let on_client = wanted.is_some().then(|| hyper::upgrade::on(&mut request));
-        let is_grpc = request.headers().get(CONTENT_TYPE).is_some_and(is_grpc);
-        let is_h2 = is_grpc || route.policy.is_h2c && wanted.is_none();
+        let (route, client, is_grpc) = (Arc::clone(&accepted.route), accepted.client, accepted.is_grpc);
         let is_sticky = route.policy.selection.balancing == v1::Balancing::Cookie;
         let session = || headers::sticky(request.headers()).find(|cookie| route.has_session(cookie));
         let cookie = is_sticky.then(session).flatten().map(str::to_owned);
-        let key = route.policy.hash_key.as_ref().map(|key| key.of(request.headers(), client.address, &path));
+        let key = route.policy.hash_key.as_ref().map(|key| key.of(request.headers(), client.address(), &accepted.path));
         let affinity = Affinity { cookie: cookie.as_deref(), key: key.unwrap_or_default() };
         let first = route.target(affinity);
         let mut reserved = None;
@@ -391,71 +389,17 @@ impl Proxy {
             reserved = Box::pin(reserve(&route, first, affinity, end)).await;
             exchange.waited = exchange.began.elapsed();
         }
-        let (mut parts, mut body) = request.into_parts();
-        // The service of `forward_auth` cannot check trailers, and HTTP/1.1 has none after a body of known length.
-        let may_have_trailers = route.auth.is_none()
-            && !body.is_end_stream()
-            && (parts.version == Version::HTTP_2 || body.size_hint().exact().is_none());
-        let trailers = if may_have_trailers { headers::announced_trailers(&parts.headers) } else { Vec::new() };
-        headers::for_container(&mut parts.headers, &authority, &client, forwarded_for.as_ref());
-        route.policy.request_headers.apply(&mut parts.headers);
-        if let Some(auth) = &route.auth {
-            // The client may have forged them.
-            headers::remove(&mut parts.headers, &auth.response_headers);
-            parts.headers.extend(identity);
-        }
-        if let Some(protocol) = wanted {
-            parts.headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
-            parts.headers.insert(UPGRADE, protocol);
-        }
-        let trailers = headers::allow_trailers(&mut parts.headers, trailers, route.policy.request_headers.removed());
-        let is_chunked =
-            !is_h2 && !body.is_end_stream() && (body.size_hint().exact().is_none() || !trailers.is_empty());
-        body.forward_trailers(trailers);
-        // The header changes may have replaced it.
-        let authority = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        // HTTP/1.0 requests need no host, but HTTP/2 requests do.
-        let authority = if authority.is_empty() { &route.service } else { authority };
-        let uri = if is_h2 { format!("http://{authority}{path}") } else { path };
-        let Ok(uri) = Uri::try_from(uri) else { return refuse(StatusCode::BAD_REQUEST, "the path is invalid") };
-        parts.uri = uri;
-        if is_h2 {
-            // `:authority` replaces it, and nginx rejects a request with both.
-            parts.headers.remove(HOST);
-        }
-        parts.version = if is_h2 { Version::HTTP_2 } else { Version::HTTP_11 };
-        parts.extensions.clear();
-        // `for_container` has removed it, and hyper sends no body of unknown length with a GET by itself.
-        if is_chunked {
-            parts.headers.remove(CONTENT_LENGTH);
-            parts.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-        }
-        // An idempotent request without a body can be retried.
-        let mut again = (parts.method.is_idempotent() && body.is_end_stream()).then(|| parts.clone());
-        let end = route.policy.request_timeout.map(|timeout| exchange.began + exchange.waited + timeout);
-        // gRPC clients set their own deadlines, and a stream may be idle for long.
-        let of_response = Some(route.policy.response_timeout).filter(|_| !is_grpc);
-        let progress = Arc::new(Progress::new(exchange.began, of_response, end));
-        let upload = (!body.is_end_stream()).then(Upload::default);
-        let mirror = route.mirror.as_ref().filter(|_| !is_h2 && on_client.is_none());
-        let copy = mirror.and_then(|it| RequestCopy::new(&parts, it, &self.metrics, &self.connections));
-        let body = match &upload {
-            Some(upload) => watched(recorded(upload.of(body, route.policy.max_body), copy), Arc::clone(&progress)),
-            None => {
-                if let Some(copy) = copy {
-                    copy.send();
-                }
-                empty()
-            }
+        let Some(outgoing) = &mut Outgoing::new(request, accepted, exchange, &self.metrics, &self.connections) else {
+            return refuse(StatusCode::BAD_REQUEST, "the path is invalid");
         };
-        let mut next = Some(Request::from_parts(parts, body));
-        let mut reuse = if again.is_some() { Reuse::Any } else { Reuse::Recent };
+        let (progress, end) = (Arc::clone(&outgoing.progress), outgoing.progress.latest);
+        let mut reuse = if outgoing.again.is_some() { Reuse::Any } else { Reuse::Recent };
         let (mut tried, mut was_sent) = (Vec::<SocketAddr>::new(), false);
         // The containers whose responses were not used or came too late, the latest one last.
         let mut answered = Vec::<SocketAddr>::new();
         let retry = &route.policy.retry;
         retry.count_request();
-        while let Some(request) = next.take().filter(|_| tried.len() < ATTEMPTS) {
+        while let Some(request) = outgoing.next.take().filter(|_| tried.len() < ATTEMPTS) {
             // The same container may be tried again: the request must not count twice.
             exchange.load = None;
             // If all have answered, the one that did so first gets the request again.
@@ -468,7 +412,7 @@ impl Proxy {
             exchange.attempts += 1;
             let began = Instant::now();
             progress.restart(began);
-            let sent = if is_h2 {
+            let sent = if outgoing.is_h2 {
                 let sent = progress.response(pin!(endpoint.send_h2(request))).await;
                 sent.map(|sent| sent.map(|(response, stream)| (response, Some(stream), None)))
             } else {
@@ -493,8 +437,8 @@ impl Proxy {
                     && end.is_none_or(|end| Instant::now() + retry.backoff < end)
                     && status.is_some_and(|status| retry.allows(status))
             };
-            if let Some(parts) = again.as_ref().filter(|_| is_repeated()) {
-                next = Some(Request::from_parts(parts.clone(), empty()));
+            if outgoing.again.is_some() && is_repeated() {
+                outgoing.repeat();
                 answered.push(endpoint.address());
                 exchange.load = None;
                 drop(sent);
@@ -504,7 +448,8 @@ impl Proxy {
             let failure = match sent {
                 Some(Ok((response, stream, busy))) => {
                     exchange.stream = stream;
-                    let mut response = respond(response, busy, on_client, &self.connections, connection);
+                    let mut response =
+                        respond(response, busy, outgoing.on_client.take(), &self.connections, connection);
                     // A session outlives single requests that another container gets, because its own one is busy.
                     if is_sticky && cookie.as_deref().is_none_or(|cookie| !route.has_session(cookie)) {
                         let (target, value) = (route.first_target(), endpoint.cookie());
@@ -521,7 +466,7 @@ impl Proxy {
                 }
                 None => return refuse(StatusCode::GATEWAY_TIMEOUT, "the container does not respond"),
             };
-            match upload.as_ref().and_then(Upload::fault) {
+            match outgoing.upload.as_ref().and_then(Upload::fault) {
                 Some(Fault::TooLong) => return refuse(StatusCode::PAYLOAD_TOO_LARGE, "the body is too long"),
                 Some(Fault::Broken) => return refuse(StatusCode::BAD_REQUEST, "the body is broken"),
                 Some(Fault::GivenUp) => return refuse(GIVEN_UP, "the client has given up"),
@@ -533,11 +478,14 @@ impl Proxy {
             }
             let is_stale = failure.is_reused && reuse != Reuse::Never;
             was_sent |= failure.unsent.is_none();
+            match failure.unsent {
+                Some(unsent) => outgoing.next = Some(unsent),
+                None => outgoing.repeat(),
+            }
             // Retry at most once, so that a request that crashes containers cannot crash all of them. A connection that
             // the container had already closed does not count.
-            let repeated = if is_stale { again.clone() } else { again.take() };
-            next = failure.unsent.or_else(|| repeated.map(|parts| Request::from_parts(parts, empty())));
             if !is_stale {
+                outgoing.again = None;
                 tried.push(endpoint.address());
             }
             reuse = Reuse::Never;
@@ -597,67 +545,6 @@ fn redirect<T>(to: &Redirect, client: &Client, authority: &str, path: &str) -> R
         response.headers_mut().insert(LOCATION, location);
     }
     Err(Box::new(response))
-}
-
-/// Progress of sending a request, for its timeouts.
-#[derive(Debug)]
-struct Progress {
-    /// When the request was received.
-    began: Instant,
-    /// When the last part was sent, or the last attempt began, in milliseconds since `began`.
-    last: AtomicU64,
-    /// Whether the next part has not been received from the client yet.
-    is_waiting: AtomicBool,
-    /// Timeout for the head of the response, after the last part of the request.
-    timeout: Option<Duration>,
-    /// When the whole request must have ended.
-    latest: Option<Instant>,
-}
-
-impl Progress {
-    fn new(began: Instant, timeout: Option<Duration>, latest: Option<Instant>) -> Self {
-        Self { began, last: AtomicU64::new(0), is_waiting: AtomicBool::new(false), timeout, latest }
-    }
-
-    /// Restarts the timeout for the head of the response.
-    fn restart(&self, now: Instant) {
-        let last = now.saturating_duration_since(self.began).as_millis();
-        self.last.store(u64::try_from(last).unwrap_or(u64::MAX), Ordering::Relaxed);
-    }
-
-    fn is_clients_turn(&self) -> bool {
-        self.is_waiting.load(Ordering::Relaxed)
-    }
-
-    /// Returns when the head of the response must have been received.
-    fn end(&self) -> Option<Instant> {
-        let last = self.began + Duration::from_millis(self.last.load(Ordering::Relaxed));
-        self.timeout.map(|timeout| last + timeout).into_iter().chain(self.latest).min()
-    }
-
-    /// Waits for a response. `None` after a timeout. The caller pins it: a future that is moved here takes its memory
-    /// twice.
-    async fn response<T>(&self, mut response: Pin<&mut impl Future<Output = T>>) -> Option<T> {
-        loop {
-            let Some(end) = self.end() else { return Some(response.await) };
-            if let Ok(response) = tokio::time::timeout_at(end.into(), &mut response).await {
-                return Some(response);
-            }
-            if self.end() == Some(end) {
-                return None;
-            }
-        }
-    }
-}
-
-impl Watch for Arc<Progress> {
-    fn passed(&mut self, _: usize) {
-        self.restart(Instant::now());
-    }
-
-    fn polled(&mut self, is_pending: bool) {
-        self.is_waiting.store(is_pending, Ordering::Relaxed);
-    }
 }
 
 /// Whether this is the content type of gRPC. gRPC-Web also works over HTTP/1.1.

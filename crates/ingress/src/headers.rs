@@ -191,7 +191,7 @@ pub(crate) fn origin(
     let lines = headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes);
     let chain = lines.collect::<Vec<_>>().join(&b", "[..]);
     let text = String::from_utf8_lossy(&chain);
-    let own = proxy.header.clone();
+    let own = proxy.header().clone();
     let (mut client, mut last) = (proxy, None);
     for address in text.rsplit(',').map_while(address) {
         last = Some(address);
@@ -247,8 +247,8 @@ pub(crate) fn for_container(
     if let Some(host) = host.or_else(replaced) {
         headers.insert(FORWARDED_HOST, original.unwrap_or(host));
     }
-    headers.insert(FORWARDED_FOR, forwarded_for.unwrap_or(&client.header).clone());
-    headers.insert(REAL_IP, client.header.clone());
+    headers.insert(FORWARDED_FOR, forwarded_for.unwrap_or(client.header()).clone());
+    headers.insert(REAL_IP, client.header().clone());
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if client.is_tls { "https" } else { "http" }));
 }
 
@@ -319,7 +319,7 @@ mod tests {
         ]);
         changed.append(COOKIE, HeaderValue::from_static("a=1"));
         changed.append(COOKIE, HeaderValue::from_static("b=2"));
-        let client = Client { is_tls: true, ..Client::plain(IpAddr::from([192, 0, 2, 7])) };
+        let client = Client::tls(IpAddr::from([192, 0, 2, 7]), None, None);
         for_container(&mut changed, "a.example:8080", &client, None);
         let expected = headers(&[
             ("te", "trailers"),
@@ -345,7 +345,7 @@ mod tests {
             ("x_forwarded_port", "80"),
             ("forwarded", "for=10.0.0.1"),
         ]);
-        let client = Client { is_tls: true, ..Client::plain(IpAddr::from([192, 0, 2, 7])) };
+        let client = Client::tls(IpAddr::from([192, 0, 2, 7]), None, None);
         for_container(&mut changed, "a.example", &client, Some(&chain));
         let expected = headers(&[
             ("host", "a.example"),
@@ -371,7 +371,7 @@ mod tests {
         ] {
             let headers = headers(&[("x-forwarded-for", chain), ("x-forwarded-proto", "https")]);
             let (forwarded, client) = origin(&headers, proxy(), trusts);
-            assert_eq!((client.address.to_string().as_str(), client.is_tls), (expected, true), "{chain}");
+            assert_eq!((client.address().to_string().as_str(), client.is_tls), (expected, true), "{chain}");
             assert_eq!(forwarded.expect("it is kept"), format!("{chain}, 10.0.0.1"));
         }
         for (scheme, is_tls) in [("https, http", true), ("wss", true), ("http,https", false), ("ws", false)] {

@@ -51,6 +51,7 @@ mod hash;
 mod headers;
 mod metrics;
 mod mirror;
+mod outgoing;
 mod passthrough;
 mod pause;
 mod policy;

@@ -39,6 +39,7 @@ use warren_proto::v1::{IngressControl, IngressReport};
 use zeroize::Zeroize;
 
 use crate::{
+    body::watched,
     client::Client,
     control,
     endpoint::keep_alive,
@@ -323,10 +324,14 @@ impl Server {
         }
     }
 
+    /// Receives the PROXY header, if the peer is a trusted load balancer and sends one.
+    async fn origin(&self, stream: &mut TcpStream, peer: SocketAddr) -> io::Result<Option<Addresses>> {
+        if self.proxy.config.get().trusts(peer.ip()) { origin(stream, false).await } else { Ok(None) }
+    }
+
     /// Receives the PROXY header of a trusted load balancer, and finds the HTTP version.
     async fn greet_http(&self, mut stream: TcpStream, peer: SocketAddr) -> io::Result<Greeted> {
-        let is_trusted = self.proxy.config.get().trusts(peer.ip());
-        let origin = if is_trusted { origin(&mut stream, false).await? } else { None };
+        let origin = self.origin(&mut stream, peer).await?;
         let client = Client::plain(origin.map_or(peer, |origin| origin.client).ip());
         let is_h2 = speaks_h2(&stream).await?;
         Ok(Greeted::Requests { stream: Either::Left(stream), client, is_h2 })
@@ -339,8 +344,7 @@ impl Server {
         peer: SocketAddr,
         tls: Arc<ServerConfig>,
     ) -> io::Result<Greeted> {
-        let is_trusted = self.proxy.config.get().trusts(peer.ip());
-        let origin = if is_trusted { origin(&mut stream, false).await? } else { None };
+        let origin = self.origin(&mut stream, peer).await?;
         let hello = Hello::receive(&mut stream).await?;
         let (config, host) = (self.proxy.config.get(), hello.host());
         // Also for a host that has no certificate yet. If the challenge is not ours, a container may answer it.
@@ -358,10 +362,10 @@ impl Server {
         drop(config);
         let (stream, certificate) = handshake::accept(stream, hello, tls, &self.proxy.config).await?;
         let is_h2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-        let is_proxy = is_trusted && origin.is_none();
+        let is_proxy = origin.is_none() && self.proxy.config.get().trusts(peer.ip());
         let server_name = (!host.is_empty() && !is_proxy).then(|| host.into());
         let address = origin.map_or(peer, |origin| origin.client).ip();
-        let client = Client { is_tls: true, server_name, certificate, ..Client::plain(address) };
+        let client = Client::tls(address, server_name, certificate);
         Ok(Greeted::Requests { stream: Either::Right(Box::new(stream)), client, is_h2 })
     }
 
@@ -391,11 +395,14 @@ impl Server {
         let shared = Arc::new((Arc::clone(&self.proxy), client, Arc::clone(&state)));
         let service = service_fn(move |request: Request<Incoming>| {
             let shared = Arc::clone(&shared);
+            let mut arrived = shared.0.receive(request, shared.1.clone(), &shared.2);
             // Boxed: it has kilobytes, which HTTP/2 would copy several times, and idle HTTP/1 connections would keep.
-            Box::pin(async move {
-                let (proxy, client, connection) = &*shared;
-                Ok::<_, Infallible>(proxy.answer(request, client.clone(), connection).await)
-            })
+            // `Box::pin` would build it on the stack and copy all of it, also the part that is not initialised yet.
+            Box::into_pin(Box::write(Box::new_uninit(), async move {
+                let (proxy, _, connection) = &*shared;
+                let response = proxy.answer(&mut arrived, connection).await;
+                Ok::<_, Infallible>(response.map(|body| watched(body, arrived.exchange)))
+            }))
         });
         let ended = if is_h2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());

@@ -76,7 +76,7 @@ pub(crate) fn begin<T>(ids: SpanIds, request: &Request<T>, client: &Client) -> S
         text("url.scheme", scheme),
         text("url.path", request.uri().path()),
         text("network.protocol.version", version),
-        text("client.address", &client.address.to_canonical().to_string()),
+        text("client.address", &client.address().to_canonical().to_string()),
     ];
     if let Some(authority) = authority(request) {
         attributes.push(text("server.address", authority.host()));
