@@ -96,7 +96,7 @@ fn install_linker(llvm: &str) -> Result<()> {
     }
     let root = target().join("tools");
     step(
-        "building bpf-linker (a minute or two)",
+        "building bpf-linker (about a minute)",
         cargo()
             .args([
                 "install",
@@ -105,6 +105,8 @@ fn install_linker(llvm: &str) -> Result<()> {
                 LINKER_VERSION,
                 "--locked",
                 "--no-default-features",
+                // It spends its time in LLVM, which is a shared library.
+                "--debug",
                 "--quiet",
             ])
             .args(["--features", &format!("llvm-{llvm}")])
