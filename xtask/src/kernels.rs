@@ -6,10 +6,11 @@ mod package;
 
 use std::{
     cmp::Reverse,
+    collections::BTreeSet,
     fs::{self, File},
     io::Read as _,
     panic::resume_unwind,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Mutex, PoisonError},
     thread,
@@ -28,14 +29,14 @@ use crate::{
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// Kernel versions: 5.10, 6.1, 6.12 [default: all].
-    pub(crate) versions: Vec<String>,
+    versions: Vec<String>,
     /// Run only the tests that depend most on the kernel, as `cargo xtask test` does.
     #[arg(long)]
-    pub(crate) short: bool,
+    short: bool,
 }
 
 /// A kernel, and the Debian suite that contains it.
-struct Kernel {
+pub(crate) struct Kernel {
     version: &'static str,
     archive: &'static str,
     suite: &'static str,
@@ -156,14 +157,40 @@ const SUITES: [Suite; 7] = [
 ];
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
-    let wanted = |kernel: &&Kernel| {
-        arguments.versions.is_empty() || arguments.versions.iter().any(|version| version == kernel.version)
-    };
-    let kernels: Vec<&Kernel> = KERNELS.iter().filter(wanted).collect();
-    if kernels.len() < arguments.versions.len() {
-        bail!("the kernels are {}", KERNELS.map(|kernel| kernel.version).join(", "));
-    }
+    let kernels = select(&arguments.versions)?;
     setup::run(setup::Arguments { tests: true, bench: false })?;
+    build_ebpf::run()?;
+    build_tests()?;
+    test(fetch(kernels)?, arguments.short)
+}
+
+/// Returns the kernels with these versions; all if there are none.
+pub(crate) fn select(versions: &[impl AsRef<str>]) -> Result<Vec<&'static Kernel>> {
+    let known = || KERNELS.map(|kernel| kernel.version).join(", ");
+    let with = |version: &str| {
+        let kernel = KERNELS.iter().find(|kernel| kernel.version == version);
+        kernel.with_context(|| format!("unknown kernel version {version}: choose from {}", known()))
+    };
+    match versions {
+        [] => Ok(KERNELS.iter().collect()),
+        _ => versions.iter().map(AsRef::as_ref).collect::<BTreeSet<_>>().into_iter().map(with).collect(),
+    }
+}
+
+fn directory() -> PathBuf {
+    target().join("kernels")
+}
+
+/// A kernel that is ready to boot.
+pub(crate) struct Fetched {
+    kernel: &'static Kernel,
+    package: Package,
+    /// The archive of its modules.
+    modules: PathBuf,
+}
+
+/// Installs QEMU, and downloads kernels. Compiles nothing.
+pub(crate) fn fetch(kernels: Vec<&'static Kernel>) -> Result<Vec<Fetched>> {
     let tools = [
         ("qemu-system-x86_64", "qemu-system-x86"),
         ("cpio", "cpio"),
@@ -177,16 +204,20 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let missing: Vec<&str> =
         tools.into_iter().filter(|(program, _)| find(program).is_none()).map(|(_, package)| package).collect();
     install(&missing)?;
-    build_ebpf::run()?;
-    build_tests()?;
+    fs::create_dir_all(directory())?;
+    let one = |kernel| {
+        let package = package::fetch(kernel, &directory())?;
+        Ok(Fetched { kernel, modules: initramfs::modules_archive(&package)?, package })
+    };
+    kernels.into_iter().map(one).collect()
+}
 
-    let directory = target().join("kernels");
-    fs::create_dir_all(&directory)?;
+/// Boots kernels, and runs the tests, which must have been built. For `short`, see [`Arguments::short`].
+pub(crate) fn test(kernels: Vec<Fetched>, short: bool) -> Result<()> {
+    let directory = directory();
     let programs = initramfs::programs_archive(&directory)?;
     let mut machines = Vec::new();
-    for kernel in kernels {
-        let package = package::fetch(kernel, &directory)?;
-        let modules = initramfs::modules_archive(&package)?;
+    for Fetched { kernel, package, modules } in kernels {
         let initramfs = directory.join(format!("{}.initramfs", kernel.version));
         // The kernel unpacks concatenated archives.
         fs::write(&initramfs, [fs::read(&programs)?, fs::read(&modules)?].concat())?;
@@ -195,7 +226,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let mut rows = Vec::new();
     for machine in &machines {
         let kernel = machine.0;
-        rows.extend(in_rows(if arguments.short { kernel.short } else { kernel.boots }).map(|row| (machine, row)));
+        rows.extend(in_rows(if short { kernel.short } else { kernel.boots }).map(|row| (machine, row)));
     }
     // The longest first, so that all processors are used until the end.
     rows.sort_by_key(|(_, row)| Reverse(row.len()));
@@ -221,6 +252,8 @@ fn in_rows(boots: &[Boot]) -> impl Iterator<Item = &[Boot]> {
     boots.chunk_by(|_, next| next.disk == Disk::Kept)
 }
 
+/// Kernel parameters of all boots. Without `norandmaps`, QEMU would translate a program again each time it is started.
+const PARAMETERS: &str = "console=ttyS0 quiet panic=-1 mitigations=off norandmaps init_on_alloc=0";
 /// First output of the initramfs.
 const STARTED: &str = "KERNEL ";
 /// Maximum number of boots of a kernel that crashes.
@@ -295,8 +328,9 @@ fn boot(kernel: &Kernel, boot_as: &Boot, package: &Package, initramfs: &Path, di
             "q35",
             "-accel",
             "tcg,thread=single",
+            // Vector instructions and five levels of page tables are slow to emulate.
             "-cpu",
-            "max",
+            "qemu64",
             "-m",
             "3000",
             "-smp",
@@ -304,7 +338,7 @@ fn boot(kernel: &Kernel, boot_as: &Boot, package: &Package, initramfs: &Path, di
             "-nographic",
             "-no-reboot",
         ])
-        .args(["-net", "none", "-append", &format!("console=ttyS0 quiet panic=-1 mitigations=off {told}")])
+        .args(["-net", "none", "-append", &format!("{PARAMETERS} {told}")])
         .arg("-kernel")
         .arg(&package.image)
         .arg("-initrd")

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod imports;
 
-use std::time::Instant;
+use std::{panic::resume_unwind, thread, time::Instant};
 
 use anyhow::Result;
 
@@ -13,8 +13,11 @@ use crate::{
     setup, sim, upgrade,
 };
 
-/// Number of seeds to simulate, which takes three to four minutes. `cargo xtask sim` runs more.
-const SEEDS: u64 = 10;
+/// Number of seeds to simulate. Of the injected bugs in docs/simulation.md, ten seeds find no more than the first two.
+/// `cargo xtask sim` runs more.
+const SEEDS: u64 = 4;
+/// The kernels to boot. 6.12 is omitted because it has problems in the emulation; see CONTRIBUTING.md.
+const KERNELS: [&str; 2] = ["5.10", "6.1"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -31,41 +34,54 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
 }
 
 fn everything(arguments: Arguments) -> Result<()> {
-    setup::run(setup::Arguments { tests: true, bench: false })?;
-    build_ebpf::run()?;
-    if !arguments.tests_only {
-        step("formatting", cargo().args(["fmt", "--all", "--check"]))?;
-        step(
-            "lints",
-            cargo().args(["clippy", "--quiet", "--workspace", "--all-targets", "--locked", "--", "--deny", "warnings"]),
-        )?;
-        step(
-            "lints of the kernel programs",
-            cargo()
-                .args(["clippy", "--quiet", "--profile", "ebpf", "--package", "warren-agent-ebpf", "--locked"])
-                .args(["--bin", build_ebpf::BINARY, "--features", "programs", "--", "--deny", "warnings"])
-                // The programs use unstable features. For lints, the stable compiler with this machine as the target is
-                // sufficient.
-                .env("RUSTC_BOOTSTRAP", "1")
-                .env("CARGO_TARGET_DIR", workspace().join("target/ebpf-lints")),
-        )?;
-        step(
-            "documentation",
-            cargo()
-                .args(["doc", "--quiet", "--workspace", "--no-deps", "--locked", "--document-private-items"])
-                .env("RUSTDOCFLAGS", "--deny warnings"),
-        )?;
-    }
-    let previous = upgrade::latest_release().map(|release| upgrade::build(&release)).transpose()?;
-    build_tests()?;
+    setup::run(setup::Arguments { tests: false, bench: false })?;
+    // The tools of the tests are installed while the compiler runs.
+    let (kernels, previous) = thread::scope(|scope| {
+        let installing = scope.spawn(|| {
+            setup::run(setup::Arguments { tests: true, bench: false })?;
+            // An error is reported last: the other tests need no kernels.
+            anyhow::Ok(kernels::select(&KERNELS).and_then(kernels::fetch))
+        });
+        build_ebpf::run()?;
+        if !arguments.tests_only {
+            lint()?;
+        }
+        let previous = upgrade::latest_release().map(|release| upgrade::build(&release)).transpose()?;
+        build_tests()?;
+        anyhow::Ok((installing.join().unwrap_or_else(|panic| resume_unwind(panic))?, previous))
+    })?;
     step("unit and property tests", nextest().args(["--filterset", "not package(warren-tests)"]))?;
     // Not in parallel with the end-to-end tests: even with idle priority, it delays those that measure durations.
     sim::run(sim::Arguments { seeds: SEEDS, first: 1, seed: None })?;
     // .config/nextest.toml defines which tests run in parallel.
     let end_to_end = ["--profile", "e2e", "--filterset", "package(warren-tests) & kind(test)"];
     step("end-to-end tests", nextest().args(end_to_end).envs(previous.map(|programs| (upgrade::VARIABLE, programs))))?;
-    // 6.12 is omitted because it has problems in the emulation; see CONTRIBUTING.md.
-    kernels::run(kernels::Arguments { versions: ["5.10", "6.1"].map(str::to_owned).into(), short: true })
+    kernels::test(kernels?, true)
+}
+
+/// Checks formatting, lints and documentation.
+fn lint() -> Result<()> {
+    step("formatting", cargo().args(["fmt", "--all", "--check"]))?;
+    step(
+        "lints",
+        cargo().args(["clippy", "--quiet", "--workspace", "--all-targets", "--locked", "--", "--deny", "warnings"]),
+    )?;
+    step(
+        "lints of the kernel programs",
+        cargo()
+            .args(["clippy", "--quiet", "--profile", "ebpf", "--package", "warren-agent-ebpf", "--locked"])
+            .args(["--bin", build_ebpf::BINARY, "--features", "programs", "--", "--deny", "warnings"])
+            // The programs use unstable features. For lints, the stable compiler with this machine as the target is
+            // sufficient.
+            .env("RUSTC_BOOTSTRAP", "1")
+            .env("CARGO_TARGET_DIR", workspace().join("target/ebpf-lints")),
+    )?;
+    step(
+        "documentation",
+        cargo()
+            .args(["doc", "--quiet", "--workspace", "--no-deps", "--locked", "--document-private-items"])
+            .env("RUSTDOCFLAGS", "--deny warnings"),
+    )
 }
 
 #[cfg(test)]
