@@ -18,7 +18,7 @@ use serde_json::Value;
 use crate::{
     build_ebpf,
     network::Before,
-    run::{cargo, find, step, target},
+    run::{build, find, step, target},
     setup,
 };
 
@@ -95,7 +95,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         build_ebpf::run()?;
         let profile = if arguments.release { "release" } else { "dev" };
         // Not --quiet: the first build takes minutes.
-        step("building Warren", cargo().args(["build", "--locked", "--package", "warren-cli", "--profile", profile]))?;
+        step("building Warren", &mut build(profile, ["warren"]))?;
     }
     arguments.check()?;
     // Ctrl-C ends the wait below. The children have process groups of their own and do not receive it.
