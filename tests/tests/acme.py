@@ -1,9 +1,10 @@
 """Forwards requests to an ACME server, and adds what Debian's version of it lacks: profiles, the time at which to renew
-certificates, and a rate limit, which refuses the first order. Prints all orders."""
+certificates, and a rate limit, which refuses the first order. Also rejects the nonces of the first three requests to
+finalize an order, which is more than the ACME client repeats by itself. Prints all orders."""
 import base64, http.client, http.server, json, ssl, sys
 
 port, behind, certificate, key = sys.argv[1:]
-refused = []
+refused, rejected = [], []
 
 
 class Front(http.server.BaseHTTPRequestHandler):
@@ -33,6 +34,11 @@ class Front(http.server.BaseHTTPRequestHandler):
                 refused.append(order)
                 problem = {"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many orders", "status": 429}
                 return self.answer(429, [("Retry-After", "7200")], json.dumps(problem).encode())
+        if self.path.startswith("/finalize-order/") and len(rejected) < 3:
+            rejected.append(self.path)
+            print("rejected a nonce", flush=True)
+            problem = {"type": "urn:ietf:params:acme:error:badNonce", "detail": "unknown nonce", "status": 400}
+            return self.answer(400, [], json.dumps(problem).encode())
         server = http.client.HTTPSConnection("localhost", int(behind), context=ssl._create_unverified_context())
         server.request(self.command, self.path, sent or None, dict(self.headers))
         response = server.getresponse()

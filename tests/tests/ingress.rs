@@ -639,6 +639,7 @@ fn an_acme_server_decides_when_certificates_are_renewed() {
     });
     let orders = front.log();
     assert!(orders.contains(r#""profile": "shortlived""#) && !orders.contains("replaces"), "{orders}");
+    assert_eq!(orders.matches("rejected a nonce").count(), 3, "{orders}");
 
     // The server wants the new certificate to be renewed at once. Without the update, this would take 15 minutes.
     until_within(Duration::from_secs(60), "the first request is over", || {

@@ -56,6 +56,10 @@ const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
 const RATE_LIMITED: &str = "urn:ietf:params:acme:error:rateLimited";
 /// ACME error type of servers that require an external account.
 const NO_EXTERNAL_ACCOUNT: &str = "urn:ietf:params:acme:error:externalAccountRequired";
+/// ACME error type for a request whose nonce the server does not know, for example behind a load balancer.
+const BAD_NONCE: &str = "urn:ietf:params:acme:error:badNonce";
+/// Maximum number of orders in a row that fail with [`BAD_NONCE`]. instant-acme tries each request three times.
+const ORDERS: usize = 3;
 /// Label of the secrets that this module writes. Its value is the URL of the server's directory.
 const DIRECTORY: &str = "acme-directory";
 /// Timeout for obtaining one certificate, all requests included.
@@ -293,7 +297,8 @@ impl Issuer {
             Some(shared) => self.copy(options, &shared, owner).await,
             None => {
                 let began = Instant::now();
-                let issued = tokio::time::timeout(LONGEST, self.issue(options, managed, &mut records)).await;
+                let issued =
+                    tokio::time::timeout(LONGEST, self.issue_with_retries(options, managed, &mut records)).await;
                 let issued = issued.unwrap_or_else(|_| Err(format!("{} does not answer", options.directory)));
                 let result = if issued.is_ok() { "success" } else { "failure" };
                 self.context.metrics.certificate_requested(result, began.elapsed());
@@ -352,6 +357,29 @@ impl Issuer {
     async fn record(&self, owner: &Owner, certification: Certification) -> Result<u64, String> {
         let transaction = Transaction { changes: vec![owner.certified(certification)], ..Transaction::default() };
         self.context.store.transact(&transaction).await.map_err(|error| error.to_string())
+    }
+
+    /// Like [`Self::issue`], but begins again at once if the server has only rejected nonces: nothing is wrong then that
+    /// waiting would change.
+    async fn issue_with_retries(
+        &self,
+        options: &Options,
+        managed: &Managed,
+        records: &mut Records,
+    ) -> Result<(), String> {
+        for _ in 1..ORDERS {
+            match self.issue(options, managed, records).await {
+                Err(problem) if problem.contains(BAD_NONCE) => {
+                    tracing::debug!(problem, "repeating a certificate order")
+                }
+                outcome => return outcome,
+            }
+            // The next order may need the same records, which the hook must not create twice.
+            if let Some(hook) = &options.dns_hook {
+                *records = hook.clean_up(records.clone()).await;
+            }
+        }
+        self.issue(options, managed, records).await
     }
 
     /// Obtains a certificate and stores it with its key. Adds to `records` the DNS records that it creates, which the
