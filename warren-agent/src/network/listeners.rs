@@ -28,8 +28,10 @@ impl Listeners {
     /// Reads the current listeners.
     pub(super) fn here() -> Self {
         let mut found = Self::default();
+        let sockets =
+            sockets::here().inspect_err(|error| tracing::warn!(%error, "the node's TCP ports cannot be listed"));
         // Not those of TCP ingresses: the managers know their ports, and know at once when they are free.
-        for socket in sockets::here().into_iter().flatten().filter(|socket| socket.user != warren_ingress::USER) {
+        for socket in sockets.into_iter().flatten().filter(|socket| socket.user != warren_ingress::USER) {
             found.add(SocketAddr::new(socket.listener.address, socket.listener.port), "tcp");
         }
         for file in ["udp", "udp6"] {
