@@ -199,7 +199,10 @@ impl Attribution {
                     new.retain(|(_, cgroup)| *cgroup != 0 && self.maps.group(*cgroup).is_none());
                     new.extend(self.maps.in_group(|group| group == UNASSIGNED));
                     self.name(std::mem::take(&mut new), &mut since).await;
-                    is_complete = false;
+                    if std::mem::take(&mut is_complete) {
+                        // Its next tick is overdue, and would ask the engines about the same containers again.
+                        retries.reset();
+                    }
                 }
                 _ = retries.tick(), if !is_complete => is_complete = self.name_all(&mut since, false).await,
                 _ = scans.tick() => {
