@@ -126,11 +126,17 @@ fn dashboard_and_alert_queries_return_data() {
     let is_served = || run("curl", &["--silent", "--fail", "http://127.0.0.1/"]).code == 0;
     until("the ingress forwards requests", || is_served().then_some(()));
     // Panels that may be empty: nothing sends DNS queries or requests certificates here, and nothing has failed.
-    let nothing_to_show = |title: &str| {
-        ["Queries", "Duration", "Failures", "Container restarts", "Lost by probes", "HTTP requests", "HTTP errors"]
-            .contains(&title)
-            || title == "Certificate requests"
-    };
+    let empty = [
+        "Queries",
+        "Duration",
+        "Failures",
+        "Container restarts",
+        "Lost by probes",
+        "HTTP requests",
+        "HTTP errors",
+        "Certificate requests",
+    ];
+    let nothing_to_show = |title: &str| empty.contains(&title);
     for (title, query) in panels.iter().filter(|(title, _)| !nothing_to_show(title)) {
         let query = query.replace("$__rate_interval", "1m").replace("$node", ".*");
         until(&format!("{title} shows something: {query}"), || prometheus.series(&query).filter(|series| *series > 0));

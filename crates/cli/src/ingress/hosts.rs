@@ -178,15 +178,16 @@ pub(super) async fn status(client: &ClientArguments, ingress: &v1::Ingress) -> R
     Ok(hosts.into_iter().zip(resolved).map(status).collect())
 }
 
+fn row(Host { host, resolves_to, certificate, services }: &Host) -> [String; 4] {
+    let addresses = match resolves_to.as_deref() {
+        Some([]) => "nothing".to_owned(),
+        addresses => listed(addresses.unwrap_or_default()),
+    };
+    [host.clone(), addresses, certificate.to_string(), listed(services)]
+}
+
 /// Prints a table of hosts.
 pub(super) fn show(hosts: &[Host]) {
-    let row = |Host { host, resolves_to, certificate, services }: &Host| {
-        let addresses = match resolves_to.as_deref() {
-            Some([]) => "nothing".to_owned(),
-            addresses => listed(addresses.unwrap_or_default()),
-        };
-        [host.clone(), addresses, certificate.to_string(), listed(services)]
-    };
     output::table(["HOST", "RESOLVES TO", "CERTIFICATE", "READY"], hosts.iter().map(row));
 }
 
@@ -207,6 +208,15 @@ mod tests {
         assert_eq!([shown("2001:db8:0::2"), shown("192.0.2.1")], ["b", "a"]);
         assert_eq!(shown("198.51.100.7"), "198.51.100.7 (not a node)");
         assert_eq!(shown("192.0.2.3"), "c (serves no ingresses)");
+    }
+
+    #[test]
+    fn a_host_without_addresses_differs_from_one_that_is_not_looked_up() {
+        let shown = |resolves_to| {
+            let certificate = CertificateState::new(None, None, &[]);
+            row(&Host { host: "a.example".to_owned(), resolves_to, certificate, services: Vec::new() })[1].clone()
+        };
+        assert_eq!([shown(Some(Vec::new())), shown(None)], ["nothing", "-"]);
     }
 
     #[test]
