@@ -119,7 +119,7 @@ fn exactly_the_documented_metrics_are_exported() {
         let (_, text) = world.get(port, "/metrics").expect("metrics");
         let said = &process.log()[said_before..];
         assert!(!said.contains("shown as zero"), "nobody emits these:\n{said}");
-        assert!(!process.log().contains("is not in the table of metrics"), "{}", process.log());
+        assert!(!process.log().contains("of an unregistered metric"), "{}", process.log());
 
         let metrics = warren_tests::Metrics::parse(&text);
         let emitted = metrics.names();

@@ -303,7 +303,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                         "" => String::new(),
                         secret => format!(", client certificates from the CAs in secret {secret}"),
                     };
-                    format!("secret {}{issued}{http}{clients}", tls.secret_name)
+                    format!("certificate in secret {}{issued}{http}{clients}", tls.secret_name)
                 },
             );
             let mut fields =

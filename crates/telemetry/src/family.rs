@@ -84,7 +84,7 @@ impl Distribution {
 }
 
 /// Logged for a sample of a metric that this process does not emit. The coverage test searches for it.
-const NOT_IN_TABLE: &str = "a sample is not in the table of metrics";
+const NOT_IN_TABLE: &str = "dropping a sample of an unregistered metric: this is a bug in Warren";
 /// Logged for a metric without samples. The coverage test searches for it.
 const ASSUMED_ZERO: &str = "metric has no samples yet: shown as zero";
 

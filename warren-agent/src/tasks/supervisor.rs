@@ -88,7 +88,10 @@ impl std::fmt::Debug for Supervisor {
 
 /// A message does not follow the previous one: the session must be opened again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("assignments are out of sequence: the update is for set {applies_to}, this agent has set {at:?}")]
+#[error(
+    "assignments are out of sequence: the update applies to version {applies_to}, but this agent has {}",
+    at.map_or_else(|| "none yet".to_owned(), |at| format!("version {at}"))
+)]
 pub struct OutOfSequence {
     applies_to: u64,
     at: Option<u64>,
