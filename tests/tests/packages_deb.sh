@@ -75,7 +75,7 @@ dpkg --remove warren
 test -d /var/lib/warren/manager
 test ! -e /usr/bin/warren
 test -z "$(ctr --namespace warren containers ls --quiet)" || fail "containers are left"
-test -z "$(nft list tables)" || fail "packet rules are left"
+test -z "$(nft list tables)" || fail "nftables rules are left"
 test "$(ip -o link | wc -l)" = 1 || fail "network interfaces are left: $(ip -o link)"
 test ! -e /sys/fs/bpf/warren || fail "eBPF programs are left"
 test -z "$(find /sys/fs/cgroup -maxdepth 2 -path "*$1*")" || fail "cgroups are left"

@@ -1,6 +1,6 @@
 //! The node's copy of the cluster's tables: services with their endpoints, nodes, ingresses, managers, and its own
-//! subnets. The session updates it; packet rules, DNS names and the ingress are derived from it, and each confirms the
-//! version that it has applied. A copy on disk lets an agent connect containers while no manager responds.
+//! subnets. The session updates it; nftables rules, DNS names and the ingress are derived from it, and each confirms
+//! the version that it has applied. A copy on disk lets an agent connect containers while no manager responds.
 
 mod tables;
 
@@ -21,7 +21,7 @@ pub(crate) use tables::{Serving, addresses};
 /// The file with the copy, in the directory of the network's data.
 const FILE: &str = "tables.json";
 
-/// Consumers of the directory: packet rules, DNS names and the ingress.
+/// Consumers of the directory: nftables rules, DNS names and the ingress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum User {
     Rules,

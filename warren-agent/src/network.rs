@@ -1,4 +1,4 @@
-//! Container networking: an address for each container, routes to it from every node, and packet rules that load
+//! Container networking: an address for each container, routes to it from every node, and nftables rules that load
 //! balance connections to services.
 //!
 //! Each container has its own network namespace with one interface, which has a /32 address and, with IPv6, a /128. A
@@ -87,10 +87,10 @@ pub enum Error {
         /// Why it failed.
         source: io::Error,
     },
-    /// `nft`, which loads the packet rules, is not installed.
+    /// `nft`, which loads the nftables rules, is not installed.
     #[error("the program nft is missing: install the package nftables")]
     NoNft,
-    /// `nft` rejected the packet rules; contains the first line of its message.
+    /// `nft` rejected the nftables rules; contains the first line of its message.
     #[error("nft rejected the nftables rules: {0}")]
     Rules(String),
     /// No manager has assigned a subnet to this node yet.
@@ -99,7 +99,7 @@ pub enum Error {
     /// All of the node's container addresses are in use.
     #[error("this node has no container address left")]
     Exhausted,
-    /// The machine's own network is a part of the cluster's. The packet rules would cut the machine off.
+    /// The machine's own network is a part of the cluster's. The nftables rules would cut the machine off.
     #[error(
         "the cluster's network {cluster} overlaps {own}, this machine's network on {link}: create the cluster with \
          another --container-network or --service-network"
@@ -303,12 +303,12 @@ impl Network {
         &self.0.files
     }
 
-    /// Whether the packet rules are loaded. They protect the node's loopback addresses.
+    /// Whether the nftables rules are loaded. They protect the node's loopback addresses.
     fn has_rules(&self) -> bool {
         self.changing().problem.is_none()
     }
 
-    /// Checks that the node's packet rules and routes are in place.
+    /// Checks that the node's nftables rules and routes are in place.
     ///
     /// # Errors
     ///

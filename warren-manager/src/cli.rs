@@ -64,8 +64,8 @@ pub struct ManagerArguments {
     /// of their own [default: the machine's]
     #[arg(long, env = "WARREN_HOSTNAME")]
     pub hostname: Option<String>,
-    /// Initialize a new cluster if the data directory is empty. Otherwise the manager waits for `warren cluster init`
-    /// or `warren cluster join`.
+    /// Initialize a new cluster if the data directory is empty. Without this option, a manager with an empty data
+    /// directory waits for `warren cluster init` or `warren cluster join`.
     #[arg(long, env = "WARREN_BOOTSTRAP")]
     pub bootstrap: bool,
     /// Unix socket of the API, for root.

@@ -40,7 +40,7 @@ const TOOLS: [Tool; 9] = [
     tool("protoc", "protobuf-compiler", "generates the wire contract's code"),
     tool("containerd", "containerd", "runs containers"),
     tool("runc", "runc", "runs containers"),
-    tool("nft", "nftables", "loads containers' packet rules"),
+    tool("nft", "nftables", "loads containers' nftables rules"),
     tool("ip", "iproute2", "cleans up after `cargo xtask up`"),
     tool("tini-static", "tini", "is the init of containers that want one"),
     tool("busybox", "busybox-static", "is the demo image"),

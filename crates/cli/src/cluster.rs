@@ -92,7 +92,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         directories: DataDirectories,
     },
-    /// Recover from permanent loss of quorum: continue with this machine's manager as the only member.
+    /// Recover from permanent loss of quorum: continue with this machine's manager as the only manager.
     ///
     /// Without --force it only prints what it would do. Stop the manager first. Changes that were not replicated to
     /// this manager are lost.

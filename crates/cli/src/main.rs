@@ -183,10 +183,12 @@ impl FromArgMatches for Program {
 
 impl Parser for Program {}
 
-/// Replaces "secret or config" by `kind` in the help of the subcommands.
+/// Replaces "secret or config" by `kind` in the help of the subcommands, and "with or without" its value by what
+/// applies to it.
 fn about_one_kind(command: clap::Command, kind: &str) -> clap::Command {
     let shown = |help: Option<&clap::builder::StyledStr>| {
         let help = help.map(ToString::to_string).unwrap_or_default();
+        let help = help.replace("with or without", if kind == "secret" { "without" } else { "with" });
         help.replace("secrets or configs", &format!("{kind}s")).replace("secret or config", kind)
     };
     command.mut_subcommands(|inner| {
@@ -325,8 +327,8 @@ Lists are arrays: `ingress_trusted_proxies = [\"10.0.0.0/8\"]`. Unknown keys and
 restart the service after a change.
 
 Not every command uses every setting. In the table of `warren-agent`, the settings from `dns_cgroup` to the end are for
-`warren-agent observe` alone. In the table of `warren`, most are for `warren up`, which runs a manager and an agent in
-one process: the services `warren-manager` and
+`warren-agent observe` alone; its default `metrics_addr` is `[::]:9465`. In the table of `warren`, most are for `warren up`,
+which runs a manager and an agent in one process: the services `warren-manager` and
 `warren-agent` do not read `warren.toml`. `token` is the login token for `warren login`, or the join token for `warren cluster join`
 (`WARREN_JOIN_TOKEN`).
 

@@ -37,7 +37,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         list: ListArguments,
     },
-    /// Show a secret or config. Only configs are shown with their value.
+    /// Show a secret or config, with or without its value.
     Inspect {
         /// Name, ID or unique ID prefix.
         #[arg(add = complete::secrets())]

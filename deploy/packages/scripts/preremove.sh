@@ -8,5 +8,5 @@ esac
 if [ -d /run/systemd/system ]; then
     systemctl disable --now warren-agent.service warren-manager.service warren-observe.service || true
 fi
-# Removes containers, packet rules and eBPF programs. Volumes and the identity stay.
+# Removes containers, nftables rules and eBPF programs. Volumes and the identity stay.
 warren-agent reset || echo "warren: something of the agent is left on this machine; see above" >&2

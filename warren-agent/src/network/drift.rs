@@ -1,4 +1,4 @@
-//! Kernel notifications about changes of packet rules, links, addresses and routes by any program.
+//! Kernel notifications about changes of nftables rules, links, addresses and routes by any program.
 
 use std::{io, sync::Arc, time::Duration};
 

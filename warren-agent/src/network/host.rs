@@ -1,4 +1,4 @@
-//! The node's own network settings: forwarding, loopback routing, and loading of packet rules.
+//! The node's own network settings: forwarding, loopback routing, and loading of nftables rules.
 
 use std::{
     collections::BTreeSet,
@@ -77,7 +77,7 @@ pub(super) fn has_ipv6() -> bool {
     !["all", "default", "lo"].into_iter().any(is_off)
 }
 
-/// Allows the node's connections to a published port on 127.0.0.1 to be routed to containers on this link. The packet
+/// Allows the node's connections to a published port on 127.0.0.1 to be routed to containers on this link. The nftables
 /// rules drop traffic from the link to loopback addresses. Succeeds if the link does not exist.
 pub(super) fn enable_route_localnet(link: &str) -> Result<(), Error> {
     let path = format!("/proc/sys/net/ipv4/conf/{link}/route_localnet");
@@ -102,8 +102,8 @@ pub(super) fn is_containers(link: &str) -> bool {
     link.starts_with(CONTAINER_LINKS)
 }
 
-/// Returns the number of changes of packet rules since this network namespace was created, by any program; `None` if the
-/// kernel does not report it.
+/// Returns the number of changes of nftables rules since this network namespace was created, by any program; `None` if
+/// the kernel does not report it.
 pub(super) fn rules_generation() -> Option<u32> {
     let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
     let request = NfTablesMessage::GetGen(GenMessage { attributes: Vec::new() });
@@ -121,7 +121,7 @@ pub(super) fn rules_generation() -> Option<u32> {
     generation
 }
 
-/// Returns the packet rules as the kernel lists them, or `None` if it has none.
+/// Returns the nftables rules as the kernel lists them, or `None` if it has none.
 ///
 /// # Errors
 ///
@@ -141,7 +141,7 @@ pub(super) async fn list_rules() -> Result<Option<String>, Error> {
     }
 }
 
-/// Loads packet rules in one transaction.
+/// Loads nftables rules in one transaction.
 pub(super) async fn load_rules(rules: &str) -> Result<(), Error> {
     let failed = |source: io::Error| match source.kind() {
         io::ErrorKind::NotFound => Error::NoNft,

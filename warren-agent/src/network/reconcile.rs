@@ -29,7 +29,7 @@ use super::{
 };
 use crate::directory::{Place, Tables, User};
 
-/// Minimum time between two updates of the packet rules. Changes of the tables in the meantime become one update.
+/// Minimum time between two updates of the nftables rules. Changes of the tables in the meantime become one update.
 const QUIET: Duration = Duration::from_millis(50);
 /// Delay after a single change, to combine it with others that belong to it.
 const TOGETHER: Duration = Duration::from_millis(3);
@@ -58,13 +58,13 @@ struct AppliedState {
     flows_unknown: bool,
 }
 
-/// Packet rules that were loaded.
+/// nftables rules that were loaded.
 #[derive(Debug)]
 struct LoadedRules {
     rendered: Rules,
     /// As the kernel lists them; `None` if that is not known yet.
     listed: Option<String>,
-    /// The kernel's generation of all packet rules when they were listed. Every change by any program increments it.
+    /// The kernel's generation of all nftables rules when they were listed. Every change by any program increments it.
     generation: Option<u32>,
 }
 
@@ -87,7 +87,7 @@ async fn finished(task: &mut Option<JoinHandle<()>>) {
 }
 
 impl Network {
-    /// Reconciles packet rules, addresses, routes and the cached tables until `shutdown`.
+    /// Reconciles nftables rules, addresses, routes and the cached tables until `shutdown`.
     pub async fn run(self, shutdown: CancellationToken) {
         let mut tables = self.0.directory.tables();
         let drifted = Arc::new(Notify::new());
@@ -287,8 +287,8 @@ impl Network {
         for address in own {
             netlink.add_address(loopback, *address, AddressScope::Universe).await?;
         }
-        // The packet rules translate virtual addresses, but the node's own packets only get to the rules if there is a
-        // route.
+        // The nftables rules translate virtual addresses, but the node's own packets only get to the rules if there is
+        // a route.
         for network in ruleset::services(place) {
             let source = own.iter().copied().find(|own| own.is_ipv4() == network.addr().is_ipv4());
             netlink.add_route(*network, loopback, None, source).await?;
@@ -413,7 +413,7 @@ impl Network {
         closed
     }
 
-    /// Loads the packet rules, unless the kernel has them already.
+    /// Loads the nftables rules, unless the kernel has them already.
     async fn set_rules(
         &self,
         made: &mut AppliedState,
@@ -485,7 +485,7 @@ impl Network {
         Ok(())
     }
 
-    /// Lists the packet rules that were just loaded, to notice later changes by other programs.
+    /// Lists the nftables rules that were just loaded, to notice later changes by other programs.
     async fn list_loaded_rules(&self, made: &mut AppliedState) -> Result<(), Error> {
         let Some(loaded) = made.rules.as_mut().filter(|loaded| loaded.listed.is_none()) else { return Ok(()) };
         let generation = host::rules_generation();

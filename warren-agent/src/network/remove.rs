@@ -8,7 +8,7 @@ use super::{
 };
 use crate::directory::Directory;
 
-/// Removes the packet rules, links, addresses, routes and network namespaces that an agent with these options has set
+/// Removes the nftables rules, links, addresses, routes and network namespaces that an agent with these options has set
 /// up. IP forwarding stays enabled, because others may need it by now. `node_id` is part of the name of the WireGuard
 /// link.
 ///

@@ -1,4 +1,4 @@
-//! Renders the node's packet rules as one nftables table, from the tables of services and nodes. Pure functions.
+//! Renders the node's nftables rules as one nftables table, from the tables of services and nodes. Pure functions.
 //!
 //! A change of endpoints or nodes only updates their chains and sets ([`Rules::step`]), because a connection that
 //! begins while the whole table is being replaced may not be translated.

@@ -37,7 +37,7 @@ struct Confirmation {
     position: Option<Position>,
 }
 
-/// Tracks which position of the directory each node has applied to its packet rules and DNS names. Cheap to clone.
+/// Tracks which position of the directory each node has applied to its nftables rules and DNS names. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Confirmations {
     liveness: Liveness,

@@ -47,7 +47,7 @@ const APPLETS: [&str; 13] = [
     "umount",
 ];
 
-/// Kernel modules for a node's file systems, links and packet rules, and for an NFS server. They are loaded at boot,
+/// Kernel modules for a node's file systems, links and nftables rules, and for an NFS server. They are loaded at boot,
 /// because there is no modprobe that the kernel could call on demand.
 const MODULES: [&str; 23] = [
     "virtio_pci",
