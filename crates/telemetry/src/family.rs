@@ -1,8 +1,7 @@
 //! Merges series from the OpenTelemetry SDK and from other sources into one family per metric.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, hint::black_box, iter, sync::Arc};
 
-use either::Either;
 use prometheus::proto;
 
 use crate::{
@@ -17,6 +16,28 @@ pub(crate) struct Family {
     pub(crate) metric: &'static Metric,
     /// Sorted by labels.
     pub(crate) points: Vec<Point>,
+}
+
+impl Family {
+    /// Calls `encode` for each point, and frees it while it is still in the processor's cache.
+    ///
+    /// The points of a large cluster are scattered over hundreds of megabytes, and waiting for memory takes longer than
+    /// encoding them. So a batch is read first, in short loops in which the processor waits for many reads at once.
+    pub(crate) fn drain<E>(self, mut encode: impl FnMut(&Point) -> Result<(), E>) -> Result<(), E> {
+        const BATCH: usize = 64;
+        let mut points = self.points.into_iter();
+        while let Some(batch) = points.as_slice().chunks(BATCH).next() {
+            let histograms = batch.iter().filter_map(|point| match &point.value {
+                Value::Histogram(histogram) => histogram.exponential(),
+                Value::Number(_) => None,
+            });
+            black_box(batch.iter().fold(0, |all, point| all ^ point.labels.touch()));
+            black_box(histograms.clone().fold(0, |all, histogram| all ^ histogram.buckets.len()));
+            black_box(histograms.fold(0, |all, histogram| all ^ histogram.count()));
+            points.by_ref().take(BATCH).try_for_each(|point| encode(&point))?;
+        }
+        Ok(())
+    }
 }
 
 /// The value of one series.
@@ -65,13 +86,16 @@ impl Distribution {
     }
 
     /// Returns the upper bounds of the metric's buckets, the infinite one last, each with the number of observations up
-    /// to it.
-    pub(crate) fn buckets(&self, metric: &Metric) -> impl Iterator<Item = (f64, u64)> {
-        let cumulative = match self {
-            Self::Fixed(fixed) => Either::Left(fixed.cumulative.iter().copied()),
-            Self::Exponential(exponential) => Either::Right(exponential.cumulative(metric.buckets)),
-        };
-        metric.buckets.iter().copied().zip(cumulative).chain([(f64::INFINITY, self.count())])
+    /// to it. Overwrites `counts`, so that a scrape needs only one.
+    pub(crate) fn buckets(&self, metric: &Metric, counts: &mut Vec<u64>) -> impl Iterator<Item = (f64, u64)> {
+        counts.clear();
+        match self {
+            Self::Fixed(fixed) => counts.extend(fixed.cumulative.iter().take(metric.buckets.len())),
+            Self::Exponential(exponential) => counts.extend(exponential.cumulative(metric.buckets)),
+        }
+        counts.push(self.count());
+        let bound = |index: usize| metric.buckets.get(index).copied().unwrap_or(f64::INFINITY);
+        counts.iter().enumerate().map(move |(index, count)| (bound(index), *count))
     }
 
     /// Returns the exponential buckets, if the observations were aggregated that way.
@@ -107,12 +131,15 @@ pub(crate) fn assemble(
         };
         target.points.extend(family.get_metric().iter().map(|metric| from_sdk(target.metric.kind, metric)));
     }
-    for series in contributed {
-        let Some(target) = families.get_mut(series.metric) else {
-            tracing::error!(metric = series.metric, "{NOT_IN_TABLE}");
+    let mut contributed = contributed.into_iter().peekable();
+    while let Some(first) = contributed.next() {
+        let metric = first.metric;
+        let Some(target) = families.get_mut(metric) else {
+            tracing::error!(metric, "{NOT_IN_TABLE}");
             continue;
         };
-        target.points.push(from_series(series));
+        let following = iter::from_fn(|| contributed.next_if(|series| series.metric == metric));
+        target.points.extend(iter::once(first).chain(following).map(from_series));
     }
     for family in families.values_mut() {
         // This sort takes linear time for series that are in order already, as most of a manager's are.

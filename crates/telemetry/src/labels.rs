@@ -29,6 +29,18 @@ impl Labels {
         self.iter().find_map(|(known, value)| (known == name).then_some(value))
     }
 
+    /// Reads a byte of each cache line, so that the processor loads them. The result has no meaning.
+    pub(crate) fn touch(&self) -> u8 {
+        let bytes = self.0.as_bytes();
+        bytes.iter().step_by(64).chain(bytes.last()).fold(0, |all, byte| all ^ byte)
+    }
+
+    /// Whether a name or value has a byte for which `is_wanted` is true.
+    pub(crate) fn has_byte(&self, is_wanted: impl Fn(u8) -> bool) -> bool {
+        // Without the early exit of `any`, many bytes are checked at once.
+        self.0.bytes().fold(false, |found, byte| found | is_wanted(byte))
+    }
+
     /// Length of all names and values in bytes.
     pub(crate) fn weight(&self) -> usize {
         self.0.len()

@@ -37,24 +37,29 @@ impl Exponential {
     /// Returns the number of observations up to and including each of `bounds`, which must be in ascending order. Exact
     /// for those that are bucket boundaries.
     pub fn cumulative(&self, bounds: &[f64]) -> impl Iterator<Item = u64> {
-        let per_octave = 2f64.powi(self.scale);
-        bounds.iter().scan((0, 0u64), move |(included, count), bound| {
-            // Bucket i ends at 2^((offset + i + 1) / per_octave). The epsilon absorbs the logarithm's rounding.
-            let end = (log2(*bound) * per_octave + 1e-9 - f64::from(self.offset)) as usize;
-            let end = end.clamp(*included, self.buckets.len());
-            *count = self.buckets[*included..end].iter().copied().fold(*count, u64::saturating_add);
-            *included = end;
-            Some(*count)
+        let (mut included, mut count) = (0, 0u64);
+        bounds.iter().map(move |bound| {
+            let end = usize::try_from(index_above(*bound, self.scale).saturating_sub(self.offset)).unwrap_or(0);
+            while included < end.min(self.buckets.len()) {
+                count = count.saturating_add(self.buckets[included]);
+                included += 1;
+            }
+            count
         })
     }
 }
 
-/// Returns the logarithm of a positive number, and does not compute it for a power of two, as nearly all bounds are.
-fn log2(number: f64) -> f64 {
+/// Returns the index of the first exponential bucket that ends above a positive number.
+#[inline]
+fn index_above(number: f64, scale: i32) -> i32 {
     const FRACTION_BITS: u32 = f64::MANTISSA_DIGITS - 1;
     let bits = number.to_bits();
-    let exponent = (bits >> FRACTION_BITS) as i32 - (f64::MAX_EXP - 1);
-    if bits.trailing_zeros() >= FRACTION_BITS { exponent.into() } else { number.log2() }
+    // Nearly all bounds are powers of two, which need no logarithm.
+    if bits.trailing_zeros() >= FRACTION_BITS && scale >= 0 {
+        return ((bits >> FRACTION_BITS) as i32 - (f64::MAX_EXP - 1)) << scale;
+    }
+    // Bucket i ends at 2^((i + 1) / 2^scale). The epsilon absorbs the logarithm's rounding.
+    (number.log2() * 2f64.powi(scale) + 1e-9).floor() as i32
 }
 
 /// Converts a histogram of nanoseconds to seconds, without the empty slots at its ends. It has no exemplars.
@@ -219,6 +224,9 @@ mod tests {
         let h = Exponential { scale: 3, offset: -1, buckets: vec![1, 1], sum: 2.0, exemplars: Exemplars::default() };
         assert_eq!(h.count(), 2);
         assert_eq!(Vec::from_iter(h.cumulative(&[0.5, 1.0, 1.05, 1.1, 8.0])), [0, 1, 1, 2, 2]);
+        // Buckets that end at 1, 4 and 16.
+        let coarse = Exponential { scale: -1, buckets: vec![1, 2, 4], ..h };
+        assert_eq!(Vec::from_iter(coarse.cumulative(&[0.0, 0.5, 1.0, 2.0, 4.0, 16.0, 64.0])), [0, 0, 1, 1, 3, 7, 7]);
     }
 
     #[test]

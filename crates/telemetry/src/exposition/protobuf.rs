@@ -3,7 +3,10 @@
 //! The messages are Prometheus's own (`io/prometheus/client/metrics.proto` of prometheus/client_model). They are written
 //! directly: a large cluster has millions of buckets, and building prost's structures first takes twice as long.
 
-use std::io::{self, Write};
+use std::{
+    convert::Infallible,
+    io::{self, Write},
+};
 
 use crate::{
     Exemplar,
@@ -88,9 +91,9 @@ pub(super) struct BucketSpan {
 /// observations as a classic one.
 const ZERO_THRESHOLD: f64 = 2.938_735_877_055_719e-39;
 
-pub(super) fn encode(families: &[Family], out: &mut impl Write) -> io::Result<()> {
+pub(super) fn encode(families: Vec<Family>, out: &mut impl Write) -> io::Result<()> {
     let mut encoder = Encoder::default();
-    for family in families.iter().filter(|family| !family.points.is_empty()) {
+    for family in families.into_iter().filter(|family| !family.points.is_empty()) {
         encoder.0.clear();
         encoder.delimited(|message| metric_family(message, family));
         out.write_all(&encoder.0)?;
@@ -100,7 +103,8 @@ pub(super) fn encode(families: &[Family], out: &mut impl Write) -> io::Result<()
 
 // One function for each message.
 
-fn metric_family(out: &mut Encoder, Family { metric: definition, points }: &Family) {
+fn metric_family(out: &mut Encoder, family: Family) {
+    let definition = family.metric;
     out.string(1, definition.name);
     out.string(2, definition.help);
     let metric_type = match definition.kind {
@@ -109,19 +113,21 @@ fn metric_family(out: &mut Encoder, Family { metric: definition, points }: &Fami
         Kind::Histogram => 4,
     };
     out.uint(3, metric_type);
-    for point in points {
-        out.nested(4, |out| metric(out, definition, point));
-    }
+    let mut counts = Vec::new();
+    let Ok(()) = family.drain::<Infallible>(|point| {
+        out.nested(4, |out| metric(out, definition, point, &mut counts));
+        Ok(())
+    });
 }
 
-fn metric(out: &mut Encoder, definition: &Metric, point: &Point) {
+fn metric(out: &mut Encoder, definition: &Metric, point: &Point, counts: &mut Vec<u64>) {
     for (name, value) in point.labels.iter() {
         out.nested(1, |out| label_pair(out, name, value));
     }
     match &point.value {
         Value::Number(value) if definition.kind == Kind::Gauge => out.nested(2, |gauge| gauge.double(1, *value)),
         Value::Number(value) => out.nested(3, |counter| counter.double(1, *value)),
-        Value::Histogram(observed) => out.nested(7, |out| histogram(out, definition, observed)),
+        Value::Histogram(observed) => out.nested(7, |out| histogram(out, definition, observed, counts)),
     }
 }
 
@@ -130,11 +136,11 @@ fn label_pair(out: &mut Encoder, name: &str, value: &str) {
     out.string(2, value);
 }
 
-fn histogram(out: &mut Encoder, definition: &Metric, observed: &Distribution) {
+fn histogram(out: &mut Encoder, definition: &Metric, observed: &Distribution, counts: &mut Vec<u64>) {
     out.uint(1, observed.count());
     out.double(2, observed.sum());
     let (native, mut lower) = (observed.exponential(), f64::NEG_INFINITY);
-    for (upper, cumulative) in observed.buckets(definition) {
+    for (upper, cumulative) in observed.buckets(definition, counts) {
         let example = native.and_then(|native| native.exemplars.of_bucket(lower, upper));
         lower = upper;
         // The infinite bucket is implied by the count, and only needed for its exemplar.

@@ -29,7 +29,7 @@ fn protobuf_is_served_only_on_request() {
 
 fn encode(families: &[Family], format: Format) -> Vec<u8> {
     let mut bytes = Vec::new();
-    format.encode(families, &mut bytes).expect("in memory");
+    format.encode(families.to_vec(), &mut bytes).expect("in memory");
     bytes
 }
 

@@ -1,16 +1,16 @@
 //! Prometheus's text format 0.0.4, and OpenMetrics 1.0.0 (<https://prometheus.io/docs/specs/om/open_metrics_spec/>).
 
-use std::{fmt::Write as _, io};
+use std::io::{self, Write as _};
 
 use crate::{
     exemplar::Exemplar,
-    family::{Family, Value},
+    family::{Distribution, Family, Value},
     labels::Labels,
     table::{Kind, Metric},
 };
 
-/// Number of bytes from which on the lines so far are written.
-const PART: usize = 64 << 10;
+/// Number of bytes from which on the lines so far are written. They are then still in the processor's first cache.
+const PART: usize = 8 << 10;
 
 /// The two text formats. Their samples are the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,65 +35,123 @@ impl Syntax {
     }
 }
 
-pub(super) fn encode(families: &[Family], syntax: Syntax, to: &mut impl io::Write) -> io::Result<()> {
-    let mut out = String::new();
-    let (mut labels, mut start) = (String::new(), String::new());
+pub(super) fn encode(families: Vec<Family>, syntax: Syntax, to: &mut impl io::Write) -> io::Result<()> {
+    let mut lines = Lines::default();
     for family in families {
-        let name = family.metric.name;
-        let (header, help) = syntax.header(family.metric);
-        line(&mut out, format_args!("# HELP {header} {help}"));
-        line(&mut out, format_args!("# TYPE {header} {}", family.metric.kind));
-        // A large cluster has millions of lines: all that they share is formatted once.
-        let bounds = family.metric.buckets.iter().chain([&f64::INFINITY]);
-        let bounds: Vec<_> = bounds.map(|bound| format!("le=\"{}\"}} ", number_as_float(*bound))).collect();
-        for point in &family.points {
-            write_labels(&mut labels, &point.labels);
-            let (open, close) = if labels.is_empty() { ("", " ") } else { ("{", "} ") };
+        let metric = family.metric;
+        debug_assert!(metric.kind != Kind::Histogram || !metric.buckets.is_empty());
+        let (header, help) = syntax.header(metric);
+        writeln!(lines.out, "# HELP {header} {help}\n# TYPE {header} {}", metric.kind)?;
+        let bounds = metric.buckets.iter().chain([&f64::INFINITY]);
+        let bounds: Vec<_> =
+            bounds.map(|bound| Short::new(&format!("le=\"{}\"}} ", number_as_float(*bound)))).collect();
+        family.drain(|point| -> io::Result<()> {
+            write_labels(&mut lines.labels, &point.labels);
             match &point.value {
-                Value::Number(value) => {
-                    out.extend([name, open, &labels, close]);
-                    end_with_number(&mut out, *value);
-                }
-                Value::Histogram(histogram) => {
-                    let exemplars = histogram.exponential().map(|native| &native.exemplars);
-                    let exemplars = exemplars.filter(|_| syntax == Syntax::OpenMetrics);
-                    start.clear();
-                    start.extend([name, "_bucket{", &labels, if labels.is_empty() { "" } else { "," }]);
-                    let mut lower = f64::NEG_INFINITY;
-                    for ((bound, cumulative), le) in histogram.buckets(family.metric).zip(&bounds) {
-                        out.push_str(&start);
-                        out.push_str(le);
-                        out.push_str(itoa::Buffer::new().format(cumulative));
-                        if let Some(exemplar) = exemplars.and_then(|exemplars| exemplars.of_bucket(lower, bound)) {
-                            out.push_str(&exemplar_suffix(exemplar));
-                        }
-                        out.push('\n');
-                        lower = bound;
-                    }
-                    out.extend([name, "_sum", open, &labels, close]);
-                    end_with_number(&mut out, histogram.sum());
-                    out.extend([
-                        name,
-                        "_count",
-                        open,
-                        &labels,
-                        close,
-                        itoa::Buffer::new().format(histogram.count()),
-                        "\n",
-                    ]);
-                }
+                Value::Number(value) => lines.sample(metric.name, "", *value),
+                Value::Histogram(histogram) => lines.histogram(metric, &bounds, histogram, syntax),
             }
-            if out.len() >= PART {
-                to.write_all(out.as_bytes())?;
-                out.clear();
+            if lines.out.len() >= PART {
+                to.write_all(&lines.out)?;
+                lines.out.clear();
             }
-        }
-        debug_assert!(family.metric.kind != Kind::Histogram || !family.metric.buckets.is_empty());
+            Ok(())
+        })?;
     }
     if syntax == Syntax::OpenMetrics {
-        line(&mut out, format_args!("# EOF"));
+        writeln!(lines.out, "# EOF")?;
     }
-    to.write_all(out.as_bytes())
+    to.write_all(&lines.out)
+}
+
+/// Formats samples. A large cluster has millions of lines: all that they share is formatted once, and nothing is
+/// allocated for them.
+#[derive(Default)]
+struct Lines {
+    out: Vec<u8>,
+    /// Those of the current series, without braces.
+    labels: String,
+    /// Beginning of the lines of the current series' buckets.
+    start: String,
+    counts: Vec<u64>,
+}
+
+impl Lines {
+    fn push(&mut self, text: &str) {
+        self.out.extend_from_slice(text.as_bytes());
+    }
+
+    /// Writes a line up to its value.
+    fn begin(&mut self, name: &str, suffix: &str) {
+        self.push(name);
+        self.push(suffix);
+        if !self.labels.is_empty() {
+            self.push("{");
+            self.out.extend_from_slice(self.labels.as_bytes());
+            self.push("}");
+        }
+        self.push(" ");
+    }
+
+    fn sample(&mut self, name: &str, suffix: &str, value: f64) {
+        self.begin(name, suffix);
+        // Most are counts, and integers are formatted several times as fast.
+        let integer = value as u64;
+        if value < 1e15 && integer as f64 == value {
+            self.push(itoa::Buffer::new().format(integer));
+        } else {
+            self.push(&number(value));
+        }
+        self.push("\n");
+    }
+
+    /// `bounds` has the label `le` of each bucket, and what follows it up to the value.
+    fn histogram(&mut self, metric: &Metric, bounds: &[Short], histogram: &Distribution, syntax: Syntax) {
+        let exemplars = histogram.exponential().map(|native| &native.exemplars);
+        let exemplars = exemplars.filter(|_| syntax == Syntax::OpenMetrics);
+        self.start.clear();
+        self.start.extend([metric.name, "_bucket{", &self.labels, if self.labels.is_empty() { "" } else { "," }]);
+        let (mut lower, mut count, mut digits) = (f64::NEG_INFINITY, 0, Short::new("0"));
+        for ((bound, cumulative), le) in histogram.buckets(metric, &mut self.counts).zip(bounds) {
+            if cumulative != count {
+                (count, digits) = (cumulative, Short::new(itoa::Buffer::new().format(cumulative)));
+            }
+            self.out.extend_from_slice(self.start.as_bytes());
+            le.append_to(&mut self.out);
+            digits.append_to(&mut self.out);
+            if let Some(exemplar) = exemplars.and_then(|exemplars| exemplars.of_bucket(lower, bound)) {
+                self.out.extend_from_slice(exemplar_suffix(exemplar).as_bytes());
+            }
+            self.out.push(b'\n');
+            lower = bound;
+        }
+        self.sample(metric.name, "_sum", histogram.sum());
+        self.begin(metric.name, "_count");
+        digits.append_to(&mut self.out);
+        self.push("\n");
+    }
+}
+
+/// A number with a few characters around it. Copying all bytes of an array takes less time than calling `memcpy` for
+/// some.
+struct Short {
+    bytes: [u8; 32],
+    length: usize,
+}
+
+impl Short {
+    /// `text` has at most 32 bytes; the longest `f64` has 24.
+    fn new(text: &str) -> Self {
+        let mut bytes = [0; 32];
+        bytes[..text.len()].copy_from_slice(text.as_bytes());
+        Self { bytes, length: text.len() }
+    }
+
+    fn append_to(&self, out: &mut Vec<u8>) {
+        let end = out.len() + self.length;
+        out.extend_from_slice(&self.bytes);
+        out.truncate(end);
+    }
 }
 
 /// Formats an exemplar as OpenMetrics has it at the end of a bucket's line.
@@ -104,37 +162,23 @@ fn exemplar_suffix(exemplar: &Exemplar) -> String {
     format!(" # {{trace_id=\"{trace_id}\",span_id=\"{span_id}\"}} {value} {seconds}.{millis:03}")
 }
 
-fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    writeln!(out, "{text}").expect("writing to a string cannot fail");
-}
-
 /// Replaces `out` by labels, without the braces around them.
 fn write_labels(out: &mut String, labels: &Labels) {
     out.clear();
+    let needs_escapes = labels.has_byte(|byte| matches!(byte, b'\\' | b'\n' | b'"'));
     for (name, value) in labels.iter() {
         if !out.is_empty() {
             out.push(',');
         }
         out.push_str(name);
         out.push_str("=\"");
-        if value.bytes().any(|byte| matches!(byte, b'\\' | b'\n' | b'"')) {
+        if needs_escapes {
             out.push_str(&escape_label(value));
         } else {
             out.push_str(value);
         }
         out.push('"');
     }
-}
-
-/// Ends a line with a sample's value.
-fn end_with_number(out: &mut String, value: f64) {
-    // Most are counts, and integers are formatted several times as fast.
-    if (0.0..1e15).contains(&value) && value.fract() == 0.0 {
-        out.push_str(itoa::Buffer::new().format(value as u64));
-    } else {
-        out.push_str(&number(value));
-    }
-    out.push('\n');
 }
 
 fn escape_help(text: &str) -> String {

@@ -177,7 +177,9 @@ fn number(point: &Point, start: u64, now: u64) -> Option<NumberDataPoint> {
 fn explicit(metric: &table::Metric, point: &Point, start: u64, now: u64) -> Option<HistogramDataPoint> {
     let Value::Histogram(histogram) = &point.value else { return None };
     let mut before = 0;
-    let counts = histogram.buckets(metric).map(|(_, up_to)| up_to - std::mem::replace(&mut before, up_to));
+    let mut cumulative = Vec::new();
+    let counts =
+        histogram.buckets(metric, &mut cumulative).map(|(_, up_to)| up_to - std::mem::replace(&mut before, up_to));
     Some(HistogramDataPoint {
         attributes: attributes(point),
         start_time_unix_nano: start,
