@@ -1,6 +1,7 @@
 //! The metrics of a process: OpenTelemetry instruments, and sources of other series.
 
 use std::{
+    cell::RefCell,
     collections::BTreeMap,
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -10,7 +11,7 @@ use std::{
 
 use opentelemetry::{
     KeyValue,
-    metrics::{AsyncInstrument, Counter, Histogram, Meter, MeterProvider as _},
+    metrics::{Counter, Histogram, Meter, MeterProvider as _},
 };
 use opentelemetry_sdk::metrics::SdkMeterProvider;
 use prometheus::Registry;
@@ -19,8 +20,9 @@ use crate::{
     exports::ExportSource,
     family::{Family, assemble},
     identity::Identity,
+    labels::Labels,
     semconv::SemanticConventions,
-    series::Source,
+    series::{Measurement, Series, Source},
     table::{self, Emitter, Kind, Metric},
 };
 
@@ -149,26 +151,13 @@ impl Meters {
     }
 
     /// Registers `observe` to report the gauge with this name at every scrape. Series that it does not report
-    /// disappear. It must not create instruments.
+    /// disappear.
     ///
     /// # Panics
     ///
     /// If the table has no such gauge, which is a programming error.
-    pub fn gauge(&self, name: &'static str, observe: impl Fn(&GaugeObserver<'_>) + Send + Sync + 'static) {
-        let metric = definition(name, Kind::Gauge);
-        self.inner
-            .meter
-            .f64_observable_gauge(name)
-            .with_description(metric.help)
-            .with_unit(metric.unit)
-            .with_callback(move |instrument| {
-                // A panic would poison the SDK's locks and leave the endpoint empty permanently.
-                let observed = catch_unwind(AssertUnwindSafe(|| observe(&GaugeObserver(instrument))));
-                if observed.is_err() {
-                    tracing::error!(metric = name, "reading a gauge panicked");
-                }
-            })
-            .build();
+    pub fn gauge(&self, name: &'static str, observe: impl Fn(&GaugeObserver) + Send + Sync + 'static) {
+        self.add_source(Arc::new(Gauge { name: definition(name, Kind::Gauge).name, observe }));
     }
 
     /// Adds a source of series.
@@ -210,18 +199,58 @@ fn export_labels(succeeded: bool) -> [KeyValue; 2] {
     [KeyValue::new("result", result), KeyValue::new("signal", "metrics")]
 }
 
-/// Reports a gauge's values in [`Meters::gauge`].
-pub struct GaugeObserver<'a>(&'a dyn AsyncInstrument<f64>);
+/// A gauge that is read at every scrape. Not an instrument of the SDK, which exports at most 2000 series of each: a large
+/// cluster has more conditions of nodes.
+struct Gauge<F> {
+    name: &'static str,
+    observe: F,
+}
 
-impl fmt::Debug for GaugeObserver<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("GaugeObserver").finish()
+impl<F: Fn(&GaugeObserver) + Send + Sync> Source for Gauge<F> {
+    fn collect(&self) -> Vec<Series> {
+        let observer = GaugeObserver(RefCell::default());
+        // The other metrics are still exported.
+        if catch_unwind(AssertUnwindSafe(|| (self.observe)(&observer))).is_err() {
+            tracing::error!(metric = self.name, "reading a gauge panicked");
+        }
+        let series = |(labels, value)| Series { metric: self.name, labels, value: Measurement::Gauge(value) };
+        observer.0.into_inner().into_iter().map(series).collect()
     }
 }
 
-impl GaugeObserver<'_> {
-    /// Reports one value.
+/// Reports a gauge's values in [`Meters::gauge`].
+#[derive(Debug)]
+pub struct GaugeObserver(RefCell<BTreeMap<Labels, f64>>);
+
+impl GaugeObserver {
+    /// Reports one value. It replaces an earlier one with the same labels.
     pub fn observe(&self, value: f64, labels: &[KeyValue]) {
-        self.0.observe(value, labels);
+        let values: Vec<_> = labels.iter().map(|label| label.value.as_str()).collect();
+        let labels = labels.iter().zip(&values).map(|(label, value)| (label.key.as_str(), value.as_ref()));
+        self.0.borrow_mut().insert(labels.collect(), value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::family::Value;
+
+    #[test]
+    fn gauges_of_a_large_cluster_are_complete() {
+        let meters = Meters::new(&Identity { service: "test", instance: "1".to_owned() }, &[Emitter::Manager]);
+        meters.gauge("warren_telemetry_age_seconds", |gauge| {
+            // Two nodes may have the same hostname, and Prometheus rejects a series that is repeated.
+            for node in (0..3000).chain([7]) {
+                gauge.observe(1.0, &[KeyValue::new("node", format!("node-{node}"))]);
+            }
+        });
+        let families = meters.families();
+        let ages =
+            families.iter().find(|family| family.metric.name == "warren_telemetry_age_seconds").expect("exported");
+        assert_eq!(ages.points.len(), 3000);
+        assert!(
+            ages.points.iter().all(|age| age.labels.get("node").is_some() && matches!(age.value, Value::Number(1.0)))
+        );
     }
 }
