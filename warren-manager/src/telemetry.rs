@@ -11,7 +11,7 @@ use std::{
 use opentelemetry::KeyValue;
 use tokio::time::Instant;
 use warren_proto::v1;
-use warren_telemetry::{Key, Measurement, Meters, Series, Source, build::BuildInfo, series};
+use warren_telemetry::{Meters, Series, SeriesSet, Source, build::BuildInfo};
 
 use crate::{
     control::liveness::{CONDITIONS, Liveness},
@@ -27,10 +27,7 @@ struct Snapshot {
     hostname: String,
     received: Instant,
     session: SessionNumber,
-    /// In the order of a scrape, which then has little to sort.
-    series: BTreeMap<Key, Measurement>,
-    /// Approximate size in memory, in bytes.
-    weight: usize,
+    series: SeriesSet,
 }
 
 /// Approximate maximum size of a node's series in memory, in bytes: some 100,000 counters, or 10,000 to 30,000
@@ -50,19 +47,7 @@ pub(crate) enum NotAccepted {
 impl Snapshot {
     /// Adds series as long as there is room. Returns whether there was room for all.
     fn add(&mut self, series: impl Iterator<Item = Series>) -> bool {
-        let mut room = true;
-        for series in series {
-            let (key, value) = series.into_entry();
-            let weight = series::weight((&key, &value));
-            let before = self.series.get(&key).map_or(0, |known| series::weight((&key, known)));
-            if self.weight - before + weight > MAX_WEIGHT {
-                room = false;
-                continue;
-            }
-            self.weight = self.weight - before + weight;
-            self.series.insert(key, value);
-        }
-        room
+        series.fold(true, |had_room, series| self.series.insert(series, MAX_WEIGHT) & had_room)
     }
 }
 
@@ -135,7 +120,7 @@ impl Collected {
             _ if snapshot.incremental => return Err(NotAccepted::Unknown),
             _ => {
                 let hostname = hostname.to_owned();
-                let mut snapshot = Snapshot { hostname, received, session, series: BTreeMap::new(), weight: 0 };
+                let mut snapshot = Snapshot { hostname, received, session, series: SeriesSet::default() };
                 let room = snapshot.add(series);
                 snapshots.by_node.insert(node.clone(), snapshot);
                 room
@@ -175,6 +160,10 @@ struct AgentSeries {
 
 impl Source for AgentSeries {
     fn collect(&self) -> Vec<Series> {
+        Vec::new()
+    }
+
+    fn shared(&self) -> Vec<SeriesSet> {
         if !leads(&self.store.raft().status()) {
             return Vec::new();
         }
@@ -189,9 +178,7 @@ impl Source for AgentSeries {
                 *known = snapshot;
             }
         }
-        let mut series = Vec::with_capacity(newest.values().map(|snapshot| snapshot.series.len()).sum());
-        series.extend(newest.values().flat_map(|snapshot| &snapshot.series).map(Series::of_entry));
-        series
+        newest.values().map(|snapshot| snapshot.series.clone()).collect()
     }
 }
 
@@ -352,12 +339,8 @@ mod tests {
     /// Returns the stored count of each program.
     fn known(collected: &Collected, node: &NodeId) -> BTreeMap<String, f64> {
         let snapshots = collected.snapshots();
-        let series = snapshots.by_node[node].series.iter();
-        let counts = series.map(|((_, labels), value)| {
-            let Measurement::Counter(count) = value else { panic!("{value:?}") };
-            (labels.get("program").expect("it has one").to_owned(), *count)
-        });
-        counts.collect()
+        let counts = snapshots.by_node[node].series.numbers();
+        counts.map(|(labels, count)| (labels.get("program").expect("it has one").to_owned(), count)).collect()
     }
 
     #[test]
@@ -396,7 +379,7 @@ mod tests {
             collected.accept(session, &node, "host", snapshot(counts, incremental))
         };
         assert_eq!(accept(&counts(0..20_000), false), Ok(()));
-        let weight = || collected.snapshots().by_node[&node].weight;
+        let weight = || collected.snapshots().by_node[&node].series.weight();
         let whole = weight();
         assert!((4 << 20..MAX_WEIGHT).contains(&whole), "{whole}");
         assert_eq!(accept(&counts(0..100), true), Ok(()));

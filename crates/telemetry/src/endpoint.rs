@@ -254,10 +254,10 @@ async fn metrics(
     let started = scrapes.start(move |out| {
         let families = endpoint.meters.families();
         if !gzip {
-            return format.encode(families, out);
+            return format.encode(&families, out);
         }
         let mut encoder = GzEncoder::new(out, Compression::fast());
-        format.encode(families, &mut encoder)?;
+        format.encode(&families, &mut encoder)?;
         encoder.try_finish()
     });
     let mut body = started.await;

@@ -66,7 +66,7 @@ impl Format {
     }
 
     /// Encodes the metrics, and writes them in parts of many lines.
-    pub(crate) fn encode(self, families: Vec<Family>, out: &mut impl Write) -> io::Result<()> {
+    pub(crate) fn encode(self, families: &[Family], out: &mut impl Write) -> io::Result<()> {
         match self {
             Self::Text => text::encode(families, Syntax::Classic, out),
             Self::OpenMetrics => text::encode(families, Syntax::OpenMetrics, out),

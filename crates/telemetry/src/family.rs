@@ -1,12 +1,13 @@
 //! Merges series from the OpenTelemetry SDK and from other sources into one family per metric.
 
-use std::{collections::BTreeMap, hint::black_box, iter, sync::Arc};
+use std::{collections::BTreeMap, hint::black_box, sync::Arc};
 
 use prometheus::proto;
 
 use crate::{
     labels::Labels,
     series::{Exponential, Measurement, Series},
+    set::{Points, SeriesSet},
     table::{Kind, METRICS, Metric},
 };
 
@@ -16,27 +17,40 @@ pub(crate) struct Family {
     pub(crate) metric: &'static Metric,
     /// Sorted by labels.
     pub(crate) points: Vec<Point>,
+    /// Further points, which belong to a [`SeriesSet`].
+    shared: Vec<Arc<Points>>,
 }
 
 impl Family {
-    /// Calls `encode` for each point, and frees it while it is still in the processor's cache.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.points.is_empty() && self.shared.is_empty()
+    }
+
+    /// Calls `encode` for each point, also for the shared ones.
     ///
     /// The points of a large cluster are scattered over hundreds of megabytes, and waiting for memory takes longer than
     /// encoding them. So a batch is read first, in short loops in which the processor waits for many reads at once.
-    pub(crate) fn drain<E>(self, mut encode: impl FnMut(&Point) -> Result<(), E>) -> Result<(), E> {
+    pub(crate) fn each<E>(&self, mut encode: impl FnMut(&Point) -> Result<(), E>) -> Result<(), E> {
         const BATCH: usize = 64;
-        let mut points = self.points.into_iter();
-        while let Some(batch) = points.as_slice().chunks(BATCH).next() {
-            let histograms = batch.iter().filter_map(|point| match &point.value {
-                Value::Histogram(histogram) => histogram.exponential(),
-                Value::Number(_) => None,
-            });
+        let mut points = self.points.iter().chain(self.shared.iter().flat_map(|points| points.values())).peekable();
+        let mut batch = Vec::with_capacity(BATCH);
+        while points.peek().is_some() {
+            batch.extend(points.by_ref().take(BATCH));
+            let histograms = batch.iter().filter_map(|point| point.exponential());
             black_box(batch.iter().fold(0, |all, point| all ^ point.labels.touch()));
             black_box(histograms.clone().fold(0, |all, histogram| all ^ histogram.buckets.len()));
-            black_box(histograms.fold(0, |all, histogram| all ^ histogram.count()));
-            points.by_ref().take(BATCH).try_for_each(|point| encode(&point))?;
+            // A cache line has eight buckets.
+            black_box(histograms.flat_map(|histogram| histogram.buckets.iter().step_by(8)).fold(0, |all, n| all ^ n));
+            batch.drain(..).try_for_each(&mut encode)?;
         }
         Ok(())
+    }
+
+    /// Copies the shared points to the others.
+    pub(crate) fn unshare(&mut self) {
+        for shared in self.shared.drain(..) {
+            self.points.extend(shared.values().cloned());
+        }
     }
 }
 
@@ -45,6 +59,16 @@ impl Family {
 pub(crate) struct Point {
     pub(crate) labels: Labels,
     pub(crate) value: Value,
+}
+
+impl Point {
+    /// Returns the exponential buckets, if it is a histogram that has them.
+    pub(crate) fn exponential(&self) -> Option<&Exponential> {
+        match &self.value {
+            Value::Histogram(histogram) => histogram.exponential(),
+            Value::Number(_) => None,
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -117,12 +141,13 @@ const ASSUMED_ZERO: &str = "metric has no samples yet: shown as zero";
 pub(crate) fn assemble(
     gathered: Vec<proto::MetricFamily>,
     contributed: impl IntoIterator<Item = Series>,
+    shared: impl IntoIterator<Item = SeriesSet>,
     emits: impl Fn(&Metric) -> bool,
 ) -> Vec<Family> {
     let mut families: BTreeMap<&'static str, Family> = METRICS
         .iter()
         .filter(|metric| emits(metric))
-        .map(|metric| (metric.name, Family { metric, points: Vec::new() }))
+        .map(|metric| (metric.name, Family { metric, points: Vec::new(), shared: Vec::new() }))
         .collect();
     for family in gathered {
         let Some(target) = families.get_mut(family.name()) else {
@@ -131,20 +156,23 @@ pub(crate) fn assemble(
         };
         target.points.extend(family.get_metric().iter().map(|metric| from_sdk(target.metric.kind, metric)));
     }
-    let mut contributed = contributed.into_iter().peekable();
-    while let Some(first) = contributed.next() {
-        let metric = first.metric;
+    for series in contributed {
+        let Some(target) = families.get_mut(series.metric) else {
+            tracing::error!(metric = series.metric, "{NOT_IN_TABLE}");
+            continue;
+        };
+        target.points.push(from_series(series));
+    }
+    for (metric, points) in shared.into_iter().flat_map(SeriesSet::into_metrics) {
         let Some(target) = families.get_mut(metric) else {
             tracing::error!(metric, "{NOT_IN_TABLE}");
             continue;
         };
-        let following = iter::from_fn(|| contributed.next_if(|series| series.metric == metric));
-        target.points.extend(iter::once(first).chain(following).map(from_series));
+        target.shared.push(points);
     }
     for family in families.values_mut() {
-        // This sort takes linear time for series that are in order already, as most of a manager's are.
         family.points.sort_by(|a, b| a.labels.cmp(&b.labels));
-        if family.points.is_empty() && family.metric.labels.is_empty() {
+        if family.is_empty() && family.metric.labels.is_empty() {
             tracing::trace!(metric = family.metric.name, "{ASSUMED_ZERO}");
             family.points.push(Point { labels: Labels::default(), value: zero(family.metric) });
         }
@@ -177,7 +205,7 @@ fn from_sdk(kind: Kind, metric: &proto::Metric) -> Point {
     Point { labels, value }
 }
 
-fn from_series(series: Series) -> Point {
+pub(crate) fn from_series(series: Series) -> Point {
     let value = match series.value {
         Measurement::Counter(value) | Measurement::Gauge(value) => Value::Number(value),
         Measurement::Histogram(histogram) => Value::Histogram(Distribution::Exponential(histogram)),

@@ -24,6 +24,7 @@ mod process;
 mod relay;
 mod semconv;
 pub mod series;
+mod set;
 pub mod signals;
 pub mod table;
 
@@ -38,6 +39,7 @@ pub use meters::{GaugeObserver, Meters};
 pub use process::{ProcessSource, keep_memory_private};
 pub use relay::Relay;
 pub use series::{Exponential, Key, Measurement, Series, Source, exponential};
+pub use set::SeriesSet;
 
 /// How a process exports its telemetry.
 #[derive(Clone, Debug, Default)]

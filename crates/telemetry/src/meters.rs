@@ -178,7 +178,10 @@ impl Meters {
     pub(crate) fn families(&self) -> Vec<Family> {
         let sources = self.inner.sources.lock().expect("adding a source does not panic").clone();
         let contributed = sources.iter().flat_map(|source| source.collect());
-        assemble(self.inner.registry.gather(), contributed, |metric| self.inner.emitters.contains(&metric.emitter))
+        let shared = sources.iter().flat_map(|source| source.shared());
+        assemble(self.inner.registry.gather(), contributed, shared, |metric| {
+            self.inner.emitters.contains(&metric.emitter)
+        })
     }
 }
 

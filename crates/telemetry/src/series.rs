@@ -8,6 +8,7 @@ use warren_proto::v1;
 use crate::{
     exemplar::{Exemplar, Exemplars},
     labels::Labels,
+    set::SeriesSet,
     table::{self, Kind, Metric},
 };
 
@@ -185,18 +186,6 @@ impl Series {
     }
 }
 
-/// Approximate memory use of a series, in bytes.
-#[must_use]
-pub fn weight((key, value): (&Key, &Measurement)) -> usize {
-    let of_value = match value {
-        Measurement::Counter(_) | Measurement::Gauge(_) => 0,
-        Measurement::Histogram(histogram) => {
-            size_of::<Exponential>() + size_of_val(histogram.buckets.as_slice()) + histogram.exemplars.weight()
-        }
-    };
-    size_of::<(Key, Measurement)>() + key.1.weight() + of_value
-}
-
 /// Maximum length in bytes of a label value from an agent. Names of services, images and nodes are shorter.
 const MAX_LABEL_VALUE: usize = 256;
 /// Maximum number of exemplars of a series from an agent. Histograms of the kernel cover 30 powers of two.
@@ -206,11 +195,20 @@ const MAX_EXEMPLARS: usize = 32;
 pub trait Source: Send + Sync {
     /// Returns the current series.
     fn collect(&self) -> Vec<Series>;
+
+    /// Returns further series, which are too many to be copied for each scrape. No two sets may have the same one.
+    fn shared(&self) -> Vec<SeriesSet> {
+        Vec::new()
+    }
 }
 
 impl<S: Source + ?Sized> Source for Arc<S> {
     fn collect(&self) -> Vec<Series> {
         (**self).collect()
+    }
+
+    fn shared(&self) -> Vec<SeriesSet> {
+        (**self).shared()
     }
 }
 

@@ -91,9 +91,9 @@ pub(super) struct BucketSpan {
 /// observations as a classic one.
 const ZERO_THRESHOLD: f64 = 2.938_735_877_055_719e-39;
 
-pub(super) fn encode(families: Vec<Family>, out: &mut impl Write) -> io::Result<()> {
+pub(super) fn encode(families: &[Family], out: &mut impl Write) -> io::Result<()> {
     let mut encoder = Encoder::default();
-    for family in families.into_iter().filter(|family| !family.points.is_empty()) {
+    for family in families.iter().filter(|family| !family.is_empty()) {
         encoder.0.clear();
         encoder.delimited(|message| metric_family(message, family));
         out.write_all(&encoder.0)?;
@@ -103,7 +103,7 @@ pub(super) fn encode(families: Vec<Family>, out: &mut impl Write) -> io::Result<
 
 // One function for each message.
 
-fn metric_family(out: &mut Encoder, family: Family) {
+fn metric_family(out: &mut Encoder, family: &Family) {
     let definition = family.metric;
     out.string(1, definition.name);
     out.string(2, definition.help);
@@ -114,7 +114,7 @@ fn metric_family(out: &mut Encoder, family: Family) {
     };
     out.uint(3, metric_type);
     let mut counts = Vec::new();
-    let Ok(()) = family.drain::<Infallible>(|point| {
+    let Ok(()) = family.each::<Infallible>(|point| {
         out.nested(4, |out| metric(out, definition, point, &mut counts));
         Ok(())
     });

@@ -29,7 +29,7 @@ fn protobuf_is_served_only_on_request() {
 
 fn encode(families: &[Family], format: Format) -> Vec<u8> {
     let mut bytes = Vec::new();
-    format.encode(families.to_vec(), &mut bytes).expect("in memory");
+    format.encode(families, &mut bytes).expect("in memory");
     bytes
 }
 
@@ -49,7 +49,7 @@ fn stop_durations(exemplars: Exemplars) -> Vec<Family> {
         &[("source", "kernel"), ("node", "a\"b")],
         Measurement::from(histogram),
     );
-    assemble(Vec::new(), vec![series], |metric| metric.name == "warren_container_stop_duration_seconds")
+    assemble(Vec::new(), vec![series], [], |metric| metric.name == "warren_container_stop_duration_seconds")
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn openmetrics_has_exemplars_in_the_buckets_that_contain_them() {
 
 #[test]
 fn openmetrics_declares_counters_without_their_suffix() {
-    let text = text(&assemble(Vec::new(), Vec::new(), |_| true), Format::OpenMetrics);
+    let text = text(&assemble(Vec::new(), Vec::new(), [], |_| true), Format::OpenMetrics);
     let mut declared = std::collections::HashSet::new();
     for line in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let (name, kind) = line.split_once(' ').expect("a name and a type");
@@ -129,7 +129,7 @@ fn native_histogram_buckets_add_up_to_the_count() {
 
 #[test]
 fn metrics_without_samples_are_declared() {
-    let families = assemble(Vec::new(), Vec::new(), |_| true);
+    let families = assemble(Vec::new(), Vec::new(), [], |_| true);
     let text = text(&families, Format::Text);
     for metric in crate::table::METRICS {
         assert!(text.contains(&format!("# TYPE {} {}", metric.name, metric.kind)), "{}", metric.name);
@@ -147,7 +147,7 @@ fn large_families_have_every_series_with_only_its_own_labels() {
         let labels = [("node", node.as_str()), ("reason", "oom")];
         Series::new(NAME, &labels[..2 - number % 2], Measurement::Counter(number as f64))
     });
-    let families = assemble(Vec::new(), series.rev(), |metric| metric.name == NAME);
+    let families = assemble(Vec::new(), series.rev(), [], |metric| metric.name == NAME);
     let family = decoded(&families);
     assert_eq!((family.name.as_str(), family.metric.len()), (NAME, 5000));
     for (number, series) in family.metric.iter().enumerate() {

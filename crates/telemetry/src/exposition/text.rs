@@ -9,8 +9,8 @@ use crate::{
     table::{Kind, Metric},
 };
 
-/// Number of bytes from which on the lines so far are written. They are then still in the processor's first cache.
-const PART: usize = 8 << 10;
+/// Number of bytes from which on the lines so far are written.
+const PART: usize = 16 << 10;
 
 /// The two text formats. Their samples are the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Syntax {
     }
 }
 
-pub(super) fn encode(families: Vec<Family>, syntax: Syntax, to: &mut impl io::Write) -> io::Result<()> {
+pub(super) fn encode(families: &[Family], syntax: Syntax, to: &mut impl io::Write) -> io::Result<()> {
     let mut lines = Lines::default();
     for family in families {
         let metric = family.metric;
@@ -45,7 +45,7 @@ pub(super) fn encode(families: Vec<Family>, syntax: Syntax, to: &mut impl io::Wr
         let bounds = metric.buckets.iter().chain([&f64::INFINITY]);
         let bounds: Vec<_> =
             bounds.map(|bound| Short::new(&format!("le=\"{}\"}} ", number_as_float(*bound)))).collect();
-        family.drain(|point| -> io::Result<()> {
+        family.each(|point| -> io::Result<()> {
             write_labels(&mut lines.labels, &point.labels);
             match &point.value {
                 Value::Number(value) => lines.sample(metric.name, "", *value),

@@ -97,6 +97,7 @@ fn attribute(key: &str, value: &str) -> KeyValue {
 pub(super) fn request(meters: &Meters, conventions: bool, settings: MetricSettings) -> ExportMetricsServiceRequest {
     let now = nanos(SystemTime::now());
     let mut families = meters.families();
+    families.iter_mut().for_each(Family::unshare);
     if settings.omits_exemplars {
         families.iter_mut().flat_map(|family| &mut family.points).for_each(remove_exemplars);
     }
