@@ -256,11 +256,12 @@ impl<'a, F: Fn(&NodeId) -> Standing> Look<'a, F> {
         self.state.schema() >= DRAINING
             && spec.container.network() != v1::NetworkMode::Host
             && spec.node_ports().next().is_none()
+            && spec.container.lease.is_none()
             && !self.state.volumes_of(&spec.container).any(|volume| volume.exclusive)
             && match spec.update_order {
                 UpdateOrder::StartFirst => true,
                 UpdateOrder::StopFirst => false,
-                UpdateOrder::Default => spec.container.lease.is_none() && !spec.container.mounts.iter().any(writes),
+                UpdateOrder::Default => !spec.container.mounts.iter().any(writes),
             }
     }
 

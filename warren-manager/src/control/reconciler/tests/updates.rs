@@ -161,7 +161,7 @@ fn conflicting_containers_are_stopped_first() {
         ..Default::default()
     };
     type Shape = Box<dyn Fn(&mut Service)>;
-    let shapes: [(Shape, bool); 7] = [
+    let shapes: [(Shape, bool); 8] = [
         (Box::new(|_| {}), true),
         (Box::new(move |it| it.spec.ports = vec![port.clone()]), false),
         (Box::new(|it| Arc::make_mut(&mut it.spec.container).set_network(v1::NetworkMode::Host)), false),
@@ -175,6 +175,13 @@ fn conflicting_containers_are_stopped_first() {
             true,
         ),
         (Box::new(|it| it.spec.update_order = UpdateOrder::StopFirst), false),
+        (
+            Box::new(|it| {
+                Arc::make_mut(&mut it.spec.container).lease = Some(pbjson_types::Duration { seconds: 20, nanos: 0 });
+                it.spec.update_order = UpdateOrder::StartFirst;
+            }),
+            false,
+        ),
     ];
     for (number, (shape, starts_first)) in shapes.iter().enumerate() {
         let mut world = World::new(&["a"]);
