@@ -120,8 +120,8 @@ enum Command {
     Logout,
     /// List events: changes to the cluster and who made them, and state changes of containers and nodes.
     ///
-    /// The cluster stores the latest 10,000 changes. Events of containers and nodes are kept in the leader's memory and
-    /// are lost when the leader changes.
+    /// The cluster stores the latest 10,000 changes. Events of containers, and those of the health and conditions of
+    /// nodes, are kept only in the leader's memory and are lost when the leader changes.
     Events(events::Arguments),
     /// Manage this node's images.
     #[command(subcommand)]

@@ -114,7 +114,7 @@ macro_rules! metrics {
 
 metrics! {
     // Cluster
-    warren_nodes_total Gauge Manager "{node}" ["role" "status"] &[]; "Nodes (role worker) and managers, by status"
+    warren_nodes_total Gauge Manager "{node}" ["role" "status"] &[]; "Nodes (role worker) and managers (role manager), by status; a machine that is both counts twice"
     warren_node_condition Gauge Manager "1" ["node" "condition"] &[]; "1 while the node has this condition: see `warren node inspect`"
     warren_services_total Gauge Manager "{service}" [] &[]; "Services"
     warren_service_containers Gauge Manager "{container}" ["service" "state"] &[]; "Containers of a service: desired, running on nodes that are not down, ready (by default listening on its declared ports, and healthy), and completed and not restarted"
