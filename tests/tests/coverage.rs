@@ -33,7 +33,9 @@ fn exactly_the_documented_metrics_are_exported() {
     until("one was replaced", || {
         (world.manager_metrics().sum("warren_container_restarts_total", &[]) >= 1.0).then_some(())
     });
-    let _ = world.warren(&["service", "rm", "web", "huge", "crash", "--wait"]).succeeded();
+    // Not removed: its count of restarts would end with it.
+    let _ = world.warren(&["service", "scale", "crash", "0"]).succeeded();
+    let _ = world.warren(&["service", "rm", "web", "huge", "--wait"]).succeeded();
     // Enough log entries for a snapshot, then a second session of the agent.
     for i in 0..60 {
         let name = format!("filler-{i}");

@@ -129,7 +129,7 @@ impl Dispatcher {
 
     async fn opened(&self, node: &NodeId, hostname: &str) {
         if !self.seen.lock().await.insert(node.clone()) {
-            self.metrics.session_reconnects.add(1, &[KeyValue::new("node", hostname.to_owned())]);
+            self.metrics.session_reconnects.add(hostname, 1);
         }
     }
 
@@ -241,9 +241,10 @@ impl Dispatcher {
                     if accepted == Err(NotAccepted::TooMuch) {
                         self.liveness.set_refused(node, "it has too many metric series", self.store.now());
                     }
-                    let result = if accepted.is_ok() { "accepted" } else { "rejected" };
-                    let labels = [KeyValue::new("node", hostname.to_owned()), KeyValue::new("result", result)];
-                    self.metrics.telemetry_snapshots.add(1, &labels);
+                    match accepted {
+                        Ok(()) => self.metrics.accepted_telemetry.add(hostname, 1),
+                        Err(_) => self.metrics.rejected_telemetry.add(hostname, 1),
+                    }
                 }
                 Some(agent_message::Message::Conditions(said)) => {
                     self.liveness.set_listeners(node, &said.listeners);

@@ -1,5 +1,7 @@
 //! The manager's metrics.
 
+mod per_object;
+
 use std::{sync::Mutex, time::Duration};
 
 use warren_raft::{Observer, SnapshotOperation};
@@ -9,6 +11,8 @@ use opentelemetry::{
     KeyValue,
     metrics::{BoundCounter, BoundHistogram, Counter, Histogram},
 };
+
+use self::per_object::PerObject;
 
 /// The manager's counters and histograms. Those with fixed labels are bound to them in advance, which saves a lookup
 /// per observation. Gauges are read from the state on each scrape.
@@ -29,12 +33,13 @@ pub struct ManagerMetrics {
     pub(crate) scheduling_batch: BoundHistogram<f64>,
     pub(crate) reconciliations: BoundCounter<u64>,
     pub(crate) reconciliation_duration: BoundHistogram<f64>,
-    pub(crate) restarts: Counter<u64>,
-    pub(crate) out_of_memory: Counter<u64>,
+    pub(crate) restarts: PerObject,
+    pub(crate) out_of_memory: PerObject,
     pub(crate) leader_changes: BoundCounter<u64>,
     pub(crate) commit_duration: BoundHistogram<f64>,
-    pub(crate) session_reconnects: Counter<u64>,
-    pub(crate) telemetry_snapshots: Counter<u64>,
+    pub(crate) session_reconnects: PerObject,
+    pub(crate) accepted_telemetry: PerObject,
+    pub(crate) rejected_telemetry: PerObject,
     pub(crate) secret_deliveries: Counter<u64>,
     pub(crate) events: Counter<u64>,
     acme: (Counter<u64>, Histogram<f64>),
@@ -65,12 +70,13 @@ impl ManagerMetrics {
             scheduling_batch: meters.histogram("warren_scheduling_batch_size").bind(&[]),
             reconciliations: meters.counter("warren_reconciliation_cycles_total").bind(&[]),
             reconciliation_duration: meters.histogram("warren_reconciliation_duration_seconds").bind(&[]),
-            restarts: meters.counter("warren_container_restarts_total"),
-            out_of_memory: meters.counter("warren_container_out_of_memory_total"),
+            restarts: PerObject::new("warren_container_restarts_total", "service", &[]),
+            out_of_memory: PerObject::new("warren_container_out_of_memory_total", "service", &[]),
             leader_changes: meters.counter("warren_raft_leader_changes_total").bind(&[]),
             commit_duration: meters.histogram("warren_raft_commit_duration_seconds").bind(&[]),
-            session_reconnects: meters.counter("warren_agent_session_reconnects_total"),
-            telemetry_snapshots: meters.counter("warren_telemetry_snapshots_total"),
+            session_reconnects: PerObject::new("warren_agent_session_reconnects_total", "node", &[]),
+            accepted_telemetry: PerObject::new("warren_telemetry_snapshots_total", "node", &[("result", "accepted")]),
+            rejected_telemetry: PerObject::new("warren_telemetry_snapshots_total", "node", &[("result", "rejected")]),
             secret_deliveries: meters.counter("warren_secret_deliveries_total"),
             events: meters.counter("warren_events_total"),
             acme: (

@@ -3,7 +3,7 @@
 pub(crate) mod feed;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -182,6 +182,29 @@ impl Source for AgentSeries {
     }
 }
 
+/// The counters that have a series for each service or node.
+#[derive(Debug)]
+struct ObjectCounters {
+    metrics: Arc<ManagerMetrics>,
+    store: Store,
+}
+
+impl Source for ObjectCounters {
+    fn collect(&self) -> Vec<Series> {
+        let (view, is_leader, metrics) = (self.store.view(), leads(&self.store.raft().status()), &self.metrics);
+        let services: BTreeSet<_> = view.services().map(|service| service.spec.name.as_str()).collect();
+        let nodes: BTreeSet<_> = view.nodes().map(|node| node.description.hostname.as_str()).collect();
+        let counters = [
+            (&metrics.restarts, &services),
+            (&metrics.out_of_memory, &services),
+            (&metrics.session_reconnects, &nodes),
+            (&metrics.accepted_telemetry, &nodes),
+            (&metrics.rejected_telemetry, &nodes),
+        ];
+        counters.into_iter().flat_map(|(counter, existing)| counter.series(existing, is_leader)).collect()
+    }
+}
+
 /// Registers all metrics that are read when they are scraped.
 pub(crate) fn export(
     meters: &Meters,
@@ -191,6 +214,7 @@ pub(crate) fn export(
     metrics: &Arc<ManagerMetrics>,
 ) {
     meters.add_source(Arc::new(AgentSeries { collected: collected.clone(), store: store.clone() }));
+    meters.add_source(Arc::new(ObjectCounters { metrics: Arc::clone(metrics), store: store.clone() }));
     meters.add_source(Arc::new(BuildInfo));
     cluster_gauges(meters, store, liveness);
     raft_gauges(meters, store, metrics);

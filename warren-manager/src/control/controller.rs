@@ -195,8 +195,7 @@ impl Controller {
         changes.extend(changed_nodes(&state, |node| self.liveness.health(node)));
         for creation in &plan.create {
             if creation.replaces {
-                let service = creation.service.spec.name.clone();
-                self.metrics.restarts.add(1, &[KeyValue::new("service", service)]);
+                self.metrics.restarts.add(&creation.service.spec.name, 1);
             }
             changes.push(creation.change(ContainerId::generate(&*self.environment), now));
         }

@@ -324,10 +324,6 @@ impl Feed {
             }
             let view = state.borrow_and_update().clone();
             let mut position = Cursor::of(&view, &self.liveness);
-            // Counters start at 0, because monitoring systems do not notice the increase of a counter that first
-            // appears with 1.
-            let service = |name: String| [KeyValue::new("service", name)];
-            view.services().for_each(|known| self.metrics.out_of_memory.add(0, &service(known.spec.name.clone())));
             // The events about containers and nodes that earlier leaders observed are lost. Changes to objects are in
             // the state.
             self.inner().remembered = view.events().map(|event| Arc::new(told(event))).collect();
@@ -350,14 +346,11 @@ impl Feed {
                         event.message.push_str(&format!("; other nodes: {others}"));
                     }
                 }
-                for event in events.iter().filter(|event| event.r#type == "service.created") {
-                    self.metrics.out_of_memory.add(0, &service(event.object_name.clone()));
-                }
                 for name in counted.out_of_memory {
-                    self.metrics.out_of_memory.add(1, &service(name));
+                    self.metrics.out_of_memory.add(&name, 1);
                 }
                 for (name, restarts) in counted.restarts {
-                    self.metrics.restarts.add(restarts.into(), &service(name));
+                    self.metrics.restarts.add(&name, restarts.into());
                 }
                 self.add(events);
                 self.add(position.look(&view, &self.liveness, self.store.now()));
