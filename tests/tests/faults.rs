@@ -168,6 +168,7 @@ fn managers_and_nodes_recover_from_network_partitions() {
         let is_over = ["\nwarren_raft_is_leader 0\n", "\nwarren_services_total 0\n", "\nwarren_raft_quorum_ok 0\n"];
         is_over.iter().all(|line| metrics.contains(line)).then_some(())
     });
+    assert!(!cluster.metrics(led).contains("\nwarren_telemetry_age_seconds{"), "they would grow, and cause an alert");
     cluster.hosts.heal();
     follows(&cluster.managers, led);
     // A follower is cut off.

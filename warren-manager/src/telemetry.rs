@@ -137,9 +137,14 @@ impl Collected {
         self.snapshots().sessions.len()
     }
 
-    fn ages(&self) -> Vec<(String, f64)> {
-        let snapshots = self.snapshots();
-        snapshots.by_node.values().map(|s| (s.hostname.clone(), s.received.elapsed().as_secs_f64())).collect()
+    /// Returns the time since the last snapshot by hostname. A node that was set up again has that of its predecessor.
+    fn ages(&self) -> BTreeMap<String, Duration> {
+        let mut ages = BTreeMap::new();
+        for snapshot in self.snapshots().by_node.values() {
+            let age = ages.entry(snapshot.hostname.clone()).or_insert(Duration::MAX);
+            *age = snapshot.received.elapsed().min(*age);
+        }
+        ages
     }
 
     /// Removes nodes that are no longer in the cluster.
@@ -221,10 +226,13 @@ pub(crate) fn export(
 
     let sessions = collected.clone();
     meters.gauge("warren_agent_sessions", move |gauge| gauge.observe(sessions.sessions() as f64, &[]));
-    let ages = collected.clone();
+    let (collected, store) = (collected.clone(), store.clone());
     meters.gauge("warren_telemetry_age_seconds", move |gauge| {
-        for (hostname, age) in ages.ages() {
-            gauge.observe(age, &[KeyValue::new("node", hostname)]);
+        // A former leader gets no more snapshots.
+        let Some(view) = led(&store) else { return };
+        collected.retain(&view);
+        for (hostname, age) in collected.ages() {
+            gauge.observe(age.as_secs_f64(), &[KeyValue::new("node", hostname)]);
         }
     });
 }
@@ -253,12 +261,16 @@ fn cluster_gauges(meters: &Meters, store: &Store, liveness: &Liveness) {
     let (state, health) = (store.clone(), liveness.clone());
     meters.gauge("warren_node_condition", move |gauge| {
         let Some(view) = led(&state) else { return };
+        // A node that was set up again has the hostname of its predecessor, which must not hide its conditions.
+        let mut by_hostname = BTreeMap::<&String, Vec<String>>::new();
         for node in view.nodes() {
-            let holding: Vec<_> = health.conditions(&node.id).into_iter().map(|condition| condition.kind).collect();
+            let holding = health.conditions(&node.id).into_iter().map(|condition| condition.kind);
+            by_hostname.entry(&node.description.hostname).or_default().extend(holding);
+        }
+        for (hostname, holding) in by_hostname {
             for condition in CONDITIONS {
                 let holds = holding.iter().any(|kind| kind == condition);
-                let labels =
-                    [KeyValue::new("node", node.description.hostname.clone()), KeyValue::new("condition", condition)];
+                let labels = [KeyValue::new("node", hostname.clone()), KeyValue::new("condition", condition)];
                 gauge.observe(f64::from(u8::from(holds)), &labels);
             }
         }
@@ -390,6 +402,16 @@ mod tests {
         is(&[("a", 4.0)]);
         assert!(!accept(second, v1::TelemetrySnapshot { series: vec![v1::Series::default()], ..snapshot(&[], true) }));
         is(&[("a", 4.0)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hostname_has_the_age_of_its_newest_node() {
+        let collected = Collected::default();
+        for node in (0..20).map(|number| NodeId::from(format!("n{number}"))) {
+            assert_eq!(collected.accept(collected.opened(&node), &node, "host", snapshot(&[], false)), Ok(()));
+            tokio::time::advance(Duration::from_secs(1)).await;
+            assert_eq!(collected.ages(), [("host".to_owned(), Duration::from_secs(1))].into());
+        }
     }
 
     #[test]
