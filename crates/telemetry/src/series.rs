@@ -167,9 +167,7 @@ impl Series {
         let value = match (series.value?, metric.kind) {
             (v1::series::Value::Counter(count), Kind::Counter) => Measurement::Counter(count as f64),
             (v1::series::Value::Gauge(value), Kind::Gauge) => Measurement::Gauge(value),
-            (v1::series::Value::Histogram(h), Kind::Histogram)
-                if (-4..=8).contains(&h.scale) && h.buckets.len() <= 1024 && h.offset.unsigned_abs() < 1 << 16 =>
-            {
+            (v1::series::Value::Histogram(h), Kind::Histogram) if is_valid(&h) => {
                 let exemplars = h.exemplars.into_iter().take(MAX_EXEMPLARS).filter_map(Exemplar::from_proto).collect();
                 Measurement::from(Exponential {
                     scale: h.scale,
@@ -184,6 +182,14 @@ impl Series {
         let labels = series.labels.iter().map(|(label, value)| (label.as_str(), value.as_str())).collect();
         Some(Self { metric: metric.name, labels, value })
     }
+}
+
+/// Whether a histogram from an agent is within what Prometheus accepts: it rejects a whole scrape because of one that is
+/// not.
+fn is_valid(histogram: &v1::ExponentialHistogram) -> bool {
+    let v1::ExponentialHistogram { scale, offset, buckets, .. } = histogram;
+    let count = buckets.iter().try_fold(0i64, |count, bucket| count.checked_add_unsigned(*bucket));
+    (-4..=8).contains(scale) && buckets.len() <= 1024 && offset.unsigned_abs() < 1 << 16 && count.is_some()
 }
 
 /// Maximum length in bytes of a label value from an agent. Names of services, images and nodes are shorter.
@@ -237,7 +243,13 @@ mod tests {
         let one = || v1::series::Value::Counter(1);
         let good = series("warren_container_exits_total", &[("reason", "oom")], one());
         assert!(Series::from_proto(good).is_some());
+        let stops = |buckets| {
+            let histogram = v1::ExponentialHistogram { buckets, ..Default::default() };
+            series("warren_container_stop_duration_seconds", &[], v1::series::Value::Histogram(histogram))
+        };
+        assert!(Series::from_proto(stops(vec![1 << 62, 1])).is_some());
         for bad in [
+            stops(vec![1 << 62, 1 << 62]),
             series("warren_made_up_total", &[], one()),
             series("warren_raft_leader_changes_total", &[], one()),
             series("warren_container_exits_total", &[("reason", "oom"), ("node", "other")], one()),
