@@ -232,9 +232,9 @@ pub(crate) struct Arguments {
     /// 6s with --endpoint-mode dnsrr or if a port has a name]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Updates")]
     drain_delay: Option<pbjson_types::Duration>,
-    /// Whether the old container is stopped after or before the new one starts. With a lease, host ports, the host
-    /// network or an exclusive volume, it is always stopped first [default: start-first, but stop-first with volumes
-    /// that it can write to]
+    /// Whether the old container is stopped after or before the new one starts. With a lease, a port published with
+    /// mode=host, the host network or an exclusive volume, it is always stopped first [default: start-first, but
+    /// stop-first with volumes that it can write to]
     #[arg(long, value_enum, ignore_case = true, value_name = "ORDER", help_heading = "Updates")]
     update_order: Option<UpdateOrder>,
     /// How long a new container must stay ready before the rollout continues [default: 5s]
