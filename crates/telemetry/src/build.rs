@@ -1,6 +1,9 @@
 //! Version information of this build.
 
-use crate::series::{Measurement, Series, Source};
+use crate::{
+    series::{Measurement, Series},
+    source::Source,
+};
 
 /// The version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

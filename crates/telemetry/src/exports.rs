@@ -5,7 +5,10 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
-use crate::series::{Measurement, Series, Source};
+use crate::{
+    series::{Measurement, Series},
+    source::Source,
+};
 
 /// Export counts of one signal.
 #[derive(Debug)]

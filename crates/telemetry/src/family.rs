@@ -7,7 +7,6 @@ use prometheus::proto;
 use crate::{
     labels::Labels,
     series::{Exponential, Measurement, Series},
-    set::{Points, SeriesSet},
     table::{Kind, METRICS, Metric},
 };
 
@@ -17,7 +16,7 @@ pub(crate) struct Family {
     pub(crate) metric: &'static Metric,
     /// Sorted by labels.
     pub(crate) points: Vec<Point>,
-    /// Further points, which belong to a [`SeriesSet`].
+    /// Further points, which their source keeps between scrapes.
     shared: Vec<Arc<Points>>,
 }
 
@@ -53,6 +52,9 @@ impl Family {
         }
     }
 }
+
+/// The series of one metric, by their labels.
+pub(crate) type Points = BTreeMap<Labels, Point>;
 
 /// The value of one series.
 #[derive(Clone, Debug)]
@@ -141,7 +143,7 @@ const ASSUMED_ZERO: &str = "metric has no samples yet: shown as zero";
 pub(crate) fn assemble(
     gathered: Vec<proto::MetricFamily>,
     contributed: impl IntoIterator<Item = Series>,
-    shared: impl IntoIterator<Item = SeriesSet>,
+    shared: impl IntoIterator<Item = (&'static str, Arc<Points>)>,
     emits: impl Fn(&Metric) -> bool,
 ) -> Vec<Family> {
     let mut families: BTreeMap<&'static str, Family> = METRICS
@@ -163,7 +165,7 @@ pub(crate) fn assemble(
         };
         target.points.push(from_series(series));
     }
-    for (metric, points) in shared.into_iter().flat_map(SeriesSet::into_metrics) {
+    for (metric, points) in shared {
         let Some(target) = families.get_mut(metric) else {
             tracing::error!(metric, "{NOT_IN_TABLE}");
             continue;

@@ -26,6 +26,7 @@ mod semconv;
 pub mod series;
 mod set;
 pub mod signals;
+mod source;
 pub mod table;
 
 use cli::NativeHistograms;
@@ -38,8 +39,9 @@ pub use labels::Labels;
 pub use meters::{GaugeObserver, Meters};
 pub use process::{ProcessSource, keep_memory_private};
 pub use relay::Relay;
-pub use series::{Exponential, Key, Measurement, Series, Source, exponential};
+pub use series::{Exponential, Key, Measurement, Series, exponential};
 pub use set::SeriesSet;
+pub use source::Source;
 
 /// How a process exports its telemetry.
 #[derive(Clone, Debug, Default)]

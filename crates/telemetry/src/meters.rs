@@ -22,7 +22,9 @@ use crate::{
     identity::Identity,
     labels::Labels,
     semconv::SemanticConventions,
-    series::{Measurement, Series, Source},
+    series::{Measurement, Series},
+    set::SeriesSet,
+    source::Source,
     table::{self, Emitter, Kind, Metric},
 };
 
@@ -178,7 +180,7 @@ impl Meters {
     pub(crate) fn families(&self) -> Vec<Family> {
         let sources = self.inner.sources.lock().expect("adding a source does not panic").clone();
         let contributed = sources.iter().flat_map(|source| source.collect());
-        let shared = sources.iter().flat_map(|source| source.shared());
+        let shared = sources.iter().flat_map(|source| source.shared()).flat_map(SeriesSet::into_metrics);
         assemble(self.inner.registry.gather(), contributed, shared, |metric| {
             self.inner.emitters.contains(&metric.emitter)
         })

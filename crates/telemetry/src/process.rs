@@ -2,7 +2,10 @@
 
 use std::{fs, time::SystemTime};
 
-use crate::series::{Measurement, Series, Source};
+use crate::{
+    series::{Measurement, Series},
+    source::Source,
+};
 
 /// Exports Prometheus's standard `process_*` metrics of this process, from `/proc/self`.
 #[derive(Clone, Copy, Debug, Default)]

@@ -8,7 +8,6 @@ use warren_proto::v1;
 use crate::{
     exemplar::{Exemplar, Exemplars},
     labels::Labels,
-    set::SeriesSet,
     table::{self, Kind, Metric},
 };
 
@@ -196,27 +195,6 @@ fn is_valid(histogram: &v1::ExponentialHistogram) -> bool {
 const MAX_LABEL_VALUE: usize = 256;
 /// Maximum number of exemplars of a series from an agent. Histograms of the kernel cover 30 powers of two.
 const MAX_EXEMPLARS: usize = 32;
-
-/// Provides series to an endpoint, computed at every scrape.
-pub trait Source: Send + Sync {
-    /// Returns the current series.
-    fn collect(&self) -> Vec<Series>;
-
-    /// Returns further series, which are too many to be copied for each scrape. No two sets may have the same one.
-    fn shared(&self) -> Vec<SeriesSet> {
-        Vec::new()
-    }
-}
-
-impl<S: Source + ?Sized> Source for Arc<S> {
-    fn collect(&self) -> Vec<Series> {
-        (**self).collect()
-    }
-
-    fn shared(&self) -> Vec<SeriesSet> {
-        (**self).shared()
-    }
-}
 
 #[cfg(test)]
 mod tests {

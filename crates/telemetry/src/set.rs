@@ -3,13 +3,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    family::{Point, Value, from_series},
+    family::{Point, Points, Value, from_series},
     labels::Labels,
     series::{Exponential, Series},
 };
-
-/// The series of one metric, by their labels.
-pub(crate) type Points = BTreeMap<Labels, Point>;
 
 /// The latest values of series, for example of an agent. Cheap to clone: a scrape shares them instead of copying them.
 /// The series of a metric are only copied if one changes during a scrape.
@@ -78,7 +75,8 @@ mod tests {
         // More than are encoded in one batch, and in several sets.
         let mut sets = [SeriesSet::default(), SeriesSet::default()];
         assert!((1..200).all(|node| sets[node / 100].insert(exits(node, 1.0), usize::MAX)));
-        let families = assemble(Vec::new(), [exits(0, 1.0)], sets.clone(), |metric| metric.name == EXITS);
+        let shared = sets.iter().cloned().flat_map(SeriesSet::into_metrics);
+        let families = assemble(Vec::new(), [exits(0, 1.0)], shared, |metric| metric.name == EXITS);
         assert!(sets[1].insert(exits(199, 2.0), usize::MAX));
         assert_eq!(sets[1].numbers().map(|(_, count)| count).sum::<f64>(), 101.0);
 
