@@ -1,4 +1,4 @@
-//! All end-to-end tests, as one program: each program would link Warren's libraries again.
+//! All end-to-end tests, as one program, because separate programs would each link Warren's libraries again.
 
 mod alone;
 mod application;

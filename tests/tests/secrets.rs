@@ -167,8 +167,8 @@ fn secret_updates_follow_the_services_on_update_setting() {
     world.start_manager();
     world.start_agent(&[]);
     world.wait_ready();
-    assert_eq!(secret(&world, "secret", "update", "key", "one").succeeded(), "key unchanged (version 1)\n");
-    assert_eq!(secret(&world, "secret", "update", "key", "two").succeeded(), "key updated (version 2)\n");
+    assert_eq!(secret(&world, "secret", "update", "key", "one").succeeded(), "key unchanged (sequence 1)\n");
+    assert_eq!(secret(&world, "secret", "update", "key", "two").succeeded(), "key updated (sequence 2)\n");
     until("the container is told", || (read(&before[1], "/tmp/news") == "1\n").then_some(()));
     assert_eq!(read(&before[1], "/run/secrets/key"), "two");
     until("the other too", || (read(&before[2], "/tmp/news") == "1\n").then_some(()));

@@ -201,8 +201,8 @@ pub struct NodeArguments {
     /// DNS queries per second that a container may send; the burst is twice that.
     #[arg(long, env = "WARREN_DNS_RATE", default_value = "1000")]
     pub dns_rate: NonZeroU32,
-    /// Do not serve ingresses on this node, and label it agent/ingress=off. Its containers still get requests from the
-    /// ingresses of other nodes.
+    /// Do not serve ingresses on this node, and label it agent/ingress=off. Other nodes still forward requests to this
+    /// node's containers.
     #[arg(long, env = "WARREN_NO_INGRESS")]
     pub no_ingress: bool,
     /// Address on which the ingress serves HTTP, if there are any ingresses. TCP ingresses use the same IP address. The

@@ -1,5 +1,6 @@
 //! The session with a manager: registers the node, follows its assignments, reports statuses and telemetry. It
-//! reconnects by itself, and nothing is lost meanwhile: statuses wait on the board, telemetry is cumulative.
+//! reconnects by itself, and nothing is lost meanwhile: the latest status of each container is kept until it is sent,
+//! telemetry is cumulative.
 
 mod link;
 mod liveness;

@@ -88,8 +88,9 @@ pub struct ManagerArguments {
     /// all managers.
     #[arg(long, env = "WARREN_PROFILE", value_enum, default_value = "lan")]
     pub profile: ProfileArgument,
-    /// Newest data format (schema) to use. To be able to downgrade after an upgrade, set the schema of the earlier
-    /// version on one manager.
+    /// Newest schema of the cluster's state that this manager accepts. The cluster switches to a newer schema only when
+    /// all managers accept it: to be able to downgrade after an upgrade, set this option on one manager to the earlier
+    /// version's schema.
     #[arg(long, env = "WARREN_MAX_SCHEMA", default_value_t = SCHEMA, value_parser = clap::value_parser!(u32).range(i64::from(OLDEST_WRITTEN_SCHEMA)..=i64::from(SCHEMA)))]
     pub max_schema: u32,
     /// What containers may access on their nodes. Agents have the same options.

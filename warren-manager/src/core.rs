@@ -1,5 +1,5 @@
-//! A manager without sockets: state, control loops and API, on a given clock, random source, storage and transport. The
-//! process passes the machine's ([`crate::run`]), a simulation its own. Timers are tokio's.
+//! A manager without sockets: state, control loops and API, on a given clock, random source, storage and transport.
+//! [`crate::run`] provides the real implementations, the simulation its own. Timers are tokio's.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Tests of a manager in this process, as one program: each program would link the manager again.
+//! Tests of a manager in this process, as one program, because separate programs would each link the manager again.
 
 mod api;
 mod authorization;

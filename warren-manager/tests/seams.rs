@@ -1,5 +1,5 @@
-//! Runs the manager's code with a clock, random numbers, a disk and a network that are not the machine's, as a
-//! simulation will.
+//! Runs the manager's code with a clock, random numbers, a disk and a network that are not the machine's, as the
+//! simulation does.
 
 use std::{
     collections::BTreeMap,

@@ -130,7 +130,7 @@ fn architecture() -> Result<&'static str> {
     Ok(match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
-        other => bail!("packages for {other} have never been built"),
+        other => bail!("cannot build packages for {other}: only x86_64 and aarch64 are supported"),
     })
 }
 

@@ -47,8 +47,8 @@ pub(crate) enum Command {
         /// repeated.
         #[arg(long, conflicts_with = "cert")]
         host: Vec<String>,
-        /// E-mail address for the ACME server, which may send warnings there. Used when the cluster's account is
-        /// created.
+        /// E-mail address for the ACME server, which may send warnings there. Used only when the cluster registers at
+        /// the ACME server, with its first request for a certificate.
         #[arg(long, requires = "host", default_value = "", hide_default_value = true)]
         email: String,
         /// Label, as NAME=VALUE; may be repeated.
@@ -83,8 +83,8 @@ pub(crate) enum Command {
         /// HOST adds a host name and HOST- removes it: requests a new certificate; may be repeated.
         #[arg(long, conflicts_with = "cert")]
         host: Vec<String>,
-        /// E-mail address for the ACME server, which may send warnings there. Used when the cluster's account is
-        /// created.
+        /// E-mail address for the ACME server, which may send warnings there. Used only when the cluster registers at
+        /// the ACME server, with its first request for a certificate.
         #[arg(long, conflicts_with = "cert")]
         email: Option<String>,
         /// NAME=VALUE sets a label, NAME- removes it; may be repeated.

@@ -533,7 +533,7 @@ async fn backup(client: &ClientArguments, file: &Path) -> Result<(), Error> {
     warren_durable::replace(file, &bytes).map_err(failed)?;
     // Verifies the backup by reading it back.
     let about = backup::check(file)?;
-    say!("cluster {} backed up: {} bytes, revision {}", about.cluster_id, bytes.len(), about.revision);
+    say!("cluster {} backed up: {} bytes, state revision {}", about.cluster_id, bytes.len(), about.revision);
     Ok(())
 }
 

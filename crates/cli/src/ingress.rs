@@ -61,8 +61,8 @@ pub(crate) enum Command {
         /// Request a certificate for the host from an ACME server, like Let's Encrypt, and renew it; enables HTTPS
         #[arg(long, conflicts_with_all = ["certificate", "tls_secret"], requires = "host")]
         auto_issue: bool,
-        /// E-mail address for the ACME server, which may send warnings there. Used when the cluster's account is
-        /// created.
+        /// E-mail address for the ACME server, which may send warnings there. Used only when the cluster registers at
+        /// the ACME server, with its first request for a certificate.
         #[arg(long, requires = "auto_issue", default_value = "", hide_default_value = true)]
         email: String,
         /// Serve HTTP too, instead of redirecting it to HTTPS.

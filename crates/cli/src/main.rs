@@ -97,6 +97,8 @@ enum Command {
     #[command(subcommand)]
     Certificate(certificate::Command),
     /// Explain why containers are pending, not ready or failed, and how long each step took.
+    ///
+    /// The column TYPICAL is the median of the same step in the service's other containers.
     Why(why::Arguments),
     /// Show live resource usage and kernel timings of nodes and containers.
     ///

@@ -83,7 +83,8 @@ pub(crate) enum Command {
         #[arg(add = complete::nodes())]
         node: String,
         /// Remove the node even if it is connected. Its containers are replaced on other nodes, and also keep running
-        /// on this one until you run `warren-agent reset` on it.
+        /// on this one until you run `warren-agent reset` on it. Leases are not waited for: if a container must never
+        /// run twice, turn the machine off first.
         #[arg(long)]
         force: bool,
     },
@@ -239,7 +240,7 @@ fn table(nodes: &[v1::Node]) {
         ]
     };
     output::table(
-        ["ID", "HOSTNAME", "STATUS", "CONTAINERS", "CPU", "MEMORY", "TIMINGS FROM", "CONDITIONS"],
+        ["ID", "HOSTNAME", "STATUS", "CONTAINERS", "CPU RESERVED", "MEMORY RESERVED", "TIMINGS FROM", "CONDITIONS"],
         nodes.iter().map(row),
     );
 }

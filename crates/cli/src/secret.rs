@@ -94,7 +94,7 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
                     output::ago(secret.updated_at.as_ref()),
                 ]
             };
-            output::table(["ID", "NAME", "VERSION", "BYTES", "UPDATED"], secrets.iter().map(row));
+            output::table(["ID", "NAME", "SEQUENCE", "BYTES", "UPDATED"], secrets.iter().map(row));
         }
         Command::Inspect { name, format } => {
             let request = v1::GetSecretByNameRequest { kind, secret: name };
@@ -106,7 +106,7 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
                 ("id", secret.id),
                 ("name", secret.name),
                 ("labels", output::pairs(&secret.labels)),
-                ("value", format!("version {}, {} bytes", secret.sequence, secret.size_bytes)),
+                ("value", format!("sequence {}, {} bytes", secret.sequence, secret.size_bytes)),
                 ("created", output::ago(secret.created_at.as_ref())),
                 ("updated", output::ago(secret.updated_at.as_ref())),
             ]);
@@ -122,7 +122,7 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
             let request = v1::UpdateSecretRequest { kind, secret: known.id, data, request_id: request_id() };
             let secret = api.update_secret(request).await?.into_inner().secret.unwrap_or_default();
             let outcome = if secret.sequence == known.sequence { "unchanged" } else { "updated" };
-            say!("{} {outcome} (version {})", secret.name, secret.sequence);
+            say!("{} {outcome} (sequence {})", secret.name, secret.sequence);
         }
         Command::Rm { names } => {
             let mut outcome = Ok(());

@@ -78,8 +78,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         wait: WaitArguments,
     },
-    /// Wait until a service is ready or all its containers have exited; then exit with their first nonzero exit code,
-    /// or 0.
+    /// Wait until a service is ready. With restart policy never or on-failure, wait instead until all its containers
+    /// have ended, and exit with their first nonzero exit code, or 0.
     Wait(wait::Arguments),
     /// Remove services and their containers. Volumes, secrets and configs stay.
     Rm {
@@ -208,7 +208,7 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
         ("limits", amounts(resources.limits)),
         ("created", output::ago(service.created_at.as_ref())),
         ("updated", output::ago(service.updated_at.as_ref())),
-        ("version", service.version.to_string()),
+        ("object version", service.version.to_string()),
         ("revision", service.revision.to_string()),
     ]);
     Ok(())

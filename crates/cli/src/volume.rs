@@ -28,7 +28,7 @@ pub(crate) enum Command {
         #[arg(long)]
         exclusive: bool,
         /// For an exclusive volume that all nodes share (type=nfs, or type=bind on a shared file system): a node that
-        /// loses contact with the managers stops its container after this long, and another node takes over [default:
+        /// loses contact with the managers kills its container after this long, and another node takes over [default:
         /// wait until the node is back]
         #[arg(long, requires = "exclusive", value_name = "DURATION", value_parser = parse::seconds)]
         lease: Option<u64>,

@@ -1,4 +1,5 @@
-//! The limits of connections. They depend on the process's limit of open files, which other tests need.
+//! The limits of connections. A separate test program, because it lowers the process's limit of open files, which would
+//! break other tests.
 
 use std::{net::TcpListener, time::Duration};
 

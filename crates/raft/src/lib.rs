@@ -51,7 +51,7 @@ pub enum Error {
     #[error("cannot add, remove or change a manager: {0}")]
     Membership(String),
     /// A manager that is a member, or would become one, cannot read the commands in the log.
-    #[error("not all managers can read version {version} of the log")]
+    #[error("not all managers support schema {version}, or one does not answer")]
     Unsupported {
         /// The version of the commands.
         version: u32,

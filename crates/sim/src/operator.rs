@@ -1,4 +1,5 @@
-//! Simulated operators: they create, update, read and delete services through any manager, and record the outcomes.
+//! Simulated operators: they create, update, read and delete services, trying one manager after the other until they
+//! reach the leader, and record the outcomes.
 
 use std::{error::Error as _, time::Duration};
 

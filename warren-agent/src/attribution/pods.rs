@@ -1,5 +1,5 @@
-//! Derives the workload of a Kubernetes pod from its name and labels. Only the API server has the controller that owns
-//! the pod.
+//! Derives the workload of a Kubernetes pod from its name and labels. The pod's `ownerReferences` are available only
+//! from the API server, which the agent does not use.
 
 use std::collections::HashMap;
 

@@ -535,8 +535,8 @@ impl Network {
             Err(error) if !made.flows_unknown => {
                 tracing::warn!(
                     %error,
-                    "UDP clients that never pause may keep sending to containers that have ended; \
-                     check that the kernel module nf_conntrack_netlink is loaded"
+                    "cannot delete stale UDP conntrack entries: clients that send continuously may still be routed \
+                     to containers that have ended; check that the kernel module nf_conntrack_netlink is loaded"
                 );
                 made.flows_unknown = true;
             }

@@ -1,7 +1,8 @@
 //! Expires the kernel's tracking of connections to services as soon as they are reset, as when a container ends.
 //!
 //! The kernel would otherwise send a new connection from the same client port to the same container for 10 s, even if
-//! that has been replaced. The rules have a table of their own, which stays when the other one is replaced.
+//! that has been replaced. The nftables rules for this are in their own table, `warren-resets`, which stays when the
+//! table `warren` is replaced.
 
 use std::fs;
 

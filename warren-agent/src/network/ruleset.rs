@@ -9,8 +9,8 @@
 //! - Containers' connections to destinations outside the cluster get the node's address as their source.
 //! - DNS traffic with the node's resolver is excluded from connection tracking: it needs no translation, and would fill
 //!   the kernel's connection table.
-//! - Containers cannot use other source addresses than their own, nor connect to the node's loopback addresses or to
-//!   endpoints that are closed to them ([`Closed`]).
+//! - Containers cannot use other source addresses than their own, nor connect to the node's loopback addresses or,
+//!   unless `--containers-reach` allows it, to the managers' API and the metrics ports ([`Closed`]).
 //! - Traffic from outside the cluster reaches published ports, and nothing else in the cluster's network.
 
 use std::{

@@ -2,8 +2,9 @@
 //! AES-256-GCM. The key is derived from a random key, which is stored beside the copy, and from the machine's id.
 //!
 //! If the machine has a TPM, the random key is encrypted with it, and a copy of the disk is useless on other machines.
-//! Without a TPM, only a copy of this directory is useless, because the machine's id is elsewhere. Root on this machine
-//! can read the secrets in any case, as it can read those of running containers.
+//! Without a TPM, a copy of the whole disk reveals the secrets; a copy of this directory alone does not, because the
+//! machine's id is stored elsewhere. Root on this machine can read the secrets in any case, as it can read those of
+//! running containers.
 
 mod tpm;
 

@@ -94,8 +94,7 @@ impl Cache {
                 return None;
             }
             let read = self.read(&path);
-            let log =
-                |error: &io::Error| tracing::warn!(path = %path.display(), %error, "cannot read a cached container");
+            let log = |error: &io::Error| tracing::warn!(path = %path.display(), %error, "cannot read the saved assignment and status of a container");
             read.inspect_err(log).ok()
         };
         entries.flatten().filter_map(read).collect()
@@ -126,7 +125,7 @@ impl Cache {
         let _turn = turn.lock().unwrap_or_else(PoisonError::into_inner);
         let written = current().encode().and_then(|bytes| warren_durable::exchange(&path, &bytes));
         if let Err(error) = written {
-            tracing::warn!(path = %path.display(), %error, "a container cannot be cached");
+            tracing::warn!(path = %path.display(), %error, "cannot save the assignment and status of a container");
         }
     }
 

@@ -155,7 +155,9 @@ impl Front {
         if !is_member(&state, identity.role, &identity.id) && !self.may_be_newly_admitted(&state, identity, path) {
             // A node that receives this error deletes its secrets, so only the leader may return it.
             if identity.role == Role::Worker && !leads(&self.raft.status()) {
-                return Err(Status::unavailable(format!("this manager does not know {identity} yet; the leader may")));
+                return Err(Status::unavailable(format!(
+                    "{identity} is not in this follower's state; only the leader can tell whether it is a member"
+                )));
             }
             return Err(stranger(identity.to_string()));
         }
@@ -191,7 +193,8 @@ impl Front {
             return Some(Box::pin(async move {
                 tokio::select! {
                     () = tokio::time::sleep(ANONYMOUS_TIMEOUT) => {
-                        Status::deadline_exceeded("timed out: calls without a client certificate must be short")
+                        let seconds = ANONYMOUS_TIMEOUT.as_secs();
+                        Status::deadline_exceeded(format!("calls without a client certificate must end within {seconds} s"))
                     }
                     () = place.given_up() => {
                         Status::resource_exhausted("too many calls without a client certificate: try again")

@@ -1,5 +1,5 @@
-//! Certificates from an ACME server (RFC 8555). The leader requests and renews them. Every node answers the server's
-//! challenges, because a host may resolve to any of them, except those that need DNS records.
+//! Certificates from an ACME server (RFC 8555). The leader requests and renews them. Every node answers HTTP-01 and
+//! TLS-ALPN-01 challenges, because a host may resolve to any node. For DNS-01, a hook creates DNS records.
 
 mod challenge;
 mod client;

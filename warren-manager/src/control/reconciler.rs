@@ -1,10 +1,10 @@
 //! Reconciliation: decides what must change so that the containers match what the services ask for. This is a pure
 //! function of the state, the nodes' health and the time, and can be interrupted and repeated at any point.
 //!
-//! Containers are one-shot: a container that has ended is never started again, but replaced by a new one in its slot.
-//! To replace a container that serves, the new one is started beside it and must be ready before the old one is
-//! stopped. Where the two would conflict, the old one is stopped first. On reachable nodes, a service never has more
-//! than one container above its desired number.
+//! Managers never restart a container that has ended, but replace it by a new one in its slot. (Only a node that
+//! reaches no manager restarts containers in place, ADR 23.) To replace a container that serves, the new one is started
+//! beside it and must be ready before the old one is stopped. Where the two would conflict, the old one is stopped
+//! first. On reachable nodes, a service never has more than one container above its desired number.
 
 use std::{
     cell::OnceCell,

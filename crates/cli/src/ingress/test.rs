@@ -153,7 +153,8 @@ pub(super) async fn run(
     }
     if let Some(port) = url.port.filter(|port| *port != if url.is_https { 443 } else { 80 }) {
         let option = if url.is_https { "--ingress-https-addr" } else { "--ingress-http-addr" };
-        fields.push(("port", format!("needs agents whose {option} has port {port}")));
+        fields
+            .push(("port", format!("{port} is not the default: it works only on nodes whose {option} has this port")));
     }
     if redirects {
         fields.push(("https", "HTTP requests are redirected to HTTPS first".to_owned()));

@@ -50,7 +50,8 @@ struct Changes {
         conflicts_with_all = ["certificate", "tls_secret"]
     )]
     auto_issue: Option<bool>,
-    /// E-mail address for the ACME server, which may send warnings there. Used when the cluster's account is created.
+    /// E-mail address for the ACME server, which may send warnings there. Used only when the cluster registers at the
+    /// ACME server, with its first request for a certificate.
     #[arg(long)]
     email: Option<String>,
     /// Serve HTTP too, instead of redirecting it to HTTPS.

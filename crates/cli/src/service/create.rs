@@ -178,15 +178,16 @@ pub(crate) struct Arguments {
     /// Set no_new_privs: setuid programs and file capabilities grant no additional privileges [default: true]
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Security")]
     no_new_privileges: Option<bool>,
-    /// Mount: NAME:/data or /srv:/data, with `:ro` for read-only, type=volume,source=NAME,target=/data,readonly,
-    /// type=bind,source=/srv,target=/data,readonly or type=tmpfs,target=/tmp,size=64M,mode=1777; may be repeated.
+    /// Volume, host directory or tmpfs to mount; may be repeated. Short form: VOLUME:/data or /srv:/data, with `:ro`
+    /// for read-only. Long forms: type=volume,source=VOLUME,target=/data,readonly;
+    /// type=bind,source=/srv,target=/data,readonly; type=tmpfs,target=/tmp,size=64M,mode=1777.
     #[arg(long, value_name = "OPTIONS", value_parser = parse::mount, help_heading = "Storage, secrets and configs")]
     mount: Vec<v1::Mount>,
     /// Port to publish, as 8080:80, 8080:80/udp, or published=8080,target=80,protocol=tcp,mode=ingress,name=http; may
     /// be repeated. Containers get no requests before they listen on all of these TCP ports (see --readiness). In
     /// mode ingress (default) every node listens; in mode host only nodes that run a container. Omit published= to
-    /// declare a port without publishing it. Declared ports are used for readiness, ingresses and, with name=, SRV
-    /// records.
+    /// declare a port without publishing it. Declared ports are used for readiness and, with name=, for SRV records.
+    /// Also declare the port to which `warren ingress` forwards requests.
     #[arg(long, short, value_name = "PORT", value_parser = parse::port, help_heading = "Network")]
     publish: Vec<v1::Port>,
     /// DNS answers for the service's name: its virtual address (vip) or container addresses (dnsrr).
@@ -233,8 +234,8 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Updates")]
     drain_delay: Option<pbjson_types::Duration>,
     /// Whether the old container is stopped after or before the new one starts. With a lease, a port published with
-    /// mode=host, the host network or an exclusive volume, it is always stopped first [default: start-first, but
-    /// stop-first with volumes that it can write to]
+    /// mode=host, the host network or an exclusive volume, the old one is always stopped first [default: start-first;
+    /// stop-first if the service has a writable volume or bind mount]
     #[arg(long, value_enum, ignore_case = true, value_name = "ORDER", help_heading = "Updates")]
     update_order: Option<UpdateOrder>,
     /// How long a new container must stay ready before the rollout continues [default: 5s]
@@ -247,7 +248,7 @@ pub(crate) struct Arguments {
     /// How long a node must be down before its containers are replaced elsewhere, like 5m [default: at once]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Scheduling")]
     lost_after: Option<pbjson_types::Duration>,
-    /// For containers that must never run twice: a node stops them when it has not reached a manager for this long,
+    /// For containers that must never run twice: a node kills them when it has not reached a manager for this long,
     /// like 1m; only then are they replaced elsewhere [default: the node keeps them running]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Scheduling")]
     lease: Option<pbjson_types::Duration>,

@@ -1,8 +1,8 @@
 //! Sends the response to a scrape while it is encoded: the metrics of a large cluster have hundreds of megabytes as
 //! text.
 //!
-//! Encoding never waits for the client. What a slow one has not read yet stays in memory, but it keeps neither a thread
-//! nor the collected metrics, and does not delay other scrapes.
+//! Encoding never waits for the client. The encoded bytes that a slow client has not read stay in memory, but the
+//! thread and the collected series are released, and does not delay other scrapes.
 
 use std::{
     io::{self, BufWriter, Write},

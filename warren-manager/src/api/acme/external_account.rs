@@ -1,4 +1,5 @@
-//! The account at the certificate authority that the cluster's ACME account belongs to (RFC 8555, section 7.3.4).
+//! External account binding (EAB): links the cluster's ACME account to a customer account at the certificate authority
+//! (RFC 8555, section 7.3.4).
 
 use std::path::PathBuf;
 
