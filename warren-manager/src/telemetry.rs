@@ -137,19 +137,21 @@ impl Collected {
         self.snapshots().sessions.len()
     }
 
-    /// Returns the time since the last snapshot by hostname. A node that was set up again has that of its predecessor.
-    fn ages(&self) -> BTreeMap<String, Duration> {
-        let mut ages = BTreeMap::new();
-        for snapshot in self.snapshots().by_node.values() {
-            let age = ages.entry(snapshot.hostname.clone()).or_insert(Duration::MAX);
-            *age = snapshot.received.elapsed().min(*age);
-        }
-        ages
+    /// Returns the age and the series of the latest snapshot by hostname. A node that was set up again has a new ID but
+    /// its predecessor's hostname, so only one of the two can be exported.
+    fn latest(&self) -> BTreeMap<String, (Duration, SeriesSet)> {
+        let snapshots = self.snapshots();
+        let mut oldest_first: Vec<_> = snapshots.by_node.values().collect();
+        oldest_first.sort_by_key(|snapshot| snapshot.received);
+        oldest_first.iter().map(|it| (it.hostname.clone(), (it.received.elapsed(), it.series.clone()))).collect()
     }
 
-    /// Removes nodes that are no longer in the cluster.
-    fn retain(&self, state: &State) {
+    /// Like [`Self::latest`], without nodes that have left the cluster. Empty on other managers than the leader: a former
+    /// leader gets no more snapshots.
+    fn exported(&self, store: &Store) -> BTreeMap<String, (Duration, SeriesSet)> {
+        let Some(state) = led(store) else { return BTreeMap::new() };
         self.snapshots().by_node.retain(|node, _| state.node(node).is_some());
+        self.latest()
     }
 }
 
@@ -169,21 +171,8 @@ impl Source for AgentSeries {
     }
 
     fn shared(&self) -> Vec<SeriesSet> {
-        if !leads(&self.store.raft().status()) {
-            return Vec::new();
-        }
-        self.collected.retain(&self.store.view());
-        let snapshots = self.collected.snapshots();
-        // A node that was set up again has a new id but the same hostname, so only the newer of the two can be
-        // exported.
-        let mut newest = BTreeMap::<&str, &Snapshot>::new();
-        for snapshot in snapshots.by_node.values().filter(|snapshot| snapshot.received.elapsed() < STALE) {
-            let known = newest.entry(&snapshot.hostname).or_insert(snapshot);
-            if known.received < snapshot.received {
-                *known = snapshot;
-            }
-        }
-        newest.values().map(|snapshot| snapshot.series.clone()).collect()
+        let latest = self.collected.exported(&self.store).into_values();
+        latest.filter(|(age, _)| *age < STALE).map(|(_, series)| series).collect()
     }
 }
 
@@ -228,10 +217,7 @@ pub(crate) fn export(
     meters.gauge("warren_agent_sessions", move |gauge| gauge.observe(sessions.sessions() as f64, &[]));
     let (collected, store) = (collected.clone(), store.clone());
     meters.gauge("warren_telemetry_age_seconds", move |gauge| {
-        // A former leader gets no more snapshots.
-        let Some(view) = led(&store) else { return };
-        collected.retain(&view);
-        for (hostname, age) in collected.ages() {
+        for (hostname, (age, _)) in collected.exported(&store) {
             gauge.observe(age.as_secs_f64(), &[KeyValue::new("node", hostname)]);
         }
     });
@@ -410,7 +396,8 @@ mod tests {
         for node in (0..20).map(|number| NodeId::from(format!("n{number}"))) {
             assert_eq!(collected.accept(collected.opened(&node), &node, "host", snapshot(&[], false)), Ok(()));
             tokio::time::advance(Duration::from_secs(1)).await;
-            assert_eq!(collected.ages(), [("host".to_owned(), Duration::from_secs(1))].into());
+            let ages: Vec<_> = collected.latest().into_iter().map(|(hostname, (age, _))| (hostname, age)).collect();
+            assert_eq!(ages, [("host".to_owned(), Duration::from_secs(1))]);
         }
     }
 
