@@ -62,7 +62,8 @@ impl Drop for ExternalHost {
     }
 }
 
-/// Starts a cluster of two nodes, the world and an outside machine. Also returns the second node's agent.
+/// Starts a cluster of two nodes: one in the test's [`World`], one on an [`ExternalHost`]. Also returns the second
+/// node's agent.
 #[must_use]
 pub fn start_two_nodes(name: &str, options: &[&str]) -> (World, ExternalHost, Process) {
     let world = World::empty(name);

@@ -306,7 +306,8 @@ impl World {
             command.env_remove(variable);
         }
         command
-            // Containers without a health check count as ready at once; only tests of that delay need it.
+            // Containers without a health check count as ready at once: only tests of the stable period need to wait
+            // for it.
             .env("WARREN_STABLE_S", "0")
             .env("RUST_BACKTRACE", "0")
             .env("WARREN_CONFIG_DIR", "/nonexistent")

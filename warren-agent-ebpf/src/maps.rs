@@ -47,7 +47,7 @@ pub(crate) static IDS: HashMap<ContainerId, u64> = HashMap::with_max_entries(CON
 /// Cgroups that were created inside a container's cgroup, with the id of the latter.
 #[map]
 pub(crate) static ALIASES: HashMap<u64, u64> = HashMap::with_max_entries(CONTAINERS_MAX, 0);
-/// Group that DNS queries are accounted to, by id of a container's cgroup or of one inside it.
+/// Group that DNS queries, durations and outcomes are accounted to, by id of a container's cgroup or of one inside it.
 #[map]
 pub(crate) static GROUPS: HashMap<u64, u32> = HashMap::with_max_entries(2 * CONTAINERS_MAX, 0);
 /// Listening TCP sockets of containers, by the socket's address in the kernel.

@@ -35,7 +35,7 @@ use crate::{
 /// Timeout for listing an engine's containers.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of retries while a container has no name. A retry reads all records that wait for a name, which would take
-/// too long for each start of a busy node.
+/// too long to do at every container start on a busy node.
 const RETRY: Duration = Duration::from_secs(1);
 /// Time after which a container without a name gets the fallback. An engine may list a container only after it has
 /// started. If no engine runs, there is nothing to wait for.
@@ -51,7 +51,7 @@ const K0S: &str = "/run/k0s/containerd.sock";
 /// Socket of Kubernetes' adapter for Docker.
 const CRI_DOCKERD: &str = "/run/cri-dockerd.sock";
 
-/// Workloads that [`Groups::name`] has for other purposes.
+/// Names that [`Groups::name`] uses for the reserved groups.
 const RESERVED: [&str; 3] = ["host", "other", "unknown"];
 
 /// A container's full id, and the id of its cgroup.
@@ -194,8 +194,8 @@ impl Attribution {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 1.. = started.recv_many(&mut new, usize::MAX) => {
-                    // At once: engines remove short-lived containers. Those that still run are found in the maps,
-                    // and those that failed before they had a cgroup have been counted as `unknown`.
+                    // Name them at once, because engines soon remove short-lived containers. Those that still run are
+                    // found in the maps, and those that failed before they had a cgroup have been counted as `unknown`.
                     new.retain(|(_, cgroup)| *cgroup != 0 && self.maps.group(*cgroup).is_none());
                     new.extend(self.maps.in_group(|group| group == UNASSIGNED));
                     self.name(std::mem::take(&mut new), &mut since).await;
@@ -282,7 +282,8 @@ impl Attribution {
             }
             // Searches the cgroups, so at most once.
             let runtime = LazyCell::new(|| cgroups::runtime_of(&self.host, cgroup));
-            // No engine lists the steps of a build, and most end before the wait would.
+            // Steps of an image build get their fallback name at once: no engine lists them, and most end before
+            // `MAX_WAIT`.
             let group = self.maps.group(cgroup);
             let is_build = known.is_none() && group.is_some() && !since.contains_key(&id) && *runtime == BUILDKIT;
             let waits = since.entry(id.clone()).or_insert_with(Instant::now).elapsed();

@@ -124,7 +124,8 @@ impl Directory {
                 Ok(found) => addresses.extend(found.map(|at| SocketAddr::new(at.ip().to_canonical(), at.port()))),
                 Err(error) => {
                     tracing::debug!(manager, %error, "the address of a manager could not be resolved");
-                    // Keep the known addresses: containers must not reach the managers meanwhile.
+                    // Keep the known addresses: the nftables rules that block containers' access to the managers are
+                    // derived from them.
                     addresses.extend(&self.0.tables.borrow().managers);
                 }
             }

@@ -177,7 +177,8 @@ impl Execs {
             hang_up(&execution).await;
             return Ok(());
         };
-        // Before the process is deleted, because the shim then passes on its remaining output for two seconds only.
+        // Wait for the remaining output before deleting the process: after that, the shim forwards it for only two
+        // seconds.
         let mut in_time = 0;
         while !written {
             let before = sent.load(Ordering::Relaxed);

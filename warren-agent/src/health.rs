@@ -47,10 +47,11 @@ struct CheckCounts {
 #[derive(Clone, Debug)]
 pub(crate) struct Checks {
     counts: Arc<Mutex<CheckCounts>>,
-    /// Turns for starting the commands of containers that are not healthy: users or an update wait for their results.
+    /// Permits for starting the check commands of containers that are not healthy: users or an update wait for their
+    /// results.
     urgent_execs: Arc<Semaphore>,
-    /// The same for healthy containers: one for two cores. Starting a command keeps a core busy, and many containers with
-    /// a short interval would otherwise leave none for applications and for starts of containers.
+    /// The same for healthy containers: one permit per two cores. Starting a command keeps a core busy, and many
+    /// containers with a short interval would otherwise leave none for applications and for starts of containers.
     routine_execs: Arc<Semaphore>,
 }
 

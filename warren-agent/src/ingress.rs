@@ -164,7 +164,8 @@ impl Ingress {
         self.known().problem.clone().map_or(Ok(()), Err)
     }
 
-    /// Returns the metrics of containers. Managers do not get them: each node has a series for every container.
+    /// Returns the metrics of the ingress's backends: whether each container is up. Managers do not get them: each node
+    /// has a series for every container.
     pub(crate) fn backends(&self) -> Backends {
         Backends(self.clone())
     }
@@ -196,7 +197,7 @@ impl Ingress {
                 tracing::warn!(problem, "the ingress has problems");
             }
             self.known().problem = outcome.err();
-            // Also after a failure: no requests go through an ingress that does not run.
+            // Confirm the version even after a failure: no requests go through an ingress that does not run.
             if !self.known().is_busy {
                 self.directory.confirm(User::Ingress, current.version);
             }
@@ -245,7 +246,7 @@ impl Ingress {
         if let Some(relay) = relay.filter(|_| !report.spans.is_empty()) {
             relay.export(&report.spans);
         }
-        // Before other processes close theirs.
+        // Open the ports before the ingress processes of other versions are drained and close their sockets.
         let closed_ports = self.open_ports(&report.missing_ports, tables).await;
         self.drain_others().await;
         let mut known = self.known();
@@ -335,7 +336,7 @@ impl Ingress {
     async fn start(&self, request: &IngressControl) -> Result<IngressReport, String> {
         let Options { http, https, directory, program, .. } = &self.options;
         let control = self.control();
-        // Those of earlier versions belong to root too.
+        // Owned by root, like the sockets of earlier versions: `SO_REUSEPORT` requires the same owner.
         let sockets = (socket(*http, None)?, socket(*https, None)?);
         let spawn = || {
             fs::create_dir_all(directory)?;
@@ -374,7 +375,7 @@ impl Ingress {
             let _ = fs::write(MIGRATE_CONNECTIONS, "1");
             let spans = drain(&other, self.relay.is_some()).await;
             let _ = fs::remove_file(other);
-            // Also while the relay is busy: the process is not asked again.
+            // Export these spans even if the relay is busy: the drained process is not asked for them again.
             if let Some(relay) = self.relay.as_ref().filter(|_| !spans.is_empty()) {
                 relay.export(&spans);
             }

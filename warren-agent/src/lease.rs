@@ -30,7 +30,7 @@ pub(crate) fn since_boot() -> Duration {
     Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or_default())
 }
 
-/// Returns how long a container may run without contact to a manager: its service's lease, or the shortest lease of its
+/// Returns how long a container may run without contact to a manager: the shortest of the leases of its service and its
 /// exclusive volumes.
 pub(crate) fn of(assignment: &v1::Assignment) -> Option<Duration> {
     let own = assignment.spec.as_ref().and_then(|spec| spec.lease).and_then(|lease| Duration::try_from(lease).ok());

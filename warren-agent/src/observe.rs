@@ -73,7 +73,8 @@ pub async fn report_absence(
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
     let reason = absence.split(':').next().unwrap_or_default().to_owned();
-    // The other agent may be about to exit, and then has the same port.
+    // Exit without serving if another agent uses the pins: it may be about to exit, and until then it holds the same
+    // port.
     if !duration.is_zero() && reason != Reason::PinsInUse.name() {
         tracing::error!(reason, why = absence, exit_in_s = duration.as_secs(), "the eBPF probes cannot be loaded");
         let listener = endpoint::bind(options.metrics_addr, &options.telemetry.access).await?;
@@ -121,7 +122,8 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     let measured = (Arc::clone(&maps), Arc::clone(&groups));
     let attribution = Attribution::new(host.clone(), measured, &options.sockets);
     attribution.begin().await;
-    // Only now: what was recorded while no agent ran would count as unknown.
+    // Start the sweep only after containers are named: otherwise it would count what was recorded while no agent ran as
+    // `unknown`.
     tracker.spawn(sweep(Arc::clone(&maps), Arc::clone(&groups), options.dns_timeout, shutdown.clone()));
     tracker.spawn(attribution.run(to_name, shutdown.clone()));
     let reader = tracker.spawn(report(events, (maps, groups), started, shutdown.clone())).abort_handle();

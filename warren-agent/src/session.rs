@@ -67,7 +67,7 @@ pub struct Options {
     pub logs: Logs,
     /// Commands that run in containers.
     pub(crate) execs: Execs,
-    /// Leases of exclusive volumes.
+    /// Leases of services and exclusive volumes.
     pub(crate) leases: Leases,
 }
 
@@ -298,7 +298,8 @@ impl Session<'_> {
         let mut applied = self.options.directory.applied();
         let mut confirmed = None;
         let (hints, mut started) = mpsc::channel(1);
-        // Each hint makes the agent list all containers, which it must not do for each of a hundred that it starts.
+        // Starts of the agent's own containers are ignored: every other start makes it list all containers, which is
+        // expensive.
         let board = self.board.clone();
         let is_own = move |id: &str| board.get(id).is_some();
         let _watcher = AbortOnDropHandle::new(tokio::spawn(follow_starts(supervisor.containerd(), hints, is_own)));

@@ -42,8 +42,8 @@ const QUEUE: usize = 16;
 const MESSAGES: Pace = Pace { burst: 2000, pause: Duration::from_millis(2) };
 const BYTES_OF_ONE: usize = 16 << 10;
 
-/// Exports a span for each traced container that is sent to its node: from the scheduler's decision, over its commit,
-/// until now.
+/// Exports a span for each traced container that is sent to its node: from the scheduler's decision until now,
+/// including the Raft commit.
 fn trace_dispatch(message: &v1::Assignments, state: &State, now: Timestamp) {
     for assignment in message.changed.iter().filter(|assignment| !assignment.traceparent.is_empty()) {
         let id = assignment.container_id.as_str();

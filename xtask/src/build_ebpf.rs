@@ -105,7 +105,7 @@ fn install_linker(llvm: &str) -> Result<()> {
                 LINKER_VERSION,
                 "--locked",
                 "--no-default-features",
-                // It spends its time in LLVM, which is a shared library.
+                // An unoptimised build is enough: bpf-linker spends its time in LLVM, which is a shared library.
                 "--debug",
                 "--quiet",
             ])

@@ -239,7 +239,7 @@ pub(crate) fn test(kernels: Vec<Fetched>, short: bool) -> Result<()> {
                 .with_context(|| format!("Linux {}; see the logs in {}", kernel.version, directory.display()))?;
         }
     };
-    // An emulated machine uses only one CPU.
+    // One virtual machine per processor: QEMU emulates both of its CPUs in one thread.
     let processors = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
         let running: Vec<_> = (0..processors).map(|_| scope.spawn(boot_rows)).collect();
@@ -247,7 +247,8 @@ pub(crate) fn test(kernels: Vec<Fetched>, short: bool) -> Result<()> {
     })
 }
 
-/// Splits boots into rows that can run in parallel: only a boot that keeps a disk depends on the one before it.
+/// Splits boots into sequences (rows) that can run in parallel with each other: only a boot that keeps a disk depends
+/// on the one before it.
 fn in_rows(boots: &[Boot]) -> impl Iterator<Item = &[Boot]> {
     boots.chunk_by(|_, next| next.disk == Disk::Kept)
 }

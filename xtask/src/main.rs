@@ -23,7 +23,7 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", about, args_override_self = true)]
 enum Command {
-    /// Install missing tools: containerd, runc, protoc, the eBPF toolchain. Can be repeated.
+    /// Install missing tools: containerd, runc, protoc, the eBPF toolchain. Safe to run again.
     Setup(setup::Arguments),
     /// Build the eBPF programs that the agent embeds.
     BuildEbpf,

@@ -274,7 +274,7 @@ fn download(directory: &Path, kind: &str, suite: &str, package: &str, suffix: &s
             .arg("--option=Dir::Etc::SourceParts=/dev/null")
             .arg(format!("--option=Dir::State::Lists={}", lists.display()))
             .args(["--option=Dir::Cache::pkgcache=", "--option=Dir::Cache::srcpkgcache="])
-            // Its own user cannot write to this directory.
+            // apt's sandbox user `_apt` cannot write to this directory.
             .arg("--option=APT::Sandbox::User=root")
             .args(arguments);
         command

@@ -59,7 +59,8 @@ pub(crate) fn build(revision: &str) -> Result<PathBuf> {
     )?;
     let earlier = |arguments: &[&str]| {
         let mut command = cargo();
-        // Dependencies are shared with the current programs. With another setting, Warren's own crates are not.
+        // Reuses the compiled dependencies of the current programs. A different debug level keeps the artifacts of
+        // Warren's own crates separate.
         command.current_dir(&sources).env("CARGO_TARGET_DIR", target()).env("CARGO_PROFILE_DEV_DEBUG", "limited");
         command.args(arguments);
         command

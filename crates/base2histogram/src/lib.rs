@@ -16,8 +16,8 @@ const SUBDIVISION: u32 = 2;
 const EXACT: u64 = 1 << SUBDIVISION;
 const BUCKETS: usize = (64 - SUBDIVISION as usize) << SUBDIVISION | EXACT as usize;
 
-/// Counts of values in buckets whose width grows with the value. `T` is the type of the slots' marks in the published
-/// crate.
+/// Counts of values in buckets whose width grows with the value. `T` is unused: it only keeps the type compatible with
+/// that of the published crate.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: Vec<u64>,

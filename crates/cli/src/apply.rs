@@ -29,8 +29,8 @@ pub(crate) struct Arguments {
     wait: WaitArguments,
 }
 
-/// Lists the manifest files in order; of a directory only .yaml, .yml and .json files that are not hidden, as editors'
-/// are.
+/// Lists the manifest files in order; of a directory only .yaml, .yml and .json files that are not hidden, which skips
+/// editors' temporary files.
 fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
     let mut files = Vec::new();
     for path in paths {
@@ -150,7 +150,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     };
     objects.sort_by_key(order);
     match validate(client, &objects).await {
-        // Others may refer to an object that could not be read.
+        // Omits errors that name an object that could not be parsed: its own error is already in the list.
         Ok(invalid) => errors.extend(
             invalid
                 .into_iter()
@@ -196,7 +196,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     }
     let services = applied.services.iter().map(|service| service::get(client, &service.id));
     let mut services = futures::future::try_join_all(services).await?;
-    // Containers that are older than this `apply` need no stable period, even if nothing was changed.
+    // Time that a container ran before this `apply` counts towards its stable period, even if nothing was changed.
     services.iter_mut().for_each(|service| service.updated_at = applied.applied_at);
     wait::ready(client, services, arguments.wait).await
 }

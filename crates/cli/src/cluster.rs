@@ -370,7 +370,7 @@ async fn join(
     };
     let joined = match ClusterClient::new(channel).join_cluster(asked).await {
         Err(refused) if refused.code() == tonic::Code::FailedPrecondition => {
-            // The local errors are the same, but name the directory.
+            // If the role is already taken here, the local check's error is preferred: it names the directory.
             manager_free?;
             agent_free?;
             let hint = if refused.message().ends_with("for an operator") { ": use `warren login`" } else { "" };

@@ -305,8 +305,8 @@ fn pack(from: &Path, name: &OsStr, to: mpsc::Sender<Vec<u8>>) -> io::Result<()> 
         } else if metadata.is_symlink() {
             archive.append_link(&mut header, &name, fs::read_link(&path).map_err(complaint)?).map_err(complaint)?;
         } else if metadata.is_file() {
-            // Has the size in its header, even if the file changes meanwhile. Holes are written as zeros: not every tar
-            // supports sparse files.
+            // The content is padded or truncated to the size in the header, in case the file changes meanwhile. Holes
+            // are written as zeros: not every tar supports sparse files.
             let file = fs::File::open(&path).map_err(complaint)?;
             let content = file.chain(io::repeat(0)).take(metadata.len());
             archive.append_data(&mut header, &name, content).map_err(complaint)?;

@@ -106,7 +106,7 @@ pub(crate) struct Row {
 #[derive(Debug, Default)]
 pub(crate) struct Nodes(BTreeMap<String, Seen>);
 
-/// Nodes that have sent nothing for this many intervals and 2 s are not shown.
+/// Nodes that have sent nothing for this many intervals plus 2 s are not shown.
 const MISSED: u32 = 3;
 
 impl Nodes {
@@ -261,7 +261,7 @@ async fn ready_nodes(client: &ClientArguments) -> Result<usize, Error> {
     Ok(nodes.iter().filter(|node| node.status() == v1::NodeStatus::Ready).count())
 }
 
-/// Waits until `expected` nodes have sent two messages, at most for [`MISSED`] intervals and 2 s.
+/// Waits until `expected` nodes have sent two messages, at most for [`MISSED`] intervals plus 2 s.
 async fn measure(
     messages: &mut Streaming<v1::StreamStatsResponse>,
     nodes: &mut Nodes,

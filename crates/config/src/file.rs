@@ -137,7 +137,7 @@ impl Settings {
             Some(values) => argument.default_values(values.iter().map(OsStr::from)),
             None => argument,
         };
-        // Environment variables of switches are often 1 or 0.
+        // Boolean flags also accept values like 1 and 0, which are common in environment variables.
         let lenient = |argument: Arg| match argument.get_action() {
             ArgAction::SetTrue if key(&argument).is_some() => argument.value_parser(BoolishValueParser::new()),
             _ => argument,

@@ -2,8 +2,8 @@
 //! file in `/etc/warren`.
 //!
 //! A *setting* is a command-line argument that has an environment variable; its key in the file is the name of its
-//! flag. Words are joined by `-` or `_`, or are tables: `otlp-endpoint = "..."` and `[otlp] endpoint = "..."` are the
-//! same key. A key that no command of the program has is an error.
+//! flag. The words of a key are joined by `-` or `_`, or nested as TOML tables: `otlp-endpoint = "..."` and `[otlp]
+//! endpoint = "..."` are the same key. A key that no command of the program has is an error.
 //!
 //! This crate defines no settings: it takes them from the definitions of the program's commands.
 

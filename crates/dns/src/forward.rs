@@ -181,8 +181,8 @@ impl Forwarder {
     }
 
     /// Queries the upstream resolvers. Concurrent requests for the same name and type share one upstream query, which
-    /// continues if a request is cancelled: parallel queries would give an off-path attacker as many chances to forge
-    /// an answer.
+    /// continues if a request is cancelled: each parallel query would give an off-path attacker another chance to forge
+    /// an answer (birthday attack).
     pub(crate) async fn ask(&self, name: &LowerName, kind: RecordType) -> Result<Forwarded, Failure> {
         let servers = self.servers.load_full();
         let (cache, key, name) = (self.cache.clone(), (name.clone(), kind), name.clone());

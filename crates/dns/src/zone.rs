@@ -324,8 +324,8 @@ impl Service {
         self.endpoints.iter().filter(|endpoint| endpoint.healthy)
     }
 
-    /// The service's virtual addresses, of the address families in which a healthy container can be reached. Without
-    /// one, it is a single family: clients then try one address instead of two.
+    /// The service's virtual addresses, of the address families in which a healthy container can be reached. If there
+    /// is no healthy container, only those of one family, preferably IPv4: clients then try one address instead of two.
     fn answered_virtuals(&self) -> impl Iterator<Item = IpAddr> {
         let reaches = |is_it: fn(&IpAddr) -> bool| self.healthy().flat_map(|endpoint| &endpoint.addresses).any(is_it);
         let (has_v4, has_v6) = match (reaches(IpAddr::is_ipv4), reaches(IpAddr::is_ipv6)) {

@@ -24,7 +24,7 @@ use crate::{
     policy::Selection,
 };
 
-/// Timeout for the service's response, including other containers that are tried.
+/// Timeout for the service's response, in total for all attempts.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of attempts.
 const ATTEMPTS: usize = 3;
@@ -61,7 +61,7 @@ pub(crate) enum Denial {
 
 /// Returns the headers that describe a client's request to the service. `uri` is its path and query. Host and address
 /// are those that this ingress uses, also behind trusted proxies: many of them pass on the client's `X-Forwarded-Host`,
-/// with which the service would decide about another host.
+/// so the service could authorize the request for another host than the one it is routed to.
 ///
 /// # Errors
 ///

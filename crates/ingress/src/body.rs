@@ -33,7 +33,8 @@ pub(crate) fn whole(content: Bytes) -> Body {
     Full::new(content).map_err(|never| match never {}).boxed()
 }
 
-/// Extension of responses that the ingress itself has made because it could not forward a request.
+/// Marker in the `http::Extensions` of responses that the ingress itself has made because it could not forward a
+/// request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OfIngress;
 

@@ -176,7 +176,7 @@ fn add_vary(headers: &mut HeaderMap) {
 fn describe(headers: &mut HeaderMap, coding: Coding) {
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static(coding.name()));
     headers.remove(CONTENT_LENGTH);
-    // A range would be one of the original body.
+    // Byte ranges would refer to the uncompressed body.
     headers.remove(ACCEPT_RANGES);
     // A strong tag identifies the exact bytes.
     if let Some(weak) = weak_tag(headers) {

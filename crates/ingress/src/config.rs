@@ -77,7 +77,7 @@ impl FixedResponse {
     }
 }
 
-/// What leads a request to the same endpoint as others.
+/// Session affinity: the values by which related requests are sent to the same endpoint.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Affinity<'a> {
     /// Value of the client's cookie for sticky sessions.
@@ -94,7 +94,7 @@ pub(crate) struct Target {
     name: String,
     weight: u32,
     endpoints: Vec<Arc<Endpoint>>,
-    /// Counts the turns of the endpoints.
+    /// Round-robin counter for the endpoints.
     next: AtomicUsize,
 }
 
@@ -213,7 +213,7 @@ pub(crate) struct Route {
     replace_path: String,
     /// Without those of weight 0.
     targets: Vec<Target>,
-    /// Counts the turns of the targets.
+    /// Counter for weighted round robin over the targets.
     next: AtomicU64,
 }
 
@@ -295,9 +295,11 @@ pub(crate) struct Config {
     pub(crate) access_log: AccessLog,
     /// Share of new traces that are sampled; `None` if the agent exports no traces.
     pub(crate) trace_share: Option<f64>,
-    /// By host, as in the rules. Only hosts with TLS: their first route, of the ingress that their connections belong to.
+    /// By host, as in the rules. The first route of each host with TLS. Its ingress handles the TLS connections for
+    /// that host.
     tls_hosts: HashMap<String, Arc<Route>>,
-    /// Certificates by the hash of their secret's content: reading one takes far longer than all else of an ingress.
+    /// Certificates by the hash of their secret's content: parsing one takes far longer than loading the rest of an
+    /// ingress's configuration.
     parsed: HashMap<u128, Arc<CertifiedKey>>,
     /// By host, as in the rules.
     certificates: HashMap<String, Arc<CertifiedKey>>,
@@ -438,7 +440,8 @@ impl Config {
 
     /// Reads a certificate with its key, unless it is known.
     fn parse(&mut self, pem: &[u8], before: &Self) -> Result<Arc<CertifiedKey>, String> {
-        // SHA-256 would take as long as all else of a change. Only operators write certificates.
+        // SHA-256 would double the time of a configuration change. The hash need not resist collision attacks: only
+        // operators supply certificates.
         let hash = SipHasher13::new().hash(pem).as_u128();
         let key = match self.parsed.get(&hash).or_else(|| before.parsed.get(&hash)) {
             Some(known) => Arc::clone(known),
@@ -471,8 +474,8 @@ impl Config {
         read.err().map(|why| format!("ingress {}: secret {name}: {why}", spec.name))
     }
 
-    /// Returns the host of a request to this ingress over HTTP, with the port for HTTPS. A client that used another
-    /// port than the ingress has came through a load balancer, which presumably has the default port for HTTPS.
+    /// Returns the host and port for redirecting an HTTP request to HTTPS. If the client did not use the ingress's own
+    /// HTTP port, it came through a load balancer, which presumably serves HTTPS on port 443.
     pub(crate) fn https_authority(&self, authority: &str) -> String {
         let host = warren_routing::host(authority);
         let port = authority.parse().ok().and_then(|authority: Authority| authority.port_u16()).unwrap_or(80);
@@ -492,7 +495,8 @@ impl Config {
             name: format!("{}:{}", backend.service_name, backend.port),
             weight: backend.weight.unwrap_or(1),
             endpoints: service.map(|it| self.endpoints(it, backend.port, before)).unwrap_or_default(),
-            // Not always the first: all nodes have the same list, and each change begins again.
+            // Round robin starts at random: otherwise all nodes would start with the same endpoint after each
+            // configuration change.
             next: AtomicUsize::new(rand::random_range(0..1000)),
         }
     }

@@ -34,8 +34,8 @@ impl Allowed {
         if list.iter().any(|entry| entry == "*") { Self::All } else { Self::Listed(joined(list)) }
     }
 
-    /// Returns the value of the response's header. Without credentials, browsers would also accept `*` for all, but not
-    /// for the header `Authorization`.
+    /// Returns the value of the response's header. To allow all, it echoes what was requested: `*` does not apply to
+    /// requests with credentials, and never covers the header `Authorization`.
     fn value(&self, requested: Option<&HeaderValue>) -> Option<HeaderValue> {
         match self {
             Self::All => requested.cloned(),

@@ -30,8 +30,8 @@ use crate::body::Body;
 const CONNECT: Duration = Duration::from_secs(2);
 /// How long an unused connection is kept. Shorter than common servers keep theirs: Node.js closes after 5 s.
 const IDLE: Duration = Duration::from_secs(4);
-/// The same for requests that cannot be repeated, if the container closes the connection at the same moment. Some
-/// servers close after 2 s.
+/// Maximum idle time of a connection that is reused for a request that cannot be retried: it would fail if the
+/// container closed the connection at that moment. Some servers close after 2 s.
 const SHORT_IDLE: Duration = Duration::from_secs(1);
 /// Maximum number of header lines in a response.
 const MAX_HEADERS: usize = 500;
@@ -42,7 +42,7 @@ const AVOID: Duration = Duration::from_secs(2);
 const LONGEST_AVOID: Duration = Duration::from_secs(60);
 /// Time without traffic after which the kernel checks that the other side of a connection still exists.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// Interval of further checks, of which nine may fail.
+/// Interval of further TCP keepalive probes. By the kernel's default, the connection fails after nine unanswered ones.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval of HTTP/2 pings.
 const PING: Duration = Duration::from_secs(30);
@@ -160,7 +160,8 @@ pub(crate) struct Endpoint {
     /// Held by the request that opens an HTTP/2 connection; others wait for the outcome.
     connecting: tokio::sync::Mutex<()>,
     failures: Mutex<Option<Failures>>,
-    /// Whether there are failures. Written while they are locked, and read without: most requests have none to check.
+    /// Whether there are failures. Written while `failures` is locked, and read without the lock: most requests have
+    /// none to check.
     has_failed: AtomicBool,
     /// Counts the requests in progress: each holds another reference.
     requests: Load,
@@ -318,7 +319,8 @@ impl Endpoint {
         let (mut sender, thread) = match known {
             Some(known) => known,
             None => {
-                // Both are boxed: requests on open connections would carry their memory.
+                // Both futures are boxed: otherwise they would enlarge this future, also for requests that reuse a
+                // connection.
                 let io = match Box::pin(self.connect()).await {
                     Ok(stream) => TokioIo::new(stream),
                     Err(error) => return Err(Failure::unreachable(error, request)),
@@ -386,7 +388,7 @@ impl Endpoint {
         let is_reused = free.is_some();
         let (mut sender, stream) = match free {
             Some(free) => free,
-            // Boxed: requests on open connections would carry its memory.
+            // Boxed: otherwise it would enlarge this future, also for requests that reuse a connection.
             None => match Box::pin(self.open_h2()).await {
                 Ok(opened) => opened,
                 Err(error) => return Err(Failure::unreachable(error, request)),

@@ -45,14 +45,14 @@ pub(crate) struct Exchange {
     pub(crate) container: Option<Arc<Endpoint>>,
     /// Time from forwarding the request to the beginning of the container's response.
     pub(crate) upstream: Option<Duration>,
-    /// How often the request was sent to a container, or could not be.
+    /// Number of attempts to send the request to a container, including those that failed.
     pub(crate) attempts: u32,
     pub(crate) status: StatusCode,
     /// Number of bytes of the response's body that were sent.
     bytes: usize,
     /// Counts the request on the container's HTTP/2 connection.
     pub(crate) stream: Option<Stream>,
-    /// Counts the request as a load of the container.
+    /// Counts the request among the container's requests in progress.
     pub(crate) load: Option<Load>,
     in_progress: InProgress,
 }

@@ -43,7 +43,7 @@ use crate::{
 const SWITCH: Duration = Duration::from_secs(10);
 /// Maximum number of containers to which a request is sent, or a connection forwarded.
 pub(crate) const ATTEMPTS: usize = 3;
-/// Delay before a request that was paused is offered to the containers again, in milliseconds.
+/// Range of the random delay between checks for a free endpoint, for a request that was paused, in milliseconds.
 const NEXT_TRY: Range<u64> = 10..100;
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// Minimum interval between log messages about containers that do not respond.
@@ -164,7 +164,7 @@ impl Proxy {
         let mut resumed = Ok(());
         if config.has_pause {
             drop(config);
-            // Boxed: other requests would carry its memory.
+            // Boxed: otherwise it would enlarge the future of every request.
             resumed = Box::pin(self.wait_while_paused(request, client, connection, exchange)).await;
             config = self.config.get();
         }
@@ -280,7 +280,8 @@ impl Proxy {
             return refuse(StatusCode::OK, response);
         }
         let host = warren_routing::host(&authority);
-        // Browsers use a connection for all hosts of its certificate. It stays open for those of its own ingress.
+        // Browsers use a connection for all hosts of its certificate. After a 421 response, the connection stays open
+        // for the hosts of the ingress that it was opened for.
         let check_connection = |server_name: Option<&str>| match server_name {
             Some(name) if config.is_misdirected(name, &host) => {
                 refuse(StatusCode::MISDIRECTED_REQUEST, "this host belongs to another ingress: open a new connection")
@@ -331,7 +332,7 @@ impl Proxy {
             let Ok(headers) = auth::describe(request, &uri, &authority, client) else {
                 return refuse(StatusCode::BAD_REQUEST, "the path is invalid");
             };
-            // Boxed: requests without it would carry its memory.
+            // Boxed: otherwise it would enlarge the future of every request, also without `forward_auth`.
             identity = Box::pin(self.authenticate(auth, &headers)).await?;
         }
         if let Some(fixed) = &route.respond {
@@ -385,7 +386,7 @@ impl Proxy {
         let first = route.target(affinity);
         let mut reserved = None;
         if let Some(end) = exchange.waits_until {
-            // Boxed: other requests would carry its memory.
+            // Boxed: otherwise it would enlarge the future of every request.
             reserved = Box::pin(reserve(&route, first, affinity, end)).await;
             exchange.waited = exchange.began.elapsed();
         }
@@ -419,7 +420,7 @@ impl Proxy {
                 let sent = progress.response(pin!(endpoint.send(request, reuse))).await;
                 sent.map(|sent| sent.map(|(response, busy)| (response, None, Some(busy))))
             };
-            // A gRPC service may wait for the client's next message.
+            // A timeout is not the container's fault while the client's next data is awaited, as in a gRPC stream.
             if sent.is_none() && !progress.is_clients_turn() {
                 target.note_timeout(endpoint);
                 self.log(&target.service, Some(endpoint.address()), "no response in time");
@@ -450,7 +451,8 @@ impl Proxy {
                     exchange.stream = stream;
                     let mut response =
                         respond(response, busy, outgoing.on_client.take(), &self.connections, connection);
-                    // A session outlives single requests that another container gets, because its own one is busy.
+                    // Keeps the cookie while the session's container is available, even if it was busy and another one
+                    // got this request.
                     if is_sticky && cookie.as_deref().is_none_or(|cookie| !route.has_session(cookie)) {
                         let (target, value) = (route.first_target(), endpoint.cookie());
                         headers::set_sticky(response.headers_mut(), target, value, client.is_tls);
@@ -513,8 +515,8 @@ impl Proxy {
     }
 }
 
-/// Waits until an endpoint may have another request, at most until `end`. When a pause ends, more requests may come at
-/// once than the endpoints may have.
+/// Waits until an endpoint is below its limit of concurrent requests, at most until `end`. When a pause ends, the
+/// waiting requests together can exceed these limits.
 async fn reserve<'a>(
     route: &'a Route,
     first: Option<&'a Target>,
@@ -533,7 +535,7 @@ async fn reserve<'a>(
 /// Returns a redirect. `path` includes the query.
 fn redirect<T>(to: &Redirect, client: &Client, authority: &str, path: &str) -> Result<T, Refused> {
     let scheme = if to.is_https.unwrap_or(client.is_tls) { "https" } else { "http" };
-    // The port belongs to the other scheme.
+    // If the scheme changes, the request's port is dropped: it is that of the old scheme.
     let is_other = to.is_https.is_some_and(|is_https| is_https != client.is_tls);
     let same = if is_other { warren_routing::host(authority) } else { authority.to_owned() };
     let host = if to.host.is_empty() { &same } else { &to.host };

@@ -24,8 +24,8 @@ fn parameter<'a>(element: &'a str, name: &str) -> Option<&'a str> {
     (!value.is_empty() && values.next().is_none()).then_some(value)
 }
 
-/// Returns the address of a node, which may have a port. `None` for `unknown` and names like `_proxy1`, and for IPv6
-/// addresses without brackets, whose end could be a port.
+/// Parses a client's address (a "node" in RFC 7239), which may have a port. `None` for `unknown` and names like
+/// `_proxy1`, and for IPv6 addresses without brackets, whose end could be a port.
 fn address(node: &str) -> Option<IpAddr> {
     match node.strip_prefix('[') {
         Some(rest) => rest.split_once(']')?.0.parse::<Ipv6Addr>().ok().map(IpAddr::V6),
@@ -69,8 +69,8 @@ pub(crate) fn convert(headers: &mut HeaderMap, trusts: impl Fn(IpAddr) -> bool) 
 mod tests {
     use super::*;
 
-    /// Returns `X-Forwarded-For`, `X-Forwarded-Proto` and `X-Forwarded-Host` for a `Forwarded` header with each line.
-    /// Proxies in 10.0.0.0/8 are trusted.
+    /// Returns `X-Forwarded-For`, `X-Forwarded-Proto` and `X-Forwarded-Host` for a request that has one `Forwarded`
+    /// header per line of `forwarded`. Proxies in 10.0.0.0/8 are trusted.
     fn converted(forwarded: &str) -> [String; 3] {
         let mut headers = HeaderMap::new();
         for line in forwarded.lines() {

@@ -12,7 +12,8 @@ use warren_proto::v1;
 
 use crate::headers;
 
-/// Hash of what requests have in common. All nodes and versions must compute the same.
+/// Hash of the request attribute that selects a container or a rate limit: client address, header, cookie or path. All
+/// nodes and versions must compute the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Key(u64);
 
@@ -67,7 +68,8 @@ impl HashKey {
         self.of_attribute(headers, path).unwrap_or_else(|| Key::of_client(client))
     }
 
-    /// Returns the key of a request's header, cookie or path; `None` if it is missing, or if the client's address counts.
+    /// Returns the key of a request's header, cookie or path; `None` if it is missing, or if the key is the client's
+    /// address.
     pub(crate) fn of_attribute(&self, headers: &HeaderMap, path: &str) -> Option<Key> {
         let value = match self {
             Self::Client => None,

@@ -96,8 +96,8 @@ pub(crate) fn has_known_coding(headers: &HeaderMap) -> bool {
     codings.next().is_none_or(|coding| coding.as_bytes().eq_ignore_ascii_case(b"chunked")) && codings.next().is_none()
 }
 
-/// Returns the protocol of an upgrade request, for example `websocket`. HTTP/2 is ignored, because its requests would
-/// bypass the rules.
+/// Returns the protocol of an upgrade request, for example `websocket`. Upgrades to HTTP itself, like `h2c`, are
+/// ignored: requests in the tunnel would bypass the rules.
 pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let is_http = |protocol: &HeaderValue| {
         let protocol = protocol.to_str().unwrap_or_default().to_ascii_lowercase();
@@ -123,7 +123,7 @@ pub(crate) fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> impl Iterator<It
     cookies(headers).filter(move |(known, _)| *known == name.as_bytes()).map(|(_, value)| value)
 }
 
-/// Returns the values of the client's cookies for sticky sessions, also of those with other services of the host.
+/// Returns the values of the client's cookies for sticky sessions, including those for other services on the same host.
 pub(crate) fn sticky(headers: &HeaderMap) -> impl Iterator<Item = &str> {
     let own = cookies(headers).filter(|(name, _)| name.starts_with(STICKY.as_bytes()));
     own.filter_map(|(_, value)| str::from_utf8(value).ok())
@@ -222,7 +222,7 @@ pub(crate) fn for_container(
     let has_trailers = has_word(headers, &TE, "trailers");
     strip(headers);
     let original = forwarded_for.and_then(|_| headers.get(FORWARDED_HOST).cloned());
-    // Trusted proxies replace only the usual names: aliases are the client's.
+    // Trusted proxies overwrite only the standard spellings: an alias like `X_Real_Ip` still comes from the client.
     let is_trusted = |name: &str| forwarded_for.is_some() && CLIENT_HEADERS.contains(&name);
     let is_forged = |name: &str| CLIENT_HEADERS.iter().chain(&REMOVED).any(|known| is_alias(name, known));
     // The client gets `100 Continue` when the container reads the body, and not all trailers are forwarded.

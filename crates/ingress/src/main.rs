@@ -11,7 +11,8 @@ use tracing_subscriber::EnvFilter;
 use warren_ingress::{Control, Listeners, USER};
 use warren_telemetry::{build::LONG_VERSION, logs};
 
-/// The allocator of glibc had a tenth of the samples in a profile. For HTTP/1.1, the gain is within the benchmark's noise.
+/// Replaces glibc's allocator, which took a tenth of the CPU time in a profile. For HTTP/1.1, the gain is within the
+/// benchmark's noise.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -50,7 +51,8 @@ fn main() -> ExitCode {
         drop_privileges()?;
         // Must follow the change of user, which resets it.
         warren_telemetry::keep_memory_private();
-        // Connections are served by other threads. One of these accepts them while the other reads a configuration.
+        // Connections are served by other threads. This runtime has two, so that one can accept connections while the
+        // other loads a configuration.
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         runtime.block_on(warren_ingress::run(listeners, control))
     };

@@ -126,13 +126,14 @@ fn convert(
     let trailers = headers::allow_trailers(&mut parts.headers, trailers, route.policy.request_headers.removed());
     let is_chunked = !is_h2 && !body.is_end_stream() && (body.size_hint().exact().is_none() || !trailers.is_empty());
     body.forward_trailers(trailers);
-    // `for_container` has removed it, and hyper sends no body of unknown length with a GET by itself.
+    // `for_container` has removed `Transfer-Encoding`. Without it, hyper sends no body of unknown length with a GET.
     if is_chunked {
         parts.headers.remove(CONTENT_LENGTH);
         parts.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     }
     let uri = if is_h2 {
-        // `:authority` replaces it, and nginx rejects a request with both. The header changes may have replaced it.
+        // In HTTP/2, `Host` becomes `:authority`; nginx rejects a request with both. The value is taken from the
+        // header, because the ingress's header changes may have rewritten it.
         let host = parts.headers.remove(HOST);
         // HTTP/1.0 requests need no host, but HTTP/2 requests do.
         let host = host.as_ref().and_then(|host| host.to_str().ok()).filter(|host| !host.is_empty());

@@ -55,7 +55,8 @@ impl Waiting {
                 biased;
                 () = changed => {}
                 () = place.given_up() => return Err(TOO_MANY),
-                // The end of the pause would not be noticed.
+                // This process is being replaced and gets no more configurations, so it would not notice the end of the
+                // pause.
                 () = config.frozen.cancelled() => return Err(PAUSED),
                 () = sleep_until(end.into()) => return Err(PAUSED),
             }

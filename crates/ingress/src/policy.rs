@@ -31,8 +31,8 @@ use crate::{
 
 /// Timeout for the head of a response, after the last part of the request.
 const RESPONSE: Duration = Duration::from_secs(60);
-/// The retry budget: the share of requests that may be repeated, how many more per second, and for how long requests
-/// count. These are Linkerd's defaults.
+/// The retry budget: the ratio of retries to requests, the additional retries per second, and the time window. These
+/// are Linkerd's defaults.
 const RETRY_SHARE: f32 = 0.2;
 const RETRIES_PER_SECOND: u32 = 10;
 const RETRY_WINDOW: Duration = Duration::from_secs(10);
@@ -178,11 +178,11 @@ pub(crate) fn status_code(wire: u32) -> Option<StatusCode> {
 #[derive(Debug, Default)]
 pub(crate) struct Retry {
     codes: Vec<StatusCode>,
-    /// Maximum number of repetitions.
+    /// Maximum number of retries.
     pub(crate) attempts: usize,
-    /// Pause before each repetition.
+    /// Delay before each retry.
     pub(crate) backoff: Duration,
-    /// Keeps repetitions from multiplying the load of containers that fail because of it. `None` without codes.
+    /// Keeps retries from multiplying the load on overloaded containers. `None` if the ingress has no `retry` settings.
     budget: Option<Arc<TpsBudget>>,
 }
 
@@ -205,7 +205,7 @@ impl Retry {
         }
     }
 
-    /// Whether a request is repeated after this status. If so, the repetition is taken from the budget.
+    /// Whether a request is retried after this status. If so, the retry is deducted from the budget.
     pub(crate) fn allows(&self, status: StatusCode) -> bool {
         self.codes.contains(&status) && self.budget.as_ref().is_some_and(|budget| budget.withdraw())
     }
@@ -335,7 +335,7 @@ impl Policy {
         }
         let Some(users) = self.users.as_ref().filter(|_| !needs_no_password) else { return Ok(()) };
         let is_user = match headers.get(AUTHORIZATION) {
-            // Boxed: requests without a password would carry its memory.
+            // Boxed: otherwise it would enlarge the future of every request, also without a password.
             Some(authorization) => Box::pin(users.include(authorization, client)).await.ok_or_else(too_many)?,
             None => false,
         };

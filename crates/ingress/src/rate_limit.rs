@@ -14,8 +14,9 @@ use warren_proto::v1;
 use crate::hash::{HashKey, Key};
 
 /// Maximum number of clients of a limit, each of which takes some 150 bytes. The least recently seen one is forgotten,
-/// and gets a full quota if it returns. An attacker gains nothing by this, because so many keys have as many quotas;
-/// refusing new clients instead would let the attacker lock out all others.
+/// and gets a full quota if it returns. An attacker gains nothing by this, because whoever has enough keys to cause an
+/// eviction already has a quota for each of them; refusing new clients instead would let the attacker lock out all
+/// others.
 const MAX_CLIENTS: usize = 32_768;
 
 /// Owner of a quota. Addresses are distinct from attributes, so that no header can use up the quota of an address.

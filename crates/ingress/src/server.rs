@@ -53,7 +53,8 @@ use crate::{
 };
 
 /// Timeout for the head of a request, also on a connection that is kept open between requests. Longer than the 60 s of
-/// common load balancers: the side that closes an unused connection must not be the one that gets requests.
+/// common load balancers: the load balancer must close an idle connection first, or it could send a request just as the
+/// ingress closes it.
 const REQUEST_HEAD: Duration = Duration::from_secs(75);
 /// Timeout for a TLS handshake, and for the first bytes of a connection.
 const HANDSHAKE: Duration = Duration::from_secs(10);
@@ -212,7 +213,8 @@ impl Server {
     /// Answers a request of the agent.
     async fn handle_request(&self, mut stream: UnixStream) -> io::Result<()> {
         let (IngressControl { config, drain, take_spans }, listener) = control::read(&mut stream).await?;
-        // Both are freed only after the answer, because that takes milliseconds for a thousand rules.
+        // The old and the received configuration are dropped only after the response, because freeing them takes
+        // milliseconds for a thousand rules.
         let (_replaced, mut received) = (Arc::clone(&self.proxy.config.get()), config);
         let mut problems = Vec::new();
         if let Some(config) = &mut received {
@@ -278,10 +280,11 @@ impl Server {
             let (stream, client, place) = tokio::select! {
                 biased;
                 accepted = next => accepted,
-                // Checked last: pending connections would be reset.
+                // Checked last, so that the backlog is accepted first: closing the listener would reset those
+                // connections.
                 () = close.cancelled() => break,
             };
-            // Another runtime can only use it once this one does not.
+            // Deregisters the socket from this runtime, so that a worker's runtime can take it.
             let Ok(stream) = stream.into_std() else { continue };
             let (server, protocol) = (self.clone(), protocol.clone());
             let served = async move {
@@ -313,7 +316,7 @@ impl Server {
             }
         };
         let greeted = tokio::select! {
-            // Boxed: the connection would keep its memory.
+            // Boxed: otherwise this future would take memory for the whole life of the connection.
             greeted = timeout(HANDSHAKE, Box::pin(greet)) => greeted??,
             () = place.given_up() => return Ok(()),
         };
@@ -375,7 +378,7 @@ impl Server {
         let mut addresses = Addresses { client: peer, destination: stream.local_addr()? };
         if route.expects_proxy_header && self.proxy.config.get().trusts(peer.ip()) {
             let count = |error: &io::Error| {
-                // Health checks often only connect.
+                // Only malformed headers are counted: health checks often connect and close without sending one.
                 if error.kind() == io::ErrorKind::InvalidData {
                     self.proxy.metrics.connected(&route.service, "invalid_header");
                 }
@@ -422,8 +425,8 @@ impl Server {
     }
 
     /// Serves a connection until it ends. If it is unused for long or retired, it is closed after its current requests;
-    /// if the process is replaced, after these or the next one. If it must make room for others, it is closed at once:
-    /// a request may never be completed.
+    /// if the process is replaced, after these or the next one. If it must make room for others, it is closed at once,
+    /// because a client might never finish its request.
     async fn finish<C: Future<Output = hyper::Result<()>>>(
         &self,
         connection: C,

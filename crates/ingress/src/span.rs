@@ -51,7 +51,7 @@ fn authority<T>(request: &Request<T>) -> Option<Authority> {
 
 /// Begins the span of a request. The query is left out, because it may contain secrets.
 pub(crate) fn begin<T>(ids: SpanIds, request: &Request<T>, client: &Client) -> Span {
-    // Clients can invent others, and each would be another name of spans.
+    // Only standard methods appear in span names: clients can invent any number of others.
     const METHODS: [Method; 9] = [
         Method::CONNECT,
         Method::DELETE,

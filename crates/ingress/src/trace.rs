@@ -150,7 +150,7 @@ mod tests {
             valid[..53].to_owned(),
             format!("{valid}-more"),
         ] {
-            // So few that there is none here.
+            // The sampling rate is so low that this trace is not sampled.
             let mut after = headers(&invalid);
             assert_eq!(begin(&mut after, Some(f64::MIN_POSITIVE)), None);
             assert!(id(&after).is_some_and(|id| id != TRACE), "{invalid:?}: {after:?}");

@@ -21,7 +21,8 @@ pub(crate) fn settings(host: &str, response: &str) -> io::Result<ServerConfig> {
     let key = KeyPair::generate().map_err(io::Error::other)?;
     let certificate = parameters.self_signed(&key).map_err(io::Error::other)?;
     let key = any_supported_type(&PrivateKeyDer::from(key)).map_err(io::Error::other)?;
-    // rustls cannot check that they match: it rejects certificates with this extension, which is critical.
+    // Skips rustls's check that key and certificate match: it rejects certificates with the critical extension
+    // `acmeIdentifier`.
     let certified = CertifiedKey::new(vec![certificate.der().clone()], key);
     let mut tls = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()

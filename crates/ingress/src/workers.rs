@@ -14,14 +14,15 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Interval of a timer that does nothing. tokio wakes its runtime with a system call whenever a timer is set that expires
-/// before all others; without this one, that would be the timeout of almost every second request.
+/// before all others; without this one, almost half of all requests would cause such a call when they set their
+/// timeout.
 const TICK: Duration = Duration::from_secs(5);
 
 /// Threads that run until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Workers {
     runtimes: Vec<Handle>,
-    /// Counts the turns of the threads.
+    /// Round-robin counter for the threads.
     next: AtomicUsize,
     _running: DropGuard,
 }

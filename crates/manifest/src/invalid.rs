@@ -178,7 +178,7 @@ pub fn path_in_manifest(field: &str, why: &str, object: &Object) -> String {
             field if [".backends", ".forward_auth", ".mirror"].iter().any(|part| field.contains(part)) => {
                 camel_case(&field.replace("service_name", "service"))
             }
-            // `backend` itself is its two fields in a manifest.
+            // A manifest has `serviceName` and `servicePort` instead of `backend`.
             field => camel_case(
                 &field
                     .replace("backend.port", "service_port")

@@ -414,8 +414,8 @@ impl Node {
     }
 
     /// Reports the entries covered by an incoming snapshot to openraft as committed. If this manager has these entries
-    /// and later ones, openraft then skips the installation. That is necessary: it would take the end of the log for
-    /// the end of the snapshot (and panic, if built with debug assertions).
+    /// and later ones, openraft then skips the installation. That is necessary: during the installation, openraft would
+    /// mistake the end of the log for the end of the snapshot (and panic, if built with debug assertions).
     async fn report_committed(&self, vote: Vote, reached: Option<LogId>) {
         let known = AppendEntriesRequest { vote, prev_log_id: reached, entries: Vec::new(), leader_commit: reached };
         // Errors do not matter: if the entries are missing here or there is a newer leader, the response to the

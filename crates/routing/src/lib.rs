@@ -144,7 +144,7 @@ pub fn pattern(text: &str) -> Result<Regex, regex::Error> {
         let mut builder = RegexBuilder::new(text);
         builder.unicode(false).size_limit(MAX_PATTERN).dfa_size_limit(MAX_PATTERN_CACHE).build()
     };
-    // Also by itself: `a)|(?:b` would otherwise not be anchored.
+    // First compiled without the anchors, to reject a pattern like `a)|(?:b`, which would escape the group.
     compile(text)?;
     compile(&format!(r"\A(?:{text})\z"))
 }
@@ -247,8 +247,8 @@ pub fn share(weights: &[u32], turn: u64) -> Option<usize> {
         }
         a
     };
-    // Multiples of a number without a common divisor with the total reach all numbers below it before they repeat. Near
-    // the golden section, they do not reach neighbours one after the other.
+    // A step that is coprime to the total visits every position once per cycle. A step near total / golden ratio
+    // spreads consecutive requests evenly over the targets.
     let step = (total * 5 / 8..total).find(|step| common_divisor(*step, total) == 1)?;
     let (at, mut end) = (turn % total * step % total, 0);
     weights.iter().position(|weight| {

@@ -157,7 +157,7 @@ impl Agent {
         self.inner().routes_to.values().flatten().any(|id| id == container)
     }
 
-    /// Applies an update of the manager's service directory.
+    /// Applies an update of the manager's network directory.
     fn follow(&self, part: v1::NetworkUpdate) {
         let mut inner = self.inner();
         if part.complete {
@@ -482,7 +482,7 @@ async fn renew(agent: Agent, mut dispatcher: DispatcherClient<tonic::transport::
     }
 }
 
-/// Applies the updates of a session's service directory, and confirms them.
+/// Applies the updates of a session's network directory, and confirms them.
 async fn apply_tables(
     agent: Agent,
     mut parts: mpsc::UnboundedReceiver<v1::NetworkUpdate>,

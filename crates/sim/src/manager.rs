@@ -124,8 +124,8 @@ pub(crate) async fn run(hardware: Hardware, seed: u64, shared: Shared) -> turmoi
     Ok(())
 }
 
-/// Publishes which agents are reachable for this manager. Silence is measured with the host's clock, which is not
-/// accessible from outside the simulation.
+/// Publishes which agents are reachable for this manager. The harness cannot compute this itself: the time since a
+/// heartbeat is measured with the simulated machine's clock.
 async fn hear(id: u64, state: watch::Receiver<State>, liveness: Liveness, shared: Shared) {
     loop {
         let nodes: Vec<_> = state.borrow().nodes().map(|node| node.id.clone()).collect();

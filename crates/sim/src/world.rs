@@ -49,8 +49,8 @@ const LEAVES: Duration = Duration::from_secs(3);
 const NOTICED: Duration = Duration::from_secs(3);
 /// Time within which the effects of earlier faults are corrected.
 const MENDED: Duration = Duration::from_secs(6);
-/// Longest interruption of a session after which an agent still counts as healthy, so that its containers must stay,
-/// and the same when the leader changes.
+/// Longest interruption of a session after which an agent still counts as healthy, so that its containers must stay.
+/// `FAILOVER` is the limit if the leader changes meanwhile.
 const GAP: Duration = Duration::from_millis(1500);
 const FAILOVER: Duration = Duration::from_secs(5);
 /// Part of the error with which consensus stops when a disk is full.

@@ -45,7 +45,7 @@ impl Family {
         Ok(())
     }
 
-    /// Copies the shared points to the others.
+    /// Copies the points of `shared` to `points`, and empties `shared`.
     pub(crate) fn unshare(&mut self) {
         for shared in self.shared.drain(..) {
             self.points.extend(shared.values().cloned());
@@ -112,7 +112,7 @@ impl Distribution {
     }
 
     /// Returns the upper bounds of the metric's buckets, the infinite one last, each with the number of observations up
-    /// to it. Overwrites `counts`, so that a scrape needs only one.
+    /// to it. `counts` is a scratch buffer that a scrape reuses for all histograms.
     pub(crate) fn buckets(&self, metric: &Metric, counts: &mut Vec<u64>) -> impl Iterator<Item = (f64, u64)> {
         counts.clear();
         match self {

@@ -45,7 +45,7 @@ pub fn init(filter: &str, style: Style, signals: &Signals) {
 
 /// Returns the filter unchanged, or an error if it is invalid.
 pub(crate) fn checked(filter: &str) -> Result<String, String> {
-    // Any other word would be the name of a module, and turn off all other output.
+    // A bare word that is not a level would be taken as a module's name, and turn off all other output.
     let is_unknown =
         |rule: &&str| !rule.contains(['=', '[']) && rule.trim().parse::<tracing::level_filters::LevelFilter>().is_err();
     if let Some(rule) = filter.split(',').find(is_unknown) {

@@ -28,7 +28,7 @@ impl SeriesSet {
         self.weight = total;
         let points = Arc::make_mut(self.by_metric.entry(metric).or_default());
         match points.get_mut(&point.labels) {
-            // Its labels stay, which it shares with its key.
+            // Only the value is replaced: the stored labels share their allocation with the map's key.
             Some(known) => known.value = point.value,
             None => drop(points.insert(point.labels.clone(), point)),
         }

@@ -45,7 +45,8 @@ fn received(packet: Packet, segment: &Segment, start: u32, cookie: u64, scratch:
         }
         let key = PendingKey { cookie, id: (*scratch).header[0], tcp: segment.is_tcp.into(), _reserved: 0 };
         let Some(query) = DNS_PENDING.get_ptr(key) else {
-            // The query was counted as lost when it was sent.
+            // On a connection with data that could not be parsed, the query was already counted as lost when it was
+            // sent.
             if !message::is_lossy(segment, cookie) {
                 count(counter::DNS_UNMATCHED);
             }

@@ -124,7 +124,8 @@ pub(super) fn for_each(
         }
         let mut len = known;
         if known == 0 {
-            // Half a length is too rare to be remembered: the message is then counted as lost.
+            // A length field that is split between two segments is too rare to be reassembled: the message is then
+            // counted as lost.
             let Some(prefix) = packet.get::<u16>(at) else { return };
             len = u32::from(u16::from_be(prefix));
             at += PREFIX_LEN;

@@ -141,9 +141,9 @@ fn runtime_executed(task: Task, runtime: u64) -> Option<()> {
     Some(())
 }
 
-/// Detects when a container's payload is executed: the container waits for it, and the task's parent, which is the
-/// runtime or its shim, is outside the container's cgroup. OCI hooks run inside the cgroup too, but as children of the
-/// container's first process.
+/// Detects when a container's payload is executed: the container has been created but does not run yet, and the task's
+/// parent, which is the runtime or its shim, is outside the container's cgroup. OCI hooks run inside the cgroup too,
+/// but as children of the container's first process.
 #[inline(always)]
 fn payload_executed(task: Task) -> Option<()> {
     let (cgroup, container) = container_of(current_cgroup())?;

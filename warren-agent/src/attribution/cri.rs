@@ -62,7 +62,7 @@ struct CriContainer {
 struct ImageSpec {
     #[prost(string, tag = "1")]
     image: String,
-    /// As in the pod's spec, where `image` is an ID. Since Kubernetes 1.28.
+    /// The image's name as in the pod's spec; the field `image` above may only be an ID. Since Kubernetes 1.28.
     #[prost(string, tag = "18")]
     user_specified_image: String,
 }

@@ -38,7 +38,7 @@ pub(super) struct Container {
     /// Podman only.
     #[serde(default)]
     pub(super) pod_name: String,
-    /// Podman only: it keeps the namespaces of its pod.
+    /// Podman only: whether this is the infra container, which holds the namespaces of its pod.
     #[serde(default)]
     pub(super) is_infra: bool,
 }

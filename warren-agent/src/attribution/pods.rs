@@ -26,7 +26,8 @@ pub(super) fn workload(namespace: &str, pod: &str, labels: &HashMap<String, Stri
 }
 
 fn controller<'a>(pod: &'a str, labels: &'a HashMap<String, String>) -> &'a str {
-    // Kubernetes allows only ASCII here, but these labels may be those of any image.
+    // `get` instead of slicing, which could panic: Kubernetes allows only ASCII names, but any image can set these
+    // labels.
     let without_last = |name: &'a str| match name.get(..NAME_LEN - RANDOM_LEN) {
         // A long name is cut to make room for the random part, and the hyphen between them may be missing.
         Some(rest) if name.len() == NAME_LEN => rest.trim_end_matches('-'),

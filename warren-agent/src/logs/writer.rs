@@ -37,8 +37,8 @@ pub fn write(argument: &str) -> ExitCode {
     let directory = PathBuf::from(next());
     join_writers_cgroup(&directory);
     let rotating = Mutex::new(Rotating::new(directory, max_bytes, files));
-    // Opening the pipes by name is safe, whatever the descriptors are. Without pipes, this process does not report that
-    // it is ready, and the container is not started.
+    // Opened through `/proc`, because `from_raw_fd` would be unsound if the descriptors were not open. Without pipes,
+    // this process does not report that it is ready, and the container is not started.
     let open = |descriptor| File::open(format!("/proc/self/fd/{descriptor}"));
     let (Ok(stdout), Ok(stderr)) = (open(3), open(4)) else { return ExitCode::FAILURE };
     let (copied, copying) = mpsc::channel::<()>();

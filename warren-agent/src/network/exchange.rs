@@ -39,7 +39,7 @@ pub(super) fn ask<M: NetlinkDeserializable>(
         while !rest.is_empty() {
             let packet = NetlinkMessage::<M>::deserialize(rest).map_err(|error| io::Error::other(error.to_string()))?;
             match packet.payload {
-                // A list that has failed would look like a short one.
+                // Without this check, a dump that has failed halfway would look complete.
                 NetlinkPayload::Done(done) if done.code < 0 => return Err(io::Error::from_raw_os_error(-done.code)),
                 NetlinkPayload::Done(_) => return Ok(()),
                 NetlinkPayload::Error(error) if error.code.is_none() => return Ok(()),

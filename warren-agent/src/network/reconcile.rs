@@ -119,7 +119,8 @@ impl Network {
                     storing = Some(tokio::task::spawn_blocking(move || directory.store(&kept)));
                     stored = Some(current.clone());
                 }
-                // Only now, because nodes wait for the confirmation.
+                // Listed only after the version is confirmed, because the leader waits for that to stop drained
+                // containers.
                 problems.extend(self.list_loaded_rules(&mut made).await.err());
                 problems.extend(self.check_address().err());
                 let problem = problems.first().map(ToString::to_string);
@@ -230,8 +231,8 @@ impl Network {
         Ok(())
     }
 
-    /// Checks that this machine still has the address that other nodes use. A machine without an address keeps it: it
-    /// may be connected again soon.
+    /// Checks that this machine still has the address that other nodes use. Having no address at all is not an error:
+    /// the machine may be connected again soon.
     fn check_address(&self) -> Result<(), Error> {
         let is_given = self.0.options.address.is_some();
         match (self.0.address, warren_pki::own_address()) {
@@ -545,7 +546,8 @@ impl Network {
     }
 }
 
-/// Loads the rules for connections that are reset. Without them, such clients may have to connect again.
+/// Loads the rules that expire the conntrack entries of reset connections at once. Without them, a new connection from
+/// the same client port may fail for 10 s.
 async fn set_resets(made: &mut AppliedState) {
     let rules = resets::render();
     if made.resets.as_ref() == Some(&rules) {

@@ -389,8 +389,8 @@ fn guards(out: &mut String, place: &Place, rules: &Rules, overlay: Option<&str>)
 fn containers_guard(out: &mut String, overlay: Option<&str>) {
     let containers = format!("{CONTAINER_LINKS}*");
     let links: Vec<&str> = [Some(&*containers), overlay].into_iter().flatten().collect();
-    // Packets outside of a connection's window are not translated back. Their receiver would not recognise the address,
-    // and reset the connection.
+    // Packets outside of the TCP window are invalid for conntrack, and are not translated back. Their receiver would
+    // not recognise the address, and reset the connection.
     let invalid = |out: &mut String| {
         for link in &links {
             let _ = writeln!(out, "    iifname \"{link}\" meta l4proto tcp ct state invalid drop");

@@ -66,7 +66,8 @@ pub(crate) fn listeners(process: u32, owners: Option<&[u32]>) -> io::Result<BTre
     Ok(found.into_iter().filter(|socket| is_owned(&socket.inode)).map(|socket| socket.listener).collect())
 }
 
-/// Lists the listening sockets of this thread's network namespace. The kernel does not search its connections.
+/// Lists the listening sockets of this thread's network namespace. Only listeners are requested, so the kernel does not
+/// have to walk the table of established connections.
 fn dump() -> io::Result<Vec<Socket>> {
     let socket = exchange::open(NETLINK_SOCK_DIAG)?;
     let mut found = Vec::new();

@@ -176,14 +176,16 @@ impl Maps {
         Ok(values.iter().sum())
     }
 
-    /// Returns the histograms of containers' durations. There may be two for a group and duration.
+    /// Returns the histograms of containers' durations. There may be two for a group and duration: one written by the
+    /// programs, one by the agent.
     #[must_use]
     pub fn container_durations(&self) -> Vec<(RecordKey, Histogram)> {
         // With the lock: an entry that is written meanwhile could be listed twice, or not at all.
         self.written().records.durations.iter().flatten().collect()
     }
 
-    /// Returns the counts of containers' outcomes. There may be two for a group and outcome.
+    /// Returns the counts of containers' outcomes. There may be two for a group and outcome: one written by the
+    /// programs, one by the agent.
     #[must_use]
     pub fn container_counts(&self) -> Vec<(RecordKey, u64)> {
         self.written().records.counts.iter().flatten().collect()
@@ -293,8 +295,8 @@ impl Maps {
         written.containers.insert(cgroup, entry, 0).map_err(failed("CONTAINERS"))
     }
 
-    /// Accounts a container's DNS queries to `group` from now on. Does nothing for a container that is gone, because
-    /// its entry would never be removed.
+    /// Accounts a container's DNS queries, durations and outcomes to `group` from now on. Does nothing for a container
+    /// that is gone, because its entry would never be removed.
     ///
     /// # Errors
     ///

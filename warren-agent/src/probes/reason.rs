@@ -128,14 +128,16 @@ impl Reason {
 
     /// Derives the reason why the system call `bpf` has failed.
     fn of_refusal(error: &Error, errno: Option<Errno>, system: &System) -> Self {
-        // Whatever the error is: without a capability, aya takes features for missing, and fails in other ways later.
+        // Whatever the error is: without a capability, aya's detection of kernel features concludes that they are
+        // missing, and aya fails in other ways later.
         if let Some((_, missing)) = REQUIRED.iter().find(|(any, _)| !system.capabilities.intersects(*any)) {
             return *missing;
         }
         let is_dns = |name: &str| PROGRAMS.iter().any(|program| program.name == name && program.probe == "dns");
         match (errno, error) {
             (Some(Errno::BUSY), _) => Self::ExclusiveProgram,
-            // The tracepoints' programs, which are loaded and attached before, need more privileges than these.
+            // Privileges cannot be the cause: the tracepoint programs need more than the DNS programs, and were
+            // attached before them.
             (Some(Errno::PERM), Error::Program { program, .. }) if is_dns(program) => Self::ExclusiveProgram,
             (Some(Errno::PERM), _) if system.kernel < KERNEL_WITHOUT_MEMLOCK && system.is_memlock_limited => {
                 if system.capabilities.contains(CapabilitySet::SYS_RESOURCE) {

@@ -45,7 +45,7 @@ struct InFlight {
     unpacking: Keyed<()>,
     /// Filling of new volumes, by directory.
     filling: Keyed<()>,
-    /// Users of images, by the chain id of their topmost snapshot.
+    /// Contents of images' `/etc/passwd` and `/etc/group`, by the chain id of their topmost snapshot.
     users: Keyed<OnceCell<Users>>,
 }
 

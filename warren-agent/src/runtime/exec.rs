@@ -29,7 +29,7 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
-    /// Output to `/dev/null`, and no input. Without any, a process could not write.
+    /// Output to `/dev/null`, and no input. Without output streams, the process's writes would fail.
     pub(crate) fn discarded() -> Self {
         let lost = || Some(PathBuf::from("file:///dev/null"));
         Self { stdin: None, stdout: lost(), stderr: lost() }

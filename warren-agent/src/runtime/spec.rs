@@ -79,8 +79,8 @@ pub enum NetworkNamespace {
     Path(PathBuf),
 }
 
-/// Returns a container's hostname: that of its service, or by default its short id, or the node's in the node's
-/// network.
+/// Returns a container's hostname: the one that its service's spec sets; by default its short id, or with host
+/// networking the node's hostname.
 pub(crate) fn hostname(id: &str, spec: &v1::ContainerSpec) -> String {
     if !spec.hostname.is_empty() {
         return spec.hostname.clone();

@@ -46,7 +46,7 @@ impl Users {
         Self::read(read).await
     }
 
-    /// Reads the files of the running container that this process is in.
+    /// Reads the files of the running container that process `pid` is in.
     async fn of_process(pid: u32) -> Result<Self, Error> {
         Self::read(move || read_files(Path::new(&format!("/proc/{pid}/root")))).await
     }
@@ -73,7 +73,7 @@ pub(super) fn is_root(user: &str) -> bool {
     matches!(user, "" | "root" | "0" | "0:0")
 }
 
-/// Resolves a user in the running container that this process is in. Empty is root.
+/// Resolves a user in the running container that process `pid` is in. Empty is root.
 pub(super) async fn resolve_inside(user: &str, pid: u32) -> Result<Identity, Error> {
     let users = if is_root(user) { Users::default() } else { Users::of_process(pid).await? };
     users.identity(user)

@@ -62,7 +62,8 @@ impl Cache {
     /// When the directory cannot be created.
     pub fn open(directory: &Path) -> io::Result<Self> {
         fs::create_dir_all(directory)?;
-        // `exchange` needs this: an earlier agent process may have been killed before its last change was on disk.
+        // `warren_durable::exchange` needs this sync: an earlier agent process may have been killed before its last
+        // change was on disk.
         fs::File::open(directory)?.sync_all()?;
         Ok(Self { directory: directory.to_owned(), turns: Arc::default() })
     }

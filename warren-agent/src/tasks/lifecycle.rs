@@ -10,7 +10,7 @@ use crate::lease;
 /// State of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// Its image is pulled and its snapshot created.
+    /// Its image is being pulled, or its snapshot is being created.
     Preparing,
     /// The runtime creates and starts it.
     Starting,
@@ -80,7 +80,7 @@ pub enum Action {
     Drain,
     /// Send the stop signal, and raise [`Event::KillDue`] after the stop timeout.
     Stop,
-    /// Send SIGKILL to all processes, and raise [`Event::KillDue`] again if they should have ended.
+    /// Send SIGKILL to all processes, and raise [`Event::KillDue`] again after a delay, in case they have not ended.
     Kill,
     /// Remove everything that is left of the container.
     Clean,

@@ -56,7 +56,7 @@ pub struct Options {
     pub logs: Logs,
     /// Containers' volumes.
     pub volumes: Volumes,
-    /// Leases of exclusive volumes.
+    /// Leases of services and exclusive volumes.
     pub(crate) leases: Leases,
     /// The probes, if they are loaded.
     pub probes: Option<(Arc<Maps>, Arc<Mutex<Groups>>)>,

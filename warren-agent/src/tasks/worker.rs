@@ -284,8 +284,8 @@ impl Worker {
             // The previous agent was stopping it.
             if failing == lease::EXPIRED {
                 self.tell(Event::Expired);
-                // Not only after its stop timeout: the lease may have been renewed since, but the container may already
-                // run on another node.
+                // Kill it after `lease::GRACE`, without waiting for its stop timeout: the lease may have been renewed
+                // since, but the container may already run on another node.
                 self.kill_later(lease::GRACE);
             } else {
                 self.tell(Event::Unhealthy(failing));

@@ -131,7 +131,7 @@ impl Assigned {
 fn needed<'a>(state: &State, containers: impl Iterator<Item = &'a Arc<Container>>) -> BTreeMap<SecretId, Arc<Secret>> {
     let running = containers.filter(|container| container.desired != Desired::Removed);
     let names = running.flat_map(|container| needed_secrets(&container.revision.spec));
-    // Every node serves all ingresses.
+    // Every node gets the secrets of all ingresses, even if its agent runs with `--no-ingress`.
     let served = state.ingresses().flat_map(|ingress| ingress.secrets());
     let names = names.chain(served.map(|name| (v1::SecretKind::Secret, name)));
     let found = names.filter_map(|(kind, name)| state.secret_named(kind, name));

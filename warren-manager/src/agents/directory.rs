@@ -314,7 +314,7 @@ fn served_ingresses(state: &State) -> BTreeMap<IngressId, Arc<Ingress>> {
             if (is_issued || is_missing)
                 && let Some(tls) = &mut Arc::make_mut(&mut served).spec.tls
             {
-                // Until it has been issued, nodes do not report it as missing.
+                // With `auto_issue`, nodes do not report the certificate as missing while it is being requested.
                 tls.auto_issue |= is_issued;
                 // A website that is in use must not be redirected to HTTPS before that works, unless clients log in: their
                 // passwords would be sent in plain text.

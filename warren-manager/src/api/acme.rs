@@ -120,7 +120,8 @@ struct Managed {
     certificate: Option<Certificate>,
     /// Identifies the current certificate. `None` if it is from another server.
     id: Option<CertificateIdentifier<'static>>,
-    /// Whether it is from the staging server, which is no longer used: no client trusts it.
+    /// Whether it is from the staging server, although another server is configured now. It is then replaced, because
+    /// no client trusts it.
     is_leftover: bool,
 }
 
@@ -261,7 +262,7 @@ impl Issuer {
                         tracing::info!(certificate = id, explanation, "ACME server suggested a renewal window");
                     }
                 }
-                // It answers no such request, or none at all.
+                // The server does not support renewal information, or the request timed out.
                 Ok(Err(instant_acme::Error::Unsupported(_))) | Err(_) => return,
                 Ok(Err(error)) => {
                     let error = options.failure(&error);
@@ -290,7 +291,7 @@ impl Issuer {
 
     async fn renew(&self, options: &Options, managed: &Managed, suggestions: &Suggestions) {
         let owner = &managed.owner;
-        // That of an earlier request.
+        // Discards the `Retry-After` time of an earlier request.
         let _ = self.refusal.take();
         let mut records = owner.certification().dns_records.clone();
         let issued = match self.shared_secret(options, owner, suggestions) {
@@ -541,7 +542,7 @@ impl Issuer {
     fn check_own(&self, name: &str) -> Result<(), String> {
         let state = self.context.store.view();
         match state.secret_named(SecretKind::Secret, name) {
-            // Users replace the secret of a certificate by changing the certificate.
+            // The secret belongs to a certificate object, not to a user, so it may be overwritten.
             Some(_) if name != ACME_ACCOUNT && state.certificate_named(name).is_some() => Ok(()),
             Some(known) if !known.labels.contains_key(DIRECTORY) => Err(match name {
                 ACME_ACCOUNT => {

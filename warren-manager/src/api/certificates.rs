@@ -97,7 +97,7 @@ impl Certificates {
             return Ok(None);
         }
         let next = secrets.next(state, known, pem)?;
-        // It may have the labels of a certificate from an ACME server.
+        // Clears the labels, which may still mark the secret as issued by an ACME server.
         Ok(Some(Secret { labels: BTreeMap::new(), ..next }))
     }
 

@@ -80,8 +80,8 @@ impl ClusterApi {
     }
 }
 
-/// Logs that a caller has read a secret of the cluster. Reads are not recorded as events, but this secret can decrypt
-/// all others.
+/// Logs that a caller has read the unlock key or a backup. Reads are not recorded as events, but these give access to
+/// all secrets.
 fn log_disclosure(what: &str) {
     let caller = Caller::current().map(|caller| caller.actor());
     let (by, address) = caller.map(|actor| (actor.id, actor.address)).unwrap_or_default();

@@ -159,7 +159,8 @@ impl Ingresses {
         self.check_certificate(state, spec, before)
     }
 
-    /// Checks that a TCP port is free on all nodes. Otherwise the ingress would take it when its user restarts.
+    /// Checks that a TCP port is free on all nodes. Otherwise the ingress would take it when the program that uses it
+    /// restarts.
     fn check_port(&self, state: &State, port: u32) -> Result<(), String> {
         let is_same = |published: &v1::Port| published.host_port == port && published.protocol() != v1::Protocol::Udp;
         if let Some(service) = state.services().find(|service| service.spec.ports.iter().any(is_same)) {
@@ -187,7 +188,7 @@ impl Ingresses {
             return Ok(());
         }
         if let Some(requested) = certificate.filter(|certificate| certificate.is_issued()) {
-            // The current one may still be for other hosts.
+            // Checks the requested hosts, because the certificate in the secret may still be for other hosts.
             let is_known = before.is_some_and(|before| (&before.tls, &before.rules) == (&spec.tls, &spec.rules));
             let other = spec.rules.iter().find(|rule| !rule.host.is_empty() && !requested.is_requested_for(&rule.host));
             if let Some(rule) = other.filter(|_| !is_known) {

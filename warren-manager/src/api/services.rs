@@ -423,7 +423,7 @@ impl Services {
             }
         }
         // Ports are checked once all services are applied, because one may take over a port from another. Ingresses are
-        // applied later, and free none for them.
+        // applied after services, so a port that an ingress gives up is not yet free for a service.
         let state = with_services;
         for (at, (index, service)) in services.iter().enumerate() {
             let (index, before) = (*index, now.service(&service.id).map(|known| &known.spec));

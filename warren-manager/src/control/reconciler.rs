@@ -36,7 +36,8 @@ mod tests;
 const MONITOR: Duration = Duration::from_secs(5);
 /// Factor by which `update_monitor` is longer for a container whose predecessor has failed.
 const SUSPICION: u32 = 6;
-/// Time after a volume lease expired by which the unreachable node has certainly killed the container.
+/// Time after the lease of a container or of its volume expired by which the unreachable node has certainly killed the
+/// container.
 const FENCED: Duration = Duration::from_secs(10);
 /// Number of other nodes to try if a container with the restart condition `Never` cannot be started.
 const OTHER_NODES: u32 = 2;

@@ -435,8 +435,8 @@ impl Round {
         }
     }
 
-    /// Ranks nodes last where a container of the same revision failed to start, or where other services' containers
-    /// fail to start.
+    /// Ranks nodes last where a container of the same revision failed to start, and somewhat lower where other
+    /// services' containers fail to start.
     fn avoid_failures(&mut self, state: &State, waiting: &[&Arc<Container>]) {
         let revisions: BTreeMap<&ServiceId, u64> =
             waiting.iter().map(|container| (&container.service, container.revision.number)).collect();

@@ -31,7 +31,7 @@ pub struct Constraint {
 }
 
 impl Constraint {
-    /// Whether a node meets the constraint. A missing label equals no value.
+    /// Whether a node meets the constraint. If the label is missing, `==` is never met and `!=` always is.
     #[must_use]
     pub fn allows(&self, node: &Node) -> bool {
         let has = match &self.of {

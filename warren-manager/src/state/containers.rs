@@ -459,8 +459,8 @@ impl State {
         self.live.range(first..).take_while(move |(slot, _)| *slot == key).map(|(_, id)| id)
     }
 
-    /// Returns the `traceparent` of the call that caused a container's start: it has created or updated the service a
-    /// moment before. Empty for a container that is replaced later, for example because it has failed.
+    /// Returns the `traceparent` of the call that caused a container's start: it has created or updated the service
+    /// less than 10 minutes before. Empty for a container that is created later, or that replaces a failed one.
     #[must_use]
     pub(crate) fn trace_of(&self, container: &Container) -> &str {
         const MOMENT: Duration = Duration::from_secs(600);

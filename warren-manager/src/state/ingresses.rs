@@ -261,7 +261,7 @@ impl State {
 
     pub(super) fn put_ingress(&mut self, ingress: &Ingress, expected: Expected) -> Result<EventDraft, Rejection> {
         let known = self.ingresses.check(ingress, expected)?;
-        // A secret that the ingress used before may be missing, so that its rules can still be changed.
+        // Only newly used secrets must exist, so that an ingress with a missing one can still be changed.
         let is_issued = ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue);
         let missing = ingress.secrets().find(|name| {
             let was_used = known.as_ref().is_some_and(|known| known.secrets().any(|used| used == *name));

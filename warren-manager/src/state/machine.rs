@@ -93,7 +93,8 @@ fn decode(command: &str, newest: u32) -> io::Result<Transaction> {
     }
     let transaction: Transaction = serde_json::from_str(json)
         .map_err(|error| invalid(format!("the log holds a transaction that this version cannot read: {error}")))?;
-    // The version whose newest schema this is could not read it. Never the case in a log that `encode` wrote.
+    // Fails like an earlier version of Warren that reads only up to `newest`, and would not know this change. Never the
+    // case in a log that `encode` wrote.
     if newest < SCHEMA && transaction.since() > newest {
         let since = transaction.since();
         return Err(invalid(format!("the log of schema {schema} holds a change that needs schema {since}")));

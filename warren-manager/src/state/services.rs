@@ -105,8 +105,8 @@ pub struct ServiceSpec {
     pub update_monitor: Option<Duration>,
 }
 
-/// Order of start and stop when a container that is ready is replaced. One that uses the host network, host-mode ports
-/// or an exclusive volume is always stopped first.
+/// Order of start and stop when a container that is ready is replaced. One that has a lease, or uses the host network,
+/// host-mode ports or an exclusive volume, is always stopped first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UpdateOrder {
     /// The new container is started first, unless both would write to the same files.
@@ -381,8 +381,7 @@ impl State {
 
     pub(super) fn put_service(&mut self, service: &Service, expected: Expected) -> Result<EventDraft, Rejection> {
         let known = self.services.check(service, expected)?;
-        // A secret or volume that the service used before may be missing, so that its other fields can still be
-        // changed.
+        // Only newly used secrets and volumes must exist, so that a service with a missing one can still be changed.
         let before = known.as_ref().map(|known| &known.spec.container);
         for (kind, name) in needed_secrets(&service.spec.container) {
             let had = before.is_some_and(|before| needed_secrets(before).any(|needed| needed == (kind, name)));
@@ -451,8 +450,8 @@ impl State {
         Ok(EventDraft::new("service.deleted", id, &known.spec.name, ""))
     }
 
-    /// Creates a new revision of every service that requests a restart when this secret or config changes. Jobs are
-    /// left alone: they would run a second time.
+    /// Creates a new revision of every service that requests a restart when this secret or config changes. Jobs with
+    /// the restart condition `Never` are left alone: they would run a second time.
     pub(super) fn renew_containers_with(&mut self, kind: v1::SecretKind, name: &str) {
         let asks = |service: &&Arc<Service>| {
             let container = &service.spec.container;

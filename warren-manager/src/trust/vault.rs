@@ -103,8 +103,8 @@ impl FromStr for UnlockKey {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum StoredKey {
-    /// The key, followed by the first 8 bytes of its SHA-256; in base64. The checksum reveals damage before a secret
-    /// cannot be decrypted.
+    /// The key, followed by the first 8 bytes of its SHA-256; in base64. The checksum reveals damage when the key is
+    /// loaded, not only when decrypting a secret fails.
     Open(String),
     /// The key, encrypted with the unlock key; in base64.
     Locked(String),

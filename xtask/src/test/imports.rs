@@ -32,7 +32,7 @@ fn crate_roots() -> Vec<String> {
 
 #[test]
 fn no_two_types_of_a_crate_have_the_same_name() {
-    /// By convention each module has its own, and is named with it: `scheduler::Error`.
+    /// Type names that may be repeated: by convention they are qualified with their module, like `scheduler::Error`.
     const PER_MODULE: [&str; 4] = ["Arguments", "Command", "Error", "Options"];
     for root in crate_roots() {
         let mut modules = BTreeMap::<String, Vec<String>>::new();

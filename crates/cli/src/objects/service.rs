@@ -11,7 +11,8 @@ pub(crate) async fn get(client: &ClientArguments, service: &str) -> Result<v1::S
     ask(client, v1::GetServiceRequest { service: service.to_owned(), applied: false }).await
 }
 
-/// Fetches a service once all nodes that are not down send requests to its ready containers, at the latest after 3 s.
+/// Fetches a service. The manager delays its response, by up to 3 s, until all nodes that are not down route traffic to
+/// the service's ready containers.
 pub(crate) async fn get_applied(client: &ClientArguments, service: &str) -> Result<v1::Service, Error> {
     ask(client, v1::GetServiceRequest { service: service.to_owned(), applied: true }).await
 }

@@ -242,7 +242,7 @@ async fn requests_on_connections_of_other_ingresses_are_misdirected() {
     let tls = Some(v1::IngressTls { secret_name: "site".to_owned(), ..Default::default() });
     let hosts = ["example.org", "second.org", "*.wildcard.org", "fourth.wildcard.org"];
     let mut ingresses = hosts.map(|host| v1::IngressSpec { tls: tls.clone(), ..ingress(host, "/", server) }).to_vec();
-    // The first one has the connections of all other hosts.
+    // The first ingress also gets a rule for all hosts, so it handles TLS connections for any other host.
     ingresses[0].rules.extend(ingress("", "/elsewhere", server).rules);
     world.apply(ingresses.clone(), vec![service("web", &[server])]).await;
     let https = world.https;

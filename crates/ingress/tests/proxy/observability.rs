@@ -104,7 +104,7 @@ async fn the_access_log_has_a_json_object_for_each_request() {
     assert!(fields["status"] == 200 && fields["container"] == "web-1" && fields["upstream_ms"].is_number(), "{line}");
     assert_eq!(fields["trace_id"], "0af7651916cd43dd8448eb211c80319c");
 
-    // So has a connection whose TLS the container terminates. This one never answers.
+    // A connection whose TLS the container terminates is logged too. This container never answers.
     let passed = |spec: &mut v1::IngressSpec| {
         spec.rules[0].host = "*.example".to_owned();
         spec.tls = Some(v1::IngressTls { passthrough: true, ..Default::default() });

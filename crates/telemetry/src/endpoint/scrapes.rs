@@ -2,7 +2,7 @@
 //! text.
 //!
 //! Encoding never waits for the client. The encoded bytes that a slow client has not read stay in memory, but the
-//! thread and the collected series are released, and does not delay other scrapes.
+//! thread and the collected series are released, so the client does not delay other scrapes.
 
 use std::{
     io::{self, BufWriter, Write},

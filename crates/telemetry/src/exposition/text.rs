@@ -9,7 +9,7 @@ use crate::{
     table::{Kind, Metric},
 };
 
-/// Number of bytes from which on the lines so far are written.
+/// The buffer of lines is flushed when it reaches this many bytes.
 const PART: usize = 16 << 10;
 
 /// The two text formats. Their samples are the same.
@@ -132,8 +132,8 @@ impl Lines {
     }
 }
 
-/// A number with a few characters around it. Copying all bytes of an array takes less time than calling `memcpy` for
-/// some.
+/// A short string in a fixed-size array: a number with a few characters around it. Copying the whole array is faster
+/// than a `memcpy` of variable length.
 struct Short {
     bytes: [u8; 32],
     length: usize,

@@ -229,7 +229,7 @@ const QUERIES: u16 = 5000;
 const CONNECTIONS: usize = 5000;
 
 /// Measures the BPF programs where they are attached, by the kernel's run-time statistics: with whole queries and whole
-/// containers, which a test run cannot produce. Every figure includes the overhead of the statistics' clock.
+/// containers, which `BPF_PROG_TEST_RUN` cannot produce. Every figure includes the overhead of the statistics' clock.
 fn live() {
     let statistics = aya::sys::enable_stats(aya::sys::Stats::RunTime);
     let Ok(_statistics) = statistics else {

@@ -41,8 +41,8 @@ const RATE: u32 = 100_000;
 const CLIENT: &str = "client";
 /// Containers that are started in each round.
 const STARTS: usize = 30;
-/// Further containers that are started in the last round with the agent, to measure its CPU time and memory: it keeps a
-/// container that no engine lists for ten seconds.
+/// Further containers that are started in the last round with the agent, to measure its CPU time and memory: if no
+/// engine lists a container, the agent waits ten seconds for its name and keeps it in memory meanwhile.
 const MORE_STARTS: usize = 300;
 /// Interval of starts: a thousand per minute.
 const INTERVAL: Duration = Duration::from_millis(60);
@@ -240,7 +240,7 @@ impl Runc {
         for directory in ["bin", "dev", "proc", "sys"] {
             fs::create_dir_all(bundle.join("rootfs").join(directory)).expect("writable");
         }
-        // busybox is the program that it is named after.
+        // busybox runs the applet that its file name selects, here `true`.
         fs::copy(find("busybox"), bundle.join("rootfs/bin/true")).expect("writable");
         let _ = World::run(Command::new(&program).arg("spec").current_dir(&bundle)).succeeded();
         let path = bundle.join("config.json");

@@ -54,7 +54,8 @@ use crate::resident_mib;
 
 const NODES: usize = 1000;
 const CONTAINERS: u32 = 100_000;
-/// Each service takes a virtual address, of which a cluster has 65,534.
+/// Number of services with one container each. Limited because each takes a virtual address, of which a cluster has
+/// 65,534.
 const DISTINCT: u32 = 50_000;
 const SERVICES: usize = 1000;
 /// Services with containers on each node, for scrapes.

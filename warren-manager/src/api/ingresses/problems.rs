@@ -212,9 +212,9 @@ fn of_nodes(spec: &v1::IngressSpec, state: &State, context: &Context) -> Vec<Str
     if serves.peek().is_some() && !serves.any(|serves| serves) {
         return vec!["no node serves ingresses: all agents run with --no-ingress".to_owned()];
     }
-    // Others have no port of their own.
+    // Only TCP ingresses have a port of their own.
     let Some(port) = spec.tcp.as_ref().map(|tcp| tcp.port) else { return Vec::new() };
-    // Both may have been created at the same time.
+    // Two ingresses with the same port can both pass validation if they are created at the same time.
     let mut others = state.ingresses().map(|other| &other.spec).filter(|other| other.name != spec.name);
     if let Some(other) = others.find(|other| other.tcp.as_ref().is_some_and(|tcp| tcp.port == port)) {
         return vec![format!("ingress {} has the same port: only the older one gets connections", other.name)];

@@ -92,7 +92,7 @@ fn pattern(field: String, text: &str) -> Result<String, Invalid> {
         return invalid(field, format!("is longer than {MAX_PATH} characters, or contains non-ASCII characters"));
     }
     if let Err(error) = warren_routing::pattern(text) {
-        // The lines before the last one mark the place.
+        // Only the error's last line has the reason; the others point to the position in the expression.
         let error = error.to_string();
         let why = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
         return invalid(field, format!("{text:?} cannot be used as a regular expression: {why}"));
@@ -251,7 +251,7 @@ fn loops(i: usize, rule: &v1::IngressRule) -> Result<(), Invalid> {
     for (j, path) in rule.paths.iter().enumerate() {
         let stays = |to: &v1::IngressRedirect| to.host.is_empty() || to.host == rule.host;
         let target = warren_routing::replace(&path.path, &path.path, &path.replace_path);
-        // With a regular expression, the path always stays the same.
+        // A regular expression cannot have `replace_path`, so the redirect keeps the path and matches again.
         let is_found = || {
             path.path_type() == v1::PathType::RegularExpression
                 || router.find("", &target, &Request::new(())) == Some(&j)
