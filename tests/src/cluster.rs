@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::{
     ports::free_port,
     process::{Process, until, until_within},
-    world::{Output, World, copy_environment, of_previous_release, with_patience},
+    world::{Output, World, copy_environment, of_previous_release, with_timeout},
 };
 
 /// One manager of a cluster.
@@ -58,7 +58,7 @@ impl Manager {
     }
 
     /// Replaces the arguments added by [`Self::with`]; takes effect at the next start.
-    pub fn instead(&mut self, arguments: &[&str]) {
+    pub fn set_arguments(&mut self, arguments: &[&str]) {
         self.more = arguments.iter().map(|argument| (*argument).to_owned()).collect();
     }
 
@@ -137,7 +137,7 @@ impl Manager {
     /// Runs `warren` against its socket. Commands with `--wait` have more time than by default.
     #[must_use]
     pub fn warren(&self, arguments: &[&str]) -> Output {
-        World::run(with_patience(&mut self.warren_command(), arguments))
+        World::run(with_timeout(&mut self.warren_command(), arguments))
     }
 
     /// Builds a `warren` command that uses its socket.
@@ -176,7 +176,7 @@ impl Manager {
     }
 
     /// Whether it has applied its whole log and there is a leader.
-    /// This may never be true while others write; see [`follows`].
+    /// This may never be true while others write; see [`wait_caught_up`].
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         self.info().is_some_and(|info| info["appliedIndex"] == info["lastLogIndex"] && info["leaderId"] != "0")
@@ -254,7 +254,7 @@ pub fn wait_all_vote(managers: &[Manager]) {
 
 /// Waits until manager `one` has applied all entries that any other manager
 /// had applied at the time of the call. Writes may continue meanwhile.
-pub fn follows(managers: &[Manager], one: usize) {
+pub fn wait_caught_up(managers: &[Manager], one: usize) {
     let others = managers.iter().enumerate().filter(|(at, _)| *at != one);
     let applied = others.filter_map(|(_, other)| other.applied()).max().expect("another answers");
     until_within(Duration::from_secs(60), "it follows again", || (managers[one].applied()? >= applied).then_some(()));

@@ -23,7 +23,7 @@ pub enum HostileResponse {
     /// Authentication challenge that points to this token endpoint.
     Realm(String),
     /// Redirect to this location.
-    Elsewhere(String),
+    Redirect(String),
 }
 
 /// HTTP server that acts as a malicious registry and sends the responses that a test sets.
@@ -188,7 +188,7 @@ fn answer(
             )
             .as_bytes(),
         ),
-        Some(HostileResponse::Elsewhere(location)) => write(
+        Some(HostileResponse::Redirect(location)) => write(
             format!("HTTP/1.1 307 Elsewhere\r\nLocation: {location}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
                 .as_bytes(),
         ),

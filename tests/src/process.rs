@@ -115,28 +115,28 @@ impl Drop for Process {
 
 /// How long tests wait for what usually takes seconds. Other machines are several times slower, especially while other
 /// tests run, and emulated processors even more.
-fn patience() -> Duration {
+fn time_limit() -> Duration {
     let is_emulated = std::fs::read_to_string("/proc/cpuinfo").is_ok_and(|cpus| cpus.contains("QEMU"));
     Duration::from_secs(if is_emulated { 300 } else { 120 })
 }
 
 /// Waits until `check` returns a value, for at most two minutes, or five where processors are emulated.
 pub fn until<T>(what: &str, check: impl FnMut() -> Option<T>) -> T {
-    until_within(patience(), what, check)
+    until_within(time_limit(), what, check)
 }
 
 /// Shortest and longest pause between two checks.
 const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)];
 
-/// Waits until `check` returns a value; panics after `patience`.
-pub fn until_within<T>(patience: Duration, what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + patience;
+/// Waits until `check` returns a value; panics after `time_limit`.
+pub fn until_within<T>(time_limit: Duration, what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + time_limit;
     loop {
         let began = Instant::now();
         if let Some(found) = check() {
             return found;
         }
-        assert!(Instant::now() < deadline, "never within {patience:?}: {what}");
+        assert!(Instant::now() < deadline, "never within {time_limit:?}: {what}");
         // Most checks run a program. The pause leaves the processor to what is waited for.
         std::thread::sleep((began.elapsed() * 2).clamp(PAUSES[0], PAUSES[1]));
     }

@@ -107,7 +107,7 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Adds arguments to a `warren` command. If it waits without a timeout of its own, it gets one of five minutes, which a
 /// service may need on a slow or emulated machine.
-pub(crate) fn with_patience<'a>(command: &'a mut Command, arguments: &[&str]) -> &'a mut Command {
+pub(crate) fn with_timeout<'a>(command: &'a mut Command, arguments: &[&str]) -> &'a mut Command {
     let end = arguments.iter().position(|argument| *argument == "--").unwrap_or(arguments.len());
     let (own, rest) = arguments.split_at(end);
     command.args(own);
@@ -518,7 +518,7 @@ impl World {
     pub fn warren(&self, arguments: &[&str]) -> Output {
         let mut command = Self::binary("warren");
         command.args(["--manager", &self.manager_address()]);
-        Output::of(with_patience(&mut command, arguments))
+        Output::of(with_timeout(&mut command, arguments))
     }
 
     /// Runs `warren image import`.

@@ -179,7 +179,7 @@ fn a_hostile_registry_cannot_harm_managers_or_nodes() {
     for (name, harm) in [
         ("realm", HostileResponse::Realm(format!("http://{}/token", secret.host))),
         ("metadata", HostileResponse::Realm("http://169.254.169.254/latest".to_owned())),
-        ("elsewhere", HostileResponse::Elsewhere(format!("http://{}/secret", secret.host))),
+        ("elsewhere", HostileResponse::Redirect(format!("http://{}/secret", secret.host))),
     ] {
         registry.say(format!("/v2/{name}/manifests/latest"), harm);
         let asked = create(name, &format!("{}/{name}", registry.host));

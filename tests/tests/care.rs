@@ -281,9 +281,9 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     // The leader is upgraded first: it hands over, and returns as a follower of a leader with the earlier version.
     let new = leader(&managers);
     managers[new].stop();
-    managers[new].instead(&[]);
+    managers[new].set_arguments(&[]);
     managers[new].start();
-    cluster::follows(&managers, new);
+    cluster::wait_caught_up(&managers, new);
     create(&managers[new], "one", 0, &[]);
     // The upgraded manager becomes the leader, and the others read what it writes.
     // It is elected because of the two that remain, only it has the last entry.
@@ -299,7 +299,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     signal(&managers, Signal::CONT);
     assert_eq!(leader(&managers), new);
     managers[leading].start();
-    cluster::follows(&managers, leading);
+    cluster::wait_caught_up(&managers, leading);
     create(&managers[(new + 1) % 3], "two", 0, &[]);
     assert!(managers.iter().all(|manager| schema(manager) == Some(5)));
     // The upgraded manager crashes: a manager of the earlier version continues with the log that it wrote.
@@ -308,7 +308,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     create(&managers[leading], "three", 0, &[]);
     assert_eq!(names(&managers[leading]), ["ahead", "one", "three", "two", "web"]);
     managers[new].start();
-    cluster::follows(&managers, new);
+    cluster::wait_caught_up(&managers, new);
 
     // The others are upgraded, the leader last. While a manager is down, its highest schema is unknown, so the schema
     // is not raised.
@@ -316,16 +316,16 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     assert_ne!(last, new);
     let second = 3 - new - last;
     managers[second].stop();
-    managers[second].instead(&[]);
+    managers[second].set_arguments(&[]);
     managers[second].start();
-    cluster::follows(&managers, second);
+    cluster::wait_caught_up(&managers, second);
     managers[last].stop();
     create(&managers[second], "four", 0, &[]);
     until("it is missed", || {
         managers.iter().any(|manager| manager.log().contains("a manager does not answer")).then_some(())
     });
     assert_eq!(schema(&managers[new]), Some(5));
-    managers[last].instead(&[]);
+    managers[last].set_arguments(&[]);
     managers[last].start();
     for manager in &managers {
         until("the schema is raised", || (schema(manager) == Some(SCHEMA.into())).then_some(()));
@@ -338,7 +338,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     // A downgrade is not possible.
     let back = (leader(&managers) + 1) % 3;
     managers[back].stop();
-    managers[back].instead(&old);
+    managers[back].set_arguments(&old);
     // Nor can a manager join that does not support the schema.
     let other = (back + 1) % 3;
     let token = managers[other].warren(&["cluster", "token", "create", "--role", "manager"]).succeeded();
@@ -356,9 +356,9 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     assert!(refused.stderr.contains(&why), "{}", refused.stderr);
     let events = managers[new].warren(&["events", "--type", "manager"]).succeeded();
     assert!(["1 (", "2 (", "3 ("].iter().all(|number| events.contains(number)), "{events}");
-    managers[back].instead(&[]);
+    managers[back].set_arguments(&[]);
     managers[back].start();
-    cluster::follows(&managers, back);
+    cluster::wait_caught_up(&managers, back);
 }
 
 /// Lists all files below a directory.

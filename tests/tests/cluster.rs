@@ -327,14 +327,14 @@ fn only_valid_join_tokens_are_accepted() {
     let refused = manager.warren(&["node", "rm", "node-1"]).failed(1);
     assert!(refused.contains("is not down") && refused.contains("--force"), "{refused}");
     let _ = manager.warren(&["node", "rm", "node-1", "--force"]).succeeded();
-    let is_told = |world: &World| {
+    let is_reported = |world: &World| {
         let log = world.agent.as_ref().expect("it runs").log();
         log.contains("was removed from it").then_some(())
     };
-    until("it is turned out", || is_told(&world));
+    until("it is turned out", || is_reported(&world));
     world.agent.take().expect("it runs").terminate();
     world.start_agent(&[]);
-    until("it is not admitted", || is_told(&world));
+    until("it is not admitted", || is_reported(&world));
     assert!(!manager.warren(&["node", "ls"]).succeeded().contains("node-1"));
 }
 

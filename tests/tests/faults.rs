@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use warren_tests::{
     EXIT_ON_SIGTERM, Hosts, Load, Process, World,
-    cluster::{self, Manager, follows, leader, wait_all_vote},
+    cluster::{self, Manager, leader, wait_all_vote, wait_caught_up},
     image_name, run, until_within,
 };
 
@@ -138,7 +138,7 @@ fn acknowledged_writes_survive_repeated_leader_failures() {
         cluster.managers[led].kill();
         more(&load);
         cluster.managers[led].start();
-        follows(&cluster.managers, led);
+        wait_caught_up(&cluster.managers, led);
     }
     let (acknowledged, longest) = load.stop();
     eprintln!("{} writes; the longest time without one was {longest:?}", acknowledged.len());
@@ -170,7 +170,7 @@ fn managers_and_nodes_recover_from_network_partitions() {
     });
     assert!(!cluster.metrics(led).contains("\nwarren_telemetry_age_seconds{"), "they would grow, and cause an alert");
     cluster.hosts.heal();
-    follows(&cluster.managers, led);
+    wait_caught_up(&cluster.managers, led);
     // A follower is cut off.
     let led = leader(&cluster.managers);
     let follower = (led + 1) % 3;
@@ -183,7 +183,7 @@ fn managers_and_nodes_recover_from_network_partitions() {
     assert!(lag >= BETWEEN as f64, "{lag}");
     assert!(cluster.lag(led, (led + 2) % 3).is_some_and(|other| other < lag));
     cluster.hosts.heal();
-    follows(&cluster.managers, follower);
+    wait_caught_up(&cluster.managers, follower);
     until_within(MAX_WAIT, "it is as near as the other", || {
         cluster.lag(leader(&cluster.managers), follower).filter(|lag| *lag < BETWEEN as f64)
     });
@@ -248,7 +248,7 @@ fn only_the_majority_side_of_a_partition_answers() {
             });
         }
         hosts.heal();
-        two.iter().for_each(|at| follows(&managers, *at));
+        two.iter().for_each(|at| wait_caught_up(&managers, *at));
         more(&load);
     }
     let (acknowledged, longest) = load.stop();
@@ -266,7 +266,7 @@ fn a_rolling_restart_loses_no_acknowledged_write() {
         cluster.managers[at].stop();
         more(&load);
         cluster.managers[at].start();
-        follows(&cluster.managers, at);
+        wait_caught_up(&cluster.managers, at);
     }
     for at in NODES {
         let _ = cluster.agents.remove(0).terminate();
@@ -334,7 +334,7 @@ fn a_full_disk_stops_one_manager_and_nothing_else() {
     managers[led].kill();
     disks[led].free();
     managers[led].start();
-    follows(&managers, led);
+    wait_caught_up(&managers, led);
     // A follower's disk is full.
     let follower = (leader(&managers) + 1) % 3;
     disks[follower].fill();
@@ -345,7 +345,7 @@ fn a_full_disk_stops_one_manager_and_nothing_else() {
     managers[follower].kill();
     disks[follower].free();
     managers[follower].start();
-    follows(&managers, follower);
+    wait_caught_up(&managers, follower);
     more(&load);
     let (acknowledged, longest) = load.stop();
     eprintln!("{} writes; the longest time without one was {longest:?}", acknowledged.len());

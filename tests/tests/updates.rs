@@ -115,7 +115,7 @@ fn updates_lose_no_request_when_the_leader_dies() {
         assert!(load.latest_answers().iter().all(|answer| *answer == expected), "the old ones are gone");
         load.stop_without_loss(&format!("the leader dies when {moment}"));
         managers[led].start();
-        cluster::follows(&managers, led);
+        cluster::wait_caught_up(&managers, led);
     }
 }
 

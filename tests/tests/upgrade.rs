@@ -39,7 +39,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
         managers[one].stop();
         managers[one].is_previous = false;
         managers[one].start();
-        cluster::follows(&managers, one);
+        cluster::wait_caught_up(&managers, one);
         let _ = managers[one].warren(&["volume", "create", &format!("after-{one}")]).succeeded();
     }
     until("the schema is raised", || (managers[0].info()?["schema"] == SCHEMA).then_some(()));

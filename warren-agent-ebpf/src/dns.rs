@@ -48,7 +48,7 @@ struct Scratch {
 ///
 /// `memory` must be writable.
 #[inline(always)]
-unsafe fn forget<T: Copy>(memory: *mut T, value: T) -> T {
+unsafe fn verifier_barrier<T: Copy>(memory: *mut T, value: T) -> T {
     // SAFETY: as above.
     unsafe {
         memory.write_volatile(value);

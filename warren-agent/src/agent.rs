@@ -319,7 +319,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     endpoint.serve(listener, shutdown.clone().cancelled_owned()).await;
     tasks.close();
     tasks.wait().await;
-    if !actions.end(ACTIONS_PATIENCE).await {
+    if !actions.end(ACTIONS_TIMEOUT).await {
         tracing::warn!(
             "stopping while containerd still works on a container; the agent continues with it when it runs again"
         );
@@ -339,4 +339,4 @@ async fn connected(cache: &Cache, containerd: &Containerd) -> Result<HashMap<Str
 }
 
 /// How long a stopping agent waits for containerd to finish pending calls.
-const ACTIONS_PATIENCE: Duration = Duration::from_secs(10);
+const ACTIONS_TIMEOUT: Duration = Duration::from_secs(10);

@@ -256,7 +256,7 @@ impl Attribution {
             return true;
         }
         let listed = join_all(self.engines.iter().map(|engine| list(&**engine))).await;
-        let patience = if listed.iter().all(|listed| matches!(listed, Listed::Absent)) {
+        let time_limit = if listed.iter().all(|listed| matches!(listed, Listed::Absent)) {
             Duration::ZERO
         } else if listed.iter().any(|listed| matches!(listed, Listed::Late)) {
             Duration::MAX
@@ -287,7 +287,7 @@ impl Attribution {
             let group = self.maps.group(cgroup);
             let is_build = known.is_none() && group.is_some() && !since.contains_key(&id) && *runtime == BUILDKIT;
             let waits = since.entry(id.clone()).or_insert_with(Instant::now).elapsed();
-            let is_late = is_build || waits >= patience;
+            let is_late = is_build || waits >= time_limit;
             if known.is_none() && !is_late {
                 is_complete &= group.is_some_and(|group| group != UNASSIGNED);
                 continue;

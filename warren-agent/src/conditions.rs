@@ -24,13 +24,13 @@ struct Condition {
     blocks_scheduling: bool,
     check: Check,
     /// Failures that are shorter than this are not reported.
-    settles: Duration,
+    fails_after: Duration,
     /// When the check began to fail; `None` while it succeeds.
     fails_since: Arc<Mutex<Option<Instant>>>,
 }
 
-/// Value of `settles` for checks that fail while the agent sets up the network.
-pub(crate) const SETTLED: Duration = Duration::from_secs(2);
+/// Value of `fails_after` for checks that fail while the agent sets up the network.
+pub(crate) const SETUP_GRACE: Duration = Duration::from_secs(2);
 
 /// All conditions that the node may have. Cheap to clone.
 #[derive(Clone, Default)]
@@ -44,16 +44,16 @@ impl std::fmt::Debug for Conditions {
 
 impl Conditions {
     /// Adds a condition, which holds while `check` fails. With `blocks_scheduling` the node then gets no new
-    /// containers. Failures that are shorter than `settles` are not reported.
+    /// containers. Failures that are shorter than `fails_after` are not reported.
     pub(crate) fn add(
         &mut self,
         kind: &'static str,
         blocks_scheduling: bool,
-        settles: Duration,
+        fails_after: Duration,
         check: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) {
         let check = Arc::new(check);
-        self.0.push(Condition { kind, blocks_scheduling, check, settles, fails_since: Arc::default() });
+        self.0.push(Condition { kind, blocks_scheduling, check, fails_after, fails_since: Arc::default() });
     }
 
     /// Returns the conditions that hold at `now`.
@@ -66,7 +66,7 @@ impl Conditions {
                 return None;
             };
             let since = *fails_since.get_or_insert(now);
-            (now - since >= condition.settles).then(|| v1::NodeCondition {
+            (now - since >= condition.fails_after).then(|| v1::NodeCondition {
                 r#type: condition.kind.to_owned(),
                 message,
                 since: None,
@@ -121,13 +121,13 @@ pub(crate) async fn watch_disks(finding: Finding, directories: Vec<PathBuf>, shu
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     while shutdown.run_until_cancelled(tick.tick()).await.is_some() {
-        let mut look = start_disk_check(directories.clone());
-        match tokio::time::timeout(MAX_WAIT, &mut look).await {
+        let mut disk_check = start_disk_check(directories.clone());
+        match tokio::time::timeout(MAX_WAIT, &mut disk_check).await {
             Ok(found) => finding.set(found.unwrap_or_default()),
             Err(_) => {
                 finding.set(Some(format!("a file system has not answered for {} s", MAX_WAIT.as_secs())));
                 // Wait for this check instead of starting another one, so that no more than one thread is blocked.
-                let Some(found) = shutdown.run_until_cancelled(look).await else { return };
+                let Some(found) = shutdown.run_until_cancelled(disk_check).await else { return };
                 finding.set(found.unwrap_or_default());
             }
         }
@@ -143,14 +143,14 @@ mod tests {
         let finding = Finding::default();
         let mut conditions = Conditions::default();
         let found = finding.clone();
-        conditions.add("disk_full", true, SETTLED, move || found.check());
+        conditions.add("disk_full", true, SETUP_GRACE, move || found.check());
         let now = Instant::now();
         assert!(conditions.holding(now).is_empty());
         finding.set(Some("1 MB left".to_owned()));
         assert!(conditions.holding(now).is_empty(), "it may be over at once");
-        let [only] = conditions.holding(now + SETTLED).try_into().expect("one");
+        let [only] = conditions.holding(now + SETUP_GRACE).try_into().expect("one");
         finding.set(None);
-        assert!(conditions.holding(now + SETTLED).is_empty());
+        assert!(conditions.holding(now + SETUP_GRACE).is_empty());
         assert_eq!(
             (only.r#type.as_str(), only.message.as_str(), only.blocks_scheduling),
             ("disk_full", "1 MB left", true)

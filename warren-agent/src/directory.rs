@@ -15,7 +15,7 @@ use std::{
 use tokio::sync::watch;
 use warren_proto::v1;
 
-pub use tables::{Parts, Place, Tables, Version};
+pub use tables::{Addressing, Parts, Tables, Version};
 pub(crate) use tables::{Serving, addresses};
 
 /// The file with the copy, in the directory of the network's data.
@@ -23,13 +23,13 @@ const FILE: &str = "tables.json";
 
 /// Consumers of the directory: nftables rules, DNS names and the ingress.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum User {
+pub(crate) enum Consumer {
     Rules,
     Names,
     Ingress,
 }
 
-/// The version that each [`User`] has applied.
+/// The version that each [`Consumer`] has applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Applied([Version; 3]);
 
@@ -86,8 +86,8 @@ impl Directory {
     }
 
     /// Returns the subnets that a manager assigned to this node.
-    pub(crate) fn place(&self) -> Option<Place> {
-        self.0.tables.borrow().place.clone()
+    pub(crate) fn addressing(&self) -> Option<Addressing> {
+        self.0.tables.borrow().addressing.clone()
     }
 
     /// Writes a copy of these tables. Errors are logged.
@@ -102,14 +102,14 @@ impl Directory {
     }
 
     /// Sets the subnets that a manager assigned to this node.
-    pub fn set_place(&self, mut place: Place) {
+    pub fn set_addressing(&self, mut addressing: Addressing) {
         if self.own().is_ipv4_only {
-            place.without_ipv6();
+            addressing.without_ipv6();
         }
         self.0.tables.send_if_modified(|tables| {
-            let is_news = tables.place.as_ref() != Some(&place);
-            tables.place = Some(place);
-            is_news
+            let has_changed = tables.addressing.as_ref() != Some(&addressing);
+            tables.addressing = Some(addressing);
+            has_changed
         });
     }
 
@@ -131,11 +131,11 @@ impl Directory {
             }
         }
         self.0.tables.send_if_modified(|tables| {
-            let is_news = !addresses.is_empty() && tables.managers != addresses;
-            if is_news {
+            let has_changed = !addresses.is_empty() && tables.managers != addresses;
+            if has_changed {
                 tables.managers = addresses;
             }
-            is_news
+            has_changed
         });
     }
 
@@ -174,9 +174,11 @@ impl Directory {
         self.0.applied.subscribe()
     }
 
-    /// Records that this user has applied this version.
-    pub(crate) fn confirm(&self, user: User, version: Version) {
-        self.0.applied.send_if_modified(|applied| std::mem::replace(&mut applied.0[user as usize], version) != version);
+    /// Records that this consumer has applied this version.
+    pub(crate) fn confirm(&self, consumer: Consumer, version: Version) {
+        self.0
+            .applied
+            .send_if_modified(|applied| std::mem::replace(&mut applied.0[consumer as usize], version) != version);
     }
 }
 
@@ -198,10 +200,10 @@ mod tests {
         let version = directory.tables().borrow().version;
         assert_eq!(version, Version { session: 2, number: 7 });
         let applied = directory.applied();
-        directory.confirm(User::Rules, version);
-        directory.confirm(User::Names, version);
+        directory.confirm(Consumer::Rules, version);
+        directory.confirm(Consumer::Names, version);
         assert_eq!(applied.borrow().of_session(2), None);
-        directory.confirm(User::Ingress, version);
+        directory.confirm(Consumer::Ingress, version);
         assert_eq!(applied.borrow().of_session(2), Some(7));
         assert_eq!(applied.borrow().of_session(3), None);
     }

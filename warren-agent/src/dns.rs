@@ -20,7 +20,7 @@ use warren_histogram::Histogram;
 use warren_telemetry::{Measurement, Series, Source};
 
 use crate::{
-    directory::{Directory, User},
+    directory::{Consumer, Directory},
     network::RESOLVER,
     probes::exponential,
 };
@@ -109,11 +109,12 @@ impl Resolver {
             {
                 let tables = tables.borrow_and_update();
                 version = tables.version;
-                let networks = tables.place.as_ref().map(|place| place.cluster.clone()).unwrap_or_default();
+                let networks =
+                    tables.addressing.as_ref().map(|addressing| addressing.cluster.clone()).unwrap_or_default();
                 zone.update(&networks, tables.services.values());
             }
             self.zone.store(Arc::new(zone.clone()));
-            directory.confirm(User::Names, version);
+            directory.confirm(Consumer::Names, version);
             if tables.changed().await.is_err() {
                 return;
             }

@@ -29,12 +29,12 @@ use crate::runtime::{Containerd, Error, Execution, Streams};
 /// Maximum size of a chunk of output, in bytes.
 const CHUNK: usize = 32 << 10;
 /// Chunks that may be in flight; beyond that, the command blocks.
-const AHEAD: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 const SIGHUP: u32 = 1;
 /// How long a command may take to end after SIGHUP.
-const HANGUP_PATIENCE: Duration = Duration::from_secs(2);
+const HANGUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a command has ended, how often to check whether its children still write output.
-const LAST_WORDS: Duration = Duration::from_secs(5);
+const OUTPUT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// All running commands. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -81,7 +81,7 @@ impl Execs {
     pub(crate) async fn serve(self, mut dispatcher: DispatcherClient<Channel>, id: String, start: v1::ExecStart) {
         let cancelled = CancellationToken::new();
         self.running().insert(id.clone(), cancelled.clone());
-        let (to_manager, receiver) = mpsc::channel(AHEAD);
+        let (to_manager, receiver) = mpsc::channel(QUEUE_LENGTH);
         let first = v1::ServeExecRequest { id: id.clone(), response: None };
         // Does not block: the queue is empty.
         let _ = to_manager.send(first).await;
@@ -185,7 +185,7 @@ impl Execs {
             tokio::select! {
                 _ = &mut output => written = true,
                 () = caller.left() => break,
-                () = tokio::time::sleep(LAST_WORDS) => {
+                () = tokio::time::sleep(OUTPUT_CHECK_INTERVAL) => {
                     // The caller may read slowly. If it keeps up, further output is not the command's but comes from
                     // children that have inherited its pipes.
                     in_time = if caller.has_room() { in_time + 1 } else { 0 };
@@ -303,7 +303,7 @@ async fn feed(from: &mut Streaming<v1::ExecRequest>, mut stdin: Option<pipe::Sen
 async fn hang_up(execution: &Execution) {
     let running = execution.running().await;
     let hung_up = execution.signal(SIGHUP).await.is_ok();
-    let ended = hung_up && tokio::time::timeout(HANGUP_PATIENCE, execution.wait()).await.is_ok();
+    let ended = hung_up && tokio::time::timeout(HANGUP_TIMEOUT, execution.wait()).await.is_ok();
     if !ended && let Err(error) = execution.kill().await {
         tracing::warn!(%error, "could not kill an abandoned exec process");
     }

@@ -34,7 +34,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// two processes.
 const EXECS_PER_CORE: usize = 2;
 /// Longest time for which a check by command keeps others waiting, for example if its container is frozen.
-const LONGEST_TURN: Duration = Duration::from_millis(500);
+const MAX_PERMIT_HOLD: Duration = Duration::from_millis(500);
 
 /// Number of checks by kind and result, and their durations by kind.
 #[derive(Debug, Default)]
@@ -99,18 +99,18 @@ impl Checks {
             check,
         };
         let began = Instant::now();
-        let mut told = None;
+        let mut reported = None;
         loop {
             let result = self.check(&probe, tracker.health()).await;
             let now = tracker.on(result.is_ok(), began.elapsed());
             let why = result.err().unwrap_or_default();
             // Report why a starting container fails its checks before it counts as unhealthy.
-            let is_told = told
+            let is_reported = reported
                 .as_ref()
                 .is_some_and(|(known, at): &(String, Instant)| *known == why || at.elapsed() < REPORT_INTERVAL);
-            if now.is_none() && tracker.health() == Health::Starting && !why.is_empty() && !is_told {
+            if now.is_none() && tracker.health() == Health::Starting && !why.is_empty() && !is_reported {
                 changed(Health::Starting, why.clone());
-                told = Some((why, Instant::now()));
+                reported = Some((why, Instant::now()));
             } else if let Some(health) = now
                 && !changed(health, why)
             {
@@ -131,7 +131,7 @@ impl Checks {
         // A command that hangs does not keep others from being started.
         let (starting, started) = oneshot::channel::<()>();
         let (result, ()) = tokio::join!(probe.run(|| drop(starting)), async {
-            let _ = tokio::time::timeout(LONGEST_TURN, started).await;
+            let _ = tokio::time::timeout(MAX_PERMIT_HOLD, started).await;
             drop(turn);
         });
         let took = u64::try_from(began.elapsed().as_nanos()).unwrap_or(u64::MAX);

@@ -24,7 +24,7 @@ use warren_proto::v1::{self, IngressControl, IngressReport, SecretKind};
 use warren_telemetry::{Measurement, Relay, Series, Source, build};
 
 use crate::{
-    directory::{Directory, Tables, User},
+    directory::{Consumer, Directory, Tables},
     disk,
     secrets::Secrets,
 };
@@ -199,7 +199,7 @@ impl Ingress {
             self.known().problem = outcome.err();
             // Confirm the version even after a failure: no requests go through an ingress that does not run.
             if !self.known().is_busy {
-                self.directory.confirm(User::Ingress, current.version);
+                self.directory.confirm(Consumer::Ingress, current.version);
             }
             let woken = async {
                 tokio::select! {
@@ -255,7 +255,8 @@ impl Ingress {
         if is_new {
             known.problems = report.problems;
         }
-        let problems: Vec<_> = known.problems.iter().cloned().chain(closed_ports).chain(self.hidden(tables)).collect();
+        let problems: Vec<_> =
+            known.problems.iter().cloned().chain(closed_ports).chain(self.port_conflict(tables)).collect();
         if problems.is_empty() { Ok(()) } else { Err(problems.join("; ")) }
     }
 
@@ -281,7 +282,7 @@ impl Ingress {
     }
 
     /// Describes a service that publishes a port of the ingress: only one of them gets its connections.
-    fn hidden(&self, tables: &Tables) -> Option<String> {
+    fn port_conflict(&self, tables: &Tables) -> Option<String> {
         let tcp = tables.ingresses.values().filter_map(|ingress| Some(ingress.spec.as_ref()?.tcp.as_ref()?.port));
         let own: Vec<_> = tcp.chain([self.options.http.port(), self.options.https.port()].map(u32::from)).collect();
         let published = tables.services.values().flat_map(|service| {

@@ -128,7 +128,7 @@ impl LeaseGuard {
     }
 
     /// Kills the container if its lease is overdue. Returns whether it did.
-    pub(crate) fn look(&self) -> bool {
+    pub(crate) fn kill_if_overdue(&self) -> bool {
         let lease = Duration::from_millis(self.lease_ms) + OVERDUE;
         let is_overdue = read(&self.renewals).is_none_or(|renewed| since_boot() > renewed + lease);
         let pid = i32::try_from(self.pid).ok().and_then(rustix::process::Pid::from_raw);
@@ -170,10 +170,10 @@ mod tests {
         let guarded = leases.guarded(process.id(), Duration::from_secs(1));
         guarded.store(directory.path()).expect("writable");
         let guarded = LeaseGuard::of(directory.path()).expect("it was stored");
-        assert!(!LeaseGuard { lease_ms: 5000, ..guarded.clone() }.look(), "it is not overdue");
-        assert!(!LeaseGuard { started: Some(1), ..guarded.clone() }.look(), "it is another process");
-        assert!(guarded.look());
+        assert!(!LeaseGuard { lease_ms: 5000, ..guarded.clone() }.kill_if_overdue(), "it is not overdue");
+        assert!(!LeaseGuard { started: Some(1), ..guarded.clone() }.kill_if_overdue(), "it is another process");
+        assert!(guarded.kill_if_overdue());
         assert!(!process.wait().expect("it has ended").success());
-        assert!(!guarded.look(), "it is gone");
+        assert!(!guarded.kill_if_overdue(), "it is gone");
     }
 }

@@ -290,8 +290,8 @@ mod tests {
         logs.sweep(lives, || true);
         assert_eq!(left(), "b c lives", "one is too old, and one too many");
         // It stops removing as soon as there is room.
-        let looks = std::cell::Cell::new(0);
-        logs.sweep(lives, || looks.replace(looks.get() + 1) > 0);
+        let checks = std::cell::Cell::new(0);
+        logs.sweep(lives, || checks.replace(checks.get() + 1) > 0);
         assert_eq!(left(), "c lives");
         logs.sweep(lives, || false);
         assert_eq!(left(), "lives");

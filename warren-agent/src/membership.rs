@@ -154,7 +154,7 @@ pub fn store_hostname(data_dir: &Path, hostname: &str) -> Result<(), Error> {
 /// # Errors
 ///
 /// When the directory belongs to a node already, or cannot be written.
-pub fn settle(data_dir: &Path, joined: &v1::JoinClusterResponse, key: &str) -> Result<(), Error> {
+pub fn set_up_joined(data_dir: &Path, joined: &v1::JoinClusterResponse, key: &str) -> Result<(), Error> {
     check_free(data_dir)?;
     // It may be left from another cluster.
     let _ = fs::remove_file(data_dir.join(REGISTERED));

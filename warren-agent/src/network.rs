@@ -356,7 +356,7 @@ impl Network {
     /// Allocates addresses from the subnets that a manager assigned to this node. Existing containers keep their
     /// addresses from earlier subnets.
     fn follow_subnets(&self) {
-        let subnets = self.0.directory.place().unwrap_or_default().subnets;
+        let subnets = self.0.directory.addressing().unwrap_or_default().subnets;
         let mut changing = self.changing();
         if changing.subnets == subnets {
             return;

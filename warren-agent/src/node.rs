@@ -90,7 +90,7 @@ pub fn describe(
 }
 
 /// How long a starting agent waits for the previous process to release the lock.
-const LOCK_PATIENCE: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Locks an agent's data directory until the returned file is dropped.
 ///
@@ -104,7 +104,7 @@ pub(crate) async fn lock(data_dir: &Path) -> io::Result<fs::File> {
         match file.try_lock() {
             Ok(()) => return Ok(file),
             Err(fs::TryLockError::Error(error)) => return Err(error),
-            Err(fs::TryLockError::WouldBlock) if began.elapsed() > LOCK_PATIENCE => {
+            Err(fs::TryLockError::WouldBlock) if began.elapsed() > LOCK_TIMEOUT => {
                 return Err(io::Error::other(format!("another agent uses {}", data_dir.display())));
             }
             Err(fs::TryLockError::WouldBlock) => tokio::time::sleep(Duration::from_millis(50)).await,

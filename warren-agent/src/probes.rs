@@ -111,7 +111,7 @@ pub enum Error {
     },
     /// Counts are in a format that this version does not support.
     #[error("the eBPF counters have unsupported format version {0}")]
-    Form(u64),
+    UnsupportedFormat(u64),
     /// A map could not be read or written.
     #[error("accessing the BPF map {map}")]
     Map {

@@ -23,13 +23,13 @@ use crate::{
 /// Default time that a container may run without listening.
 const TIMEOUT: Duration = Duration::from_secs(300);
 /// Interval between checks without a reported change, on nodes with probes.
-const REPAIR: Duration = Duration::from_secs(10);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(10);
 /// Intervals between checks on nodes without probes: until the container is ready, and afterwards.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const LOOK_AGAIN: Duration = Duration::from_secs(2);
+const READY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Delays of the checks after a reported change. The probe sees a socket just before it listens, and does not report a
 /// second change within 50 ms.
-const SETTLE: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(100)];
+const RECHECK_DELAYS: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(100)];
 
 /// The conditions for a container to be ready.
 #[derive(Clone, Debug)]
@@ -186,11 +186,11 @@ impl WatchedContainer {
     ) -> String {
         let mut known = self.wanted.is_immediate().then(|| self.wanted.at_start());
         let mut silent_since = Instant::now();
-        let mut looks = SETTLE.len();
+        let mut checks = RECHECK_DELAYS.len();
         loop {
-            let Some(found) = self.look().await else {
+            let Some(found) = self.read_listeners().await else {
                 // The listeners cannot be read, for example for lack of memory: keep the last state.
-                tokio::time::sleep(LOOK_AGAIN).await;
+                tokio::time::sleep(READY_POLL_INTERVAL).await;
                 continue;
             };
             let readiness = self.wanted.assess(&found, &self.addresses, health());
@@ -209,36 +209,36 @@ impl WatchedContainer {
                 known = Some(readiness.clone());
                 changed(readiness);
             }
-            let pause = match SETTLE.get(looks) {
+            let pause = match RECHECK_DELAYS.get(checks) {
                 Some(pause) => *pause,
-                None if self.is_probed || !self.wanted.listens => REPAIR,
-                None if is_ready => LOOK_AGAIN,
+                None if self.is_probed || !self.wanted.listens => RESYNC_INTERVAL,
+                None if is_ready => READY_POLL_INTERVAL,
                 None => POLL_INTERVAL,
             };
             // Do not sleep beyond the timeout.
-            let pause = pause.min(self.wanted.timeout.saturating_sub(silent_since.elapsed()).max(SETTLE[1]));
-            looks = match tokio::time::timeout(pause, hint.notified()).await {
+            let pause = pause.min(self.wanted.timeout.saturating_sub(silent_since.elapsed()).max(RECHECK_DELAYS[1]));
+            checks = match tokio::time::timeout(pause, hint.notified()).await {
                 Ok(()) => {
-                    tokio::time::sleep(SETTLE[0]).await;
+                    tokio::time::sleep(RECHECK_DELAYS[0]).await;
                     1
                 }
-                Err(_) => looks + 1,
+                Err(_) => checks + 1,
             };
         }
     }
 
     /// Returns the container's listeners; `None` if they cannot be read. Empty for a container in the node's network
     /// whose listeners are not a condition.
-    async fn look(&self) -> Option<BTreeSet<Listener>> {
+    async fn read_listeners(&self) -> Option<BTreeSet<Listener>> {
         if !self.wanted.listens && self.is_host {
             return Some(BTreeSet::new());
         }
         let (process, is_host) = (self.process, self.is_host);
-        let look = move || {
+        let read_listeners = move || {
             let owners = is_host.then(|| cgroup::processes_with(process));
             listeners(process, owners.as_deref())
         };
-        match tokio::task::spawn_blocking(look).await {
+        match tokio::task::spawn_blocking(read_listeners).await {
             Ok(Ok(found)) => Some(found),
             // The process has ended, which containerd may report later.
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => Some(BTreeSet::new()),

@@ -196,22 +196,22 @@ impl Secrets {
         let before = values.len();
         let listed = |id: &String| changed.iter().any(|value| value.id == *id);
         values.retain(|_, value| !removed.contains(&value.id) && (!complete || listed(&value.id)));
-        let mut news = Vec::new();
+        let mut updated = Vec::new();
         let has_removed = values.len() != before;
         for value in changed {
             let (kind, key) = (value.kind(), key_of(&value));
             let (id, sequence, name) = (value.id.clone(), value.sequence, value.name.clone());
             let before = values.insert(key, value);
             if before.is_none_or(|before| (before.id, before.sequence) != (id, sequence)) {
-                news.push((kind, name));
+                updated.push((kind, name));
             }
         }
         drop(values);
         let is_missing = || complete && self.sealed.as_ref().is_some_and(|sealed| sealed.is_cleared());
-        if has_removed || !news.is_empty() || is_missing() {
+        if has_removed || !updated.is_empty() || is_missing() {
             self.store();
         }
-        news
+        updated
     }
 
     /// Removes the encrypted copy on disk.
@@ -363,8 +363,8 @@ impl Secrets {
         const SIGHUP: u32 = 1;
         let (mut signal, mut errors) = (None, Vec::new());
         for (kind, i, mount) in Self::mounts(spec) {
-            let is_news = changed.iter().any(|(of, name)| *of == kind && *name == mount.source);
-            if is_news && mount.on_update() == OnUpdate::Signal {
+            let has_changed = changed.iter().any(|(of, name)| *of == kind && *name == mount.source);
+            if has_changed && mount.on_update() == OnUpdate::Signal {
                 let file = self.place(container, kind, i, mount).file;
                 // After the agent's restart all values count as changed, even if the container has them already.
                 if fs::read(&file).is_ok_and(|known| self.value(kind, &mount.source).is_ok_and(|value| known == value))

@@ -26,7 +26,7 @@ use warren_telemetry::{Series, Source};
 
 use crate::{
     conditions::Conditions,
-    directory::{Directory, Parts, Place},
+    directory::{Addressing, Directory, Parts},
     exec::Execs,
     lease::Leases,
     logs::Logs,
@@ -83,11 +83,11 @@ impl std::fmt::Debug for Options {
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Interval between listings of all containers, in case an event was missed.
-const REPAIR: Duration = Duration::from_secs(30);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Heartbeat periods between queries for the cluster's managers.
 const LEARN: u32 = 15;
 /// Timeout of requests that hold up the session.
-const LOOK_TIMEOUT: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to wait for further status changes before they are reported together.
 const QUIET: Duration = Duration::from_millis(2);
 /// Maximum size of a message from a manager, in bytes. A complete set of assignments is one message.
@@ -248,7 +248,7 @@ impl Session<'_> {
             v1::NodeDescription { hostname: self.options.hostname.get(), ..self.options.description.clone() };
         let request = v1::RegisterNodeRequest { node_id: self.options.node_id.clone(), description: Some(description) };
         let registered = NodesClient::new(channel.clone()).register_node(request).await?;
-        self.options.directory.set_place(place(registered.into_inner()));
+        self.options.directory.set_addressing(addressing(registered.into_inner()));
 
         let (sender, outgoing) = mpsc::channel(16);
         let hello = v1::Hello {
@@ -286,13 +286,13 @@ impl Session<'_> {
         // In a task of its own, so that the node does not seem to be down while containerd is slow to respond.
         let _heartbeats =
             AbortOnDropHandle::new(tokio::spawn(heartbeats(sender.clone(), periods, Arc::clone(&message_sent))));
-        let mut told = SentTelemetry::default();
+        let mut sent_telemetry = SentTelemetry::default();
         let (leased, shortest) = watch::channel(supervisor.shortest_lease());
         let renewals = renew_leases(self.options.leases.clone(), dispatcher, self.options.node_id.clone(), shortest);
         let _renewals = AbortOnDropHandle::new(tokio::spawn(renewals));
         let (mut next_snapshot, mut next_question) = (Instant::now(), Instant::now());
         let mut reap = tokio::time::interval(Duration::from_secs(1));
-        let mut repair = tokio::time::interval(REPAIR);
+        let mut repair = tokio::time::interval(RESYNC_INTERVAL);
         let requests = Requests::new(self.manager.clone(), self.options, self.board.clone());
         let mut parts = Parts::default();
         let mut applied = self.options.directory.applied();
@@ -317,9 +317,9 @@ impl Session<'_> {
                                 self.options.directory.update(update, self.number);
                             }
                         }
-                        Some(manager_message::Message::Logs(wish)) => requests.logs(wish),
-                        Some(manager_message::Message::Stats(wish)) => requests.stats(wish),
-                        Some(manager_message::Message::Exec(wish)) => requests.exec(wish),
+                        Some(manager_message::Message::Logs(request)) => requests.logs(request),
+                        Some(manager_message::Message::Stats(request)) => requests.stats(request),
+                        Some(manager_message::Message::Exec(request)) => requests.exec(request),
                         Some(manager_message::Message::Authorities(wanted)) => {
                             self.options.managers.follow_trust_bundle(wanted.digest, wanted.confirm);
                         }
@@ -343,7 +343,7 @@ impl Session<'_> {
                 }
                 () = sleep_until(next_snapshot) => {
                     next_snapshot = Instant::now() + self.options.telemetry_interval.max(period);
-                    for part in told.next(self.collect().await, takes_increments) {
+                    for part in sent_telemetry.next(self.collect().await, takes_increments) {
                         let (epoch, taken_at) = (self.options.epoch.clone(), Some(tasks::now()));
                         let snapshot = v1::TelemetrySnapshot { epoch, taken_at, ..part };
                         send(&sender, agent_message::Message::Telemetry(snapshot)).await?;
@@ -361,12 +361,12 @@ impl Session<'_> {
                         sent_conditions = conditions;
                     }
                 }
-                Some(()) = started.recv() => look(supervisor).await,
-                _ = repair.tick() => look(supervisor).await,
+                Some(()) = started.recv() => remove_unassigned(supervisor).await,
+                _ = repair.tick() => remove_unassigned(supervisor).await,
                 () = sleep_until(next_question) => {
                     next_question = Instant::now() + period * LEARN;
                     let asked = cluster.get_cluster_info(v1::GetClusterInfoRequest {});
-                    if let Ok(Ok(info)) = tokio::time::timeout(LOOK_TIMEOUT, asked).await {
+                    if let Ok(Ok(info)) = tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
                         // The node's resolver may be slow, which must not hold up the session.
                         tokio::spawn(self.options.directory.clone().set_managers(info.get_ref().managers.clone()));
                         if self.options.managers.learn(info.get_ref()) {
@@ -412,8 +412,8 @@ fn in_parts(statuses: Vec<v1::ReportedStatus>) -> Vec<Vec<v1::ReportedStatus>> {
 }
 
 /// Removes containers that are not assigned. If containerd does not respond in time, the next call tries again.
-async fn look(supervisor: &mut Supervisor) {
-    match tokio::time::timeout(LOOK_TIMEOUT, supervisor.remove_unassigned()).await {
+async fn remove_unassigned(supervisor: &mut Supervisor) {
+    match tokio::time::timeout(REQUEST_TIMEOUT, supervisor.remove_unassigned()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "containers could not be listed"),
         Err(_) => tracing::debug!("containers could not be listed in time"),
@@ -446,10 +446,10 @@ async fn welcome(from: &mut Streaming<v1::ManagerMessage>) -> Result<(Duration, 
 }
 
 /// Returns the node's subnets and the cluster's networks. Invalid prefixes are left out.
-fn place(registered: v1::RegisterNodeResponse) -> Place {
+fn addressing(registered: v1::RegisterNodeResponse) -> Addressing {
     let prefixes = |list: &[String]| list.iter().filter_map(|prefix| prefix.parse().ok()).collect();
     let node = registered.node.unwrap_or_default();
-    Place { node_id: node.id, subnets: prefixes(&node.subnets), cluster: prefixes(&registered.cluster_networks) }
+    Addressing { node_id: node.id, subnets: prefixes(&node.subnets), cluster: prefixes(&registered.cluster_networks) }
 }
 
 /// Converts a period. Returns `otherwise` if it is missing, invalid or zero.

@@ -235,7 +235,7 @@ impl Volumes {
     }
 
     /// Runs `work` with the volume's lock held.
-    fn in_turn<T>(&self, id: &str, work: impl FnOnce() -> T) -> T {
+    fn locked<T>(&self, id: &str, work: impl FnOnce() -> T) -> T {
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);
         let turn = Arc::clone(turns.entry(id.to_owned()).or_default());
@@ -297,7 +297,7 @@ impl Volumes {
     pub(crate) fn mount(&self, volumes: &[v1::Volume]) -> Result<BTreeMap<String, VolumePath>, Error> {
         let mut paths = BTreeMap::new();
         for volume in volumes {
-            let mounted = self.in_turn(&volume.id, || self.counted("mount", || self.driver(volume).mount(volume)));
+            let mounted = self.locked(&volume.id, || self.counted("mount", || self.driver(volume).mount(volume)));
             let path = mounted.map_err(|error| Error { name: volume.name.clone(), why: error.to_string() })?;
             paths.insert(volume.name.clone(), path);
         }
@@ -319,7 +319,7 @@ impl Volumes {
             unused
         };
         for volume in &unused {
-            let unmounted = self.in_turn(volume, || {
+            let unmounted = self.locked(volume, || {
                 // Another container may use it by now. Unmounting a plain directory does nothing, and is not counted as
                 // an operation.
                 if self.known().users.contains_key(volume) {
@@ -340,7 +340,7 @@ impl Volumes {
     pub(crate) fn remove(&self, ids: &BTreeSet<String>) {
         for id in ids {
             let path = self.directories().directory.join(id);
-            let removed = self.in_turn(id, || {
+            let removed = self.locked(id, || {
                 let here = path.exists() || unfinished(&path).exists();
                 if !here || self.known().users.contains_key(id) {
                     return Ok(());

@@ -147,7 +147,7 @@ impl Dispatcher {
         let mut directory = self.directory.clone();
         let mut position = None;
         let mut leads = self.leads.clone();
-        let (mut believed, mut told) = (None, None);
+        let (mut sent_authorities, mut sent_revision) = (None, None);
         loop {
             let view = state.borrow_and_update().clone();
             if view.node(&node).is_none() {
@@ -157,7 +157,7 @@ impl Dispatcher {
             }
             let (revision, now) = (view.assignments_revision(&node), self.store.now());
             // Most changes of the cluster concern other nodes.
-            if (told.replace(revision) != Some(revision) || assigned.next_at().is_some_and(|at| at <= now))
+            if (sent_revision.replace(revision) != Some(revision) || assigned.next_at().is_some_and(|at| at <= now))
                 && let Some(message) = assigned.next(&view, &node, self.moment(now), |secret| self.open(secret))
             {
                 trace_dispatch(&message, &view, now);
@@ -166,8 +166,8 @@ impl Dispatcher {
                 }
             }
             let authorities = view.is_admitted(&node).then(|| authorities(&view)).flatten();
-            if authorities != believed {
-                believed.clone_from(&authorities);
+            if authorities != sent_authorities {
+                sent_authorities.clone_from(&authorities);
                 if let Some(message) = authorities
                     && to.send(Ok(wrap(manager_message::Message::Authorities(message)))).await.is_err()
                 {
@@ -182,7 +182,7 @@ impl Dispatcher {
                 }
             }
             let known = directory.borrow_and_update().clone();
-            for part in known.news(position) {
+            for part in known.updates_since(position) {
                 if to.send(Ok(wrap(manager_message::Message::Network(part)))).await.is_err() {
                     return;
                 }
@@ -246,9 +246,9 @@ impl Dispatcher {
                         Err(_) => self.metrics.rejected_telemetry.add(hostname, 1),
                     }
                 }
-                Some(agent_message::Message::Conditions(said)) => {
-                    self.liveness.set_listeners(node, &said.listeners);
-                    self.liveness.set_conditions(node, said.conditions, self.store.now());
+                Some(agent_message::Message::Conditions(report)) => {
+                    self.liveness.set_listeners(node, &report.listeners);
+                    self.liveness.set_conditions(node, report.conditions, self.store.now());
                 }
                 Some(agent_message::Message::NetworkApplied(applied)) => {
                     self.confirmations.confirmed(node, session, applied.version);

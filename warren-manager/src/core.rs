@@ -80,9 +80,9 @@ pub struct Settings {
 }
 
 /// How long a stopping manager waits for a new leader, and for its tasks.
-const STOP_PATIENCE: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-const HAND_OVER_LOOK: Duration = Duration::from_millis(10);
+const HAND_OVER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why a manager cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -255,9 +255,9 @@ impl Core {
             tracing::warn!(%error, "could not transfer leadership");
             return;
         }
-        let end = tokio::time::Instant::now() + STOP_PATIENCE;
+        let end = tokio::time::Instant::now() + STOP_TIMEOUT;
         while raft.status().leader.is_none_or(|leader| leader == status.id) && tokio::time::Instant::now() < end {
-            tokio::time::sleep(HAND_OVER_LOOK).await;
+            tokio::time::sleep(HAND_OVER_POLL_INTERVAL).await;
         }
     }
 
@@ -265,7 +265,7 @@ impl Core {
     pub async fn stop(self) {
         self.tasks.close();
         // A task that waits for a quorum may never end.
-        let _ = tokio::time::timeout(STOP_PATIENCE, self.tasks.wait()).await;
+        let _ = tokio::time::timeout(STOP_TIMEOUT, self.tasks.wait()).await;
         self.store.raft().shutdown().await;
     }
 }
@@ -307,7 +307,7 @@ fn leadership(raft: &Node, liveness: Liveness, shutdown: CancellationToken) -> w
     let (sender, leads) = watch::channel(false);
     let raft = raft.clone();
     tokio::spawn(async move {
-        let look = || {
+        let check = || {
             let status = raft.status();
             let now = telemetry::leads(&status);
             sender.send_if_modified(|known| {
@@ -318,10 +318,10 @@ fn leadership(raft: &Node, liveness: Liveness, shutdown: CancellationToken) -> w
             });
         };
         let follow = async {
-            tokio::join!(raft.watch(|_| look()), async {
+            tokio::join!(raft.watch(|_| check()), async {
                 loop {
                     tokio::time::sleep(POLL_INTERVAL).await;
-                    look();
+                    check();
                 }
             })
         };
@@ -333,7 +333,7 @@ fn leadership(raft: &Node, liveness: Liveness, shutdown: CancellationToken) -> w
 /// Interval between checks of the Raft members.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(1);
 /// A joint configuration that lasts for this many checks is completed: the caller that started the change has failed.
-const JOINT_LOOKS: u32 = 3;
+const JOINT_CHECKS: u32 = 3;
 
 /// While this manager leads, reconciles the Raft members with the managers in the state, and advances a CA rotation.
 /// Never ends.
@@ -344,9 +344,9 @@ async fn reconcile_members(store: Store, own: u64) {
         tokio::time::sleep(MEMBERS_PERIOD).await;
         let status = raft.status();
         joint_for = if status.is_leader && status.is_joint { joint_for + 1 } else { 0 };
-        let done = if joint_for >= JOINT_LOOKS {
+        let done = if joint_for >= JOINT_CHECKS {
             joint_for = 0;
-            raft.settle().await
+            raft.complete_membership_change().await
         } else if status.is_leader && !status.is_joint {
             let state = store.view();
             let is_demoted = |member: &&warren_raft::Member| {
@@ -391,11 +391,11 @@ async fn reconcile_members(store: Store, own: u64) {
 
 /// Number of checks after an election before unreachable managers are reported. By then, every running one has
 /// answered.
-const FIRST_LOOKS: u32 = 6;
+const FIRST_CHECKS: u32 = 6;
 
 /// Logs changes of the leader and, while this manager leads, which managers stop or resume answering. Never ends.
 async fn log_manager_changes(raft: Node) {
-    let (mut silent, mut looks, mut known) = (BTreeSet::new(), 0, None);
+    let (mut silent, mut checks, mut known) = (BTreeSet::new(), 0, None);
     loop {
         tokio::time::sleep(MEMBERS_PERIOD).await;
         let status = raft.status();
@@ -409,11 +409,11 @@ async fn log_manager_changes(raft: Node) {
             known = leader;
         }
         if !status.is_leader {
-            (silent, looks) = (BTreeSet::new(), 0);
+            (silent, checks) = (BTreeSet::new(), 0);
             continue;
         }
-        looks += 1;
-        if looks < FIRST_LOOKS {
+        checks += 1;
+        if checks < FIRST_CHECKS {
             continue;
         }
         for member in &status.members {

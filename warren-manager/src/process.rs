@@ -99,7 +99,7 @@ const STREAMS: u32 = 10_000;
 /// client itself resets have a default limit.
 const RESETS_BY_ERROR: usize = 1024;
 /// How long open calls may take after shutdown has begun.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a manager could not start.
 #[derive(Debug, thiserror::Error)]
@@ -260,11 +260,11 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
     meters.add_source(Arc::new(ProcessSource));
     let core = Core::start(settings, seams, &meters, shutdown.clone()).await?;
     core.issue_certificates(options.acme.clone(), shutdown.clone());
-    formation::founded(&options.data_dir)?;
+    formation::remove_founding(&options.data_dir)?;
     match (core.raft().status().members.is_empty(), has_log) {
         // Without its log, the manager has lost its last vote and entries that it acknowledged.
         (true, true) => return Err(Error::NoLog { id, directory: options.data_dir }),
-        (false, false) => data_dir::has_log(&options.data_dir, id)?,
+        (false, false) => data_dir::record_has_log(&options.data_dir, id)?,
         _ => {}
     }
 
@@ -336,7 +336,7 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
     shutdown.cancel();
     tasks.close();
     // Streams like agents' sessions do not end by themselves.
-    let _ = tokio::time::timeout(SHUTDOWN_PATIENCE, tasks.wait()).await;
+    let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.wait()).await;
     core.stop().await;
     // Keep the socket if a successor has already replaced it. If removal fails, the next manager does it.
     if inode(&options.socket) == socket_inode {
@@ -408,7 +408,7 @@ async fn wait_for_identity(
             return Ok(Some(identity));
         }
         if options.bootstrap {
-            formation::found(&options.data_dir, &options.hostname)?;
+            formation::init(&options.data_dir, &options.hostname)?;
             continue;
         }
         if waiting.is_none() {
@@ -476,7 +476,7 @@ async fn serve_waiting(options: &Options, why: &'static str) -> Result<Serving, 
 /// Ends the health checks of a waiting manager, to free the address for the running one.
 async fn stop_serving(end: CancellationToken, mut task: tokio::task::JoinHandle<()>) {
     end.cancel();
-    if tokio::time::timeout(SHUTDOWN_PATIENCE, &mut task).await.is_err() {
+    if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut task).await.is_err() {
         task.abort();
     }
 }
@@ -532,13 +532,13 @@ async fn record_log_created(raft: Node, directory: PathBuf) {
     while raft.status().members.is_empty() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    if let Err(error) = data_dir::has_log(&directory, raft.status().id) {
+    if let Err(error) = data_dir::record_has_log(&directory, raft.status().id) {
         tracing::warn!(%error, "could not record that the Raft log exists");
     }
 }
 
 /// Interval between checks whether this manager was removed, and the timeout of each request.
-const REMOVAL_LOOK: Duration = Duration::from_secs(3);
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Number of rejections after which a manager that has never joined the Raft group counts as removed. The managers that
 /// it asks may not have received its admission yet.
@@ -555,9 +555,9 @@ async fn detect_removal(
 ) {
     let mut refusals = 0;
     loop {
-        tokio::time::sleep(REMOVAL_LOOK).await;
+        tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
         let status = raft.status();
-        if status.is_leader || status.leader_silent_for.is_some_and(|silent| silent < REMOVAL_LOOK) {
+        if status.is_leader || status.leader_silent_for.is_some_and(|silent| silent < REMOVAL_CHECK_INTERVAL) {
             continue;
         }
         let others = status.members.iter().filter(|member| member.id != status.id).map(|member| &member.address);
@@ -566,7 +566,7 @@ async fn detect_removal(
             let Ok(channel) = peers.channel(other) else { continue };
             let mut cluster = ClusterClient::new(channel);
             let asked = cluster.get_cluster_info(v1::GetClusterInfoRequest {});
-            if let Ok(Err(refused)) = tokio::time::timeout(REMOVAL_LOOK, asked).await
+            if let Ok(Err(refused)) = tokio::time::timeout(REMOVAL_CHECK_INTERVAL, asked).await
                 && refused.code() == tonic::Code::PermissionDenied
             {
                 refusals += 1;

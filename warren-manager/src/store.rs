@@ -130,9 +130,9 @@ impl Store {
     pub async fn transact_each(&self, changes: Vec<Change>) -> Result<(), Error> {
         let mut batches = batches(changes)?;
         batches.reverse();
-        let mut are_looked_at = false;
+        let mut checks_each = false;
         while let Some(mut changes) = batches.pop() {
-            if are_looked_at {
+            if checks_each {
                 self.keep_possible(&mut changes);
             }
             if changes.is_empty() {
@@ -142,8 +142,8 @@ impl Store {
                 Ok(_) => {}
                 // The state has changed since they were planned, for example by a service's deletion: drop what it
                 // rejects now.
-                Err(Error::Rejected(_)) if changes.len() > 1 && !are_looked_at => {
-                    are_looked_at = true;
+                Err(Error::Rejected(_)) if changes.len() > 1 && !checks_each => {
+                    checks_each = true;
                     batches.push(changes);
                 }
                 // One of them is still rejected: find it by bisection.

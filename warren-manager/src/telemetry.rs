@@ -32,7 +32,7 @@ struct Snapshot {
 
 /// Approximate maximum size of a node's series in memory, in bytes: some 100,000 counters, or 10,000 to 30,000
 /// histograms.
-const MAX_WEIGHT: usize = 16 << 20;
+const MAX_MEMORY_SIZE: usize = 16 << 20;
 
 /// Why a telemetry snapshot was rejected, or accepted only in part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(crate) enum NotAccepted {
 impl Snapshot {
     /// Adds series as long as there is room. Returns whether there was room for all.
     fn add(&mut self, series: impl Iterator<Item = Series>) -> bool {
-        series.fold(true, |had_room, series| self.series.insert(series, MAX_WEIGHT) & had_room)
+        series.fold(true, |had_room, series| self.series.insert(series, MAX_MEMORY_SIZE) & had_room)
     }
 }
 
@@ -412,15 +412,15 @@ mod tests {
             collected.accept(session, &node, "host", snapshot(counts, incremental))
         };
         assert_eq!(accept(&counts(0..20_000), false), Ok(()));
-        let weight = || collected.snapshots().by_node[&node].series.weight();
-        let whole = weight();
-        assert!((4 << 20..MAX_WEIGHT).contains(&whole), "{whole}");
+        let memory_size = || collected.snapshots().by_node[&node].series.memory_size();
+        let whole = memory_size();
+        assert!((4 << 20..MAX_MEMORY_SIZE).contains(&whole), "{whole}");
         assert_eq!(accept(&counts(0..100), true), Ok(()));
-        assert_eq!(weight(), whole, "what is known takes no more room");
+        assert_eq!(memory_size(), whole, "what is known takes no more room");
         let more: Vec<_> = (0..100_000).map(|number| format!("more-{number:0200}")).collect();
         let more: Vec<_> = more.iter().map(|name| (name.as_str(), 1)).collect();
         assert_eq!(accept(&more, true), Err(NotAccepted::TooMuch));
-        assert!(weight() <= MAX_WEIGHT, "{}", weight());
+        assert!(memory_size() <= MAX_MEMORY_SIZE, "{}", memory_size());
         assert!(known(&collected, &node).contains_key(&names[0]), "those before stay");
         assert_eq!(accept(&counts(0..1), true), Ok(()), "and go on");
     }

@@ -58,7 +58,7 @@ impl Manager {
     async fn start_as(before: impl FnOnce(&Path, &Authority, &str)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = directory.path().join("data");
-        let founded = formation::found(&data_dir, "here").expect("founded");
+        let founded = formation::init(&data_dir, "here").expect("founded");
         let authority = authority(&data_dir, &founded.cluster_id);
         before(&data_dir, &authority, &founded.cluster_id);
         let address = format!("127.0.0.1:{}", free_port());

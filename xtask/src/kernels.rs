@@ -49,7 +49,7 @@ pub(crate) struct Kernel {
 /// One boot of a virtual machine.
 struct Boot {
     /// Additional kernel parameter, from which the initramfs determines the tests to run. Empty for the default boot.
-    told: &'static str,
+    parameter: &'static str,
     suites: &'static [Suite],
     disk: Disk,
 }
@@ -63,10 +63,10 @@ enum Disk {
     Kept,
 }
 
-const DEFAULT_BOOT: Boot = Boot { told: "", suites: &SUITES, disk: Disk::None };
+const DEFAULT_BOOT: Boot = Boot { parameter: "", suites: &SUITES, disk: Disk::None };
 /// Loads all eBPF programs, and checks what they read from kernel structures, which differ between versions.
 const SHORT: Boot = Boot {
-    told: "warren.tests=short",
+    parameter: "warren.tests=short",
     suites: &[
         PACKETS,
         RESOLVER,
@@ -85,17 +85,17 @@ const SHORT: Boot = Boot {
 };
 /// Disables IPv6 at boot, which has other effects than disabling it with sysctl.
 const WITHOUT_IPV6: Boot = Boot {
-    told: "ipv6.disable=1",
+    parameter: "ipv6.disable=1",
     suites: &[Suite { name: "drift", tests: Tests::Only(&["a_node_without_ipv6"]) }],
     disk: Disk::None,
 };
 const POWER_FAILURE: Boot = Boot {
-    told: "warren.power=cut",
+    parameter: "warren.power=cut",
     suites: &[Suite { name: "reboot", tests: Tests::Only(&["until_the_power_is_cut"]) }],
     disk: Disk::New,
 };
 const POWER_RESTORED: Boot = Boot {
-    told: "warren.power=back",
+    parameter: "warren.power=back",
     suites: &[Suite { name: "reboot", tests: Tests::Only(&["after_power_loss"]) }],
     disk: Disk::Kept,
 };
@@ -226,7 +226,7 @@ pub(crate) fn test(kernels: Vec<Fetched>, short: bool) -> Result<()> {
     let mut rows = Vec::new();
     for machine in &machines {
         let kernel = machine.0;
-        rows.extend(in_rows(if short { kernel.short } else { kernel.boots }).map(|row| (machine, row)));
+        rows.extend(sequences(if short { kernel.short } else { kernel.boots }).map(|row| (machine, row)));
     }
     // The longest first, so that all processors are used until the end.
     rows.sort_by_key(|(_, row)| Reverse(row.len()));
@@ -249,7 +249,7 @@ pub(crate) fn test(kernels: Vec<Fetched>, short: bool) -> Result<()> {
 
 /// Splits boots into sequences (rows) that can run in parallel with each other: only a boot that keeps a disk depends
 /// on the one before it.
-fn in_rows(boots: &[Boot]) -> impl Iterator<Item = &[Boot]> {
+fn sequences(boots: &[Boot]) -> impl Iterator<Item = &[Boot]> {
     boots.chunk_by(|_, next| next.disk == Disk::Kept)
 }
 
@@ -260,7 +260,7 @@ const STARTED: &str = "KERNEL ";
 /// Maximum number of boots of a kernel that crashes.
 const ATTEMPTS: u32 = 3;
 /// Maximum number of attempts if tests fail, as for end-to-end tests: timeouts may expire in an emulated machine.
-const TRIES: u32 = 2;
+const TEST_ATTEMPTS: u32 = 2;
 /// Size of a disk in bytes. The file is sparse.
 const DISK_SIZE: u64 = 2 << 30;
 
@@ -273,8 +273,8 @@ enum End {
     Failed(String),
 }
 
-/// Boots a row of [`in_rows`]. After a failure, it starts again with the first boot, which makes the disk, because the
-/// tests have changed what is on it.
+/// Boots a row of [`sequences`]. After a failure, it starts again with the first boot, which makes the disk, because
+/// the tests have changed what is on it.
 fn boot_all(row: &[Boot], mut boot: impl FnMut(&Boot) -> Result<End>) -> Result<()> {
     let (mut next, mut crashed, mut failed) = (0, 0, 0);
     while let Some(one) = row.get(next) {
@@ -294,8 +294,8 @@ fn boot_all(row: &[Boot], mut boot: impl FnMut(&Boot) -> Result<End>) -> Result<
             }
             End::Failed(suites) => {
                 failed += 1;
-                println!("    FLAKY or broken: {suites} ({failed} of {TRIES} times)");
-                if failed == TRIES {
+                println!("    FLAKY or broken: {suites} ({failed} of {TEST_ATTEMPTS} times)");
+                if failed == TEST_ATTEMPTS {
                     bail!("{suites} did not pass");
                 }
             }
@@ -307,11 +307,11 @@ fn boot_all(row: &[Boot], mut boot: impl FnMut(&Boot) -> Result<End>) -> Result<
 
 /// Boots a kernel and prints its output, or the results of its tests if all have passed.
 fn boot(kernel: &Kernel, boot_as: &Boot, package: &Package, initramfs: &Path, directory: &Path) -> Result<End> {
-    let Boot { told, suites, disk } = boot_as;
-    println!("==> Linux {} in QEMU {told}", kernel.version);
+    let Boot { parameter, suites, disk } = boot_as;
+    println!("==> Linux {} in QEMU {parameter}", kernel.version);
     let began = Instant::now();
-    let log =
-        directory.join(format!("{}.log", format!("{} {told}", kernel.version).trim_end().replace([' ', '='], "-")));
+    let log = directory
+        .join(format!("{}.log", format!("{} {parameter}", kernel.version).trim_end().replace([' ', '='], "-")));
     let image = directory.join(format!("{}.ext4", kernel.version));
     if *disk == Disk::New {
         File::create(&image)?.set_len(DISK_SIZE)?;
@@ -339,7 +339,7 @@ fn boot(kernel: &Kernel, boot_as: &Boot, package: &Package, initramfs: &Path, di
             "-nographic",
             "-no-reboot",
         ])
-        .args(["-net", "none", "-append", &format!("{PARAMETERS} {told}")])
+        .args(["-net", "none", "-append", &format!("{PARAMETERS} {parameter}")])
         .arg("-kernel")
         .arg(&package.image)
         .arg("-initrd")
@@ -372,7 +372,7 @@ fn boot(kernel: &Kernel, boot_as: &Boot, package: &Package, initramfs: &Path, di
     for line in printed.lines().filter(|line| line.starts_with("KERNEL ") || line.starts_with("test ")) {
         println!("    {line}");
     }
-    took(&format!("Linux {} {told}", kernel.version), began.elapsed());
+    took(&format!("Linux {} {parameter}", kernel.version), began.elapsed());
     Ok(End::Passed)
 }
 
@@ -382,15 +382,15 @@ mod tests {
 
     #[test]
     fn a_failed_boot_is_repeated_from_the_one_that_made_its_disk() {
-        let (short, cut, back) = (SHORT.told, POWER_FAILURE.told, POWER_RESTORED.told);
+        let (short, cut, back) = (SHORT.parameter, POWER_FAILURE.parameter, POWER_RESTORED.parameter);
         let boots = [SHORT, POWER_FAILURE, POWER_RESTORED, WITHOUT_IPV6];
-        let rows: Vec<Vec<_>> = in_rows(&boots).map(|row| row.iter().map(|boot| boot.told).collect()).collect();
-        assert_eq!(rows, [vec![short], vec![cut, back], vec![WITHOUT_IPV6.told]]);
+        let rows: Vec<Vec<_>> = sequences(&boots).map(|row| row.iter().map(|boot| boot.parameter).collect()).collect();
+        assert_eq!(rows, [vec![short], vec![cut, back], vec![WITHOUT_IPV6.parameter]]);
 
         let run = |ends: &[End]| {
             let (mut booted, mut ends) = (Vec::new(), ends.iter());
             let result = boot_all(&[POWER_FAILURE, POWER_RESTORED], |one| {
-                booted.push(one.told);
+                booted.push(one.parameter);
                 Ok(match ends.next() {
                     Some(End::Crashed) => End::Crashed,
                     Some(End::Failed(suites)) => End::Failed(suites.clone()),

@@ -34,7 +34,7 @@ fn addresses() -> BTreeSet<String> {
 }
 
 impl Before {
-    pub(crate) fn look() -> Self {
+    pub(crate) fn record() -> Self {
         let settings = SETTINGS.into_iter().filter_map(|path| Some((path, fs::read_to_string(path).ok()?)));
         Self { settings: settings.collect(), addresses: addresses() }
     }

@@ -75,17 +75,17 @@ pub(crate) fn step(what: &str, command: &mut Command) -> Result<()> {
 }
 
 /// Steps that have run so far, with their durations.
-static PARTS: Mutex<Vec<(String, Duration)>> = Mutex::new(Vec::new());
+static STEP_TIMES: Mutex<Vec<(String, Duration)>> = Mutex::new(Vec::new());
 
 /// Prints and records a step's duration.
 pub(crate) fn took(what: &str, time: Duration) {
     println!("    {:.1} s", time.as_secs_f64());
-    PARTS.lock().unwrap_or_else(PoisonError::into_inner).push((what.to_owned(), time));
+    STEP_TIMES.lock().unwrap_or_else(PoisonError::into_inner).push((what.to_owned(), time));
 }
 
 /// Prints the duration of each step, and the time since `began`.
 pub(crate) fn print_step_times(began: Instant) {
-    let parts = PARTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let parts = STEP_TIMES.lock().unwrap_or_else(PoisonError::into_inner);
     println!("==> times");
     for (what, time) in parts.iter().map(|(what, time)| (what.as_str(), *time)).chain([("together", began.elapsed())]) {
         println!("    {:>7.1} s  {what}", time.as_secs_f64());

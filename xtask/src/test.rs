@@ -104,8 +104,8 @@ mod tests {
         let table = specification.lines().filter(|line| line.starts_with("| ")).skip(1);
         for promise in table {
             let enforced = promise.rsplit('|').nth(1).unwrap_or_default();
-            let is_said = ["::", "cargo xtask", "pending"].iter().any(|word| enforced.contains(word));
-            assert!(is_said, "nothing is said to enforce {promise}");
+            let is_named = ["::", "cargo xtask", "pending"].iter().any(|word| enforced.contains(word));
+            assert!(is_named, "nothing is said to enforce {promise}");
         }
     }
 

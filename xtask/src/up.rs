@@ -114,7 +114,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         containerd: None,
         manager_and_agent: None,
         made_socket_directory,
-        network: Before::look(),
+        network: Before::record(),
     };
     let outcome = up.start().and_then(|()| up.show(&interrupted));
     say!("\n==> cleaning up");

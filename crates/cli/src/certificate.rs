@@ -156,7 +156,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         }
         Command::Ls { list: wanted } => {
             let certificates = wanted.apply(list(client).await?)?;
-            if output::to_program(wanted.format(), &certificates)? {
+            if output::print_structured(wanted.format(), &certificates)? {
                 return Ok(());
             }
             let row = |certificate: &v1::TlsCertificate| {
@@ -175,7 +175,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         }
         Command::Inspect { certificate, format } => {
             let certificate = get(client, certificate).await?;
-            if output::to_program(format.format, &certificate)? {
+            if output::print_structured(format.format, &certificate)? {
                 return Ok(());
             }
             let spec = certificate.spec.clone().unwrap_or_default();

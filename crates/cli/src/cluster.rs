@@ -272,11 +272,11 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
 }
 
 /// How long a running manager may take to become ready after `init` or `join`, without --wait.
-const SETTLES: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits until this machine's manager is ready in the cluster. Without --wait, only if it runs already and waits to
 /// become a member (`waits`).
-async fn manager_answers(
+async fn wait_for_manager(
     client: &ClientArguments,
     directories: &DataDirectories,
     cluster: &str,
@@ -286,7 +286,7 @@ async fn manager_answers(
     if !waits && !settling.wait {
         return Ok(());
     }
-    let timeout = if settling.wait { settling.timeout } else { SETTLES };
+    let timeout = if settling.wait { settling.timeout } else { READY_TIMEOUT };
     let end = Instant::now() + timeout;
     loop {
         let info = async {
@@ -313,15 +313,15 @@ async fn manager_answers(
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns whether this machine's manager is running and not in a cluster yet.
-async fn manager_waits(client: &ClientArguments, directories: &DataDirectories) -> bool {
+async fn is_manager_unjoined(client: &ClientArguments, directories: &DataDirectories) -> bool {
     let Ok(mut own) = client.own_cluster(&directories.manager()).await else { return false };
     let answer = own.get_cluster_info(v1::GetClusterInfoRequest {}).await;
     answer.is_err_and(|status| status.message().contains(warren_manager::NOT_IN_CLUSTER))
 }
 
 async fn init(client: &ClientArguments, directories: &DataDirectories, settling: &SettleOptions) -> Result<(), Error> {
-    let waits = manager_waits(client, directories).await;
-    let founded = formation::found(&directories.manager(), &settling.hostname())?;
+    let waits = is_manager_unjoined(client, directories).await;
+    let founded = formation::init(&directories.manager(), &settling.hostname())?;
     let directory = directories.manager();
     say!(
         "cluster {} initialized: this machine is its first manager, with its data in {}",
@@ -335,7 +335,7 @@ async fn init(client: &ClientArguments, directories: &DataDirectories, settling:
     say!("  warren cluster join --token {} HOST:7443", founded.worker_token);
     say!("The tokens expire in 24 hours.");
     // The tokens cannot be shown again, so they are printed before anything else can fail.
-    manager_answers(client, directories, &founded.cluster_id, waits, settling).await
+    wait_for_manager(client, directories, &founded.cluster_id, waits, settling).await
 }
 
 async fn join(
@@ -387,12 +387,12 @@ async fn join(
         );
     };
     if joined.role() == v1::Role::Manager {
-        let waits = manager_waits(client, directories).await;
-        formation::settle(&directories.manager(), &joined, &request.key_pem())?;
+        let waits = is_manager_unjoined(client, directories).await;
+        formation::set_up_joined(&directories.manager(), &joined, &request.key_pem())?;
         describe("manager", &directories.manager());
-        return manager_answers(client, directories, &joined.cluster_id, waits, settling).await;
+        return wait_for_manager(client, directories, &joined.cluster_id, waits, settling).await;
     }
-    membership::settle(&directories.agent(), &joined, &request.key_pem())?;
+    membership::set_up_joined(&directories.agent(), &joined, &request.key_pem())?;
     if let Some(hostname) = &settling.hostname {
         membership::store_hostname(&directories.agent(), hostname)?;
     }
@@ -414,7 +414,7 @@ async fn agent_is_in_session(agent: &Path, timeout: Duration) -> Result<(), Erro
 
 async fn info(client: &ClientArguments, format: Format) -> Result<(), Error> {
     let info = client.cluster().await?.get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner();
-    if output::to_program(format, &info)? {
+    if output::print_structured(format, &info)? {
         return Ok(());
     }
     let leader = if info.leader_id == 0 { "none is known".to_owned() } else { format!("manager {}", info.leader_id) };
@@ -465,7 +465,7 @@ async fn info(client: &ClientArguments, format: Format) -> Result<(), Error> {
 async fn health(client: &ClientArguments, format: Format) -> Result<(), Error> {
     let request = v1::GetClusterHealthRequest {};
     let checks = client.cluster().await?.get_cluster_health(request).await?.into_inner().checks;
-    if !output::to_program(format, &checks)? {
+    if !output::print_structured(format, &checks)? {
         let words = |ok| if ok { "ok" } else { "not ok" }.to_owned();
         let rows = checks.iter().map(|check| [check.name.clone(), words(check.ok), check.message.clone()]);
         output::table(["CHECK", "STATUS", "MESSAGE"], rows);
@@ -564,13 +564,13 @@ fn restore(
 
 fn recover(directories: &DataDirectories, force: bool) -> Result<(), Error> {
     let survivor = backup::read_stopped_manager(&directories.manager())?;
-    let others = survivor.reach.members.iter().filter(|member| member.id != survivor.id);
+    let others = survivor.log_end.members.iter().filter(|member| member.id != survivor.id);
     let others: Vec<_> = others.map(|member| format!("{} ({})", member.id, member.address)).collect();
-    let reach = &survivor.reach;
+    let log_end = &survivor.log_end;
     output::fields(&[
         ("manager", survivor.id.to_string()),
-        ("log ends at", format!("entry {} of term {}", reach.last_index, reach.last_term)),
-        ("committed up to", format!("entry {}, as far as this manager knows", reach.committed_index)),
+        ("log ends at", format!("entry {} of term {}", log_end.last_index, log_end.last_term)),
+        ("committed up to", format!("entry {}, as far as this manager knows", log_end.committed_index)),
         ("other managers", if others.is_empty() { "none".to_owned() } else { others.join(", ") }),
     ]);
     say!("");
@@ -641,7 +641,7 @@ async fn list(client: &ClientArguments, wanted: &ListArguments) -> Result<(), Er
     .await?;
     tokens.sort_by_key(|token| (token.role, token.created_at.as_ref().map(|at| (at.seconds, at.nanos))));
     let tokens = wanted.apply(tokens)?;
-    if output::to_program(wanted.format(), &tokens)? {
+    if output::print_structured(wanted.format(), &tokens)? {
         return Ok(());
     }
     let valid_for =

@@ -106,7 +106,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Stats(arguments) => stats::run(arguments, client).await,
         Command::Inspect { container, format } => {
             let container = get(client, container).await?;
-            if !output::to_program(format.format, &container)? {
+            if !output::print_structured(format.format, &container)? {
                 inspect(&container);
             }
             Ok(())
@@ -133,7 +133,7 @@ fn health_name(health: v1::Health) -> &'static str {
 
 /// Shows containers with their kernel timings.
 pub(crate) async fn show(client: &ClientArguments, containers: &[v1::Container], format: Format) -> Result<(), Error> {
-    if output::to_program(format, &containers)? {
+    if output::print_structured(format, &containers)? {
         return Ok(());
     }
     let nodes = node::list(client).await?;

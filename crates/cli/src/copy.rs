@@ -24,7 +24,7 @@ use crate::{
 /// Size of the chunks in which an archive is sent, in bytes.
 const CHUNK: usize = 32 << 10;
 /// Maximum number of queued chunks; the sender blocks when the queue is full.
-const AHEAD: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Arguments {
@@ -102,7 +102,7 @@ async fn out_of(client: &ClientArguments, container: &str, path: &str, to: &Path
         (true, name) => to.join(name),
         (false, _) => to.to_owned(),
     };
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
     let command = ["tar", "cf", "-", "-C", &directory, "--", &name].map(str::to_owned).to_vec();
     let unpacking = tokio::task::spawn_blocking(move || unpack(Chunks::new(receiver), OsStr::new(&name), &target));
     let ended = exec(client, container, command, None, Some(sender)).await;
@@ -140,7 +140,7 @@ async fn into(client: &ClientArguments, container: &str, from: &Path, path: &str
         let (directory, name) = split(path)?;
         (directory, name.into())
     };
-    let (sender, receiver) = mpsc::channel(AHEAD);
+    let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
     let packing = tokio::task::spawn_blocking(move || pack(&real, &name, sender));
     // With `o`, the files belong to the container's user, as if it had written them.
     let command = ["tar", "xof", "-", "-C", &directory].map(str::to_owned).to_vec();
@@ -423,7 +423,7 @@ mod tests {
         let long = "x".repeat(200);
         fs::write(from.join(&long), "long").expect("writable");
         let _socket = std::os::unix::net::UnixListener::bind(from.join("socket")).expect("a socket");
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let packing = {
             let from = from.clone();
             std::thread::spawn(move || pack(&from, OsStr::new("name"), sender))
@@ -437,7 +437,7 @@ mod tests {
 
         // The contents, into an existing directory, twice.
         for _ in 0..2 {
-            let (sender, receiver) = mpsc::channel(AHEAD);
+            let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
             let packing = {
                 let from = from.join("a");
                 std::thread::spawn(move || pack(&from, OsStr::new("."), sender))
@@ -447,7 +447,7 @@ mod tests {
         }
         assert!(to.join("b/empty").is_file() && to.join("holes").is_file() && to.join("a").is_dir());
         // A special file is an error if it is the only file to copy.
-        let (sender, _receiver) = mpsc::channel(AHEAD);
+        let (sender, _receiver) = mpsc::channel(QUEUE_LENGTH);
         assert!(pack(&from.join("socket"), OsStr::new("socket"), sender).unwrap_err().to_string().contains(NO_FILE));
         assert!(unpack(io::empty(), OsStr::new("x"), &to.join("x")).is_err());
         let missing = unpack(io::empty(), OsStr::new("x"), &to.join("none/x")).unwrap_err();

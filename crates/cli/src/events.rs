@@ -85,7 +85,7 @@ async fn show(
         let Some(response) = message? else { return Ok(()) };
         let event = response.event.unwrap_or_default();
         request.since_revision = request.since_revision.max(event.revision);
-        if !output::next_to_program(format, &event)? {
+        if !output::print_next_structured(format, &event)? {
             line(&event);
         }
     }

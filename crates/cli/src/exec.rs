@@ -26,7 +26,7 @@ use crate::{
 /// Maximum size of an input message, in bytes.
 const CHUNK: usize = 32 << 10;
 /// Maximum number of queued messages; reading input blocks when the queue is full.
-const AHEAD: usize = 4;
+const QUEUE_LENGTH: usize = 4;
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Arguments {
@@ -144,7 +144,7 @@ pub(crate) async fn begin(
     client: &ClientArguments,
     start: v1::ExecStart,
 ) -> Result<(mpsc::Sender<v1::ExecRequest>, Streaming<v1::ExecResponse>), Error> {
-    let (requests, receiver) = mpsc::channel(AHEAD);
+    let (requests, receiver) = mpsc::channel(QUEUE_LENGTH);
     // Does not block: the queue is empty.
     let _ = requests.send(request(Request::Start(start))).await;
     let responses = client.exec().await?.exec(ReceiverStream::new(receiver)).await?.into_inner();

@@ -119,7 +119,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
         Command::Ls { daemon, format } => {
             let images = daemon.images(&RegistryArguments::default()).await?.all().await?;
             let entry = |(name, digest): &(String, String)| serde_json::json!({"name": name, "digest": digest});
-            if output::to_program(format.format, &images.iter().map(entry).collect::<Vec<_>>())? {
+            if output::print_structured(format.format, &images.iter().map(entry).collect::<Vec<_>>())? {
                 return Ok(());
             }
             output::table(["NAME", "DIGEST"], images.into_iter().map(|(name, digest)| [name, digest]));

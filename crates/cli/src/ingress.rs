@@ -258,7 +258,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         }
         Command::Ls { list: wanted } => {
             let ingresses = wanted.apply(list(client).await?)?;
-            if output::to_program(wanted.format(), &ingresses)? {
+            if output::print_structured(wanted.format(), &ingresses)? {
                 return Ok(());
             }
             let row = |ingress: &v1::Ingress| {
@@ -282,10 +282,10 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             let request = v1::GetIngressRequest { ingress };
             let ingress = api.get_ingress(request).await?.into_inner().ingress.unwrap_or_default();
             if matches!(format.format, Format::Yaml) {
-                return output::to_program(format.format, &manifest_of_ingress(&ingress)).map(drop);
+                return output::print_structured(format.format, &manifest_of_ingress(&ingress)).map(drop);
             }
             let hosts = hosts::status(client, &ingress).await?;
-            if output::to_program(format.format, &Inspected { ingress: &ingress, hosts: &hosts })? {
+            if output::print_structured(format.format, &Inspected { ingress: &ingress, hosts: &hosts })? {
                 return Ok(());
             }
             let problems = output::joined(&ingress.problems, "; ");

@@ -88,7 +88,7 @@ impl Login {
         for address in addresses {
             match Dialer::new(address, &self.credentials)?.connect().await {
                 Ok(channel) => {
-                    self.keep_up(address, &channel).await;
+                    self.refresh(address, &channel).await;
                     return Ok(channel);
                 }
                 Err(error) => {
@@ -105,7 +105,7 @@ impl Login {
 
     /// Refreshes the list of managers and renews the certificate, at most once per [`ASK_AGAIN`] except during a CA
     /// rotation. An unused login expires.
-    async fn keep_up(&self, address: &str, channel: &Channel) {
+    async fn refresh(&self, address: &str, channel: &Channel) {
         let age = |path: PathBuf| fs::metadata(path).ok()?.modified().ok()?.elapsed().ok();
         if age(self.directory.join(MANAGERS)).is_some_and(|age| age < ASK_AGAIN) {
             return;
@@ -139,7 +139,7 @@ impl Login {
             self.renew(&mut cluster).await?;
         }
         let managers = info.managers.into_iter().map(|manager| manager.address);
-        write_managers(&self.directory, &reached_at(managers, address))
+        write_managers(&self.directory, &addresses_to_save(managers, address))
     }
 
     async fn renew(&self, cluster: &mut ClusterClient<Channel>) -> Result<(), Error> {
@@ -152,7 +152,7 @@ impl Login {
 }
 
 /// Returns the managers' addresses and the one that worked, which may differ from them on this machine's network.
-fn reached_at(managers: impl Iterator<Item = String>, address: &str) -> Vec<String> {
+fn addresses_to_save(managers: impl Iterator<Item = String>, address: &str) -> Vec<String> {
     let mut all: Vec<_> = managers.chain([address.to_owned()]).collect();
     all.sort();
     all.dedup();
@@ -201,7 +201,7 @@ pub(crate) async fn login(arguments: &Arguments, directory: &Path) -> Result<(),
         joined => joined?.into_inner(),
     };
     fs::create_dir_all(directory).map_err(failed(directory))?;
-    write_managers(directory, &reached_at(joined.managers.into_iter(), manager))?;
+    write_managers(directory, &addresses_to_save(joined.managers.into_iter(), manager))?;
     // Written last: the login exists once the certificate does.
     Credentials::create(directory, &request.key_pem(), &joined.certificate, &joined.authorities)?;
     say!("logged in to cluster {}", joined.cluster_id);
@@ -224,7 +224,7 @@ mod tests {
     #[test]
     fn the_address_that_worked_is_stored() {
         let managers = || ["b:1".to_owned(), "a:1".to_owned()].into_iter();
-        assert_eq!(reached_at(managers(), "c:1"), ["a:1", "b:1", "c:1"]);
-        assert_eq!(reached_at(managers(), "a:1"), ["a:1", "b:1"]);
+        assert_eq!(addresses_to_save(managers(), "c:1"), ["a:1", "b:1", "c:1"]);
+        assert_eq!(addresses_to_save(managers(), "a:1"), ["a:1", "b:1"]);
     }
 }

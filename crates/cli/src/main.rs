@@ -302,7 +302,7 @@ async fn version(client: &ClientArguments, format: Format) -> Result<(), Error> 
         Err(_) => None,
     };
     let manager = manager.map(|info| info.into_inner().version);
-    if !output::to_program(format, &serde_json::json!({"warren": LONG_VERSION, "manager": manager}))? {
+    if !output::print_structured(format, &serde_json::json!({"warren": LONG_VERSION, "manager": manager}))? {
         say!("warren   {LONG_VERSION}");
         say!("manager  {}", manager.as_deref().unwrap_or("unavailable"));
     }

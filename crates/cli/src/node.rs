@@ -94,7 +94,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     match command {
         Command::Ls { list: wanted } => {
             let nodes = wanted.apply(list(client).await?)?;
-            if !output::to_program(wanted.format(), &nodes)? {
+            if !output::print_structured(wanted.format(), &nodes)? {
                 table(&nodes);
             }
             Ok(())
@@ -136,7 +136,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Inspect { node, format } => {
             let request = v1::GetNodeRequest { node };
             let node = client.nodes().await?.get_node(request).await?.into_inner().node.unwrap_or_default();
-            if !output::to_program(format.format, &node)? {
+            if !output::print_structured(format.format, &node)? {
                 inspect(&node);
             }
             Ok(())

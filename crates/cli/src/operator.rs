@@ -47,7 +47,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     match command {
         Command::Create { name, lifetime, format } => {
             let made = api.create_operator(v1::CreateOperatorRequest { name, lifetime }).await?.into_inner();
-            if output::to_program(format.format, &made)? {
+            if output::print_structured(format.format, &made)? {
                 return Ok(());
             }
             let manager = made.managers.first().map_or("HOST:7443", String::as_str);
@@ -62,7 +62,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             })
             .await?;
             let operators = list.apply(operators)?;
-            if output::to_program(list.format(), &operators)? {
+            if output::print_structured(list.format(), &operators)? {
                 return Ok(());
             }
             let rows = operators.iter().map(|operator| {

@@ -153,7 +153,7 @@ pub(crate) fn fields(fields: &[(&str, String)]) {
 }
 
 /// Prints a value as JSON or YAML. Returns `false` without printing anything if the format is a table.
-pub(crate) fn to_program(format: Format, value: &impl Serialize) -> Result<bool, Error> {
+pub(crate) fn print_structured(format: Format, value: &impl Serialize) -> Result<bool, Error> {
     match format {
         Format::Table => return Ok(false),
         Format::Json => document(&serde_json::to_string_pretty(value)?),
@@ -162,9 +162,9 @@ pub(crate) fn to_program(format: Format, value: &impl Serialize) -> Result<bool,
     Ok(true)
 }
 
-/// Like [`to_program`], for one element of a stream: prints a line of JSON or a YAML document, which can be parsed as
-/// soon as it arrives.
-pub(crate) fn next_to_program(format: Format, value: &impl Serialize) -> Result<bool, Error> {
+/// Like [`print_structured`], for one element of a stream: prints a line of JSON or a YAML document, which can be
+/// parsed as soon as it arrives.
+pub(crate) fn print_next_structured(format: Format, value: &impl Serialize) -> Result<bool, Error> {
     match format {
         Format::Table => return Ok(false),
         Format::Json => document(&serde_json::to_string(value)?),

@@ -82,7 +82,7 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
         }
         Command::Ls { list: wanted } => {
             let secrets = wanted.apply(list(client, which).await?)?;
-            if output::to_program(wanted.format(), &secrets)? {
+            if output::print_structured(wanted.format(), &secrets)? {
                 return Ok(());
             }
             let row = |secret: &v1::Secret| {
@@ -99,7 +99,7 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
         Command::Inspect { name, format } => {
             let request = v1::GetSecretByNameRequest { kind, secret: name };
             let secret = api.get_secret_by_name(request).await?.into_inner().secret.unwrap_or_default();
-            if output::to_program(format.format, &secret)? {
+            if output::print_structured(format.format, &secret)? {
                 return Ok(());
             }
             output::fields(&[

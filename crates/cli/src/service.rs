@@ -134,7 +134,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
 
 async fn ls(client: &ClientArguments, wanted: &ListArguments) -> Result<(), Error> {
     let services = wanted.apply(list(client).await?)?;
-    if output::to_program(wanted.format(), &services)? {
+    if output::print_structured(wanted.format(), &services)? {
         return Ok(());
     }
     let row = |service: &v1::Service| {
@@ -167,8 +167,8 @@ fn mode(mode: Option<&Mode>) -> String {
 async fn inspect(client: &ClientArguments, service: String, format: Format) -> Result<(), Error> {
     let service = get(client, &service).await?;
     let shown = match format {
-        Format::Yaml => output::to_program(format, &manifest_of(&service))?,
-        Format::Table | Format::Json => output::to_program(format, &service)?,
+        Format::Yaml => output::print_structured(format, &manifest_of(&service))?,
+        Format::Table | Format::Json => output::print_structured(format, &service)?,
     };
     if shown {
         return Ok(());

@@ -25,14 +25,14 @@ pub(crate) struct Arguments {
     /// Only this container: name, like web-1, ID or unique ID prefix.
     container: Option<String>,
     #[command(flatten)]
-    look: LookArguments,
+    watch: WatchArguments,
     #[command(flatten)]
     format: FormatArguments,
 }
 
 /// What to show, and how often.
 #[derive(Args, Clone, Debug)]
-pub(crate) struct LookArguments {
+pub(crate) struct WatchArguments {
     /// Only containers of this service: name, ID or unique ID prefix.
     #[arg(long)]
     service: Option<String>,
@@ -214,10 +214,10 @@ pub(crate) fn table(rows: &[Row]) -> Vec<String> {
 }
 
 /// Streams statistics and calls `show` at each interval, or only once with `--once`.
-pub(crate) async fn look(
+pub(crate) async fn watch(
     client: &ClientArguments,
     container: Option<String>,
-    arguments: &LookArguments,
+    arguments: &WatchArguments,
     live: bool,
     mut show: impl FnMut(&Nodes, Option<&Screen>) -> Result<(), Error>,
 ) -> Result<(), Error> {
@@ -279,13 +279,13 @@ async fn measure(
 }
 
 pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
-    let Arguments { container, look: arguments, format } = arguments;
+    let Arguments { container, watch: arguments, format } = arguments;
     let table_wanted = matches!(format.format, Format::Table);
-    look(client, container, &arguments, table_wanted, |nodes, screen| {
+    watch(client, container, &arguments, table_wanted, |nodes, screen| {
         let rows = nodes.rows();
-        let to_program = if arguments.once { output::to_program } else { output::next_to_program };
+        let print_structured = if arguments.once { output::print_structured } else { output::print_next_structured };
         match screen {
-            _ if to_program(format.format, &rows)? => {}
+            _ if print_structured(format.format, &rows)? => {}
             Some(screen) => screen.show(&table(&rows))?,
             None => table(&rows).iter().for_each(|line| say!("{line}")),
         }

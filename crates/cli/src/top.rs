@@ -13,13 +13,13 @@ use crate::{
     client::ClientArguments,
     error::Error,
     output::{self, say},
-    stats::{self, LookArguments, Nodes, Row, percentage},
+    stats::{self, Nodes, Row, WatchArguments, percentage},
 };
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    look: LookArguments,
+    watch: WatchArguments,
 }
 
 /// Time window of the measurements that are shown.
@@ -65,8 +65,8 @@ impl Distribution {
         if self.scale != before.scale || before.buckets.iter().any(fewer) {
             return self.clone();
         }
-        let news = |(index, count): (&i32, &u64)| (*index, count - before.buckets.get(index).copied().unwrap_or(0));
-        Self { scale: self.scale, buckets: self.buckets.iter().map(news).filter(|(_, count)| *count > 0).collect() }
+        let increase = |(index, count): (&i32, &u64)| (*index, count - before.buckets.get(index).copied().unwrap_or(0));
+        Self { scale: self.scale, buckets: self.buckets.iter().map(increase).filter(|(_, count)| *count > 0).collect() }
     }
 
     fn count(&self) -> u64 {
@@ -185,8 +185,8 @@ fn node_lines(nodes: &Nodes, counts: &mut impl FnMut(&v1::NodeStats) -> Counts, 
 
 pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
     let mut history = History::default();
-    let once = arguments.look.once;
-    stats::look(client, None, &arguments.look, true, |nodes, screen| {
+    let once = arguments.watch.once;
+    stats::watch(client, None, &arguments.watch, true, |nodes, screen| {
         let now = Instant::now();
         // With --once there is no earlier sample, so the totals are shown.
         let mut counts = |node: &v1::NodeStats| {

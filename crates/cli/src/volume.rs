@@ -86,7 +86,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         }
         Command::Ls { list: wanted } => {
             let volumes = wanted.apply(list(client).await?)?;
-            if output::to_program(wanted.format(), &volumes)? {
+            if output::print_structured(wanted.format(), &volumes)? {
                 return Ok(());
             }
             let nodes = node::list(client).await?;
@@ -109,7 +109,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Inspect { volume, format } => {
             let request = v1::GetVolumeByNameRequest { volume };
             let volume = api.get_volume_by_name(request).await?.into_inner().volume.unwrap_or_default();
-            if output::to_program(format.format, &volume)? {
+            if output::print_structured(format.format, &volume)? {
                 return Ok(());
             }
             output::fields(&[

@@ -87,9 +87,9 @@ impl Follower {
 }
 
 /// Interval for fetching the service itself: it may be scaled during the wait.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const REFETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Grace period before a failure is reported as final: the container may be retried on another node.
-const ELSEWHERE: Duration = Duration::from_secs(1);
+const RETRY_GRACE: Duration = Duration::from_secs(1);
 /// Exit code after SIGINT, as in shells.
 const INTERRUPTED: u8 = 130;
 /// Delay before a retry when managers do not answer.
@@ -247,12 +247,12 @@ impl Wait<'_> {
     }
 
     async fn follow(&mut self, mut follower: Follower, service: &mut v1::Service, name: &str) -> Result<(), Error> {
-        let mut looked = Instant::now();
+        let mut fetched_at = Instant::now();
         loop {
             let assessment = assess(service, follower.containers.values());
             let unproven_for = self.unproven_for(&assessment, service, &follower.containers);
             self.stuck_since = assessment.is_stuck.then(|| self.stuck_since.unwrap_or_else(Instant::now));
-            let is_stuck = self.stuck_since.is_some_and(|since| since.elapsed() >= ELSEWHERE);
+            let is_stuck = self.stuck_since.is_some_and(|since| since.elapsed() >= RETRY_GRACE);
             let line = format!("{}/{}", assessment.ready, assessment.desired);
             let reason = assessment.reasons.first().map(|reason| format!("{line} ({reason})"));
             self.display.show(name, reason.unwrap_or(line));
@@ -272,14 +272,14 @@ impl Wait<'_> {
             } else if is_stuck || is_over(self.deadline) {
                 return Err(self.not_ready(name, &assessment, None));
             }
-            let mut until = looked + LOOK_AGAIN;
+            let mut until = fetched_at + REFETCH_INTERVAL;
             if assessment.is_ready() && !unproven_for.is_zero() {
                 until = until.min(Instant::now() + unproven_for);
             }
             follower.changed(self.deadline.map_or(until, |deadline| until.min(deadline))).await?;
-            if looked.elapsed() >= LOOK_AGAIN {
+            if fetched_at.elapsed() >= REFETCH_INTERVAL {
                 *service = service::get(self.client, &service.id).await?;
-                looked = Instant::now();
+                fetched_at = Instant::now();
             }
         }
     }
@@ -394,7 +394,7 @@ async fn ended(
             match assess::end(&service, follower.containers.values()) {
                 End::Exited(0) => return Ok(()),
                 End::Exited(code) => return Err(Error::ServiceExited { service: name, code }),
-                End::Failed(why) if failed_since.get_or_insert_with(Instant::now).elapsed() >= ELSEWHERE => {
+                End::Failed(why) if failed_since.get_or_insert_with(Instant::now).elapsed() >= RETRY_GRACE => {
                     return Err(Error::ServiceFailed { service: name, why });
                 }
                 End::Failed(_) => {}
@@ -403,7 +403,7 @@ async fn ended(
                 }
                 End::NotYet(_) => failed_since = None,
             }
-            let until = Instant::now() + LOOK_AGAIN;
+            let until = Instant::now() + REFETCH_INTERVAL;
             match follower.changed(deadline.map_or(until, |deadline| until.min(deadline))).await {
                 Err(error) if error.is_transient() && !is_over(deadline) => break,
                 other => other?,
@@ -478,7 +478,7 @@ async fn container_ends(
             if container::has_ended(&container) || is_over(deadline) {
                 return Ok(container);
             }
-            let until = Instant::now() + LOOK_AGAIN;
+            let until = Instant::now() + REFETCH_INTERVAL;
             match follower.changed(deadline.map_or(until, |deadline| until.min(deadline))).await {
                 Err(error) if error.is_transient() && !is_over(deadline) => break,
                 other => other?,

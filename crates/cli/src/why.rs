@@ -28,7 +28,7 @@ pub(crate) struct Arguments {
 /// A step is slow if it took more than this many times as long as usual.
 const SLOW: f64 = 2.0;
 /// A step is not reported as slow if the difference is less than this.
-const NOTICED: Duration = Duration::from_millis(100);
+const SLOW_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// A container's history.
 #[derive(Debug, Serialize)]
@@ -81,13 +81,13 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         node_of(it).and_then(|node| node.description.as_ref()).map_or("", |description| &description.hostname)
     };
     let newest: Vec<_> = wait::slots(&containers).into_values().filter_map(|slot| slot.last().copied()).collect();
-    let told: Vec<_> = match wanted {
+    let selected: Vec<_> = match wanted {
         Some(found) => containers.iter().filter(|container| container.id == found.id).collect(),
         None => newest,
     };
     let spec = service.as_ref().and_then(|found| found.spec.clone());
     let policy = spec.as_ref().map(|spec| spec.restart.unwrap_or_default());
-    let stories: Vec<_> = told
+    let stories: Vec<_> = selected
         .into_iter()
         .map(|it| {
             let steps = steps(it, hostname(it), &containers, &events);
@@ -100,7 +100,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
             }
         })
         .collect();
-    if output::to_program(arguments.format.format, &stories)? {
+    if output::print_structured(arguments.format.format, &stories)? {
         return Ok(());
     }
     if stories.is_empty() {
@@ -276,9 +276,10 @@ fn steps(
     let created = it.created_at.as_ref().map(seconds).unwrap_or_default();
     let happened = |kind: &str, what| {
         let of_kind = events.get(&it.id).into_iter().flatten().filter(|event| event.r#type == kind);
-        let mut told: Vec<_> = of_kind.map(|event| (event.at.as_ref().map(seconds), event.message.clone())).collect();
-        if told.is_empty() {
-            told.extend(recorded(it, kind, hostname));
+        let mut occurrences: Vec<_> =
+            of_kind.map(|event| (event.at.as_ref().map(seconds), event.message.clone())).collect();
+        if occurrences.is_empty() {
+            occurrences.extend(recorded(it, kind, hostname));
         }
         let step = move |(at, message): (Option<f64>, String)| Step {
             what,
@@ -286,7 +287,7 @@ fn steps(
             message,
             ..Step::default()
         };
-        told.into_iter().map(step)
+        occurrences.into_iter().map(step)
     };
     let phases = phases(it);
     let done = phases.iter().enumerate().filter(|(_, (_, nanos))| *nanos > 0).map(|(i, (what, nanos))| {
@@ -342,7 +343,7 @@ impl Step {
     /// Returns by how many seconds the step took longer than is typical for the service, if that is worth a remark.
     fn excess(&self) -> Option<f64> {
         let (took, usually) = self.took_seconds.zip(self.usually_seconds)?;
-        (took > usually * SLOW && took - usually > NOTICED.as_secs_f64()).then_some(took - usually)
+        (took > usually * SLOW && took - usually > SLOW_THRESHOLD.as_secs_f64()).then_some(took - usually)
     }
 }
 
@@ -396,14 +397,14 @@ mod tests {
             message: message.to_owned(),
             ..Default::default()
         };
-        let told = vec![
+        let events = vec![
             event("container.ready", 104, ""),
             event("container.ready", 109, ""),
             event("container.not_ready", 107, ""),
             event("container.assigned", 100, "to node-1"),
             event("container.started", 100, ""),
         ];
-        let steps = steps(&slow, "node-1", &[slow.clone(), usual], &BTreeMap::from([("a".to_owned(), told)]));
+        let steps = steps(&slow, "node-1", &[slow.clone(), usual], &BTreeMap::from([("a".to_owned(), events)]));
         let rows: Vec<_> = steps.iter().map(|step| row(step)[1..].join("|")).collect();
         assert_eq!(
             rows,

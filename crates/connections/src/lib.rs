@@ -36,7 +36,7 @@ impl Connections<IpAddr> {
     /// Accepts the next connection and registers it. Errors are logged and accept is retried.
     ///
     /// Cancel safe: a connection that was not returned is accepted by the next call.
-    pub async fn accept(&self, listener: &TcpListener) -> (TcpStream, SocketAddr, Place<IpAddr>) {
+    pub async fn accept(&self, listener: &TcpListener) -> (TcpStream, SocketAddr, Permit<IpAddr>) {
         loop {
             match listener.accept().await {
                 Ok((stream, address)) => return (stream, address, self.enter(client(address.ip()))),
@@ -91,11 +91,11 @@ struct All<K> {
 
 /// Registration of a connection, removed when this is dropped.
 #[derive(Debug)]
-pub struct Place<K: Clone + Eq + Hash> {
+pub struct Permit<K: Clone + Eq + Hash> {
     among: Connections<K>,
     client: K,
     number: u64,
-    given_up: CancellationToken,
+    evicted: CancellationToken,
 }
 
 impl<K: Clone + Eq + Hash> Connections<K> {
@@ -111,9 +111,9 @@ impl<K: Clone + Eq + Hash> Connections<K> {
         Self { total, each, held: Arc::new(Mutex::new(all)) }
     }
 
-    /// Registers a new connection of a client. If a limit is reached, `Place::given_up` resolves for an old connection.
+    /// Registers a new connection of a client. If a limit is reached, `Permit::evicted` resolves for an old connection.
     #[must_use]
-    pub fn enter(&self, client: K) -> Place<K> {
+    pub fn enter(&self, client: K) -> Permit<K> {
         let mut all = self.all();
         if all.of.get(&client).is_some_and(|own| own.len() >= self.each) {
             all.give_up_oldest(&client);
@@ -125,9 +125,9 @@ impl<K: Clone + Eq + Hash> Connections<K> {
         let number = all.next;
         all.next += 1;
         all.count += 1;
-        let given_up = CancellationToken::new();
-        all.of.entry(client.clone()).or_default().insert(number, given_up.clone());
-        Place { among: self.clone(), client, number, given_up }
+        let evicted = CancellationToken::new();
+        all.of.entry(client.clone()).or_default().insert(number, evicted.clone());
+        Permit { among: self.clone(), client, number, evicted }
     }
 
     /// Returns the number of connections.
@@ -151,9 +151,9 @@ impl<K: Clone + Eq + Hash> All<K> {
 
     fn remove(&mut self, client: &K, number: u64) {
         let Some(own) = self.of.get_mut(client) else { return };
-        if let Some(given_up) = own.remove(&number) {
+        if let Some(evicted) = own.remove(&number) {
             self.count -= 1;
-            given_up.cancel();
+            evicted.cancel();
         }
         if own.is_empty() {
             self.of.remove(client);
@@ -161,14 +161,14 @@ impl<K: Clone + Eq + Hash> All<K> {
     }
 }
 
-impl<K: Clone + Eq + Hash> Place<K> {
+impl<K: Clone + Eq + Hash> Permit<K> {
     /// Resolves when the connection must be closed because a limit was reached.
-    pub async fn given_up(&self) {
-        self.given_up.cancelled().await;
+    pub async fn evicted(&self) {
+        self.evicted.cancelled().await;
     }
 }
 
-impl<K: Clone + Eq + Hash> Drop for Place<K> {
+impl<K: Clone + Eq + Hash> Drop for Permit<K> {
     fn drop(&mut self) {
         self.among.all().remove(&self.client, self.number);
     }
@@ -178,8 +178,8 @@ impl<K: Clone + Eq + Hash> Drop for Place<K> {
 mod tests {
     use super::*;
 
-    fn is_given_up<K: Clone + Eq + Hash>(place: &Place<K>) -> bool {
-        place.given_up.is_cancelled()
+    fn is_evicted<K: Clone + Eq + Hash>(permit: &Permit<K>) -> bool {
+        permit.evicted.is_cancelled()
     }
 
     #[test]
@@ -187,7 +187,7 @@ mod tests {
         let connections = Connections::new(100, 2);
         let (other, first) = (connections.enter("b"), connections.enter("a"));
         let (second, third) = (connections.enter("a"), connections.enter("a"));
-        let gone = [&other, &first, &second, &third].map(is_given_up);
+        let gone = [&other, &first, &second, &third].map(is_evicted);
         assert_eq!(gone, [false, true, false, false]);
         assert_eq!(connections.count(), 3);
         drop(first);
@@ -204,8 +204,8 @@ mod tests {
         let greedy: Vec<_> = (0..8).map(|_| connections.enter(3)).collect();
         let late = connections.enter(4);
         assert_eq!(connections.count(), 10);
-        assert!(!quiet.iter().any(is_given_up) && !is_given_up(&late));
-        let gone: Vec<_> = greedy.iter().map(is_given_up).collect();
+        assert!(!quiet.iter().any(is_evicted) && !is_evicted(&late));
+        let gone: Vec<_> = greedy.iter().map(is_evicted).collect();
         assert_eq!(gone, [true, false, false, false, false, false, false, false]);
     }
 
@@ -214,7 +214,7 @@ mod tests {
         let connections = Connections::new(1, 1);
         let first = connections.enter(());
         let second = connections.enter(());
-        tokio::time::timeout(std::time::Duration::from_secs(60), first.given_up()).await.expect("told");
+        tokio::time::timeout(std::time::Duration::from_secs(60), first.evicted()).await.expect("told");
         drop(second);
     }
 

@@ -31,13 +31,13 @@ const PAYLOAD: u16 = 1232;
 /// Size of the receive buffer in bytes, larger than any answer that respects `PAYLOAD`.
 const MAX_DATAGRAM: usize = 4096;
 /// After this many queries in a row that only succeeded without EDNS, a server does not support it.
-const DROPPED: u32 = 3;
+const EDNS_FAILURES: u32 = 3;
 /// Maximum number of answers that are received over TCP at once: each may have 64 KiB.
 const MAX_LARGE: usize = 256;
 /// Size of a DNS message header in bytes.
 const HEADER: usize = 12;
 /// How long a server without EDNS support is queried without it.
-const PLAIN_FOR: Duration = Duration::from_secs(300);
+const WITHOUT_EDNS_FOR: Duration = Duration::from_secs(300);
 
 /// Why no resolver answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,14 +171,14 @@ impl Servers {
         }
         let times = dropped.entry(server).or_default();
         *times += 1;
-        if *times >= DROPPED {
+        if *times >= EDNS_FAILURES {
             self.remember_plain(server);
         }
     }
 
     fn remember_plain(&self, server: SocketAddr) {
         let mut known = self.plain.lock().unwrap_or_else(PoisonError::into_inner);
-        known.insert(server, Instant::now() + PLAIN_FOR);
+        known.insert(server, Instant::now() + WITHOUT_EDNS_FOR);
     }
 }
 

@@ -24,7 +24,7 @@ const MAX_WAIT: Duration = Duration::from_secs(3);
 const CACHED_BYTES: u64 = 16 << 20;
 const MAX_CACHED: u32 = 64 << 10;
 /// Approximate memory per byte of an encoded answer, and per answer, in bytes; measured.
-const MEMORY_A_BYTE: u32 = 4;
+const MEMORY_PER_BYTE: u32 = 4;
 const OVERHEAD: u32 = 512;
 /// Upper limits on the TTL of cached positive and negative answers.
 const MAX_TTL: Duration = Duration::from_secs(3600);
@@ -216,7 +216,7 @@ async fn ask_upstream(servers: Arc<Servers>, name: &LowerName, kind: RecordType)
     };
     let end = keep_chain(&fqdn, &mut message.answers);
     message.authorities.retain(|record| record.name.zone_of(&end));
-    let bytes = message.to_vec().map_or(u32::MAX, |bytes| bytes.len() as u32 * MEMORY_A_BYTE + OVERHEAD);
+    let bytes = message.to_vec().map_or(u32::MAX, |bytes| bytes.len() as u32 * MEMORY_PER_BYTE + OVERHEAD);
     let soa = message.authorities.into_iter().find(|record| record.record_type() == RecordType::SOA);
     let negative = !message.answers.iter().any(|record| kind == RecordType::ANY || record.record_type() == kind);
     let answer = Forwarded {

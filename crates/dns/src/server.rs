@@ -90,9 +90,9 @@ const HEADER: usize = 12;
 const FORGET: Duration = Duration::from_secs(60);
 
 /// Concurrent requests that are still answered locally while the limit for forwarded requests is reached.
-const LOCAL: usize = 1024;
+const MAX_LOCAL_ONLY: usize = 1024;
 /// Maximum number of datagrams per system call.
-const TOGETHER: usize = 32;
+const BATCH_SIZE: usize = 32;
 /// Read timeout of the UDP sockets: their threads notice a shutdown within this time.
 const STOP: Duration = Duration::from_millis(500);
 /// Size of a UDP receive buffer in bytes, larger than any valid request.
@@ -185,11 +185,11 @@ impl Handler {
     /// Answers datagrams until `stop` or until the socket fails. Plain address queries are answered in place, in
     /// batches; all others in tasks of their own. Blocks.
     fn answer_datagrams(&self, socket: Arc<UdpSocket>, runtime: &Handle, stop: &CancellationToken) -> io::Result<()> {
-        let mut requests = vec![[0; MAX_REQUEST]; TOGETHER];
-        let mut answers = vec![Vec::new(); TOGETHER];
-        let (mut scratch, mut to) = (Vec::new(), Vec::with_capacity(TOGETHER));
-        let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(TOGETHER, None);
-        let mut outgoing = MultiHeaders::preallocate(TOGETHER, None);
+        let mut requests = vec![[0; MAX_REQUEST]; BATCH_SIZE];
+        let mut answers = vec![Vec::new(); BATCH_SIZE];
+        let (mut scratch, mut to) = (Vec::new(), Vec::with_capacity(BATCH_SIZE));
+        let mut headers = MultiHeaders::<SockaddrStorage>::preallocate(BATCH_SIZE, None);
+        let mut outgoing = MultiHeaders::preallocate(BATCH_SIZE, None);
         while !stop.is_cancelled() {
             let received = match receive(&socket, &mut headers, &mut requests) {
                 Ok(received) => received,
@@ -347,11 +347,11 @@ impl Handler {
 impl Handler {
     /// Accepts and serves TCP connections. Never returns.
     async fn answer_connections(&self, listener: TcpListener) {
-        let places = Connections::new(at_most(CONNECTIONS), CONNECTIONS_PER_CLIENT);
+        let connections = Connections::new(at_most(CONNECTIONS), CONNECTIONS_PER_CLIENT);
         let mut answering = JoinSet::new();
         loop {
-            let (stream, from, place) = tokio::select! {
-                accepted = places.accept(&listener) => accepted,
+            let (stream, from, permit) = tokio::select! {
+                accepted = connections.accept(&listener) => accepted,
                 Some(_) = answering.join_next() => continue,
             };
             let handler = self.clone();
@@ -359,7 +359,7 @@ impl Handler {
                 tokio::select! {
                     // Errors are ignored: the client retries.
                     _ = handler.answer_connection(stream, from) => {}
-                    () = place.given_up() => {}
+                    () = permit.evicted() => {}
                 }
             });
         }

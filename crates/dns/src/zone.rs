@@ -120,16 +120,16 @@ impl Zone {
         for id in gone {
             self.remove(&id);
         }
-        let is_news = |zone: &Self, entry: &v1::ServiceEntry| {
+        let has_changed = |zone: &Self, entry: &v1::ServiceEntry| {
             let known = zone.names.get(&entry.id).and_then(|name| zone.services.get(name));
             known.is_none_or(|known| known.entry != *entry)
         };
-        let news: Vec<_> = services.filter(|entry| is_news(self, entry)).collect();
+        let updated: Vec<_> = services.filter(|entry| has_changed(self, entry)).collect();
         // Remove all changed services before inserting any: a name or an address may move from one service to another.
-        for entry in &news {
+        for entry in &updated {
             self.remove(&entry.id);
         }
-        for entry in news {
+        for entry in updated {
             self.insert(entry);
         }
         let serial = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();

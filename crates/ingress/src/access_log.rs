@@ -31,13 +31,13 @@ impl AccessLog {
     }
 
     /// Whether the next request or connection is logged.
-    fn has_next(self) -> bool {
+    fn should_sample(self) -> bool {
         self.format != v1::AccessLog::Unspecified && rand::random::<f64>() < self.share
     }
 
     /// Writes the line of a connection that is forwarded as it is. `host` is that of the TLS handshake; `None` for TCP.
     pub(crate) fn connection(self, client: IpAddr, host: Option<&str>, port: u16, service: &str, container: &str) {
-        if !self.has_next() {
+        if !self.should_sample() {
             return;
         }
         if self.format == v1::AccessLog::Json {
@@ -50,7 +50,7 @@ impl AccessLog {
 
     /// Begins the line of a request; `None` if it is not logged.
     pub(crate) fn begin<T>(self, request: &Request<T>) -> Option<Entry> {
-        if !self.has_next() {
+        if !self.should_sample() {
             return None;
         }
         let text = |value: Option<&HeaderValue>| value.map_or("", |it| it.to_str().unwrap_or("?")).to_owned();

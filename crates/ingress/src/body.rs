@@ -36,14 +36,14 @@ pub(crate) fn whole(content: Bytes) -> Body {
 /// Marker in the `http::Extensions` of responses that the ingress itself has made because it could not forward a
 /// request.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OfIngress;
+pub(crate) struct GeneratedByIngress;
 
 /// Returns a text response of the ingress itself.
 pub(crate) fn text(status: StatusCode, why: &str) -> Response<Body> {
     let mut response = Response::new(whole(format!("{why}\n").into()));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-    response.extensions_mut().insert(OfIngress);
+    response.extensions_mut().insert(GeneratedByIngress);
     response
 }
 

@@ -186,7 +186,7 @@ fn describe(headers: &mut HeaderMap, coding: Coding) {
 
 /// Changes the headers of a 304 response to those of the compressed response that the client has, if `known`, its
 /// `If-None-Match`, names one. Caches only update a response that has the same tag.
-fn describe_known(headers: &mut HeaderMap, known: Option<&HeaderValue>) {
+fn adjust_not_modified(headers: &mut HeaderMap, known: Option<&HeaderValue>) {
     let is_known = |tag: &HeaderValue| {
         known.is_some_and(|known| known.as_bytes().windows(tag.len()).any(|part| part == tag.as_bytes()))
     };
@@ -205,7 +205,7 @@ pub(crate) fn compress(
     is_head: bool,
 ) -> Response<Body> {
     if response.status() == StatusCode::NOT_MODIFIED {
-        describe_known(response.headers_mut(), known);
+        adjust_not_modified(response.headers_mut(), known);
     }
     // A range is never compressed, but has the `Vary` of the whole (RFC 9110, 15.3.7).
     if response.status() == StatusCode::PARTIAL_CONTENT && has_compressible_type(response.headers()) {

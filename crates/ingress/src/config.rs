@@ -357,7 +357,7 @@ impl Config {
         let services: Services<'_> = wire.services.iter().map(|service| (service.name.as_str(), service)).collect();
         // Before all rules, because an ingress can require client certificates for the host of another one.
         for spec in wire.ingresses.iter().filter_map(|ingress| ingress.spec.as_ref()) {
-            problems.extend(config.certify(spec, wire, before));
+            problems.extend(config.load_certificate(spec, wire, before));
             problems.extend(config.require_certificates(spec, wire, before));
         }
         for ingress in &wire.ingresses {
@@ -414,7 +414,7 @@ impl Config {
     }
 
     /// Loads the certificate of an ingress. If it is invalid, its hosts keep the previous one. Returns the problem.
-    fn certify(&mut self, spec: &v1::IngressSpec, wire: &v1::IngressConfig, before: &Self) -> Option<String> {
+    fn load_certificate(&mut self, spec: &v1::IngressSpec, wire: &v1::IngressConfig, before: &Self) -> Option<String> {
         let tls = spec.tls.as_ref().filter(|tls| !tls.passthrough)?;
         let pem = wire.secrets.get(&tls.secret_name);
         let read = pem.map(|pem| self.parse(pem, before));
@@ -614,7 +614,7 @@ pub(crate) struct Current {
     config: ArcSwap<Config>,
     changed: Notify,
     /// Cancelled when no other configuration follows, because another process replaces this one.
-    pub(crate) frozen: CancellationToken,
+    pub(crate) superseded: CancellationToken,
 }
 
 impl Current {

@@ -10,7 +10,7 @@ use http::{
 use warren_proto::v1;
 
 use crate::{
-    body::{Body, Content, OfIngress, empty},
+    body::{Body, Content, GeneratedByIngress, empty},
     headers::CHECKSUMS,
 };
 
@@ -47,7 +47,7 @@ impl ErrorPage {
     /// Whether a response gets this page. `is_forwarded` tells whether it is that of a container. Fixed responses and
     /// those of `forward_auth` keep their body.
     pub(crate) fn is_for(&self, response: &Response<Body>, is_forwarded: bool) -> bool {
-        let is_of_ingress = response.extensions().get::<OfIngress>().is_some();
+        let is_of_ingress = response.extensions().get::<GeneratedByIngress>().is_some();
         let is_included = is_of_ingress || self.for_containers && is_forwarded;
         is_included && self.codes.contains(&response.status().as_u16().into())
     }

@@ -237,7 +237,7 @@ impl Proxy {
             exchange.waits_until
         };
         if let Err(why) = self.metrics.waiting.wait(&self.config, client.address(), paused).await {
-            if self.config.frozen.is_cancelled() {
+            if self.config.superseded.is_cancelled() {
                 // The client's next request can then wait in the process that replaces this one.
                 connection.retire();
             }
@@ -393,8 +393,8 @@ impl Proxy {
         let Some(outgoing) = &mut Outgoing::new(request, accepted, exchange, &self.metrics, &self.connections) else {
             return refuse(StatusCode::BAD_REQUEST, "the path is invalid");
         };
-        let (progress, end) = (Arc::clone(&outgoing.progress), outgoing.progress.latest);
-        let mut reuse = if outgoing.again.is_some() { Reuse::Any } else { Reuse::Recent };
+        let (progress, end) = (Arc::clone(&outgoing.progress), outgoing.progress.deadline);
+        let mut reuse = if outgoing.retry_head.is_some() { Reuse::Any } else { Reuse::Recent };
         let (mut tried, mut was_sent) = (Vec::<SocketAddr>::new(), false);
         // The containers whose responses were not used or came too late, the latest one last.
         let mut answered = Vec::<SocketAddr>::new();
@@ -438,7 +438,7 @@ impl Proxy {
                     && end.is_none_or(|end| Instant::now() + retry.backoff < end)
                     && status.is_some_and(|status| retry.allows(status))
             };
-            if outgoing.again.is_some() && is_repeated() {
+            if outgoing.retry_head.is_some() && is_repeated() {
                 outgoing.repeat();
                 answered.push(endpoint.address());
                 exchange.load = None;
@@ -487,7 +487,7 @@ impl Proxy {
             // Retry at most once, so that a request that crashes containers cannot crash all of them. A connection that
             // the container had already closed does not count.
             if !is_stale {
-                outgoing.again = None;
+                outgoing.retry_head = None;
                 tried.push(endpoint.address());
             }
             reuse = Reuse::Never;
@@ -600,7 +600,7 @@ fn respond(
                 // An error on either side closes both connections.
                 tokio::select! {
                     _ = tokio::io::copy_bidirectional(&mut client, &mut container) => {}
-                    () = in_progress.given_up() => {}
+                    () = in_progress.must_close() => {}
                 }
             }
             drop(in_progress);

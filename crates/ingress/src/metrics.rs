@@ -15,7 +15,7 @@ use std::{
 use http::StatusCode;
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
-use warren_connections::Place;
+use warren_connections::Permit;
 use warren_histogram::Histogram;
 use warren_proto::v1;
 use warren_telemetry::{Measurement, Series, exponential};
@@ -205,7 +205,7 @@ impl Metrics {
 #[derive(Debug)]
 pub(crate) struct Connection {
     metrics: Arc<Metrics>,
-    place: Place<IpAddr>,
+    permit: Permit<IpAddr>,
     /// Cancelled when the client does not send the rest of a request that has been answered.
     stalled: CancellationToken,
     /// Cancelled when the client must open another connection for further requests.
@@ -219,11 +219,11 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(metrics: &Arc<Metrics>, place: Place<IpAddr>) -> Arc<Self> {
+    pub(crate) fn new(metrics: &Arc<Metrics>, permit: Permit<IpAddr>) -> Arc<Self> {
         metrics.open.fetch_add(1, Ordering::Relaxed);
         let (metrics, used) = (Arc::clone(metrics), Mutex::new(Instant::now()));
         let (stalled, retired) = (CancellationToken::new(), CancellationToken::new());
-        Arc::new(Self { metrics, place, stalled, retired, requests: AtomicUsize::new(0), began: Notify::new(), used })
+        Arc::new(Self { metrics, permit, stalled, retired, requests: AtomicUsize::new(0), began: Notify::new(), used })
     }
 
     pub(crate) fn stalled(&self) -> CancellationToken {
@@ -242,9 +242,9 @@ impl Connection {
 
     /// Resolves when the connection must be closed at once: it has to make room for others, or the client has stopped
     /// sending.
-    pub(crate) async fn given_up(&self) {
+    pub(crate) async fn must_close(&self) {
         tokio::select! {
-            () = self.place.given_up() => {}
+            () = self.permit.evicted() => {}
             () = self.stalled.cancelled() => {}
         }
     }
@@ -296,8 +296,8 @@ impl InProgress {
     }
 
     /// Resolves when the request's connection must make room for others.
-    pub(crate) async fn given_up(&self) {
-        self.0.given_up().await;
+    pub(crate) async fn must_close(&self) {
+        self.0.must_close().await;
     }
 }
 

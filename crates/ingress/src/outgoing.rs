@@ -47,7 +47,7 @@ pub(crate) struct Outgoing {
     /// The request for the next attempt; `None` if there is none.
     pub(crate) next: Option<Request<Body>>,
     /// The head of a request that can be repeated: an idempotent one without a body.
-    pub(crate) again: Option<Parts>,
+    pub(crate) retry_head: Option<Parts>,
     pub(crate) is_h2: bool,
     /// The client's connection, if it wants to switch protocols.
     pub(crate) on_client: Option<OnUpgrade>,
@@ -71,12 +71,12 @@ impl Outgoing {
         let is_h2 = accepted.is_grpc || accepted.route.policy.is_h2c && wanted.is_none();
         let (mut parts, mut body) = mem::take(request).into_parts();
         convert(&mut parts, &mut body, accepted, wanted, is_h2)?;
-        let again = (parts.method.is_idempotent() && body.is_end_stream()).then(|| parts.clone());
+        let retry_head = (parts.method.is_idempotent() && body.is_end_stream()).then(|| parts.clone());
         let (route, policy) = (&accepted.route, &accepted.route.policy);
-        let latest = policy.request_timeout.map(|timeout| exchange.began + exchange.waited + timeout);
+        let deadline = policy.request_timeout.map(|timeout| exchange.began + exchange.waited + timeout);
         // gRPC clients set their own deadlines, and a stream may be idle for long.
         let of_response = Some(policy.response_timeout).filter(|_| !accepted.is_grpc);
-        let progress = Arc::new(Progress::new(exchange.began, of_response, latest));
+        let progress = Arc::new(Progress::new(exchange.began, of_response, deadline));
         let upload = (!body.is_end_stream()).then(Upload::default);
         let mirror = route.mirror.as_ref().filter(|_| !is_h2 && on_client.is_none());
         let copy = mirror.and_then(|it| RequestCopy::new(&parts, it, metrics, tasks));
@@ -89,12 +89,12 @@ impl Outgoing {
                 empty()
             }
         };
-        Some(Self { next: Some(Request::from_parts(parts, body)), again, is_h2, on_client, upload, progress })
+        Some(Self { next: Some(Request::from_parts(parts, body)), retry_head, is_h2, on_client, upload, progress })
     }
 
     /// Prepares another attempt of a request that was sent, if it can be repeated.
     pub(crate) fn repeat(&mut self) {
-        self.next = self.again.clone().map(|parts| Request::from_parts(parts, empty()));
+        self.next = self.retry_head.clone().map(|parts| Request::from_parts(parts, empty()));
     }
 }
 
@@ -159,12 +159,12 @@ pub(crate) struct Progress {
     /// Timeout for the head of the response, after the last part of the request.
     timeout: Option<Duration>,
     /// When the whole request must have ended.
-    pub(crate) latest: Option<Instant>,
+    pub(crate) deadline: Option<Instant>,
 }
 
 impl Progress {
-    fn new(began: Instant, timeout: Option<Duration>, latest: Option<Instant>) -> Self {
-        Self { began, last: AtomicU64::new(0), is_waiting: AtomicBool::new(false), timeout, latest }
+    fn new(began: Instant, timeout: Option<Duration>, deadline: Option<Instant>) -> Self {
+        Self { began, last: AtomicU64::new(0), is_waiting: AtomicBool::new(false), timeout, deadline }
     }
 
     /// Restarts the timeout for the head of the response.
@@ -180,7 +180,7 @@ impl Progress {
     /// Returns when the head of the response must have been received.
     fn end(&self) -> Option<Instant> {
         let last = self.began + Duration::from_millis(self.last.load(Ordering::Relaxed));
-        self.timeout.map(|timeout| last + timeout).into_iter().chain(self.latest).min()
+        self.timeout.map(|timeout| last + timeout).into_iter().chain(self.deadline).min()
     }
 
     /// Waits for a response. `None` after a timeout. The caller pins it: a future that is moved here takes its memory

@@ -80,7 +80,7 @@ impl Passthrough {
         };
         tokio::select! {
             ended = forwarded => ended,
-            () = in_progress.given_up() => Ok(()),
+            () = in_progress.must_close() => Ok(()),
         }
     }
 }

@@ -45,19 +45,19 @@ impl Waiting {
         client: IpAddr,
         mut paused: impl FnMut(&Config) -> Option<Instant>,
     ) -> Result<(), &'static str> {
-        let mut place = None;
+        let mut permit = None;
         loop {
             // Before the configuration is read, so that no change is missed.
             let changed = config.changed();
             let Some(end) = paused(&config.get()) else { return Ok(()) };
-            let place = place.get_or_insert_with(|| self.0.enter(warren_connections::client(client)));
+            let permit = permit.get_or_insert_with(|| self.0.enter(warren_connections::client(client)));
             tokio::select! {
                 biased;
                 () = changed => {}
-                () = place.given_up() => return Err(TOO_MANY),
+                () = permit.evicted() => return Err(TOO_MANY),
                 // This process is being replaced and gets no more configurations, so it would not notice the end of the
                 // pause.
-                () = config.frozen.cancelled() => return Err(PAUSED),
+                () = config.superseded.cancelled() => return Err(PAUSED),
                 () = sleep_until(end.into()) => return Err(PAUSED),
             }
         }

@@ -89,7 +89,7 @@ impl Users {
     }
 
     /// Whether an `Authorization` header has the right password; `None` if the client is over its limit of checks.
-    async fn include(&self, authorization: &HeaderValue, client: IpAddr) -> Option<bool> {
+    async fn verify(&self, authorization: &HeaderValue, client: IpAddr) -> Option<bool> {
         let digest: [u8; 32] = Sha256::digest(authorization.as_bytes()).into();
         if self.known.lock().unwrap_or_else(PoisonError::into_inner).contains(&digest) {
             return Some(true);
@@ -336,7 +336,7 @@ impl Policy {
         let Some(users) = self.users.as_ref().filter(|_| !needs_no_password) else { return Ok(()) };
         let is_user = match headers.get(AUTHORIZATION) {
             // Boxed: otherwise it would enlarge the future of every request, also without a password.
-            Some(authorization) => Box::pin(users.include(authorization, client)).await.ok_or_else(too_many)?,
+            Some(authorization) => Box::pin(users.verify(authorization, client)).await.ok_or_else(too_many)?,
             None => false,
         };
         if is_user {

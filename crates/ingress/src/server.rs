@@ -34,7 +34,7 @@ use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::TaskTracker,
 };
-use warren_connections::{Connections, Place, at_most};
+use warren_connections::{Connections, Permit, at_most};
 use warren_proto::v1::{IngressControl, IngressReport};
 use zeroize::Zeroize;
 
@@ -76,7 +76,7 @@ const LAST_REQUEST: Duration = Duration::from_secs(2);
 /// Interval at which the process checks that its control socket still exists.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay before accept on the control socket is retried after an error.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Delay before the first bytes of a connection are checked again while some are missing. Doubles each time: a client
 /// that never sends the rest must not keep the process busy.
 const FIRST_BYTES: Duration = Duration::from_millis(1);
@@ -141,14 +141,14 @@ pub async fn run(listeners: Listeners, control: Control) -> io::Result<()> {
                             tracing::debug!(%error, "a request of the agent was not answered");
                         }
                     })),
-                    Err(_) => tokio::time::sleep(PAUSE).await,
+                    Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
                 }
             }
             () = tokio::time::sleep(POLL_INTERVAL) => if !control.exists() { server.drain.cancel() },
             () = server.drain.cancelled() => break,
         }
     }
-    server.proxy.config.frozen.cancel();
+    server.proxy.config.superseded.cancel();
     server.connections.close();
     let _ = timeout(DRAIN, server.connections.wait()).await;
     Ok(())
@@ -277,7 +277,7 @@ impl Server {
                 self.is_configured.cancelled().await;
                 limits.accept(&listener).await
             };
-            let (stream, client, place) = tokio::select! {
+            let (stream, client, permit) = tokio::select! {
                 biased;
                 accepted = next => accepted,
                 // Checked last, so that the backlog is accepted first: closing the listener would reset those
@@ -288,7 +288,7 @@ impl Server {
             let Ok(stream) = stream.into_std() else { continue };
             let (server, protocol) = (self.clone(), protocol.clone());
             let served = async move {
-                if let Err(error) = server.connection(stream, client, protocol, place).await {
+                if let Err(error) = server.connection(stream, client, protocol, permit).await {
                     tracing::debug!(%error, %client, "a connection ended");
                 }
             };
@@ -303,7 +303,7 @@ impl Server {
         stream: std::net::TcpStream,
         client: SocketAddr,
         protocol: Protocol,
-        place: Place<IpAddr>,
+        permit: Permit<IpAddr>,
     ) -> io::Result<()> {
         let stream = TcpStream::from_std(stream)?;
         stream.set_nodelay(true)?;
@@ -318,11 +318,13 @@ impl Server {
         let greeted = tokio::select! {
             // Boxed: otherwise this future would take memory for the whole life of the connection.
             greeted = timeout(HANDSHAKE, Box::pin(greet)) => greeted??,
-            () = place.given_up() => return Ok(()),
+            () = permit.evicted() => return Ok(()),
         };
         match greeted {
-            Greeted::Requests { stream, client, is_h2 } => self.serve(TokioIo::new(stream), client, is_h2, place).await,
-            Greeted::Bytes(passed) => passed.forward(&self.proxy, &Connection::new(&self.proxy.metrics, place)).await,
+            Greeted::Requests { stream, client, is_h2 } => {
+                self.serve(TokioIo::new(stream), client, is_h2, permit).await
+            }
+            Greeted::Bytes(passed) => passed.forward(&self.proxy, &Connection::new(&self.proxy.metrics, permit)).await,
             Greeted::Done => Ok(()),
         }
     }
@@ -388,11 +390,11 @@ impl Server {
         Ok(Greeted::Bytes(Passthrough { stream, addresses, host: None, received: Vec::new(), route }))
     }
 
-    async fn serve<T>(&self, io: T, client: Client, is_h2: bool, place: Place<IpAddr>) -> io::Result<()>
+    async fn serve<T>(&self, io: T, client: Client, is_h2: bool, permit: Permit<IpAddr>) -> io::Result<()>
     where
         T: Read + Write + Unpin + Send + 'static,
     {
-        let state = Connection::new(&self.proxy.metrics, place);
+        let state = Connection::new(&self.proxy.metrics, permit);
         // Requests refer to their connection's data. If they referred to the proxy itself, all processors would change
         // its reference count for each request.
         let shared = Arc::new((Arc::clone(&self.proxy), client, Arc::clone(&state)));
@@ -444,7 +446,7 @@ impl Server {
                 () = state.retired() => Some(false),
                 // The rest of a request's head or body may be missing.
                 () = state.unused_for(REQUEST_HEAD) => Some(true),
-                () = state.given_up() => None,
+                () = state.must_close() => None,
             }
         };
         // Polled only when it is woken itself: it takes locks, and each request wakes the connection several times.
@@ -460,7 +462,7 @@ impl Server {
         shut_down(connection.as_mut());
         tokio::select! {
             ended = connection => ended,
-            () = state.given_up() => Ok(()),
+            () = state.must_close() => Ok(()),
             () = async { tokio::time::sleep(HANDSHAKE).await; state.unused_for(HANDSHAKE).await }, if is_unused => Ok(()),
         }
     }

@@ -141,7 +141,7 @@ impl Credentials {
     /// # Errors
     ///
     /// When the file cannot be read or written.
-    pub fn complete(directory: &Path) -> Result<(), Error> {
+    pub fn add_checksum(directory: &Path) -> Result<(), Error> {
         let path = directory.join(FILE);
         match fs::read_to_string(&path).map(Zeroizing::new) {
             Ok(text) if !text.contains(CHECKSUM) => write(&path, &text),
@@ -212,8 +212,8 @@ impl Credentials {
             CertificateDer::pem_slice_iter(authorities.as_bytes()).flatten().map(|one| one.to_vec()).collect()
         };
         let mut changes = self.1.subscribe();
-        let believed = certificates();
-        while certificates().is_superset(&believed) {
+        let trusted = certificates();
+        while certificates().is_superset(&trusted) {
             // Cannot fail: `self` holds the sender.
             let _ = changes.changed().await;
         }
@@ -242,8 +242,8 @@ const CHECKSUM: &str = "SHA-256 ";
 
 /// Returns the file's text without its checksum line, or `None` if the checksum is missing or wrong.
 fn check(text: &str) -> Option<&str> {
-    let (said, sum) = text.split_once(CHECKSUM)?;
-    (HEXLOWER.encode(&Sha256::digest(said)) == sum.trim_end()).then_some(said)
+    let (content, sum) = text.split_once(CHECKSUM)?;
+    (HEXLOWER.encode(&Sha256::digest(content)) == sum.trim_end()).then_some(content)
 }
 
 fn keep(directory: &Path, key: &str, certificate: &str, authorities: &str) -> Result<Material, Error> {

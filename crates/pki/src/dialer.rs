@@ -22,7 +22,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// seconds, an agent notices the loss of its manager's machine in half the time after which a silent node is marked
 /// down, and can connect to another manager before. Left to the kernel, because HTTP/2 keep-alives at this rate would
 /// cost a manager of thousands of agents more than the heartbeats.
-const ACKNOWLEDGED: Duration = Duration::from_secs(3);
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
 /// HTTP/2 keep-alive interval and timeout. They detect a peer whose process hangs while its kernel still acknowledges
 /// data.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -147,7 +147,7 @@ async fn open(to: To) -> io::Result<Box<dyn Io>> {
     };
     let stream = TcpStream::connect(&address).await?;
     stream.set_nodelay(true)?;
-    set_tcp_user_timeout(&stream, ACKNOWLEDGED.as_millis() as u32)?;
+    set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT.as_millis() as u32)?;
     let name = ServerName::try_from(tls::MANAGER_NAME).map_err(io::Error::other)?;
     let connected = TlsConnector::from(config).connect(name, stream).await;
     Ok(Box::new(connected.map_err(explain_tls_error)?))

@@ -134,7 +134,7 @@ const HANDSHAKES_OF_ONE: usize = 128;
 /// Grace period for requests in progress before connections are closed because an authority was removed.
 const REMOVED_AUTHORITY_GRACE: Duration = Duration::from_secs(2);
 /// Interval at which a certificate's expiry is checked against the system clock.
-const CLOCK_LOOK: Duration = Duration::from_secs(600);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Limits on connections without a certificate, used to join the cluster and to query health: their number in total and
 /// per client, and the duration of one. Members' connections do not count.
 const MAX_ANONYMOUS: usize = 128;
@@ -147,8 +147,8 @@ pub(crate) const CONNECTIONS_PER_MEMBER: usize = 256;
 const SILENCE: Duration = Duration::from_secs(60);
 /// Bytes that all connections of one client without a certificate may send in a burst, and per second after that. A
 /// join request has at most 64 KiB; more would be a flood of HTTP/2 frames, each of which takes time to answer.
-const VISITORS_BURST: NonZeroU32 = NonZeroU32::new(192 << 10).unwrap();
-const VISITORS_RATE: NonZeroU32 = NonZeroU32::new(16 << 10).unwrap();
+const ANONYMOUS_BURST: NonZeroU32 = NonZeroU32::new(192 << 10).unwrap();
+const ANONYMOUS_RATE: NonZeroU32 = NonZeroU32::new(16 << 10).unwrap();
 /// Number of clients in the rate limiter above which idle ones are removed.
 const REMEMBERED: usize = 1024;
 
@@ -160,8 +160,8 @@ pub fn incoming(listener: TcpListener, credentials: Credentials) -> ReceiverStre
     tokio::spawn(async move {
         let handshakes = Connections::new(at_most(HANDSHAKES), HANDSHAKES_OF_ONE);
         let known = Known {
-            visitors: Connections::new(at_most(MAX_ANONYMOUS), MAX_ANONYMOUS_PER_CLIENT),
-            budget: Arc::new(RateLimiter::keyed(Quota::per_second(VISITORS_RATE).allow_burst(VISITORS_BURST))),
+            anonymous_connections: Connections::new(at_most(MAX_ANONYMOUS), MAX_ANONYMOUS_PER_CLIENT),
+            budget: Arc::new(RateLimiter::keyed(Quota::per_second(ANONYMOUS_RATE).allow_burst(ANONYMOUS_BURST))),
             members: Connections::new(usize::MAX, CONNECTIONS_PER_MEMBER),
         };
         while !sender.is_closed() {
@@ -173,7 +173,7 @@ pub fn incoming(listener: TcpListener, credentials: Credentials) -> ReceiverStre
             tokio::spawn(async move {
                 let greeted = tokio::select! {
                     greeted = tokio::time::timeout(HANDSHAKE_TIMEOUT, greet(stream, address, &credentials, &known)) => greeted,
-                    () = turn.given_up() => Ok(Err(io::Error::other("evicted: too many pending TLS handshakes"))),
+                    () = turn.evicted() => Ok(Err(io::Error::other("evicted: too many pending TLS handshakes"))),
                 };
                 drop(turn);
                 match greeted {
@@ -190,7 +190,7 @@ pub fn incoming(listener: TcpListener, credentials: Credentials) -> ReceiverStre
 /// Limits for connections whose handshake has completed.
 #[derive(Clone)]
 struct Known {
-    visitors: Connections<IpAddr>,
+    anonymous_connections: Connections<IpAddr>,
     budget: Arc<DefaultKeyedRateLimiter<IpAddr>>,
     members: Connections<Identity>,
 }
@@ -208,13 +208,13 @@ async fn greet(
     let stream = TlsAcceptor::from(config).accept(stream).await?;
     let shown = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
     let Some((identity, _, not_after)) = shown.map(|own| tls::read(own)).transpose().map_err(io::Error::other)? else {
-        let place = known.visitors.enter(client(address.ip()));
+        let permit = known.anonymous_connections.enter(client(address.ip()));
         // Created here, so that the time counts from now and not from the first poll.
         let visit = tokio::time::sleep(ANONYMOUS_TIMEOUT);
         let over = Box::pin(async move {
             tokio::select! {
                 () = visit => {}
-                () = place.given_up() => {}
+                () = permit.evicted() => {}
             }
         });
         if known.budget.len() > REMEMBERED {
@@ -224,10 +224,10 @@ async fn greet(
         return Ok(Incoming { stream, peer: Peer { address, identity: None }, over, budget });
     };
     let credentials = credentials.clone();
-    let place = known.members.enter(identity.clone());
+    let permit = known.members.enter(identity.clone());
     let over = Box::pin(async move {
         tokio::select! {
-            () = place.given_up() => {}
+            () = permit.evicted() => {}
             () = wait_for_expiry(not_after) => {}
             // An authority was removed from the trust bundle, possibly the one that signed this certificate. Members
             // with a valid certificate reconnect.
@@ -245,6 +245,6 @@ async fn greet(
 async fn wait_for_expiry(not_after: i64) {
     let end = SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(not_after).unwrap_or(0));
     while let Ok(left) = end.duration_since(SystemTime::now()) {
-        tokio::time::sleep(left.clamp(Duration::from_secs(1), CLOCK_LOOK)).await;
+        tokio::time::sleep(left.clamp(Duration::from_secs(1), EXPIRY_CHECK_INTERVAL)).await;
     }
 }

@@ -74,8 +74,8 @@ pub async fn keep_valid(
         while let Err(why) = renew(&credentials, directory, &ask).await {
             let left = credentials.validity().1.duration_since(SystemTime::now()).unwrap_or_default();
             tracing::warn!(why, left_s = left.as_secs(), "the certificate could not be renewed; trying again");
-            let patience = if needs_other_authorities(&wanted.borrow()) { SOONEST_RETRY } else { RETRY };
-            tokio::time::sleep(patience.min(left / 10).max(SOONEST_RETRY)).await;
+            let retry_delay = if needs_other_authorities(&wanted.borrow()) { SOONEST_RETRY } else { RETRY };
+            tokio::time::sleep(retry_delay.min(left / 10).max(SOONEST_RETRY)).await;
         }
         pause = PAUSE;
         tracing::info!(identity = %credentials.identity(), "the certificate was renewed");

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Timeout for sending one part of a snapshot, including the installation after the last one.
-const PART_PATIENCE: Duration = Duration::from_secs(60);
+const PART_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A message could not be delivered, or was not answered.
 #[derive(Debug, thiserror::Error)]
@@ -31,12 +31,12 @@ pub struct TransportError(pub String);
 /// Carries messages between managers. An answer may be late or missing, but one call must deliver its message at most
 /// once.
 pub trait Transport: Send + Sync + 'static {
-    /// Delivers `message` to the manager at `address` and returns its answer. `patience` is the timeout.
+    /// Delivers `message` to the manager at `address` and returns its answer. `time_limit` is the timeout.
     fn call<'a>(
         &'a self,
         address: &'a str,
         message: Vec<u8>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>>;
 }
 
@@ -49,7 +49,7 @@ impl Transport for Disconnected {
         &'a self,
         address: &'a str,
         _message: Vec<u8>,
-        _patience: Duration,
+        _time_limit: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
         Box::pin(async move { Err(TransportError(format!("no transport leads to {address}"))) })
     }
@@ -91,9 +91,13 @@ impl Connection {
         self.exchange(payload, option.hard_ttl()).await
     }
 
-    async fn exchange<A: DeserializeOwned>(&self, payload: Vec<u8>, patience: Duration) -> Result<A, RPCError<Config>> {
+    async fn exchange<A: DeserializeOwned>(
+        &self,
+        payload: Vec<u8>,
+        time_limit: Duration,
+    ) -> Result<A, RPCError<Config>> {
         let unreachable = |why: String| RPCError::Unreachable(Unreachable::new(&TransportError(why)));
-        let answer = self.transport.call(&self.address, payload, patience).await;
+        let answer = self.transport.call(&self.address, payload, time_limit).await;
         let answer = answer.map_err(|error| unreachable(error.0))?;
         // The other manager returns its errors as text.
         let answer: Result<A, String> =
@@ -148,7 +152,7 @@ impl RaftNetworkV2<Config> for Connection {
             let (meta, bytes) = (&snapshot.meta, &snapshot.snapshot.0);
             for part in transfer::parts(vote, meta, bytes) {
                 let part = part.map_err(|error| Unreachable::new(&TransportError(error.to_string())))?;
-                let taken: Taken = self.exchange(part, PART_PATIENCE.min(option.hard_ttl())).await?;
+                let taken: Taken = self.exchange(part, PART_TIMEOUT.min(option.hard_ttl())).await?;
                 if let Some(response) = taken.installed {
                     return Ok(response);
                 }

@@ -112,19 +112,19 @@ const SILENT: Duration = Duration::from_secs(5);
 /// Maximum lag, in log entries, at which a learner is promoted to voter.
 const CAUGHT_UP: u64 = 100;
 /// Timeouts for a learner to catch up, if it does not answer and if it does, and the polling interval.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(120);
-const CATCH_UP_LOOK: Duration = Duration::from_millis(20);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Timeout for asking a member which versions of commands it can read.
-const READS_PATIENCE: Duration = Duration::from_secs(1);
+const READS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum size of a command in bytes. Escaping in the log makes it at most seven times as large, which is still below
 /// the log's limit.
 const MAX_COMMAND: usize = 8 << 20;
 
 /// How long a linearizable read waits for a quorum, and the time between attempts.
-const QUORUM_PATIENCE: Duration = Duration::from_secs(2);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 const QUORUM_RETRY: Duration = Duration::from_millis(20);
 
 /// Timeout for applying the log at start.
@@ -299,7 +299,7 @@ impl Node {
     ///
     /// When this manager is not the leader, or there is no quorum.
     pub async fn linearize(&self) -> Result<(), Error> {
-        let deadline = tokio::time::Instant::now() + QUORUM_PATIENCE;
+        let deadline = tokio::time::Instant::now() + QUORUM_TIMEOUT;
         loop {
             return match self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
                 Ok(_) => Ok(()),
@@ -453,14 +453,14 @@ impl Node {
             if answers && lag.is_some_and(|lag| lag <= CAUGHT_UP) {
                 return Ok(());
             }
-            if !answers && began.elapsed() > ANSWER_PATIENCE {
+            if !answers && began.elapsed() > ANSWER_TIMEOUT {
                 return Err(Error::Membership(format!("manager {id} cannot be reached at {address}")));
             }
-            if began.elapsed() > CATCH_UP_PATIENCE {
+            if began.elapsed() > CATCH_UP_TIMEOUT {
                 let lag = lag.unwrap_or(status.last_log_index);
                 return Err(Error::Membership(format!("manager {id} is still {lag} log entries behind")));
             }
-            tokio::time::sleep(CATCH_UP_LOOK).await;
+            tokio::time::sleep(CATCH_UP_POLL_INTERVAL).await;
         }
     }
 
@@ -516,7 +516,7 @@ impl Node {
     /// # Errors
     ///
     /// When this manager is not the leader, or there is no quorum.
-    pub async fn settle(&self) -> Result<(), Error> {
+    pub async fn complete_membership_change(&self) -> Result<(), Error> {
         let _one_at_a_time = self.changes.lock().await;
         self.finish_membership_change().await
     }
@@ -573,7 +573,7 @@ impl Node {
     /// Returns the newest version of commands that the member at `address` can read; `None` if it does not answer.
     pub async fn supported_version_at(&self, address: &str) -> Option<u32> {
         let question = serde_json::to_vec(&Message::Reads).ok()?;
-        let answer = self.transport.call(address, question, READS_PATIENCE).await.ok()?;
+        let answer = self.transport.call(address, question, READS_TIMEOUT).await.ok()?;
         serde_json::from_slice::<Result<u32, String>>(&answer).ok()?.ok()
     }
 

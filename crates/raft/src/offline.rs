@@ -22,7 +22,7 @@ use crate::{
 
 /// Positions at the end of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct LogEnd {
     /// The highest term known to the manager.
     pub term: u64,
     /// The term of the last entry.
@@ -50,7 +50,7 @@ impl fmt::Debug for Held {
 /// Bytes of log entries read at a time.
 const READ: usize = 16 << 20;
 /// Timeout of a durable write.
-const WRITE_PATIENCE: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Loads the snapshot and the whole log into a state machine, including entries that may not be committed. No manager
 /// can use the log until the returned [`Held`] is dropped.
@@ -58,7 +58,7 @@ const WRITE_PATIENCE: Duration = Duration::from_secs(60);
 /// # Errors
 ///
 /// When they cannot be read, entries between them are missing, or a manager uses them.
-pub fn read(directory: &Path, machine: &mut dyn StateMachine) -> io::Result<(Reach, Held)> {
+pub fn read(directory: &Path, machine: &mut dyn StateMachine) -> io::Result<(LogEnd, Held)> {
     if !directory.join("log").exists() {
         let why = format!("there is no Raft log in {}", directory.display());
         return Err(io::Error::new(io::ErrorKind::NotFound, why));
@@ -95,7 +95,7 @@ pub fn read(directory: &Path, machine: &mut dyn StateMachine) -> io::Result<(Rea
     }
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let last_term = last.map_or(0, |last| last.leader_id.term);
-    let reach = Reach {
+    let log_end = LogEnd {
         term: positions.vote.map_or(last_term, |vote| vote.leader_id.term.max(last_term)),
         last_term,
         last_index: last.map_or(0, |last| last.index),
@@ -105,7 +105,7 @@ pub fn read(directory: &Path, machine: &mut dyn StateMachine) -> io::Result<(Rea
             .map(|(id, node)| Member { id: *id, address: node.addr.clone(), voter: voters.contains(id) })
             .collect(),
     };
-    Ok((reach, Held { _log: Box::new(log) }))
+    Ok((log_end, Held { _log: Box::new(log) }))
 }
 
 /// Creates the storage of a new cluster's only member in `directory`, with the given state. The manager that is started
@@ -129,5 +129,5 @@ pub fn begin(directory: &Path, id: u64, address: &str, state: &[u8], term: u64, 
     let mut log = crate::files::open_log(&directory.join("log"))?;
     let (sender, durable) = mpsc::channel();
     log.vote(Vote::new(term, id), Box::new(move |result| drop(sender.send(result))))?;
-    durable.recv_timeout(WRITE_PATIENCE).map_err(io::Error::other)?
+    durable.recv_timeout(WRITE_TIMEOUT).map_err(io::Error::other)?
 }

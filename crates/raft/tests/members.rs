@@ -91,7 +91,7 @@ impl Transport for Channels {
         &'a self,
         address: &'a str,
         message: Vec<u8>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
         Box::pin(async move {
             if message.len() > ENTRIES && self.narrow.load(Ordering::Relaxed) {
@@ -104,7 +104,7 @@ impl Transport for Channels {
             }
             let node = self.nodes.read().expect("no panics").get(address).cloned();
             let node = node.ok_or_else(|| TransportError(format!("{address} is away")))?;
-            let answer = tokio::time::timeout(patience.max(Duration::from_secs(1)), node.handle(&message)).await;
+            let answer = tokio::time::timeout(time_limit.max(Duration::from_secs(1)), node.handle(&message)).await;
             let answer = answer.map_err(|_| TransportError("too late".to_owned()))?;
             answer.map_err(|error| TransportError(error.to_string()))
         })

@@ -32,7 +32,7 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default validity of a token without `expires_in`.
 const TOKEN_LIFE: Duration = Duration::from_secs(60);
 /// Tokens that expire within this time are replaced.
-const TOKEN_REST: Duration = Duration::from_secs(10);
+const TOKEN_EXPIRY_MARGIN: Duration = Duration::from_secs(10);
 /// Maximum size of a manifest; the distribution specification asks registries to support at least 4 MiB.
 pub(crate) const MAX_MANIFEST: usize = 4 << 20;
 const MAX_TOKEN: usize = 1 << 20;
@@ -251,7 +251,8 @@ impl Client {
         }
         let Some(host) = url.host_str() else { return refused("its URL has no host") };
         let own = hostname(&self.host);
-        if host != own && !crate::is_local(own) && (host == "localhost" || literal(host).is_some_and(is_private)) {
+        if host != own && !crate::is_local(own) && (host == "localhost" || literal(host).is_some_and(is_local_address))
+        {
             return refused("it is a loopback or link-local address");
         }
         Ok(())
@@ -316,7 +317,7 @@ impl Client {
     fn granted(&self, repository: &str) -> Option<HeaderValue> {
         let known = self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
         let granted = known.get(repository)?;
-        let is_valid = granted.until.is_none_or(|until| Instant::now() + TOKEN_REST < until);
+        let is_valid = granted.until.is_none_or(|until| Instant::now() + TOKEN_EXPIRY_MARGIN < until);
         is_valid.then(|| granted.header.clone())
     }
 
@@ -446,7 +447,7 @@ fn literal(host: &str) -> Option<IpAddr> {
 }
 
 /// Returns whether an address is this machine's own or only reachable on the local link.
-fn is_private(address: IpAddr) -> bool {
+fn is_local_address(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             v4.is_loopback() || v4.is_link_local() || v4.is_unspecified() || v4.is_multicast() || v4.is_broadcast()
@@ -468,7 +469,7 @@ impl Resolve for Resolver {
             host == self.own || crate::is_local(&self.own) || self.own == "docker.io" && host == "registry-1.docker.io";
         Box::pin(async move {
             let found = tokio::net::lookup_host((host.as_str(), 0)).await?;
-            let found: Vec<SocketAddr> = found.filter(|found| is_own || !is_private(found.ip())).collect();
+            let found: Vec<SocketAddr> = found.filter(|found| is_own || !is_local_address(found.ip())).collect();
             if found.is_empty() {
                 return Err("the host has only loopback or link-local addresses: not followed".into());
             }

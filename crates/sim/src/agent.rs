@@ -30,7 +30,7 @@ pub(crate) struct Container {
     /// Whether it has a volume with a lease.
     is_leased: bool,
     /// Whether it has an exclusive volume, which another node could be given.
-    is_shared: bool,
+    has_exclusive_volume: bool,
     /// When its process started.
     since: Duration,
     /// When its process ended.
@@ -91,7 +91,7 @@ struct AgentState {
 pub(crate) struct Agent {
     pub(crate) id: String,
     inner: Arc<Mutex<AgentState>>,
-    news: Arc<Notify>,
+    wakeup: Arc<Notify>,
     shared: Shared,
     dice: Arc<Mutex<Xoshiro256PlusPlus>>,
     /// The node's clock at the start of the simulation: a random time within two years.
@@ -109,7 +109,7 @@ impl Agent {
             clock,
             id: format!("n{number:02}"),
             inner: Arc::default(),
-            news: Arc::default(),
+            wakeup: Arc::default(),
             shared,
             dice: Arc::new(Mutex::new(dice)),
         }
@@ -195,7 +195,7 @@ impl Agent {
         inner.unsent.push(id.to_owned());
         drop(inner);
         self.shared.trace(format!("{}: {id} of slot {} of {} is {state:?}", self.id, slot.1, slot.0));
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 
     fn assign(&self, manager: &str, message: v1::Assignments) {
@@ -225,7 +225,7 @@ impl Agent {
                 state,
                 image: assignment.spec.as_ref().map(|spec| spec.image.clone()).unwrap_or_default(),
                 stopping,
-                is_shared: assignment.volumes.iter().any(|volume| volume.exclusive),
+                has_exclusive_volume: assignment.volumes.iter().any(|volume| volume.exclusive),
                 is_leased: assignment.volumes.iter().any(|volume| volume.driver_options.contains_key("lease")),
                 since: Duration::ZERO,
                 ended: Duration::ZERO,
@@ -242,7 +242,7 @@ impl Agent {
                     inner.containers.insert(id.clone(), container);
                     inner.unsent.push(id);
                     drop(inner);
-                    self.news.notify_one();
+                    self.wakeup.notify_one();
                 }
                 (false, Some(container)) if !container.stopping => self.stop(id),
                 _ => {}
@@ -288,7 +288,7 @@ impl Agent {
         }
         let ended = inner.containers.iter_mut().filter(|(_, container)| {
             let has_ended = matches!(container.state, ContainerState::Complete | ContainerState::Failed);
-            has_ended && !container.is_shared && !container.stopping
+            has_ended && !container.has_exclusive_volume && !container.stopping
         });
         let ended: Vec<String> = ended
             .map(|(id, container)| {
@@ -554,7 +554,7 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
                     _ => {}
                 }
             }
-            () = agent.news.notified() => {}
+            () = agent.wakeup.notified() => {}
             _ = heartbeat.tick() => {
                 send(agent_message::Message::Heartbeat(v1::Heartbeat { sent_at: Some(agent.now()) })).await?;
                 if agent.inner().containers.values().any(|container| container.is_leased) {

@@ -61,10 +61,10 @@ fn one(seed: u64, quiet: bool) -> ExitCode {
     }
     // The simulation runs in a thread of its own: state created before seeding, such as this thread's hash map keys,
     // must not affect it.
-    let told = panic::take_hook();
+    let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |what| {
         world::panicked(what);
-        told(what);
+        default_hook(what);
     }));
     let ran =
         thread::Builder::new().name("world".to_owned()).stack_size(16 << 20).spawn(move || world::run(seed, !quiet));

@@ -112,7 +112,7 @@ pub(crate) async fn run(hardware: Hardware, seed: u64, shared: Shared) -> turmoi
     let core = Arc::new(core);
     shared.manager_runs(id, Running { raft: core.raft().clone(), state: core.watch() });
     tokio::spawn(members(Arc::clone(&core), shared.clone()));
-    tokio::spawn(hear(id, core.watch(), core.liveness(), shared));
+    tokio::spawn(publish_reachable(id, core.watch(), core.liveness(), shared));
     let serve_raft = network::serve_raft(core.raft().clone());
     let incoming = network::incoming().await?;
     let as_root = tower::util::MapRequestLayer::new(warren_manager::as_root);
@@ -126,7 +126,7 @@ pub(crate) async fn run(hardware: Hardware, seed: u64, shared: Shared) -> turmoi
 
 /// Publishes which agents are reachable for this manager. The harness cannot compute this itself: the time since a
 /// heartbeat is measured with the simulated machine's clock.
-async fn hear(id: u64, state: watch::Receiver<State>, liveness: Liveness, shared: Shared) {
+async fn publish_reachable(id: u64, state: watch::Receiver<State>, liveness: Liveness, shared: Shared) {
     loop {
         let nodes: Vec<_> = state.borrow().nodes().map(|node| node.id.clone()).collect();
         let heard = nodes.iter().filter(|node| liveness.health(node).is_reachable());

@@ -45,10 +45,10 @@ impl Transport for Wires {
         &'a self,
         address: &'a str,
         message: Vec<u8>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
         Box::pin(async move {
-            let answer = tokio::time::timeout(patience, exchange(address, &message)).await;
+            let answer = tokio::time::timeout(time_limit, exchange(address, &message)).await;
             let answer = answer.map_err(|_| TransportError("no answer".to_owned()))?;
             answer.map_err(|error| TransportError(error.to_string()))
         })

@@ -31,7 +31,7 @@ struct SharedState {
     /// Simulated time, for callers outside the simulation.
     now: Duration,
     trace: Sha256,
-    says: bool,
+    is_verbose: bool,
 }
 
 /// The shared state. Cheap to clone.
@@ -39,8 +39,8 @@ struct SharedState {
 pub(crate) struct Shared(Arc<Mutex<SharedState>>);
 
 impl Shared {
-    pub(crate) fn new(members: BTreeSet<u64>, says: bool) -> Self {
-        Self(Arc::new(Mutex::new(SharedState { members, says, ..SharedState::default() })))
+    pub(crate) fn new(members: BTreeSet<u64>, is_verbose: bool) -> Self {
+        Self(Arc::new(Mutex::new(SharedState { members, is_verbose, ..SharedState::default() })))
     }
 
     fn inner(&self) -> MutexGuard<'_, SharedState> {
@@ -58,7 +58,7 @@ impl Shared {
         let at = format!("{:>9.3} ", at.as_secs_f64());
         inner.trace.update(at.as_bytes());
         inner.trace.update(what.as_bytes());
-        if inner.says {
+        if inner.is_verbose {
             println!("{at}{what}");
         }
     }

@@ -35,20 +35,20 @@ const AGENT_MACHINES: usize = 10;
 const OPERATORS: u64 = 3;
 
 const TICK: Duration = Duration::from_millis(5);
-const SETTLE: Duration = Duration::from_secs(3);
+const WARM_UP: Duration = Duration::from_secs(3);
 const FAULTS: Duration = Duration::from_secs(25);
 /// Time limit for convergence after the faults have ended. An update of five replicas takes up to a minute, because each
 /// new container must first have been ready for 5 s, and half a minute more for each one that fails meanwhile.
-const CALM: Duration = Duration::from_secs(180);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(180);
 const DISK: Duration = Duration::from_millis(5);
 /// Time after which an agent has carried out the first assignments of a session.
-const SETTLED: Duration = Duration::from_secs(2);
+const ASSIGNMENT_TIME: Duration = Duration::from_secs(2);
 /// How long a container may keep running after the leader has decided to remove it, if its node is connected.
-const LEAVES: Duration = Duration::from_secs(3);
+const REMOVAL_TIME: Duration = Duration::from_secs(3);
 /// Time within which all machines notice that links are repaired.
-const NOTICED: Duration = Duration::from_secs(3);
+const DETECTION_TIME: Duration = Duration::from_secs(3);
 /// Time within which the effects of earlier faults are corrected.
-const MENDED: Duration = Duration::from_secs(6);
+const REPAIR_TIME: Duration = Duration::from_secs(6);
 /// Longest interruption of a session after which an agent still counts as healthy, so that its containers must stay.
 /// `FAILOVER` is the limit if the leader changes meanwhile.
 const GAP: Duration = Duration::from_millis(1500);
@@ -56,7 +56,7 @@ const FAILOVER: Duration = Duration::from_secs(5);
 /// Part of the error with which consensus stops when a disk is full.
 const FULL: &str = "no storage space";
 /// Number of revisions between byte-by-byte comparisons of the managers' states.
-const COMPARED: u64 = 5;
+const COMPARE_EVERY: u64 = 5;
 
 /// State of one run.
 struct World<'a> {
@@ -150,11 +150,11 @@ fn digest(state: &State) -> Result<String, String> {
 }
 
 /// Runs a seed and returns the digest of its trace.
-pub(crate) fn run(seed: u64, says: bool) -> Result<String, String> {
+pub(crate) fn run(seed: u64, is_verbose: bool) -> Result<String, String> {
     let mut dice = Xoshiro256PlusPlus::seed_from_u64(seed);
     let managers = if dice.random_bool(0.5) { 3 } else { 5 };
     let cuts = dice.random_bool(0.7);
-    let shared = Shared::new((1..=managers).collect(), says);
+    let shared = Shared::new((1..=managers).collect(), is_verbose);
     // Half of the clusters are upgraded during the run, one manager after the other.
     if dice.random_bool(0.5) {
         let schema = dice.random_range(OLDEST_WRITTEN_SCHEMA..SCHEMA);
@@ -168,7 +168,7 @@ pub(crate) fn run(seed: u64, says: bool) -> Result<String, String> {
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
         .tick_duration(TICK)
-        .simulation_duration(SETTLE + FAULTS + CALM * 10)
+        .simulation_duration(WARM_UP + FAULTS + CONVERGENCE_TIMEOUT * 10)
         .min_message_latency(Duration::from_millis(1))
         .max_message_latency(Duration::from_millis(20))
         .tcp_capacity(1 << 16)
@@ -217,13 +217,13 @@ pub(crate) fn run(seed: u64, says: bool) -> Result<String, String> {
         fails: false,
         cuts,
     };
-    world.live(SETTLE)?;
+    world.advance(WARM_UP)?;
     let end = world.sim.elapsed() + FAULTS;
     while world.sim.elapsed() < end {
         world.go_wrong()?;
         world.continue_upgrade();
         let pause = Duration::from_millis(world.dice.random_range(100..1500));
-        world.live(pause)?;
+        world.advance(pause)?;
     }
     world.heal()?;
     world.converge()?;
@@ -234,7 +234,7 @@ pub(crate) fn run(seed: u64, says: bool) -> Result<String, String> {
     let mut calls = world.shared.calls();
     let (asked, answered) = (calls.len(), calls.iter().filter(|call| call.outcome.is_known()).count());
     // The final state must match the acknowledged writes.
-    calls.extend(world.last_look());
+    calls.extend(world.final_reads());
     history::check(&calls)?;
     world.shared.trace(format!("{asked} calls of operators, {answered} answered, can be put in an order"));
     let started = world.shared.started();
@@ -247,7 +247,7 @@ pub(crate) fn run(seed: u64, says: bool) -> Result<String, String> {
 
 impl World<'_> {
     /// Advances the simulation by `time` and checks the invariants after every step.
-    fn live(&mut self, time: Duration) -> Result<(), String> {
+    fn advance(&mut self, time: Duration) -> Result<(), String> {
         let end = self.sim.elapsed() + time;
         while self.sim.elapsed() < end {
             self.sim.step().map_err(|error| format!("a machine failed: {error}"))?;
@@ -476,7 +476,7 @@ impl World<'_> {
         for id in 1..=MANAGERS {
             self.sim.partition(lost.as_str(), manager_name(id).as_str());
         }
-        self.live(LOST)?;
+        self.advance(LOST)?;
         self.repair();
         self.converge()
     }
@@ -526,15 +526,17 @@ impl World<'_> {
 
     /// Waits until the observed state matches the desired state.
     fn converge(&mut self) -> Result<(), String> {
-        let end = self.sim.elapsed() + CALM;
+        let end = self.sim.elapsed() + CONVERGENCE_TIMEOUT;
         loop {
-            self.live(Duration::from_millis(500))?;
+            self.advance(Duration::from_millis(500))?;
             match self.is_converged() {
                 Ok(()) => {
                     self.shared.trace("all is as it should be".to_owned());
                     return Ok(());
                 }
-                Err(why) if self.sim.elapsed() >= end => return Err(format!("not well again after {CALM:?}: {why}")),
+                Err(why) if self.sim.elapsed() >= end => {
+                    return Err(format!("not well again after {CONVERGENCE_TIMEOUT:?}: {why}"));
+                }
                 Err(_) => self.restart_again()?,
             }
         }
@@ -552,7 +554,7 @@ impl World<'_> {
     }
 
     /// Returns the final state of all services as the outcomes of a last read.
-    fn last_look(&self) -> Vec<Call> {
+    fn final_reads(&self) -> Vec<Call> {
         let now = self.sim.elapsed();
         let (managers, members) = (self.shared.managers(), self.shared.members());
         let Some(running) = members.iter().find_map(|id| managers.get(id)) else { return Vec::new() };

@@ -32,7 +32,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use warren_connections::{Connections, Place};
+use warren_connections::{Connections, Permit};
 
 use self::scrapes::Scrapes;
 use crate::{Access, Checks, FileError, Meters, access::Tls, cli::NativeHistograms, exposition::Format};
@@ -149,11 +149,11 @@ impl Endpoint {
         let (tasks, end) = (TaskTracker::new(), CancellationToken::new());
         let mut shutdown = pin!(shutdown);
         loop {
-            let (stream, _, place) = tokio::select! {
+            let (stream, _, permit) = tokio::select! {
                 accepted = connections.accept(&tcp) => accepted,
                 () = &mut shutdown => break,
             };
-            tasks.spawn(answer(stream, tls.clone(), router.clone(), place, end.clone()));
+            tasks.spawn(answer(stream, tls.clone(), router.clone(), permit, end.clone()));
         }
         end.cancel();
         tasks.close();
@@ -162,7 +162,7 @@ impl Endpoint {
 }
 
 /// Serves one connection until it ends, reaches its maximum lifetime, or is closed to admit another.
-async fn answer(stream: TcpStream, tls: Option<Tls>, router: Router, place: Place<IpAddr>, end: CancellationToken) {
+async fn answer(stream: TcpStream, tls: Option<Tls>, router: Router, permit: Permit<IpAddr>, end: CancellationToken) {
     let served = async {
         let mut first = [0];
         let begun = tokio::select! {
@@ -184,7 +184,7 @@ async fn answer(stream: TcpStream, tls: Option<Tls>, router: Router, place: Plac
     };
     tokio::select! {
         () = served => {}
-        () = place.given_up() => {}
+        () = permit.evicted() => {}
         () = async {
             end.cancelled().await;
             tokio::time::sleep(LAST_ANSWER).await;

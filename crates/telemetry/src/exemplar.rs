@@ -70,7 +70,7 @@ impl Exemplars {
     }
 
     /// Approximate memory use, in bytes.
-    pub(crate) fn weight(&self) -> usize {
+    pub(crate) fn memory_size(&self) -> usize {
         self.0.len() * size_of::<(i32, Exemplar)>()
     }
 }

@@ -42,7 +42,7 @@ impl Labels {
     }
 
     /// Length of all names and values in bytes.
-    pub(crate) fn weight(&self) -> usize {
+    pub(crate) fn memory_size(&self) -> usize {
         self.0.len()
     }
 }

@@ -13,7 +13,7 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub struct SeriesSet {
     by_metric: BTreeMap<&'static str, Arc<Points>>,
-    weight: usize,
+    memory_size: usize,
 }
 
 impl SeriesSet {
@@ -21,11 +21,11 @@ impl SeriesSet {
     pub fn insert(&mut self, series: Series, limit: usize) -> bool {
         let (metric, point) = (series.metric, from_series(series));
         let known = self.by_metric.get(metric).and_then(|points| points.get(&point.labels));
-        let total = self.weight - known.map_or(0, weight) + weight(&point);
+        let total = self.memory_size - known.map_or(0, memory_size) + memory_size(&point);
         if total > limit {
             return false;
         }
-        self.weight = total;
+        self.memory_size = total;
         let points = Arc::make_mut(self.by_metric.entry(metric).or_default());
         match points.get_mut(&point.labels) {
             // Only the value is replaced: the stored labels share their allocation with the map's key.
@@ -37,8 +37,8 @@ impl SeriesSet {
 
     /// Returns the approximate memory use, in bytes.
     #[must_use]
-    pub fn weight(&self) -> usize {
-        self.weight
+    pub fn memory_size(&self) -> usize {
+        self.memory_size
     }
 
     /// Returns the labels and values of all counters and gauges.
@@ -55,11 +55,11 @@ impl SeriesSet {
 }
 
 /// Approximate memory use of a series, in bytes.
-fn weight(point: &Point) -> usize {
+fn memory_size(point: &Point) -> usize {
     let of_histogram = |histogram: &Exponential| {
-        size_of::<Exponential>() + size_of_val(histogram.buckets.as_slice()) + histogram.exemplars.weight()
+        size_of::<Exponential>() + size_of_val(histogram.buckets.as_slice()) + histogram.exemplars.memory_size()
     };
-    size_of::<(Labels, Point)>() + point.labels.weight() + point.exponential().map_or(0, of_histogram)
+    size_of::<(Labels, Point)>() + point.labels.memory_size() + point.exponential().map_or(0, of_histogram)
 }
 
 #[cfg(test)]

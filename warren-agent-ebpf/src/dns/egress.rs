@@ -14,10 +14,10 @@ use warren_agent_ebpf::abi::{
 };
 
 use super::{
-    Scratch, forget,
+    Scratch,
     message::{self, FLAG_RESPONSE, OPCODE},
     packet::{Packet, Segment},
-    with_scratch,
+    verifier_barrier, with_scratch,
 };
 use crate::maps::{DNS_PENDING, GROUPS, count};
 
@@ -29,7 +29,7 @@ pub(super) fn handle(packet: Packet) {
         let cookie = unsafe { bpf_get_socket_cookie(packet.0.cast()) };
         with_scratch(|scratch| {
             // SAFETY: a map value.
-            let segment = unsafe { forget(&raw mut (*scratch).segment, segment) };
+            let segment = unsafe { verifier_barrier(&raw mut (*scratch).segment, segment) };
             message::for_each(packet, &segment, cookie, false, scratch, |start| {
                 sent(packet, &segment, start, cookie, scratch)
             });

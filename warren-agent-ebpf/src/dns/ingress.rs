@@ -7,10 +7,10 @@ use warren_agent_ebpf::abi::{
 };
 
 use super::{
-    HEADER_LEN, Scratch, forget,
+    HEADER_LEN, Scratch,
     message::{self, FLAG_RESPONSE, FLAG_TRUNCATED, OPCODE, RCODE},
     packet::{Packet, Segment},
-    with_scratch,
+    verifier_barrier, with_scratch,
 };
 use crate::{
     kernel::constant,
@@ -25,7 +25,7 @@ pub(super) fn handle(packet: Packet) {
         let cookie = unsafe { bpf_get_socket_cookie(packet.0.cast()) };
         with_scratch(|scratch| {
             // SAFETY: a map value.
-            let segment = unsafe { forget(&raw mut (*scratch).segment, segment) };
+            let segment = unsafe { verifier_barrier(&raw mut (*scratch).segment, segment) };
             message::for_each(packet, &segment, cookie, true, scratch, |start| {
                 received(packet, &segment, start, cookie, scratch)
             });

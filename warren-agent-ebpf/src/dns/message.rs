@@ -5,8 +5,9 @@ use core::ptr::read_volatile;
 use warren_agent_ebpf::abi::{counter, dns::QUESTION_LEN};
 
 use super::{
-    HEADER_LEN, Scratch, forget,
+    HEADER_LEN, Scratch,
     packet::{Packet, Segment},
+    verifier_barrier,
 };
 use crate::maps::{Cut, CutKey, DNS_CUT, DNS_LOSSY, count};
 
@@ -117,7 +118,7 @@ pub(super) fn for_each(
     let mut i = 0;
     while i < MAX_MESSAGES {
         // SAFETY: a map value.
-        let position = unsafe { forget(&raw mut (*scratch).position, Position { at, len: known, total }) };
+        let position = unsafe { verifier_barrier(&raw mut (*scratch).position, Position { at, len: known, total }) };
         Position { at, len: known, total } = position;
         if at >= total {
             return;

@@ -6,7 +6,7 @@ use warren_telemetry::Checks;
 
 use super::probing::Probing;
 use crate::{
-    conditions::{Conditions, Finding, SETTLED},
+    conditions::{Conditions, Finding, SETUP_GRACE},
     dns::Resolver,
     ingress::Ingress,
     network::Network,
@@ -30,11 +30,11 @@ pub(super) fn conditions(
     let ports = network.clone();
     conditions.add("port_conflict", false, Duration::ZERO, move || ports.check_ports());
     let network = network.clone();
-    conditions.add("network_failed", true, SETTLED, move || network.check());
+    conditions.add("network_failed", true, SETUP_GRACE, move || network.check());
     let resolver = resolver.clone();
-    conditions.add("dns_failed", false, SETTLED, move || resolver.check());
+    conditions.add("dns_failed", false, SETUP_GRACE, move || resolver.check());
     let ingress = ingress.clone();
-    conditions.add("ingress_failed", false, SETTLED, move || ingress.check());
+    conditions.add("ingress_failed", false, SETUP_GRACE, move || ingress.check());
     if let Probing::Absent(absence) = probing
         && absence.reason != Reason::Disabled
     {

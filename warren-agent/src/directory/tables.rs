@@ -13,7 +13,7 @@ use warren_proto::v1;
 
 /// The node's subnets and the cluster's networks, as assigned by a manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct Addressing {
     /// The node's id.
     pub node_id: String,
     /// Subnets of the node's containers.
@@ -22,7 +22,7 @@ pub struct Place {
     pub cluster: Vec<IpNet>,
 }
 
-impl Place {
+impl Addressing {
     /// Removes all IPv6 networks.
     pub(super) fn without_ipv6(&mut self) {
         let is_v4 = |network: &IpNet| matches!(network, IpNet::V4(_));
@@ -42,7 +42,8 @@ pub(crate) struct Serving {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tables {
     /// The node's own subnets; `None` until a manager has assigned them.
-    pub place: Option<Place>,
+    #[serde(rename = "place")]
+    pub addressing: Option<Addressing>,
     /// All services.
     pub services: BTreeMap<String, v1::ServiceEntry>,
     /// All nodes.
@@ -126,7 +127,7 @@ impl Tables {
 
     /// Sets which endpoints can be sent requests, by container. Returns whether that changes anything.
     pub(super) fn set_serving(&mut self, serving: &HashMap<String, Serving>) -> bool {
-        let mut is_news = false;
+        let mut has_changed = false;
         for endpoint in self.services.values_mut().flat_map(|service| &mut service.endpoints) {
             let Some(Serving { ipv4, ipv6 }) = serving.get(&endpoint.container_id).copied() else { continue };
             let (healthy, addresses) = (ipv4 || ipv6, endpoint.addresses.len());
@@ -134,17 +135,17 @@ impl Tables {
                 // A manager lists all addresses of a container that is not ready yet.
                 endpoint.addresses.retain(|address| if address.contains(':') { ipv6 } else { ipv4 });
             }
-            is_news |= std::mem::replace(&mut endpoint.healthy, healthy) != healthy;
-            is_news |= endpoint.addresses.len() != addresses;
+            has_changed |= std::mem::replace(&mut endpoint.healthy, healthy) != healthy;
+            has_changed |= endpoint.addresses.len() != addresses;
         }
-        is_news
+        has_changed
     }
 
     /// Removes all IPv6 addresses and networks, on a node without IPv6.
     pub(super) fn without_ipv6(&mut self) {
         let is_v4 = |address: &String| !address.contains(':');
-        if let Some(place) = &mut self.place {
-            place.without_ipv6();
+        if let Some(addressing) = &mut self.addressing {
+            addressing.without_ipv6();
         }
         for service in self.services.values_mut() {
             service.virtual_addresses.retain(is_v4);
@@ -265,7 +266,8 @@ mod tests {
         assert_eq!(Tables::load(&path), Tables::default());
         let mut tables = Tables::default();
         tables.services.insert("1".to_owned(), service("1", "a"));
-        tables.place = Some(Place { subnets: vec!["10.128.0.0/24".parse().expect("a net")], ..Place::default() });
+        tables.addressing =
+            Some(Addressing { subnets: vec!["10.128.0.0/24".parse().expect("a net")], ..Addressing::default() });
         tables.store(&path);
         assert_eq!(Tables::load(&path), tables);
         fs::write(&path, "{").expect("writable");

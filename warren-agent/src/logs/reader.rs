@@ -17,7 +17,7 @@ use super::{FILE, is_written};
 /// Interval between checks for new entries.
 const POLL: Duration = Duration::from_millis(100);
 /// How long to wait for the last output of a container that has ended.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+const OUTPUT_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of lines in a batch.
 const BATCH_LINES: usize = 256;
 /// Size in bytes from which no further line is added to a batch.
@@ -118,7 +118,7 @@ struct Reader {
     entry: Vec<u8>,
     assembler: Assembler,
     /// Whether there is a newer file, so that this one is read to its end for the last time.
-    is_last_look: bool,
+    is_last_read: bool,
     /// Lines to return before anything else is read.
     kept: VecDeque<LogLine>,
 }
@@ -131,7 +131,7 @@ impl Reader {
             file: None,
             entry: Vec::new(),
             assembler: Assembler::default(),
-            is_last_look: false,
+            is_last_read: false,
             kept: VecDeque::new(),
         }
     }
@@ -169,7 +169,7 @@ impl Reader {
             }
             let Some(next) = self.after_this() else { return Ok(None) };
             // First read what was written to this file before it was rotated.
-            if self.file.is_some() && !std::mem::replace(&mut self.is_last_look, true) {
+            if self.file.is_some() && !std::mem::replace(&mut self.is_last_read, true) {
                 continue;
             }
             let opened = File::open(&next.1).ok();
@@ -178,7 +178,7 @@ impl Reader {
                 continue;
             }
             self.file = opened.map(BufReader::new);
-            self.is_last_look = false;
+            self.is_last_read = false;
             self.entry.clear();
         }
     }
@@ -276,7 +276,7 @@ pub(crate) async fn read(
                 tokio::time::sleep(POLL / 10).await;
             }
         };
-        let _ = tokio::time::timeout(LAST_WORDS, written).await;
+        let _ = tokio::time::timeout(OUTPUT_WAIT, written).await;
     }
     loop {
         // Checked first, so that everything that was written before the container ended is read below.

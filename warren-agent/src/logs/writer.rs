@@ -67,21 +67,21 @@ fn guard(directory: &Path, log: &Mutex<Rotating>, copying: mpsc::Receiver<()>) {
     const POLL_INTERVAL: Duration = Duration::from_secs(1);
     /// Number of checks in which [`LeaseGuard`] must appear: the agent stores it once the container runs.
     const STARTS_WITHIN: u32 = 120;
-    let (mut guarded, mut looks) = (None, 0);
+    let (mut guarded, mut checks) = (None, 0);
     while copying.recv_timeout(POLL_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {
-        looks += 1;
+        checks += 1;
         // A restarted container has another first process.
-        if guarded.is_some() || looks <= STARTS_WITHIN {
+        if guarded.is_some() || checks <= STARTS_WITHIN {
             guarded = LeaseGuard::of(directory).or(guarded);
         }
         match &guarded {
-            Some(guarded) if guarded.look() => {
+            Some(guarded) if guarded.kill_if_overdue() => {
                 let time = prost_types::Timestamp::from(SystemTime::now());
                 let notice = format!("{time} stderr F [warren: killed: its lease has expired]\n");
                 log.lock().unwrap_or_else(PoisonError::into_inner).write(notice.as_bytes());
                 return;
             }
-            None if looks > STARTS_WITHIN => return,
+            None if checks > STARTS_WITHIN => return,
             _ => {}
         }
     }

@@ -70,7 +70,7 @@ impl Network {
                 changing.owners.insert(container.to_owned(), addresses.clone());
                 Ok(Ok(addresses))
             }
-            Err(NoAddress::Resting(left)) => Ok(Err(left)),
+            Err(NoAddress::CoolingDown(left)) => Ok(Err(left)),
             Err(NoAddress::Taken) => Err(Error::Exhausted),
         }
     }

@@ -19,7 +19,7 @@ use rtnetlink::{
 use warren_proto::v1;
 
 use super::exchange;
-use crate::directory::{Place, Tables, addresses};
+use crate::directory::{Addressing, Tables, addresses};
 
 /// Expected targets of UDP flows to services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -43,8 +43,8 @@ struct Flow {
 }
 
 impl Expected {
-    pub(super) fn new(place: &Place, tables: &Tables) -> Self {
-        let mut expected = Self { cluster: place.cluster.clone(), ..Self::default() };
+    pub(super) fn new(addressing: &Addressing, tables: &Tables) -> Self {
+        let mut expected = Self { cluster: addressing.cluster.clone(), ..Self::default() };
         for service in tables.services.values() {
             let healthy: Vec<_> = service.endpoints.iter().filter(|endpoint| endpoint.healthy).collect();
             let all: BTreeSet<IpAddr> = healthy.iter().flat_map(|endpoint| addresses(endpoint)).collect();
@@ -54,7 +54,7 @@ impl Expected {
             let udp = service.ports.iter().filter(|port| port.protocol() == v1::Protocol::Udp && port.host_port != 0);
             for port in udp {
                 let here = |endpoint: &&&v1::Endpoint| {
-                    port.publish_mode() != v1::PublishMode::Host || endpoint.node_id == place.node_id
+                    port.publish_mode() != v1::PublishMode::Host || endpoint.node_id == addressing.node_id
                 };
                 let here = healthy.iter().filter(here).filter(|endpoint| endpoint.port(port).is_some());
                 let targets = here.flat_map(|endpoint| addresses(endpoint));

@@ -80,7 +80,7 @@ impl Listeners {
 
     /// Returns the TCP listeners, and the UDP listeners that are also in `before`: UDP clients have a port open for a
     /// moment too.
-    pub(super) fn settled(&self, before: &Self) -> Self {
+    pub(super) fn stable(&self, before: &Self) -> Self {
         let open = self.open.iter().filter(|port| port.1 == "tcp" || before.open.contains(*port));
         let loopback = self.loopback.iter().filter(|at| at.1.1 == "tcp" || before.loopback.contains(*at));
         Self { open: open.copied().collect(), loopback: loopback.copied().collect() }
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(parsed("00000000000000000000000001000000:0050", "00000000:0000"), at("[::1]:80"));
         assert_eq!(udp_listener("junk"), None);
         let (before, now) = (Listeners::of(&[(53, "udp")]), Listeners::of(&[(53, "udp"), (99, "udp"), (22, "tcp")]));
-        assert_eq!(now.settled(&before), Listeners::of(&[(53, "udp"), (22, "tcp")]));
+        assert_eq!(now.stable(&before), Listeners::of(&[(53, "udp"), (22, "tcp")]));
     }
 
     #[test]

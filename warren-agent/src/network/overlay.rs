@@ -20,20 +20,20 @@ pub(super) enum OverlayBackend {
 /// The overlay of this node with its configured peers.
 #[derive(Debug)]
 pub(super) struct Overlay {
-    way: OverlayBackend,
-    /// By [`Peer::end`].
+    backend: OverlayBackend,
+    /// By [`Peer::identity`].
     peers: BTreeMap<(IpAddr, Option<String>), Peer>,
 }
 
 impl Overlay {
     /// Creates an overlay without peers.
-    pub(super) fn new(way: OverlayBackend) -> Self {
-        Self { way, peers: BTreeMap::new() }
+    pub(super) fn new(backend: OverlayBackend) -> Self {
+        Self { backend, peers: BTreeMap::new() }
     }
 
     /// Returns the name of the overlay's link.
     pub(super) fn link(&self) -> &str {
-        match &self.way {
+        match &self.backend {
             OverlayBackend::Vxlan(_) => VXLAN_LINK,
             OverlayBackend::WireGuard(wireguard) => &wireguard.name,
         }
@@ -41,7 +41,7 @@ impl Overlay {
 
     /// Returns the index of the overlay's link.
     pub(super) fn index(&self) -> u32 {
-        match &self.way {
+        match &self.backend {
             OverlayBackend::Vxlan(vxlan) => vxlan.link,
             OverlayBackend::WireGuard(wireguard) => wireguard.link,
         }
@@ -61,7 +61,7 @@ impl Overlay {
     ) -> bool {
         let link = self.index();
         self.peers.values().all(|peer| {
-            let is_known = |address| match &self.way {
+            let is_known = |address| match &self.backend {
                 OverlayBackend::Vxlan(_) => neighbours.contains(&(link, address, mac(peer.address).to_vec())),
                 // WireGuard has no link-layer addresses.
                 OverlayBackend::WireGuard(_) => true,
@@ -89,29 +89,30 @@ impl Overlay {
     /// The first error.
     pub(super) async fn set_peers(&mut self, netlink: &Netlink, peers: &[Peer]) -> Result<(), Error> {
         let mut outcome = Ok(());
-        let wanted: BTreeMap<_, _> = peers.iter().map(|peer| (peer.end(), peer.clone())).collect();
-        let gone: Vec<_> = self.peers.values().filter(|peer| wanted.get(&peer.end()) != Some(peer)).cloned().collect();
+        let wanted: BTreeMap<_, _> = peers.iter().map(|peer| (peer.identity(), peer.clone())).collect();
+        let gone: Vec<_> =
+            self.peers.values().filter(|peer| wanted.get(&peer.identity()) != Some(peer)).cloned().collect();
         for peer in gone {
-            let removed = match &self.way {
+            let removed = match &self.backend {
                 OverlayBackend::Vxlan(vxlan) => vxlan.remove_peer(netlink, &peer).await,
                 OverlayBackend::WireGuard(wireguard) => wireguard.remove_peer(netlink, &peer).await,
             };
             match removed {
-                Ok(()) => drop(self.peers.remove(&peer.end())),
+                Ok(()) => drop(self.peers.remove(&peer.identity())),
                 Err(error) => {
                     tracing::warn!(address = %peer.address, %error, "the route to a former peer could not be removed");
                     outcome = outcome.and(Err(error));
                 }
             }
         }
-        for (end, peer) in wanted {
-            if !self.peers.contains_key(&end) {
-                let added = match &self.way {
+        for (identity, peer) in wanted {
+            if !self.peers.contains_key(&identity) {
+                let added = match &self.backend {
                     OverlayBackend::Vxlan(vxlan) => vxlan.add(netlink, &peer).await,
                     OverlayBackend::WireGuard(wireguard) => wireguard.add(netlink, &peer).await,
                 };
                 match added {
-                    Ok(()) => drop(self.peers.insert(end, peer)),
+                    Ok(()) => drop(self.peers.insert(identity, peer)),
                     Err(error) => {
                         tracing::warn!(address = %peer.address, %error, "cannot add an overlay peer");
                         outcome = outcome.and(Err(error));

@@ -17,7 +17,7 @@ pub(super) struct Peer {
 
 impl Peer {
     /// Returns what identifies the peer: its address and public key.
-    pub(super) fn end(&self) -> (IpAddr, Option<String>) {
+    pub(super) fn identity(&self) -> (IpAddr, Option<String>) {
         (self.address, self.public_key.clone())
     }
 }

@@ -14,7 +14,7 @@ const NODE: u8 = 1;
 const CONTAINERS: std::ops::RangeInclusive<u8> = 2..=254;
 
 /// How long a released address is not reused: longer than the TTL of DNS answers that contain it (five seconds).
-const REST: Duration = Duration::from_secs(10);
+const REUSE_DELAY: Duration = Duration::from_secs(10);
 
 /// Why no address is available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,11 +22,11 @@ pub(super) enum NoAddress {
     /// All addresses are in use.
     Taken,
     /// All free addresses were released recently; the first can be reused after this time.
-    Resting(Duration),
+    CoolingDown(Duration),
 }
 
-/// Allocates the addresses of a node's containers, in rotation. Released addresses are not reused for [`REST`]: a
-/// client with a cached DNS answer would otherwise reach another service.
+/// Allocates the addresses of a node's containers, in rotation. Released addresses are not reused for [`REUSE_DELAY`]:
+/// a client with a cached DNS answer would otherwise reach another service.
 #[derive(Clone, Debug)]
 pub(super) struct Pool {
     v4: Ipv4Net,
@@ -69,12 +69,12 @@ impl Pool {
         if let Some((place, _)) = self.taken.iter().find(|(_, owner)| *owner == container) {
             return Ok(self.addresses(*place));
         }
-        self.resting.retain(|_, since| now.saturating_duration_since(*since) < REST);
+        self.resting.retain(|_, since| now.saturating_duration_since(*since) < REUSE_DELAY);
         let (first, last) = (*CONTAINERS.start(), *CONTAINERS.end());
         let is_free = |place: &u8| !self.taken.contains_key(place) && !self.resting.contains_key(place);
         let Some(place) = (self.next..=last).chain(first..self.next).find(is_free) else {
             let first_back = self.resting.values().min().ok_or(NoAddress::Taken)?;
-            return Err(NoAddress::Resting(REST.saturating_sub(now.saturating_duration_since(*first_back))));
+            return Err(NoAddress::CoolingDown(REUSE_DELAY.saturating_sub(now.saturating_duration_since(*first_back))));
         };
         self.taken.insert(place, container.to_owned());
         self.next = if place == last { first } else { place + 1 };
@@ -142,11 +142,11 @@ mod tests {
         for i in 0..250 {
             assert!(pool.take(&format!("x{i}"), now).is_ok(), "{i}");
         }
-        assert_eq!(take(&mut pool, "late", now), Err(NoAddress::Resting(REST)));
+        assert_eq!(take(&mut pool, "late", now), Err(NoAddress::CoolingDown(REUSE_DELAY)));
         let later = now + Duration::from_secs(7);
-        assert_eq!(take(&mut pool, "late", later), Err(NoAddress::Resting(REST - Duration::from_secs(7))));
-        assert_eq!(take(&mut pool, "late", now + REST), shown(2));
-        assert_eq!(take(&mut pool, "later", now + REST), Err(NoAddress::Taken));
+        assert_eq!(take(&mut pool, "late", later), Err(NoAddress::CoolingDown(REUSE_DELAY - Duration::from_secs(7))));
+        assert_eq!(take(&mut pool, "late", now + REUSE_DELAY), shown(2));
+        assert_eq!(take(&mut pool, "later", now + REUSE_DELAY), Err(NoAddress::Taken));
     }
 
     #[test]

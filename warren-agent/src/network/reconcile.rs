@@ -24,19 +24,19 @@ use super::{
     peer::Peer,
     pool::Pool,
     resets,
-    ruleset::{self, Closed, Rules},
+    ruleset::{self, BlockedEndpoints, Rules},
     wireguard::WireGuard,
 };
-use crate::directory::{Place, Tables, User};
+use crate::directory::{Addressing, Consumer, Tables};
 
 /// Minimum time between two updates of the nftables rules. Changes of the tables in the meantime become one update.
 const QUIET: Duration = Duration::from_millis(50);
 /// Delay after a single change, to combine it with others that belong to it.
-const TOGETHER: Duration = Duration::from_millis(3);
+const DEBOUNCE: Duration = Duration::from_millis(3);
 /// Interval between checks of the kernel's state if it notifies of no change.
-const REPAIR: Duration = Duration::from_secs(5);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time between checks of the kernel's state.
-const SETTLE: Duration = Duration::from_secs(1);
+const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between comparisons of UDP flows while no endpoint changes.
 const COMPARE_FLOWS: Duration = Duration::from_secs(60);
 /// Delay before a failed reconcile is retried.
@@ -46,7 +46,7 @@ const RETRY: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 struct AppliedState {
     /// The subnets and networks that the node was prepared for.
-    place: Option<Place>,
+    addressing: Option<Addressing>,
     rules: Option<LoadedRules>,
     /// The rules for connections that are reset, as they were rendered.
     resets: Option<String>,
@@ -92,25 +92,25 @@ impl Network {
         let mut tables = self.0.directory.tables();
         let drifted = Arc::new(Notify::new());
         tokio::spawn(drift::watch(Arc::clone(&drifted), shutdown.clone()));
-        let mut made = AppliedState::default();
+        let mut applied = AppliedState::default();
         let mut stored = None;
         let mut storing: Option<JoinHandle<()>> = None;
         // Whether to check the kernel's state too. Not needed if only the tables have changed.
-        let mut look = true;
+        let mut check_kernel = true;
         loop {
-            if look && self.detect_disabled_ipv6() {
+            if check_kernel && self.detect_disabled_ipv6() {
                 tracing::warn!(
                     "IPv6 was disabled on this node: its containers have only IPv4 until the agent is restarted"
                 );
             }
             let current = tables.borrow_and_update().clone();
             self.follow_subnets();
-            let mut pause = REPAIR;
-            if let Some(place) = current.place.clone() {
+            let mut pause = RESYNC_INTERVAL;
+            if let Some(addressing) = current.addressing.clone() {
                 self.changing().repaired = None;
-                let mut problems = self.reconcile(&mut made, &place, &current, look).await;
+                let mut problems = self.reconcile(&mut applied, &addressing, &current, check_kernel).await;
                 if problems.is_empty() {
-                    self.0.directory.confirm(User::Rules, current.version);
+                    self.0.directory.confirm(Consumer::Rules, current.version);
                 }
                 // A disk that hangs must not block reconciling. There is only one write at a time, so that the latest
                 // tables remain.
@@ -121,7 +121,7 @@ impl Network {
                 }
                 // Listed only after the version is confirmed, because the leader waits for that to stop drained
                 // containers.
-                problems.extend(self.list_loaded_rules(&mut made).await.err());
+                problems.extend(self.list_loaded_rules(&mut applied).await.err());
                 problems.extend(self.check_address().err());
                 let problem = problems.first().map(ToString::to_string);
                 if let Some(problem) = &problem {
@@ -130,10 +130,10 @@ impl Network {
                 }
                 self.changing().problem = problem;
                 if self.changing().repaired.is_some() {
-                    pause = pause.min(SETTLE);
+                    pause = pause.min(MIN_CHECK_INTERVAL);
                 }
             }
-            let is_behind = current.place.is_some() && stored.as_ref() != Some(&current);
+            let is_behind = current.addressing.is_some() && stored.as_ref() != Some(&current);
             let woken = async {
                 // `began` is the end of the last reconcile.
                 let (began, mut noticed) = (Instant::now(), false);
@@ -141,20 +141,20 @@ impl Network {
                 loop {
                     tokio::select! {
                         _ = tables.changed() => {
-                            tokio::time::sleep(QUIET.saturating_sub(began.elapsed()).max(TOGETHER)).await;
+                            tokio::time::sleep(QUIET.saturating_sub(began.elapsed()).max(DEBOUNCE)).await;
                             return noticed;
                         }
                         () = finished(&mut storing), if is_behind => return false,
                         () = drifted.notified(), if !noticed => {
                             noticed = true;
-                            until = until.min(began + SETTLE);
+                            until = until.min(began + MIN_CHECK_INTERVAL);
                         }
                         () = tokio::time::sleep_until(until) => return true,
                     }
                 }
             };
             match shutdown.run_until_cancelled(woken).await {
-                Some(is_due) => look = is_due,
+                Some(is_due) => check_kernel = is_due,
                 None => return,
             }
         }
@@ -172,37 +172,43 @@ impl Network {
     }
 
     /// Applies the desired state. Returns all errors; one step's failure does not prevent the others.
-    async fn reconcile(&self, made: &mut AppliedState, place: &Place, tables: &Tables, look: bool) -> Vec<Error> {
+    async fn reconcile(
+        &self,
+        applied: &mut AppliedState,
+        addressing: &Addressing,
+        tables: &Tables,
+        check_kernel: bool,
+    ) -> Vec<Error> {
         // Always checked before the first rules are loaded: they would cut the machine off.
-        if (look || made.place.as_ref() != Some(place))
-            && let Err(error) = self.check_overlap(place).await
+        if (check_kernel || applied.addressing.as_ref() != Some(addressing))
+            && let Err(error) = self.check_overlap(addressing).await
         {
             return vec![error];
         }
         let mut problems = Vec::new();
-        if look && made.place.as_ref() == Some(place) && !self.has_overlay().await {
+        if check_kernel && applied.addressing.as_ref() == Some(addressing) && !self.has_overlay().await {
             self.drifted("overlay", "the link to other nodes");
-            made.place = None;
+            applied.addressing = None;
         }
-        if made.place.as_ref() == Some(place) {
-            if look {
-                problems.extend(self.repair(place).await.err());
+        if applied.addressing.as_ref() == Some(addressing) {
+            if check_kernel {
+                problems.extend(self.repair(addressing).await.err());
             }
         } else {
-            match self.prepare_node(place).await {
-                Ok(()) => made.place = Some(place.clone()),
+            match self.prepare_node(addressing).await {
+                Ok(()) => applied.addressing = Some(addressing.clone()),
                 Err(error) => problems.push(error),
             }
         }
-        problems.extend(self.set_peers(place, tables, look).await.err());
-        if look {
-            set_resets(made).await;
+        problems.extend(self.set_peers(addressing, tables, check_kernel).await.err());
+        if check_kernel {
+            set_resets(applied).await;
         }
-        match self.set_rules(made, place, tables, look).await {
+        match self.set_rules(applied, addressing, tables, check_kernel).await {
             // Only after the rules are loaded: they drop packets from links to loopback addresses.
             Ok(()) => {
                 problems.extend(self.enable_loopback_routing().err());
-                self.remove_stale_flows(made, place, tables).await;
+                self.remove_stale_flows(applied, addressing, tables).await;
             }
             Err(error) => problems.push(error),
         }
@@ -210,7 +216,7 @@ impl Network {
     }
 
     /// Checks that no network of this machine is a part of the cluster's networks.
-    async fn check_overlap(&self, place: &Place) -> Result<(), Error> {
+    async fn check_overlap(&self, addressing: &Addressing) -> Result<(), Error> {
         let overlay = self.changing().overlay.as_ref().map(|overlay| overlay.link().to_owned());
         let links = self.0.netlink.links().await?;
         // `overlay` is still `None` if an earlier agent process created the link.
@@ -223,7 +229,7 @@ impl Network {
         };
         for (network, index) in self.0.netlink.routes().await? {
             let link = links.iter().find(|(link, ..)| *link == index).map(|(_, name, _)| name.as_str()).unwrap_or("?");
-            let cluster = place.cluster.iter().find(|cluster| cluster.contains(&network));
+            let cluster = addressing.cluster.iter().find(|cluster| cluster.contains(&network));
             if let Some(cluster) = cluster.filter(|_| !is_own(link)) {
                 return Err(Error::Overlap { cluster: *cluster, own: network, link: link.to_owned() });
             }
@@ -254,21 +260,21 @@ impl Network {
     }
 
     /// Sets up what the node needs once: forwarding, its own addresses, and the overlay's link.
-    async fn prepare_node(&self, place: &Place) -> Result<(), Error> {
+    async fn prepare_node(&self, addressing: &Addressing) -> Result<(), Error> {
         let netlink = &self.0.netlink;
         let own = self.changing().pool.as_ref().map(Pool::node).unwrap_or_default();
-        let loopback = self.set_own_addresses(place, &own).await?;
+        let loopback = self.set_own_addresses(addressing, &own).await?;
         // Addresses in earlier subnets may belong to another node by now.
         let kept: Vec<IpAddr> = own.iter().copied().chain([RESOLVER.into()]).collect();
         netlink.keep_addresses(loopback, &kept).await?;
         let mtu = overlay_mtu(netlink, self.0.address, self.0.options.overlay).await?;
         let overlay = match (self.0.address, &self.0.key) {
             (Some(_), Some(key)) => {
-                Some(OverlayBackend::WireGuard(WireGuard::create(netlink, &place.node_id, key, mtu, own).await?))
+                Some(OverlayBackend::WireGuard(WireGuard::create(netlink, &addressing.node_id, key, mtu, own).await?))
             }
             (Some(address), None) => {
                 // Left by an agent that was configured for WireGuard.
-                WireGuard::remove(netlink, &place.node_id).await?;
+                WireGuard::remove(netlink, &addressing.node_id).await?;
                 Some(OverlayBackend::Vxlan(Vxlan::create(netlink, address, mtu, own).await?))
             }
             (None, _) => None,
@@ -279,7 +285,7 @@ impl Network {
     }
 
     /// Enables forwarding, and adds the node's own addresses and routes. Returns the index of the loopback link.
-    async fn set_own_addresses(&self, place: &Place, own: &[IpAddr]) -> Result<u32, Error> {
+    async fn set_own_addresses(&self, addressing: &Addressing, own: &[IpAddr]) -> Result<u32, Error> {
         let netlink = &self.0.netlink;
         host::forward(self.has_v6())?;
         let loopback = netlink.set_up("lo").await?;
@@ -290,7 +296,7 @@ impl Network {
         }
         // The nftables rules translate virtual addresses, but the node's own packets only get to the rules if there is
         // a route.
-        for network in ruleset::services(place) {
+        for network in ruleset::virtual_networks(addressing) {
             let source = own.iter().copied().find(|own| own.is_ipv4() == network.addr().is_ipv4());
             netlink.add_route(*network, loopback, None, source).await?;
         }
@@ -298,7 +304,7 @@ impl Network {
     }
 
     /// Compares the observed with the desired state, and restores what is missing.
-    async fn repair(&self, place: &Place) -> Result<(), Error> {
+    async fn repair(&self, addressing: &Addressing) -> Result<(), Error> {
         let netlink = &self.0.netlink;
         let (own, owners) = {
             let changing = self.changing();
@@ -312,12 +318,12 @@ impl Network {
             netlink.links().await?.into_iter().map(|(index, name, _)| (name, index)).collect();
         let loopback = links.get("lo").copied().unwrap_or_default();
         let has_addresses = own.iter().chain([&RESOLVER.into()]).all(|address| addresses.contains(address));
-        let has_routes = ruleset::services(place).all(|network| routes.contains(&(*network, loopback)));
+        let has_routes = ruleset::virtual_networks(addressing).all(|network| routes.contains(&(*network, loopback)));
         let forwards = host::forwards(self.has_v6());
         if !has_addresses || !has_routes || !forwards {
             let what = if forwards { "the node's own addresses or routes" } else { "IP forwarding" };
             self.drifted("addresses", what);
-            self.set_own_addresses(place, &own).await?;
+            self.set_own_addresses(addressing, &own).await?;
         }
         for (container, addresses) in &owners {
             let Some(link) = links.get(&link_name(container)) else {
@@ -329,13 +335,13 @@ impl Network {
                 continue;
             };
             for address in addresses {
-                let way = IpNet::new_assert(*address, netlink::full_prefix(*address));
+                let destination = IpNet::new_assert(*address, netlink::full_prefix(*address));
                 let is_known = neighbours.contains(&(*link, *address, container_mac(addresses).to_vec()));
-                if !(routes.contains(&(way, *link)) && is_known) && self.is_connected(container) {
+                if !(routes.contains(&(destination, *link)) && is_known) && self.is_connected(container) {
                     self.drifted("routes", &format!("the route to {address}"));
                     netlink.set_up(&link_name(container)).await?;
                     netlink.add_neighbour(*link, *address, container_mac(addresses)).await?;
-                    netlink.add_route(way, *link, None, None).await?;
+                    netlink.add_route(destination, *link, None, None).await?;
                 }
             }
         }
@@ -369,23 +375,23 @@ impl Network {
         *changing.repairs.entry(part).or_default() += 1;
     }
 
-    async fn set_peers(&self, place: &Place, tables: &Tables, look: bool) -> Result<(), Error> {
+    async fn set_peers(&self, addressing: &Addressing, tables: &Tables, check_kernel: bool) -> Result<(), Error> {
         let Some(mut overlay) = self.changing().overlay.take() else { return Ok(()) };
-        let others = tables.nodes.values().filter(|node| node.id != place.node_id);
+        let others = tables.nodes.values().filter(|node| node.id != addressing.node_id);
         // Nodes with the other type of overlay are skipped, because traffic that should be encrypted must not be sent
         // unencrypted.
         let others = others.filter(|node| node.wireguard_public_key.is_empty() == self.0.key.is_none());
         // A reinstalled machine may be listed twice with the same address: its peer gets the subnets of both.
         let mut peers = BTreeMap::<_, Peer>::new();
         for found in others.filter_map(peer).filter(|peer| Some(peer.address) != self.0.address) {
-            let peer = peers.entry(found.end()).or_insert(Peer { subnets: Vec::new(), ..found });
+            let peer = peers.entry(found.identity()).or_insert(Peer { subnets: Vec::new(), ..found });
             peer.subnets.extend(found.subnets);
         }
         let peers: Vec<_> = peers.into_values().collect();
         let mut outcome = overlay.set_peers(&self.0.netlink, &peers).await;
         // An agent that has just started has no peers. Nothing is removed until the managers have sent the list of
         // nodes.
-        if look && outcome.is_ok() && !tables.nodes.is_empty() {
+        if check_kernel && outcome.is_ok() && !tables.nodes.is_empty() {
             outcome = match self.0.netlink.routes().await {
                 Ok(routes) => overlay.remove_others(&self.0.netlink, &routes).await,
                 Err(error) => Err(error),
@@ -396,9 +402,9 @@ impl Network {
     }
 
     /// Returns the endpoints to which containers cannot connect.
-    fn closed(&self, tables: &Tables) -> Closed {
+    fn closed(&self, tables: &Tables) -> BlockedEndpoints {
         let Options { reach, metrics_port, managers_metrics_port, .. } = &self.0.options;
-        let mut closed = Closed::default();
+        let mut closed = BlockedEndpoints::default();
         let own = host::addresses();
         let managers = tables.managers.iter();
         if !reach.contains(&Reach::Managers) {
@@ -417,78 +423,78 @@ impl Network {
     /// Loads the nftables rules, unless the kernel has them already.
     async fn set_rules(
         &self,
-        made: &mut AppliedState,
-        place: &Place,
+        applied: &mut AppliedState,
+        addressing: &Addressing,
         tables: &Tables,
-        look: bool,
+        check_kernel: bool,
     ) -> Result<(), Error> {
         let own = self.changing().pool.as_ref().map(Pool::node).unwrap_or_default();
         let link = self.changing().overlay.as_ref().map(|overlay| overlay.link().to_owned());
         let listeners = Listeners::here();
-        let settled = listeners.settled(&made.listeners);
-        if look {
-            made.listeners = listeners;
-            self.changing().listeners = settled.clone();
+        let stable = listeners.stable(&applied.listeners);
+        if check_kernel {
+            applied.listeners = listeners;
+            self.changing().listeners = stable.clone();
         }
         let closed = self.closed(tables);
-        let (rules, conflicts) = ruleset::render(place, &own, tables, link.as_deref(), &settled, &closed);
+        let (rules, conflicts) = ruleset::render(addressing, &own, tables, link.as_deref(), &stable, &closed);
         if conflicts != self.changing().conflicts {
             for conflict in &conflicts {
                 tracing::warn!(%conflict, "a port is not published");
             }
             self.changing().conflicts = conflicts;
         }
-        let is_same = made.rules.as_ref().is_some_and(|loaded| loaded.rendered == rules);
-        if is_same && !look {
+        let is_same = applied.rules.as_ref().is_some_and(|loaded| loaded.rendered == rules);
+        if is_same && !check_kernel {
             return Ok(());
         }
         let generation = host::rules_generation();
         let is_current = |loaded: &&LoadedRules| generation.is_some() && loaded.generation == generation;
-        let listed = match made.rules.as_ref().filter(is_current) {
+        let listed = match applied.rules.as_ref().filter(is_current) {
             Some(loaded) => loaded.listed.clone(),
             None => host::list_rules().await?,
         };
-        let untouched = made.rules.as_mut().filter(|loaded| loaded.listed.is_some() && loaded.listed == listed);
-        let step = match untouched {
+        let untouched = applied.rules.as_mut().filter(|loaded| loaded.listed.is_some() && loaded.listed == listed);
+        let diff = match untouched {
             Some(loaded) if is_same => {
                 loaded.generation = generation;
                 return Ok(());
             }
-            Some(loaded) => loaded.rendered.step(&rules),
+            Some(loaded) => loaded.rendered.diff(&rules),
             None => None,
         };
         let kept = self.0.options.data_dir.join("rules");
-        if made.rules.is_none()
+        if applied.rules.is_none()
             && let Some(shown) = &listed
             && tokio::fs::read_to_string(&kept).await.is_ok_and(|known| known == digest(&rules, shown))
         {
             // An earlier agent process loaded them, and they have not been changed since.
-            made.rules = Some(LoadedRules { rendered: rules, listed, generation: None });
+            applied.rules = Some(LoadedRules { rendered: rules, listed, generation: None });
             return Ok(());
         }
         if is_same {
             self.drifted("rules", "the nftables rules");
             // The program that changed them may have deleted all tables.
-            made.resets = None;
+            applied.resets = None;
         }
-        let done = match step {
-            Some(step) => {
-                host::load_rules(&step).await.inspect_err(|error| tracing::debug!(%error, "loading all rules")).is_ok()
+        let done = match diff {
+            Some(diff) => {
+                host::load_rules(&diff).await.inspect_err(|error| tracing::debug!(%error, "loading all rules")).is_ok()
             }
             None => false,
         };
         if !done {
             host::load_rules(&rules.to_string()).await?;
             // Flows that began without rules are not translated.
-            made.flows = None;
+            applied.flows = None;
         }
-        made.rules = Some(LoadedRules { rendered: rules, listed: None, generation: None });
+        applied.rules = Some(LoadedRules { rendered: rules, listed: None, generation: None });
         Ok(())
     }
 
     /// Lists the nftables rules that were just loaded, to notice later changes by other programs.
-    async fn list_loaded_rules(&self, made: &mut AppliedState) -> Result<(), Error> {
-        let Some(loaded) = made.rules.as_mut().filter(|loaded| loaded.listed.is_none()) else { return Ok(()) };
+    async fn list_loaded_rules(&self, applied: &mut AppliedState) -> Result<(), Error> {
+        let Some(loaded) = applied.rules.as_mut().filter(|loaded| loaded.listed.is_none()) else { return Ok(()) };
         let generation = host::rules_generation();
         let listed = host::list_rules().await?;
         // If another program has deleted them already, the next check must list them again to find that.
@@ -515,13 +521,13 @@ impl Network {
     }
 
     /// Deletes stale UDP flows, so that senders that never pause reach current endpoints.
-    async fn remove_stale_flows(&self, made: &mut AppliedState, place: &Place, tables: &Tables) {
-        let expected = conntrack::Expected::new(place, tables);
-        let is_recent = made.flows_compared.is_some_and(|at| at.elapsed() < COMPARE_FLOWS);
-        if made.flows.as_ref() == Some(&expected) && is_recent {
+    async fn remove_stale_flows(&self, applied: &mut AppliedState, addressing: &Addressing, tables: &Tables) {
+        let expected = conntrack::Expected::new(addressing, tables);
+        let is_recent = applied.flows_compared.is_some_and(|at| at.elapsed() < COMPARE_FLOWS);
+        if applied.flows.as_ref() == Some(&expected) && is_recent {
             return;
         }
-        made.flows_compared = Some(Instant::now());
+        applied.flows_compared = Some(Instant::now());
         let Ok(own) = self.0.netlink.addresses().await else { return };
         let wanted = expected.clone();
         let forgotten = tokio::task::spawn_blocking(move || conntrack::delete_stale_flows(&wanted, &own)).await;
@@ -530,16 +536,16 @@ impl Network {
                 if flows > 0 {
                     tracing::debug!(flows, "deleted UDP flows to containers that have ended");
                 }
-                made.flows_unknown = false;
-                made.flows = Some(expected);
+                applied.flows_unknown = false;
+                applied.flows = Some(expected);
             }
-            Err(error) if !made.flows_unknown => {
+            Err(error) if !applied.flows_unknown => {
                 tracing::warn!(
                     %error,
                     "cannot delete stale UDP conntrack entries: clients that send continuously may still be routed \
                      to containers that have ended; check that the kernel module nf_conntrack_netlink is loaded"
                 );
-                made.flows_unknown = true;
+                applied.flows_unknown = true;
             }
             Err(_) => {}
         }
@@ -548,9 +554,9 @@ impl Network {
 
 /// Loads the rules that expire the conntrack entries of reset connections at once. Without them, a new connection from
 /// the same client port may fail for 10 s.
-async fn set_resets(made: &mut AppliedState) {
+async fn set_resets(applied: &mut AppliedState) {
     let rules = resets::render();
-    if made.resets.as_ref() == Some(&rules) {
+    if applied.resets.as_ref() == Some(&rules) {
         return;
     }
     match host::load_rules(&rules).await {
@@ -563,7 +569,7 @@ async fn set_resets(made: &mut AppliedState) {
         // `nft` could not run. The other rules fail too, which is logged; both are retried.
         Err(_) => return,
     }
-    made.resets = Some(rules);
+    applied.resets = Some(rules);
 }
 
 fn peer(node: &v1::NodeEntry) -> Option<Peer> {

@@ -29,12 +29,13 @@ pub(crate) async fn remove(options: &Options, node_id: Option<&str>) -> Result<(
             netlink.remove_link(&link).await?;
         }
     }
-    let place = Directory::open(&options.data_dir).place();
-    if let (Some(place), Some(loopback)) = (place, netlink.index("lo").await?) {
-        for network in ruleset::services(&place) {
+    let addressing = Directory::open(&options.data_dir).addressing();
+    if let (Some(addressing), Some(loopback)) = (addressing, netlink.index("lo").await?) {
+        for network in ruleset::virtual_networks(&addressing) {
             netlink.remove_route(*network, loopback).await?;
         }
-        let is_own = |address| address == RESOLVER || place.cluster.iter().any(|network| network.contains(&address));
+        let is_own =
+            |address| address == RESOLVER || addressing.cluster.iter().any(|network| network.contains(&address));
         netlink.remove_addresses(loopback, is_own).await?;
     }
     let failed = |source| Error::Io { action: format!("removing {}", options.run_dir.display()), source };

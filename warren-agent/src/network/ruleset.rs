@@ -1,6 +1,6 @@
 //! Renders the node's nftables rules as one nftables table, from the tables of services and nodes. Pure functions.
 //!
-//! A change of endpoints or nodes only updates their chains and sets ([`Rules::step`]), because a connection that
+//! A change of endpoints or nodes only updates their chains and sets ([`Rules::diff`]), because a connection that
 //! begins while the whole table is being replaced may not be translated.
 //!
 //! - Connections to a service's virtual address go to one of its healthy endpoints, chosen at random.
@@ -10,7 +10,7 @@
 //! - DNS traffic with the node's resolver is excluded from connection tracking: it needs no translation, and would fill
 //!   the kernel's connection table.
 //! - Containers cannot use other source addresses than their own, nor connect to the node's loopback addresses or,
-//!   unless `--containers-reach` allows it, to the managers' API and the metrics ports ([`Closed`]).
+//!   unless `--containers-reach` allows it, to the managers' API and the metrics ports ([`BlockedEndpoints`]).
 //! - Traffic from outside the cluster reaches published ports, and nothing else in the cluster's network.
 
 use std::{
@@ -23,7 +23,7 @@ use ipnet::IpNet;
 use warren_proto::v1;
 
 use super::{CONTAINER_LINKS, RESOLVER, listeners::Listeners};
-use crate::directory::{Place, Tables, addresses};
+use crate::directory::{Addressing, Tables, addresses};
 
 /// Name of the table. Other tables are not changed.
 pub(super) const TABLE: &str = "warren";
@@ -49,7 +49,7 @@ impl fmt::Display for Target {
 
 /// TCP endpoints of the cluster itself to which containers cannot connect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Closed {
+pub(super) struct BlockedEndpoints {
     /// Ports of this node, at any of its addresses.
     pub(super) here: BTreeSet<u16>,
     /// Endpoints on other machines.
@@ -100,7 +100,7 @@ pub(super) struct Rules {
     /// Elements of each of [`SETS`], by their key.
     elements: BTreeMap<&'static str, BTreeMap<String, String>>,
     /// All other chains, as text.
-    frame: String,
+    static_chains: String,
 }
 
 impl fmt::Display for Rules {
@@ -122,7 +122,7 @@ impl fmt::Display for Rules {
             }
             writeln!(f, "  }}")?;
         }
-        writeln!(f, "{}}}", self.frame)
+        writeln!(f, "{}}}", self.static_chains)
     }
 }
 
@@ -134,8 +134,8 @@ impl Rules {
 
     /// Returns the transaction that changes a table with these rules to `next`, or `None` if the whole table must be
     /// replaced.
-    pub(super) fn step(&self, next: &Self) -> Option<String> {
-        if self.frame != next.frame {
+    pub(super) fn diff(&self, next: &Self) -> Option<String> {
+        if self.static_chains != next.static_chains {
             return None;
         }
         let mut out = Vec::new();
@@ -173,12 +173,12 @@ impl Rules {
 /// subnets, `overlay` is the name of the overlay's link, and `listeners` are the ports of the node's own processes,
 /// which take precedence. A port that cannot be published does not affect others.
 pub(super) fn render(
-    place: &Place,
+    addressing: &Addressing,
     node: &[IpAddr],
     tables: &Tables,
     overlay: Option<&str>,
     listeners: &Listeners,
-    closed: &Closed,
+    closed: &BlockedEndpoints,
 ) -> (Rules, Vec<Conflict>) {
     let mut conflicts = Vec::new();
     let mut owners = BTreeMap::<(u32, &'static str), &str>::new();
@@ -198,7 +198,7 @@ pub(super) fn render(
         rules.chains.insert(chain, forward(None, &targets));
         for (i, port) in service.ports.iter().enumerate().filter(|(_, port)| port.host_port != 0) {
             let here = |endpoint: &&&v1::Endpoint| {
-                port.publish_mode() != v1::PublishMode::Host || endpoint.node_id == place.node_id
+                port.publish_mode() != v1::PublishMode::Host || endpoint.node_id == addressing.node_id
             };
             let targets: Vec<_> = healthy
                 .iter()
@@ -226,7 +226,7 @@ pub(super) fn render(
         }
     }
     let own = tables.services.values().flat_map(|service| &service.endpoints);
-    for address in own.filter(|endpoint| endpoint.node_id == place.node_id).flat_map(addresses) {
+    for address in own.filter(|endpoint| endpoint.node_id == addressing.node_id).flat_map(addresses) {
         rules.add(if address.is_ipv4() { "hairpin4" } else { "hairpin6" }, format!("{address} . {address}"), None);
     }
     let mut out = String::new();
@@ -250,7 +250,7 @@ pub(super) fn render(
   }}
 "
     );
-    postrouting(&mut out, place, node, overlay);
+    postrouting(&mut out, addressing, node, overlay);
     for address in tables.nodes.values().filter_map(|node| node.address.parse::<IpAddr>().ok()) {
         rules.add(if address.is_ipv4() { "members4" } else { "members6" }, address.to_string(), None);
     }
@@ -260,10 +260,10 @@ pub(super) fn render(
     for at in &closed.elsewhere {
         rules.add(if at.is_ipv4() { "closed4" } else { "closed6" }, format!("{} . {}", at.ip(), at.port()), None);
     }
-    guards(&mut out, place, &rules, overlay);
+    guards(&mut out, addressing, &rules, overlay);
     containers_guard(&mut out, overlay);
     untracked(&mut out);
-    rules.frame = out;
+    rules.static_chains = out;
     (rules, conflicts)
 }
 
@@ -288,7 +288,7 @@ fn forward(protocol: Option<&str>, targets: &[Target]) -> Vec<String> {
 }
 
 /// Adds the rules for source addresses of connections (source NAT).
-fn postrouting(out: &mut String, place: &Place, node: &[IpAddr], overlay: Option<&str>) {
+fn postrouting(out: &mut String, addressing: &Addressing, node: &[IpAddr], overlay: Option<&str>) {
     out.push_str("  chain postrouting {\n    type nat hook postrouting priority srcnat; policy accept;\n");
     for (is_v4, word, hairpin) in [(true, "ip", "hairpin4"), (false, "ip6", "hairpin6")] {
         let Some(own) = node.iter().find(|address| address.is_ipv4() == is_v4) else { continue };
@@ -300,16 +300,19 @@ fn postrouting(out: &mut String, place: &Place, node: &[IpAddr], overlay: Option
             let _ = writeln!(
                 out,
                 "    ct mark and {PUBLISHED} == {PUBLISHED} {word} daddr {} {word} daddr != {} {word} saddr != {} snat {word} to {own}",
-                networks(&place.cluster, is_v4),
-                networks(&place.subnets, is_v4),
-                networks(&place.cluster, is_v4)
+                networks(&addressing.cluster, is_v4),
+                networks(&addressing.subnets, is_v4),
+                networks(&addressing.cluster, is_v4)
             );
         }
         let loopback = if is_v4 { "127.0.0.0/8" } else { "::1" };
         let _ = writeln!(out, "    oifname \"{CONTAINER_LINKS}*\" {word} saddr {loopback} snat {word} to {own}");
-        let subnets = networks(&place.subnets, is_v4);
-        let _ =
-            writeln!(out, "    {word} saddr {subnets} {word} daddr != {} masquerade", networks(&place.cluster, is_v4));
+        let subnets = networks(&addressing.subnets, is_v4);
+        let _ = writeln!(
+            out,
+            "    {word} saddr {subnets} {word} daddr != {} masquerade",
+            networks(&addressing.cluster, is_v4)
+        );
     }
     out.push_str("  }\n");
 }
@@ -320,10 +323,10 @@ fn networks(all: &[IpNet], is_v4: bool) -> String {
 }
 
 /// Adds the rules that drop or reject traffic.
-fn guards(out: &mut String, place: &Place, rules: &Rules, overlay: Option<&str>) {
+fn guards(out: &mut String, addressing: &Addressing, rules: &Rules, overlay: Option<&str>) {
     // Other VXLAN networks may use the same port, so the rules also match the VNI.
     let (port, vni) = (super::overlay::VXLAN_PORT, super::overlay::VXLAN_ID);
-    let has_v6 = place.subnets.iter().any(|subnet| subnet.addr().is_ipv6());
+    let has_v6 = addressing.subnets.iter().any(|subnet| subnet.addr().is_ipv6());
     let _ = write!(
         out,
         "  chain guard {{
@@ -355,8 +358,8 @@ fn guards(out: &mut String, place: &Place, rules: &Rules, overlay: Option<&str>)
     let from_outside = [Some("lo"), Some(&*containers), overlay].into_iter().flatten();
     let from_outside: String = from_outside.map(|link| format!("iifname != \"{link}\" ")).collect();
     for (is_v4, word) in [(true, "ip"), (false, "ip6")] {
-        if place.cluster.iter().any(|network| network.addr().is_ipv4() == is_v4) {
-            let cluster = networks(&place.cluster, is_v4);
+        if addressing.cluster.iter().any(|network| network.addr().is_ipv4() == is_v4) {
+            let cluster = networks(&addressing.cluster, is_v4);
             let _ = writeln!(out, "    {from_outside}{word} daddr {cluster} drop comment \"not published\"");
             let _ = writeln!(out, "    {from_outside}{word} saddr {cluster} drop comment \"not a container's\"");
         }
@@ -373,8 +376,8 @@ fn guards(out: &mut String, place: &Place, rules: &Rules, overlay: Option<&str>)
     let gone = format!("oifname != \"lo\" oifname != \"{CONTAINER_LINKS}*\" ");
     let refuse = |out: &mut String, hook: &str| {
         let _ = writeln!(out, "  chain refuse-{hook} {{\n    type filter hook {hook} priority filter; policy accept;");
-        let virtuals = services(place).map(|network| (network, ""));
-        for (network, condition) in virtuals.chain(place.subnets.iter().map(|subnet| (subnet, &*gone))) {
+        let virtuals = virtual_networks(addressing).map(|network| (network, ""));
+        for (network, condition) in virtuals.chain(addressing.subnets.iter().map(|subnet| (subnet, &*gone))) {
             let word = if network.addr().is_ipv4() { "ip" } else { "ip6" };
             let _ = writeln!(out, "    {word} daddr {network} {condition}meta l4proto tcp reject with tcp reset");
             let _ = writeln!(out, "    {word} daddr {network} {condition}reject");
@@ -428,8 +431,8 @@ fn untracked(out: &mut String) {
 }
 
 /// Returns the networks of virtual addresses: those of the cluster's networks that contain none of this node's subnets.
-pub(super) fn services(place: &Place) -> impl Iterator<Item = &IpNet> {
-    place.cluster.iter().filter(|network| !place.subnets.iter().any(|subnet| network.contains(subnet)))
+pub(super) fn virtual_networks(addressing: &Addressing) -> impl Iterator<Item = &IpNet> {
+    addressing.cluster.iter().filter(|network| !addressing.subnets.iter().any(|subnet| network.contains(subnet)))
 }
 
 #[cfg(test)]
@@ -438,9 +441,9 @@ mod tests {
 
     use super::*;
 
-    fn place() -> Place {
+    fn addressing() -> Addressing {
         let nets = |list: &[&str]| list.iter().map(|net| net.parse().expect("a network")).collect();
-        Place {
+        Addressing {
             node_id: "here".to_owned(),
             subnets: nets(&["10.128.0.0/24", "fd00::/64"]),
             cluster: nets(&["10.128.0.0/10", "10.127.0.0/16", "fd00::/50", "fd00:0:0:ffff::/112"]),
@@ -480,12 +483,13 @@ mod tests {
 
     #[test]
     fn rules_forward_only_to_healthy_endpoints() {
-        let closed = Closed {
+        let closed = BlockedEndpoints {
             here: [7443].into(),
             elsewhere: ["192.0.2.1:7443", "[2001:db8::1]:7443"].map(|at| at.parse().expect("an address")).into(),
         };
         let node = ["10.128.0.1", "fd00::1"].map(|address| address.parse().expect("an address"));
-        let (rules, conflicts) = render(&place(), &node, &tables(), Some("overlay"), &Listeners::default(), &closed);
+        let (rules, conflicts) =
+            render(&addressing(), &node, &tables(), Some("overlay"), &Listeners::default(), &closed);
         assert!(conflicts.is_empty(), "{conflicts:?}");
         let rules = rules.to_string();
         for expected in [
@@ -514,7 +518,7 @@ mod tests {
         let service = older.services.get_mut("s").expect("there");
         let own = vec![v1::Port { container_port: 8000, host_port: 8080, ..Default::default() }];
         service.endpoints[1].own_ports = Some(v1::EndpointPorts { ports: own });
-        let (older, _) = render(&place(), &node, &older, Some("overlay"), &Listeners::default(), &closed);
+        let (older, _) = render(&addressing(), &node, &older, Some("overlay"), &Listeners::default(), &closed);
         let older = older.to_string();
         for mixed in ["dnat ip to 10.128.0.2:80\n", "dnat ip to 10.128.1.2:8000\n"] {
             assert!(older.contains(mixed), "{mixed} is not in\n{older}");
@@ -526,15 +530,15 @@ mod tests {
     #[test]
     fn changed_endpoints_update_only_their_services_rules() {
         let of = |tables: &Tables, node: &[IpAddr]| {
-            render(&place(), node, tables, None, &Listeners::default(), &Closed::default()).0
+            render(&addressing(), node, tables, None, &Listeners::default(), &BlockedEndpoints::default()).0
         };
         let mut tables = tables();
         let before = of(&tables, &[]);
-        assert_eq!(before.step(&before).as_deref(), Some("\n"));
+        assert_eq!(before.diff(&before).as_deref(), Some("\n"));
         let service = tables.services.get_mut("s").expect("there");
         service.endpoints.retain(|endpoint| endpoint.addresses != ["10.128.1.2"]);
         service.ports.truncate(1);
-        let fewer = before.step(&of(&tables, &[])).expect("a step");
+        let fewer = before.diff(&of(&tables, &[])).expect("a step");
         for expected in [
             "flush chain inet warren service-s\nadd rule inet warren service-s meta nfproto ipv4 dnat ip to 10.128.0.2\n",
             "delete element inet warren published { tcp . 9090 }\n",
@@ -545,10 +549,10 @@ mod tests {
         assert!(!fewer.contains("virtual4"), "{fewer}");
         tables.services.clear();
         let none = of(&tables, &[]);
-        let back = none.step(&before).expect("a step");
+        let back = none.diff(&before).expect("a step");
         assert!(back.contains("add element inet warren hairpin4 { 10.128.0.2 . 10.128.0.2"), "{back}");
         let node = ["10.128.0.1".parse().expect("an address")];
-        assert_eq!(none.step(&of(&tables, &node)), None, "the frame is another");
+        assert_eq!(none.diff(&of(&tables, &node)), None, "the frame is another");
     }
 
     #[test]
@@ -560,7 +564,7 @@ mod tests {
         tables.services.insert("t".to_owned(), twin);
         let listeners = Listeners::of(&[(9090, "tcp"), (8080, "udp")])
             .and_on_loopback(&[(Ipv4Addr::LOCALHOST, (8080, "tcp")), (Ipv4Addr::LOCALHOST, (99, "tcp"))]);
-        let (rules, conflicts) = render(&place(), &[], &tables, None, &listeners, &Closed::default());
+        let (rules, conflicts) = render(&addressing(), &[], &tables, None, &listeners, &BlockedEndpoints::default());
         let rules = rules.to_string();
         assert!(
             rules.contains("elements = { 127.0.0.1 . tcp . 8080 }"),

@@ -147,7 +147,7 @@ fn failed(error: WireguardInterfaceError) -> Error {
 }
 
 /// Runs `work` on a thread for blocking work, because the library makes blocking system calls.
-async fn apart<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, WireguardInterfaceError> + Send + 'static,
 ) -> Result<T, Error> {
     let done = tokio::task::spawn_blocking(work).await;
@@ -197,7 +197,7 @@ impl WireGuard {
             Self::remove(netlink, node_id).await?;
         }
         let (named, private) = (name.clone(), key.to_string());
-        let interface = apart(move || {
+        let interface = run_blocking(move || {
             let interface = interface(&named)?;
             interface.configure_interface(&InterfaceConfiguration {
                 name: named,
@@ -224,7 +224,7 @@ impl WireGuard {
         added.allowed_ips =
             peer.subnets.iter().map(|subnet| IpAddrMask::new(subnet.network(), subnet.prefix_len())).collect();
         let interface = Arc::clone(&self.interface);
-        apart(move || interface.configure_peer(&added)).await?;
+        run_blocking(move || interface.configure_peer(&added)).await?;
         for subnet in &peer.subnets {
             let source = self.own.iter().copied().find(|own| own.is_ipv4() == subnet.network().is_ipv4());
             netlink.add_route(*subnet, self.link, None, source).await?;
@@ -238,7 +238,7 @@ impl WireGuard {
             netlink.remove_route(*subnet, self.link).await?;
         }
         let interface = Arc::clone(&self.interface);
-        apart(move || interface.remove_peer(&public)).await
+        run_blocking(move || interface.remove_peer(&public)).await
     }
 }
 

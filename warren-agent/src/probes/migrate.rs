@@ -66,18 +66,18 @@ pub(super) fn newest(pin_dir: &Path) -> Option<(PathBuf, Meta)> {
 /// Metadata as it was before generations were introduced.
 #[repr(C)]
 #[derive(Clone, Copy)]
-struct FirstMeta {
+struct MetaV1 {
     epoch: u64,
     programs: u64,
 }
 
 // SAFETY: integers only, without padding.
-unsafe impl Pod for FirstMeta {}
+unsafe impl Pod for MetaV1 {}
 
 fn meta(directory: &Path) -> Option<Meta> {
     let found = maps::read_meta(directory).or_else(|_| {
-        let meta: Array<MapData, FirstMeta> = open(directory, "META")?;
-        let FirstMeta { epoch, programs } = meta.get(&0, 0).map_err(|source| Error::Map { map: "META", source })?;
+        let meta: Array<MapData, MetaV1> = open(directory, "META")?;
+        let MetaV1 { epoch, programs } = meta.get(&0, 0).map_err(|source| Error::Map { map: "META", source })?;
         Ok::<_, Error>(Meta { epoch, programs, generation: 0, counts: 1 })
     });
     found.ok().filter(|meta| meta.epoch != 0)
@@ -92,14 +92,14 @@ fn meta(directory: &Path) -> Option<Meta> {
 /// When the maps cannot be read or written.
 pub(super) fn take_over(from: &Path, meta: &Meta, to: &Path) -> Result<bool, Error> {
     let copied = match meta.counts {
-        1 => copy_first_containers(from, to).and_then(|()| copy_dns(from, to)),
+        1 => copy_containers_v1(from, to).and_then(|()| copy_dns(from, to)),
         COUNTS => copy_containers(from, to).and_then(|()| copy_dns(from, to)),
-        other => Err(Error::Form(other)),
+        other => Err(Error::UnsupportedFormat(other)),
     };
     match copied {
         // It is better to start with empty counts than without probes.
         Err(
-            error @ (Error::Form(_)
+            error @ (Error::UnsupportedFormat(_)
             | Error::Map { source: MapError::InvalidKeySize { .. } | MapError::InvalidValueSize { .. }, .. }),
         ) => {
             let path = from.display();
@@ -111,7 +111,7 @@ pub(super) fn take_over(from: &Path, meta: &Meta, to: &Path) -> Result<bool, Err
 }
 
 /// Outcomes of containers that version 1 counted per node, and the index of the first one's counter.
-const FIRST_OUTCOMES: [u32; 8] = [
+const OUTCOMES_V1: [u32; 8] = [
     outcome::CREATE_FAILED,
     outcome::START_FAILED,
     outcome::SIGNAL_IGNORED,
@@ -124,7 +124,7 @@ const FIRST_OUTCOMES: [u32; 8] = [
 const FIRST_OUTCOME: u32 = 2;
 
 /// Copies the counters, and the durations and outcomes of version 1, which had no groups.
-fn copy_first_containers(from: &Path, to: &Path) -> Result<(), Error> {
+fn copy_containers_v1(from: &Path, to: &Path) -> Result<(), Error> {
     let failed = |map| move |source| Error::Map { map, source };
     let mut records = Records::open(to)?;
     let key = |kind: u32| RecordKey { group: group::UNASSIGNED, kind: kind as u16, by_agent: 0 };
@@ -133,13 +133,13 @@ fn copy_first_containers(from: &Path, to: &Path) -> Result<(), Error> {
     let mut new: PerCpuArray<MapData, u64> = open(to, "COUNTERS")?;
     for index in 0..old.len() {
         let counts = old.get(&index, 0).map_err(failed("COUNTERS"))?;
-        let outcome = index.checked_sub(FIRST_OUTCOME).and_then(|outcome| FIRST_OUTCOMES.get(outcome as usize));
+        let outcome = index.checked_sub(FIRST_OUTCOME).and_then(|outcome| OUTCOMES_V1.get(outcome as usize));
         if let Some(outcome) = outcome {
             let total: u64 = counts.iter().sum();
             records.counts.insert(key(*outcome), total, 0).map_err(failed("CONTAINER_COUNTS"))?;
             continue;
         }
-        let index = if index < FIRST_OUTCOME { index } else { index - FIRST_OUTCOMES.len() as u32 };
+        let index = if index < FIRST_OUTCOME { index } else { index - OUTCOMES_V1.len() as u32 };
         if index < new.len() {
             new.set(index, counts, 0).map_err(failed("COUNTERS"))?;
         }

@@ -114,7 +114,7 @@ impl Reason {
             Error::InUse(_) => Self::PinsInUse,
             Error::NotBpffs(_) | Error::MountBpffs { .. } => Self::NoBpffs,
             Error::NoCgroup2(_) => Self::NoCgroup2,
-            Error::Cgroup { .. } | Error::Form(_) => Self::Other,
+            Error::Cgroup { .. } | Error::UnsupportedFormat(_) => Self::Other,
             _ if errno == Some(Errno::ROFS) => Self::BpffsReadOnly,
             _ if system.kernel < MIN_KERNEL => Self::OldKernel,
             Error::NoBtf(_) | Error::Btf(_) => Self::NoBtf,

@@ -66,7 +66,7 @@ pub(crate) async fn sweep(maps: Arc<Maps>, groups: Arc<Mutex<Groups>>, timeout: 
         let swept = tokio::task::spawn_blocking(move || {
             let now = monotonic_now();
             Sweep { timeout }.run(&maps, now)?;
-            maps.settle(now)?;
+            maps.attribute_unnamed(now)?;
             if ticks.is_multiple_of(TIDY) {
                 maps.remove_stale_operations(now);
                 let forgotten =

@@ -36,7 +36,7 @@ impl Maps {
     ///
     /// # Errors
     ///
-    /// When a map cannot be written. The next call of [`Maps::settle`] continues where this one stopped.
+    /// When a map cannot be written. The next call of [`Maps::attribute_unnamed`] continues where this one stopped.
     pub(crate) fn attribute(&self, groups: &HashMap<u64, u32>) -> Result<(), Error> {
         let mut written = self.written();
         complete(&mut written)?;
@@ -51,7 +51,7 @@ impl Maps {
     /// # Errors
     ///
     /// When a map cannot be written. The next call continues where this one stopped.
-    pub(super) fn settle(&self, now: Duration) -> Result<(), Error> {
+    pub(super) fn attribute_unnamed(&self, now: Duration) -> Result<(), Error> {
         let mut written = self.written();
         complete(&mut written)?;
         let oldest = u64::try_from(now.saturating_sub(MAX_WAIT).as_nanos()).unwrap_or(u64::MAX);

@@ -27,7 +27,7 @@ const CHUNKS_AHEAD: usize = 4;
 const LOCK_POLL: Duration = Duration::from_millis(200);
 /// If the writer of another process adds less than [`LEAST`] bytes in this time, the blob is written through a separate
 /// ingest instead.
-const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 const LEAST: u64 = 256 << 10;
 
 impl Containerd {
@@ -139,7 +139,7 @@ impl Containerd {
                     watch(written);
                     if written >= seen.0 + LEAST {
                         seen = (written, Instant::now());
-                    } else if seen.1.elapsed() >= LOCK_PATIENCE {
+                    } else if seen.1.elapsed() >= LOCK_TIMEOUT {
                         reference = format!("warren-{digest}-{:016x}", rand::random::<u64>());
                         continue;
                     }

@@ -16,7 +16,7 @@ const SIGKILL: u32 = 9;
 /// Environment variable that marks an additional process of a container and all processes that it starts.
 const MARK: &str = "WARREN_EXEC_ID";
 /// Timeout for the exit of a killed process.
-const KILL_PATIENCE: Duration = Duration::from_secs(5);
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Standard streams of a process: named pipes, or URIs that the shim supports. If there are none, the process cannot
 /// write. With only one of stdout and stderr, the shim crashes and the container with it, unless the process has a
@@ -124,7 +124,7 @@ impl Execution {
         let running = self.running().await;
         self.kill_left(running).await;
         self.signal(SIGKILL).await?;
-        let _ = tokio::time::timeout(KILL_PATIENCE, self.wait()).await;
+        let _ = tokio::time::timeout(KILL_TIMEOUT, self.wait()).await;
         Ok(())
     }
 

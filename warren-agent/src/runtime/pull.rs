@@ -270,11 +270,11 @@ impl Puller<'_> {
         let mut chunks = stream.ready_chunks(64);
         // Time and offset at which the transfer was last fast enough.
         let mut quick = (Instant::now(), ingest.offset());
-        let mut looked = Instant::now();
+        let mut polled_at = Instant::now();
         loop {
-            if looked.elapsed() >= POLL_INTERVAL {
+            if polled_at.elapsed() >= POLL_INTERVAL {
                 self.room.check().await?;
-                looked = Instant::now();
+                polled_at = Instant::now();
             }
             match tokio::time::timeout(POLL_INTERVAL, chunks.next()).await {
                 Ok(None) => break,

@@ -22,17 +22,17 @@ pub(super) async fn heartbeats(
     mut periods: watch::Receiver<Duration>,
     message_sent: Arc<Notify>,
 ) {
-    let (mut last, mut is_said) = (Instant::now(), true);
+    let (mut last, mut last_was_message) = (Instant::now(), true);
     loop {
         let period = *periods.borrow_and_update();
         tokio::select! {
-            () = sleep_until(last + if is_said { period * 3 / 2 } else { period }) => {
+            () = sleep_until(last + if last_was_message { period * 3 / 2 } else { period }) => {
                 if send(&to, agent_message::Message::Heartbeat(v1::Heartbeat { sent_at: Some(tasks::now()) })).await.is_err() {
                     return;
                 }
-                (last, is_said) = (Instant::now(), false);
+                (last, last_was_message) = (Instant::now(), false);
             }
-            () = message_sent.notified() => (last, is_said) = (Instant::now(), true),
+            () = message_sent.notified() => (last, last_was_message) = (Instant::now(), true),
             changed = periods.changed() => if changed.is_err() { return },
         }
     }

@@ -50,20 +50,20 @@ impl Requests {
         });
     }
 
-    pub(super) fn logs(&self, wish: v1::LogRequest) {
+    pub(super) fn logs(&self, agent_request: v1::LogRequest) {
         let (logs, board) = (self.logs.clone(), self.board.clone());
-        self.call(move |dispatcher| upload_logs(dispatcher, logs, board, wish));
+        self.call(move |dispatcher| upload_logs(dispatcher, logs, board, agent_request));
     }
 
-    pub(super) fn stats(&self, wish: v1::StatsWish) {
+    pub(super) fn stats(&self, agent_request: v1::AgentStatsRequest) {
         let (board, sources) = (self.board.clone(), self.sources.clone());
-        self.call(move |dispatcher| upload_stats(dispatcher, board, sources, wish));
+        self.call(move |dispatcher| upload_stats(dispatcher, board, sources, agent_request));
     }
 
-    pub(super) fn exec(&self, wish: v1::ExecWish) {
-        let Some(start) = wish.start else { return self.execs.cancel(&wish.id) };
+    pub(super) fn exec(&self, agent_request: v1::AgentExecRequest) {
+        let Some(start) = agent_request.start else { return self.execs.cancel(&agent_request.id) };
         let execs = self.execs.clone();
-        self.call(move |dispatcher| execs.serve(dispatcher, wish.id, start));
+        self.call(move |dispatcher| execs.serve(dispatcher, agent_request.id, start));
     }
 }
 
@@ -131,16 +131,16 @@ async fn upload_stats(
     mut dispatcher: DispatcherClient<Channel>,
     board: Board,
     sources: Vec<Arc<dyn Source>>,
-    wish: v1::StatsWish,
+    agent_request: v1::AgentStatsRequest,
 ) {
     const DEFAULT: Duration = Duration::from_secs(1);
     let (sender, receiver) = mpsc::channel(1);
     let sending = async {
-        let first = v1::UploadStatsRequest { id: wish.id, stats: None };
+        let first = v1::UploadStatsRequest { id: agent_request.id, stats: None };
         if sender.send(first).await.is_err() {
             return;
         }
-        let mut tick = tokio::time::interval(positive(wish.interval, DEFAULT));
+        let mut tick = tokio::time::interval(positive(agent_request.interval, DEFAULT));
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tick.tick().await;

@@ -21,9 +21,9 @@ impl SentTelemetry {
     pub(super) fn next(&mut self, series: Vec<Series>, takes_increments: bool) -> Vec<v1::TelemetrySnapshot> {
         let now: HashMap<_, _> = series.into_iter().map(Series::into_entry).collect();
         let before = self.0.take().filter(|before| takes_increments && before.keys().all(|key| now.contains_key(key)));
-        let is_news =
+        let has_changed =
             |entry: &(&Key, &Measurement)| before.as_ref().is_none_or(|known| known.get(entry.0) != Some(entry.1));
-        let series = now.iter().filter(is_news).map(|entry| Series::of_entry(entry).to_proto());
+        let series = now.iter().filter(has_changed).map(|entry| Series::of_entry(entry).to_proto());
         let begin = |incremental| v1::TelemetrySnapshot { incremental, ..Default::default() };
         let mut parts = vec![begin(before.is_some())];
         let mut bytes = 0;
@@ -64,9 +64,9 @@ mod tests {
 
     #[test]
     fn unchanged_series_are_not_sent_again() {
-        let mut told = SentTelemetry::default();
+        let mut tracker = SentTelemetry::default();
         let mut next = |series: Vec<Series>, takes_increments| {
-            let [snapshot] = told.next(series, takes_increments).try_into().expect("one part");
+            let [snapshot] = tracker.next(series, takes_increments).try_into().expect("one part");
             let mut programs: Vec<_> =
                 snapshot.series.into_iter().map(|series| series.labels["program"].clone()).collect();
             programs.sort();

@@ -52,7 +52,7 @@ impl Used {
     /// Counts from now on: CPU time that running containers have used already was counted before the agent's restart.
     pub(crate) fn new(board: Board) -> Self {
         let used = Self { board, slots: Mutex::default() };
-        used.begin(used.look(), Instant::now());
+        used.begin(used.sample(), Instant::now());
         used
     }
 
@@ -66,7 +66,7 @@ impl Used {
         }
     }
 
-    fn look(&self) -> Vec<(RunningContainer, Usage)> {
+    fn sample(&self) -> Vec<(RunningContainer, Usage)> {
         let hierarchies = Hierarchies::of_this_process();
         let running = self.board.running().into_iter().filter(|container| !container.service.is_empty());
         let found = running.filter_map(|container| {
@@ -124,7 +124,7 @@ impl Used {
 
 impl Source for Used {
     fn collect(&self) -> Vec<Series> {
-        self.series(self.look(), Instant::now())
+        self.series(self.sample(), Instant::now())
     }
 }
 
@@ -132,7 +132,7 @@ impl Source for Used {
 mod tests {
     use super::*;
 
-    fn look(used: &Used, found: &[(&str, u32, u64, u64)], now: Instant) -> Vec<(String, f64)> {
+    fn sample(used: &Used, found: &[(&str, u32, u64, u64)], now: Instant) -> Vec<(String, f64)> {
         let found = found.iter().map(|&(id, slot, cpu, memory)| {
             let container = RunningContainer { id: id.to_owned(), pid: 1, service: "web".to_owned(), slot };
             (container, Usage { cpu_nanos: cpu * 1_000_000_000, memory: Some((memory, 0)) })
@@ -160,19 +160,19 @@ mod tests {
         let after = |seconds| start + Duration::from_secs(seconds);
         let cpu = |slot: u32, value: f64| (format!("web {slot}"), value);
         let memory = |slot: u32, value: f64| (format!("working_set web {slot}"), value);
-        assert_eq!(look(&used, &[("a", 1, 5, 10)], start), [cpu(1, 5.0), memory(1, 10.0)]);
+        assert_eq!(sample(&used, &[("a", 1, 5, 10)], start), [cpu(1, 5.0), memory(1, 10.0)]);
         // Two containers of a slot at a time, as while one replaces the other.
-        assert_eq!(look(&used, &[("a", 1, 7, 10), ("b", 1, 1, 5)], after(1)), [cpu(1, 8.0), memory(1, 15.0)]);
-        assert_eq!(look(&used, &[("b", 1, 2, 5)], after(2)), [cpu(1, 9.0), memory(1, 5.0)]);
+        assert_eq!(sample(&used, &[("a", 1, 7, 10), ("b", 1, 1, 5)], after(1)), [cpu(1, 8.0), memory(1, 15.0)]);
+        assert_eq!(sample(&used, &[("b", 1, 2, 5)], after(2)), [cpu(1, 9.0), memory(1, 5.0)]);
         // Missing for a moment, as when a file cannot be read, and then back.
-        assert_eq!(look(&used, &[], after(3)), []);
-        assert_eq!(look(&used, &[("b", 1, 2, 5)], after(4)), [cpu(1, 9.0), memory(1, 5.0)]);
-        assert_eq!(look(&used, &[("c", 1, 1, 5)], after(100)), [cpu(1, 10.0), memory(1, 5.0)]);
-        let _ = look(&used, &[], after(1000));
-        assert_eq!(look(&used, &[("d", 1, 3, 5)], after(1001)), [cpu(1, 3.0), memory(1, 5.0)], "long forgotten");
+        assert_eq!(sample(&used, &[], after(3)), []);
+        assert_eq!(sample(&used, &[("b", 1, 2, 5)], after(4)), [cpu(1, 9.0), memory(1, 5.0)]);
+        assert_eq!(sample(&used, &[("c", 1, 1, 5)], after(100)), [cpu(1, 10.0), memory(1, 5.0)]);
+        let _ = sample(&used, &[], after(1000));
+        assert_eq!(sample(&used, &[("d", 1, 3, 5)], after(1001)), [cpu(1, 3.0), memory(1, 5.0)], "long forgotten");
         // CPU time from before the agent's start is not counted.
         let found = RunningContainer { id: "e".to_owned(), pid: 1, service: "web".to_owned(), slot: 2 };
         used.begin(vec![(found, Usage { cpu_nanos: 7_000_000_000, memory: None })], after(1001));
-        assert_eq!(look(&used, &[("e", 2, 9, 5)], after(1002)), [cpu(2, 2.0), memory(2, 5.0)]);
+        assert_eq!(sample(&used, &[("e", 2, 9, 5)], after(1002)), [cpu(2, 2.0), memory(2, 5.0)]);
     }
 }

@@ -40,7 +40,7 @@ pub(crate) struct RunningContainer {
 #[derive(Clone, Debug, Default)]
 pub struct Board {
     entries: Arc<Mutex<Entries>>,
-    news: Arc<Notify>,
+    wakeup: Arc<Notify>,
 }
 
 impl Board {
@@ -62,7 +62,7 @@ impl Board {
         let status = status.clone();
         entries.unsent.insert(id.to_owned());
         drop(entries);
-        self.news.notify_one();
+        self.wakeup.notify_one();
         status
     }
 
@@ -73,7 +73,7 @@ impl Board {
         change(status);
         entries.unsent.insert(id.to_owned());
         drop(entries);
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Returns the notification for changes that may affect a container's readiness.
@@ -168,7 +168,7 @@ impl Board {
         let mut entries = self.entries();
         entries.unsent = entries.statuses.keys().cloned().collect();
         drop(entries);
-        self.news.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Returns the unsent statuses, and marks them as sent.
@@ -185,6 +185,6 @@ impl Board {
 
     /// Waits until there may be unsent statuses.
     pub async fn changed(&self) {
-        self.news.notified().await;
+        self.wakeup.notified().await;
     }
 }

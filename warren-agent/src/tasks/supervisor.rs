@@ -105,12 +105,12 @@ pub struct Actions {
 }
 
 impl Actions {
-    /// Prevents further actions, cancels pulls, and waits up to `patience` for the rest. Returns whether all have
+    /// Prevents further actions, cancels pulls, and waits up to `time_limit` for the rest. Returns whether all have
     /// finished. If a call is cut off while containerd deletes a task, the task's shim stays behind forever.
-    pub async fn end(&self, patience: Duration) -> bool {
+    pub async fn end(&self, time_limit: Duration) -> bool {
         self.tracker.close();
         self.stopping.cancel();
-        tokio::time::timeout(patience, self.tracker.wait()).await.is_ok()
+        tokio::time::timeout(time_limit, self.tracker.wait()).await.is_ok()
     }
 }
 

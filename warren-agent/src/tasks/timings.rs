@@ -93,7 +93,7 @@ struct Recorded {
 #[derive(Debug)]
 pub struct Timings {
     /// Whether to measure operations too, because there are no probes.
-    stand_in: bool,
+    without_probes: bool,
     recorded: Mutex<Recorded>,
 }
 
@@ -107,10 +107,10 @@ fn ns(duration: Duration) -> u64 {
 }
 
 impl Timings {
-    /// Creates empty histograms. With `stand_in`, operations are recorded too, in place of the probes.
+    /// Creates empty histograms. With `without_probes`, operations are recorded too, in place of the probes.
     #[must_use]
-    pub fn new(stand_in: bool) -> Self {
-        Self { stand_in, recorded: Mutex::default() }
+    pub fn new(without_probes: bool) -> Self {
+        Self { without_probes, recorded: Mutex::default() }
     }
 
     fn record(&self, change: impl FnOnce(&mut Recorded)) {
@@ -138,7 +138,7 @@ impl Timings {
     }
 
     fn operation(&self, metric: &'static str, service: &str, took: Duration, exemplar: Option<Exemplar>) {
-        if self.stand_in {
+        if self.without_probes {
             let key = (metric, service.to_owned());
             self.record(|recorded| recorded.operations.entry(key).or_default().observe(took, exemplar));
         }
@@ -146,7 +146,7 @@ impl Timings {
 
     /// Records the exit of a container.
     pub fn exited(&self, service: &str, code: i32, stopped: bool) {
-        if self.stand_in {
+        if self.without_probes {
             let reason = match code {
                 0 => "completed",
                 128.. if stopped => "killed",
@@ -158,7 +158,7 @@ impl Timings {
 
     /// Records that a container could not be created or started.
     pub fn failed(&self, service: &str, what: &'static str) {
-        if self.stand_in {
+        if self.without_probes {
             self.record(|recorded| *recorded.failures.entry((what, service.to_owned())).or_default() += 1);
         }
     }

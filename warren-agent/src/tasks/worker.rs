@@ -35,9 +35,9 @@ use crate::{
 /// Default time between the stop signal and SIGKILL.
 const DEFAULT_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which SIGKILL is repeated.
-const KILL_PATIENCE: Duration = Duration::from_secs(5);
+const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between progress reports of a pull.
-const PULL_NEWS: Duration = Duration::from_secs(2);
+const PULL_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// Interval between retries while containerd is unavailable.
 const RETRY: Duration = Duration::from_millis(500);
 /// How long an unhealthy container keeps running, so that all nodes remove its endpoint and pending requests finish.
@@ -283,12 +283,12 @@ impl Worker {
         if !failing.is_empty() {
             // The previous agent was stopping it.
             if failing == lease::EXPIRED {
-                self.tell(Event::Expired);
+                self.send_event(Event::Expired);
                 // Kill it after `lease::GRACE`, without waiting for its stop timeout: the lease may have been renewed
                 // since, but the container may already run on another node.
                 self.kill_later(lease::GRACE);
             } else {
-                self.tell(Event::Unhealthy(failing));
+                self.send_event(Event::Unhealthy(failing));
             }
         } else if pid != 0 {
             self.watch_health(pid);
@@ -411,12 +411,12 @@ impl Worker {
             Action::Report => self.report(),
             Action::Prepare => {
                 let prepared = self.prepare().await;
-                self.tell(Event::Prepared(prepared));
+                self.send_event(Event::Prepared(prepared));
             }
             Action::Start => {
                 let started = self.start().await;
                 let runs = started.is_ok();
-                self.tell(Event::Started(started));
+                self.send_event(Event::Started(started));
                 if runs {
                     self.watch_exit();
                     let pid = self.shared.board.get(&self.id).unwrap_or_default().pid;
@@ -459,12 +459,12 @@ impl Worker {
                 } else {
                     self.signal(SIGKILL, true).await;
                 }
-                self.kill_later(KILL_PATIENCE);
+                self.kill_later(KILL_RETRY_INTERVAL);
             }
             Action::Clean => {
                 self.clean().await;
                 self.report();
-                self.tell(Event::Cleaned);
+                self.send_event(Event::Cleaned);
             }
         }
     }
@@ -486,7 +486,7 @@ impl Worker {
         }
     }
 
-    fn tell(&self, event: Event) {
+    fn send_event(&self, event: Event) {
         // Cannot fail: the worker has the receiver itself.
         let _ = self.sender.send(event);
     }

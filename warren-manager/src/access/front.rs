@@ -52,7 +52,7 @@ const MAX_ANONYMOUS_PER_CLIENT: usize = 16;
 const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Delay between a change of the state and the check whether open streams belong to removed members.
-const MEMBERS_LOOK: Duration = Duration::from_secs(1);
+const MEMBERS_CHECK_DELAY: Duration = Duration::from_secs(1);
 
 /// Methods with which a caller may remove itself. These calls end by themselves and are never cut off.
 const REMOVALS: [&str; 2] = ["/warren.v1.Cluster/RemoveManager", "/warren.v1.Operators/DeleteOperator"];
@@ -98,13 +98,13 @@ pub(crate) struct Front {
     state: watch::Receiver<State>,
     members: watch::Receiver<()>,
     peers: Peers,
-    visitors: Connections<IpAddr>,
+    anonymous_calls: Connections<IpAddr>,
 }
 
 impl Front {
     pub(crate) fn new(raft: Node, state: watch::Receiver<State>, peers: Peers) -> Self {
         let members = follow_members(state.clone());
-        Self { raft, state, members, peers, visitors: Connections::new(MAX_ANONYMOUS, MAX_ANONYMOUS_PER_CLIENT) }
+        Self { raft, state, members, peers, anonymous_calls: Connections::new(MAX_ANONYMOUS, MAX_ANONYMOUS_PER_CLIENT) }
     }
 
     /// Whether a manager that this follower's state does not contain may have been admitted since. It may be the
@@ -189,14 +189,14 @@ impl Front {
             return None;
         }
         if caller.role.is_none() {
-            let place = self.visitors.enter(caller.client());
+            let permit = self.anonymous_calls.enter(caller.client());
             return Some(Box::pin(async move {
                 tokio::select! {
                     () = tokio::time::sleep(ANONYMOUS_TIMEOUT) => {
                         let seconds = ANONYMOUS_TIMEOUT.as_secs();
                         Status::deadline_exceeded(format!("calls without a client certificate must end within {seconds} s"))
                     }
-                    () = place.given_up() => {
+                    () = permit.evicted() => {
                         Status::resource_exhausted("too many calls without a client certificate: try again")
                     }
                 }
@@ -252,8 +252,8 @@ impl Front {
     }
 }
 
-/// Returns a watch that is notified `MEMBERS_LOOK` after the cluster's members have changed. Its task ends when the
-/// state or all receivers are dropped.
+/// Returns a watch that is notified `MEMBERS_CHECK_DELAY` after the cluster's members have changed. Its task ends when
+/// the state or all receivers are dropped.
 fn follow_members(mut state: watch::Receiver<State>) -> watch::Receiver<()> {
     let (sender, receiver) = watch::channel(());
     let mut known = state.borrow_and_update().clone();
@@ -263,7 +263,7 @@ fn follow_members(mut state: watch::Receiver<State>) -> watch::Receiver<()> {
                 changed = state.changed() => if changed.is_err() { return },
                 () = sender.closed() => return,
             }
-            tokio::time::sleep(MEMBERS_LOOK).await;
+            tokio::time::sleep(MEMBERS_CHECK_DELAY).await;
             let now = state.borrow_and_update().clone();
             if !now.has_members_of(&known) {
                 sender.send_replace(());

@@ -51,7 +51,7 @@ impl Transport for Peers {
         &'a self,
         address: &'a str,
         message: Vec<u8>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
         Box::pin(async move {
             let failed = |why: String| TransportError(why);
@@ -59,10 +59,10 @@ impl Transport for Peers {
             let mut client =
                 RaftClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE);
             let exchanged = client.exchange(RaftMessage { payload: message });
-            match tokio::time::timeout(patience, exchanged).await {
+            match tokio::time::timeout(time_limit, exchanged).await {
                 Ok(Ok(answer)) => Ok(answer.into_inner().payload),
                 Ok(Err(status)) => Err(failed(status.message().to_owned())),
-                Err(_) => Err(failed(format!("no answer within {patience:?}"))),
+                Err(_) => Err(failed(format!("no answer within {time_limit:?}"))),
             }
         })
     }

@@ -85,17 +85,17 @@ impl Assigned {
         self.replaces_at = replaces_at;
         let empty = BTreeMap::new();
         let known = self.sent.as_ref().unwrap_or(&empty);
-        let is_news = |container: &Arc<Container>| {
+        let has_changed = |container: &Arc<Container>| {
             let is_to_go = |container: &Container| container.desired == Desired::Removed;
             known.get(&container.id).is_none_or(|known| is_to_go(known) != is_to_go(container))
         };
         let changed: Vec<_> =
-            wanted.values().filter(|container| is_news(container)).map(|c| convert::assignment(c, state)).collect();
+            wanted.values().filter(|container| has_changed(container)).map(|c| convert::assignment(c, state)).collect();
         let removed: Vec<_> = known.keys().filter(|id| !wanted.contains_key(*id)).map(ToString::to_string).collect();
         let kind = if self.sent.is_none() { AssignmentKind::Complete } else { AssignmentKind::Incremental };
         let needed = needed(state, wanted.values());
-        let news = needed.values().filter(|secret| self.secrets.get(&secret.id) != Some(&secret.sequence));
-        let secrets: Vec<_> = news.filter_map(|secret| open(secret)).collect();
+        let updated = needed.values().filter(|secret| self.secrets.get(&secret.id) != Some(&secret.sequence));
+        let secrets: Vec<_> = updated.filter_map(|secret| open(secret)).collect();
         let removed_secrets: Vec<_> =
             self.secrets.keys().filter(|id| !needed.contains_key(*id)).map(ToString::to_string).collect();
         let deleted_volumes: Vec<_> =

@@ -210,12 +210,12 @@ impl Directory {
     /// Returns the changes since a session's position, in parts; none if nothing has changed. The last part contains
     /// the new position. Updates are split because a connection keeps a buffer as large as the largest message that it
     /// ever sent, and there are thousands of connections.
-    pub(super) fn news(&self, since: Option<Position>) -> impl Iterator<Item = v1::NetworkUpdate> + Send {
+    pub(super) fn updates_since(&self, since: Option<Position>) -> impl Iterator<Item = v1::NetworkUpdate> + Send {
         let since = since.filter(|since| *since >= self.forgotten);
         let mut complete = since.is_none();
-        let told = since.map_or(0, |since| since + 1);
-        let is_news = move |key: &&ObjectKey| since.is_some() || !self.is_gone(key);
-        let mut keys = self.order.range(told..).map(|(_, key)| key).filter(is_news).peekable();
+        let first = since.map_or(0, |since| since + 1);
+        let is_needed = move |key: &&ObjectKey| since.is_some() || !self.is_gone(key);
+        let mut keys = self.order.range(first..).map(|(_, key)| key).filter(is_needed).peekable();
         std::iter::from_fn(move || {
             if keys.peek().is_none() && !complete {
                 return None;
@@ -225,7 +225,7 @@ impl Directory {
             while size < PART
                 && let Some(key) = keys.next()
             {
-                size += self.tell(key, &mut part);
+                size += self.add_to(key, &mut part);
             }
             part.more = keys.peek().is_some();
             part.version = if part.more { 0 } else { self.sequence };
@@ -234,7 +234,7 @@ impl Directory {
     }
 
     /// Adds an object's entry, or its removal, to a part. Returns the size in bytes.
-    fn tell(&self, key: &ObjectKey, part: &mut v1::NetworkUpdate) -> usize {
+    fn add_to(&self, key: &ObjectKey, part: &mut v1::NetworkUpdate) -> usize {
         match key {
             ObjectKey::Service(id) => match self.services.get(id) {
                 Some(entry) => add(&mut part.services, v1::ServiceEntry::clone(entry)),
@@ -309,13 +309,13 @@ fn served_ingresses(state: &State) -> BTreeMap<IngressId, Arc<Ingress>> {
     let ingresses = state.ingresses().map(|ingress| {
         let mut served = Arc::clone(ingress);
         if let Some(name) = ingress.certificate() {
-            let is_issued = state.certificate_named(name).is_some_and(|certificate| certificate.is_issued());
+            let is_from_acme = state.certificate_named(name).is_some_and(|certificate| certificate.is_from_acme());
             let is_missing = state.secret_named(v1::SecretKind::Secret, name).is_none();
-            if (is_issued || is_missing)
+            if (is_from_acme || is_missing)
                 && let Some(tls) = &mut Arc::make_mut(&mut served).spec.tls
             {
                 // With `auto_issue`, nodes do not report the certificate as missing while it is being requested.
-                tls.auto_issue |= is_issued;
+                tls.auto_issue |= is_from_acme;
                 // A website that is in use must not be redirected to HTTPS before that works, unless clients log in: their
                 // passwords would be sent in plain text.
                 tls.allow_http |= is_missing && !ingress.spec.has_login();
@@ -435,7 +435,7 @@ mod tests {
             assert!(apply(&mut self.state, changes).iter().all(Result::is_ok));
             self.directory.update(&before, &self.state);
             let mut count = 0;
-            for part in self.directory.news(self.position) {
+            for part in self.directory.updates_since(self.position) {
                 if part.complete {
                     self.heard.clear();
                 }
@@ -507,7 +507,7 @@ mod tests {
             let (before, position) = (state.clone(), directory.position());
             assert!(apply(&mut state, [change]).iter().all(Result::is_ok));
             directory.update(&before, &state);
-            let parts: Vec<_> = directory.news(Some(position)).collect();
+            let parts: Vec<_> = directory.updates_since(Some(position)).collect();
             let ingresses: Vec<_> = parts.iter().flat_map(|part| part.ingresses.clone()).collect();
             (ingresses, parts.iter().map(|part| part.removed_ingresses.len()).sum::<usize>())
         };
@@ -535,8 +535,8 @@ mod tests {
             certification: Certification::default(),
         };
         let (ingresses, _) = sent(Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Absent });
-        let is_issued = |entry: &v1::IngressEntry| entry.spec.as_ref()?.tls.as_ref().map(|tls| tls.auto_issue);
-        assert_eq!(ingresses.iter().map(is_issued).collect::<Vec<_>>(), [Some(true)]);
+        let is_from_acme = |entry: &v1::IngressEntry| entry.spec.as_ref()?.tls.as_ref().map(|tls| tls.auto_issue);
+        assert_eq!(ingresses.iter().map(is_from_acme).collect::<Vec<_>>(), [Some(true)]);
         let requested = |challenges: &[&str]| Change::SetCertification {
             id: "c".into(),
             certification: Box::new(Certification {
@@ -557,7 +557,7 @@ mod tests {
             let (before, position) = (state.clone(), directory.position());
             assert!(apply(&mut state, [change]).iter().all(Result::is_ok));
             directory.update(&before, &state);
-            let sent: Vec<_> = directory.news(Some(position)).flat_map(|part| part.ingresses).collect();
+            let sent: Vec<_> = directory.updates_since(Some(position)).flat_map(|part| part.ingresses).collect();
             sent.iter().map(|entry| entry.spec.as_ref()?.tls.as_ref().map(|tls| tls.allow_http)).collect::<Vec<_>>()
         };
         let put_ingress = |id: &str, basic_auth_secret: &str| {
@@ -606,13 +606,13 @@ mod tests {
             directory.update(&before, &state);
         }
         assert_eq!(directory.latest.len(), TOMBSTONES);
-        let all: Vec<_> = directory.news(Some(1)).collect();
+        let all: Vec<_> = directory.updates_since(Some(1)).collect();
         let version = directory.position();
         assert_eq!(all, [v1::NetworkUpdate { complete: true, version, ..Default::default() }], "nothing is left");
-        let news: Vec<_> = directory.news(Some(directory.position() - 2)).collect();
-        assert_eq!(news.len(), 1);
-        assert_eq!((news[0].complete, news[0].removed_services.len()), (false, 1));
-        assert_eq!(directory.news(Some(directory.position())).next(), None);
+        let updates: Vec<_> = directory.updates_since(Some(directory.position() - 2)).collect();
+        assert_eq!(updates.len(), 1);
+        assert_eq!((updates[0].complete, updates[0].removed_services.len()), (false, 1));
+        assert_eq!(directory.updates_since(Some(directory.position())).next(), None);
     }
 
     #[test]
@@ -623,16 +623,16 @@ mod tests {
         apply(&mut state, (0..1000).map(|i| put(service(&name(i), &name(i), 1))));
         directory.update(&before, &state);
         for since in [None, Some(0)] {
-            let parts: Vec<_> = directory.news(since).collect();
+            let parts: Vec<_> = directory.updates_since(since).collect();
             let (last, others) = parts.split_last().expect("parts");
             assert!(others.len() > 3 && others.iter().all(|part| part.more) && !last.more);
             assert!(parts.iter().all(|part| prost::Message::encoded_len(part) < 2 * PART));
             assert_eq!(parts.iter().position(|part| part.complete), since.is_none().then_some(0));
             assert!(parts[1..].iter().all(|part| !part.complete));
-            let mut told: Vec<_> =
+            let mut names: Vec<_> =
                 parts.iter().flat_map(|part| &part.services).map(|entry| entry.name.clone()).collect();
-            told.sort();
-            assert_eq!(told, (0..1000).map(name).collect::<Vec<_>>(), "each once");
+            names.sort();
+            assert_eq!(names, (0..1000).map(name).collect::<Vec<_>>(), "each once");
         }
     }
 }

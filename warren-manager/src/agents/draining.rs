@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for requests in flight to finish after the last new connection.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 /// TTL of DNS records (`warren_dns`), which may contain the containers' own addresses.
-const NAMES: Duration = Duration::from_secs(5);
+const DNS_TTL: Duration = Duration::from_secs(5);
 
 /// What an agent has confirmed in its session.
 #[derive(Debug)]
@@ -43,19 +43,19 @@ pub(crate) struct Confirmations {
     liveness: Liveness,
     nodes: Arc<Mutex<HashMap<NodeId, Confirmation>>>,
     /// Notified of every confirmation.
-    news: watch::Sender<()>,
+    wakeup: watch::Sender<()>,
     followed: watch::Receiver<Followed>,
 }
 
 impl Confirmations {
     pub(super) fn new(liveness: Liveness, followed: watch::Receiver<Followed>) -> Self {
-        Self { liveness, nodes: Arc::default(), news: watch::channel(()).0, followed }
+        Self { liveness, nodes: Arc::default(), wakeup: watch::channel(()).0, followed }
     }
 
     /// Waits until all nodes that are not down have applied the network directory of this revision of the state, for at
-    /// most `patience`.
-    pub(crate) async fn applied(&self, store: &Store, revision: u64, patience: Duration) {
-        let (mut followed, mut news) = (self.followed.clone(), self.news.subscribe());
+    /// most `max_silence`.
+    pub(crate) async fn applied(&self, store: &Store, revision: u64, max_silence: Duration) {
+        let (mut followed, mut wakeup) = (self.followed.clone(), self.wakeup.subscribe());
         let applied = async {
             let Ok(position) = followed.wait_for(|(known, _)| *known >= revision).await.map(|followed| followed.1)
             else {
@@ -63,10 +63,10 @@ impl Confirmations {
             };
             while self.silent(&store.view(), position).is_some() {
                 // The timeout is there to notice nodes that went down, which need not confirm.
-                let _ = tokio::time::timeout(POLL_INTERVAL, news.changed()).await;
+                let _ = tokio::time::timeout(POLL_INTERVAL, wakeup.changed()).await;
             }
         };
-        let _ = tokio::time::timeout(patience, applied).await;
+        let _ = tokio::time::timeout(max_silence, applied).await;
     }
 
     /// Returns a node that is not known to be down and has not confirmed this position.
@@ -88,7 +88,7 @@ impl Confirmations {
         if let Some(known) = nodes.get_mut(node).filter(|known| known.session == session) {
             known.position = Some(position);
             drop(nodes);
-            self.news.send_replace(());
+            self.wakeup.send_replace(());
         }
     }
 
@@ -116,9 +116,9 @@ fn delay(state: &State, container: &Container) -> Duration {
     match service.map(|service| (service.spec.drain_delay, service.spec.endpoint_mode)) {
         Some((Some(delay), _)) => delay,
         _ if !is_reached => Duration::ZERO,
-        Some((None, v1::EndpointMode::Dnsrr)) => NAMES + IN_FLIGHT,
+        Some((None, v1::EndpointMode::Dnsrr)) => DNS_TTL + IN_FLIGHT,
         // SRV records contain the containers' own names.
-        _ if has_named_ports => NAMES + IN_FLIGHT,
+        _ if has_named_ports => DNS_TTL + IN_FLIGHT,
         _ => IN_FLIGHT,
     }
 }
@@ -131,11 +131,11 @@ pub(super) async fn run(
     leads: watch::Receiver<bool>,
 ) {
     let mut leaving = HashMap::<ContainerId, Leaving>::new();
-    let mut news = confirmations.news.subscribe();
+    let mut wakeup = confirmations.wakeup.subscribe();
     loop {
         let known = directory.borrow_and_update().clone();
         if *leads.borrow() {
-            let gone = look(&store.view(), &known, &confirmations, &mut leaving);
+            let gone = find_drained(&store.view(), &known, &confirmations, &mut leaving);
             if !gone.is_empty()
                 && let Err(error) = store.transact_each(gone).await
             {
@@ -147,14 +147,14 @@ pub(super) async fn run(
         let is_idle = known.draining().next().is_none();
         tokio::select! {
             changed = directory.changed() => if changed.is_err() { return },
-            _ = news.changed(), if !is_idle => {}
+            _ = wakeup.changed(), if !is_idle => {}
             () = tokio::time::sleep(POLL_INTERVAL), if !is_idle => {}
         }
     }
 }
 
 /// Returns the changes that stop the containers that are drained.
-fn look(
+fn find_drained(
     state: &State,
     directory: &Directory,
     confirmations: &Confirmations,
@@ -163,7 +163,7 @@ fn look(
     let now = Instant::now();
     leaving.retain(|id, _| directory.draining().any(|(draining, _)| draining == id));
     // After this time a silent node counts as down and need not confirm.
-    let patience = CONFIRMATION_TIMEOUT.max(confirmations.liveness.patience() + POLL_INTERVAL);
+    let max_silence = CONFIRMATION_TIMEOUT.max(confirmations.liveness.max_silence() + POLL_INTERVAL);
     let mut gone = Vec::new();
     for (id, position) in directory.draining() {
         let Some(container) = state.container(id) else { continue };
@@ -173,7 +173,7 @@ fn look(
                 None => known.left = Some(now),
                 // After a change of leader, a node has more time before it counts as down.
                 Some(node) if confirmations.liveness.health(&node.id) == Health::Unknown => {}
-                Some(node) if now - known.since >= patience => {
+                Some(node) if now - known.since >= max_silence => {
                     let node = &node.description.hostname;
                     tracing::warn!(container = %id, node, "node did not confirm new nftables rules and DNS records in time");
                     known.left = Some(now);

@@ -16,7 +16,7 @@ use crate::{caller::Caller, ids::NodeId};
 
 /// Capacity of the queues between agent and client. A client that does not read delays only the answer to its own
 /// request.
-const AHEAD: usize = 256;
+const QUEUE_LENGTH: usize = 256;
 /// How long an agent may take to begin its answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -30,7 +30,7 @@ struct PendingRequest<T, B> {
     node: NodeId,
     answers: Answers<T>,
     /// What the answer needs in addition: for an exec, the client's stream of requests.
-    brought: B,
+    extra: B,
 }
 
 /// Pending requests, by id.
@@ -45,20 +45,20 @@ impl<T, B> Default for Waiting<T, B> {
 
 impl<T, B> Waiting<T, B> {
     fn take(&self, id: &str) -> Option<PendingRequest<T, B>> {
-        whole(&self.0).remove(id)
+        lock(&self.0).remove(id)
     }
 
     /// Removes and returns a pending request if it was sent to the calling agent's node.
     fn take_by(&self, caller: &Caller, id: &str) -> Option<PendingRequest<T, B>> {
-        let mut waiting = whole(&self.0);
-        let wish = waiting.get(id)?;
-        caller.check_node(&wish.node).ok()?;
+        let mut waiting = lock(&self.0);
+        let request = waiting.get(id)?;
+        caller.check_node(&request.node).ok()?;
         waiting.remove(id)
     }
 }
 
 /// Locks a mutex. Every change is a single insertion or removal, so a panic leaves the map consistent.
-fn whole<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -77,42 +77,42 @@ pub(crate) struct Relay(Arc<RelayState>);
 impl Relay {
     /// Sets a node's session. Returns the earlier one if it has not ended.
     pub(super) fn opened(&self, node: &NodeId, session: Session) -> Option<Session> {
-        whole(&self.0.sessions).insert(node.clone(), session)
+        lock(&self.0.sessions).insert(node.clone(), session)
     }
 
     /// Removes a session that has ended, so that its stream ends. The node's newer session, if any, is kept.
     pub(super) fn closed(&self, node: &NodeId, session: &Session) {
-        let mut sessions = whole(&self.0.sessions);
+        let mut sessions = lock(&self.0.sessions);
         if sessions.get(node).is_some_and(|known| known.same_channel(session)) {
             sessions.remove(node);
         }
     }
 
-    async fn send(&self, node: &NodeId, wish: Message) -> Option<()> {
-        let session = whole(&self.0.sessions).get(node).cloned();
-        session?.send(Ok(v1::ManagerMessage { message: Some(wish) })).await.ok()
+    async fn send(&self, node: &NodeId, request: Message) -> Option<()> {
+        let session = lock(&self.0.sessions).get(node).cloned();
+        session?.send(Ok(v1::ManagerMessage { message: Some(request) })).await.ok()
     }
 
     /// Sends a request to a node; `None` if it has no session. The receiver yields the answer, or an error if the agent
     /// does not begin one within `ANSWER_TIMEOUT`.
-    async fn wish<T: Send + 'static, B: Send + 'static>(
+    async fn request<T: Send + 'static, B: Send + 'static>(
         &self,
         node: &NodeId,
-        (id, wish): (String, Message),
+        (id, request): (String, Message),
         waiting: fn(&RelayState) -> &Waiting<T, B>,
-        brought: B,
+        extra: B,
     ) -> Option<mpsc::Receiver<Result<T, Status>>> {
-        let (answers, receiver) = mpsc::channel(AHEAD);
-        whole(&waiting(&self.0).0).insert(id.clone(), PendingRequest { node: node.clone(), answers, brought });
-        if self.send(node, wish).await.is_none() {
+        let (answers, receiver) = mpsc::channel(QUEUE_LENGTH);
+        lock(&waiting(&self.0).0).insert(id.clone(), PendingRequest { node: node.clone(), answers, extra });
+        if self.send(node, request).await.is_none() {
             waiting(&self.0).take(&id);
             return None;
         }
         let relay = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep(ANSWER_TIMEOUT).await;
-            if let Some(wish) = waiting(&relay.0).take(&id) {
-                let _ = wish.answers.send(Err(Status::unavailable("the container's node does not answer"))).await;
+            if let Some(request) = waiting(&relay.0).take(&id) {
+                let _ = request.answers.send(Err(Status::unavailable("the container's node does not answer"))).await;
             }
         });
         Some(receiver)
@@ -122,30 +122,30 @@ impl Relay {
     pub(crate) async fn logs(
         &self,
         node: &NodeId,
-        wish: v1::LogRequest,
+        request: v1::LogRequest,
     ) -> Option<mpsc::Receiver<Result<v1::StreamLogsResponse, Status>>> {
-        self.wish(node, (wish.id.clone(), Message::Logs(wish)), |inner| &inner.logs, ()).await
+        self.request(node, (request.id.clone(), Message::Logs(request)), |inner| &inner.logs, ()).await
     }
 
     /// Requests the resource usage of containers from a node; `None` if it has no session.
     pub(crate) async fn stats(
         &self,
         node: &NodeId,
-        wish: v1::StatsWish,
+        request: v1::AgentStatsRequest,
     ) -> Option<mpsc::Receiver<Result<v1::StreamStatsResponse, Status>>> {
-        self.wish(node, (wish.id.clone(), Message::Stats(wish)), |inner| &inner.stats, ()).await
+        self.request(node, (request.id.clone(), Message::Stats(request)), |inner| &inner.stats, ()).await
     }
 
     /// Asks a node to run a command in a container; `None` if it has no session.
     pub(crate) async fn exec(
         &self,
         node: NodeId,
-        wish: v1::ExecWish,
+        request: v1::AgentExecRequest,
         requests: Streaming<v1::ExecRequest>,
     ) -> Option<ReceiverStream<Result<v1::ExecResponse, Status>>> {
-        let id = wish.id.clone();
-        let wish = (id.clone(), Message::Exec(wish));
-        let mut answers = self.wish(&node, wish, |inner| &inner.execs, requests).await?;
+        let id = request.id.clone();
+        let request = (id.clone(), Message::Exec(request));
+        let mut answers = self.request(&node, request, |inner| &inner.execs, requests).await?;
         let (to_caller, receiver) = mpsc::channel(1);
         let relay = self.clone();
         tokio::spawn(async move {
@@ -163,7 +163,7 @@ impl Relay {
             // The command is cancelled over the session, because the queues of the call itself may be full of input
             // that the command does not read. An agent ignores this for a command that has ended.
             relay.0.execs.take(&id);
-            let _ = relay.send(&node, Message::Exec(v1::ExecWish { id, start: None })).await;
+            let _ = relay.send(&node, Message::Exec(v1::AgentExecRequest { id, start: None })).await;
         });
         Some(ReceiverStream::new(receiver))
     }
@@ -172,9 +172,10 @@ impl Relay {
     pub(super) async fn receive_logs(&self, request: Request<Streaming<v1::UploadLogsRequest>>) -> Result<(), Status> {
         let (caller, mut from) = answering(request)?;
         let id = from.message().await?.map(|first| first.id).unwrap_or_default();
-        let wish = self.0.logs.take_by(&caller, &id);
-        let wish = wish.ok_or_else(|| Status::not_found("the client that requested this log has disconnected"))?;
-        pass(from, &wish.answers, |message| {
+        let pending = self.0.logs.take_by(&caller, &id);
+        let pending =
+            pending.ok_or_else(|| Status::not_found("the client that requested this log has disconnected"))?;
+        pass(from, &pending.answers, |message| {
             let about =
                 v1::StreamLogsResponse { container_id: message.container_id, slot: message.slot, ..Default::default() };
             message.lines.into_iter().map(move |line| v1::StreamLogsResponse { line: Some(line), ..about.clone() })
@@ -189,10 +190,10 @@ impl Relay {
     ) -> Result<(), Status> {
         let (caller, mut from) = answering(request)?;
         let id = from.message().await?.map(|first| first.id).unwrap_or_default();
-        let wish = self.0.stats.take_by(&caller, &id);
-        let wish =
-            wish.ok_or_else(|| Status::not_found("the client that requested these statistics has disconnected"))?;
-        pass(from, &wish.answers, |message| message.stats).await
+        let pending = self.0.stats.take_by(&caller, &id);
+        let pending =
+            pending.ok_or_else(|| Status::not_found("the client that requested these statistics has disconnected"))?;
+        pass(from, &pending.answers, |message| message.stats).await
     }
 
     /// Connects an agent with the client whose command it runs. The directions are independent, so that a command that
@@ -203,10 +204,11 @@ impl Relay {
     ) -> Result<ReceiverStream<Result<v1::ExecRequest, Status>>, Status> {
         let (caller, mut from) = answering(request)?;
         let id = from.message().await?.map(|first| first.id).unwrap_or_default();
-        let wish = self.0.execs.take_by(&caller, &id);
-        let wish = wish.ok_or_else(|| Status::not_found("the client that requested this command has disconnected"))?;
-        let PendingRequest { answers: responses, brought: mut requests, .. } = wish;
-        let (to_agent, input) = mpsc::channel(AHEAD);
+        let pending = self.0.execs.take_by(&caller, &id);
+        let pending =
+            pending.ok_or_else(|| Status::not_found("the client that requested this command has disconnected"))?;
+        let PendingRequest { answers: responses, extra: mut requests, .. } = pending;
+        let (to_agent, input) = mpsc::channel(QUEUE_LENGTH);
         tokio::spawn(async move {
             // When the caller's stream ends, so does the command's input.
             while let Ok(Some(request)) = requests.message().await {

@@ -38,7 +38,7 @@ type Pending = HashMap<(NodeId, ContainerId), Status>;
 #[derive(Clone, Debug)]
 pub(super) struct Reports {
     pending: Arc<Mutex<Pending>>,
-    news: Arc<Notify>,
+    changed: Arc<Notify>,
     store: Store,
     _writer: Arc<AbortOnDropHandle<()>>,
 }
@@ -46,9 +46,9 @@ pub(super) struct Reports {
 impl Reports {
     /// Starts the task that writes reports.
     pub(super) fn start(store: Store) -> Self {
-        let (pending, news) = (Arc::default(), Arc::default());
-        let writer = tokio::spawn(write(store.clone(), Arc::clone(&pending), Arc::clone(&news)));
-        Self { pending, news, store, _writer: Arc::new(AbortOnDropHandle::new(writer)) }
+        let (pending, changed) = (Arc::default(), Arc::default());
+        let writer = tokio::spawn(write(store.clone(), Arc::clone(&pending), Arc::clone(&changed)));
+        Self { pending, changed, store, _writer: Arc::new(AbortOnDropHandle::new(writer)) }
     }
 
     /// Adds a node's report. `clock_shift` converts its times to the leader's clock, in milliseconds.
@@ -83,18 +83,18 @@ impl Reports {
             status.date_readiness(pending.get(&key).unwrap_or(&container.status), self.store.now());
             pending.insert(key, status);
         }
-        self.news.notify_one();
+        self.changed.notify_one();
         refused
     }
 }
 
 /// Writes what is pending to the store until the task is aborted.
-async fn write(store: Store, pending: Arc<Mutex<Pending>>, news: Arc<Notify>) {
+async fn write(store: Store, pending: Arc<Mutex<Pending>>, changed: Arc<Notify>) {
     let paces = RateLimits::new(STATUS_CHANGES);
     let mut some_later = false;
     loop {
         tokio::select! {
-            () = news.notified() => tokio::time::sleep(QUIET).await,
+            () = changed.notified() => tokio::time::sleep(QUIET).await,
             () = tokio::time::sleep(LATER), if some_later => {}
         }
         let mut taken = std::mem::take(&mut *pending.lock().unwrap_or_else(PoisonError::into_inner));
@@ -109,7 +109,7 @@ async fn write(store: Store, pending: Arc<Mutex<Pending>>, news: Arc<Notify>) {
             tracing::warn!(%error, "agents' reports could not be written; trying again");
             tokio::time::sleep(RETRY).await;
             put_back(&pending, taken);
-            news.notify_one();
+            changed.notify_one();
         }
     }
 }
@@ -122,8 +122,8 @@ fn keep_own_addresses(state: &State, container: &Container, addresses: &mut Vec<
     let has_own = matches!(container.revision.spec.network(), v1::NetworkMode::Cluster | v1::NetworkMode::Unspecified);
     let (mut families, mut refused) = (Vec::new(), None);
     addresses.retain(|address| {
-        let is_containers = subnets.iter().any(|subnet| is_containers(*subnet, *address));
-        let own = has_own && is_containers && !families.contains(&address.is_ipv4());
+        let is_container_address = subnets.iter().any(|subnet| is_container_address(*subnet, *address));
+        let own = has_own && is_container_address && !families.contains(&address.is_ipv4());
         if own {
             families.push(address.is_ipv4());
         } else {
@@ -144,7 +144,7 @@ fn keep_own_addresses(state: &State, container: &Container, addresses: &mut Vec<
 
 /// Whether an address belongs to a container in a node's subnet, and is not the network's, the node's own or the
 /// broadcast address.
-fn is_containers(subnet: IpNet, address: IpAddr) -> bool {
+fn is_container_address(subnet: IpNet, address: IpAddr) -> bool {
     let place = match (subnet, address) {
         (IpNet::V4(net), IpAddr::V4(v4)) if net.contains(&v4) => u128::from(u32::from(v4) - u32::from(net.network())),
         (IpNet::V6(net), IpAddr::V6(v6)) if net.contains(&v6) => u128::from(v6) - u128::from(net.network()),
@@ -173,18 +173,19 @@ fn put_back(pending: &Mutex<Pending>, taken: Pending) {
 /// Returns the changes for statuses that are new. Repeated ones do not add a log entry.
 fn changes(store: &Store, pending: &Pending) -> Vec<Change> {
     let state = store.view();
-    let is_news = |node: &NodeId, id: &ContainerId, status: &Status| {
+    let has_changed = |node: &NodeId, id: &ContainerId, status: &Status| {
         state.container(id).is_some_and(|known| {
             known.node.as_ref() == Some(node) && known.status != *status && status.state >= known.status.state
         })
     };
-    let news = pending.iter().filter(|((node, id), status)| is_news(node, id, status));
-    news.map(|((node, id), status)| Change::Observe {
-        id: id.clone(),
-        node: node.clone(),
-        status: Box::new(status.clone()),
-    })
-    .collect()
+    let changed = pending.iter().filter(|((node, id), status)| has_changed(node, id, status));
+    changed
+        .map(|((node, id), status)| Change::Observe {
+            id: id.clone(),
+            node: node.clone(),
+            status: Box::new(status.clone()),
+        })
+        .collect()
 }
 
 #[cfg(test)]

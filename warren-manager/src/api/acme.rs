@@ -131,7 +131,7 @@ pub(crate) struct Issuer {
     context: Context,
     confirmations: Confirmations,
     leads: watch::Receiver<bool>,
-    refusal: RetryAfter,
+    retry_after: RetryAfter,
 }
 
 /// Whether the server answered with an error of this type.
@@ -181,23 +181,23 @@ impl Managed {
 
 impl Issuer {
     pub(crate) fn new(context: Context, confirmations: Confirmations, leads: watch::Receiver<bool>) -> Self {
-        Self { context, confirmations, leads, refusal: RetryAfter::default() }
+        Self { context, confirmations, leads, retry_after: RetryAfter::default() }
     }
 
     /// Keeps all certificates valid while this manager leads. Never ends.
     pub(crate) async fn run(self, options: Options) {
-        let mut looked = None::<(State, Instant)>;
+        let mut checked = None::<(State, Instant)>;
         let mut suggestions = Suggestions::default();
         let mut views = self.context.store.watch();
         loop {
             let state = views.borrow_and_update().clone();
-            let is_same = looked
+            let is_same = checked
                 .as_ref()
                 .is_some_and(|(known, at)| known.has_ingresses_of(&state) && at.elapsed() < POLL_INTERVAL);
             if *self.leads.borrow() && !is_same {
                 let state = if self.remove_records(&options, &state).await { self.context.store.view() } else { state };
                 let mut managed = self.managed(&options, &state);
-                looked = Some((state, Instant::now()));
+                checked = Some((state, Instant::now()));
                 self.ask_when_to_renew(&options, &managed, &mut suggestions).await;
                 let now = self.context.environment.now();
                 managed.retain(|managed| managed.is_due(&suggestions, now));
@@ -292,7 +292,7 @@ impl Issuer {
     async fn renew(&self, options: &Options, managed: &Managed, suggestions: &Suggestions) {
         let owner = &managed.owner;
         // Discards the `Retry-After` time of an earlier request.
-        let _ = self.refusal.take();
+        let _ = self.retry_after.take();
         let mut records = owner.certification().dns_records.clone();
         let issued = match self.shared_secret(options, owner, suggestions) {
             Some(shared) => self.copy(options, &shared, owner).await,
@@ -324,7 +324,7 @@ impl Issuer {
             Err(problem) => {
                 let (failures, now) = (owner.certification().failures + 1, self.context.environment.now());
                 let delay = renewal::delay(failures, managed.certificate.as_ref(), now);
-                let requested = self.refusal.take().max(client::retry_time(&problem));
+                let requested = self.retry_after.take().max(client::retry_time(&problem));
                 let retry_at = renewal::retry_at(delay, requested, now);
                 let retry_s = retry_at.since(now).as_secs();
                 tracing::warn!(%owner, problem, retry_s, "no certificate could be obtained");
@@ -457,8 +457,8 @@ impl Issuer {
                 challenge.set_ready().await.map_err(to_failure)?;
             }
         }
-        let patience = RetryPolicy::new().initial_delay(POLL).backoff(1.0).timeout(MAX_WAIT);
-        let failure = match order.poll_ready(&patience).await {
+        let retry_policy = RetryPolicy::new().initial_delay(POLL).backoff(1.0).timeout(MAX_WAIT);
+        let failure = match order.poll_ready(&retry_policy).await {
             Ok(OrderStatus::Ready) => None,
             Ok(status) => Some(format!("{}: the order is {status:?}", options.directory)),
             Err(error) => Some(to_failure(error)),
@@ -468,7 +468,7 @@ impl Issuer {
             return Err(self.refusal(&mut order).await.unwrap_or(failure));
         }
         let key = Zeroizing::new(order.finalize().await.map_err(to_failure)?);
-        let chain = order.poll_certificate(&patience).await.map_err(to_failure)?;
+        let chain = order.poll_certificate(&retry_policy).await.map_err(to_failure)?;
         if !owner.accepts(&self.context.store.view()) {
             return Err(format!("{owner} was changed meanwhile"));
         }
@@ -492,7 +492,7 @@ impl Issuer {
     /// Connects to the server.
     fn client(&self, options: &Options) -> Result<AccountBuilder, String> {
         let environment = Arc::clone(&self.context.environment);
-        let client = Client::new(options.root.as_deref(), environment, self.refusal.clone());
+        let client = Client::new(options.root.as_deref(), environment, self.retry_after.clone());
         client.map(|client| Account::builder_with_http(Box::new(client))).map_err(|error| options.failure(&error))
     }
 

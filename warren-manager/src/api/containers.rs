@@ -62,9 +62,13 @@ fn changed(revision: u64, container: &Container) -> v1::WatchContainersResponse 
 }
 
 /// Returns the changes after `revision`, of one service's containers or of all.
-fn news(state: &State, revision: u64, service: Option<&ServiceId>) -> Result<Vec<v1::WatchContainersResponse>, Error> {
+fn updates(
+    state: &State,
+    revision: u64,
+    service: Option<&ServiceId>,
+) -> Result<Vec<v1::WatchContainersResponse>, Error> {
     let changes = state.changes_since(revision).ok_or(Error::TooOld(revision))?;
-    let news = changes.filter_map(|(at, change)| match change {
+    let updates = changes.filter_map(|(at, change)| match change {
         ContainerChange::Changed(container) if service.is_none_or(|service| *service == container.service) => {
             Some(changed(*at, container))
         }
@@ -74,7 +78,7 @@ fn news(state: &State, revision: u64, service: Option<&ServiceId>) -> Result<Vec
         }
         _ => None,
     });
-    Ok(news.collect())
+    Ok(updates.collect())
 }
 
 #[tonic::async_trait]
@@ -115,7 +119,7 @@ impl containers_server::Containers for Containers {
             let all = state.containers().filter(|c| service.as_ref().is_none_or(|service| *service == c.service));
             all.map(|container| changed(revision, container)).collect()
         } else {
-            news(&state, revision, service.as_ref())?
+            updates(&state, revision, service.as_ref())?
         };
         let mut views = self.0.store.watch();
         tokio::spawn(async move {
@@ -132,7 +136,7 @@ impl containers_server::Containers for Containers {
                     () = sender.closed() => return,
                 }
                 let state = views.borrow_and_update().clone();
-                pending = match news(&state, revision, service.as_ref()) {
+                pending = match updates(&state, revision, service.as_ref()) {
                     Ok(pending) => pending,
                     Err(error) => {
                         // This fails if the watcher has disconnected as well.

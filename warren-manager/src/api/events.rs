@@ -33,7 +33,7 @@ fn forgotten(remembered: &[Arc<v1::Event>], since: u64, most: usize) -> Option<u
 type Sent = Result<v1::StreamEventsResponse, Status>;
 
 /// How long a new leader may take to begin recording events.
-const BEGIN_PATIENCE: Duration = Duration::from_secs(2);
+const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends an event. Fails if the client has disconnected.
 async fn send(to: &mpsc::Sender<Sent>, event: Arc<v1::Event>) -> Result<(), ()> {
@@ -55,8 +55,8 @@ impl events_server::Events for Events {
             return Err(super::Error::from(Invalid::new("event_types", why)).into());
         }
         self.0.store.read().await.map_err(super::status)?;
-        let followed = tokio::time::timeout(BEGIN_PATIENCE, self.1.follow()).await;
-        let (remembered, mut news) = followed.map_err(|_| Status::unavailable("this manager no longer leads"))?;
+        let followed = tokio::time::timeout(BEGIN_TIMEOUT, self.1.follow()).await;
+        let (remembered, mut live) = followed.map_err(|_| Status::unavailable("this manager no longer leads"))?;
         if let Some(oldest) = forgotten(&remembered, since_revision, REMEMBERED) {
             let why = format!(
                 "some events after revision {since_revision} are no longer stored: start from revision {oldest}"
@@ -82,7 +82,7 @@ impl events_server::Events for Events {
             }
             loop {
                 let event = tokio::select! {
-                    event = news.recv() => event,
+                    event = live.recv() => event,
                     // From now on, only the new leader records events.
                     () = async { drop(leads.wait_for(|leads| !*leads).await) } => {
                         let _ = sender.send(Err(Status::unavailable("this manager no longer leads"))).await;

@@ -95,8 +95,9 @@ impl exec_server::Exec for Exec {
                 tracing::info!(container = start.container, signal = start.signal, by, "a container is sent a signal");
             }
         }
-        let wish = v1::ExecWish { id: format!("{:032x}", self.0.environment.random()), start: Some(start) };
-        match self.1.exec(node.clone(), wish, requests).await {
+        let agent_request =
+            v1::AgentExecRequest { id: format!("{:032x}", self.0.environment.random()), start: Some(start) };
+        match self.1.exec(node.clone(), agent_request, requests).await {
             Some(responses) => Ok(Response::new(Box::pin(responses))),
             None => {
                 let hostname = state.node(&node).map(|node| node.description.hostname.clone()).unwrap_or_default();

@@ -187,7 +187,7 @@ impl Ingresses {
             }
             return Ok(());
         }
-        if let Some(requested) = certificate.filter(|certificate| certificate.is_issued()) {
+        if let Some(requested) = certificate.filter(|certificate| certificate.is_from_acme()) {
             // Checks the requested hosts, because the certificate in the secret may still be for other hosts.
             let is_known = before.is_some_and(|before| (&before.tls, &before.rules) == (&spec.tls, &spec.rules));
             let other = spec.rules.iter().find(|rule| !rule.host.is_empty() && !requested.is_requested_for(&rule.host));

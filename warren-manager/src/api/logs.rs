@@ -19,7 +19,7 @@ use crate::{
 pub(super) struct Logs(pub(super) Context, pub(super) Relay);
 
 /// Capacity of the queue of lines to the client.
-const AHEAD: usize = 256;
+const QUEUE_LENGTH: usize = 256;
 
 /// The container or service whose logs are requested.
 enum Whose {
@@ -274,7 +274,7 @@ impl logs_server::Logs for Logs {
     ) -> Result<Response<Self::StreamLogsStream>, Status> {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let responses = Response::new(Box::pin(ReceiverStream::new(receiver)) as Self::StreamLogsStream);
         let whose = match (request.service.as_str(), request.container.as_str()) {
             ("", "") => {

@@ -19,7 +19,7 @@ use crate::{
 pub(super) struct Stats(pub(super) Context, pub(super) Relay);
 
 /// Capacity of the queue of messages to the client.
-const AHEAD: usize = 16;
+const QUEUE_LENGTH: usize = 16;
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
@@ -91,8 +91,8 @@ impl Stats {
     async fn pass(self, node: NodeId, filter: Filter, interval: Duration, to: StatsSender) {
         while !to.is_closed() && self.0.store.view().node(&node).is_some() {
             let id = format!("{:032x}", self.0.environment.random());
-            let wish = v1::StatsWish { id, interval: Some(convert::wire_duration(interval)) };
-            if let Some(mut answers) = self.1.stats(&node, wish).await {
+            let agent_request = v1::AgentStatsRequest { id, interval: Some(convert::wire_duration(interval)) };
+            if let Some(mut answers) = self.1.stats(&node, agent_request).await {
                 loop {
                     tokio::select! {
                         () = to.closed() => return,
@@ -146,7 +146,7 @@ impl stats_server::Stats for Stats {
         let interval = interval(&request).map_err(Error::from)?;
         let state = self.0.store.read().await.map_err(super::status)?;
         let filter = Filter::new(&state, &request)?;
-        let (sender, receiver) = mpsc::channel(AHEAD);
+        let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         tokio::spawn(self.clone().run(filter, interval, sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }

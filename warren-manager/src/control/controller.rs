@@ -25,12 +25,12 @@ use crate::{
 };
 
 /// The longest pause between two rounds. This is also how often silent nodes are detected.
-const REPAIR: Duration = Duration::from_secs(1);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Debounce time: changes within it are handled in one round.
 const DEBOUNCE: Duration = Duration::from_millis(1);
 
 /// Interval at which all services are reconciled, even without a change.
-const LOOK_AT_ALL: Duration = Duration::from_secs(30);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The services that must be reconciled.
 #[derive(Debug, PartialEq, Eq)]
@@ -63,7 +63,7 @@ impl LastRound {
     /// Returns what must be reconciled, and records this state as seen.
     fn stale(&mut self, state: &State, health: impl Fn(&NodeId) -> Health, now: Timestamp) -> Stale {
         let since = std::mem::replace(&mut self.revision, state.revision());
-        let nodes_changed = self.nodes.look(state, |node| (node.version, health(&node.id)), |_, _| {});
+        let nodes_changed = self.nodes.observe(state, |node| (node.version, health(&node.id)), |_, _| {});
         let mut stale = BTreeSet::new();
         self.services.retain(|id, _| {
             let is_there = state.service(id).is_some();
@@ -78,7 +78,7 @@ impl LastRound {
             }
         }
         // If the clock was set back, this must not be delayed indefinitely.
-        let is_recent = |at: Timestamp| at <= now && now.since(at) < LOOK_AT_ALL;
+        let is_recent = |at: Timestamp| at <= now && now.since(at) < RESYNC_INTERVAL;
         let changes = state.changes_since(since).filter(|_| !nodes_changed && self.all_at.is_some_and(is_recent));
         let Some(changes) = changes else {
             self.all_at = Some(now);
@@ -140,7 +140,7 @@ impl Controller {
             }
             led = leads;
             state.mark_unchanged();
-            let pause = if leads { self.cycle(&mut last).await } else { REPAIR };
+            let pause = if leads { self.cycle(&mut last).await } else { MAX_PAUSE };
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 changed = state.changed() => if changed.is_err() { return },
@@ -171,7 +171,7 @@ impl Controller {
         };
         scheduled.unwrap_or_else(|error| {
             tracing::warn!(%error, "the state could not be changed; trying again");
-            REPAIR
+            MAX_PAUSE
         })
     }
 
@@ -200,8 +200,8 @@ impl Controller {
             changes.push(creation.change(ContainerId::generate(&*self.environment), now));
         }
         self.store.transact_each(changes).await?;
-        let until_due = last.due.values().min().map_or(REPAIR, |at| at.since(now));
-        Ok(until_due.min(REPAIR))
+        let until_due = last.due.values().min().map_or(MAX_PAUSE, |at| at.since(now));
+        Ok(until_due.min(MAX_PAUSE))
     }
 
     async fn schedule(&self) -> Result<(), Error> {
@@ -218,7 +218,7 @@ impl Controller {
         let assignments =
             plan.assignments.iter().map(|(id, node)| Change::Assign { id: id.clone(), node: node.clone(), at });
         let new_refusals: Vec<_> =
-            plan.refusals.iter().filter(|(id, message, _)| is_news(&state, id, message, at)).collect();
+            plan.refusals.iter().filter(|(id, message, _)| should_record_refusal(&state, id, message, at)).collect();
         let refusals =
             new_refusals.iter().map(|(id, message, _)| Change::Refuse { id: id.clone(), message: message.clone(), at });
         self.store.transact_each(assignments.chain(refusals).collect()).await?;
@@ -264,7 +264,7 @@ fn changed_nodes(state: &State, health: impl Fn(&NodeId) -> Health) -> impl Iter
 /// Whether a refusal must be written to the container's status. Refusals contain numbers of nodes, which change with
 /// every node, and each update adds a log entry per pending container. If only the numbers differ, the status is
 /// therefore updated at most every 30 s.
-fn is_news(state: &State, id: &ContainerId, message: &str, now: Timestamp) -> bool {
+fn should_record_refusal(state: &State, id: &ContainerId, message: &str, now: Timestamp) -> bool {
     const NUMBERS: Duration = Duration::from_secs(30);
     let words = |text: &str| text.chars().filter(|c| !c.is_ascii_digit()).collect::<String>();
     state.container(id).is_some_and(|container| {
@@ -295,23 +295,23 @@ mod tests {
             ],
         );
         let mut last = LastRound::default();
-        let mut look = |state: &State, health, seconds: u64| last.stale(state, |_| health, Timestamp(seconds * 1000));
+        let mut stale = |state: &State, health, seconds: u64| last.stale(state, |_| health, Timestamp(seconds * 1000));
         let some = |ids: &[&str]| Stale::Services(ids.iter().map(|id| ServiceId::from(*id)).collect());
-        assert_eq!(look(&state, Health::Ready, 100), Stale::All);
-        assert_eq!(look(&state, Health::Ready, 101), some(&[]));
+        assert_eq!(stale(&state, Health::Ready, 100), Stale::All);
+        assert_eq!(stale(&state, Health::Ready, 101), some(&[]));
         apply(&mut state, [observe("c", "n", ContainerState::Running, 5)]);
-        assert_eq!(look(&state, Health::Ready, 102), some(&["w"]));
+        assert_eq!(stale(&state, Health::Ready, 102), some(&["w"]));
         apply(&mut state, [put(service("d", "db", 2))]);
-        assert_eq!(look(&state, Health::Ready, 103), some(&["d"]));
+        assert_eq!(stale(&state, Health::Ready, 103), some(&["d"]));
         apply(
             &mut state,
             [Change::DeleteService { id: "w".into(), expected: crate::state::Expected::Any, ports_stay: true }],
         );
-        assert_eq!(look(&state, Health::Ready, 104), some(&["w"]));
-        assert_eq!(look(&state, Health::Down, 105), Stale::All, "a node went");
-        assert_eq!(look(&state, Health::Down, 106), some(&[]));
-        assert_eq!(look(&state, Health::Down, 135), Stale::All, "it is time");
-        assert_eq!(look(&state, Health::Down, 10), Stale::All, "the clock was set back");
+        assert_eq!(stale(&state, Health::Ready, 104), some(&["w"]));
+        assert_eq!(stale(&state, Health::Down, 105), Stale::All, "a node went");
+        assert_eq!(stale(&state, Health::Down, 106), some(&[]));
+        assert_eq!(stale(&state, Health::Down, 135), Stale::All, "it is time");
+        assert_eq!(stale(&state, Health::Down, 10), Stale::All, "the clock was set back");
         let mut due = LastRound { due: BTreeMap::from([("d".into(), Timestamp(7))]), ..LastRound::default() };
         due.stale(&state, |_| Health::Ready, Timestamp(1));
         assert_eq!(due.stale(&state, |_| Health::Ready, Timestamp(6)), some(&[]));

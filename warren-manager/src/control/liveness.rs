@@ -121,7 +121,7 @@ impl HeartbeatOptions {
         self.heartbeat.max(Duration::from_secs(1) * nodes / self.max_rate.max(1))
     }
 
-    fn patience(&self, nodes: usize) -> Duration {
+    fn max_silence(&self, nodes: usize) -> Duration {
         self.period(nodes) * self.tolerated
     }
 }
@@ -162,14 +162,14 @@ impl Heartbeats {
 
     /// Records that a node was heard from. Returns whether it is new or was down.
     fn heard(&mut self, node: &NodeId, now: Instant) -> bool {
-        let patience = self.timing.patience(self.heard.len());
+        let max_silence = self.timing.max_silence(self.heard.len());
         let Flapping { tolerated, window, hold, longest } = self.timing.flapping;
         let Some(known) = self.heard.get_mut(node) else {
             let new = Heard { last: now, returns: 0, returned: now, unsteady_until: now };
             self.heard.insert(node.clone(), new);
             return true;
         };
-        let was_down = now - known.last > patience;
+        let was_down = now - known.last > max_silence;
         known.last = now;
         if was_down {
             known.returns = if now - known.returned > window { 1 } else { known.returns + 1 };
@@ -178,31 +178,31 @@ impl Heartbeats {
                 known.unsteady_until = now + hold.saturating_mul(1 << doublings.min(16)).min(longest);
             }
             // Most nodes were silent together, so the network was the cause and the others will come back as well.
-            let others_down = self.heard.values().filter(|other| now - other.last > patience).count();
+            let others_down = self.heard.values().filter(|other| now - other.last > max_silence).count();
             if (others_down + 1) * 2 > self.heard.len() {
-                self.returning_until = now + patience;
+                self.returning_until = now + max_silence;
             }
         }
         was_down
     }
 
     fn standing(&self, node: &NodeId, now: Instant) -> Standing {
-        let patience = self.timing.patience(self.heard.len());
-        let (heard, patience) = match self.heard.get(node) {
-            Some(heard) => (heard.last, patience),
-            None => (self.since, patience * 3),
+        let max_silence = self.timing.max_silence(self.heard.len());
+        let (heard, max_silence) = match self.heard.get(node) {
+            Some(heard) => (heard.last, max_silence),
+            None => (self.since, max_silence * 3),
         };
         let silent = now.saturating_duration_since(heard);
         let known = self.heard.get(node);
         let health = match known {
-            _ if silent > patience && now < self.returning_until => Health::Unknown,
-            _ if silent > patience => Health::Down,
+            _ if silent > max_silence && now < self.returning_until => Health::Unknown,
+            _ if silent > max_silence => Health::Down,
             None => Health::Unknown,
             Some(_) if self.conditions.get(node).is_some_and(Conditions::blocks) => Health::NotReady,
             Some(known) if now < known.unsteady_until => Health::Unsteady,
             Some(_) => Health::Ready,
         };
-        let down_for = if health == Health::Down { silent.saturating_sub(patience) } else { Duration::ZERO };
+        let down_for = if health == Health::Down { silent.saturating_sub(max_silence) } else { Duration::ZERO };
         Standing { health, down_for }
     }
 
@@ -210,7 +210,7 @@ impl Heartbeats {
     /// otherwise after twice the heartbeat timeout, provided that at least half of the nodes have sent one. The timeout
     /// is doubled because agents may take some seconds to notice that their manager is gone.
     fn is_missing(&self, node: &NodeId, was_down: bool, nodes: usize, now: Instant) -> bool {
-        let is_late = now.saturating_duration_since(self.since) > self.timing.patience(nodes) * 2;
+        let is_late = now.saturating_duration_since(self.since) > self.timing.max_silence(nodes) * 2;
         !self.heard.contains_key(node) && (was_down || is_late && self.heard.len() * 2 >= nodes)
     }
 }
@@ -242,9 +242,9 @@ impl Liveness {
     }
 
     /// Returns how long a node may be silent before it counts as down.
-    pub(crate) fn patience(&self) -> Duration {
+    pub(crate) fn max_silence(&self) -> Duration {
         let heartbeats = self.heartbeats();
-        heartbeats.timing.patience(heartbeats.heard.len())
+        heartbeats.timing.max_silence(heartbeats.heard.len())
     }
 
     /// Returns how long this manager has been leading.
@@ -371,10 +371,15 @@ impl<T: Copy + PartialEq> LastSeen<T> {
         Self(state.nodes().map(|node| (node.id.clone(), see(node))).collect())
     }
 
-    /// Checks all nodes again, and calls `news` for each one that is new or has changed. Returns whether there was such
-    /// a node, or one was removed.
-    pub(crate) fn look(&mut self, state: &State, see: impl Fn(&Node) -> T, mut news: impl FnMut(&Node, T)) -> bool {
-        let (mut count, mut is_news) = (0, false);
+    /// Checks all nodes again, and calls `on_change` for each one that is new or has changed. Returns whether there was
+    /// such a node, or one was removed.
+    pub(crate) fn observe(
+        &mut self,
+        state: &State,
+        see: impl Fn(&Node) -> T,
+        mut on_change: impl FnMut(&Node, T),
+    ) -> bool {
+        let (mut count, mut has_changed) = (0, false);
         for node in state.nodes() {
             let now = see(node);
             count += 1;
@@ -383,15 +388,15 @@ impl<T: Copy + PartialEq> LastSeen<T> {
                 None => self.0.insert(node.id.clone(), now),
             };
             if before != Some(now) {
-                is_news = true;
-                news(node, now);
+                has_changed = true;
+                on_change(node, now);
             }
         }
         if self.0.len() > count {
             self.0.retain(|node, _| state.node(node).is_some());
-            is_news = true;
+            has_changed = true;
         }
-        is_news
+        has_changed
     }
 }
 

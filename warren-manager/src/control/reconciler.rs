@@ -35,7 +35,7 @@ mod tests;
 /// Default of a service's `update_monitor`: how long a new container must have been ready before old ones are stopped.
 const MONITOR: Duration = Duration::from_secs(5);
 /// Factor by which `update_monitor` is longer for a container whose predecessor has failed.
-const SUSPICION: u32 = 6;
+const MONITOR_FACTOR_AFTER_FAILURE: u32 = 6;
 /// Time after the lease of a container or of its volume expired by which the unreachable node has certainly killed the
 /// container.
 const FENCED: Duration = Duration::from_secs(10);
@@ -141,7 +141,7 @@ pub(crate) fn is_eligible(node: &Node, constraints: &[Constraint]) -> bool {
 }
 
 /// A service that is being reconciled, with cached information about the nodes.
-struct Look<'a, F> {
+struct ServiceView<'a, F> {
     service: &'a Arc<Service>,
     state: &'a State,
     standing: &'a F,
@@ -151,7 +151,7 @@ struct Look<'a, F> {
     taken_somewhere: OnceCell<bool>,
 }
 
-impl<'a, F: Fn(&NodeId) -> Standing> Look<'a, F> {
+impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
     fn new(service: &'a Arc<Service>, state: &'a State, standing: &'a F) -> Self {
         let volumes_at = state.volumes_of(&service.spec.container).filter_map(|volume| volume.node.as_ref()).collect();
         Self { service, state, standing, volumes_at, taken_somewhere: OnceCell::new() }
@@ -268,9 +268,9 @@ impl<'a, F: Fn(&NodeId) -> Standing> Look<'a, F> {
 
     /// Returns when a container that serves counts as stable. Old containers are kept until then, in case the new one
     /// fails shortly after it became ready.
-    fn settles_at(&self, container: &Container, moment: Moment) -> Timestamp {
+    fn stable_at(&self, container: &Container, moment: Moment) -> Timestamp {
         let monitor = self.service.spec.update_monitor.unwrap_or(MONITOR);
-        let proven = if container.failures > 0 { monitor * SUSPICION } else { monitor };
+        let proven = if container.failures > 0 { monitor * MONITOR_FACTOR_AFTER_FAILURE } else { monitor };
         moment.past(container.status.serves_since()).after(proven)
     }
 
@@ -360,7 +360,7 @@ pub fn plan<S: Into<Standing>>(
     let (mut plan, moment) = (ReconcilePlan::default(), moment.into());
     let standing = |node: &NodeId| standing(node).into();
     for service in state.services() {
-        plan_service(&mut plan, &Look::new(service, state, &standing), moment);
+        plan_service(&mut plan, &ServiceView::new(service, state, &standing), moment);
     }
     let orphaned = state.containers().filter(|container| state.service(&container.service).is_none());
     orphans(&mut plan, state, orphaned, &standing, moment.now);
@@ -380,15 +380,15 @@ pub fn plan_some<S: Into<Standing>>(
     let standing = |node: &NodeId| standing(node).into();
     for id in services {
         match state.service(id) {
-            Some(service) => plan_service(&mut plan, &Look::new(service, state, &standing), moment),
+            Some(service) => plan_service(&mut plan, &ServiceView::new(service, state, &standing), moment),
             None => orphans(&mut plan, state, state.containers_of(id), &standing, moment.now),
         }
     }
     plan
 }
 
-fn plan_service(plan: &mut ReconcilePlan, look: &Look<'_, impl Fn(&NodeId) -> Standing>, moment: Moment) {
-    let (service, state) = (look.service, look.state);
+fn plan_service(plan: &mut ReconcilePlan, view: &ServiceView<'_, impl Fn(&NodeId) -> Standing>, moment: Moment) {
+    let (service, state) = (view.service, view.state);
     let mut slots = BTreeMap::<(u32, Option<NodeId>), Slot>::new();
     for container in state.containers_of(&service.id) {
         let key = (container.slot, container.pinned.clone());
@@ -406,12 +406,12 @@ fn plan_service(plan: &mut ReconcilePlan, look: &Look<'_, impl Fn(&NodeId) -> St
             own.map(|node| (0, Some(node.id.clone()))).collect()
         }
     };
-    service_slots(plan, look, &slots, &wanted, moment);
+    service_slots(plan, view, &slots, &wanted, moment);
 }
 
 fn service_slots(
     plan: &mut ReconcilePlan,
-    look: &Look<'_, impl Fn(&NodeId) -> Standing>,
+    view: &ServiceView<'_, impl Fn(&NodeId) -> Standing>,
     slots: &BTreeMap<(u32, Option<NodeId>), Slot>,
     wanted: &[(u32, Option<NodeId>)],
     moment: Moment,
@@ -419,45 +419,45 @@ fn service_slots(
     let now = moment.now;
     let empty = Slot::new();
     // Whether all containers of the service are up and none is being stopped. Only then may the next one be replaced.
-    let mut all_up = !slots.values().flatten().any(|container| look.is_leaving(container));
+    let mut all_up = !slots.values().flatten().any(|container| view.is_leaving(container));
     // A container that no node has room for.
     let mut stranded: Option<Arc<Container>> = None;
     // When all new containers count as stable.
-    let mut settled_at = Timestamp::default();
+    let mut all_stable_at = Timestamp::default();
     let mut outdated = Vec::new();
     for key in wanted {
         let slot = slots.get(key).unwrap_or(&empty);
         for container in slot.iter().filter(|container| !container.status.state.is_terminal()) {
-            match look.lost(container) {
-                Ok(true) => give_up(plan, look.state, container, now),
+            match view.lost(container) {
+                Ok(true) => give_up(plan, view.state, container, now),
                 Ok(false) => {}
-                Err(left) => plan.wake(&look.service.id, now.after(left)),
+                Err(left) => plan.wake(&view.service.id, now.after(left)),
             }
         }
         // On a node that accepts no containers now, a global service's container is updated later and does not delay
         // the others.
-        let pinned = key.1.as_ref().and_then(|node| look.state.node(node));
-        let counts = pinned.is_none_or(|node| look.accepts_container(node));
+        let pinned = key.1.as_ref().and_then(|node| view.state.node(node));
+        let counts = pinned.is_none_or(|node| view.accepts_container(node));
         let runs = |container: &&Arc<Container>| {
-            container.desired == Desired::Running && !container.status.state.is_terminal() && !look.is_lost(container)
+            container.desired == Desired::Running && !container.status.state.is_terminal() && !view.is_lost(container)
         };
         let running: Vec<_> = slot.iter().filter(runs).collect();
         let planned = plan.changes.len();
         let verdict = if running.is_empty() {
             // A slot that stays empty does not delay the others.
-            if counts && vacant(plan, look, key, slot, moment) { SlotProgress::Wait } else { SlotProgress::Up }
+            if counts && vacant(plan, view, key, slot, moment) { SlotProgress::Wait } else { SlotProgress::Up }
         } else if counts {
-            occupied(plan, look, key, (slot, &running), moment)
+            occupied(plan, view, key, (slot, &running), moment)
         } else {
             SlotProgress::Up
         };
         match verdict {
             SlotProgress::Up => {}
-            SlotProgress::New(settles_at) => settled_at = settled_at.max(settles_at),
+            SlotProgress::New(stable_at) => all_stable_at = all_stable_at.max(stable_at),
             // Something changes in this slot first.
             SlotProgress::Wait if plan.changes.len() > planned => all_up = false,
             SlotProgress::Wait => {
-                let waits = |it: &&&Arc<Container>| it.status.state == ContainerState::Pending && look.is_current(it);
+                let waits = |it: &&&Arc<Container>| it.status.state == ContainerState::Pending && view.is_current(it);
                 match running.iter().find(waits) {
                     // Containers on other nodes cannot make room for it, so they do not wait for it either.
                     Some(_) if key.1.is_some() => {}
@@ -472,26 +472,26 @@ fn service_slots(
     let next = match &stranded {
         _ if !all_up => None,
         // Only a container that makes room for the stranded one, or must leave its node, is stopped.
-        Some(successor) => outdated.into_iter().find(|(_, container)| look.must_stop_first(container, successor)),
+        Some(successor) => outdated.into_iter().find(|(_, container)| view.must_stop_first(container, successor)),
         None => outdated.into_iter().next(),
     };
     if let Some((key, container)) = next {
         // A container that only moves to another node is replaced by one of the same revision, so there is no new
         // revision to wait for.
-        if settled_at > now && container.revision.number != look.service.generation {
-            plan.wake(&look.service.id, settled_at);
-        } else if stranded.is_none() && look.starts_first() {
-            plan.create.push(look.creation(key, None, Some(&container)));
+        if all_stable_at > now && container.revision.number != view.service.generation {
+            plan.wake(&view.service.id, all_stable_at);
+        } else if stranded.is_none() && view.starts_first() {
+            plan.create.push(view.creation(key, None, Some(&container)));
         } else {
-            look.release(plan, &container);
+            view.release(plan, &container);
         }
     }
     let wanted: BTreeSet<_> = wanted.iter().collect();
     for slot in slots.iter().filter(|(key, _)| !wanted.contains(key)).map(|(_, slot)| slot) {
         for container in slot {
-            look.release(plan, container);
+            view.release(plan, container);
             if let Some(node) = &container.node {
-                free_volumes(plan, look.state, container, (look.standing)(node), now);
+                free_volumes(plan, view.state, container, (view.standing)(node), now);
             }
         }
         tidy(plan, slot, 0);
@@ -513,59 +513,59 @@ enum SlotProgress {
 /// Decides what happens to the containers that run in a slot, which are sorted from newest to oldest.
 fn occupied(
     plan: &mut ReconcilePlan,
-    look: &Look<'_, impl Fn(&NodeId) -> Standing>,
+    view: &ServiceView<'_, impl Fn(&NodeId) -> Standing>,
     key: &(u32, Option<NodeId>),
     (slot, running): (&Slot, &[&Arc<Container>]),
     moment: Moment,
 ) -> SlotProgress {
     let now = moment.now;
     let serves = |container: &&&Arc<Container>| {
-        container.status.serves() && container.node.as_ref().is_none_or(|node| look.is_reachable(node))
+        container.status.serves() && container.node.as_ref().is_none_or(|node| view.is_reachable(node))
     };
-    let (current, former): (Vec<_>, Vec<_>) = running.iter().partition(|container| look.is_current(container));
+    let (current, former): (Vec<_>, Vec<_>) = running.iter().partition(|container| view.is_current(container));
     // If there are several, for example because a drained node is active again, the one that serves is kept.
     if let Some(stays) = current.iter().find(|container| serves(container)).or(current.last()) {
-        let (is_up, settles_at) = (serves(&stays), look.settles_at(stays, moment));
+        let (is_up, stable_at) = (serves(&stays), view.stable_at(stays, moment));
         for other in running.iter().filter(|other| other.id != stays.id) {
-            let is_replaced = is_up && (settles_at <= now || other.revision == stays.revision);
-            if is_replaced || !look.may_serve(other) || look.must_stop_first(other, stays) {
-                look.release(plan, other);
+            let is_replaced = is_up && (stable_at <= now || other.revision == stays.revision);
+            if is_replaced || !view.may_serve(other) || view.must_stop_first(other, stays) {
+                view.release(plan, other);
             } else if is_up {
-                plan.wake(&look.service.id, settles_at);
+                plan.wake(&view.service.id, stable_at);
             }
         }
         return match is_up && running.len() == 1 {
-            true if settles_at > now => SlotProgress::New(settles_at),
+            true if stable_at > now => SlotProgress::New(stable_at),
             true => SlotProgress::Up,
             false => SlotProgress::Wait,
         };
     }
     // If several serve, one that has been stable is kept: the newest may be from an update that was superseded early.
-    let is_stable = |container: &&&Arc<Container>| look.settles_at(container, moment) <= now;
+    let is_stable = |container: &&&Arc<Container>| view.stable_at(container, moment) <= now;
     let mut candidates = former.iter().filter(|container| serves(container));
     let Some(serving) = candidates.clone().find(|it| is_stable(it)).or_else(|| candidates.next()) else {
         // Containers on unreachable nodes are kept, because they may still serve.
-        for container in former.iter().filter(|it| it.node.as_ref().is_none_or(|node| look.is_reachable(node))) {
-            look.release(plan, container);
+        for container in former.iter().filter(|it| it.node.as_ref().is_none_or(|node| view.is_reachable(node))) {
+            view.release(plan, container);
         }
         return SlotProgress::Wait;
     };
     // These belong to an update that was superseded by another one.
     let overtaken = former.iter().filter(|container| container.id != serving.id);
-    overtaken.for_each(|container| look.release(plan, container));
+    overtaken.for_each(|container| view.release(plan, container));
     if former.len() > 1 {
         return SlotProgress::Wait;
     }
     // A successor may have been started and have ended already.
     let mut successors = slot.iter().take_while(|container| container.id != serving.id);
-    let Some(last) = successors.find(|container| look.ended_by_itself(container)) else {
+    let Some(last) = successors.find(|container| view.ended_by_itself(container)) else {
         return SlotProgress::Outdated(Arc::clone(serving));
     };
-    match look.replaced_at(slot, last, moment) {
-        Some(due) if due > now => plan.wake(&look.service.id, due),
-        Some(_) => plan.create.push(look.creation(key, Some(last), Some(serving))),
+    match view.replaced_at(slot, last, moment) {
+        Some(due) if due > now => plan.wake(&view.service.id, due),
+        Some(_) => plan.create.push(view.creation(key, Some(last), Some(serving))),
         // The successor has completed its task, so the old container is not needed any more.
-        None if !last.status.state.is_failure() => look.release(plan, serving),
+        None if !last.status.state.is_failure() => view.release(plan, serving),
         // The restart policy allows no further attempt. The old containers keep running, in the other slots as well.
         None => {}
     }
@@ -575,32 +575,32 @@ fn occupied(
 /// Decides whether and when an empty slot gets a container. Returns whether it will get one.
 fn vacant(
     plan: &mut ReconcilePlan,
-    look: &Look<'_, impl Fn(&NodeId) -> Standing>,
+    view: &ServiceView<'_, impl Fn(&NodeId) -> Standing>,
     key: &(u32, Option<NodeId>),
     slot: &Slot,
     moment: Moment,
 ) -> bool {
-    let service = look.service;
+    let service = view.service;
     // The previous container must have ended, unless its node is lost. Even then, its removal must have been recorded
     // before: the node may be back by the time this plan is applied, and must then stop the container.
     let stays = |container: &Arc<Container>| {
         !container.status.state.is_terminal()
             && container.node.is_some()
-            && (!look.is_lost(container) || container.desired == Desired::Running)
+            && (!view.is_lost(container) || container.desired == Desired::Running)
     };
     if slot.iter().any(stays) {
         return true;
     }
     // A container that was removed, or lost with its node, did not end by itself. Its slot is filled immediately.
-    let ended_by_itself = slot.first().filter(|last| look.ended_by_itself(last));
+    let ended_by_itself = slot.first().filter(|last| view.ended_by_itself(last));
     if let Some(last) = ended_by_itself {
-        let Some(due) = look.replaced_at(slot, last, moment) else { return false };
+        let Some(due) = view.replaced_at(slot, last, moment) else { return false };
         if due > moment.now {
             plan.wake(&service.id, due);
             return true;
         }
     }
-    plan.create.push(look.creation(key, ended_by_itself, None));
+    plan.create.push(view.creation(key, ended_by_itself, None));
     true
 }
 

@@ -65,7 +65,7 @@ pub enum Refusal {
 /// preferred.
 const FAILED: u32 = 1 << 20;
 /// The same for a node on which other services' containers fail to start. Less, so that many replicas are still spread.
-const SUSPICION: u32 = 4;
+const BROKEN_NODE_PENALTY: u32 = 4;
 /// How long such a failure counts.
 const SUSPECTED: Duration = Duration::from_secs(300);
 
@@ -452,7 +452,7 @@ impl Round {
                 *counts.entry(*at).or_default() += FAILED;
             }
             for at in &self.broken {
-                *counts.entry(*at).or_default() += SUSPICION;
+                *counts.entry(*at).or_default() += BROKEN_NODE_PENALTY;
             }
         }
     }

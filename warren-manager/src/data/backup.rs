@@ -10,7 +10,7 @@ use std::{
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 use warren_pki::{Authority, Credentials, Identity, Request, Role};
-use warren_raft::offline::{self, Held, Reach};
+use warren_raft::offline::{self, Held, LogEnd};
 
 use crate::{
     clock::Timestamp,
@@ -204,7 +204,7 @@ pub fn restore(
     // An interrupted restore may have left this directory.
     let begun = remove(&made).and_then(|()| offline::begin(&made, id, address, &state.to_bytes()?, 1, index));
     begun.and_then(|()| fs::rename(&made, &path)).map_err(|source| Error::Raft { path, source })?;
-    data_dir::settle(directory, id)?;
+    data_dir::mark_owner(directory, id)?;
     Ok((about, id))
 }
 
@@ -228,7 +228,7 @@ pub struct StoppedManager {
     /// The manager's id.
     pub id: u64,
     /// How far its log reaches, and the members according to it.
-    pub reach: Reach,
+    pub log_end: LogEnd,
     state: State,
     _held: Held,
 }
@@ -242,14 +242,14 @@ pub fn read_stopped_manager(directory: &Path) -> Result<StoppedManager, Error> {
     let identity = data_dir::open(directory)?.ok_or_else(|| Error::NotADataDirectory(directory.to_owned()))?;
     let (mut machine, view) = Machine::new();
     let path = directory.join(RAFT);
-    let (reach, held) = offline::read(&path, &mut machine).map_err(|source| match source.kind() {
+    let (log_end, held) = offline::read(&path, &mut machine).map_err(|source| match source.kind() {
         io::ErrorKind::WouldBlock => Error::Runs(directory.to_owned()),
         // A manager that has started has had a log: if it is missing, its data is damaged.
         io::ErrorKind::NotFound if !identity.has_log => Error::NeverStarted(path),
         _ => Error::Raft { path, source },
     })?;
     let state = view.borrow().clone();
-    Ok(StoppedManager { id: identity.id, reach, state, _held: held })
+    Ok(StoppedManager { id: identity.id, log_end, state, _held: held })
 }
 
 impl StoppedManager {
@@ -262,7 +262,7 @@ impl StoppedManager {
     /// Whether it is already the cluster's only member.
     #[must_use]
     pub fn is_alone(&self) -> bool {
-        matches!(self.reach.members.as_slice(), [only] if only.id == self.id && only.voter)
+        matches!(self.log_end.members.as_slice(), [only] if only.id == self.id && only.voter)
     }
 
     /// Recovers the cluster with this manager as the only one. Keeps the previous Raft data in another directory, and
@@ -278,9 +278,9 @@ impl StoppedManager {
         // not contain.
         self.state.revoke_tokens_and_operators();
         self.state.skip_managers(NUMBERS_SKIPPED);
-        let words = format!("with manager {} alone, from log entry {}", self.id, self.reach.last_index);
+        let words = format!("with manager {} alone, from log entry {}", self.id, self.log_end.last_index);
         set_only_manager(&mut self.state, manager, "cluster.recovered", words);
-        let own = self.reach.members.iter().find(|member| member.id == self.id);
+        let own = self.log_end.members.iter().find(|member| member.id == self.id);
         let address = own.map(|own| own.address.clone()).unwrap_or_default();
         let path = directory.join(RAFT);
         let (made, before) =
@@ -289,8 +289,8 @@ impl StoppedManager {
         // Do not delete what an interrupted recovery left: it may be the only copy of the data.
         let left = set_aside(&made, &directory.join(format!("raft.left-over-{}", at.0)));
         let begun = left.and_then(|()| {
-            let index = self.reach.last_index.max(self.state.revision()) + 1;
-            offline::begin(&made, self.id, &address, &self.state.to_bytes()?, self.reach.term, index)
+            let index = self.log_end.last_index.max(self.state.revision()) + 1;
+            offline::begin(&made, self.id, &address, &self.state.to_bytes()?, self.log_end.term, index)
         });
         begun.map_err(failed)?;
         // Exchanged atomically, so that there is always a log: a manager that starts without one would assume that it

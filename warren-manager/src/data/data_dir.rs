@@ -91,7 +91,7 @@ pub(crate) fn open(directory: &Path) -> Result<Option<Identity>, Error> {
             prepare(directory)?;
             if format < CHECKED_FORMAT {
                 let path = directory.join(IDENTITY);
-                Credentials::complete(&path).map_err(|error| Error::Damaged { path, why: error.to_string() })?;
+                Credentials::add_checksum(&path).map_err(|error| Error::Damaged { path, why: error.to_string() })?;
             }
             if format != FORMAT {
                 // Earlier versions must not use the directory after this version has written to it.
@@ -152,7 +152,7 @@ pub(crate) fn prepare(directory: &Path) -> Result<(), Error> {
 /// # Errors
 ///
 /// When it cannot be written.
-pub(crate) fn settle(directory: &Path, id: u64) -> Result<(), Error> {
+pub(crate) fn mark_owner(directory: &Path, id: u64) -> Result<(), Error> {
     write(directory, &Identity { format: FORMAT, id, has_log: false })
 }
 
@@ -161,7 +161,7 @@ pub(crate) fn settle(directory: &Path, id: u64) -> Result<(), Error> {
 /// # Errors
 ///
 /// When it cannot be written.
-pub(crate) fn has_log(directory: &Path, id: u64) -> Result<(), Error> {
+pub(crate) fn record_has_log(directory: &Path, id: u64) -> Result<(), Error> {
     write(directory, &Identity { format: FORMAT, id, has_log: true })
 }
 
@@ -181,7 +181,7 @@ mod tests {
     fn a_data_directory_keeps_its_managers_id() {
         let directory = tempfile::tempdir().expect("a directory");
         assert_eq!(open(directory.path()).expect("opens"), None);
-        settle(directory.path(), 7).expect("writable");
+        mark_owner(directory.path(), 7).expect("writable");
         assert_eq!(open(directory.path()).expect("opens").map(|identity| identity.id), Some(7));
         assert_eq!(known_id(directory.path()), Some(7));
     }
@@ -194,7 +194,7 @@ mod tests {
         open_to_all();
         prepare(directory.path()).expect("ours");
         assert_eq!(mode(), 0o700);
-        settle(directory.path(), 7).expect("writable");
+        mark_owner(directory.path(), 7).expect("writable");
         open_to_all();
         assert!(open(directory.path()).expect("opens").is_some());
         assert_eq!(mode(), 0o700);

@@ -116,7 +116,7 @@ pub fn check_free(directory: &Path) -> Result<(), Error> {
 /// # Errors
 ///
 /// When it belongs to a manager, or cannot be written.
-pub fn found(directory: &Path, hostname: &str) -> Result<Founded, Error> {
+pub fn init(directory: &Path, hostname: &str) -> Result<Founded, Error> {
     check_free(directory)?;
     let cluster_id = NodeId::generate(&System).to_string();
     let now = SystemTime::now();
@@ -137,7 +137,7 @@ pub fn found(directory: &Path, hostname: &str) -> Result<Founded, Error> {
         cluster_id: cluster_id.clone(),
     };
     write(directory, FOUNDING, &founding)?;
-    data_dir::settle(directory, FIRST_MANAGER)?;
+    data_dir::mark_owner(directory, FIRST_MANAGER)?;
     Ok(Founded {
         cluster_id,
         manager_token: Token::new(authority.certificate_pem(), manager)?,
@@ -151,15 +151,15 @@ pub fn found(directory: &Path, hostname: &str) -> Result<Founded, Error> {
 /// # Errors
 ///
 /// When the directory belongs to a manager, or cannot be written, or the response is invalid.
-pub fn settle(directory: &Path, joined: &v1::JoinClusterResponse, key: &str) -> Result<(), Error> {
+pub fn set_up_joined(directory: &Path, joined: &v1::JoinClusterResponse, key: &str) -> Result<(), Error> {
     check_free(directory)?;
     let id = joined.id.parse().map_err(|_| Error::Answer("a manager's id is a number"))?;
     // An interrupted `init` may have left this file.
-    founded(directory)?;
+    remove_founding(directory)?;
     Credentials::create(&directory.join(IDENTITY), key, &joined.certificate, &joined.authorities)?;
     Vault::create(directory, &joined.key_of_secrets)?;
     write(directory, MANAGERS, &joined.managers)?;
-    Ok(data_dir::settle(directory, id)?)
+    Ok(data_dir::mark_owner(directory, id)?)
 }
 
 /// Returns the cluster that the directory's manager is to create, if any.
@@ -183,7 +183,7 @@ pub(crate) fn founding(directory: &Path, networks: Networks) -> Result<Option<fo
 /// # Errors
 ///
 /// When the directory cannot be written.
-pub(crate) fn founded(directory: &Path) -> Result<(), Error> {
+pub(crate) fn remove_founding(directory: &Path) -> Result<(), Error> {
     let path = directory.join(FOUNDING);
     match fs::remove_file(&path) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {

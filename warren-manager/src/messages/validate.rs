@@ -383,7 +383,7 @@ pub(crate) fn description(description: &Description, network: Option<&ClusterNet
         return invalid("description.resources", "are more than any machine has".to_owned());
     }
     let Some(address) = description.address else { return Ok(()) };
-    let why = if !is_hosts(address) {
+    let why = if !is_host_address(address) {
         "cannot be the address of a machine"
     } else if network.is_some_and(|network| network.prefixes().iter().any(|own| own.contains(&address))) {
         "is in one of the cluster's own networks"
@@ -394,7 +394,7 @@ pub(crate) fn description(description: &Description, network: Option<&ClusterNet
 }
 
 /// Whether a machine could have this address.
-fn is_hosts(address: IpAddr) -> bool {
+fn is_host_address(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(v4) => !(v4.is_unspecified() || v4.is_multicast() || v4.is_broadcast() || v4.is_link_local()),
         IpAddr::V6(v6) => !(v6.is_unspecified() || v6.is_multicast() || v6.is_unicast_link_local()),

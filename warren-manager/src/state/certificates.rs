@@ -111,7 +111,7 @@ impl TlsCertificate {
 
     /// Whether it is requested from an ACME server.
     #[must_use]
-    pub fn is_issued(&self) -> bool {
+    pub fn is_from_acme(&self) -> bool {
         !self.hosts.is_empty()
     }
 }

@@ -262,11 +262,11 @@ impl State {
     pub(super) fn put_ingress(&mut self, ingress: &Ingress, expected: Expected) -> Result<EventDraft, Rejection> {
         let known = self.ingresses.check(ingress, expected)?;
         // Only newly used secrets must exist, so that an ingress with a missing one can still be changed.
-        let is_issued = ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue);
+        let is_from_acme = ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue);
         let missing = ingress.secrets().find(|name| {
             let was_used = known.as_ref().is_some_and(|known| known.secrets().any(|used| used == *name));
             let is_made_later =
-                ingress.certificate() == Some(name) && (is_issued || self.certificate_named(name).is_some());
+                ingress.certificate() == Some(name) && (is_from_acme || self.certificate_named(name).is_some());
             !was_used && !is_made_later && self.secret_named(v1::SecretKind::Secret, name).is_none()
         });
         if let Some(name) = missing {
@@ -328,7 +328,7 @@ mod tests {
         };
         let put = |it: &Ingress| Change::PutIngress { ingress: Box::new(it.clone()), expected: Expected::Any };
         let certification = Box::new(Certification { failures: 3, ..Certification::default() });
-        let failed = Change::Certified { id: "i".into(), certification };
+        let failed = Change::SetIngressCertification { id: "i".into(), certification };
         let mut changes = vec![Change::RaiseSchema(schema), put(&ingress), failed];
         change(&mut ingress.spec);
         changes.push(put(&ingress));

@@ -42,13 +42,13 @@ impl State {
     }
 
     /// Sets ports and constraints of all revisions of a service, because before schema [`super::REVISIONS`] they are
-    /// not part of a revision. If `is_noted`, containers that hold resources on a node get a new version.
+    /// not part of a revision. If `bumps_versions`, containers that hold resources on a node get a new version.
     pub(super) fn set_ports_and_constraints(
         &mut self,
         service: &ServiceId,
         ports: &[v1::Port],
         constraints: &[Constraint],
-        is_noted: bool,
+        bumps_versions: bool,
     ) {
         let revisions: Vec<_> = self.revisions_of(service).cloned().collect();
         for revision in revisions {
@@ -58,7 +58,7 @@ impl State {
             self.revisions.insert(key, Arc::clone(&asks));
             let users: Vec<_> = self.containers_of(service).filter(|user| user.revision == revision).cloned().collect();
             for user in users {
-                let version = if is_noted && user.holds_resources() { self.revision } else { user.version };
+                let version = if bumps_versions && user.holds_resources() { self.revision } else { user.version };
                 let revision = Arc::clone(&asks);
                 self.put_container(Container { version, revision, ..Arc::unwrap_or_clone(user) });
             }

@@ -262,7 +262,8 @@ fn members_confirm_each_step_of_ca_rotation() {
         expires_at: Timestamp(u64::MAX),
     };
     let believed = |state: &State| state.cluster().expect("a cluster").authorities();
-    let confirm = |member: &str, digest: &str| Change::Certify { member: member.to_owned(), digest: digest.to_owned() };
+    let confirm =
+        |member: &str, digest: &str| Change::ConfirmTrust { member: member.to_owned(), digest: digest.to_owned() };
     apply(
         &mut state,
         [

@@ -35,7 +35,8 @@ pub enum Change {
         from: RotationPhase,
     },
     /// Records that a member trusts the CAs of a trust bundle.
-    Certify {
+    #[serde(rename = "Certify")]
+    ConfirmTrust {
         /// The member, like `manager 2` or `node x`.
         member: String,
         /// Digest of the trust bundle.
@@ -131,7 +132,8 @@ pub enum Change {
         expected: Expected,
     },
     /// Records the progress of the request for an ingress's certificate.
-    Certified {
+    #[serde(rename = "Certified")]
+    SetIngressCertification {
         /// The ingress.
         id: IngressId,
         /// The request.
@@ -284,8 +286,10 @@ impl Change {
             Self::Drain { id: _ } => DRAINING,
             Self::SetNodeDown { id: _, is_down: _ } => NODES_DOWN,
             Self::PutIngress { ingress, expected: _ } => Ingress::since(&ingress.spec),
-            Self::Certified { certification, .. } if !certification.dns_records.is_empty() => CERTIFICATES,
-            Self::Certified { id: _, certification: _ } | Self::DeleteIngress { id: _ } => INGRESSES,
+            Self::SetIngressCertification { certification, .. } if !certification.dns_records.is_empty() => {
+                CERTIFICATES
+            }
+            Self::SetIngressCertification { id: _, certification: _ } | Self::DeleteIngress { id: _ } => INGRESSES,
             Self::PutCertificate { certificate: _, secret, expected: _ } => {
                 secret.iter().map(|secret| secret.since()).fold(CERTIFICATES, u32::max)
             }
@@ -302,7 +306,7 @@ impl Change {
             | Self::SetLock(_)
             | Self::BeginRotation(_)
             | Self::AdvanceRotation { from: RotationPhase::Distributing | RotationPhase::Renewing }
-            | Self::Certify { member: _, digest: _ }
+            | Self::ConfirmTrust { member: _, digest: _ }
             | Self::AdmitManager(_)
             | Self::SetManager { id: _, voter: _ }
             | Self::RemoveManager { id: _ }
@@ -470,7 +474,7 @@ impl State {
                 return self.create_container((**container).clone(), None).map(|()| None);
             }
             Change::Create(new) => return self.create(new).map(|()| None),
-            Change::Certified { id, certification } => {
+            Change::SetIngressCertification { id, certification } => {
                 self.certify_ingress(id, certification);
                 return Ok(None);
             }
@@ -478,7 +482,7 @@ impl State {
                 self.set_certification(id, certification);
                 return Ok(None);
             }
-            Change::Certify { member, digest } => {
+            Change::ConfirmTrust { member, digest } => {
                 self.certify(member, digest);
                 return Ok(None);
             }

@@ -222,7 +222,7 @@ impl Cursor {
     }
 
     /// Returns the events about nodes since the last call.
-    fn look(&mut self, state: &State, liveness: &Liveness, now: Timestamp) -> Vec<v1::Event> {
+    fn observe(&mut self, state: &State, liveness: &Liveness, now: Timestamp) -> Vec<v1::Event> {
         let mut events = Vec::new();
         let news = |node: &Node, health: Health| {
             if health != Health::Unknown {
@@ -237,13 +237,13 @@ impl Cursor {
                 });
             }
         };
-        self.nodes.look(state, |node| liveness.health(&node.id), news);
-        events.extend(self.look_at_conditions(state, liveness, now));
+        self.nodes.observe(state, |node| liveness.health(&node.id), news);
+        events.extend(self.condition_events(state, liveness, now));
         events
     }
 
     /// Returns an event for each condition that began or ended on a reachable node.
-    fn look_at_conditions(&mut self, state: &State, liveness: &Liveness, now: Timestamp) -> Vec<v1::Event> {
+    fn condition_events(&mut self, state: &State, liveness: &Liveness, now: Timestamp) -> Vec<v1::Event> {
         let mut events = Vec::new();
         for node in state.nodes().filter(|node| liveness.health(&node.id).is_reachable()) {
             let conditions = liveness.conditions(&node.id);
@@ -353,7 +353,7 @@ impl Feed {
                     self.metrics.restarts.add(&name, restarts.into());
                 }
                 self.add(events);
-                self.add(position.look(&view, &self.liveness, self.store.now()));
+                self.add(position.observe(&view, &self.liveness, self.store.now()));
             }
         }
     }

@@ -111,7 +111,7 @@ pub(super) fn programs_archive(directory: &Path) -> Result<PathBuf> {
     let mut script = String::from(SECOND);
     script.push_str("read -r told < /proc/cmdline\ncase \"$told\" in\n");
     for boot in BOOTS {
-        script.push_str(&format!("*{}*)\n", boot.told));
+        script.push_str(&format!("*{}*)\n", boot.parameter));
         for suite in boot.suites {
             let name = suite.name;
             let tests = match suite.tests {

@@ -207,7 +207,7 @@ async fn show(
     }
     document.insert("backends".to_owned(), services.into());
     document.insert("problems".to_owned(), ingress.problems.clone().into());
-    if !output::to_program(format, &document)? {
+    if !output::print_structured(format, &document)? {
         fields.extend((!ready.is_empty()).then(|| ("ready containers", ready.join(", "))));
         fields.push(("problems", output::joined(&ingress.problems, "; ")));
         output::fields(&fields);

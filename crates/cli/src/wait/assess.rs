@@ -98,20 +98,20 @@ pub(super) fn assess<'a>(service: &v1::Service, containers: impl IntoIterator<It
         }
         let is_current = newest.revision == service.revision;
         let before = older.last().filter(|it| is_current && it.revision == newest.revision && newest.failures > 0);
-        match look(service, policy, newest) {
-            Look::Ready => assessment.ready += 1,
-            Look::Unproven => {
+        match slot_state(service, policy, newest) {
+            SlotState::Ready => assessment.ready += 1,
+            SlotState::RunningUnchecked => {
                 assessment.ready += 1;
                 assessment.unproven.insert(newest.id.clone());
                 if let Some(before) = before {
                     failures.push(again(newest, before));
                 }
             }
-            Look::Failed(why) => {
+            SlotState::Failed(why) => {
                 failures.push(why);
                 assessment.is_stuck |= is_final(policy, newest);
             }
-            Look::Waits(why) => match before {
+            SlotState::Waits(why) => match before {
                 Some(before) => failures.push(again(newest, before)),
                 None => waits.push(why),
             },
@@ -132,51 +132,53 @@ fn again(newest: &v1::Container, before: &v1::Container) -> String {
 }
 
 /// State of the newest container of a slot.
-enum Look {
+enum SlotState {
     Ready,
     /// It runs, but has no health check.
-    Unproven,
+    RunningUnchecked,
     Failed(String),
     Waits(String),
 }
 
-fn look(service: &v1::Service, policy: v1::RestartPolicy, newest: &v1::Container) -> Look {
+fn slot_state(service: &v1::Service, policy: v1::RestartPolicy, newest: &v1::Container) -> SlotState {
     let (name, status) = (container::name(newest), container::status(newest));
     // With these policies, a container that completes is done.
     let may_end = matches!(policy.condition(), RestartCondition::Never | RestartCondition::OnFailure);
     if newest.revision != service.revision {
-        return Look::Waits(format!("{name} still runs the previous revision"));
+        return SlotState::Waits(format!("{name} still runs the previous revision"));
     }
     if newest.desired_state() != ContainerState::Running {
-        return Look::Waits(format!("{name} is being replaced"));
+        return SlotState::Waits(format!("{name} is being replaced"));
     }
     if let Some(why) = container::why_not_ready(newest) {
-        return Look::Waits(format!("{name} is not ready: {why}"));
+        return SlotState::Waits(format!("{name} is not ready: {why}"));
     }
     let is_checked = matches!(status.health(), Health::Starting | Health::Unhealthy);
     if status.state() == ContainerState::Running && !is_checked && !container::is_ready(newest) {
-        return Look::Waits(format!("{name} is not ready yet"));
+        return SlotState::Waits(format!("{name} is not ready yet"));
     }
     match (status.state(), status.health()) {
-        (ContainerState::Running, Health::Unspecified) => Look::Unproven,
-        (ContainerState::Running, Health::Healthy) => Look::Ready,
+        (ContainerState::Running, Health::Unspecified) => SlotState::RunningUnchecked,
+        (ContainerState::Running, Health::Healthy) => SlotState::Ready,
         (ContainerState::Running, Health::Starting) => {
             let why = Some(status.health_message).filter(|why| !why.is_empty());
-            Look::Waits(format!(
+            SlotState::Waits(format!(
                 "{name} has not passed a health check{}",
                 why.map_or(String::new(), |why| format!(": {why}"))
             ))
         }
         (ContainerState::Running, Health::Unhealthy) => {
-            Look::Failed(format!("{name} is unhealthy: {}", status.health_message))
+            SlotState::Failed(format!("{name} is unhealthy: {}", status.health_message))
         }
-        (ContainerState::Complete, _) if may_end => Look::Ready,
+        (ContainerState::Complete, _) if may_end => SlotState::Ready,
         // Its restart policy restarts it.
-        (ContainerState::Complete, _) => Look::Failed(format!("{name} has ended, with code 0")),
-        (state, _) if state >= ContainerState::Complete => Look::Failed(format!("{name} failed: {}", failure(newest))),
+        (ContainerState::Complete, _) => SlotState::Failed(format!("{name} has ended, with code 0")),
+        (state, _) if state >= ContainerState::Complete => {
+            SlotState::Failed(format!("{name} failed: {}", failure(newest)))
+        }
         (state, _) => {
             let why = if status.message.is_empty() { String::new() } else { format!(": {}", status.message) };
-            Look::Waits(format!("{name} is {}{why}", container::state_name(state)))
+            SlotState::Waits(format!("{name} is {}{why}", container::state_name(state)))
         }
     }
 }

@@ -6,13 +6,13 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use super::LOCAL;
+use super::MAX_LOCAL_ONLY;
 
 /// Maximum number of concurrent requests that may be forwarded to the node's resolvers.
-const ANSWERING: usize = 4096;
+const MAX_FORWARDED: usize = 4096;
 
 /// The same limit for one client.
-const FORWARDED_PER_CLIENT: usize = ANSWERING / 8;
+const FORWARDED_PER_CLIENT: usize = MAX_FORWARDED / 8;
 
 /// Counts of the requests in progress. Cheap to clone.
 #[derive(Clone, Default)]
@@ -26,7 +26,7 @@ struct Counts {
 }
 
 /// Permit for one request, released on drop.
-pub(super) struct Turn {
+pub(super) struct RequestPermit {
     among: Answering,
     client: IpAddr,
     /// Whether the request may be forwarded to the node's resolvers.
@@ -44,23 +44,23 @@ impl Answering {
     /// Requests above the global or the client's own limit get a permit without `may_forward`: they are still answered
     /// from the zone and the cache. So slow upstream resolvers do not block local names, and one client does not block
     /// others.
-    pub(super) fn turn(&self, client: IpAddr) -> Option<Turn> {
+    pub(super) fn turn(&self, client: IpAddr) -> Option<RequestPermit> {
         let mut counts = self.counts();
         let own = counts.of_client.get(&client).copied().unwrap_or(0);
-        let may_forward = counts.waiting < ANSWERING && own < FORWARDED_PER_CLIENT;
+        let may_forward = counts.waiting < MAX_FORWARDED && own < FORWARDED_PER_CLIENT;
         if may_forward {
             counts.waiting += 1;
             counts.of_client.insert(client, own + 1);
-        } else if counts.local < LOCAL {
+        } else if counts.local < MAX_LOCAL_ONLY {
             counts.local += 1;
         } else {
             return None;
         }
-        Some(Turn { among: self.clone(), client, may_forward })
+        Some(RequestPermit { among: self.clone(), client, may_forward })
     }
 }
 
-impl Drop for Turn {
+impl Drop for RequestPermit {
     fn drop(&mut self) {
         let mut counts = self.among.counts();
         if !self.may_forward {

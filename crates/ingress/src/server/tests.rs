@@ -82,24 +82,24 @@ fn arbitrary_input_is_parsed_or_rejected() {
     }));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     let (port, paths) = runtime.block_on(container());
-    let (server, places, address) = (server(port), Connections::new(10, 10), IpAddr::from([192, 0, 2, 1]));
+    let (server, connections, address) = (server(port), Connections::new(10, 10), IpAddr::from([192, 0, 2, 1]));
     let mut forwarded = 0;
     warren_fuzz::fuzz(&REQUESTS, |input| {
         runtime.block_on(async {
             let (mut client, stream) = tokio::io::duplex(2 * input.len() + (64 << 10));
             client.write_all(input).await.expect("it fits");
-            let (is_h2, place) = (input.starts_with(PREFACE), places.enter(address));
-            let served = server.serve(TokioIo::new(stream), Client::plain(address), is_h2, place);
+            let (is_h2, permit) = (input.starts_with(PREFACE), connections.enter(address));
+            let served = server.serve(TokioIo::new(stream), Client::plain(address), is_h2, permit);
             // The client leaves at the first byte of a response, or when the ingress has had time to forward a request.
             let waiting = async move {
-                let patience = async {
+                let time_limit = async {
                     for _ in 0..16 {
                         tokio::task::yield_now().await;
                     }
                 };
                 tokio::select! {
                     _ = client.read_u8() => {}
-                    () = patience => {}
+                    () = time_limit => {}
                 }
             };
             drop(tokio::join!(served, waiting));

@@ -29,7 +29,7 @@ const READ_BUFFER_BYTES: usize = 256 << 10;
 const BATCH_WAIT: Duration = Duration::from_micros(10);
 
 /// How long to wait for the lock on the directory, which a previous process may still hold while it exits.
-const LOCK_PATIENCE: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn wal_config(directory: &Path) -> raft_log::Config {
     let mut config = raft_log::Config::new(directory.to_string_lossy());
@@ -45,7 +45,7 @@ pub(crate) fn wal_config(directory: &Path) -> raft_log::Config {
 /// they were never acknowledged.
 pub(crate) fn open(directory: &Path) -> io::Result<RaftLog<Wal>> {
     fs::create_dir_all(directory)?;
-    let deadline = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match with_exact_timers(|| RaftLog::open(Arc::new(wal_config(directory)))) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < deadline => {

@@ -10,7 +10,10 @@ use warren_manager::{
     state::{Desired, Mode},
 };
 
-use super::{COMPARED, FAILOVER, GAP, LEAVES, MENDED, NOTICED, Noted, SETTLED, Stretch, TICK, World, digest};
+use super::{
+    ASSIGNMENT_TIME, COMPARE_EVERY, DETECTION_TIME, FAILOVER, GAP, Noted, REMOVAL_TIME, REPAIR_TIME, Stretch, TICK,
+    World, digest,
+};
 use crate::{agent::Agent, operator, shared::manager_name};
 
 impl World<'_> {
@@ -31,7 +34,7 @@ impl World<'_> {
             if revision < before {
                 return Err(format!("manager {id} went back from revision {before} to {revision}"));
             }
-            if revision != before && revision % COMPARED == 0 {
+            if revision != before && revision % COMPARE_EVERY == 0 {
                 let own = digest(&state)?;
                 let (other, known) = self.digests.entry(revision).or_insert_with(|| (*id, own.clone()));
                 if *known != own {
@@ -117,12 +120,12 @@ impl World<'_> {
         };
         let drained: Vec<_> = self.draining.intersection(&of_kind(Desired::Removed)).cloned().collect();
         self.draining = of_kind(Desired::Draining);
-        let hears = self.whole.is_some_and(|whole| now > whole + NOTICED);
+        let hears = self.whole.is_some_and(|whole| now > whole + DETECTION_TIME);
         let is_heard = |agent: &&Agent| {
             let since = self.heard.get(&agent.id).filter(|(by, _)| *by == leader).map(|(_, since)| *since);
             let settled = agent.settled().filter(|(manager, _)| *manager == manager_name(leader));
             let since = since.zip(settled).map(|(heard, (_, settled))| heard.max(settled));
-            hears && since.is_some_and(|since| now > since + SETTLED)
+            hears && since.is_some_and(|since| now > since + ASSIGNMENT_TIME)
         };
         for agent in self.agents.iter().filter(is_heard) {
             if let Some(id) = drained.iter().find(|id| agent.routes_to(id)) {
@@ -138,7 +141,7 @@ impl World<'_> {
         let now = self.sim.elapsed();
         let leader = manager_name(leader);
         // While messages may be lost, an agent may not notice that it is disconnected.
-        let hears = self.whole.is_some_and(|whole| now > whole + NOTICED);
+        let hears = self.whole.is_some_and(|whole| now > whole + DETECTION_TIME);
         for agent in &self.agents {
             if hears && agent.settled().is_some_and(|(manager, _)| manager == leader) {
                 let (well, with) =
@@ -152,8 +155,8 @@ impl World<'_> {
                 let revision = self.revisions.get(&request.id).copied().unwrap_or_default();
                 let wanted = self.wanted.get(&(request.slot.0.clone(), request.slot.1, revision)).copied();
                 let was_wanted =
-                    wanted.is_some_and(|it| now <= self.noted.last(it.until) + TICK && now >= it.since + MENDED);
-                let was_well = now <= well.until + GAP && now >= well.since.max(request.since) + MENDED;
+                    wanted.is_some_and(|it| now <= self.noted.last(it.until) + TICK && now >= it.since + REPAIR_TIME);
+                let was_well = now <= well.until + GAP && now >= well.since.max(request.since) + REPAIR_TIME;
                 if was_wanted && was_well {
                     let (service, slot) = request.slot;
                     return Err(format!(
@@ -201,12 +204,13 @@ impl World<'_> {
             let (Some((manager, since)), Some((_, heard))) = (agent.settled(), self.heard.get(&agent.id)) else {
                 continue;
             };
-            if manager != manager_name(leader) || self.sim.elapsed() < since.max(*heard) + SETTLED {
+            if manager != manager_name(leader) || self.sim.elapsed() < since.max(*heard) + ASSIGNMENT_TIME {
                 continue;
             }
             for (slot, id) in agent.running() {
                 let kept = self.kept.get(&id).map(|at| self.noted.last(*at)).unwrap_or_default();
-                let told = self.whole.map(|whole| kept.max(since).max(*heard).max(whole + NOTICED) + LEAVES);
+                let told =
+                    self.whole.map(|whole| kept.max(since).max(*heard).max(whole + DETECTION_TIME) + REMOVAL_TIME);
                 if told.is_some_and(|told| self.sim.elapsed() > told) {
                     let node = &agent.id;
                     return Err(format!("{id} on {node} is to end, and runs on"));

@@ -44,7 +44,7 @@ pub(super) fn encode(families: &[Family], syntax: Syntax, to: &mut impl io::Writ
         writeln!(lines.out, "# HELP {header} {help}\n# TYPE {header} {}", metric.kind)?;
         let bounds = metric.buckets.iter().chain([&f64::INFINITY]);
         let bounds: Vec<_> =
-            bounds.map(|bound| Short::new(&format!("le=\"{}\"}} ", number_as_float(*bound)))).collect();
+            bounds.map(|bound| InlineString::new(&format!("le=\"{}\"}} ", number_as_float(*bound)))).collect();
         family.each(|point| -> io::Result<()> {
             write_labels(&mut lines.labels, &point.labels);
             match &point.value {
@@ -106,15 +106,15 @@ impl Lines {
     }
 
     /// `bounds` has the label `le` of each bucket, and what follows it up to the value.
-    fn histogram(&mut self, metric: &Metric, bounds: &[Short], histogram: &Distribution, syntax: Syntax) {
+    fn histogram(&mut self, metric: &Metric, bounds: &[InlineString], histogram: &Distribution, syntax: Syntax) {
         let exemplars = histogram.exponential().map(|native| &native.exemplars);
         let exemplars = exemplars.filter(|_| syntax == Syntax::OpenMetrics);
         self.start.clear();
         self.start.extend([metric.name, "_bucket{", &self.labels, if self.labels.is_empty() { "" } else { "," }]);
-        let (mut lower, mut count, mut digits) = (f64::NEG_INFINITY, 0, Short::new("0"));
+        let (mut lower, mut count, mut digits) = (f64::NEG_INFINITY, 0, InlineString::new("0"));
         for ((bound, cumulative), le) in histogram.buckets(metric, &mut self.counts).zip(bounds) {
             if cumulative != count {
-                (count, digits) = (cumulative, Short::new(itoa::Buffer::new().format(cumulative)));
+                (count, digits) = (cumulative, InlineString::new(itoa::Buffer::new().format(cumulative)));
             }
             self.out.extend_from_slice(self.start.as_bytes());
             le.append_to(&mut self.out);
@@ -134,12 +134,12 @@ impl Lines {
 
 /// A short string in a fixed-size array: a number with a few characters around it. Copying the whole array is faster
 /// than a `memcpy` of variable length.
-struct Short {
+struct InlineString {
     bytes: [u8; 32],
     length: usize,
 }
 
-impl Short {
+impl InlineString {
     /// `text` has at most 32 bytes; the longest `f64` has 24.
     fn new(text: &str) -> Self {
         let mut bytes = [0; 32];

@@ -43,7 +43,7 @@ pub(super) struct Deltas {
 struct Seen {
     value: Exported,
     /// Whether the kernel counted it, possibly before this process started.
-    is_older: bool,
+    predates_process: bool,
     /// Value of its attribute `node`; empty if it has none.
     node: String,
 }
@@ -188,7 +188,7 @@ impl Deltas {
         let known = self.nodes.replace(nodes);
         for (key, series) in seen {
             let is_first = known.as_ref().is_none_or(|known| self.is_relay && !known.contains(&series.node));
-            if series.is_older && is_first {
+            if series.predates_process && is_first {
                 self.exported.entry(key).or_insert(series.value);
             }
         }
@@ -252,7 +252,7 @@ fn collect(request: &ExportMetricsServiceRequest, seen: &mut HashMap<SeriesId, S
         for point in points {
             let node = point.attributes().iter().find(|attribute| attribute.key == "node");
             let node = node.map(|node| format!("{:?}", node.value)).unwrap_or_default();
-            let entry = Seen { value: point.value(), is_older: point.is_older_than_process(), node };
+            let entry = Seen { value: point.value(), predates_process: point.is_older_than_process(), node };
             seen.insert(key(series, point.attributes()), entry);
         }
     }

@@ -12,7 +12,7 @@ use std::{
 
 use tokio_util::sync::CancellationToken;
 use warren_agent::{
-    directory::{Directory, Place},
+    directory::{Addressing, Directory},
     network::{Network, Options, OverlayKind},
 };
 use warren_tests::{World, run};
@@ -62,7 +62,7 @@ pub(crate) fn measure() {
     let directory = Directory::open(&options.data_dir);
     let network = runtime.block_on(Network::start(options, directory.clone(), &HashMap::new())).expect("a network");
     let prefixes = |texts: [&str; 2]| texts.map(|text| text.parse().expect("a prefix")).to_vec();
-    directory.set_place(Place {
+    directory.set_addressing(Addressing {
         node_id: "bench".to_owned(),
         subnets: prefixes(["10.98.0.0/24", "fd98::/64"]),
         cluster: prefixes(["10.98.0.0/16", "fd98::/48"]),

@@ -56,7 +56,7 @@ const NODES: usize = 1000;
 const CONTAINERS: u32 = 100_000;
 /// Number of services with one container each. Limited because each takes a virtual address, of which a cluster has
 /// 65,534.
-const DISTINCT: u32 = 50_000;
+const DISTINCT_SERVICES: u32 = 50_000;
 const SERVICES: usize = 1000;
 /// Services with containers on each node, for scrapes.
 const WORKLOADS: usize = 20;
@@ -168,10 +168,10 @@ fn planner() {
             .collect();
         crate::median(&mut rates)
     };
-    let (one, distinct) = (rate(1, CONTAINERS), rate(DISTINCT, 1));
+    let (one, distinct) = (rate(1, CONTAINERS), rate(DISTINCT_SERVICES, 1));
     println!("placements decided on {NODES} nodes, one thread, median of 5 rounds");
     println!("  {CONTAINERS} containers of one service            {one:10.0} /s   (goal: 1,000,000)");
-    println!("  {DISTINCT} services of one container each      {distinct:10.0} /s   (goal: 100,000)\n");
+    println!("  {DISTINCT_SERVICES} services of one container each      {distinct:10.0} /s   (goal: 100,000)\n");
 }
 
 /// Measures restoring the snapshot that a manager reads when it starts.
@@ -201,12 +201,12 @@ impl Transport for Here {
         &'a self,
         address: &'a str,
         message: Vec<u8>,
-        patience: Duration,
+        time_limit: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
         let node = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(address).cloned();
         Box::pin(async move {
             let node = node.ok_or_else(|| TransportError("it is not there".to_owned()))?;
-            let answer = tokio::time::timeout(patience, node.handle(&message)).await;
+            let answer = tokio::time::timeout(time_limit, node.handle(&message)).await;
             let answer = answer.map_err(|_| TransportError("no answer".to_owned()))?;
             answer.map_err(|error| TransportError(error.to_string()))
         })
@@ -324,7 +324,7 @@ pub(crate) fn scrapes() {
 
 /// Simulates an agent that reports assigned containers as running immediately, and counts the messages it receives.
 /// Returns when its session ends.
-async fn agent(channel: Channel, id: String, number: usize, series: Vec<v1::Series>, told: Arc<AtomicUsize>) {
+async fn agent(channel: Channel, id: String, number: usize, series: Vec<v1::Series>, messages: Arc<AtomicUsize>) {
     let description = v1::NodeDescription {
         hostname: format!("node-{number:05}"),
         resources: Some(v1::ResourceAmounts { cpu_millis: 64_000, memory_bytes: 1 << 38 }),
@@ -350,7 +350,7 @@ async fn agent(channel: Channel, id: String, number: usize, series: Vec<v1::Seri
         tokio::select! {
             message = down.message() => {
                 let Ok(Some(message)) = message else { return };
-                told.fetch_add(1, Ordering::Relaxed);
+                messages.fetch_add(1, Ordering::Relaxed);
                 match message.message {
                     Some(manager_message::Message::Assignments(assigned)) => {
                         let status = v1::ContainerStatus {
@@ -458,14 +458,14 @@ fn control_plane() {
         }
     });
     crate::until("the API is served", || socket.exists().then_some(()));
-    let told = Arc::new(AtomicUsize::new(0));
+    let messages = Arc::new(AtomicUsize::new(0));
     let channels: Vec<_> = agents
         .block_on(async { (0..50).map(|_| Dialer::socket(&socket).expect("a path").lazy()).collect::<Vec<Channel>>() });
     let start = |range: std::ops::Range<usize>| {
         let sessions: Vec<_> = range
             .map(|number| {
                 let channel = channels[number % channels.len()].clone();
-                agents.spawn(agent(channel, format!("n{number:05}"), number, series(), Arc::clone(&told)))
+                agents.spawn(agent(channel, format!("n{number:05}"), number, series(), Arc::clone(&messages)))
             })
             .collect();
         agents.block_on(wait("all nodes are there", || leader.state().nodes().count() >= sessions.len()));
@@ -513,7 +513,7 @@ fn control_plane() {
     );
     println!("  all reported as running                     {:8.1} s", run.as_secs_f64());
 
-    idle(leader, &told);
+    idle(leader, &messages);
     agents.block_on(async {
         let mut services = ServicesClient::new(channels[0].clone());
         for number in 0..SERVICES {
@@ -551,9 +551,9 @@ fn used(time: impl Fn() -> Duration) -> f64 {
     (time() - before).as_secs_f64() / began.elapsed().as_secs_f64() * 100.0
 }
 
-fn idle(leader: &Core, told: &AtomicUsize) {
+fn idle(leader: &Core, messages: &AtomicUsize) {
     let index = || leader.raft().status().last_log_index;
-    let settled = settle(|| (index(), told.load(Ordering::Relaxed)));
+    let settled = settle(|| (index(), messages.load(Ordering::Relaxed)));
     let before = index();
     let used = used(|| processor_time(MANAGERS));
     println!(
@@ -587,10 +587,10 @@ async fn join(channel: Channel, token: &Token, number: usize) -> (String, Creden
 }
 
 /// Keeps an agent in session with the current leader, trying one manager after the other.
-async fn stay(managers: Vec<String>, credentials: Credentials, id: String, number: usize, told: Arc<AtomicUsize>) {
+async fn stay(managers: Vec<String>, credentials: Credentials, id: String, number: usize, messages: Arc<AtomicUsize>) {
     for address in managers.iter().cycle() {
         let channel = Dialer::new(address, &credentials).expect("an address").lazy();
-        agent(channel, id.clone(), number, series(), Arc::clone(&told)).await;
+        agent(channel, id.clone(), number, series(), Arc::clone(&messages)).await;
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }
@@ -604,7 +604,7 @@ pub(crate) fn idle_agents() {
     let address = managers[cluster::leader(&managers)].address();
     let addresses: Vec<_> = managers.iter().map(Manager::address).collect();
     let agents = several("agents");
-    let told = Arc::new(AtomicUsize::new(0));
+    let messages = Arc::new(AtomicUsize::new(0));
     let joining = Instant::now();
     agents.block_on(async {
         let mut joined = futures::stream::iter(0..IDLE_AGENTS.div_ceil(JOINED_AT_ONCE))
@@ -624,7 +624,7 @@ pub(crate) fn idle_agents() {
             .buffer_unordered(2);
         while let Some(batch) = joined.next().await {
             for (number, (id, credentials)) in batch {
-                tokio::spawn(stay(addresses.clone(), credentials, id, number, Arc::clone(&told)));
+                tokio::spawn(stay(addresses.clone(), credentials, id, number, Arc::clone(&messages)));
             }
         }
     });
@@ -636,7 +636,7 @@ pub(crate) fn idle_agents() {
     warren_tests::until_within(MAX_WAIT, "all nodes are ready", || (nodes() == IDLE_AGENTS).then_some(()));
     let joined = joining.elapsed();
     let index = || managers[0].info().and_then(|info| info["lastLogIndex"].as_str()?.parse::<u64>().ok()).unwrap_or(0);
-    let settled = settle(|| (index(), told.load(Ordering::Relaxed)));
+    let settled = settle(|| (index(), messages.load(Ordering::Relaxed)));
     let led = cluster::leader(&managers);
     let before = index();
     let processes: Vec<_> = managers.iter().map(|manager| manager.process.as_ref().expect("it runs").id()).collect();

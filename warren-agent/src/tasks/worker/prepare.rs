@@ -10,7 +10,7 @@ use warren_proto::v1;
 use warren_registry::Credentials;
 use warren_spec::{ImageName, InvalidImageName};
 
-use super::{Ending, PULL_NEWS, Phase, RETRY, RuntimePhase, Worker, label, now};
+use super::{Ending, PULL_PROGRESS_INTERVAL, Phase, RETRY, RuntimePhase, Worker, label, now};
 use crate::{
     lease,
     network::{EtcFiles, EtcMount},
@@ -130,7 +130,7 @@ impl Worker {
                 all => format!("pulling the image: {:.1} of {:.1} MB", megabytes(come), megabytes(all)),
             };
             // Limited, because each report is an entry of the managers' Raft log.
-            if all == 0 || last_report.elapsed() >= PULL_NEWS {
+            if all == 0 || last_report.elapsed() >= PULL_PROGRESS_INTERVAL {
                 last_report = Instant::now();
                 self.note(|status| status.message = message);
             }

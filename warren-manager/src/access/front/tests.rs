@@ -136,10 +136,10 @@ async fn a_removed_operator_is_disconnected() {
     let other = Operator { id: "p".into(), name: "bob".to_owned(), created_at: Timestamp(1), invitation: None };
     apply(&mut state, [Change::CreateOperator(other)]);
     news.send_replace(state.clone());
-    assert!(timeout(MEMBERS_LOOK * 2, &mut out).await.is_err(), "it is about somebody else");
+    assert!(timeout(MEMBERS_CHECK_DELAY * 2, &mut out).await.is_err(), "it is about somebody else");
     apply(&mut state, [Change::DeleteOperator { id: "o".into() }]);
     news.send_replace(state);
-    let why = timeout(MEMBERS_LOOK * 30, &mut out).await.expect("turned out");
+    let why = timeout(MEMBERS_CHECK_DELAY * 30, &mut out).await.expect("turned out");
     assert_eq!(why.message(), "you were removed from this cluster");
     follower.shutdown().await;
 }

@@ -50,7 +50,7 @@ impl RetryAfter {
 pub(super) struct Client {
     http: legacy::Client<HttpsConnector<HttpConnector>, BodyWrapper<Bytes>>,
     environment: Arc<dyn Environment>,
-    refusal: RetryAfter,
+    retry_after: RetryAfter,
 }
 
 fn other(error: impl error::Error + Send + Sync + 'static) -> Error {
@@ -66,7 +66,7 @@ impl Client {
     pub(super) fn new(
         root: Option<&Path>,
         environment: Arc<dyn Environment>,
-        refusal: RetryAfter,
+        retry_after: RetryAfter,
     ) -> Result<Self, Error> {
         let connector = HttpsConnectorBuilder::new();
         let connector = match root {
@@ -78,7 +78,7 @@ impl Client {
             }
         };
         let connector = connector.https_only().enable_http1().enable_http2().build();
-        Ok(Self { http: legacy::Client::builder(TokioExecutor::new()).build(connector), environment, refusal })
+        Ok(Self { http: legacy::Client::builder(TokioExecutor::new()).build(connector), environment, retry_after })
     }
 }
 
@@ -88,7 +88,7 @@ impl HttpClient for Client {
         request: Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
         let response = HttpClient::request(&self.http, request);
-        let (environment, refusal) = (Arc::clone(&self.environment), self.refusal.clone());
+        let (environment, retry_after) = (Arc::clone(&self.environment), self.retry_after.clone());
         Box::pin(async move {
             let mut response = response.await?;
             // instant-acme adds the seconds to the current time, and panics if there are too many.
@@ -99,8 +99,8 @@ impl HttpClient for Client {
             let (status, headers) = (response.parts.status, &response.parts.headers);
             if status.is_client_error() || status.is_server_error() {
                 let header = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
-                if let Some(until) = header.and_then(|value| retry_after(value, environment.now())) {
-                    refusal.set(until);
+                if let Some(until) = header.and_then(|value| parse_retry_after(value, environment.now())) {
+                    retry_after.set(until);
                 }
             }
             Ok(response)
@@ -109,7 +109,7 @@ impl HttpClient for Client {
 }
 
 /// Reads the header `Retry-After`: a number of seconds, or a date.
-fn retry_after(value: &str, now: Timestamp) -> Option<Timestamp> {
+fn parse_retry_after(value: &str, now: Timestamp) -> Option<Timestamp> {
     match value.trim().parse() {
         Ok(seconds) => Some(now.after(Duration::from_secs(seconds))),
         Err(_) => OffsetDateTime::parse(value.trim(), &Rfc2822).ok().map(|at| renewal::time(at.unix_timestamp())),
@@ -132,9 +132,9 @@ mod tests {
     #[test]
     fn servers_say_in_three_ways_how_long_to_wait() {
         let (now, at) = (Timestamp(5000), Some(Timestamp(784_111_777_000)));
-        assert_eq!(retry_after("120", now), Some(Timestamp(125_000)));
-        assert_eq!(retry_after(" Sun, 06 Nov 1994 08:49:37 GMT", now), at);
-        assert_eq!(retry_after("soon", now), None);
+        assert_eq!(parse_retry_after("120", now), Some(Timestamp(125_000)));
+        assert_eq!(parse_retry_after(" Sun, 06 Nov 1994 08:49:37 GMT", now), at);
+        assert_eq!(parse_retry_after("soon", now), None);
         let limit = "too many certificates (5) issued, retry after 1994-11-06 08:49:37 UTC: see https://ca/limits";
         assert_eq!(retry_time(limit), at);
         assert_eq!(retry_time("retry after lunch"), None);

@@ -24,9 +24,9 @@ impl fmt::Display for Owner {
 impl Owner {
     /// Returns all of them.
     pub(super) fn all(state: &State) -> impl Iterator<Item = Self> {
-        let is_issued = |ingress: &&Arc<Ingress>| ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue);
-        let ingresses = state.ingresses().filter(is_issued).map(|ingress| Self::Ingress(Arc::clone(ingress)));
-        let certificates = state.certificates().filter(|certificate| certificate.is_issued());
+        let is_from_acme = |ingress: &&Arc<Ingress>| ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue);
+        let ingresses = state.ingresses().filter(is_from_acme).map(|ingress| Self::Ingress(Arc::clone(ingress)));
+        let certificates = state.certificates().filter(|certificate| certificate.is_from_acme());
         ingresses.chain(certificates.map(|certificate| Self::Certificate(Arc::clone(certificate))))
     }
 
@@ -82,7 +82,7 @@ impl Owner {
     pub(super) fn accepts(&self, state: &State) -> bool {
         match self {
             Self::Ingress(_) => true,
-            Self::Certificate(own) => state.certificate(&own.id).is_some_and(|known| known.is_issued()),
+            Self::Certificate(own) => state.certificate(&own.id).is_some_and(|known| known.is_from_acme()),
         }
     }
 
@@ -90,7 +90,7 @@ impl Owner {
     pub(super) fn certified(&self, certification: Certification) -> Change {
         let certification = Box::new(certification);
         match self {
-            Self::Ingress(ingress) => Change::Certified { id: ingress.id.clone(), certification },
+            Self::Ingress(ingress) => Change::SetIngressCertification { id: ingress.id.clone(), certification },
             Self::Certificate(certificate) => Change::SetCertification { id: certificate.id.clone(), certification },
         }
     }

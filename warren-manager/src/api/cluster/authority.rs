@@ -45,7 +45,7 @@ impl ClusterApi {
         if warren_pki::authorities_digest(&cluster.authorities()) == digest
             && state.unconfirmed_members(&digest).any(|other| other == member)
         {
-            self.change(vec![Change::Certify { member, digest }]).await?;
+            self.change(vec![Change::ConfirmTrust { member, digest }]).await?;
         }
         Ok(())
     }

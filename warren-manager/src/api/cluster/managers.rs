@@ -12,9 +12,9 @@ use crate::{
 };
 
 /// How long a leader that is removed or demoted waits for its successor.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(5);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader waits for an answer of the remaining voters.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Of the voters other than `id`, returns how many answer this leader, and how many there are.
 fn left_without(status: &warren_raft::Status, id: u64) -> (usize, usize) {
@@ -51,7 +51,7 @@ impl ClusterApi {
     /// leadership and the call fails with `NotLeader`; the caller then retries with the successor.
     pub(super) async fn prepare_removal(&self, id: u64) -> Result<(), Error> {
         let raft = self.0.store.raft();
-        let deadline = tokio::time::Instant::now() + ANSWER_PATIENCE;
+        let deadline = tokio::time::Instant::now() + ANSWER_TIMEOUT;
         let status = loop {
             let status = raft.status();
             let (answer, all) = left_without(&status, id);
@@ -74,7 +74,7 @@ impl ClusterApi {
             return Ok(());
         }
         raft.transfer_leadership().await.map_err(store::Error::from)?;
-        let deadline = tokio::time::Instant::now() + HAND_OVER_PATIENCE;
+        let deadline = tokio::time::Instant::now() + HAND_OVER_TIMEOUT;
         while raft.status().is_leader && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

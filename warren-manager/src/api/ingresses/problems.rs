@@ -105,7 +105,7 @@ pub(in crate::api) fn of_certificate(
         Some(Err(error)) => problems.push(error.to_string()),
         Some(Ok(current)) => match validity(&current, now) {
             Err(why) => problems.push(format!("it {why}")),
-            Ok(true) if !certificate.is_issued() => problems.push("it expires within a week".to_owned()),
+            Ok(true) if !certificate.is_from_acme() => problems.push("it expires within a week".to_owned()),
             Ok(_) => {}
         },
         None => {}
@@ -267,19 +267,19 @@ pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) ->
     }
     let Some(tls) = spec.tls.as_ref().filter(|tls| !tls.passthrough) else { return problems };
     let secret = state.secret_named(v1::SecretKind::Secret, &tls.secret_name);
-    let requested = state.certificate_named(&tls.secret_name).filter(|certificate| certificate.is_issued());
-    let is_issued = tls.auto_issue || requested.is_some();
+    let requested = state.certificate_named(&tls.secret_name).filter(|certificate| certificate.is_from_acme());
+    let is_from_acme = tls.auto_issue || requested.is_some();
     let failed = &requested.map_or(&ingress.certification, |certificate| &certificate.certification).problem;
     if !failed.is_empty() {
         let what = if secret.is_some() { "cannot renew" } else { "has not obtained" };
         problems.push(format!("it {what} its certificate: {failed}"));
     }
     match secret {
-        None if !is_issued => problems.push(format!("secret {} does not exist", tls.secret_name)),
+        None if !is_from_acme => problems.push(format!("secret {} does not exist", tls.secret_name)),
         None => {}
         Some(secret) => match certificate(vault, secret, spec, now) {
             Err(why) => problems.push(format!("secret {}: {why}", tls.secret_name)),
-            Ok(true) if !is_issued => {
+            Ok(true) if !is_from_acme => {
                 problems.push(format!("secret {}: its certificate expires within a week", tls.secret_name));
             }
             Ok(_) => {}

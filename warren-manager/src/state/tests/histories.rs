@@ -110,17 +110,18 @@ fn object_change() -> impl Strategy<Value = Change> {
         },
         certification: Certification::default(),
     });
-    let certificate = (id("x", 2), id("secret", 2), any::<bool>()).prop_map(|(id, name, is_issued)| TlsCertificate {
-        id: id.as_str().into(),
-        version: 0,
-        name,
-        labels: BTreeMap::new(),
-        created_at: Timestamp(1),
-        updated_at: Timestamp(1),
-        hosts: is_issued.then(|| "a.example".to_owned()).into_iter().collect(),
-        email: String::new(),
-        certification: Certification::default(),
-    });
+    let certificate =
+        (id("x", 2), id("secret", 2), any::<bool>()).prop_map(|(id, name, is_from_acme)| TlsCertificate {
+            id: id.as_str().into(),
+            version: 0,
+            name,
+            labels: BTreeMap::new(),
+            created_at: Timestamp(1),
+            updated_at: Timestamp(1),
+            hosts: is_from_acme.then(|| "a.example".to_owned()).into_iter().collect(),
+            email: String::new(),
+            certification: Certification::default(),
+        });
     let availability = prop::option::of(prop::sample::select(vec![
         Availability::Active,
         Availability::Cordoned,
@@ -139,7 +140,7 @@ fn object_change() -> impl Strategy<Value = Change> {
         2 => volume.prop_map(|volume| Change::CreateVolume(Box::new(volume))),
         1 => (id("v", 2), any::<bool>()).prop_map(|(id, force)| Change::DeleteVolume { id: id.as_str().into(), force }),
         2 => ingress.prop_map(|ingress| Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Any }),
-        1 => (id("i", 2), any::<u8>()).prop_map(|(id, failures)| Change::Certified {
+        1 => (id("i", 2), any::<u8>()).prop_map(|(id, failures)| Change::SetIngressCertification {
             id: id.as_str().into(),
             certification: Box::new(Certification { failures: failures.into(), ..Certification::default() }),
         }),
@@ -183,7 +184,7 @@ fn cluster_change() -> impl Strategy<Value = Change> {
         any::<bool>().prop_map(move |locked| Change::SetLock(locked.then(sealed))),
         id("authority", 2).prop_map(move |certificate| Change::BeginRotation(authority(certificate))),
         any::<bool>().prop_map(|signs| Change::AdvanceRotation { from: signs.into() }),
-        (id("node n", 3), id("digest", 2)).prop_map(|(member, digest)| Change::Certify { member, digest }),
+        (id("node n", 3), id("digest", 2)).prop_map(|(member, digest)| Change::ConfirmTrust { member, digest }),
         (1u64..4).prop_map(|id| Change::AdmitManager(Manager {
             id,
             hostname: format!("m{id}"),
@@ -226,7 +227,7 @@ fn kind_of(change: &Change) -> usize {
         Change::SetLock(_) => 2,
         Change::BeginRotation(_) => 3,
         Change::AdvanceRotation { .. } => 4,
-        Change::Certify { .. } => 5,
+        Change::ConfirmTrust { .. } => 5,
         Change::AdmitManager(_) => 6,
         Change::SetManager { .. } => 7,
         Change::RemoveManager { .. } => 8,
@@ -255,7 +256,7 @@ fn kind_of(change: &Change) -> usize {
         Change::Drain { .. } => 31,
         Change::PutIngress { .. } => 32,
         Change::DeleteIngress { .. } => 33,
-        Change::Certified { .. } => 34,
+        Change::SetIngressCertification { .. } => 34,
         Change::SetNodeDown { .. } => 35,
         Change::PutCertificate { .. } => 36,
         Change::SetCertification { .. } => 37,
