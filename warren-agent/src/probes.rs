@@ -20,6 +20,7 @@ mod sweep;
 mod unnamed;
 
 pub use events::{DnsEvent, LifecycleEvent, LifecycleEventKind, decode_name, drain_dns, drain_lifecycle};
+pub(crate) use groups::RETENTION;
 pub use groups::{GroupLabels, Groups};
 pub use loader::{MAX_DNS_PORTS, MAX_WORKLOADS, Options, PROGRAMS};
 pub use maps::{DnsStatistics, Maps};

@@ -22,7 +22,7 @@ const WORKLOAD: [&str; 3] = ["namespace", "workload", "container"];
 pub type GroupLabels = Vec<(&'static str, String)>;
 
 /// How long a group is kept after its last container, for the next one: a job that runs every hour continues its counts.
-const RETENTION: Duration = Duration::from_secs(2 * 3600);
+pub(crate) const RETENTION: Duration = Duration::from_secs(2 * 3600);
 
 /// What a histogram of a group measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -4,13 +4,13 @@
 use std::{
     collections::BTreeMap,
     sync::{Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use warren_histogram::Histogram;
 use warren_telemetry::{Exemplar, Exemplars, Exponential, Measurement, Series, Source};
 
-use crate::probes::exponential;
+use crate::probes::{RETENTION, exponential};
 
 /// A phase of bringing a container up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,6 +87,21 @@ struct Recorded {
     exits: BTreeMap<(&'static str, String), u64>,
     /// By reason and service.
     failures: BTreeMap<(&'static str, String), u64>,
+    /// The service of each existing container, by the container's ID.
+    containers: BTreeMap<String, String>,
+    /// Services that have no container, and since when.
+    unused: BTreeMap<String, Instant>,
+}
+
+impl Recorded {
+    /// Removes the series of services that have had no container for [`RETENTION`].
+    fn forget_unused(&mut self, now: Instant) {
+        for (service, _) in self.unused.extract_if(.., |_, since| now.saturating_duration_since(*since) >= RETENTION) {
+            self.operations.retain(|(_, of), _| *of != service);
+            self.exits.retain(|(_, of), _| *of != service);
+            self.failures.retain(|(_, of), _| *of != service);
+        }
+    }
 }
 
 /// Histograms and counts since the agent's start.
@@ -115,6 +130,24 @@ impl Timings {
 
     fn record(&self, change: impl FnOnce(&mut Recorded)) {
         change(&mut self.recorded.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
+    /// Records that a container exists, which keeps the series of its service.
+    pub(super) fn container_added(&self, id: &str, service: &str) {
+        self.record(|recorded| {
+            recorded.unused.remove(service);
+            recorded.containers.insert(id.to_owned(), service.to_owned());
+        });
+    }
+
+    /// Records that a container no longer exists.
+    pub(super) fn container_removed(&self, id: &str, now: Instant) {
+        self.record(|recorded| {
+            let service = recorded.containers.remove(id);
+            let last_of = service.filter(|service| !recorded.containers.values().any(|other| other == service));
+            recorded.unused.extend(last_of.map(|service| (service, now)));
+            recorded.forget_unused(now);
+        });
     }
 
     /// Records the duration of a phase, with an exemplar if it was traced.
@@ -166,7 +199,8 @@ impl Timings {
 
 impl Source for Timings {
     fn collect(&self) -> Vec<Series> {
-        let recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
+        recorded.forget_unused(Instant::now());
         let mut series = Vec::new();
         for (phase, durations) in &recorded.phases {
             let labels = [("phase", phase.label())];
@@ -185,5 +219,30 @@ impl Source for Timings {
         count("warren_container_exits_total", &recorded.exits);
         count("warren_container_start_failures_total", &recorded.failures);
         series
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn series_of_a_service_end_some_time_after_its_last_container() {
+        let (timings, start) = (Timings::new(true), Instant::now());
+        for (id, service) in [("w1", "web"), ("w2", "web"), ("j1", "job"), ("c1", "cron")] {
+            timings.container_added(id, service);
+            timings.stopped(service, Duration::from_secs(1));
+            timings.exited(service, 0, true);
+            timings.failed(service, "start");
+        }
+        let series_of =
+            |service| timings.collect().iter().filter(|it| it.labels.get("service") == Some(service)).count();
+        for id in ["w1", "j1", "c1"] {
+            timings.container_removed(id, start);
+        }
+        assert_eq!(["web", "job", "cron"].map(series_of), [3, 3, 3]);
+        timings.container_added("c2", "cron");
+        timings.container_removed("c2", start + RETENTION);
+        assert_eq!(["web", "job", "cron"].map(series_of), [3, 0, 3]);
     }
 }

@@ -297,6 +297,7 @@ impl Worker {
     }
 
     async fn run(mut self, mut actions: Vec<Action>) {
+        self.shared.timings.container_added(&self.id, self.service());
         let mut missed = Vec::new();
         loop {
             for action in std::mem::take(&mut actions) {
@@ -309,6 +310,7 @@ impl Worker {
             }
             if self.lifecycle.phase() == Phase::Gone {
                 self.shared.registrar.unregister(&self.id);
+                self.shared.timings.container_removed(&self.id, Instant::now());
                 return;
             }
             // Never closed: the worker keeps a sender itself.
