@@ -153,7 +153,8 @@ unsafe fn observe_into(histogram: *mut Histogram, ns: u64) {
     }
 }
 
-/// Returns the group of a container, or `None` if it has none yet and the record was left for the agent.
+/// Returns the group for which a duration or outcome of a container is recorded. If the container has no group yet,
+/// stores the value in `UNNAMED` for the agent and returns `None`.
 #[inline(always)]
 unsafe fn group_for(cgroup: u64, container: *const Container, kind: u32, duration_ns: u64) -> Option<u32> {
     // The agent may have changed the container's group since its creation.

@@ -200,7 +200,8 @@ impl Attribution {
                     new.extend(self.maps.in_group(|group| group == UNASSIGNED));
                     self.name(std::mem::take(&mut new), &mut since).await;
                     if std::mem::take(&mut is_complete) {
-                        // Its next tick is overdue, and would ask the engines about the same containers again.
+                        // The next tick of `retries` is overdue, and would ask the engines about the same containers
+                        // again.
                         retries.reset();
                     }
                 }

@@ -280,7 +280,7 @@ pub struct NodeArguments {
     pub probes: ProbeArguments,
 }
 
-/// Parses a number of hours. Fractions are allowed, for trials.
+/// Parses a number of hours. Fractions are allowed, so that tests can use short times.
 fn hours(text: &str) -> Result<f64, String> {
     let hours: f64 = text.parse().map_err(|_| "not a number of hours".to_owned())?;
     if (0.0..1e6).contains(&hours) { Ok(hours) } else { Err("not between 0 and a million hours".to_owned()) }

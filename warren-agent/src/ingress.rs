@@ -180,7 +180,7 @@ impl Ingress {
         let mut tables = self.directory.tables();
         let mut sent = None;
         if !self.options.is_enabled {
-            // It may have been enabled before.
+            // An earlier agent may have run with the ingress enabled: drain the processes that it left.
             for socket in others(&self.options.directory, Path::new("")) {
                 drain(&socket, false).await;
                 let _ = fs::remove_file(socket);
@@ -264,7 +264,8 @@ impl Ingress {
     async fn open_ports(&self, ports: &[u32], tables: &Tables) -> Vec<String> {
         let Options { http, https, .. } = self.options;
         let open = async |port: u16| {
-            // The kernel would share its connections between both sockets.
+            // With `SO_REUSEPORT`, the kernel would spread the port's connections over the HTTP(S) socket and the new
+            // one.
             if [http.port(), https.port()].contains(&port) {
                 return Err(format!("port {port} serves HTTP or HTTPS: choose another one"));
             }

@@ -162,7 +162,7 @@ async fn serve(
     Ok(())
 }
 
-/// Maximum number of containers that wait to be named at once. Further ones are named by the next retry.
+/// Capacity of the queue of started containers, which are named immediately. Further ones are named by the next retry.
 const STARTS_AHEAD: usize = 1024;
 /// Timeout for listing containerd's containers.
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -53,7 +53,7 @@ impl Criteria {
         Self {
             listens: !ports.is_empty() && is_asked(ReadinessCondition::Listening),
             is_healthy: spec.health_check.is_some() && is_asked(ReadinessCondition::Health),
-            // 0 means the default, because no container listens at once.
+            // 0 means the default: no container could meet a timeout of 0.
             timeout: duration(spec.ready_timeout)
                 .filter(|it| !it.is_zero())
                 .unwrap_or(TIMEOUT)

@@ -20,7 +20,7 @@ const SERIES: [&str; 6] = [
     "warren_container_stop_duration_seconds",
     "warren_dns_query_duration_seconds",
     "warren_dns_failures_total",
-    // Always there if DNS is measured.
+    // Always exported if DNS is measured, so its presence shows that it is.
     "warren_dns_sent_total",
 ];
 /// Unit of CPU times in /proc/stat, whatever the kernel's own tick rate is.

@@ -138,7 +138,8 @@ impl Core {
             None => Node::join(&raft_options, storage, machine, transport, observer).await?,
         };
         let store = Store::new(raft.clone(), view, Arc::clone(&metrics), Arc::clone(&environment));
-        // With other voters, do not wait for a quorum here: calls wait for it.
+        // Only a manager that is alone or founds the cluster waits here. With other voters, API calls wait for the
+        // quorum instead.
         if settings.founding.is_some() || raft.is_alone() {
             raft.recovered().await?;
         }

@@ -358,7 +358,7 @@ mod tests {
         v1::TelemetrySnapshot { series: series.collect(), incremental, ..Default::default() }
     }
 
-    /// Returns the stored count of each program.
+    /// Returns the stored values of a node's series, by their label `program`.
     fn known(collected: &Collected, node: &NodeId) -> BTreeMap<String, f64> {
         let snapshots = collected.snapshots();
         let counts = snapshots.by_node[node].series.numbers();

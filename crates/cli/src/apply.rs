@@ -196,7 +196,8 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     }
     let services = applied.services.iter().map(|service| service::get(client, &service.id));
     let mut services = futures::future::try_join_all(services).await?;
-    // Time that a container ran before this `apply` counts towards its stable period, even if nothing was changed.
+    // Time that a container ran before this `apply` counts towards the time that `--wait` requires it to run, even if
+    // the service is unchanged and so has an old `updated_at`.
     services.iter_mut().for_each(|service| service.updated_at = applied.applied_at);
     wait::ready(client, services, arguments.wait).await
 }

@@ -144,7 +144,8 @@ async fn secret_name(
     Ok(Some(certificate::get(client, certificate).await?.spec.unwrap_or_default().name))
 }
 
-/// Converts a manager's error. The field of the secret for HTTPS is set by two options.
+/// Converts a manager's error. An error about the secret for HTTPS names --certificate instead of --tls-secret if that
+/// option was used: both set the same field.
 fn named(status: Status, has_certificate: bool) -> Error {
     match flags::named(status) {
         Error::Usage(why) if has_certificate => Error::Usage(why.replace("--tls-secret", "--certificate")),

@@ -6,10 +6,10 @@
 //!
 //! | name, with or without the cluster's domain | answer |
 //! |---|---|
-//! | `web` | addresses of the healthy containers, in random order; in endpoint mode VIP the virtual addresses |
+//! | `web` | addresses of the ready containers, in random order; in endpoint mode VIP the virtual addresses |
 //! | `web-2` | addresses of the container in slot 2 |
 //! | `vip.web` | virtual addresses of the service |
-//! | `_http._tcp.web` | SRV records: the port named `http` of each healthy container |
+//! | `_http._tcp.web` | SRV records: the port named `http` of each ready container |
 
 mod exchange;
 mod fast;

@@ -319,7 +319,7 @@ impl Zone {
 }
 
 impl Service {
-    /// The healthy endpoints, which the service's name resolves to.
+    /// The ready endpoints (the API's field `healthy` means ready), which the service's name resolves to.
     fn healthy(&self) -> impl Iterator<Item = &Endpoint> {
         self.endpoints.iter().filter(|endpoint| endpoint.healthy)
     }

@@ -263,7 +263,7 @@ impl Route {
             let mut targets = first.into_iter().chain(&self.targets);
             let (target, endpoint) =
                 targets.find_map(|target| Some((target, target.pick(selection, tried, affinity)?)))?;
-            // Another request may have been faster.
+            // Fails if another request has meanwhile brought the endpoint to its limit: then picks again.
             if let Some(load) = endpoint.begin(selection.max_requests) {
                 return Some((target, endpoint, load));
             }
@@ -594,7 +594,8 @@ impl Config {
     /// Returns the CA certificates for clients that name this host in the TLS handshake; `None` if it does not require
     /// client certificates.
     pub(crate) fn client_ca(&self, host: &str) -> Option<ClientCa> {
-        // Also while the host's own certificate is missing.
+        // Looked up by the host itself first: client certificates are required even while its server certificate is
+        // missing.
         let own = self.client_cas.get(host);
         own.or_else(|| self.client_cas.get(self.certificate(host)?.0)).cloned()
     }

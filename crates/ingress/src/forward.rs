@@ -193,7 +193,8 @@ impl Proxy {
         let is_forwarded = response.is_ok();
         let mut response = response.unwrap_or_else(bodiless);
         if response.status() == StatusCode::MISDIRECTED_REQUEST && response.headers().contains_key(CONNECTION) {
-            // Otherwise HTTP/2 clients keep using it, for example after the CA was replaced.
+            // HTTP/2 has no `Connection: close`: its clients would keep using this connection, for example after the CA
+            // was replaced.
             connection.retire();
         }
         for cookie in cookies {
@@ -231,7 +232,7 @@ impl Proxy {
         let began = exchange.began;
         let paused = |config: &Config| {
             let (route, longest) = paused(config, request, client)?;
-            // Also for the metrics, if the client gives up.
+            // Set already now, so that the request is counted for its rule if the client gives up while it waits.
             exchange.route = Some(Arc::clone(route));
             exchange.waits_until = Some(began + longest);
             exchange.waits_until

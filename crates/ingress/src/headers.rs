@@ -233,7 +233,7 @@ pub(crate) fn for_container(
     if has_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    // HTTP/2 clients may send several cookies, which HTTP/1.1 does not allow (RFC 9113, section 8.2.3).
+    // HTTP/2 clients may send several `Cookie` headers, which HTTP/1.1 does not allow (RFC 9113, section 8.2.3).
     let cookies = headers.get_all(COOKIE);
     if cookies.iter().nth(1).is_some()
         && let Ok(together) =

@@ -38,7 +38,8 @@ impl Waiting {
     ///
     /// # Errors
     ///
-    /// Why the request must be refused. If too many wait, this is the oldest one of the client with the most.
+    /// Why the request must be refused. If too many requests wait, the oldest one of the client that has the most is
+    /// refused.
     pub(crate) async fn wait(
         &self,
         config: &Current,

@@ -260,7 +260,8 @@ impl Server {
         close: CancellationToken,
     ) -> io::Result<()> {
         listener.set_nonblocking(true)?;
-        // Tracked as well: it still accepts the pending connections when the process is replaced.
+        // Tracked like a connection, so that a process that is replaced does not exit before it has accepted its
+        // backlog.
         self.connections.spawn(self.clone().accept(TcpListener::from_std(listener)?, protocol, limits, close));
         Ok(())
     }
@@ -444,7 +445,8 @@ impl Server {
             tokio::select! {
                 () = drained => Some(false),
                 () = state.retired() => Some(false),
-                // The rest of a request's head or body may be missing.
+                // `true` adds a timeout to the graceful shutdown below, which could wait forever for the rest of a
+                // request's head or body.
                 () = state.unused_for(REQUEST_HEAD) => Some(true),
                 () = state.must_close() => None,
             }

@@ -57,7 +57,8 @@ pub(crate) fn begin(headers: &mut HeaderMap, share: Option<f64>) -> Option<SpanI
         Some((trace, parent, u8::from_str_radix(flags, 16).ok()?))
     });
     if known.is_none() && share.is_none_or(|share| share <= 0.0) {
-        // The container decides whether to sample: with a `traceparent` that is not sampled, it would record no traces.
+        // Sends no `traceparent`, so that the container decides whether to sample: with one that is marked as not
+        // sampled, it would record no traces.
         headers.remove(TRACEPARENT);
         headers.remove(TRACESTATE);
         return None;

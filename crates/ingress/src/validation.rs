@@ -11,7 +11,7 @@ use rustls::{
 };
 use sha2::{Digest as _, Sha256};
 
-/// The protocol of these handshakes. The server offers no other one.
+/// The protocol of these handshakes. The ACME server, which is the TLS client here, offers no other one.
 pub(crate) const PROTOCOL: &[u8] = b"acme-tls/1";
 
 /// Returns the settings for one handshake: a self-signed certificate with the hash of the response to the challenge.

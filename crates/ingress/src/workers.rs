@@ -1,4 +1,4 @@
-//! The threads that serve connections. Each has a runtime of its own, so that a request never wakes another thread.
+//! The threads that serve connections. Each has a runtime of its own, so that a request rarely wakes another thread.
 
 use std::{
     io,

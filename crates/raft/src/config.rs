@@ -45,8 +45,7 @@ pub struct Options {
     pub snapshot_after_bytes: u64,
 }
 
-/// Minimum election timeout as a multiple of the disk's sync time. Openraft's own default is ten appends; slower disks
-/// get more time.
+/// Minimum election timeout as a multiple of the disk's sync time, so that managers with slow disks get more time.
 const ELECTION_IN_SYNCS: u32 = 20;
 /// Maximum factor by which a slow disk may lengthen the profile's election timeout. Other managers rely on the profile,
 /// and a disk that was slow when this manager started may be fast later.

@@ -202,7 +202,8 @@ impl RaftStateMachine<Config> for Machine {
         let began = Instant::now();
         let size = snapshot.0.len() as u64;
         let store = self.store.clone();
-        // The caller waits for it, but this thread's other tasks must not.
+        // Restoring blocks: `block_in_place` moves this thread's other tasks elsewhere, but needs a multi-threaded
+        // runtime.
         let has_threads = Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let restored = if self.blocks && has_threads {
             tokio::task::block_in_place(|| self.restore(&snapshot))

@@ -63,7 +63,7 @@ pub(crate) enum Message {
     PreVote(VoteRequest<Config>),
     TransferLeader(TransferLeaderRequest<Config>),
     /// Requests the newest version of commands that a member's state machine can read. A member that does not support
-    /// this message cannot read any of the versions concerned.
+    /// this message is too old: it can only read the commands that every manager can (version 0).
     Reads,
 }
 

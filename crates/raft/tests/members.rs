@@ -79,7 +79,8 @@ struct Channels {
     narrow: Arc<AtomicBool>,
     /// Number of dropped messages.
     dropped: Arc<AtomicUsize>,
-    /// Address of the manager that does not answer yet which version it reads. Has receivers while one waits for it.
+    /// Address of the manager whose answer about its supported version is held back. Has receivers while a call waits
+    /// for that answer.
     undecided: Arc<watch::Sender<String>>,
 }
 

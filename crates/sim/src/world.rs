@@ -76,7 +76,8 @@ struct World<'a> {
     well: BTreeMap<String, (Stretch, String)>,
     /// The leader's state from which `wanted`, `revisions`, `kept` and `leaving` were last derived.
     noted: Noted,
-    /// By service id, slot and generation: when the leader has wanted a container there.
+    /// By service id, slot and the service's current revision (`generation`): when the leader has wanted a container
+    /// there.
     wanted: BTreeMap<(String, u32, u64), Stretch>,
     /// Revisions of containers, as last known to the leader.
     revisions: BTreeMap<String, u64>,

@@ -152,8 +152,8 @@ impl Series {
         }
     }
 
-    /// Decodes a series from an agent. Returns `None` unless it is an agent's metric, with the right type and only the
-    /// metric's labels without `node`. An agent of an earlier version may have fewer labels.
+    /// Decodes a series from an agent. Returns `None` unless it is an agent's metric, with the right type and has only
+    /// labels of that metric, other than `node`. An agent of an earlier version may have fewer labels.
     #[must_use]
     pub fn from_proto(series: v1::Series) -> Option<Self> {
         let metric: &'static Metric = table::find(&series.metric)?;

@@ -55,7 +55,8 @@ fn received(packet: Packet, segment: &Segment, start: u32, cookie: u64, scratch:
         let query = *query;
         let now = bpf_ktime_get_ns();
         let took = now - query.sent_ns;
-        // Timed out: the agent's sweep may be counting this query as unanswered, or may have crashed meanwhile.
+        // A query that has timed out is left to the agent's sweep, which may already have counted it as unanswered
+        // without having removed it yet, for example because the agent crashed.
         let timeout = constant(&CONFIG.dns_timeout_ns);
         if timeout != 0 && took >= timeout {
             count(counter::DNS_UNMATCHED);

@@ -100,7 +100,7 @@ pub(super) fn for_each(
     let goes_on = |rest: u32, is_whole: bool| {
         let _ = DNS_CUT.insert(key, Cut { sequence, rest, is_whole: is_whole.into() }, 0);
     };
-    // Length of the message at `at`, if that came in an earlier segment.
+    // Length of the message at `at`, if its length field came in the previous segment; else 0.
     let mut known = 0;
     if let Some(cut) = DNS_CUT.get_ptr(key) {
         // SAFETY: a map value, which this connection's segments change one after the other.

@@ -186,7 +186,7 @@ pub(crate) fn on_cgroup_rmdir(ctx: BtfTracePointContext) -> i32 {
             let now = bpf_ktime_get_ns();
             emit(event::REMOVED, now, id, 0, container);
         }
-        // After a restart, another cgroup may have this id.
+        // If the container was restarted, its container id may already map to a new cgroup.
         if IDS.get((*container).id).is_some_and(|current| *current == id) {
             let _ = IDS.remove((*container).id);
         }

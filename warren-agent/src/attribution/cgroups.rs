@@ -12,8 +12,8 @@ use crate::host::HostPaths;
 
 /// Length of the ids of Docker, Podman, CRI-O and the CRI plugin of containerd, in hexadecimal digits.
 const ID_LEN: usize = 64;
-/// Depth of the search. Kubernetes with the systemd driver nests a container's cgroup four levels deep, below two of
-/// Docker's if the node itself is a container, as in kind.
+/// Depth of the search. Kubernetes with the systemd driver nests a container's cgroup four levels deep. Docker adds two
+/// levels above these if the node itself is a container, as with the tool `kind`.
 const MAX_DEPTH: usize = 8;
 
 /// What engines prepend to the container's id, and the engine. Docker and Kubernetes with the cgroupfs driver prepend

@@ -30,7 +30,7 @@ impl Attributor for ContainerdLabels {
 
     fn names(&self) -> BoxFuture<'_, Result<Names, Error>> {
         async {
-            // An empty list may also mean that it does not run.
+            // Connect first: `all_records` also returns an empty list if containerd does not run.
             if let Err(source) = UnixStream::connect(&self.socket).await {
                 return Err(Error::File { path: self.socket.clone(), source });
             }

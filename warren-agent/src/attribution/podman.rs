@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::{Attributor, Error, Names, Workload, docker};
 
-/// List of root's containers, and of those with `--rm`.
+/// Files in which Podman lists root's containers; the second has those that were started with `--rm`.
 const STORAGE: [&str; 2] = [
     "/var/lib/containers/storage/overlay-containers/containers.json",
     "/var/lib/containers/storage/overlay-containers/volatile-containers.json",

@@ -36,8 +36,9 @@ impl Tracker {
         self.health
     }
 
-    /// Records the result of a check, `up` after the first one began, and returns the health if that changes. Until a
-    /// check has passed, failures within the start period do not count, and later ones at most once per interval.
+    /// Records the result of a check, and returns the health if that changes. `up` is the time since the first check
+    /// began. Until a check has passed, failures within the start period do not count, and later ones at most once per
+    /// interval.
     pub(crate) fn on(&mut self, passed: bool, up: Duration) -> Option<Health> {
         let before = self.health;
         if passed {

@@ -79,7 +79,7 @@ impl Expected {
         let is_ours = |address: &IpAddr| self.cluster.iter().any(|network| network.contains(address));
         match self.published.get(&flow.port) {
             Some(targets) if own.contains(&flow.destination) => is_wrong(targets),
-            // The port was published before.
+            // The port is not published (any more): a flow that is still translated to a container is stale.
             None if own.contains(&flow.destination) => flow.target != flow.destination && is_ours(&flow.target),
             // The service of a virtual address is gone, and another one may get the address.
             _ => flow.target != flow.destination && is_ours(&flow.destination),

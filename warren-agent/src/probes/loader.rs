@@ -260,7 +260,8 @@ impl Probes<'_> {
         let is_continued = migrate::take_over(other, meta, &unfinished)?;
         let epoch = if is_continued { meta.epoch } else { new_epoch() };
         maps::add_records(&unfinished)?;
-        // Without `programs`: if this agent is killed before it has attached them, the next one does.
+        // The fingerprint `programs` is 0 for now: if this agent is killed before it has attached the programs, the
+        // next one does.
         let meta = Meta { epoch, programs: 0, generation: meta.generation + 1, counts: COUNTS };
         maps::write_meta(&unfinished, meta)?;
         migrate::finish(&unfinished, directory)?;

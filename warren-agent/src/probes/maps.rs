@@ -325,7 +325,8 @@ impl Maps {
         self.written().groups.get(&cgroup, 0).ok()
     }
 
-    /// Returns the containers in certain groups, with the cgroup that is accounted to it: their own, or one inside it.
+    /// Returns the containers in the wanted groups, each with the cgroup that is accounted to the group: the
+    /// container's own, or one inside that.
     pub(crate) fn in_group(&self, is_wanted: impl Fn(u32) -> bool) -> Vec<(String, u64)> {
         let written = self.written();
         let cgroups = written.groups.iter().flatten().filter(|(_, group)| is_wanted(*group)).map(|(cgroup, _)| cgroup);

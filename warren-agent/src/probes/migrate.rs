@@ -179,7 +179,7 @@ fn copy_dns(from: &Path, to: &Path) -> Result<(), Error> {
     let failed = |map| move |source| Error::Map { map, source };
     copy::<dns::HistogramKey, Histogram>(from, to, "DNS_DURATIONS")?;
     copy::<dns::HistogramKey, u64>(from, to, "DNS_TIMEOUTS")?;
-    // A timeout may just have been counted; the first sweep completes it.
+    // The previous agent may have ended in the middle of counting a timeout; the first sweep completes that.
     let intent: Array<MapData, SweepIntent> = open(from, "SWEEP_INTENT")?;
     let intent = intent.get(&0, 0).map_err(failed("SWEEP_INTENT"))?;
     let mut new: Array<MapData, SweepIntent> = open(to, "SWEEP_INTENT")?;

@@ -207,7 +207,8 @@ fn fit(entry: &Entry, machine: &str) -> Option<u32> {
         return Some(100);
     }
     if architecture != machine {
-        // The newest variant comes first, which is the fastest: machines of the newer architecture run all of them.
+        // An image for the fallback architecture: this machine runs all of its variants, so the newest and fastest
+        // comes first.
         let variant = platform.variant.as_deref().unwrap_or_default().trim_start_matches('v').parse::<u32>();
         return (Some(architecture) == fallback(machine)).then(|| 200 - variant.unwrap_or(0).min(50));
     }

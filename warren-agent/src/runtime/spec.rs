@@ -86,7 +86,7 @@ pub(crate) fn hostname(id: &str, spec: &v1::ContainerSpec) -> String {
         return spec.hostname.clone();
     }
     match spec.network() {
-        // The node's `/etc/hosts` has no other name.
+        // The container uses the node's `/etc/hosts`, in which its short id would not resolve.
         v1::NetworkMode::Host => rustix::system::uname().nodename().to_string_lossy().into_owned(),
         _ => warren_spec::short_id(id).to_owned(),
     }

@@ -119,7 +119,8 @@ struct ProbeRegistrar(Arc<Maps>, Arc<Mutex<Groups>>);
 impl Registrar for ProbeRegistrar {
     fn register(&self, id: &str, service: &str, stop_signal: u32, ports: &[u16]) {
         let mut groups = self.1.lock().unwrap_or_else(PoisonError::into_inner);
-        // SIGKILL always counts as a stop signal; see the kernel programs.
+        // The mask of stop signals in `register` below has only `stop_signal`: the kernel programs always count SIGKILL
+        // as one.
         let group = groups.number(&self.0, service).unwrap_or_else(|error| {
             tracing::warn!(
                 service,

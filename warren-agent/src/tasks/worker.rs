@@ -437,7 +437,7 @@ impl Worker {
             Action::Drain => {
                 // A listener that changes now must not make it ready again.
                 self.ended.cancel();
-                // Also on disk, in case the agent restarts before the container has ended.
+                // The `note` below also stores this on disk, in case the agent restarts before the container has ended.
                 self.shared.board.set_failing(&self.id, self.lifecycle.unhealthy().unwrap_or_default());
                 // It gets no more requests, even if it still listens.
                 self.note(|status| status.readiness = Some(v1::Readiness::default()));

@@ -202,7 +202,7 @@ impl Directory {
         }
     }
 
-    /// Returns the position of a session that has been sent the complete directory.
+    /// Returns the number of the latest change: the position of a session that is up to date.
     pub(super) fn position(&self) -> Position {
         self.sequence
     }
@@ -399,7 +399,8 @@ pub(super) fn keep(
             if (directory.sequence, &directory.draining) != (before.0, &before.1) {
                 sender.send_replace(directory.clone());
             }
-            // Most revisions do not change the directory, so this channel exists to wait for a revision.
+            // Sent even if the directory has not changed, as with most revisions: others wait on this channel until a
+            // revision is processed.
             follows.send_replace((known.revision(), directory.sequence));
             if sender.is_closed() {
                 return;

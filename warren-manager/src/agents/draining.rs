@@ -117,7 +117,7 @@ fn delay(state: &State, container: &Container) -> Duration {
         Some((Some(delay), _)) => delay,
         _ if !is_reached => Duration::ZERO,
         Some((None, v1::EndpointMode::Dnsrr)) => DNS_TTL + IN_FLIGHT,
-        // SRV records contain the containers' own names.
+        // Named ports have SRV records, which point to single containers and may be cached by clients.
         _ if has_named_ports => DNS_TTL + IN_FLIGHT,
         _ => IN_FLIGHT,
     }

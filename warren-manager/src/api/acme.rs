@@ -315,7 +315,8 @@ impl Issuer {
             _ if !owner.is_current(&state) => Certification::default(),
             Ok(()) => {
                 tracing::info!(%owner, "a certificate was stored");
-                // Even if its secret is overwritten, no other one is requested at once: servers limit their number.
+                // Wait before the next request after a success too, in case the secret is overwritten: servers limit
+                // the number of certificates.
                 Certification {
                     retry_at: self.context.environment.now().after(FIRST_RETRY),
                     ..Certification::default()
@@ -388,7 +389,8 @@ impl Issuer {
     async fn issue(&self, options: &Options, managed: &Managed, records: &mut Records) -> Result<(), String> {
         let to_failure = |error: instant_acme::Error| options.failure(&error);
         let owner = &managed.owner;
-        // Before the order: the number of certificates is limited.
+        // Checked before ordering: a certificate that cannot be stored would still count against the server's rate
+        // limit.
         self.check_own(owner.secret_name())?;
         let mut account = self.account(options, owner.email(), false).await?;
         if let Some(profile) = &options.profile {

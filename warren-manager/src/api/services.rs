@@ -573,7 +573,7 @@ impl services_server::Services for Services {
         &self,
         request: Request<v1::GetServiceRequest>,
     ) -> Result<Response<v1::GetServiceResponse>, Status> {
-        /// Timeout for nodes that do not answer but are not known to be down.
+        /// With `applied`, how long to wait for all nodes that are not down to confirm the network directory.
         const MAX_WAIT: Duration = Duration::from_secs(3);
         let v1::GetServiceRequest { service, applied } = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;

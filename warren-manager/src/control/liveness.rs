@@ -143,8 +143,8 @@ struct Heartbeats {
     heard: HashMap<NodeId, Heard>,
     conditions: HashMap<NodeId, Conditions>,
     since: Instant,
-    /// Set when a node comes back after most nodes were silent together. Until then, the other silent nodes are not
-    /// considered down.
+    /// Set when a node comes back after most nodes were silent together. Until this time, the other silent nodes are
+    /// not considered down.
     returning_until: Instant,
 }
 

@@ -96,7 +96,7 @@ impl ReconcilePlan {
         self.wakes.entry(service.clone()).and_modify(|known| *known = at.min(*known)).or_insert(at);
     }
 
-    /// Returns the earliest of these times.
+    /// Returns the earliest time in [`Self::wakes`].
     #[must_use]
     pub fn wake_at(&self) -> Option<Timestamp> {
         self.wakes.values().min().copied()
@@ -459,7 +459,8 @@ fn service_slots(
             SlotProgress::Wait => {
                 let waits = |it: &&&Arc<Container>| it.status.state == ContainerState::Pending && view.is_current(it);
                 match running.iter().find(waits) {
-                    // Containers on other nodes cannot make room for it, so they do not wait for it either.
+                    // It is pinned to its node (global service): containers on other nodes cannot make room for it, so
+                    // they do not wait for it either.
                     Some(_) if key.1.is_some() => {}
                     Some(waiting) => drop(stranded.get_or_insert_with(|| Arc::clone(waiting))),
                     None => all_up = false,

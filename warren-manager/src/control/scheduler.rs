@@ -66,7 +66,7 @@ pub enum Refusal {
 const FAILED: u32 = 1 << 20;
 /// The same for a node on which other services' containers fail to start. Less, so that many replicas are still spread.
 const BROKEN_NODE_PENALTY: u32 = 4;
-/// How long such a failure counts.
+/// How long a failed start counts for [`BROKEN_NODE_PENALTY`].
 const SUSPECTED: Duration = Duration::from_secs(300);
 
 /// Maximum number of revisions per round for which it is recorded why their containers are not on other nodes: this

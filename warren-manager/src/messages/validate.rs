@@ -106,7 +106,7 @@ fn invalid<T>(field: impl Into<Cow<'static, str>>, why: impl Into<String>) -> Re
 pub struct Policy {
     /// What containers may use of their nodes.
     pub containers: warren_spec::Policy,
-    /// The manager's own ports: API, then metrics; 0 is unused.
+    /// The manager's own ports: API, then metrics; 0 stands for no port.
     pub own_ports: [u16; 2],
     /// Whether certificates can be requested for wildcard hosts.
     pub wildcard_certificates: bool,
@@ -440,7 +440,7 @@ fn ports(ports: Vec<v1::Port>) -> Result<Vec<v1::Port>, Invalid> {
     Ok(ports)
 }
 
-/// Validates the name of a service, by which its containers are found.
+/// Validates the name of a service, which must also be resolvable in DNS.
 fn service_name(text: &str) -> Result<(), Invalid> {
     name(text)?;
     if text == "localhost" || text.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -73,10 +73,11 @@ pub(super) struct StoredRevision {
     pub(super) service: ServiceId,
     pub(super) number: u64,
     made_at: u64,
-    /// `None` if it equals that of the revision `same_as`, or else the service's current container spec.
+    /// The container spec. `None` if it equals that of the revision `same_as` or, without `same_as`, the service's
+    /// current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     spec: Option<Arc<v1::ContainerSpec>>,
-    /// Number of a later revision.
+    /// Number of a later revision with the same container spec.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     same_as: Option<u64>,
     resources: Resources,

@@ -133,7 +133,7 @@ impl State {
 
     pub(super) fn put_secret(&mut self, secret: &Secret, expected: Expected) -> Result<EventDraft, Rejection> {
         let is_update = self.secrets.check(secret, expected)?.is_some();
-        // The secret of a certificate that has not been issued yet.
+        // A certificate's name is reserved for its own secret, even while the certificate has not been issued yet.
         let reserved = self.certificate_named(&secret.name).filter(|_| secret.kind == v1::SecretKind::Secret);
         if let Some(certificate) = reserved.filter(|certificate| certificate.secret() != secret.id) {
             return Err(Rejection::Exists(certificate.label()));

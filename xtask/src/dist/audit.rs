@@ -10,8 +10,8 @@ use super::dependencies::Crate;
 pub(super) const SECTION: &str = ".dep-v0";
 
 /// Returns the section's content in the format of cargo-auditable: JSON, compressed with zlib
-/// (<https://github.com/rust-secure-code/cargo-auditable/blob/master/PARSING.md>). Without the field `format`, readers
-/// know that procedural macros are listed like linked crates.
+/// (<https://github.com/rust-secure-code/cargo-auditable/blob/master/PARSING.md>). The field `format` is omitted, which
+/// tells readers that procedural macros are listed like linked crates.
 pub(super) fn section(crates: &[Crate<'_>]) -> Result<Vec<u8>> {
     let package = |it: &Crate<'_>| {
         json!({

@@ -107,7 +107,8 @@ fn uses(root: &Path) -> BTreeMap<String, BTreeSet<String>> {
     for (module, found) in &names {
         let local = found.iter().filter(|name| ["crate", "super"].contains(&name.segments[0].as_str()));
         let used = local.map(|name| definition(&names, module, &name.segments));
-        // A module consists of its submodules: it may use them, and they may use what they share in its file.
+        // A module's use of its own submodules is not counted, so that they can use what they share in its file without
+        // forming a circle.
         let inner = format!("{module}::");
         let others = used.filter(|used| used != module && !used.starts_with(&inner));
         uses.insert(module.clone(), others.collect());

@@ -95,7 +95,7 @@ async fn status_codes_distinguish_client_and_server_errors() {
         assert!(answer.starts_with("HTTP/1.1 502") && answer.contains("is invalid"), "{answer}");
         assert_eq!(requests.load(Ordering::Relaxed), 1);
     }
-    // The client's faults.
+    // Errors that the client causes.
     let (server, _) = echo("127.0.0.1:0", 9).await;
     world.forward_as(&[server], |spec| spec.max_body_bytes = 3).await;
     let chunked = "POST / HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\nconnection: close\r\n\r\n";

@@ -52,7 +52,7 @@ async fn a_draining_process_answers_requests_that_are_on_their_way() {
 
     call(&world.control, &v1::IngressControl { drain: true, ..Default::default() }).await.expect("it answers");
     until("it accepts no more", async || TcpStream::connect(world.http).await.is_err()).await;
-    // Each must come within two seconds.
+    // Sent concurrently: a draining process waits only two seconds for a last request on each connection.
     let (new, kept) = tokio::join!(ask_last(&mut new), ask_last(&mut kept));
     for answer in [new, kept] {
         assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");

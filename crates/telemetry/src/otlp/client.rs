@@ -180,7 +180,7 @@ impl Client {
         }
         match self.transport() {
             Transport::Grpc { channel, method } => {
-                // Without this check, the body of such an answer would be decoded as a gRPC message.
+                // Without this check, the body of an HTTP error response would be decoded as a gRPC message.
                 let channel = channel.map_result(|answer| match answer {
                     Ok(answer) if answer.status() != StatusCode::OK => Err(GrpcError::NotGrpc(answer.status())),
                     answer => Ok(answer?),

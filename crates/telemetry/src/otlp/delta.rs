@@ -102,7 +102,7 @@ impl Cumulative for HistogramDataPoint {
         self.start_time_unix_nano = before.at.min(self.time_unix_nano);
         self.count -= before.count;
         self.sum = self.sum.map(|sum| sum - before.sum);
-        // The interval's own are unknown.
+        // Minimum and maximum within the interval are unknown.
         (self.min, self.max) = (None, None);
         for (count, before) in self.bucket_counts.iter_mut().zip(&before.buckets) {
             *count -= before;
@@ -361,7 +361,8 @@ mod tests {
         };
         let mut deltas = Deltas::new(false);
         deltas.acknowledge(&request(10, &[4, 8]));
-        // An agent's exemplar may reach its manager after a later export.
+        // An agent's exemplar may reach its manager only after an export with a later timestamp, and must still be
+        // exported.
         let second = request(20, &[4, 8, 9]);
         assert_eq!(times(&deltas.of(&second)), [9]);
         deltas.acknowledge(&second);

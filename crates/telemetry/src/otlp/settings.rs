@@ -98,7 +98,7 @@ pub struct Settings {
 pub(crate) struct MetricSettings {
     pub(crate) interval: Option<Duration>,
     pub(crate) temporality: Temporality,
-    /// Whether kernel histograms are exported with fixed buckets too.
+    /// Whether kernel histograms are exported with fixed buckets instead of exponential ones.
     pub(crate) explicit_buckets: bool,
     /// Whether histograms are exported without exemplars.
     pub(crate) omits_exemplars: bool,

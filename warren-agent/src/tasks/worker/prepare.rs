@@ -138,7 +138,8 @@ impl Worker {
         let image = self.shared.images.ensure(&wanted, watch).await.map_err(|error| {
             let is_pull = matches!(error, runtime::Error::Shared(_));
             match ending(error) {
-                // Imported images have this registry name. That no such registry exists is not the actual problem.
+                // Imported images have `localhost` as their registry. So report that the image was not imported, rather
+                // than that the pull failed.
                 Ending::Failed(why) | Ending::Rejected(why) if is_pull && wanted.name.registry() == "localhost" => {
                     Ending::Failed(format!(
                         "there is no image {} on this node: `warren image import` adds one ({why})",
@@ -253,7 +254,8 @@ impl Worker {
         let started = match started {
             Ok(started) => started.map_err(failed),
             Err(_) => {
-                // Its program may have run, so it must not run again elsewhere.
+                // Its program may have run. Without `started_at`, managers would try it on another node, despite the
+                // restart condition `Never`.
                 self.note(|status| {
                     status.started_at.get_or_insert_with(now);
                 });

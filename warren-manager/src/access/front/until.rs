@@ -11,7 +11,7 @@ use tonic::{Status, body::Body};
 /// Forwards a response until `over` resolves, then ends it with that status. A separate task does this, so that a
 /// client that does not read is cut off as well and the work for its call ends.
 pub(super) fn until_over(mut over: BoxFuture<'static, Status>, response: Response<Body>) -> Response<Body> {
-    // An error consists of headers only ("Trailers-Only"), which clients other than tonic's require.
+    // Leave an error response without a body ("Trailers-Only") as it is: clients other than tonic's require that form.
     if response.body().is_end_stream() {
         return response;
     }

@@ -211,7 +211,7 @@ mod tests {
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let mut request = String::new();
-                // The body is a JSON object, and the only one.
+                // The request ends with its JSON body, which has no nested objects.
                 while !request.ends_with('}') {
                     let mut buffer = [0; 1024];
                     let length = stream.read(&mut buffer).await.expect("a request");

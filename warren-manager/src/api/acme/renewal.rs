@@ -32,8 +32,8 @@ struct Suggestion {
 pub(super) struct Suggestions(BTreeMap<String, Suggestion>);
 
 impl Suggestions {
-    /// Removes from `certificates`, which are all current ones, those for which the server must not be asked yet. For
-    /// the others, the next request is due in an hour, unless [`Self::record`] changes that.
+    /// `certificates` must contain every current certificate. Removes from it those for which the server must not be
+    /// asked yet. For the others, the next request is due in an hour, unless [`Self::record`] changes that.
     pub(super) fn start_requests<T>(&mut self, certificates: &mut BTreeMap<String, T>, now: Timestamp) {
         self.0.retain(|id, _| certificates.contains_key(id));
         certificates.retain(|id, _| {

@@ -33,7 +33,8 @@ impl ClusterApi {
         let raft = self.0.store.raft();
         let entered =
             if manager.voter { raft.add_voter(id, address).await } else { raft.add_learner(id, address).await };
-        // The program at this address need not have the version that joined, and the schema may have been raised since.
+        // The manager may be too old for the schema: it may run another version than when it joined, or the schema was
+        // raised since.
         entered.map_err(|error| match error {
             warren_raft::Error::Unsupported { version, supported: Some(reads) } => {
                 too_old(&format!("manager {id}"), reads, version)
@@ -110,7 +111,7 @@ impl ClusterApi {
         let changed = match member {
             Some(member) if voter && !member.voter => raft.add_voter(id, &member.address).await,
             Some(member) if !voter && member.voter => raft.demote(id).await,
-            // A manager that is not a member yet gets its role when it enters.
+            // A manager that is not in the Raft group yet gets its role when it joins the group.
             _ => Ok(()),
         };
         changed.map_err(store::Error::from)?;

@@ -23,7 +23,7 @@ use crate::{
 
 /// Maximum number of nodes whose problems are listed. Usually all have the same one.
 const MAX_NODES: usize = 3;
-/// Longest time before its expiry at which a certificate is reported, in seconds.
+/// A certificate is reported as expiring soon at most this many seconds before its expiry.
 const EXPIRES_SOON_S: i64 = 7 * 24 * 3600;
 
 /// Whether a certificate that is valid for `lifetime` seconds, of which `left` remain, should have been replaced. Those

@@ -103,7 +103,7 @@ fn sysctls(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
         if warren_spec::sysctl(name).is_none() {
             return invalid("spec.container.sysctls", format!("{name:?} is not one of those that a container may set"));
         }
-        // All of them are numbers, or lists or ranges of numbers.
+        // The values of all allowed sysctls are numbers, or lists or ranges of numbers.
         let is_number = |word: &str| word.parse::<i64>().is_ok();
         let mut words = value.split([' ', '\t', ',', '-']);
         if value.is_empty() || value.len() > 256 || !words.all(is_number) {

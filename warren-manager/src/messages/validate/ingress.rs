@@ -332,7 +332,8 @@ fn forward_auth(auth: &mut v1::ForwardAuth) -> Result<(), Invalid> {
 
 /// Checks that an ingress has no settings for requests. `why` is the error for each one.
 fn only_connections(spec: &v1::IngressSpec, why: &str, faults: &mut Faults) {
-    // Lists every field, so that a new one does not compile until it has been decided.
+    // Lists every field, so that a new one does not compile until it has been decided whether it is a setting for
+    // requests.
     let v1::IngressSpec {
         name: _,
         labels: _,
