@@ -62,21 +62,30 @@ pub(crate) struct Failure {
     pub(crate) is_reused: bool,
     /// Whether the container's response is invalid.
     pub(crate) is_invalid: bool,
+    /// Whether the container was reached: it has accepted a new connection, or the request was sent.
+    pub(crate) is_reached: bool,
 }
 
 impl Failure {
     fn of(mut error: TrySendError<Request<Body>>, is_reused: bool) -> Box<Self> {
         let unsent = error.take_message();
         let error = error.into_error();
-        Box::new(Self { unsent, is_reused, is_invalid: error.is_parse(), error: error.into() })
+        let is_reached = !is_reused || unsent.is_none();
+        Box::new(Self { unsent, is_reused, is_invalid: error.is_parse(), is_reached, error: error.into() })
     }
 
     fn unreachable(error: io::Error, request: Request<Body>) -> Box<Self> {
-        Box::new(Self { error: error.into(), unsent: Some(request), is_reused: false, is_invalid: false })
+        Box::new(Self {
+            error: error.into(),
+            unsent: Some(request),
+            is_reused: false,
+            is_invalid: false,
+            is_reached: false,
+        })
     }
 
     fn broken(error: hyper::Error) -> Box<Self> {
-        Box::new(Self { error: error.into(), unsent: None, is_reused: false, is_invalid: false })
+        Box::new(Self { error: error.into(), unsent: None, is_reused: false, is_invalid: false, is_reached: true })
     }
 }
 

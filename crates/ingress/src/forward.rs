@@ -396,7 +396,7 @@ impl Proxy {
         };
         let (progress, end) = (Arc::clone(&outgoing.progress), outgoing.progress.deadline);
         let mut reuse = if outgoing.retry_head.is_some() { Reuse::Any } else { Reuse::Recent };
-        let (mut tried, mut was_sent) = (Vec::<SocketAddr>::new(), false);
+        let (mut tried, mut was_reached) = (Vec::<SocketAddr>::new(), false);
         // The containers whose responses were not used or came too late, the latest one last.
         let mut answered = Vec::<SocketAddr>::new();
         let retry = &route.policy.retry;
@@ -480,7 +480,7 @@ impl Proxy {
                 return refuse(StatusCode::BAD_GATEWAY, "the container's response is invalid");
             }
             let is_stale = failure.is_reused && reuse != Reuse::Never;
-            was_sent |= failure.unsent.is_none();
+            was_reached |= failure.is_reached;
             match failure.unsent {
                 Some(unsent) => outgoing.next = Some(unsent),
                 None => outgoing.repeat(),
@@ -493,7 +493,7 @@ impl Proxy {
             }
             reuse = Reuse::Never;
         }
-        if was_sent {
+        if was_reached {
             return refuse(StatusCode::BAD_GATEWAY, "the container closed the connection without a response");
         }
         Err(unavailable(if route.is_at_limit() {

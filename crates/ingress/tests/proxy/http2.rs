@@ -162,7 +162,11 @@ async fn containers_can_get_all_requests_over_http2() {
     let announced = forged.replace("x-real-ip", "x-sum").replace("host: a", "host: a\r\ntrailer: x-sum");
     assert!(world.send(&announced).await.ends_with("trailers: true"));
     world.forward_to(&[server]).await;
-    assert!(world.send(get).await.starts_with("HTTP/1.1 502"), "the server does not support HTTP/1.1");
+    // The server does not support HTTP/1.1. Its first frame may arrive before or after the request is sent.
+    for _ in 0..200 {
+        let answer = world.send(get).await;
+        assert!(answer.starts_with("HTTP/1.1 502"), "{answer}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
