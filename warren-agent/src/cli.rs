@@ -77,7 +77,8 @@ pub struct ProbeArguments {
     /// BPF filesystem directory where probes are pinned, so that they outlive the agent.
     #[arg(long, env = "WARREN_BPF_PIN_DIR", default_value = "/sys/fs/bpf/warren")]
     pub bpf_pin_dir: PathBuf,
-    /// Log failed DNS queries, and log and trace those slower than this many milliseconds; 0 disables both.
+    /// Log and trace DNS queries slower than this many milliseconds. Unless it is 0 (off), all failed queries are
+    /// logged too.
     #[arg(long, env = "WARREN_DNS_SLOW_MS", default_value_t = 0)]
     pub dns_slow_ms: u64,
     /// Ports treated as DNS, comma-separated; at most four.
@@ -186,7 +187,7 @@ pub struct NodeArguments {
         hide_possible_values = true
     )]
     pub containers_reach: Vec<network::Reach>,
-    /// Port on which the managers serve metrics; used by --containers-reach metrics.
+    /// Port on which the managers serve metrics; blocked for containers unless --containers-reach includes metrics.
     #[arg(long, env = "WARREN_MANAGERS_METRICS_PORT", default_value_t = 9464)]
     pub managers_metrics_port: u16,
     /// DNS domain of services.
@@ -237,7 +238,7 @@ pub struct NodeArguments {
     /// Hours after which an unused pulled image is removed; 0 keeps images forever.
     #[arg(long, env = "WARREN_KEEP_IMAGES_H", default_value_t = 168.0, value_parser = hours)]
     pub keep_images_h: f64,
-    /// Maximum size of an image in GB, both compressed and unpacked.
+    /// Maximum size of an image in GB; applies separately to its compressed and its unpacked size.
     #[arg(long, env = "WARREN_MAX_IMAGE_GB", default_value_t = 32.0, value_parser = positive)]
     pub max_image_gb: f64,
     #[command(flatten)]

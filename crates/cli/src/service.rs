@@ -70,7 +70,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         wait: WaitArguments,
     },
-    /// Restart services: replace their containers with the same spec.
+    /// Restart services: replace their containers. The spec stays the same, but the image's tag is resolved to a digest
+    /// again.
     Restart {
         /// Names, IDs or unique ID prefixes.
         #[arg(required = true, add = complete::services())]

@@ -48,8 +48,9 @@ pub struct TelemetryArguments {
     /// File with the bearer token that /metrics requires (Authorization: Bearer ...); health endpoints require none.
     #[arg(long, env = "WARREN_METRICS_TOKEN_FILE", value_name = "FILE")]
     pub metrics_token_file: Option<PathBuf>,
-    /// OTLP collector to push telemetry to: http(s)://HOST:4317 for gRPC, http(s)://HOST:4318 for HTTP. Protocol, TLS,
-    /// timeouts and sampling are set with OpenTelemetry's OTEL_* environment variables.
+    /// OTLP collector to push telemetry to: http(s)://HOST:PORT. By default, port 4318 selects HTTP and any other, like
+    /// 4317, gRPC. Another protocol, TLS, timeouts and sampling are set with OpenTelemetry's OTEL_* environment
+    /// variables.
     #[arg(long, env = "OTEL_EXPORTER_OTLP_ENDPOINT", value_name = "URL")]
     pub otlp_endpoint: Option<String>,
     /// File with headers for the collector, one NAME=VALUE per line, such as an Authorization token; read before each
