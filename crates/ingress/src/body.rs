@@ -117,6 +117,8 @@ pub(crate) fn watched(body: Body, watch: impl Watch) -> Body {
 struct Holding<T> {
     body: Incoming,
     held: Option<T>,
+    /// An error that is returned by the next poll.
+    error: Option<hyper::Error>,
 }
 
 impl<T: Unpin> hyper::body::Body for Holding<T> {
@@ -124,15 +126,27 @@ impl<T: Unpin> hyper::body::Body for Holding<T> {
     type Error = Box<dyn Error + Send + Sync>;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        if let Some(error) = self.error.take() {
+            return Poll::Ready(Some(Err(error.into())));
+        }
         let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
         if frame.is_none() || self.body.is_end_stream() {
             self.held = None;
         }
-        Poll::Ready(frame.map(|frame| frame.map_err(Into::into)))
+        match frame.transpose() {
+            Ok(frame) => Poll::Ready(frame.map(Ok)),
+            // hyper drops its buffer at an error, which may still contain the head. It sends it while the body is
+            // pending. A client that gets no response at all may repeat its request.
+            Err(error) => {
+                self.error = Some(error);
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            }
+        }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        self.error.is_none() && self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -143,7 +157,7 @@ impl<T: Unpin> hyper::body::Body for Holding<T> {
 /// Returns the body of a container's response. `held` is dropped once it has been received, or with it.
 pub(crate) fn holding<T: Send + Sync + Unpin + 'static>(body: Incoming, held: Option<T>) -> Body {
     let held = held.filter(|_| !body.is_end_stream());
-    Holding { body, held }.boxed()
+    Holding { body, held, error: None }.boxed()
 }
 
 /// Body of a response that must end in time.

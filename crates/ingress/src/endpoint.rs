@@ -24,7 +24,7 @@ use rustix::net::sockopt;
 use sha2::{Digest as _, Sha256};
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::body::Body;
+use crate::{body::Body, early_response::DeferWriteError};
 
 /// Timeout for a connection to a container.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -331,7 +331,7 @@ impl Endpoint {
                 // Both futures are boxed: otherwise they would enlarge this future, also for requests that reuse a
                 // connection.
                 let io = match Box::pin(self.connect()).await {
-                    Ok(stream) => TokioIo::new(stream),
+                    Ok(stream) => TokioIo::new(DeferWriteError::new(stream)),
                     Err(error) => return Err(Failure::unreachable(error, request)),
                 };
                 let opened = Box::pin(http1::Builder::new().max_headers(MAX_HEADERS).handshake(io)).await;

@@ -23,7 +23,7 @@
 //! | `cors` | which sites' scripts may read responses |
 //! | `headers` | which headers are forwarded |
 //! | `hash` | which requests the same container gets |
-//! | `endpoint` | connections to a container |
+//! | `endpoint`, `early_response` | connections to a container |
 //! | `mirror` | copies of requests for another service |
 //! | `error_page` | bodies that users define for error responses |
 //! | `compress` | compression of responses |
@@ -41,6 +41,7 @@ mod compress;
 mod config;
 pub mod control;
 mod cors;
+mod early_response;
 mod endpoint;
 mod error_page;
 mod exchange;

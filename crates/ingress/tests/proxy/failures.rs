@@ -305,3 +305,45 @@ async fn no_container_gets_a_request_twice_while_another_has_not() {
     let requests = servers.iter().map(|(_, received)| received.lock().expect("no panic").matches("GET /").count());
     assert_eq!(requests.collect::<Vec<_>>(), [1, 1, 1]);
 }
+
+/// Starts a server that sends `response` after the head of each request, and closes the connection without reading
+/// more.
+async fn responding_early(response: &'static str) -> SocketAddr {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("an address");
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            head(&mut stream).await.expect("a request");
+            stream.write_all(response.as_bytes()).await.expect("sent");
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_can_reject_an_upload_without_reading_it() {
+    const LENGTH: usize = 8 << 20;
+    let world = start().await;
+    let server = responding_early("HTTP/1.1 413 Too Large\r\nconnection: close\r\ncontent-length: 0\r\n\r\n").await;
+    world.forward_to(&[server]).await;
+    let request = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {LENGTH}\r\n\r\n{}", "x".repeat(LENGTH));
+    for i in 0..100 {
+        let mut stream = TcpStream::connect(world.http).await.expect("it listens");
+        let (mut from, mut to) = stream.split();
+        let mut status = [0; 12];
+        // The upload may fail.
+        let (_, received) = tokio::join!(to.write_all(request.as_bytes()), from.read_exact(&mut status));
+        received.expect("a response");
+        assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 413", "request {i}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_client_gets_the_head_of_a_truncated_response() {
+    let world = start().await;
+    world.forward_to(&[responding_early("HTTP/1.1 500 Oops\r\ncontent-length: 123\r\n\r\n").await]).await;
+    for i in 0..200 {
+        let answer = world.send(GET).await;
+        assert!(answer.starts_with("HTTP/1.1 500") && answer.contains("content-length: 123"), "{i}: {answer:?}");
+    }
+}
