@@ -582,8 +582,8 @@ fn respond(
     let protocol = response.headers().get(UPGRADE).cloned();
     let switches = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let on_container = switches.then(|| hyper::upgrade::on(&mut response));
-    // The length is then wrong (RFC 9112, section 6.3).
-    if response.headers().contains_key(TRANSFER_ENCODING) {
+    // The length is then wrong (RFC 9112, section 6.3), and HTTP/2 clients would reject the response.
+    if response.headers().contains_key(TRANSFER_ENCODING) || response.status() == StatusCode::NO_CONTENT {
         response.headers_mut().remove(CONTENT_LENGTH);
     }
     headers::strip(response.headers_mut());

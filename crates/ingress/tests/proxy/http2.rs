@@ -170,6 +170,16 @@ async fn containers_can_get_all_requests_over_http2() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_response_with_status_204_loses_its_length() {
+    let world = world::start().await;
+    let response = "HTTP/1.1 204 No Content\r\ncontent-length: 5\r\n\r\n".to_owned();
+    world.forward_to(&[crate::scripted("127.0.0.1:0", "\r\n\r\n", response).await.0]).await;
+    let request = Request::get("http://a.example/").body(Empty::new()).expect("valid");
+    let response = client(world.http).await.send_request(request).await.expect("a response");
+    assert_eq!((response.status().as_u16(), response.headers().get("content-length")), (204, None));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cancelled_requests_do_not_end_those_of_other_clients() {
     let (world, (server, _)) = (world::start().await, server(100).await);
     world.forward_to(&[server]).await;
