@@ -12,7 +12,7 @@ use opentelemetry_proto::tonic::trace::v1::Span;
 
 use crate::{
     access_log::{AccessLog, Entry, Outcome},
-    body::Watch,
+    body::{Body, Watch, watched},
     client::Client,
     config::Route,
     endpoint::{Endpoint, Load, Stream},
@@ -79,6 +79,12 @@ impl Exchange {
         }
     }
 
+    /// Returns the response's body, which keeps the exchange until it is sent or dropped.
+    pub(crate) fn until_end_of(mut self, body: Body) -> Body {
+        self.in_progress.set_unread(true);
+        watched(body, self)
+    }
+
     /// Whether the request is in the access log, or has a span.
     pub(crate) fn is_recorded(&self) -> bool {
         self.entry.is_some() || self.span.is_some()
@@ -88,6 +94,11 @@ impl Exchange {
 impl Watch for Exchange {
     fn passed(&mut self, bytes: usize) {
         self.bytes += bytes;
+    }
+
+    // hyper asks for the next part only when there is room for it.
+    fn polled(&mut self, is_pending: bool) {
+        self.in_progress.set_unread(!is_pending);
     }
 }
 

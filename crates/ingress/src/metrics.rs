@@ -13,7 +13,10 @@ use std::{
 };
 
 use http::StatusCode;
-use tokio::{sync::Notify, time::timeout};
+use tokio::{
+    sync::Notify,
+    time::{self, timeout},
+};
 use tokio_util::sync::CancellationToken;
 use warren_connections::Permit;
 use warren_histogram::Histogram;
@@ -201,6 +204,12 @@ impl Metrics {
     }
 }
 
+/// A connection is closed if its client has read nothing of its responses at this many checks in a row, and the
+/// interval of the checks. Five minutes are Envoy's default. The kernel's buffers hide the progress of slow clients for
+/// a while.
+const UNREAD_CHECKS: u32 = 5;
+const UNREAD_INTERVAL: Duration = Duration::from_secs(60);
+
 /// A client's connection, also after it has switched to another protocol. Counted until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -215,15 +224,27 @@ pub(crate) struct Connection {
     /// Notified when a request begins while no other is in progress.
     began: Notify,
     /// When the last request ended.
-    used: Mutex<Instant>,
+    used: Mutex<time::Instant>,
+    /// Responses that wait for the client to read.
+    unread: AtomicUsize,
+    /// Counts the parts of responses.
+    progress: AtomicUsize,
 }
 
 impl Connection {
     pub(crate) fn new(metrics: &Arc<Metrics>, permit: Permit<IpAddr>) -> Arc<Self> {
         metrics.open.fetch_add(1, Ordering::Relaxed);
-        let (metrics, used) = (Arc::clone(metrics), Mutex::new(Instant::now()));
-        let (stalled, retired) = (CancellationToken::new(), CancellationToken::new());
-        Arc::new(Self { metrics, permit, stalled, retired, requests: AtomicUsize::new(0), began: Notify::new(), used })
+        Arc::new(Self {
+            metrics: Arc::clone(metrics),
+            permit,
+            stalled: CancellationToken::new(),
+            retired: CancellationToken::new(),
+            requests: AtomicUsize::new(0),
+            began: Notify::new(),
+            used: Mutex::new(time::Instant::now()),
+            unread: AtomicUsize::new(0),
+            progress: AtomicUsize::new(0),
+        })
     }
 
     pub(crate) fn stalled(&self) -> CancellationToken {
@@ -241,11 +262,25 @@ impl Connection {
     }
 
     /// Resolves when the connection must be closed at once: it has to make room for others, or the client has stopped
-    /// sending.
+    /// sending or reading.
     pub(crate) async fn must_close(&self) {
         tokio::select! {
             () = self.permit.evicted() => {}
             () = self.stalled.cancelled() => {}
+            () = self.stopped_reading() => {}
+        }
+    }
+
+    /// Resolves when all requests have waited for the client to read for [`UNREAD_CHECKS`] intervals. One paused
+    /// download must not end the other streams of an HTTP/2 connection.
+    async fn stopped_reading(&self) {
+        let mut checks = 0;
+        while checks < UNREAD_CHECKS {
+            let before = self.progress.load(Ordering::Relaxed);
+            time::sleep(UNREAD_INTERVAL).await;
+            let all_wait = self.unread.load(Ordering::Relaxed) >= self.requests.load(Ordering::Relaxed).max(1);
+            let is_stuck = all_wait && self.progress.load(Ordering::Relaxed) == before;
+            checks = if is_stuck { checks + 1 } else { 0 };
         }
     }
 
@@ -254,9 +289,9 @@ impl Connection {
         loop {
             let used = *self.used.lock().unwrap_or_else(PoisonError::into_inner);
             let is_unused = self.requests.load(Ordering::Relaxed) == 0;
-            match longest.checked_sub(used.elapsed()) {
+            match longest.checked_sub(used.elapsed()).filter(|left| !left.is_zero()) {
                 None if is_unused => return,
-                left => tokio::time::sleep(left.unwrap_or(longest)).await,
+                left => time::sleep(left.unwrap_or(longest)).await,
             }
         }
     }
@@ -275,7 +310,7 @@ impl Connection {
             self.metrics.active.fetch_add(1, Ordering::Relaxed);
             self.began.notify_waiters();
         }
-        InProgress(Arc::clone(self))
+        InProgress { connection: Arc::clone(self), is_unread: false }
     }
 }
 
@@ -287,25 +322,41 @@ impl Drop for Connection {
 
 /// A request in progress.
 #[derive(Debug)]
-pub(crate) struct InProgress(Arc<Connection>);
+pub(crate) struct InProgress {
+    connection: Arc<Connection>,
+    /// Whether its response waits for the client to read.
+    is_unread: bool,
+}
 
 impl InProgress {
     /// Returns the metrics that include the request.
     pub(crate) fn metrics(&self) -> &Metrics {
-        &self.0.metrics
+        &self.connection.metrics
     }
 
-    /// Resolves when the request's connection must make room for others.
+    /// Resolves when the request's connection must be closed at once.
     pub(crate) async fn must_close(&self) {
-        self.0.must_close().await;
+        self.connection.must_close().await;
+    }
+
+    /// Records that a part of the response is ready for the client, or else that the next one has not arrived yet.
+    pub(crate) fn set_unread(&mut self, is_unread: bool) {
+        self.connection.progress.fetch_add(usize::from(is_unread), Ordering::Relaxed);
+        match (mem::replace(&mut self.is_unread, is_unread), is_unread) {
+            (false, true) => _ = self.connection.unread.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.connection.unread.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
     }
 }
 
 impl Drop for InProgress {
     fn drop(&mut self) {
-        *self.0.used.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
-        if self.0.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
-            self.0.metrics.active.fetch_sub(1, Ordering::Relaxed);
+        self.set_unread(false);
+        let connection = &self.connection;
+        *connection.used.lock().unwrap_or_else(PoisonError::into_inner) = time::Instant::now();
+        if connection.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
+            connection.metrics.active.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
@@ -313,6 +364,18 @@ impl Drop for InProgress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unread_response_does_not_end_other_requests_of_its_connection() {
+        let permit = warren_connections::Connections::new(1, 1).enter(IpAddr::from([192, 0, 2, 1]));
+        let connection = Connection::new(&Arc::default(), permit);
+        let is_closed = async || timeout(Duration::from_secs(3600), connection.must_close()).await.is_ok();
+        let (mut download, upload) = (connection.begin(), connection.begin());
+        download.set_unread(true);
+        assert!(!is_closed().await);
+        drop(upload);
+        assert!(is_closed().await);
+    }
 
     #[test]
     fn counts_of_removed_rules_expire() {

@@ -39,7 +39,6 @@ use warren_proto::v1::{IngressControl, IngressReport};
 use zeroize::Zeroize;
 
 use crate::{
-    body::watched,
     client::Client,
     control,
     endpoint::keep_alive,
@@ -407,7 +406,7 @@ impl Server {
             Box::into_pin(Box::write(Box::new_uninit(), async move {
                 let (proxy, _, connection) = &*shared;
                 let response = proxy.answer(&mut arrived, connection).await;
-                Ok::<_, Infallible>(response.map(|body| watched(body, arrived.exchange)))
+                Ok::<_, Infallible>(response.map(|body| arrived.exchange.until_end_of(body)))
             }))
         });
         let ended = if is_h2 {

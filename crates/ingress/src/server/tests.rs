@@ -1,6 +1,11 @@
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
 use http::Response;
 use http_body_util::BodyExt as _;
-use tokio::io::AsyncWriteExt as _;
+use tokio::{
+    io::{AsyncWriteExt as _, DuplexStream},
+    task::JoinHandle,
+};
 use warren_proto::v1;
 
 use super::*;
@@ -59,6 +64,78 @@ fn server(port: u16) -> Server {
     Server::new(proxy).expect("threads")
 }
 
+/// Serves a connection in memory. Returns the client's side, and the task, which ends with the connection.
+fn connect(server: Server) -> (DuplexStream, JoinHandle<io::Result<()>>) {
+    let ((client, stream), address) = (tokio::io::duplex(64 << 10), IpAddr::from([192, 0, 2, 2]));
+    let permit = Connections::new(10, 10).enter(address);
+    let served = async move { server.serve(TokioIo::new(stream), Client::plain(address), false, permit).await };
+    (client, tokio::spawn(served))
+}
+
+/// Returns the seconds until a task ends; `None` if it does not within an hour. The clock must be paused.
+async fn seconds_until_end<T>(task: impl Future<Output = T>) -> Option<u64> {
+    let began = tokio::time::Instant::now();
+    timeout(Duration::from_secs(3600), task).await.ok().map(|_| began.elapsed().as_secs())
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_clients_are_disconnected() {
+    for request in ["", "GET / HTTP/1.1\r\nhost: a", "GET /admin HTTP/1.1\r\nhost: a\r\n\r\n"] {
+        let (mut client, served) = connect(server(1));
+        client.write_all(request.as_bytes()).await.expect("it fits");
+        let took = seconds_until_end(served).await;
+        assert!(matches!(took, Some(75..=85)), "{request:?}: {took:?}");
+    }
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let _client = std::net::TcpStream::connect(listener.local_addr().expect("an address")).expect("it listens");
+    let (stream, peer) = listener.accept().expect("a connection");
+    stream.set_nonblocking(true).expect("a socket");
+    let permit = Connections::new(10, 10).enter(peer.ip());
+    assert_eq!(seconds_until_end(server(1).connection(stream, peer, Protocol::Http, permit)).await, Some(10));
+}
+
+/// Starts a download of which the container sends at most `length` bytes, and pauses the clock. Returns the client's
+/// side, the task that serves it, and the number of bytes that the container has sent.
+async fn download(length: usize) -> (DuplexStream, JoinHandle<io::Result<()>>, Arc<AtomicUsize>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (mut client, served) = connect(server(listener.local_addr().expect("an address").port()));
+    client.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("it fits");
+    let (mut container, _) = listener.accept().await.expect("a connection");
+    container.read_u8().await.expect("a request");
+    container.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.expect("sent");
+    let sent = Arc::<AtomicUsize>::default();
+    let count = Arc::clone(&sent);
+    tokio::spawn(async move {
+        while count.load(Ordering::Relaxed) < length
+            && let Ok(written) = container.write(&[0; 8192]).await
+        {
+            count.fetch_add(written, Ordering::Relaxed);
+        }
+        std::future::pending::<()>().await;
+    });
+    client.read_u8().await.expect("a response");
+    tokio::time::pause();
+    (client, served, sent)
+}
+
+#[tokio::test]
+async fn a_client_that_stops_reading_is_disconnected() {
+    let (mut client, served, sent) = download(1 << 30).await;
+    for _ in 0..5 {
+        tokio::time::sleep(Duration::from_secs(250)).await;
+        client.read_exact(&mut vec![0; 1 << 20]).await.expect("a client may pause");
+    }
+    let took = seconds_until_end(served).await;
+    assert!(matches!(took, Some(300..=420)), "{took:?}");
+    assert!(sent.load(Ordering::Relaxed) < 64 << 20, "the body was buffered: {sent:?}");
+}
+
+#[tokio::test]
+async fn a_client_may_wait_for_the_rest_of_a_response() {
+    let (_client, served, _) = download(1).await;
+    assert_eq!(seconds_until_end(served).await, None);
+}
+
 const REQUESTS: [&[u8]; 7] = [
     b"GET /a?b=c HTTP/1.1\r\nhost: a.example:80\r\naccept-encoding: br;q=0.5, gzip\r\ncookie: a=1; b=2\r\n\r\n",
     b"GET /%61dmin/x HTTP/1.1\r\nhost: [2001:db8::1]:80\r\n\r\nGET //admin;a/%2e%2E/1 HTTP/1.1\r\nhost: a\r\n\r\n",
@@ -74,10 +151,10 @@ const REQUESTS: [&[u8]; 7] = [
 #[test]
 fn arbitrary_input_is_parsed_or_rejected() {
     // A panic in any task is a failure, although the runtime would only end that task.
-    let panicked = Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let panicked = Arc::new(AtomicBool::new(false));
     let (report, noted, own) = (std::panic::take_hook(), Arc::clone(&panicked), std::thread::current().id());
     std::panic::set_hook(Box::new(move |panic| {
-        noted.fetch_or(std::thread::current().id() == own, std::sync::atomic::Ordering::Relaxed);
+        noted.fetch_or(std::thread::current().id() == own, Ordering::Relaxed);
         report(panic);
     }));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
@@ -104,7 +181,7 @@ fn arbitrary_input_is_parsed_or_rejected() {
             };
             drop(tokio::join!(served, waiting));
         });
-        assert!(!panicked.load(std::sync::atomic::Ordering::Relaxed));
+        assert!(!panicked.load(Ordering::Relaxed));
         for path in paths.lock().expect("no panic").drain(..) {
             let read = warren_routing::lenient(&path).unwrap_or(path);
             assert!(read != "/admin" && !read.starts_with("/admin/"), "a container got {read}");
