@@ -535,6 +535,11 @@ impl Config {
         endpoints.collect()
     }
 
+    /// Closes the connections to containers that have been unused for a while.
+    pub(crate) fn close_idle(&self) {
+        self.endpoints.values().for_each(|endpoint| endpoint.close_idle());
+    }
+
     /// Returns the ready containers, sorted by service. A container with several ports is up if all of them are.
     pub(crate) fn containers(&self) -> Vec<v1::IngressContainer> {
         let mut up = BTreeMap::new();

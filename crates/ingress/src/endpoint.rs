@@ -113,6 +113,8 @@ struct Shared {
     limit: Arc<AtomicUsize>,
     /// The thread that receives and sends its data.
     thread: ThreadId,
+    /// When its last request began.
+    used: Instant,
 }
 
 /// An unused connection.
@@ -313,6 +315,15 @@ impl Endpoint {
         idle.iter_mut().find_map(|(thread, idle)| Some((take(idle, now, longest)?, *thread)))
     }
 
+    /// Closes the connections that have been unused for [`IDLE`].
+    pub(crate) fn close_idle(&self) {
+        for (_, idle) in lock(&self.idle).iter_mut() {
+            idle.retain(|connection| connection.since.elapsed() < IDLE);
+        }
+        let is_in_use = |connection: &Shared| Arc::strong_count(&connection.streams) > 1;
+        lock(&self.shared).retain(|connection| is_in_use(connection) || connection.used.elapsed() < IDLE);
+    }
+
     /// Sends a request and returns the response, whose body is still being received, and its connection.
     pub(crate) async fn send(
         self: &Arc<Self>,
@@ -352,11 +363,13 @@ impl Endpoint {
         let mut shared = lock(&self.shared);
         shared.retain(|connection| !connection.sender.is_closed());
         let thread = thread::current().id();
-        let is_free = |connection: &&Shared| {
+        let is_free = |connection: &&mut Shared| {
             let limit = connection.limit.load(Ordering::Relaxed).min(MAX_STREAMS);
             connection.thread == thread && Arc::strong_count(&connection.streams) <= limit
         };
-        shared.iter().find(is_free).map(|connection| (connection.sender.clone(), Arc::clone(&connection.streams)))
+        let connection = shared.iter_mut().find(is_free)?;
+        connection.used = Instant::now();
+        Some((connection.sender.clone(), Arc::clone(&connection.streams)))
     }
 
     /// Opens an HTTP/2 connection for a request that has found no free stream.
@@ -386,8 +399,8 @@ impl Endpoint {
             known.store(connection.current_max_send_streams(), Ordering::Relaxed);
             polled
         }));
-        let thread = thread::current().id();
-        lock(&self.shared).push(Shared { sender: sender.clone(), streams: Arc::clone(&streams), limit, thread });
+        let (thread, used) = (thread::current().id(), Instant::now());
+        lock(&self.shared).push(Shared { sender: sender.clone(), streams: Arc::clone(&streams), limit, thread, used });
         Ok((sender, streams))
     }
 

@@ -32,7 +32,7 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::{
     either::Either,
     sync::{CancellationToken, DropGuard},
-    task::TaskTracker,
+    task::{AbortOnDropHandle, TaskTracker},
 };
 use warren_connections::{Connections, Permit, at_most};
 use warren_proto::v1::{IngressControl, IngressReport};
@@ -72,7 +72,8 @@ const DRAIN: Duration = Duration::from_secs(3600);
 /// How long an unused connection waits for another request when the process is replaced. Closing it at once would lose
 /// a request that is on its way. The response to the last one announces the end of the connection.
 const LAST_REQUEST: Duration = Duration::from_secs(2);
-/// Interval at which the process checks that its control socket still exists.
+/// Interval at which the process closes idle connections to containers, and checks that its control socket still
+/// exists.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Delay before accept on the control socket is retried after an error.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -130,6 +131,8 @@ pub async fn run(listeners: Listeners, control: Control) -> io::Result<()> {
     for (listener, protocol) in [(listeners.http, Protocol::Http), (listeners.https, Protocol::Https(Arc::new(tls)))] {
         server.listen(listener, protocol, limits(), server.drain.clone())?;
     }
+    // Also while the process drains.
+    let _closing = AbortOnDropHandle::new(tokio::spawn(close_idle(Arc::clone(&server.proxy))));
     loop {
         tokio::select! {
             accepted = agent.accept() => {
@@ -151,6 +154,14 @@ pub async fn run(listeners: Listeners, control: Control) -> io::Result<()> {
     server.connections.close();
     let _ = timeout(DRAIN, server.connections.wait()).await;
     Ok(())
+}
+
+/// Closes idle connections to containers. Never returns.
+async fn close_idle(proxy: Arc<Proxy>) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        proxy.config.get().close_idle();
+    }
 }
 
 /// What the clients of a listener speak.

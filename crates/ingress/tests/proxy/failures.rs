@@ -1,5 +1,10 @@
 //! Containers that fail or are slow: retries and timeouts.
 
+use std::convert::Infallible;
+
+use hyper::{server::conn, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -346,4 +351,27 @@ async fn the_client_gets_the_head_of_a_truncated_response() {
         let answer = world.send(GET).await;
         assert!(answer.starts_with("HTTP/1.1 500") && answer.contains("content-length: 123"), "{i}: {answer:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn idle_connections_to_containers_are_closed() {
+    let is_closed = async |protocol: v1::BackendProtocol| {
+        let (world, listener) = (start().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port"));
+        let address = listener.local_addr().expect("an address");
+        world.forward_as(&[address], |spec| spec.set_backend_protocol(protocol)).await;
+        let served = async {
+            let io = TokioIo::new(listener.accept().await.expect("a connection").0);
+            let ok = service_fn(async |_| Ok::<_, Infallible>(http::Response::new(String::new())));
+            match protocol {
+                v1::BackendProtocol::H2c => {
+                    conn::http2::Builder::new(TokioExecutor::new()).serve_connection(io, ok).await
+                }
+                _ => conn::http1::Builder::new().serve_connection(io, ok).await,
+            }
+        };
+        let (answer, ended) = tokio::join!(world.send(GET), tokio::time::timeout(MAX_WAIT, served));
+        answer.starts_with("HTTP/1.1 200") && ended.is_ok()
+    };
+    let both = tokio::join!(is_closed(v1::BackendProtocol::default()), is_closed(v1::BackendProtocol::H2c));
+    assert_eq!(both, (true, true));
 }
