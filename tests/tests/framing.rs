@@ -33,7 +33,8 @@ fn messages_arrive_as_http_demands() {
 
 /// HAProxy's tests that apply to other proxies: the file, its server, and its clients that use this server. The others
 /// test rules of its configuration, or expect its choice of status codes and HTTP/2 frames.
-const OF_HAPROXY: [(&str, &str, &[&str]); 3] = [
+const OF_HAPROXY: [(&str, &str, &[&str]); 4] = [
+    ("h2_desync_attacks", "s1", &["c3-path"]),
     ("h1_to_h1", "s1", &["c1h1", "c2h1", "c3h1"]),
     ("http_transfer_encoding", "s2", &["c8", "c9", "c11"]),
     ("http_transfer_encoding", "s1", &["c1"]),

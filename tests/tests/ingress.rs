@@ -1,6 +1,6 @@
 //! HTTP requests reach services through the nodes' ingress.
 
-use std::{fs, net::SocketAddr, path::Path, process::Command, time::Duration};
+use std::{fs, net::SocketAddr, os::unix::fs::MetadataExt as _, path::Path, process::Command, time::Duration};
 
 use rustix::process::Signal;
 use warren_tests::{
@@ -114,15 +114,17 @@ fn ingresses_route_hosts_and_paths_to_services() {
     });
     assert!(metrics.sum("warren_ingress_responses_total", &["code=\"404\""]) >= 1.0);
 
-    // The process has no privileges, and the key is on no disk in plain text.
+    // The process has no privileges and writes no core dump, and the key is in no log or other file in plain text.
     let [process] = world.ingress_processes()[..] else { panic!("there is one process") };
     let status = fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
     for line in ["Uid:\t65533\t65533\t65533\t65533", "CapEff:\t0000000000000000", "NoNewPrivs:\t1"] {
         assert!(status.contains(line), "no {line:?} in {status}");
     }
     let key = made.signing_key.serialize_pem().lines().nth(1).expect("a line").to_owned();
-    let found = run("grep", &["-rlF", &key, &world.path("agent").display().to_string()]);
-    assert_eq!(found.stdout, "");
+    let found = run("grep", &["-rlF", "--devices=skip", &key, &world.directory.path().display().to_string()]);
+    assert_eq!(found.stdout.trim_end(), pem.display().to_string());
+    // The files of a process that is not dumpable belong to root.
+    assert_eq!(fs::metadata(format!("/proc/{process}/status")).expect("it runs").uid(), 0);
     let in_use = world.warren(&["secret", "rm", "site"]).failed(1);
     assert!(in_use.contains("ingress site"), "{in_use}");
 

@@ -278,3 +278,33 @@ async fn requests_on_connections_of_other_ingresses_are_misdirected() {
     world.apply(ingresses, vec![service("web", &[server])]).await;
     assert_eq!(status("example.org", "second.org").await, "200", "load balancers share connections");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_host_has_its_certificate_which_is_replaced_without_closing_connections() {
+    let (mut world, (server, _)) = (start().await, echo("127.0.0.1:0", 99).await);
+    let ((ca, issuer), hosts, https) = (authority(), ["a.example", "b.example"], world.https);
+    let ingresses = hosts.map(|host| {
+        let tls = v1::IngressTls { secret_name: host.to_owned(), ..Default::default() };
+        v1::IngressSpec { tls: Some(tls), ..ingress(host, "/", server) }
+    });
+    let mut connections = Vec::new();
+    for _ in 0..2 {
+        // Both certificates are valid for both hosts.
+        let issued = hosts.map(|host| (host, issue(&hosts, &issuer)));
+        for (host, (certificate, key)) in &issued {
+            world.settings.secrets.insert((*host).to_owned(), (certificate.pem() + &key.serialize_pem()).into_bytes());
+        }
+        world.apply(ingresses.to_vec(), vec![service("web", &[server])]).await;
+        for (host, (certificate, _)) in issued {
+            let connector = TlsConnector::from(Arc::new(trusting(&[ca.der()]).with_no_client_auth()));
+            let stream = TcpStream::connect(https).await.expect("it listens");
+            let stream = connector.connect(ServerName::try_from(host).expect("valid"), stream).await.expect("TLS");
+            assert_eq!(&stream.get_ref().1.peer_certificates().expect("a chain")[0], certificate.der(), "{host}");
+            connections.push((host, stream));
+        }
+    }
+    for (host, mut stream) in connections {
+        stream.write_all(format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes()).await.expect("sent");
+        assert!(head(&mut stream).await.expect("a response").starts_with("HTTP/1.1 200"), "{host}");
+    }
+}

@@ -375,3 +375,18 @@ async fn idle_connections_to_containers_are_closed() {
     let both = tokio::join!(is_closed(v1::BackendProtocol::default()), is_closed(v1::BackendProtocol::H2c));
     assert_eq!(both, (true, true));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_that_accepts_no_connection_is_skipped_after_a_timeout() {
+    let (world, (server, _)) = (start().await, echo("127.0.0.1:0", 99).await);
+    // The kernel drops attempts to connect while the backlog is full.
+    let (socket, full) = (tokio::net::TcpSocket::new_v4().expect("a socket"), ([127, 0, 0, 77], server.port()).into());
+    socket.bind(full).expect("a port");
+    let _listener = socket.listen(0).expect("it listens");
+    let _pending = TcpStream::connect(full).await.expect("there is room for one");
+    world.forward_to(&[full, server]).await;
+    for i in 0..4 {
+        let answer = world.send(GET).await;
+        assert!(answer.starts_with("HTTP/1.1 200"), "{i}: {answer}");
+    }
+}

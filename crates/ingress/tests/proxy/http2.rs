@@ -12,8 +12,13 @@ use std::{
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Request, Response, Version};
-use http_body_util::{BodyExt as _, Empty, Full, combinators::BoxBody};
-use hyper::{body::Incoming, client::conn::http2::SendRequest, server::conn::http2, service::service_fn};
+use http_body_util::{BodyExt as _, Empty, Full, StreamBody, combinators::BoxBody};
+use hyper::{
+    body::{Frame, Incoming},
+    client::conn::http2::SendRequest,
+    server::conn::http2,
+    service::service_fn,
+};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -41,8 +46,8 @@ async fn ask(client: &mut Client, path: &str) -> Response<Incoming> {
 }
 
 /// Starts an HTTP/2 server that sends 8 MiB for `/flood`, nothing for `/wait`, and a word for other paths. It does not
-/// respond to `/never`, and says whether `/trailers` has any. Like nginx, it rejects `Host` beside `:authority`.
-/// Returns its address and the number of its connections.
+/// respond to `/never`, and says whether `/trailers` has any. `/echo` returns the body, and a gRPC status as trailer.
+/// Like nginx, it rejects `Host` beside `:authority`. Returns its address and the number of its connections.
 async fn server(streams: u32) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
@@ -59,8 +64,13 @@ async fn server(streams: u32) -> (SocketAddr, Arc<AtomicUsize>) {
                         let has_some = request.into_body().collect().await.is_ok_and(|body| body.trailers().is_some());
                         Full::new(Bytes::from(format!("trailers: {has_some}"))).boxed()
                     }
+                    "/echo" => {
+                        let status = HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), 5.into())]);
+                        let body = request.into_body().map_err(|error| panic!("{error}"));
+                        body.with_trailers(std::future::ready(Some(Ok(status)))).boxed()
+                    }
                     "/never" => std::future::pending().await,
-                    "/wait" => http_body_util::StreamBody::new(futures::stream::pending()).boxed(),
+                    "/wait" => StreamBody::new(futures::stream::pending()).boxed(),
                     _ => Full::new(Bytes::from("word")).boxed(),
                 };
                 Ok::<_, Infallible>(Response::new(body))
@@ -167,6 +177,31 @@ async fn containers_can_get_all_requests_over_http2() {
         let answer = world.send(get).await;
         assert!(answer.starts_with("HTTP/1.1 502"), "{answer}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_grpc_call_streams_in_both_directions_and_ends_with_its_status() {
+    let (world, (server, _)) = (world::start().await, server(10).await);
+    world.forward_to(&[server]).await;
+    let io = TokioIo::new(TcpStream::connect(world.http).await.expect("it listens"));
+    let (mut client, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await.expect("HTTP/2");
+    tokio::spawn(connection);
+    let (messages, body) = futures::channel::mpsc::unbounded::<Result<Frame<Bytes>, Infallible>>();
+    let request =
+        Request::post("http://a.example/echo").header("content-type", "application/grpc").header("te", "trailers");
+    let call = async {
+        let response = client.send_request(request.body(StreamBody::new(body)).expect("valid")).await;
+        let mut replies = response.expect("a response").into_body();
+        for message in ["one", "two"] {
+            messages.unbounded_send(Ok(Frame::data(message.into()))).expect("the call is open");
+            let reply = replies.frame().await.expect("a reply").expect("no error");
+            assert_eq!(reply.into_data().expect("data"), message);
+        }
+        drop(messages);
+        replies.collect().await.expect("no error").trailers().expect("trailers")["grpc-status"].clone()
+    };
+    assert_eq!(tokio::time::timeout(crate::MAX_WAIT, call).await.expect("nothing is buffered"), "5");
 }
 
 #[tokio::test(flavor = "multi_thread")]
