@@ -8,7 +8,7 @@ use std::{panic::resume_unwind, thread, time::Instant};
 use anyhow::Result;
 
 use crate::{
-    build_ebpf, kernels,
+    build_ebpf, fuzz, kernels,
     run::{build_tests, cargo, nextest, print_step_times, step, workspace},
     setup, sim, upgrade,
 };
@@ -51,8 +51,12 @@ fn everything(arguments: Arguments) -> Result<()> {
         anyhow::Ok((installing.join().unwrap_or_else(|panic| resume_unwind(panic))?, previous))
     })?;
     step("unit and property tests", nextest().args(["--filterset", "not package(warren-tests)"]))?;
-    // Not in parallel with the end-to-end tests: even with idle priority, it delays those that measure durations.
-    sim::run(sim::Arguments { seeds: SEEDS, first: 1, seed: None })?;
+    // Not in parallel with the end-to-end tests: even with idle priority, these delay those that measure durations.
+    thread::scope(|scope| {
+        let fuzzing = scope.spawn(fuzz::ingress);
+        sim::run(sim::Arguments { seeds: SEEDS, first: 1, seed: None })?;
+        fuzzing.join().unwrap_or_else(|panic| resume_unwind(panic))
+    })?;
     // .config/nextest.toml defines which tests run in parallel.
     let end_to_end = ["--profile", "e2e", "--filterset", "package(warren-tests) & kind(test)"];
     step("end-to-end tests", nextest().args(end_to_end).envs(previous.map(|programs| (upgrade::VARIABLE, programs))))?;
