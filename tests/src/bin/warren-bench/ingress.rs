@@ -53,7 +53,7 @@ const WORKLOADS: [Workload; 5] = [
         is_tls: true,
         path: "/",
         full: &["--h1", "--clients=64", "--duration=2"],
-        steady: None,
+        steady: Some(&["--h1", "--clients=16", "--rps=100", "--duration=2"]),
     },
     Workload {
         name: "HTTP/1.1, responses of 4 MiB, 4 connections",

@@ -647,9 +647,7 @@ pub(crate) fn idle_agents() {
         let leader = used(|| processor_time_of(processes[led]));
         (others.join().expect("it measures"), leader)
     });
-    println!(
-        "{IDLE_AGENTS} agents in sessions with the leader of three managers, in TLS, a connection each, of whom nothing changes"
-    );
+    println!("{IDLE_AGENTS} idle agents, each with its own TLS connection to the leader of three managers");
     println!("  admitted and ready                          {:8.1} s", joined.as_secs_f64());
     println!(
         "  idle: {by_leader:.1} % of a core, leader (goal: below 10); {by_followers:.1} % both others; {} log entries in {} s (goal: \
