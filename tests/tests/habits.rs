@@ -293,7 +293,7 @@ fn a_manager_renews_its_certificate_after_clock_jumps() {
     let ready = || world.get(world.manager_port, "/ready").map_or(0, |(status, _)| status);
     until("it is ready", || (ready() == 200).then_some(()));
     fs::write(&clock, "+6y").expect("writable");
-    until("it says that its certificate has run out, or has another", || {
+    until("it says that its certificate has expired, or has another", || {
         let (status, body) = world.get(world.manager_port, "/ready")?;
         let renewed = world.manager.as_ref().expect("it runs").log().contains("the certificate was renewed");
         (renewed || status == 503 && body.contains("the certificate expired")).then_some(())

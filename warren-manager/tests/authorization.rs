@@ -279,11 +279,11 @@ async fn each_role_can_call_only_its_methods() {
     let days_ago = now - Duration::from_secs(3 * 24 * 3600);
     let as_worker = manager.identity(Role::Worker, &id);
     let signed = |role, id: &str| manager.sign(&manager.authority, &manager.identity(role, id), now);
-    let unbelieved = [
+    let untrusted = [
         ("of another authority", manager.sign(&another, &as_worker, now)),
-        ("run out", manager.sign(&manager.authority, &as_worker, days_ago)),
+        ("expired", manager.sign(&manager.authority, &as_worker, days_ago)),
     ];
-    for (who, credentials) in &unbelieved {
+    for (who, credentials) in &untrusted {
         for method in &methods {
             // The connection is refused, so the call gets no answer.
             let answer = call(&manager.dial(credentials), method).await;
@@ -465,7 +465,7 @@ async fn a_manager_replaces_its_expired_certificate() {
     let mut joined = Err("nobody has tried");
     for _ in 0..1000 {
         let channel = Dialer::newcomer(&manager.address, &manager.worker_token).expect("an address").connect().await;
-        joined = channel.map(drop).map_err(|_| "it is not believed");
+        joined = channel.map(drop).map_err(|_| "it is not trusted");
         if joined.is_ok() {
             break;
         }

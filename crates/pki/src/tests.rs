@@ -226,7 +226,7 @@ async fn only_certificates_of_the_cluster_are_trusted() {
     let known = seen(&manager, dial(&worker), SOON).await.expect("admitted");
     assert_eq!(known.identity, Some(identity(Role::Worker, "w")));
     assert!(seen(&manager, dial(&stranger), BRIEFLY).await.is_none(), "of another authority");
-    assert!(seen(&manager, dial(&late), BRIEFLY).await.is_none(), "run out");
+    assert!(seen(&manager, dial(&late), BRIEFLY).await.is_none(), "expired");
 
     let invite = |authority: &Authority| {
         let token = Token::new(authority.certificate_pem(), Secret::random().expect("random")).expect("a token");
@@ -275,7 +275,7 @@ async fn connections_close_when_their_certificate_becomes_invalid() {
     let who = identity(Role::Worker, "w");
     let brief = old.sign(request.pem(), &who, now, Duration::from_secs(2)).expect("a certificate");
     let brief = Credentials::new(&request.key_pem(), &brief, old.certificate_pem()).expect("credentials");
-    assert!(ends(&mut connect(&brief).await, SOON).await, "it has run out");
+    assert!(ends(&mut connect(&brief).await, SOON).await, "it has expired");
     let mut known = connect(&credentials(&old, &who, now)).await;
     let directory = tempfile::tempdir().expect("a directory");
     let replace = |signer: &Authority, authorities: &[&Authority]| {
@@ -285,9 +285,9 @@ async fn connections_close_when_their_certificate_becomes_invalid() {
         manager.replace(directory.path(), &request.key_pem(), &own, &authorities).expect("kept");
     };
     replace(&new, &[&old, &new]);
-    assert!(!ends(&mut known, Duration::from_secs(3)).await, "both are believed");
+    assert!(!ends(&mut known, Duration::from_secs(3)).await, "both are trusted");
     replace(&new, &[&new]);
-    assert!(ends(&mut known, SOON).await, "the old one is not believed any more");
+    assert!(ends(&mut known, SOON).await, "the old one is not trusted any more");
     calls.iter().for_each(tokio::task::JoinHandle::abort);
 }
 

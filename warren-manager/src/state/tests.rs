@@ -261,7 +261,7 @@ fn members_confirm_each_step_of_ca_rotation() {
         created_at: Timestamp(1),
         expires_at: Timestamp(u64::MAX),
     };
-    let believed = |state: &State| state.cluster().expect("a cluster").authorities();
+    let trusted = |state: &State| state.cluster().expect("a cluster").authorities();
     let confirm =
         |member: &str, digest: &str| Change::ConfirmTrust { member: member.to_owned(), digest: digest.to_owned() };
     apply(
@@ -278,7 +278,7 @@ fn members_confirm_each_step_of_ca_rotation() {
             Change::BeginRotation(authority("new")),
         ],
     );
-    assert_eq!(believed(&state), "old\nnew");
+    assert_eq!(trusted(&state), "old\nnew");
     assert!(apply(&mut state, [Change::BeginRotation(authority("newer"))])[0].is_err(), "one at a time");
     assert_eq!(state.unconfirmed_members("x").collect::<Vec<_>>(), ["manager 1", "node n", "operator a"]);
     apply(&mut state, [confirm("manager 1", "x"), confirm("node n", "y"), confirm("operator a", "x")]);
@@ -288,14 +288,14 @@ fn members_confirm_each_step_of_ca_rotation() {
         "that is not where it is"
     );
     apply(&mut state, [Change::AdvanceRotation { from: RotationPhase::Distributing }]);
-    assert_eq!((believed(&state).as_str(), state.tokens().count()), ("new\nold", 0));
+    assert_eq!((trusted(&state).as_str(), state.tokens().count()), ("new\nold", 0));
     let left: Vec<_> = state.operators().map(|operator| operator.name.as_str()).collect();
     assert_eq!(left, ["ada"], "invitations name the old one");
     assert_eq!(state.unconfirmed_members("x").count(), 3, "each step is confirmed anew");
     apply(&mut state, [Change::DeleteOperator { id: "a".into() }]);
     assert_eq!(state.unconfirmed_members("x").count(), 2, "who is removed is not waited for");
     apply(&mut state, [Change::AdvanceRotation { from: RotationPhase::Renewing }]);
-    assert_eq!(believed(&state), "new");
+    assert_eq!(trusted(&state), "new");
     assert!(apply(&mut state, [Change::AdvanceRotation { from: RotationPhase::Renewing }])[0].is_err());
 }
 
@@ -422,7 +422,7 @@ fn tokens_expire_or_are_revoked_by_role() {
     };
     apply(&mut state, [token("a", TokenRole::Worker, 0), token("b", TokenRole::Worker, 5)]);
     apply(&mut state, [token("c", TokenRole::Manager, 12)]);
-    assert!(state.token("a").is_none() && state.token("b").is_some(), "the first has run out");
+    assert!(state.token("a").is_none() && state.token("b").is_some(), "the first has expired");
     apply(&mut state, [Change::RevokeTokens { role: TokenRole::Worker }]);
     assert!(state.token("b").is_none() && state.token("c").is_some());
 }
