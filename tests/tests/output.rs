@@ -45,6 +45,7 @@ warren operator create carol > $DIRECTORY/login
 cut -d' ' -f1 $DIRECTORY/login | cut -d= -f2 > $DIRECTORY/login-token
 warren login $(cut -d' ' -f4 $DIRECTORY/login) < $DIRECTORY/login-token
 warren logout
+warren operator rm carol
 warren completion tcsh
 warren man $DIRECTORY
 warren man /proc/pages
@@ -119,6 +120,7 @@ warren container cp web-1:/nothing $DIRECTORY/nothing
 warren container logs web-1
 warren container stats web-9
 warren container kill web-9
+warren container kill web-1 --signal CONT
 warren container wait job-1
 warren container wait web-9
 warren container logs web-9
@@ -210,12 +212,17 @@ warren ingress inspect secure
 openssl req -x509 -newkey ed25519 -nodes -subj /CN=other.example -addext subjectAltName=DNS:other.example -keyout $DIRECTORY/other.key -out $DIRECTORY/other.pem 2>/dev/null
 warren certificate update shop --cert $DIRECTORY/other.pem --key $DIRECTORY/other.key
 warren ingress rm secure
-warren certificate rm shop nothing
+warren certificate rm shop
+warren certificate rm nothing
 
 warren volume rm data
 warren volume rm nothing
 warren service rm web nothing
-warren service rm web big job api --wait
+warren service restart api
+warren service rm big job api --wait
+warren secret rm key
+warren volume create spare
+warren volume rm spare
 warren --manager unix:///nonexistent/warren.sock service ls
 warren --manager unix:///nonexistent/warren.sock cluster info
 warren --manager unix:///nonexistent/warren.sock cluster health
@@ -243,7 +250,7 @@ impl Redaction {
             (r"\b\d+(\.\d+)?%", "PERCENT"),
             (r"\b\d+(\.\d+)? ?(ns|us|µs|ms|s|m|h|d)( ?\d+(ms|s|m|h))*( ago)?\b", "DURATION"),
             (r"\d+\.\d/\d+\.\d", "CPUS"),
-            (r"(?m)^(pid|version|log entries applied) .*$", "$1  NUMBER"),
+            (r"(?m)^(pid|object version|version|log entries applied) .*$", "$1  NUMBER"),
             (r#"("(version|revision)": ?)"\d+""#, "${1}NUMBER"),
             (r"revision \d{2,}", "revision NUMBER"),
             (r"\b\d{4,} bytes", "BYTES"),
