@@ -13,9 +13,9 @@ use crate::{
     setup, sim, upgrade,
 };
 
-/// Number of seeds to simulate. Of the injected bugs in docs/simulation.md, the first four seeds find as many as the
-/// first ten. `cargo xtask sim` runs more.
-const SEEDS: u64 = 4;
+/// Number of seeds to simulate. Of the injected bugs in docs/simulation.md, the first six seeds find at least four.
+/// `cargo xtask sim` runs more.
+const SEEDS: u64 = 6;
 /// The kernels to boot. 6.12 is omitted because it has problems in the emulation; see CONTRIBUTING.md.
 const KERNELS: [&str; 2] = ["5.10", "6.1"];
 
