@@ -57,7 +57,9 @@ pub(super) fn profile(capabilities: &BTreeSet<&'static str>) -> LinuxSeccomp {
     let mut profile: LinuxSeccomp = serde_json::from_str(DEFAULT).expect("the embedded profile is tested");
     profile.set_architectures(Some(match std::env::consts::ARCH {
         "aarch64" => vec![Arch::ScmpArchAarch64, Arch::ScmpArchArm],
-        _ => vec![Arch::ScmpArchX86_64, Arch::ScmpArchX86, Arch::ScmpArchX32],
+        // Without the x32 ABI, which the kernels of common distributions disable. With it, the runtime takes twice as
+        // long to compile the profile, for each container and each command in it.
+        _ => vec![Arch::ScmpArchX86_64, Arch::ScmpArchX86],
     }));
     let extra: BTreeSet<&str> = BY_CAPABILITY
         .iter()
