@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
+    hash::Hash,
     io,
     net::IpAddr,
 };
@@ -65,6 +66,13 @@ impl Expected {
         expected
     }
 
+    /// Whether all flows that were right for `earlier` still are, because services have only got more targets.
+    pub(super) fn extends(&self, earlier: &Self) -> bool {
+        self.cluster == earlier.cluster
+            && only_adds_targets(&earlier.published, &self.published)
+            && only_adds_targets(&earlier.virtuals, &self.virtuals)
+    }
+
     /// Whether a flow goes to a target that is not expected for its destination. `own` are the node's addresses.
     fn is_stale(&self, flow: &Flow, own: &BTreeSet<IpAddr>) -> bool {
         let of_family =
@@ -85,6 +93,16 @@ impl Expected {
             _ => flow.target != flow.destination && is_ours(&flow.destination),
         }
     }
+}
+
+/// Whether `now` has the same destinations, with all their earlier targets. The first target of an address family does
+/// not count as an addition: flows that began before it are not translated.
+fn only_adds_targets<K: Eq + Hash>(earlier: &HashMap<K, BTreeSet<IpAddr>>, now: &HashMap<K, BTreeSet<IpAddr>>) -> bool {
+    let families = |targets: &BTreeSet<IpAddr>| [IpAddr::is_ipv4, IpAddr::is_ipv6].map(|is| targets.iter().any(is));
+    let is_kept = |(destination, earlier): (&K, &BTreeSet<IpAddr>)| {
+        now.get(destination).is_some_and(|now| now.is_superset(earlier) && families(now) == families(earlier))
+    };
+    earlier.len() == now.len() && earlier.iter().all(is_kept)
 }
 
 fn request(family: NetfilterProtoFamily, message: ConntrackMessage) -> NetfilterMessage {
@@ -252,6 +270,21 @@ mod tests {
 
     fn flow(destination: &str, port: u16, target: &str) -> Flow {
         Flow { destination: address(destination), port, target: address(target) }
+    }
+
+    #[test]
+    fn only_further_targets_of_the_same_family_leave_all_flows_right() {
+        let expecting = |port: u16, targets: &[&str]| {
+            let published = HashMap::from([(port, targets.iter().map(|text| address(text)).collect())]);
+            Expected { published, ..Expected::default() }
+        };
+        let one = expecting(53, &["10.128.0.2"]);
+        assert!(expecting(53, &["10.128.0.2", "10.128.0.3"]).extends(&one));
+        assert!(!expecting(53, &["10.128.0.3"]).extends(&one));
+        assert!(!expecting(53, &["10.128.0.2", "fd00::2"]).extends(&one));
+        assert!(!expecting(54, &["10.128.0.2"]).extends(&one));
+        assert!(!one.extends(&expecting(53, &[])));
+        assert!(!one.extends(&Expected::default()));
     }
 
     #[test]

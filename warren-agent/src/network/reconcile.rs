@@ -179,7 +179,8 @@ impl Network {
         tables: &Tables,
         check_kernel: bool,
     ) -> Vec<Error> {
-        // Always checked before the first rules are loaded: they would cut the machine off.
+        // Always checked before the first rules are loaded: if the networks overlap, the rules would cut the machine
+        // off.
         if (check_kernel || applied.addressing.as_ref() != Some(addressing))
             && let Err(error) = self.check_overlap(addressing).await
         {
@@ -524,7 +525,9 @@ impl Network {
     async fn remove_stale_flows(&self, applied: &mut AppliedState, addressing: &Addressing, tables: &Tables) {
         let expected = conntrack::Expected::new(addressing, tables);
         let is_recent = applied.flows_compared.is_some_and(|at| at.elapsed() < COMPARE_FLOWS);
-        if applied.flows.as_ref() == Some(&expected) && is_recent {
+        // Listing the flows takes milliseconds, because the kernel walks its whole hash table.
+        if is_recent && applied.flows.as_ref().is_some_and(|earlier| expected.extends(earlier)) {
+            applied.flows = Some(expected);
             return;
         }
         applied.flows_compared = Some(Instant::now());
