@@ -235,9 +235,9 @@ pub fn most_specific<'a, T>(hosts: &'a HashMap<String, T>, name: &str) -> Option
     by_host(name, |host| hosts.get_key_value(host))
 }
 
-/// Returns the index of the target that gets a request, by the targets' weights: as many consecutive turns as the sum of
-/// all weights contain each target as often as its weight, spread evenly. `None` if all weights are 0. Weights are at
-/// most a million.
+/// Returns the index of the target that gets a request, by the targets' weights: if their sum is N, each target gets as
+/// many of any N consecutive turns as its weight, spread evenly. `None` if all weights are 0. Weights are at most a
+/// million.
 #[must_use]
 pub fn share(weights: &[u32], turn: u64) -> Option<usize> {
     let total: u64 = weights.iter().copied().map(u64::from).sum();
@@ -289,7 +289,8 @@ pub fn includes_origin(allowed: &str, origin: &str) -> bool {
     labels.is_some_and(|labels| !labels.is_empty() && labels.bytes().all(is_in_name))
 }
 
-/// Whether this is a host name or IP address, with or without a port, as a browser sends it.
+/// Whether this is a host name or IP address, with or without a port, as a browser sends it. It may be empty,
+/// but not only a port.
 #[must_use]
 pub fn is_authority(text: &str) -> bool {
     let (host, port) = match text.rsplit_once(':') {
@@ -299,7 +300,7 @@ pub fn is_authority(text: &str) -> bool {
     let is_in_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~%".contains(&byte);
     let is_host = match host.strip_prefix('[') {
         Some(address) => address.strip_suffix(']').is_some_and(|it| it.parse::<std::net::Ipv6Addr>().is_ok()),
-        None => host.bytes().all(is_in_name),
+        None => host.bytes().all(is_in_name) && (!host.is_empty() || text.is_empty()),
     };
     is_host && (port.is_empty() || port.parse::<u16>().is_ok() && port.bytes().all(|byte| byte.is_ascii_digit()))
 }
@@ -655,7 +656,9 @@ mod tests {
         for right in ["a.example", "A_b.example:8080", "192.0.2.1", "[2001:db8::1]:80", "[::1]", "", "a.example."] {
             assert!(is_authority(right), "{right}");
         }
-        for wrong in ["a b", "\"><script>", "a.example:abc", "a.example:+80", "a:b:80", "[::1", "a,b", "a/b", "::1"] {
+        for wrong in
+            ["a b", "\"><script>", "a.example:abc", "a.example:+80", "a:b:80", "[::1", "a,b", "a/b", "::1", ":80"]
+        {
             assert!(!is_authority(wrong), "{wrong}");
         }
     }

@@ -433,7 +433,7 @@ fn is_origin(text: &str) -> bool {
         _ => return text == "*",
     };
     let host = host.strip_prefix("*.").unwrap_or(host);
-    !host.is_empty() && !host.starts_with(':') && !host.ends_with(default_port) && warren_routing::is_authority(host)
+    !host.is_empty() && !host.ends_with(default_port) && warren_routing::is_authority(host)
 }
 
 /// Validates the settings for scripts of other sites, and writes origins in lower case.
