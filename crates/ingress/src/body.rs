@@ -21,8 +21,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::headers::MAX_TRAILERS;
 
+/// Why a body has not ended properly.
+pub(crate) type BodyError = Box<dyn Error + Send + Sync>;
+
 /// Streamed body of a request or response.
-pub(crate) type Body = BoxBody<Bytes, Box<dyn Error + Send + Sync>>;
+pub(crate) type Body = BoxBody<Bytes, BodyError>;
 
 pub(crate) fn empty() -> Body {
     Empty::new().map_err(|never| match never {}).boxed()
@@ -71,32 +74,22 @@ impl Content {
     }
 }
 
-/// Observes a body.
-pub(crate) trait Watch: Send + Sync + Unpin + 'static {
-    /// Called with the length of each part in bytes.
-    fn passed(&mut self, bytes: usize);
-    /// Called whenever the next part is requested. `is_pending` tells whether it has not been received yet.
-    fn polled(&mut self, _is_pending: bool) {}
+/// Body of a container's response, with an object that is dropped once the body has been received.
+struct Holding<T> {
+    body: Incoming,
+    held: Option<T>,
 }
 
-/// A body with an object that is dropped together with it.
-struct Watched<W> {
-    body: Body,
-    watch: W,
-}
-
-impl<W: Watch> hyper::body::Body for Watched<W> {
+impl<T: Unpin> hyper::body::Body for Holding<T> {
     type Data = Bytes;
-    type Error = Box<dyn Error + Send + Sync>;
+    type Error = BodyError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(cx);
-        self.watch.polled(polled.is_pending());
-        let frame = std::task::ready!(polled);
-        if let Some(Ok(frame)) = &frame {
-            self.watch.passed(frame.data_ref().map_or(0, Bytes::len));
+        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if frame.is_none() || self.body.is_end_stream() {
+            self.held = None;
         }
-        Poll::Ready(frame)
+        Poll::Ready(frame.map(|frame| Ok(frame?)))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -108,59 +101,13 @@ impl<W: Watch> hyper::body::Body for Watched<W> {
     }
 }
 
-/// Returns `body`, observed by `watch` until it is sent or dropped.
-pub(crate) fn watched(body: Body, watch: impl Watch) -> Body {
-    Watched { body, watch }.boxed()
-}
-
-/// Body of a container's response, with an object that is dropped once the body has been received.
-struct Holding<T> {
-    body: Incoming,
-    held: Option<T>,
-    /// An error that is returned by the next poll.
-    error: Option<hyper::Error>,
-}
-
-impl<T: Unpin> hyper::body::Body for Holding<T> {
-    type Data = Bytes;
-    type Error = Box<dyn Error + Send + Sync>;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        if let Some(error) = self.error.take() {
-            return Poll::Ready(Some(Err(error.into())));
-        }
-        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));
-        if frame.is_none() || self.body.is_end_stream() {
-            self.held = None;
-        }
-        match frame.transpose() {
-            Ok(frame) => Poll::Ready(frame.map(Ok)),
-            // hyper drops its buffer at an error, which may still contain the head. It sends it while the body is
-            // pending. A client that gets no response at all may repeat its request.
-            Err(error) => {
-                self.error = Some(error);
-                cx.waker().wake_by_ref();
-                Poll::Pending
-            }
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.error.is_none() && self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-/// Returns the body of a container's response. `held` is dropped once it has been received, or with it.
+/// Returns the body of a container's response. `held` is dropped once the body has been received or is dropped.
 pub(crate) fn holding<T: Send + Sync + Unpin + 'static>(body: Incoming, held: Option<T>) -> Body {
     let held = held.filter(|_| !body.is_end_stream());
-    Holding { body, held, error: None }.boxed()
+    Holding { body, held }.boxed()
 }
 
-/// Body of a response that must end in time.
+/// A body that must end in time.
 struct Ending {
     body: Body,
     end: Pin<Box<Sleep>>,
@@ -168,7 +115,7 @@ struct Ending {
 
 impl hyper::body::Body for Ending {
     type Data = Bytes;
-    type Error = Box<dyn Error + Send + Sync>;
+    type Error = BodyError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         if self.end.as_mut().poll(cx).is_ready() {
@@ -186,7 +133,7 @@ impl hyper::body::Body for Ending {
     }
 }
 
-/// Returns the body of a response, which fails if it has not ended at `end`.
+/// Returns a body that fails if it has not ended at `end`.
 pub(crate) fn ending(body: Body, end: Instant) -> Body {
     if body.is_end_stream() {
         return body;
@@ -295,7 +242,7 @@ impl Upload {
     /// Returns a request's body, which fails after `limit` bytes.
     pub(crate) fn of(&self, body: Received, limit: usize) -> Body {
         let upload = self.clone();
-        let noted = move |error: Box<dyn Error + Send + Sync>| {
+        let noted = move |error: BodyError| {
             let cause = error.source().and_then(|source| source.downcast_ref::<io::Error>()).map(io::Error::kind);
             let fault = match cause {
                 _ if error.is::<LengthLimitError>() => Fault::TooLong,

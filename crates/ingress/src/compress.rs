@@ -1,7 +1,6 @@
 //! Compression of responses (RFC 9110, section 12.5.3).
 
 use std::{
-    error::Error,
     io::{self, Write},
     pin::Pin,
     task::{Context, Poll},
@@ -19,7 +18,7 @@ use hyper::body::{Body as _, Frame};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
-    body::Body,
+    body::{Body, BodyError},
     headers::{CHECKSUMS, has_word},
 };
 
@@ -242,7 +241,7 @@ struct Compressed {
 
 impl hyper::body::Body for Compressed {
     type Data = Bytes;
-    type Error = Box<dyn Error + Send + Sync>;
+    type Error = BodyError;
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = self.get_mut();

@@ -244,7 +244,8 @@ impl Route {
         self.targets.iter().any(|target| target.has_session(cookie))
     }
 
-    /// Returns the first of its services with the port, like `web:80`. The cookie for sticky sessions belongs to it.
+    /// Returns the first of its services with the port, like `web:80`. The name of the cookie for sticky sessions is
+    /// derived from it, whichever service gets the request.
     pub(crate) fn first_target(&self) -> &str {
         self.targets.first().map(|target| target.name.as_str()).unwrap_or_default()
     }
@@ -315,7 +316,7 @@ pub(crate) struct Config {
     trusted_proxies: Vec<IpNet>,
     /// ID of this node.
     node: String,
-    /// Ports of this ingress for HTTP and HTTPS.
+    /// Ports on which this process serves HTTP and HTTPS.
     ports: (u16, u16),
     /// For clients that name no host in the TLS handshake, like health checks of load balancers: that of the oldest
     /// ingress.
@@ -606,7 +607,8 @@ impl Config {
     }
 
     /// Returns the IDs of the CA certificates that the client's certificate must have been checked with for a request to
-    /// this host; empty if it needs no certificate. A rule for several hosts does not lift the requirement of one of them.
+    /// this host; empty if it needs no certificate. If the host requires a client certificate, that also applies when
+    /// the request matches a rule for a wildcard or for all hosts.
     pub(crate) fn required_cas(&self, host: &str, route: &Route) -> Vec<[u8; 32]> {
         let is_shared = !self.client_cas.is_empty() && route.host != host;
         let of_host = is_shared.then(|| self.client_ca(host)).flatten();

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use http::{Request, Response};
+use http::{Request, Response, StatusCode, header::CONNECTION};
 use hyper::{
     body::Incoming,
     client::conn::{TrySendError, http1, http2},
@@ -23,8 +23,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustix::net::sockopt;
 use sha2::{Digest as _, Sha256};
 use tokio::{net::TcpStream, time::timeout};
+use tokio_util::task::AbortOnDropHandle;
 
-use crate::{body::Body, early_response::DeferWriteError};
+use crate::{body::Body, early_response::DeferWriteError, headers::has_word};
 
 /// Timeout for a connection to a container.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -37,6 +38,10 @@ const SHORT_IDLE: Duration = Duration::from_secs(1);
 const MAX_HEADERS: usize = 500;
 /// Maximum number of unused connections of a thread.
 const MAX_IDLE: usize = 512;
+/// Number of concurrent requests up to which a thread uses the unused connections of other threads.
+const FEW_REQUESTS: usize = 8;
+/// How long a request waits for a response on a new connection before an unused one is closed.
+const MAKE_ROOM_AFTER: Duration = Duration::from_millis(100);
 /// How long an endpoint is avoided after a failure; doubles with each further one.
 const AVOID: Duration = Duration::from_secs(2);
 const LONGEST_AVOID: Duration = Duration::from_secs(60);
@@ -84,6 +89,11 @@ impl Failure {
         })
     }
 
+    fn closed_idle() -> Box<Self> {
+        let error = "it closed an idle connection with status 408".into();
+        Box::new(Self { error, unsent: None, is_reused: true, is_invalid: false, is_reached: true })
+    }
+
     fn broken(error: hyper::Error) -> Box<Self> {
         Box::new(Self { error: error.into(), unsent: None, is_reused: false, is_invalid: false, is_reached: true })
     }
@@ -96,7 +106,7 @@ pub(crate) enum Reuse {
     Never,
     /// Also one that was used a moment ago.
     Recent,
-    /// Any that is open.
+    /// Any that is open. Only for a request that can be repeated.
     Any,
 }
 
@@ -186,6 +196,11 @@ pub(crate) type Load = Arc<()>;
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     // Every change is one call: a panic leaves the value consistent.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether this looks like what some servers send when they close an idle connection, instead of a response.
+fn is_idle_timeout(response: &Response<Incoming>) -> bool {
+    response.status() == StatusCode::REQUEST_TIMEOUT && has_word(response.headers(), &CONNECTION, "close")
 }
 
 /// Takes the last used connection that is ready, if it has been unused for less than `longest`. Closes old ones.
@@ -301,9 +316,11 @@ impl Endpoint {
         Ok(stream)
     }
 
-    /// Returns a connection that has been unused for less than `longest`, and the thread that opened it. Prefers this
-    /// thread's connections. Using another thread's wakes that thread, but is better than opening a new one: a
-    /// container with a connection limit would not answer on it while unused ones are open.
+    /// Returns a connection that has been unused for less than `longest`, and the thread that opened it.
+    ///
+    /// Another thread's connection costs two wakeups for each request, so it is only used if the container has few
+    /// requests. It is used then because some containers accept only one connection at a time, and would not answer on
+    /// a new one.
     fn unused(&self, longest: Duration) -> Option<(http1::SendRequest<Body>, ThreadId)> {
         let (now, own) = (Instant::now(), thread::current().id());
         let mut idle = lock(&self.idle);
@@ -312,7 +329,22 @@ impl Endpoint {
         {
             return Some((sender, own));
         }
+        if self.load() > FEW_REQUESTS {
+            return None;
+        }
         idle.iter_mut().find_map(|(thread, idle)| Some((take(idle, now, longest)?, *thread)))
+    }
+
+    /// If there are unused connections, closes one after [`MAKE_ROOM_AFTER`], unless the result is dropped before. A
+    /// container that has reached its connection limit does not answer on a new connection until another one is closed.
+    fn make_room_later(self: &Arc<Self>) -> Option<AbortOnDropHandle<()>> {
+        let has_unused = lock(&self.idle).iter().any(|(_, idle)| !idle.is_empty());
+        let endpoint = Arc::clone(self);
+        let close_one = async move {
+            tokio::time::sleep(MAKE_ROOM_AFTER).await;
+            drop(lock(&endpoint.idle).iter_mut().find_map(|(_, idle)| idle.pop_front()));
+        };
+        has_unused.then(|| AbortOnDropHandle::new(tokio::spawn(close_one)))
     }
 
     /// Closes the connections that have been unused for [`IDLE`].
@@ -336,6 +368,7 @@ impl Endpoint {
             Reuse::Any => self.unused(IDLE),
         };
         let is_reused = known.is_some();
+        let _making_room = if is_reused { None } else { self.make_room_later() };
         let (mut sender, thread) = match known {
             Some(known) => known,
             None => {
@@ -354,6 +387,9 @@ impl Endpoint {
         };
         let sent = sender.try_send_request(request).await;
         let response = sent.map_err(|error| Failure::of(error, is_reused))?;
+        if is_reused && reuse == Reuse::Any && is_idle_timeout(&response) {
+            return Err(Failure::closed_idle());
+        }
         self.responded();
         Ok((response, Busy { endpoint: Arc::clone(self), sender: Some(sender), thread }))
     }
@@ -428,4 +464,28 @@ pub(crate) fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_tcp_keepidle(stream, KEEPALIVE)?;
     sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Whether a thread takes the unused connection of another one, with this many requests in progress.
+    async fn is_shared(requests: usize) -> bool {
+        let endpoint = Arc::new(Endpoint::new(([127, 0, 0, 1], 1).into(), String::new(), String::new(), true));
+        let (io, _container) = tokio::io::duplex(64);
+        let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await.expect("it sends nothing");
+        tokio::spawn(connection);
+        sender.ready().await.expect("it is open");
+        let thread = thread::spawn(|| thread::current().id()).join().expect("no panic");
+        drop(Busy { endpoint: Arc::clone(&endpoint), sender: Some(sender), thread });
+        let _requests: Vec<_> = (0..requests).map(|_| endpoint.begin(usize::MAX)).collect();
+        endpoint.unused(IDLE).is_some()
+    }
+
+    #[tokio::test]
+    async fn threads_share_connections_only_if_the_container_has_few_requests() {
+        assert!(is_shared(FEW_REQUESTS).await);
+        assert!(!is_shared(FEW_REQUESTS + 1).await);
+    }
 }

@@ -2,17 +2,21 @@
 
 use std::{
     net::IpAddr,
+    pin::Pin,
     sync::Arc,
+    task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use http::{Request, StatusCode};
-use hyper::body::Incoming;
+use hyper::body::{Frame, Incoming, SizeHint};
 use opentelemetry_proto::tonic::trace::v1::Span;
 
 use crate::{
+    abort::Deadline,
     access_log::{AccessLog, Entry, Outcome},
-    body::{Body, Watch, watched},
+    body::{Body, BodyError},
     client::Client,
     config::Route,
     endpoint::{Endpoint, Load, Stream},
@@ -54,6 +58,8 @@ pub(crate) struct Exchange {
     pub(crate) stream: Option<Stream>,
     /// Counts the request among the container's requests in progress.
     pub(crate) load: Option<Load>,
+    /// Aborts the response if it continues after the timeout of the whole request.
+    pub(crate) deadline: Option<Deadline>,
     in_progress: InProgress,
 }
 
@@ -75,30 +81,20 @@ impl Exchange {
             bytes: 0,
             stream: None,
             load: None,
+            deadline: None,
             in_progress,
         }
     }
 
     /// Returns the response's body, which keeps the exchange until it is sent or dropped.
-    pub(crate) fn until_end_of(mut self, body: Body) -> Body {
+    pub(crate) fn until_end_of(mut self, body: Body) -> Sending {
         self.in_progress.set_unread(true);
-        watched(body, self)
+        Sending { body, exchange: Box::new(self), error: None }
     }
 
     /// Whether the request is in the access log, or has a span.
     pub(crate) fn is_recorded(&self) -> bool {
         self.entry.is_some() || self.span.is_some()
-    }
-}
-
-impl Watch for Exchange {
-    fn passed(&mut self, bytes: usize) {
-        self.bytes += bytes;
-    }
-
-    // hyper asks for the next part only when there is room for it.
-    fn polled(&mut self, is_pending: bool) {
-        self.in_progress.set_unread(!is_pending);
     }
 }
 
@@ -126,5 +122,51 @@ impl Drop for Exchange {
             span::end(&mut span, self.route.as_ref().map(|route| route.path.as_str()), &outcome);
             self.in_progress.metrics().spans.add(*span);
         }
+    }
+}
+
+/// Body of a response on its way to the client.
+pub(crate) struct Sending {
+    body: Body,
+    /// Boxed: hyper moves a response several times.
+    exchange: Box<Exchange>,
+    /// An error that is returned by the next poll.
+    error: Option<BodyError>,
+}
+
+impl hyper::body::Body for Sending {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        if let Some(error) = self.error.take() {
+            return Poll::Ready(Some(Err(error)));
+        }
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        // hyper asks for the next part only when there is room for it.
+        self.exchange.in_progress.set_unread(polled.is_ready());
+        match ready!(polled) {
+            Some(Ok(frame)) => {
+                self.exchange.bytes += frame.data_ref().map_or(0, Bytes::len);
+                Poll::Ready(Some(Ok(frame)))
+            }
+            // The error is put off by one poll, so that hyper first sends its buffer, which may still contain the
+            // response's head. At an error hyper drops the buffer, and a client that gets no response at all may repeat
+            // its request.
+            Some(Err(error)) => {
+                self.error = Some(error);
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            }
+            None => Poll::Ready(None),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.error.is_none() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }

@@ -25,6 +25,7 @@ use tokio_util::task::TaskTracker;
 use warren_proto::v1;
 
 use crate::{
+    abort::{self, Deadline},
     auth::{self, Denial},
     body::{Body, Fault, Received, Upload, empty, ending, holding, text},
     client::Client,
@@ -458,10 +459,11 @@ impl Proxy {
                         let (target, value) = (route.first_target(), endpoint.cookie());
                         headers::set_sticky(response.headers_mut(), target, value, client.is_tls);
                     }
-                    return Ok(match end {
-                        Some(end) => response.map(|body| ending(body, end)),
-                        None => response,
-                    });
+                    if let Some(end) = end.filter(|_| !response.body().is_end_stream()) {
+                        exchange.deadline = Some(Deadline::at(end + abort::GRACE));
+                        response = response.map(|body| ending(body, end));
+                    }
+                    return Ok(response);
                 }
                 Some(Err(failure)) => failure,
                 None if progress.is_clients_turn() && !is_grpc => {

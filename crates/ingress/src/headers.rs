@@ -225,7 +225,8 @@ pub(crate) fn for_container(
     // Trusted proxies overwrite only the standard spellings: an alias like `X_Real_Ip` still comes from the client.
     let is_trusted = |name: &str| forwarded_for.is_some() && CLIENT_HEADERS.contains(&name);
     let is_forged = |name: &str| CLIENT_HEADERS.iter().chain(&REMOVED).any(|known| is_alias(name, known));
-    // The client gets `100 Continue` when the container reads the body, and not all trailers are forwarded.
+    // `Expect` is removed because the ingress itself sends `100 Continue`, when it begins to forward the body;
+    // `Trailer` because not all trailers are forwarded.
     remove_if(headers, |name| matches!(name, "expect" | "trailer") || is_forged(name) && !is_trusted(name));
     if let Some(certificate) = &client.certificate {
         headers.insert(CLIENT_CERT, certificate.header.clone());

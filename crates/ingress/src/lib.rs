@@ -10,6 +10,7 @@
 //! | [`control`] | requests of the agent |
 //! | `server` | connections of clients |
 //! | `workers` | the threads that serve them |
+//! | `coalesce` | fewer writes on HTTP/2 connections |
 //! | `handshake` | TLS handshakes |
 //! | `validation` | handshakes of ACME servers that validate a host |
 //! | `passthrough` | connections to TCP ingresses, and those whose TLS a container terminates |
@@ -28,15 +29,18 @@
 //! | `error_page` | bodies that users define for error responses |
 //! | `compress` | compression of responses |
 //! | `exchange`, `body` | metrics and bodies of a request |
+//! | `abort` | ends a response that takes too long |
 //! | `access_log` | lines of the access log |
 //! | `trace`, `span` | trace context and spans of requests |
 //! | `config` | rules, endpoints and certificates |
 //! | `metrics` | counts and durations |
 
+mod abort;
 mod access_log;
 mod auth;
 mod body;
 mod client;
+mod coalesce;
 mod compress;
 mod config;
 pub mod control;

@@ -1,7 +1,6 @@
 //! Sends copies of requests to another service, and ignores its responses. Clients never wait for a copy.
 
 use std::{
-    error::Error,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -23,7 +22,7 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    body::{Body, whole},
+    body::{Body, BodyError, whole},
     config::{Affinity, Mirror},
     endpoint::Reuse,
     metrics::Metrics,
@@ -133,7 +132,7 @@ struct Recorded {
 
 impl hyper::body::Body for Recorded {
     type Data = Bytes;
-    type Error = Box<dyn Error + Send + Sync>;
+    type Error = BodyError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(cx));

@@ -7,19 +7,26 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use http::{
     HeaderMap, HeaderValue, Request, Uri, Version,
     header::{CONNECTION, CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE},
     request::Parts,
 };
-use hyper::{body::Body as _, upgrade::OnUpgrade};
+use http_body_util::BodyExt as _;
+use hyper::{
+    body::{Body as _, Frame, SizeHint},
+    upgrade::OnUpgrade,
+};
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    body::{Body, Received, Upload, Watch, empty, watched},
+    abort,
+    body::{Body, BodyError, Received, Upload, empty, ending},
     client::Client,
     config::Route,
     exchange::Exchange,
@@ -81,7 +88,13 @@ impl Outgoing {
         let mirror = route.mirror.as_ref().filter(|_| !is_h2 && on_client.is_none());
         let copy = mirror.and_then(|it| RequestCopy::new(&parts, it, metrics, tasks));
         let body = match &upload {
-            Some(upload) => watched(recorded(upload.of(body, policy.max_body), copy), Arc::clone(&progress)),
+            Some(upload) => {
+                let mut body = recorded(upload.of(body, policy.max_body), copy);
+                if let Some(deadline) = deadline {
+                    body = ending(body, deadline + abort::GRACE);
+                }
+                Uploading { body, progress: Arc::clone(&progress) }.boxed()
+            }
             None => {
                 if let Some(copy) = copy {
                     copy.send();
@@ -198,12 +211,30 @@ impl Progress {
     }
 }
 
-impl Watch for Arc<Progress> {
-    fn passed(&mut self, _: usize) {
-        self.restart(Instant::now());
+/// Body of a request that records its progress.
+struct Uploading {
+    body: Body,
+    progress: Arc<Progress>,
+}
+
+impl hyper::body::Body for Uploading {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        self.progress.is_waiting.store(polled.is_pending(), Ordering::Relaxed);
+        if matches!(polled, Poll::Ready(Some(Ok(_)))) {
+            self.progress.restart(Instant::now());
+        }
+        polled
     }
 
-    fn polled(&mut self, is_pending: bool) {
-        self.is_waiting.store(is_pending, Ordering::Relaxed);
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }

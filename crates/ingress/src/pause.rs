@@ -7,8 +7,8 @@ use warren_connections::Connections;
 
 use crate::config::{Config, Current};
 
-/// Maximum number of waiting requests, as many as there can be connections for HTTP: an HTTP/2 connection can have
-/// hundreds of requests.
+/// Maximum number of waiting requests; the same number as the limit of connections for HTTP. That limit alone is not
+/// enough, because an HTTP/2 connection can have hundreds of requests.
 const MAX_WAITING: usize = 16_384;
 /// Maximum number of waiting requests of one client. Each HTTP/2 connection can meanwhile fill 1 MiB of memory with
 /// their bodies.

@@ -19,7 +19,8 @@ use crate::hash::{HashKey, Key};
 /// others.
 const MAX_CLIENTS: usize = 32_768;
 
-/// Owner of a quota. Addresses are distinct from attributes, so that no header can use up the quota of an address.
+/// Owner of a quota. An attribute of a request (a header, a cookie or the path) never shares a quota with an address,
+/// so that a client cannot use up another's quota by sending that address as a header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Owner {
     /// An IPv4 address, or an IPv6 /64 network.

@@ -16,15 +16,14 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use http::Request;
 use hyper::{
     body::Incoming,
-    rt::{Read, Write},
     server::conn::{http1, http2},
     service::service_fn,
 };
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::fs::{Mode, OFlags};
 use rustls::{ServerConfig, server::WebPkiClientVerifier};
 use tokio::{
-    io::AsyncReadExt as _,
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite},
     net::{TcpListener, TcpStream, UnixListener, UnixStream},
     time::timeout,
 };
@@ -39,7 +38,9 @@ use warren_proto::v1::{IngressControl, IngressReport};
 use zeroize::Zeroize;
 
 use crate::{
+    abort::{StreamExecutor, abortable},
     client::Client,
+    coalesce::Coalesce,
     control,
     endpoint::keep_alive,
     forward::Proxy,
@@ -151,8 +152,7 @@ pub async fn run(listeners: Listeners, control: Control) -> io::Result<()> {
         }
     }
     server.proxy.config.superseded.cancel();
-    server.connections.close();
-    let _ = timeout(DRAIN, server.connections.wait()).await;
+    server.wait_for_connections().await;
     Ok(())
 }
 
@@ -218,6 +218,12 @@ impl Server {
             is_configured: CancellationToken::new(),
             drain: CancellationToken::new(),
         })
+    }
+
+    /// Waits until all connections have ended, at most for [`DRAIN`].
+    async fn wait_for_connections(&self) {
+        self.connections.close();
+        let _ = timeout(DRAIN, self.connections.wait()).await;
     }
 
     /// Answers a request of the agent.
@@ -332,9 +338,7 @@ impl Server {
             () = permit.evicted() => return Ok(()),
         };
         match greeted {
-            Greeted::Requests { stream, client, is_h2 } => {
-                self.serve(TokioIo::new(stream), client, is_h2, permit).await
-            }
+            Greeted::Requests { stream, client, is_h2 } => self.serve(stream, client, is_h2, permit).await,
             Greeted::Bytes(passed) => passed.forward(&self.proxy, &Connection::new(&self.proxy.metrics, permit)).await,
             Greeted::Done => Ok(()),
         }
@@ -401,9 +405,9 @@ impl Server {
         Ok(Greeted::Bytes(Passthrough { stream, addresses, host: None, received: Vec::new(), route }))
     }
 
-    async fn serve<T>(&self, io: T, client: Client, is_h2: bool, permit: Permit<IpAddr>) -> io::Result<()>
+    async fn serve<T>(&self, stream: T, client: Client, is_h2: bool, permit: Permit<IpAddr>) -> io::Result<()>
     where
-        T: Read + Write + Unpin + Send + 'static,
+        T: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let state = Connection::new(&self.proxy.metrics, permit);
         // Requests refer to their connection's data. If they referred to the proxy itself, all processors would change
@@ -421,18 +425,19 @@ impl Server {
             }))
         });
         let ended = if is_h2 {
-            let mut builder = http2::Builder::new(TokioExecutor::new());
+            let mut builder = http2::Builder::new(StreamExecutor);
             builder.timer(TokioTimer::new()).max_concurrent_streams(MAX_STREAMS).keep_alive_interval(PING);
             builder.max_header_list_size(MAX_HEADERS_SIZE);
-            let connection = builder.serve_connection(io, service);
+            let connection = builder.serve_connection(TokioIo::new(Coalesce::new(stream)), service);
             self.finish(connection, http2::Connection::graceful_shutdown, &state).await
         } else {
             let mut builder = http1::Builder::new();
             // `finish` has the same timeout. Hyper's would set and remove a timer for each request.
             builder.header_read_timeout(None::<Duration>);
             builder.max_headers(MAX_HEADERS).max_header_size(MAX_HEADERS_SIZE as usize);
-            let connection = builder.serve_connection(io, service).with_upgrades();
-            self.finish(connection, http1::UpgradeableConnection::graceful_shutdown, &state).await
+            let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
+            let finished = self.finish(connection, http1::UpgradeableConnection::graceful_shutdown, &state);
+            abortable(finished).await.unwrap_or(Ok(()))
         };
         ended.map_err(io::Error::other)
     }

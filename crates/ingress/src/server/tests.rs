@@ -68,7 +68,7 @@ fn server(port: u16) -> Server {
 fn connect(server: Server) -> (DuplexStream, JoinHandle<io::Result<()>>) {
     let ((client, stream), address) = (tokio::io::duplex(64 << 10), IpAddr::from([192, 0, 2, 2]));
     let permit = Connections::new(10, 10).enter(address);
-    let served = async move { server.serve(TokioIo::new(stream), Client::plain(address), false, permit).await };
+    let served = async move { server.serve(stream, Client::plain(address), false, permit).await };
     (client, tokio::spawn(served))
 }
 
@@ -92,6 +92,24 @@ async fn silent_clients_are_disconnected() {
     stream.set_nonblocking(true).expect("a socket");
     let permit = Connections::new(10, 10).enter(peer.ip());
     assert_eq!(seconds_until_end(server(1).connection(stream, peer, Protocol::Http, permit)).await, Some(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_http2_client_that_does_not_answer_pings_is_disconnected() {
+    let ((mut client, stream), address) = (tokio::io::duplex(64 << 10), IpAddr::from([192, 0, 2, 2]));
+    client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.expect("it fits");
+    let (server, permit) = (server(1), Connections::new(10, 10).enter(address));
+    let took = seconds_until_end(server.serve(stream, Client::plain(address), true, permit)).await;
+    assert!(matches!(took, Some(30..75)), "it must end before the timeout for idle connections: {took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_process_ends_although_a_connection_never_does() {
+    let server = server(1);
+    server.connections.spawn(std::future::pending::<()>());
+    let began = tokio::time::Instant::now();
+    timeout(2 * DRAIN, server.wait_for_connections()).await.expect("it has a deadline");
+    assert_eq!(began.elapsed().as_secs(), 3600);
 }
 
 /// Starts a download of which the container sends at most `length` bytes, and pauses the clock. Returns the client's
@@ -166,7 +184,7 @@ fn arbitrary_input_is_parsed_or_rejected() {
             let (mut client, stream) = tokio::io::duplex(2 * input.len() + (64 << 10));
             client.write_all(input).await.expect("it fits");
             let (is_h2, permit) = (input.starts_with(PREFACE), connections.enter(address));
-            let served = server.serve(TokioIo::new(stream), Client::plain(address), is_h2, permit);
+            let served = server.serve(stream, Client::plain(address), is_h2, permit);
             // The client leaves at the first byte of a response, or when the ingress has had time to forward a request.
             let waiting = async move {
                 let time_limit = async {

@@ -7,6 +7,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 
 use super::*;
 
+/// Like httproute-retry-connection-error of the Gateway API.
 #[tokio::test(flavor = "multi_thread")]
 async fn unreachable_or_disconnecting_servers_lose_no_request() {
     let world = start().await;
@@ -191,6 +192,7 @@ async fn requests_are_repeated_if_a_container_does_not_respond_in_time() {
     assert!(received.lock().expect("no panic").starts_with("GET"), "it got a request first");
 }
 
+/// Like httproute-retry-with-timeouts of the Gateway API.
 #[tokio::test(flavor = "multi_thread")]
 async fn each_repetition_has_the_whole_timeout_of_a_response() {
     let world = start().await;
@@ -214,6 +216,7 @@ async fn each_repetition_has_the_whole_timeout_of_a_response() {
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
 }
 
+/// Like httproute-timeout-request of the Gateway API.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_timeout_of_a_request_includes_its_response() {
     let world = start().await;
@@ -346,11 +349,47 @@ async fn a_container_can_reject_an_upload_without_reading_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_gets_the_head_of_a_truncated_response() {
     let world = start().await;
-    world.forward_to(&[responding_early("HTTP/1.1 500 Oops\r\ncontent-length: 123\r\n\r\n").await]).await;
-    for i in 0..200 {
-        let answer = world.send(GET).await;
-        assert!(answer.starts_with("HTTP/1.1 500") && answer.contains("content-length: 123"), "{i}: {answer:?}");
+    let server = responding_early("HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 5000\r\n\r\n").await;
+    for (compress, header) in [(false, "content-length: 5000"), (true, "content-encoding: gzip")] {
+        world.forward_as(&[server], |spec| spec.compress = compress).await;
+        for i in 0..200 {
+            let answer = world.send("GET / HTTP/1.1\r\nhost: a\r\naccept-encoding: gzip\r\n\r\n").await;
+            assert!(answer.starts_with("HTTP/1.1 200") && answer.contains(header), "{i}: {answer:?}");
+        }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_408_for_an_idle_connection_is_not_forwarded() {
+    let (world, listener) = (start().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port"));
+    world.forward_to(&[listener.local_addr().expect("an address")]).await;
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            for status in ["200 OK", "408 Request Timeout\r\nconnection: close"] {
+                head(&mut stream).await.expect("a request");
+                let response = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.expect("sent");
+            }
+        }
+    });
+    for i in 0..3 {
+        let answer = world.send(GET).await;
+        assert!(answer.starts_with("HTTP/1.1 200"), "{i}: {answer}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_timeout_of_a_request_cuts_off_a_client_that_does_not_read() {
+    let (world, listener) = (start().await, tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port"));
+    let timeout = Some(Duration::from_secs(2).into());
+    world.forward_as(&[listener.local_addr().expect("an address")], |spec| spec.request_timeout = timeout).await;
+    let mut client = TcpStream::connect(world.http).await.expect("it listens");
+    client.write_all(GET.as_bytes()).await.expect("sent");
+    let (mut container, _) = listener.accept().await.expect("a connection");
+    head(&mut container).await.expect("a request");
+    container.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.expect("sent");
+    let sending = async { while container.write_all(&[0; 8192]).await.is_ok() {} };
+    tokio::time::timeout(SOON, sending).await.expect("the container's connection is closed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

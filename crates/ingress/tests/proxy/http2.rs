@@ -23,6 +23,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
+    sync::{Barrier, Semaphore},
 };
 use warren_proto::v1;
 
@@ -122,6 +123,81 @@ async fn an_expired_request_is_not_reported_as_unavailable() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_unread_stream_is_reset_when_its_request_expires() {
+    let (world, (server, _)) = (world::start().await, server(10).await);
+    let change = |spec: &mut v1::IngressSpec| {
+        (spec.request_timeout, spec.max_concurrent_requests) = (Some(Duration::from_secs(2).into()), 1);
+    };
+    world.forward_as(&[server], change).await;
+    let client = client(world.http).await;
+    let unread = ask(&mut client.clone(), "/flood").await;
+    assert_eq!(unread.status(), 200);
+    let is_free = async || ask(&mut client.clone(), "/word").await.status() == 200;
+    crate::until("the same connection can use the container again", is_free).await;
+    assert!(unread.into_body().collect().await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_is_reset_when_it_expires_although_its_request_has_not_ended() {
+    let (world, (server, _)) = (world::start().await, server(10).await);
+    world.forward_as(&[server], |spec| spec.request_timeout = Some(Duration::from_secs(2).into())).await;
+    let io = TokioIo::new(TcpStream::connect(world.http).await.expect("it listens"));
+    let (mut client, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), io).await.expect("HTTP/2");
+    tokio::spawn(connection);
+    let endless = StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Infallible>>());
+    let request = Request::post("http://a.example/wait").header("content-type", "application/grpc");
+    let response = client.send_request(request.body(endless).expect("valid")).await.expect("a response");
+    let ended = tokio::time::timeout(crate::SOON, response.into_body().collect()).await.expect("it ends");
+    assert!(format!("{:?}", ended.err()).contains("INTERNAL_ERROR"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn responses_that_break_off_together_keep_what_was_received() {
+    let world = world::start().await;
+    let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 9999\r\n\r\n{}", "x".repeat(1000));
+    world.forward_to(&[crate::scripted("127.0.0.1:0", "\r\n\r\n", response).await.0]).await;
+    let client = client(world.http).await;
+    let first_part = async |_| {
+        let request = Request::get("http://a.example/").body(Empty::new()).expect("valid");
+        let mut response = client.clone().send_request(request).await.expect("a response");
+        response.frame().await.expect("a part").expect("data").into_data().expect("data").len()
+    };
+    for _ in 0..10 {
+        assert_eq!(futures::future::join_all((0..30).map(first_part)).await, [1000; 30]);
+    }
+}
+
+/// Connections to containers belong to threads, and each connection of a client is served by another thread.
+#[tokio::test(flavor = "multi_thread")]
+async fn unused_connections_do_not_block_a_container_with_a_connection_limit() {
+    const LIMIT: usize = 12;
+    let (world, listener) = (world::start().await, TcpListener::bind("127.0.0.1:0").await.expect("a port"));
+    world.forward_to(&[listener.local_addr().expect("an address")]).await;
+    tokio::spawn(async move {
+        let (open, all) = (Arc::new(Semaphore::new(LIMIT)), Arc::new(Barrier::new(LIMIT)));
+        while let (Ok(permit), Ok((mut stream, _))) = (Arc::clone(&open).acquire_owned().await, listener.accept().await)
+        {
+            let all = Arc::clone(&all);
+            tokio::spawn(async move {
+                while crate::head(&mut stream).await.is_some() {
+                    all.wait().await;
+                    stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.expect("sent");
+                }
+                drop(permit);
+            });
+        }
+    });
+    for _ in 0..2 {
+        let mut client = client(world.http).await;
+        let request = || Request::get("http://a.example/").body(Empty::new()).expect("valid");
+        let responses = futures::future::try_join_all((0..LIMIT).map(|_| client.send_request(request())));
+        // Unused connections are closed after four seconds in any case.
+        tokio::time::timeout(Duration::from_secs(3), responses).await.expect("in time").expect("responses");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_rejected_head_request_has_no_body() {
     let (world, (server, _)) = (world::start().await, server(10).await);
     world.forward_to(&[server]).await;
@@ -156,6 +232,7 @@ async fn a_connection_without_the_required_certificate_is_closed() {
     tokio::time::timeout(Duration::from_secs(30), closed).await.expect("it closes the connection");
 }
 
+/// Like httproute-backend-protocol-h2c of the Gateway API.
 #[tokio::test(flavor = "multi_thread")]
 async fn containers_can_get_all_requests_over_http2() {
     let (world, (server, _)) = (world::start().await, server(10).await);
