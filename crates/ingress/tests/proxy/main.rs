@@ -30,6 +30,7 @@ mod access;
 mod balancing;
 mod client;
 mod failures;
+mod gateway_api;
 mod http2;
 mod maintenance;
 mod messages;
@@ -43,6 +44,8 @@ mod world;
 const SOON: Duration = Duration::from_secs(9);
 /// Timeout for conditions.
 const MAX_WAIT: Duration = Duration::from_secs(60);
+/// Held by tests with a mirror: all ingresses of a process share the limit for copies.
+static MIRRORING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 impl World {
     /// Sends bytes, and returns what comes back until the connection is closed.

@@ -107,8 +107,10 @@ async fn bodies_and_headers_arrive_whole() {
     assert_eq!(world.send(GET).await.matches("set-cookie").count(), 150);
 }
 
+/// Like httproute-request-mirror of the Gateway API.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mirror_gets_copies_and_delays_nobody() {
+    let _alone = MIRRORING.lock().await;
     let world = start().await;
     let ok = "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n".to_owned();
     let (server, _) = scripted("127.0.0.1:0", "end", ok).await;

@@ -279,7 +279,7 @@ async fn an_acme_server_can_validate_the_host() {
         let certificate = connection.peer_certificates().expect("a certificate")[0].to_vec();
         (connection.alpn_protocol().map(<[u8]>::to_vec), certificate)
     };
-    // A container can prove that it serves the host itself.
+    // While the ingress has no challenge for the host, the container gets the ACME server's handshake.
     world.forward_as(&[container], passed).await;
     assert_eq!(handshake().await, (None, certificate.to_vec()));
 

@@ -3,83 +3,6 @@
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ingress_rules_rewrite_and_redirect_requests() {
-    let (world, (server, _)) = (start().await, echo("127.0.0.1:0", 9).await);
-    let changes = |name: &str, value: &str, remove: &str| {
-        let add = [("Vary".into(), "Cookie".into()), ("X-Team".into(), "shop".into())].into();
-        Some(v1::HeaderChanges { set: [(name.into(), value.into())].into(), remove: vec![remove.into()], add })
-    };
-    let old = v1::IngressPath {
-        path: "/old".to_owned(),
-        replace_path: "/new".to_owned(),
-        redirect: Some(v1::IngressRedirect { scheme: "https".into(), host: "b.example".into(), status: 301 }),
-        ..Default::default()
-    };
-    let change = |spec: &mut v1::IngressSpec| {
-        spec.rules[0].paths[0].path = "/api".to_owned();
-        spec.rules[0].paths[0].replace_path = "/".to_owned();
-        spec.rules[0].paths.push(old);
-        spec.request_headers = changes("Host", "inner.example", "Cookie");
-        spec.response_headers = changes("X-Frame-Options", "DENY", "Content-Type");
-    };
-    world.forward_as(&[server], change).await;
-    let request = "GET /api/v1?q HTTP/1.1\r\nhost: a\r\ncookie: a=b\r\nx-team: web\r\nconnection: close\r\n\r\n";
-    let answer = world.send(request).await;
-    let (response, forwarded) = answer.split_once("\r\n\r\n").expect("a body");
-    assert!(response.contains("vary: Cookie\r\n") && response.contains("x-team: shop"), "{answer}");
-    assert!(forwarded.contains("x-team: web\r\n") && forwarded.contains("x-team: shop\r\n"), "{answer}");
-    assert!(answer.contains("x-frame-options: DENY\r\n") && answer.contains("\r\n\r\nGET /v1?q HTTP/1.1"), "{answer}");
-    assert!(answer.contains("host: inner.example\r\n") && !answer.contains("cookie"), "{answer}");
-    let answer = world.send("GET /old/x?q HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await;
-    assert!(
-        answer.starts_with("HTTP/1.1 301") && answer.contains("location: https://b.example/new/x?q\r\n"),
-        "{answer}"
-    );
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_ingress_answers_preflight_requests() {
-    let (world, (server, connections)) = (start().await, echo("127.0.0.1:0", 9).await);
-    let cors = v1::Cors {
-        allow_origins: vec!["https://*.example".to_owned()],
-        allow_methods: vec!["PUT".to_owned(), "DELETE".to_owned()],
-        allow_headers: vec!["*".to_owned()],
-        allow_credentials: true,
-        max_age: Some(Duration::from_secs(60).into()),
-        ..Default::default()
-    };
-    let change = |spec: &mut v1::IngressSpec| {
-        spec.rules[0].paths[0].methods = vec!["PUT".to_owned()];
-        spec.cors = Some(cors);
-    };
-    world.forward_as(&[server], change).await;
-    let ask = async |method: &str, origin: &str, more: &str| {
-        let request = format!("{method} / HTTP/1.1\r\nhost: a\r\norigin: {origin}\r\n{more}connection: close\r\n\r\n");
-        let answer = world.send(&request).await;
-        answer.split_once("\r\n\r\n").expect("a body").0.to_owned()
-    };
-    let preflight = "access-control-request-method: PUT\r\naccess-control-request-headers: x-a,x-b\r\n";
-    let answer = ask("OPTIONS", "https://a.example", preflight).await;
-    assert!(answer.starts_with("HTTP/1.1 204"), "{answer}");
-    for line in [
-        "access-control-allow-origin: https://a.example",
-        "access-control-allow-credentials: true",
-        "access-control-allow-methods: PUT, DELETE",
-        "access-control-allow-headers: x-a,x-b",
-        "access-control-max-age: 60",
-        "vary: Origin",
-    ] {
-        assert!(answer.lines().any(|known| known == line), "no {line} in {answer}");
-    }
-    let answer = ask("OPTIONS", "https://evil.test", preflight).await;
-    assert!(answer.starts_with("HTTP/1.1 403") && !answer.contains("access-control"), "{answer}");
-    assert_eq!(connections.load(Ordering::Relaxed), 0, "none of them was forwarded");
-    let answer = ask("PUT", "https://a.example", "content-length: 0\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
-    assert!(answer.contains("access-control-allow-origin: https://a.example"), "{answer}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn preflight_requests_have_the_rule_of_the_announced_request() {
     let (world, (server, _)) = (start().await, echo("127.0.0.1:0", 9).await);
     let backend = v1::IngressBackend { service_name: "web".to_owned(), port: server.port().into(), weight: None };
@@ -91,7 +14,7 @@ async fn preflight_requests_have_the_rule_of_the_announced_request() {
     };
     let cors = v1::Cors { allow_origins: vec!["*".to_owned()], ..Default::default() };
     let api = v1::IngressSpec { cors: Some(cors), ..ingress("api", vec!["PUT".to_owned()]) };
-    // The other ingress would get the OPTIONS request.
+    // By its own method, OPTIONS, the preflight request would match only `site`. `api` must answer it all the same.
     world.apply(vec![api, ingress("site", vec![])], vec![service("web", &[server])]).await;
     for path in ["/a", "/a//b", "/a;b"] {
         let headers = "host: a\r\norigin: https://a.example\r\nconnection: close";

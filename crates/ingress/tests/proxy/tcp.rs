@@ -77,7 +77,7 @@ async fn until_counted(world: &World, result: &str, count: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_outlive_their_ingress_whose_port_is_closed() {
     let (mut world, server) = (start().await, greeter().await);
-    // A trusted proxy's client must not have to speak first.
+    // The greeting must arrive even though the peer is a trusted proxy: this ingress does not wait for a PROXY header.
     world.settings.trusted_proxies = vec!["127.0.0.1".to_owned()];
     let address = forward(&world, &[server], |_| {}).await;
     let stream = greeted(address).await;
