@@ -21,7 +21,7 @@ fn messages_arrive_as_http_demands() {
     let world = World::empty("framing");
     let scripts = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/framing")).expect("a directory");
     for script in scripts.map(|script| script.expect("readable").path()) {
-        // A new ingress has no connections to the server of another script.
+        // Each script gets a new ingress, so that no connections to the server of an earlier script remain.
         let server = free_port();
         let ingress = Ingress::start(&world, server, &certificate());
         let mut varnishtest = Command::new(find("varnishtest"));
@@ -31,19 +31,42 @@ fn messages_arrive_as_http_demands() {
     }
 }
 
-/// HAProxy's tests that apply to other proxies: the file, its server, and its clients that use this server. The others
-/// test rules of its configuration, or expect its choice of status codes and HTTP/2 frames.
-const OF_HAPROXY: [(&str, &str, &[&str]); 4] = [
-    ("h2_desync_attacks", "s1", &["c3-path"]),
-    ("h1_to_h1", "s1", &["c1h1", "c2h1", "c3h1"]),
-    ("http_transfer_encoding", "s2", &["c8", "c9", "c11"]),
-    ("http_transfer_encoding", "s1", &["c1"]),
+/// HAProxy's tests that apply to other proxies: the file, its server (none if HAProxy itself responds), how many of the
+/// server's first connections are left out, and the clients. The others test rules of its configuration, or expect its
+/// choice of status codes and HTTP/2 frames.
+const OF_HAPROXY: [(&str, &str, usize, &str); 17] = [
+    ("h1_host_normalization", "", 0, "c2 c3 c4 c12 c13 c20 c21 c22 c23 c24 c25 c26 c27 c28 c29 c30 c31"),
+    ("h1_to_h1", "s1", 0, "c1h1 c2h1 c3h1"),
+    ("h2_desync_attacks", "s1", 0, "c3-path"),
+    ("http_msg_full_on_eom", "s1", 0, "c1"),
+    ("http_request_buffer", "s1", 0, "c2"),
+    ("http_request_buffer", "s1", 1, "c3"),
+    ("http_splicing", "s1", 0, "c1"),
+    ("http_splicing", "s2", 0, "c2"),
+    ("http_transfer_encoding", "s1", 0, "c1"),
+    ("http_transfer_encoding", "s1", 3, "c4"),
+    ("http_transfer_encoding", "s1", 4, "c5"),
+    ("http_transfer_encoding", "s2", 0, "c8 c9 c11"),
+    ("http_wait_for_body", "s1", 0, "c2"),
+    ("http_wait_for_body", "s2", 1, "c4"),
+    ("protocol_upgrade", "srv_h1", 0, "c1_h1_h2 c4_h1"),
+    ("scheme_based_normalize", "", 0, "c1 c2 c3 c4"),
+    ("websocket", "s1", 0, "c1"),
+];
+
+/// Regular expressions that are replaced in HAProxy's clients.
+const CLIENT_EDITS: [(&str, &str); 2] = [
+    // Otherwise, the ingress's WINDOW_UPDATE may come before or after its acknowledgment of the settings.
+    (r"txsettings\s+rxsettings\s+txsettings -ack", "rxsettings\nrxwinup\ntxsettings\ntxsettings -ack"),
+    // HAProxy accepts requests without a host, and two spaces before the version.
+    (r" +HTTP/1\.1\\r\\n", r" HTTP/1.1\r\nHost: a\r\n"),
 ];
 
 #[test]
 fn tests_of_haproxy_pass() {
     let world = World::empty("reg-tests");
-    for (name, server, clients) in OF_HAPROXY {
+    let edits = CLIENT_EDITS.map(|(from, to)| (Regex::new(from).expect("valid"), to));
+    for (name, server, skipped, clients) in OF_HAPROXY {
         let file = format!("{}/../target/tools/haproxy/http-messaging/{name}.vtc", env!("CARGO_MANIFEST_DIR"));
         let text = fs::read_to_string(file).expect("run `cargo xtask setup --tests`");
         // Returns what follows the opening brace of a server or client, and how it is started.
@@ -53,15 +76,19 @@ fn tests_of_haproxy_pass() {
         };
         let port = free_port();
         let ingress = Ingress::start(&world, port, &certificate());
-        let mut script =
-            format!("varnishtest {name}\nserver s1 -listen 127.0.0.1:{port} {{\n{}\n", block("server", server));
-        for client in clients {
-            script +=
-                &format!("client {client} -connect 127.0.0.1:{} {{\n{}\n", ingress.ports[0], block("client", client));
+        let server = if server.is_empty() { "rxreq\ntxresp\n} -dispatch".to_owned() } else { block("server", server) };
+        let server = server.splitn(skipped + 1, "accept\n").last().expect("a part");
+        // Only a server with the name s0 can dispatch.
+        let mut script = format!("varnishtest {name}\nserver s0 -listen 127.0.0.1:{port} {{\n{server}\n");
+        for client in clients.split(' ') {
+            let edit = |steps: String, (from, to): &(Regex, &str)| from.replace_all(&steps, *to).into_owned();
+            let steps = edits.iter().fold(block("client", client), edit);
+            script += &format!("client {client} -connect 127.0.0.1:{} {{\n{steps}\n", ingress.ports[0]);
         }
         fs::write(world.path("test.vtc"), script).expect("writable");
-        let _ =
-            World::run(Command::new(find("varnishtest")).args(["-t", "60"]).arg(world.path("test.vtc"))).succeeded();
+        // The default size of its log is too small for long bodies.
+        let mut varnishtest = Command::new(find("varnishtest"));
+        let _ = World::run(varnishtest.args(["-b", "8M", "-t", "60"]).arg(world.path("test.vtc"))).succeeded();
     }
 }
 
@@ -126,7 +153,7 @@ const CHUNKS: [&str; 15] = [
     "5\r\nhello\r\n0\r\nX\r\n\r\n",
 ];
 
-/// Beginnings of requests that end with `Host: a`.
+/// Beginnings of requests; the test appends the header `Host: a` to each.
 const HEADS: [&str; 29] = [
     "GET /a?b=c HTTP/1.1",
     "PROPFIND / HTTP/1.1",
@@ -171,10 +198,11 @@ const ONLY_REFUSED_HERE: [(&str, &str); 6] = [
 
 const POST: &str = "POST / HTTP/1.1\r\nHost: a\r\n";
 
-/// Follows each request on the same connection. A proxy that reads a request beyond its end takes it for a body.
+/// Follows each request on the same connection. A proxy that reads beyond the end of that request takes this one for
+/// its body.
 const LAST: &str = "GET /last HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
 
-/// Makes a server return what it has received.
+/// Makes the function `serve` stop and return the requests that it has received.
 const DONE: &str = "GET /done HTTP/1.1\r\n\r\n";
 
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,7 +11,7 @@ use std::{
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use serde_json::{Value, json};
@@ -128,13 +128,14 @@ fn connections_outlive_the_agent_and_upgrades() {
     };
     until("it answers", || has_begun(0));
 
-    // Two downloads over HTTP/1.1 and HTTP/2 that last for the whole test, a WebSocket, and requests on kept and new
+    // Two downloads over HTTP/1.1 and HTTP/2 that last for at least a minute, a WebSocket, and requests on kept and new
     // connections, also to a TCP ingress.
     let downloads = ["http", "https"].map(|scheme| {
         let (trusted, url) = (trusted.clone(), format!("{scheme}://a.example/download"));
         thread::spawn(move || curl(&["--max-time", "150", "--cacert", &trusted, &url]))
     });
     until("both downloads have begun", || has_begun(2));
+    let began = Instant::now();
     let mut socket = WebSocket::open();
     let target = Target::Address(SocketAddr::from(([127, 0, 0, 1], 80)));
     let [kept, new] = [true, false].map(|keep| Requests::start(&target, keep, 1, PAUSE));
@@ -169,6 +170,8 @@ fn connections_outlive_the_agent_and_upgrades() {
     for requests in [&kept, &new, &tcp] {
         wait_for_answers(requests);
     }
+    // A process that drains must not end long requests after a short timeout.
+    thread::sleep(Duration::from_secs(60).saturating_sub(began.elapsed()));
     assert!(!downloads.iter().any(JoinHandle::is_finished), "they last until now");
     let _ = curl(&["http://a.example/finish"]).succeeded();
     for download in downloads {
