@@ -203,3 +203,23 @@ impl ManagerArguments {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Flags {
+        #[command(flatten)]
+        manager: ManagerArguments,
+    }
+
+    #[test]
+    fn a_flag_selects_the_staging_server() {
+        let directory = |flags: &[&str]| Flags::parse_from(flags).manager.acme().directory;
+        assert_eq!(directory(&["warren-manager"]), acme::LETS_ENCRYPT);
+        assert_eq!(directory(&["warren-manager", "--acme-staging"]), acme::STAGING);
+    }
+}
