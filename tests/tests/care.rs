@@ -157,9 +157,9 @@ fn a_cluster_recovers_from_one_remaining_manager() {
     assert!(looked.contains("WARNING") && looked.contains("nothing was changed"), "{looked}");
     assert!(!managers[left].directory.join("manager/raft.recovered").exists());
     let done = managers[left].cluster(&["recover", "--force"]).succeeded();
-    assert!(done.contains("is now the only member of the cluster"), "{done}");
+    assert!(done.contains("is now the only manager of the cluster"), "{done}");
     let again = managers[left].cluster(&["recover", "--force"]).succeeded();
-    assert!(again.contains("is already the only member of the cluster"), "{again}");
+    assert!(again.contains("is already the only manager of the cluster"), "{again}");
     managers[left].start();
     until("it leads alone", || (managers[left].voters() == 1 && managers[left].has_caught_up()).then_some(()));
     assert_eq!(managers[left].running("web"), before);

@@ -4,7 +4,7 @@
 use std::{borrow::Cow, collections::BTreeMap, fs, path::Path, process::Command};
 
 use regex::{Captures, Regex};
-use warren_tests::{World, image_name};
+use warren_tests::{Output, Registry, RegistryOptions, World, cluster::Manager, image_name, until};
 
 /// Shell commands, run in this order. Lines that do not begin with `warren` appear in no snapshot.
 const SESSION: &str = r#"
@@ -25,6 +25,7 @@ warren cluster rm 7
 warren cluster backup /nonexistent/backup
 warren cluster backup $DIRECTORY/backup
 warren cluster restore $DIRECTORY/backup --data-dir $DIRECTORY/new
+warren cluster restore $DIRECTORY/backup --data-dir $DIRECTORY/restored
 warren cluster recover --data-dir $DIRECTORY/new
 warren cluster unlock
 warren cluster unlock-key
@@ -154,6 +155,9 @@ warren image import $DIRECTORY/key --containerd-socket $CONTAINERD
 warren image ls --containerd-socket $CONTAINERD
 warren image ls --containerd-socket $DIRECTORY/none.sock
 warren image rm nothing --containerd-socket $CONTAINERD
+warren image import $DIRECTORY/demo.tar --name localhost/copy:1 --containerd-socket $CONTAINERD
+warren image rm localhost/copy:1 --containerd-socket $CONTAINERD
+warren image pull $REGISTRY/demo:1 --containerd-socket $CONTAINERD
 warren events --type service --format json | head -1
 warren events --type colour
 warren top --interval never
@@ -227,7 +231,38 @@ warren --manager unix:///nonexistent/warren.sock service ls
 warren --manager unix:///nonexistent/warren.sock cluster info
 warren --manager unix:///nonexistent/warren.sock cluster health
 warren --manager unix:///nonexistent/warren.sock cluster ca rotate
+
+command warren cluster token create --role manager > $DIRECTORY/token
+warren cluster join --token $(cat $DIRECTORY/token) $ADDRESS --data-dir $DIRECTORY/second
 "#;
+
+/// Commands for a cluster with a second manager. It is then stopped and started again, for [`WHILE_LOCKED`].
+const WITH_TWO_MANAGERS: &str = r"
+warren node demote 2
+warren node promote 2
+command warren node demote 2
+command warren cluster autolock on
+command warren cluster unlock-key > $DIRECTORY/unlock-key
+";
+
+/// Commands while the second manager is locked.
+const WHILE_LOCKED: &str = r"
+warren --manager unix://$DIRECTORY/second/w.sock cluster unlock < $DIRECTORY/unlock-key
+command warren cluster autolock off
+";
+
+/// Commands while the first manager is stopped. The recovery changes only a copy of its data.
+const WHILE_STOPPED: &str = r"
+mkdir $DIRECTORY/copy; cp -a $DIRECTORY/manager $DIRECTORY/copy
+warren cluster recover --data-dir $DIRECTORY/copy
+warren cluster recover --data-dir $DIRECTORY/copy --force
+";
+
+/// The last commands.
+const REMOVALS: &str = r"
+warren cluster rm 2
+warren node rm node-1 --force
+";
 
 /// Replaces values that differ between runs with placeholders.
 struct Redaction(Vec<(Regex, &'static str)>);
@@ -253,6 +288,8 @@ impl Redaction {
             (r"(?m)^(pid|object version|version|log entries applied) .*$", "$1  NUMBER"),
             (r#"("(version|revision)": ?)"\d+""#, "${1}NUMBER"),
             (r"revision \d{2,}", "revision NUMBER"),
+            (r"before-recovery-\d+", "before-recovery-TIME"),
+            (r"entry \d+( of term \d+)?", "entry NUMBER"),
             (r"\b\d{4,} bytes", "BYTES"),
             // IDs without a digit, about one in fifty.
             (r"(?m)^[a-z]{12} {2,}", "ID  "),
@@ -287,9 +324,32 @@ fn page<'a>(line: &str, commands: &'a [String]) -> &'a str {
     found.unwrap_or_else(|| panic!("there is no such command: {line}"))
 }
 
+/// Builds the command for a line of a session.
+fn shell(world: &World, line: &str) -> Command {
+    let warren = World::binary("warren");
+    let programs = Path::new(warren.get_program()).parent().expect("a directory").display();
+    let mut shell = Command::new("sh");
+    for (variable, value) in warren.get_envs() {
+        match value {
+            Some(value) => shell.env(variable, value),
+            None => shell.env_remove(variable),
+        };
+    }
+    shell
+        .args(["-c", line])
+        .env("PATH", format!("{programs}:/usr/sbin:/usr/bin:/sbin:/bin"))
+        .env("WARREN_MANAGER", world.manager_address())
+        .env("HOME", world.directory.path())
+        .env("DIRECTORY", world.directory.path())
+        .env("CONTAINERD", world.containerd_socket())
+        .env("ADDRESS", format!("127.0.0.1:{}", world.api_port))
+        .env("IMAGE", image_name());
+    shell
+}
+
 #[test]
 fn command_output_matches_the_reviewed_snapshots() {
-    let world = World::with_warren("output");
+    let mut world = World::with_warren("output");
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let helps = fs::read_dir(root.join("../crates/cli/help")).expect("the pages of help");
     let names =
@@ -302,39 +362,45 @@ fn command_output_matches_the_reviewed_snapshots() {
     let made = rcgen::generate_simple_self_signed(hosts).expect("a certificate");
     fs::write(world.path("site.pem"), made.cert.pem()).expect("writable");
     fs::write(world.path("site.key"), made.signing_key.serialize_pem()).expect("writable");
+    let registry = Registry::start(&world, "registry", RegistryOptions::default());
+    let _ = registry.push(&world.path("demo.tar"), "demo", "1", |_| {});
     let mut pages = BTreeMap::<_, String>::new();
-    for line in SESSION.lines().filter(|line| !line.is_empty()) {
-        let warren = World::binary("warren");
-        let programs = Path::new(warren.get_program()).parent().expect("a directory").display();
-        let mut shell = Command::new("sh");
-        for (variable, value) in warren.get_envs() {
-            match value {
-                Some(value) => shell.env(variable, value),
-                None => shell.env_remove(variable),
-            };
+    let mut run = |world: &World, lines: &str| {
+        for line in lines.lines().filter(|line| !line.is_empty()) {
+            let output = World::run(shell(world, line).env("REGISTRY", &registry.host));
+            if line.starts_with("warren ") {
+                let code = if output.code == 0 { String::new() } else { format!("[exit code {}]\n", output.code) };
+                let text =
+                    format!("$ {line}\n{}{}{code}\n", redaction.of(&output.stdout), redaction.of(&output.stderr));
+                pages.entry(page(line, &commands)).or_default().push_str(&text);
+            }
         }
-        shell
-            .args(["-c", line])
-            .env("PATH", format!("{programs}:/usr/sbin:/usr/bin:/sbin:/bin"))
-            .env("WARREN_MANAGER", world.manager_address())
-            .env("HOME", world.directory.path())
-            .env("DIRECTORY", world.directory.path())
-            .env("CONTAINERD", world.containerd_socket())
-            .env("IMAGE", image_name());
-        let output = World::run(&mut shell);
-        if !line.starts_with("warren ") {
-            continue;
-        }
-        let code = if output.code == 0 { String::new() } else { format!("[exit code {}]\n", output.code) };
-        let text = format!("$ {line}\n{}{}{code}\n", redaction.of(&output.stdout), redaction.of(&output.stderr));
-        pages.entry(page(line, &commands)).or_default().push_str(&text);
-    }
+    };
+    let mut second = Manager::new(&world, "second");
+    run(&world, SESSION);
+    second.start();
+    until("the second manager votes", || (second.voters() == 2).then_some(()));
+    run(&world, WITH_TWO_MANAGERS);
+    until("it is locked after a restart", || {
+        second.stop();
+        second.start();
+        let is_locked = |answer: &Output| answer.stderr.contains("is locked");
+        let answer =
+            || Some(second.warren(&["cluster", "info"])).filter(|answer| answer.code == 0 || is_locked(answer));
+        is_locked(&until("it answers", answer)).then_some(())
+    });
+    run(&world, WHILE_LOCKED);
+    let _ = world.manager.take().expect("it runs").terminate();
+    run(&world, WHILE_STOPPED);
+    world.start_manager();
+    until("it leads again", || (world.warren(&["service", "ls"]).code == 0).then_some(()));
+    run(&world, REMOVALS);
     let is_group = |command: &String| {
         commands.iter().any(|other| other.starts_with(&format!("{command}-")) && other != "warren-cluster-unlock-key")
     };
     let silent: Vec<_> =
         commands.iter().filter(|command| !is_group(command) && !pages.contains_key(command.as_str())).collect();
-    assert!(silent.is_empty(), "nobody has read what these say: {silent:?}");
+    assert!(silent.is_empty(), "these commands have no snapshot: {silent:?}");
 
     let directory = root.join("output");
     let bless = std::env::var_os("WARREN_BLESS").is_some();

@@ -177,7 +177,7 @@ pub struct NodeArguments {
     #[arg(long, env = "WARREN_OVERLAY", value_enum, default_value_t)]
     pub overlay: network::OverlayKind,
     /// Cluster endpoints that containers may connect to, comma-separated: managers (the managers' API), metrics (of
-    /// managers and agents), or nothing.
+    /// managers and agents), or the word `nothing`.
     #[arg(
         long,
         env = "WARREN_CONTAINERS_REACH",
@@ -417,7 +417,8 @@ struct ObserveArguments {
     /// table]
     #[arg(long, env = "WARREN_CGROUP_ROOT")]
     cgroup_root: Option<PathBuf>,
-    /// containerd socket. Containers get their names from the engines at these sockets; missing sockets are skipped.
+    /// containerd socket. The agent looks up containers' names at this socket and at those of CRI-O, Docker and Podman;
+    /// missing sockets are skipped.
     #[arg(long, env = "WARREN_CONTAINERD_SOCKET", default_value = observe::Sockets::CONTAINERD, value_parser = socket_path)]
     containerd_socket: PathBuf,
     /// CRI-O socket.

@@ -204,8 +204,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                 spec.email.clear();
             } else if spec.hosts.is_empty() && host.is_empty() {
                 return Err(Error::Usage(
-                    "managers never return private keys: to change an uploaded certificate, add --cert and --key"
-                        .to_owned(),
+                    "an update of an uploaded certificate, even of its labels, needs --cert and --key, or --host to switch to automatic issuance".to_owned(),
                 ));
             }
             change_hosts(&mut spec.hosts, host);

@@ -86,7 +86,7 @@ pub(crate) enum Command {
         /// address]
         #[arg(long)]
         advertise_addr: Option<String>,
-        /// Unlock key, if autolock was on when the backup was made.
+        /// Unlock key of the backup to restore, if autolock was on when the backup was made.
         #[arg(long, env = "WARREN_UNLOCK_KEY", hide_env_values = true)]
         unlock_key: Option<String>,
         #[command(flatten)]
@@ -571,16 +571,16 @@ fn recover(directories: &DataDirectories, force: bool) -> Result<(), Error> {
         ("manager", survivor.id.to_string()),
         ("log ends at", format!("entry {} of term {}", log_end.last_index, log_end.last_term)),
         ("committed up to", format!("entry {}, as far as this manager knows", log_end.committed_index)),
-        ("other managers", if others.is_empty() { "none".to_owned() } else { others.join(", ") }),
+        ("other managers' IDs", if others.is_empty() { "none".to_owned() } else { others.join(", ") }),
     ]);
     say!("");
     if survivor.is_alone() {
-        say!("manager {} is already the only member of the cluster: nothing to recover, just start it", survivor.id);
+        say!("manager {} is already the only manager of the cluster: nothing to recover, just start it", survivor.id);
         return Ok(());
     }
     if !force {
         say!(
-            "WARNING: this manager becomes the only member of the cluster. Changes that only other managers have are lost."
+            "WARNING: this manager becomes the only manager of the cluster. Changes that only other managers have are lost."
         );
         say!(
             "Never start the other managers again with their present data. If several managers are left, recover the one"
@@ -594,7 +594,7 @@ fn recover(directories: &DataDirectories, force: bool) -> Result<(), Error> {
     }
     let id = survivor.id;
     let before = survivor.recover_alone(&directories.manager(), &warren_manager::hostname())?;
-    say!("manager {id} is now the only member of the cluster; its previous Raft data is in {}", before.display());
+    say!("manager {id} is now the only manager of the cluster; its previous Raft data is in {}", before.display());
     say!("next, start it, and join other managers with empty data directories (`warren cluster join`)");
     Ok(())
 }
@@ -622,6 +622,7 @@ async fn unlock(client: &ClientArguments) -> Result<(), Error> {
         }
     };
     client.lock().await?.unlock(v1::UnlockRequest { unlock_key: unlock_key.trim().to_owned() }).await?;
+    say!("the manager is unlocked");
     Ok(())
 }
 

@@ -104,7 +104,7 @@ impl Login {
     }
 
     /// Refreshes the list of managers and renews the certificate, at most once per [`ASK_AGAIN`] except during a CA
-    /// rotation. An unused login expires.
+    /// rotation. Nothing else renews the certificate, so it expires if the operator runs no commands.
     async fn refresh(&self, address: &str, channel: &Channel) {
         let age = |path: PathBuf| fs::metadata(path).ok()?.modified().ok()?.elapsed().ok();
         if age(self.directory.join(MANAGERS)).is_some_and(|age| age < ASK_AGAIN) {

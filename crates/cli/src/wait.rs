@@ -257,8 +257,8 @@ impl Wait<'_> {
             let reason = assessment.reasons.first().map(|reason| format!("{line} ({reason})"));
             self.display.show(name, reason.unwrap_or(line));
             if assessment.is_ready() && unproven_for.is_zero() {
-                // Only the manager has the status of nodes, and whether all of them send requests to the ready
-                // containers.
+                // The watch does not show whether a node is down, or whether all nodes send requests to the ready
+                // containers yet, so the manager is asked.
                 let fresh = service::get_applied(self.client, &service.id).await?;
                 let running = fresh.status.unwrap_or_default().running as usize;
                 let is_down = running < follower.containers.values().filter(|container| runs(container)).count();
@@ -510,7 +510,8 @@ async fn one_gone(
     wait: RemovalArguments,
     display: &Display,
 ) -> Result<(), Error> {
-    // A deleted service gets no new containers; after a reconnect the watch reports those of all services.
+    // After a reconnect the watch reports the containers of all services, so this service's are remembered here. The
+    // service is deleted and gets no new containers.
     let own: BTreeSet<String> = follower.containers.keys().cloned().collect();
     while !follower.containers.is_empty() {
         display.show(&name, format!("{} left", follower.containers.len()));

@@ -37,7 +37,7 @@ fn uploaded(spec: &v1::TlsCertificateSpec, state: &State, now: Timestamp) -> Res
     for ingress in state.ingresses().filter(|ingress| ingress.certificate() == Some(spec.name.as_str())) {
         if let Some(host) = problems::uncovered_host(&certificate, &ingress.spec) {
             let why = format!(
-                "is not valid for {host}, a host of ingress {:?}; to change hosts, create a certificate with another name",
+                "is not valid for {host}, a host of ingress {:?}; upload one that covers this host",
                 ingress.spec.name
             );
             return Err(Invalid::new(CERTIFICATE, why));

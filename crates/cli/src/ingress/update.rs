@@ -98,7 +98,9 @@ impl Changes {
                 Some(tcp) => only(&mut tcp.backends).ok(),
                 None => only(&mut only(&mut spec.rules)?.paths)?.backend.as_mut(),
             };
-            let backend = backend.ok_or_else(|| needs_manifest("the ingress has no single service"))?;
+            let backend = backend.ok_or_else(|| {
+                needs_manifest("--service and --port need an ingress that forwards to exactly one service")
+            })?;
             if let Some(service) = self.service {
                 backend.service_name = service;
             }
@@ -249,7 +251,7 @@ mod tests {
         assert!(change(Changes { host: Some("b.example".to_owned()), ..Default::default() }, &several).is_ok());
         let mut redirected = spec();
         redirected.rules[0].paths[0].backend = None;
-        assert!(change(port(), &redirected).is_err_and(|error| error.to_string().contains("single service")));
+        assert!(change(port(), &redirected).is_err_and(|error| error.to_string().contains("exactly one service")));
         let plain = v1::IngressSpec { tls: None, ..spec() };
         assert!(change(Changes { allow_http: Some(true), ..Default::default() }, &plain).is_err());
         assert!(change(Changes { email: Some("a@b".to_owned()), ..Default::default() }, &plain).is_err());
