@@ -1,32 +1,36 @@
 //! Benchmark of a service with a hundred replicas, from its creation until all are healthy: Warren against Docker Swarm
-//! on the same machine, one after the other, with the same image, command and health check.
+//! on the same machine, in turns, with the same image, command and health check.
 
 use std::time::{Duration, Instant};
 
 use warren_tests::{Docker, World, image_name, until_within};
 
-use crate::SCRIPT;
+use crate::{SCRIPT, median};
 
 const REPLICAS: &str = "100";
+const ROUNDS: usize = 3;
 const MAX_WAIT: Duration = Duration::from_secs(300);
 
-pub(crate) fn measure() {
-    let warren = {
-        let world = World::with_warren("bench-100");
-        let began = Instant::now();
-        let create = ["service", "create", "web", "--image", image_name(), "--replicas", REPLICAS];
-        let health = ["--health", "exec:true", "--health-interval", "1s"];
-        let command = ["--", "sh", "-c", SCRIPT];
-        let _ = world.warren(&[&create[..], &health, &command].concat()).succeeded();
-        until_within(MAX_WAIT, "all are healthy", || {
-            let containers = world.containers("web");
-            let healthy = containers.iter().filter(|c| c["status"]["health"] == "HEALTH_HEALTHY").count();
-            (healthy.to_string() == REPLICAS).then_some(())
-        });
-        let took = began.elapsed().as_secs_f64();
-        let _ = world.warren(&["service", "rm", "web", "--wait", "--timeout", "300"]).succeeded();
-        took
-    };
+/// Returns Warren's time in seconds.
+fn warren() -> f64 {
+    let world = World::with_warren("bench-100");
+    let began = Instant::now();
+    let create = ["service", "create", "web", "--image", image_name(), "--replicas", REPLICAS];
+    let health = ["--health", "exec:true", "--health-interval", "1s"];
+    let command = ["--", "sh", "-c", SCRIPT];
+    let _ = world.warren(&[&create[..], &health, &command].concat()).succeeded();
+    until_within(MAX_WAIT, "all are healthy", || {
+        let containers = world.containers("web");
+        let healthy = containers.iter().filter(|c| c["status"]["health"] == "HEALTH_HEALTHY").count();
+        (healthy.to_string() == REPLICAS).then_some(())
+    });
+    let took = began.elapsed().as_secs_f64();
+    let _ = world.warren(&["service", "rm", "web", "--wait", "--timeout", "300"]).succeeded();
+    took
+}
+
+/// Returns Docker Swarm's time in seconds.
+fn docker() -> f64 {
     let world = World::with_containerd("bench-docker");
     let docker = Docker::start(&world, &[]);
     let _ = docker.run(&["swarm", "init", "--advertise-addr", "127.0.0.1"]).succeeded();
@@ -38,16 +42,21 @@ pub(crate) fn measure() {
         let healthy = docker.run(&["ps", "--quiet", "--filter", "health=healthy"]).succeeded().lines().count();
         (healthy.to_string() == REPLICAS).then_some(())
     });
-    let other = began.elapsed().as_secs_f64();
+    let took = began.elapsed().as_secs_f64();
     let _ = docker.run(&["service", "rm", "web"]).succeeded();
     until_within(MAX_WAIT, "all are gone", || {
         docker.run(&["ps", "--all", "--quiet"]).succeeded().trim().is_empty().then_some(())
     });
     let _ = docker.run(&["swarm", "leave", "--force"]);
-    println!("{REPLICAS} containers of one service on one node, from its creation to all healthy, once each");
-    println!("  docker service create                       {other:8.1} s");
-    println!(
-        "  warren service create                       {warren:8.1} s    {:.2} of docker (goal: 0.25)\n",
-        warren / other
-    );
+    took
+}
+
+pub(crate) fn measure() {
+    let rounds: Vec<_> = (0..ROUNDS).map(|_| (warren(), docker())).collect();
+    println!("{REPLICAS} containers of one service on one node, from its creation to all healthy, in turns");
+    for (warren, docker) in &rounds {
+        println!("  warren service create {warren:5.1} s    docker service create {docker:5.1} s");
+    }
+    let mut ratios: Vec<_> = rounds.iter().map(|(warren, docker)| warren / docker).collect();
+    println!("  median of the ratios: {:.2} of docker (goal: 0.25)\n", median(&mut ratios));
 }
