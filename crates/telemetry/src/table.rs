@@ -138,7 +138,7 @@ metrics! {
     warren_scheduling_batch_size Histogram Manager "{container}" [] BATCH; "Containers considered in one round of scheduling"
     warren_reconciliation_cycles_total Counter Manager "{cycle}" [] &[]; "Rounds of the reconciler"
     warren_reconciliation_duration_seconds Histogram Manager "s" [] CONTROL; "Time of one round of the reconciler"
-    warren_container_restarts_total Counter Manager "{restart}" ["service"] &[]; "Restarts of containers that had ended, by service: by a manager, or by their node while no manager answered"
+    warren_container_restarts_total Counter Manager "{restart}" ["service"] &[]; "Restarts of containers that had ended, by service; includes those that a node made on its own while no manager answered"
     warren_container_out_of_memory_total Counter Manager "{container}" ["service"] &[]; "Containers that the kernel's OOM killer ended, by service, counted by the leader"
     // Raft
     warren_raft_is_leader Gauge Manager "" [] &[]; "1 while this manager leads and a majority follows it"
@@ -162,7 +162,7 @@ metrics! {
     warren_telemetry_age_seconds Gauge Manager "s" ["node"] &[]; "Time since a node's agent last reported its metrics"
     warren_events_total Counter Manager "{event}" ["type"] &[]; "Events, counted by the leader"
     warren_secret_deliveries_total Counter Manager "{secret}" ["result"] &[]; "Secrets and configs sent to nodes that need them"
-    warren_acme_operations_total Counter Manager "{operation}" ["operation" "result"] &[]; "Attempts to obtain or renew a certificate from the ACME server, by result: success or failure; operation is always issue"
+    warren_acme_operations_total Counter Manager "{operation}" ["operation" "result"] &[]; "Attempts to obtain or renew a certificate from the ACME server, by result: success or failure; the label operation always has the value \"issue\""
     warren_acme_operation_duration_seconds Histogram Manager "s" ["operation"] KERNEL_SLOW; "Time to get a certificate from the ACME server, including the server's checks of the hosts"
     // Container lifecycle, timed in the kernel or, without probes, around the runtime's calls
     warren_container_create_duration_seconds Histogram Agent "s" ["node" "service" "source"] KERNEL_SLOW; "Time that the container runtime takes to create a container"
@@ -179,15 +179,15 @@ metrics! {
     // Ingress
     warren_ingress_requests_total Counter Agent "{request}" ["node" "host" "backend"] &[]; "Requests through the node's ingress, by host and service (backend)"
     warren_ingress_responses_total Counter Agent "{response}" ["node" "host" "backend" "code"] &[]; "Responses of the node's ingress, by status code; 499 if the client disconnected before the response"
-    warren_ingress_retries_total Counter Agent "{retry}" ["node" "host" "backend"] &[]; "Attempts to send a request after its first: because a container could not be reached, closed the connection, or gave a response that the ingress is set to retry"
+    warren_ingress_retries_total Counter Agent "{retry}" ["node" "host" "backend"] &[]; "Retries of requests, because a container could not be reached, closed the connection, or gave a response that the ingress is set to retry"
     warren_ingress_request_duration_seconds Histogram Agent "s" ["node" "host" "backend"] KERNEL_FAST; "Time from the headers of a request to the end of its response"
     warren_ingress_upstream_duration_seconds Histogram Agent "s" ["node" "host" "backend"] KERNEL_FAST; "Time from forwarding a request to the beginning of the container's response, including the time to send the request's body"
     warren_ingress_mirrored_requests_total Counter Agent "{request}" ["node" "backend" "result"] &[]; "Requests copied to a second service (backend) by request mirroring, by result: the status code of the response, or failed (no response), incomplete (the request's body was not received completely), too_large (the body) or too_many (copies in progress)"
     warren_ingress_tcp_connections_total Counter Agent "{connection}" ["node" "backend" "result"] &[]; "Connections to TCP ingresses and to hosts with TLS passthrough, by service (backend) and result: forwarded, denied (the client's address is not allowed), invalid_header (a trusted proxy sent no valid PROXY header) or unreachable (no container accepted the connection)"
     warren_ingress_spans_lost_total Counter Agent "{span}" ["node"] &[]; "Spans of requests that the ingress process dropped because its buffer was full: the agent, which exports them, was not running, or the collector was unresponsive for a long time"
     warren_ingress_backend_up Gauge Node "" ["node" "service" "backend"] &[]; "1 while a ready container (backend) can get requests from the node's ingress; 0 while it is avoided, because it could not be reached or did not respond in time"
-    warren_certificate_expiry_timestamp_seconds Gauge Manager "s" ["name"] &[]; "When a certificate for HTTPS expires, in seconds since 1970, by the name of its secret"
-    warren_certificate_lifetime_seconds Gauge Manager "s" ["name"] &[]; "How long a certificate for HTTPS is valid in total, by the name of its secret"
+    warren_certificate_expiry_timestamp_seconds Gauge Manager "s" ["name"] &[]; "When a certificate for HTTPS expires, in seconds since 1970; name is the name of the secret in which the certificate is stored"
+    warren_certificate_lifetime_seconds Gauge Manager "s" ["name"] &[]; "How long a certificate for HTTPS is valid in total; name is the name of the secret in which the certificate is stored"
     warren_ingress_connections Gauge Agent "{connection}" ["node" "state"] &[]; "Clients' connections to the node's ingress: active (with requests in progress) and idle"
     warren_ingress_paused_requests Gauge Agent "{request}" ["node"] &[]; "Requests that wait on the node because their ingress is paused"
     // DNS, seen in the kernel
@@ -213,14 +213,14 @@ metrics! {
     // Logs
     warren_log_lines_lost_total Counter Node "{line}" [] &[]; "Lines of containers that could not be written to their logs, for example because the disk was full"
     // Probes
-    warren_probe_up Gauge Agent "" ["node" "probe"] &[]; "1 while the probe is attached"
-    warren_probes_absent Gauge Agent "" ["node" "reason"] &[]; "1 while the eBPF programs are not loaded, with the reason; 0 and the reason none while they are loaded"
+    warren_probe_up Gauge Agent "" ["node" "probe"] &[]; "1 while all eBPF programs of a probe are attached; the probes are lifecycle (measures containers) and dns (measures DNS queries)"
+    warren_probes_absent Gauge Agent "" ["node" "reason"] &[]; "1 while the eBPF programs are not loaded, with the reason; while they are loaded, the value is 0 and the label reason is `none`"
     warren_probe_events_lost_total Counter Agent "{event}" ["node" "probe" "reason"] &[]; "Events that an eBPF probe missed, by reason, for example because a buffer was full"
     warren_workload_overflows_total Counter Agent "{container}" ["node"] &[]; "Containers that are measured as `other`, because the node has more services or workloads than --max-workloads"
     warren_probe_runs_total Counter Agent "{run}" ["node" "program"] &[]; "Runs of a BPF program; only counted while BPF statistics are on (sysctl kernel.bpf_stats_enabled=1)"
     warren_probe_run_seconds_total Counter Agent "s" ["node" "program"] &[]; "Time in a BPF program; only counted while BPF statistics are on (sysctl kernel.bpf_stats_enabled=1)"
     // Every process
-    warren_otlp_exports_total Counter Both "{export}" ["result" "signal"] &[]; "Batches of metrics, traces and logs exported by OTLP; metrics of which the collector rejects a part count as a failure"
+    warren_otlp_exports_total Counter Both "{export}" ["result" "signal"] &[]; "Batches of metrics, traces and logs exported by OTLP; a batch of metrics counts as a failure even if the collector rejects only part of it"
     warren_build_info Gauge Both "" ["version" "revision"] &[]; "Always 1; the labels are Warren's version and its Git commit (revision)"
     process_cpu_seconds_total Counter Both "s" [] &[]; "User and system CPU time"
     process_resident_memory_bytes Gauge Both "By" [] &[]; "Resident memory"
