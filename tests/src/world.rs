@@ -306,8 +306,8 @@ impl World {
             command.env_remove(variable);
         }
         command
-            // Containers without a health check count as ready at once: only tests of the stable period need to wait
-            // for it.
+            // Sets `--stable` to 0. By default, `--wait` waits until containers without a health check have run for a
+            // while; only the tests of that option need this delay.
             .env("WARREN_STABLE_S", "0")
             .env("RUST_BACKTRACE", "0")
             .env("WARREN_CONFIG_DIR", "/nonexistent")

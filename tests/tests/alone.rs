@@ -93,7 +93,7 @@ impl Tpm {
 fn cached_secrets_can_be_bound_to_the_tpm() {
     let mut world = World::empty("tpm").and_containerd();
     world.start_manager();
-    // Starts without a TPM. An agent without support for TPMs stores its key in the same way.
+    // Starts without a TPM, so the key is stored in a plain file, as by an earlier agent version without TPM support.
     world.start_agent(&[]);
     world.wait_ready();
     let server = serve_secret(&world, 1);
@@ -219,7 +219,7 @@ fn a_node_without_managers_routes_to_ready_containers() {
     world.manager.take().expect("it runs").kill();
     let _ = run("kill", &["-9", &crashes["status"]["pid"].to_string()]).succeeded();
     until("one is left", || (world.tasks().len() == 2).then_some(()));
-    // With rules that still lead to both, not as many would be answered in a row.
+    // If the nftables rules still sent requests to the killed container too, 20 in a row would not be answered.
     until("the rules lead to one", || (0..20).all(|_| is_answered(both.port, "version=1")).then_some(()));
     let target = Target::Address(SocketAddr::from(([127, 0, 0, 1], both.port)));
     let requests = Requests::start(&target, false, 2, Duration::from_millis(5));

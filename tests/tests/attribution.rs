@@ -160,7 +160,8 @@ impl Podman {
         // Podman's default limits are higher than this machine may allow.
         command.args(["--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024"]);
         if runtime == "crun" {
-            // Otherwise it needs controllers, and may not raise the limit of locked memory to restrict devices.
+            // Without these options, crun needs cgroup controllers, and restricts devices, for which it must raise the
+            // limit of locked memory. That may be forbidden here.
             command.args(["--privileged", "--pids-limit", "0"]);
         }
         let _ = World::run(command.args([image_name(), "sh", "-c", &repeated_dns_query_script(world.dns_port)]))
@@ -194,7 +195,7 @@ fn containerd_containers_are_attributed_by_their_labels_up_to_the_limit() {
     let _server = DnsServer::start(world.dns_port);
     world.start_observer(&["--max-workloads", "1"]);
     let script = repeated_dns_query_script(world.dns_port);
-    // Containers of other tests may take the only place first: each of ours then counts as `other`.
+    // Only one workload is measured by name. If it is that of another test's container, both of ours count as `other`.
     for name in ["first", "second"] {
         let (label, cgroup) = (format!("nerdctl/name={name}"), format!("{}/{name}", world.cgroup_parent()));
         let id = format!("{name}-{}", world.dns_port);

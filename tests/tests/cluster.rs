@@ -177,7 +177,8 @@ fn five_managers_tolerate_the_loss_of_two() {
 fn a_new_manager_accepts_an_unknown_leader() {
     let world = World::empty("newcomer");
     let (mut managers, _) = three(&world);
-    // Makes the third manager the leader. It joined long after the first log entries, which a new manager gets first.
+    // Makes the third manager the leader. A new manager does not know it yet: it gets the oldest log entries first,
+    // which were written before the third one joined.
     for id in ["1", "2"] {
         let _ = managers[2].warren(&["node", "demote", id]).succeeded();
     }

@@ -8,13 +8,14 @@ use warren_tests::{World, dns_query_script, image_name, run, until};
 /// Metrics that have no sample in a cluster of one manager.
 const NEEDS_PEERS: [&str; 1] = ["warren_raft_replication_lag_entries"];
 
-/// Makes the processes log when they fill in a missing sample.
+/// Makes the processes log when they export a metric as zero because nothing has emitted it.
 const LOG: &str = "info,warren_telemetry=trace";
 
 #[test]
 fn exactly_the_documented_metrics_are_exported() {
     let mut world = World::with_containerd("coverage");
-    // The processes log when they fill in a sample that nothing emits, or drop one that is not in the table.
+    // The processes log when they export a metric as zero because nothing emits it, or drop one that is not in the
+    // table `METRICS`.
     let mut manager = world.manager_command();
     // No ACME server answers.
     manager.args(["--log", LOG, "--acme-directory", "https://127.0.0.1:9/directory"]);
@@ -77,7 +78,7 @@ fn exactly_the_documented_metrics_are_exported() {
     let _ = world.warren(&site).succeeded();
     let _ = world.warren(&["ingress", "update", "site", "--label", "tier=front"]).succeeded();
     until("the ingress answers", || (run("curl", &["--silent", "http://127.0.0.1/"]).code == 0).then_some(()));
-    // One that a container answers.
+    // A request that a container answers, not the ingress itself.
     let https = ["--silent", "--insecure", "--resolve", "b.example:443:127.0.0.1", "--write-out", "%{http_code}"];
     until("a container answers", || {
         let answer = run("curl", &[&https[..], &["--output", "/dev/null", "https://b.example/"]].concat());

@@ -236,7 +236,7 @@ fn containers_are_signalled_and_waited_for() {
         .stdout(Stdio::piped())
         .spawn()
         .expect("warren");
-    // It has no output until then, and must have begun.
+    // The call must have begun before the container is killed, and prints nothing that would show this.
     thread::sleep(Duration::from_secs(1));
     let _ = container(&["kill", "-s", "USR1", "web-1"]).succeeded();
     let output = waiting.wait_with_output().expect("a child");

@@ -34,7 +34,8 @@ fn a_node_can_opt_out_of_serving_ingresses() {
     let _ = world.agent.take().expect("it runs").terminate();
     world.start_agent(&["--no-ingress"]);
     until("the earlier process has ended", || world.ingress_processes().is_empty().then_some(()));
-    // An update waits until all nodes have confirmed the new endpoints.
+    // An update waits until all nodes have confirmed the new endpoints, so a node with `--no-ingress` must confirm them
+    // too.
     let _ = world.warren(&["service", "restart", "one", "--wait"]).succeeded();
     assert_eq!(curl(&["http://a.example/"]).code, 7, "nobody listens");
 
@@ -245,7 +246,8 @@ fn a_node_reports_why_its_ingress_fails() {
     };
     let refused = create("raw", &world.api_port.to_string()).failed(2);
     assert!(refused.contains("is used by Warren itself"), "{refused}");
-    // The manager is not told of listeners on loopback addresses. This one would share its port with others of root.
+    // The manager is not told of listeners on loopback addresses, so it accepts an ingress on this port. This listener
+    // sets `SO_REUSEPORT`, which would let other sockets of root share its port; the ingress must not do so.
     let taken = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
     rustix::net::sockopt::set_socket_reuseport(&taken, true).expect("set");
     taken
@@ -290,7 +292,7 @@ impl Acme {
         Self { api, management, dns, names, certificate, authority }
     }
 
-    /// Builds the command of a manager that uses the server, at this port.
+    /// Builds the command of a manager that reaches the ACME server at `port`.
     fn manager_command(&self, world: &World, port: u16) -> Command {
         let mut manager = world.manager_command();
         manager.args(["--acme-directory", &format!("https://localhost:{port}/dir"), "--acme-ca", &self.authority]);
@@ -349,7 +351,8 @@ fn an_acme_server_issues_certificates() {
     world.wait_ready();
     page(&world, "one");
 
-    // The ACME server is not running yet, which `cluster health` reports. A change of `tls` retries immediately.
+    // The ACME server is not running yet, which `cluster health` reports. The manifest applied below adds an email
+    // address to `tls`, which makes the manager retry immediately.
     create_issued(&world);
     let said = until_within(Duration::from_secs(60), "the problem is shown", || {
         let health = world.warren(&["cluster", "health"]);
@@ -358,7 +361,7 @@ fn an_acme_server_issues_certificates() {
     assert!(said.code == 1 && said.stdout.contains(&format!("https://localhost:{}/dir", acme.api)), "{said:?}");
     let inspect = || world.warren(&["ingress", "inspect", "site"]).succeeded();
     assert!(inspect().contains("not issued yet"), "{}", inspect());
-    // Nothing is redirected to HTTPS before that works.
+    // HTTP is not redirected to HTTPS until the certificate is issued.
     until("the site is served", || (curl(&["http://a.example/"]).stdout == "one\n").then_some(()));
     let (_servers, roots) = acme.start(&world, serde_json::json!({}));
     let manifest = world.path("ingress.yaml");
@@ -388,7 +391,8 @@ fn an_acme_server_issues_certificates() {
     let requests =
         |result: &str| world.manager_metrics().sum("warren_acme_operations_total", &[&format!("result=\"{result}\"")]);
     assert_eq!((requests("success"), requests("failure") >= 1.0), (1.0, true));
-    // A server issues only a few certificates for the same host: another ingress shares this one.
+    // ACME servers limit how many certificates they issue for a host, so a second ingress for the same host reuses this
+    // certificate.
     let create = ["ingress", "create", "sub", "--host", "a.example", "--path", "/sub", "--service", "one"];
     let _ = world.warren(&[&create[..], &["--port", "80", "--auto-issue"]].concat()).succeeded();
     until("the other ingress has the certificate too", || {
@@ -416,7 +420,8 @@ fn a_certificate_is_issued_although_the_leader_dies_during_the_order() {
     let mut world = world.and_containerd();
     let acme = Acme::new(&world);
     let ([names, server], roots) = acme.start(&world, serde_json::json!({}));
-    // The server validates the host at the second node; clients use both.
+    // The host name resolves to the second node, so the ACME server sends its challenge there. The test later checks
+    // the certificate on both nodes.
     let record = format!(r#"{{"host": "a.example", "addresses": ["{}"]}}"#, ExternalHost::THERE);
     let _ = curl(&["--fail", "--data", &record, &format!("http://127.0.0.1:{}/add-a", acme.names)]).succeeded();
     let directory = format!("https://localhost:{}/dir", acme.api);
@@ -498,7 +503,7 @@ fn ingresses_share_a_certificate_from_an_acme_server() {
 fn an_acme_server_can_validate_hosts_without_port_80() {
     let mut world = World::with_containerd("ingress-alpn");
     let acme = Acme::new(&world);
-    // Requests of the server reach no ingress.
+    // The ACME server would send HTTP challenges to an unused port, so only validation by TLS can succeed.
     let (_servers, roots) = acme.start(&world, serde_json::json!({"httpPort": free_port()}));
     let mut manager = acme.manager_command(&world, acme.api);
     manager.args(["--acme-challenge", "tls-alpn-01"]);
@@ -535,7 +540,7 @@ fn certificates_of_wildcard_hosts_are_issued_with_dns_records() {
     world.wait_ready();
     page(&world, "one");
 
-    // The records of both hosts have the same name.
+    // The DNS-01 challenges of both hosts use TXT records with the same name, `_acme-challenge.b.example`.
     let hosts = ["--host", "*.b.example", "--host", "b.example"];
     let _ = world.warren(&[&["certificate", "create", "shared"][..], &hosts].concat()).succeeded();
     let create = ["ingress", "create", "site", "--host", "*.b.example", "--service", "one", "--port", "80"];
@@ -562,7 +567,8 @@ fn an_acme_server_may_require_an_external_account() {
     world.start_agent(&[]);
     world.wait_ready();
     page(&world, "one");
-    // No account is created that could not be stored: its key might not be accepted again.
+    // No ACME account is created while a user's secret has the name under which it would be stored: the key of the
+    // external account can often be used only once.
     let own = world.path("own").display().to_string();
     fs::write(&own, "secret").expect("writable");
     let _ = world.warren(&["secret", "create", "acme-account", &own]).succeeded();
@@ -643,7 +649,8 @@ fn an_acme_server_decides_when_certificates_are_renewed() {
     assert!(orders.contains(r#""profile": "shortlived""#) && !orders.contains("replaces"), "{orders}");
     assert_eq!(orders.matches("rejected a nonce").count(), 3, "{orders}");
 
-    // The server wants the new certificate to be renewed at once. Without the update, this would take 15 minutes.
+    // The server wants the new certificate to be renewed at once. The manager would wait for 15 minutes after its last
+    // request, so the test changes the ingress's email address, which ends the wait.
     until_within(Duration::from_secs(60), "the first request is over", || {
         (world.manager_metrics().sum("warren_acme_operations_total", &["result=\"success\""]) >= 1.0).then_some(())
     });

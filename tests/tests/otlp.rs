@@ -85,7 +85,7 @@ fn a_collector_receives_all_metrics_traces_and_logs() {
         (world.agent_metrics().sum("warren_otlp_exports_total", &["result=\"success\"", "signal=\"metrics\""]) >= 2.0)
             .then_some(())
     });
-    // Only now: spans are not kept for as long as the collector may have needed.
+    // The service is created only now: its spans might have been dropped while the collector was not running yet.
     let script = "trap 'exit 0' TERM; httpd -f -p 8000 & wait";
     world.create("web", 2, &["--publish", "name=http,target=8000"], script);
     let received = || collector.log() + &fs::read_to_string(world.path("rotel.log")).unwrap_or_default();

@@ -192,7 +192,7 @@ fn the_helm_chart_matches_the_manifest_and_validates_values() {
     let pod = render(&files)["DaemonSet"]["spec"]["template"]["spec"].clone();
     let mounted = |list: &Value| list.as_array().is_some_and(|list| list.iter().any(|it| it["name"] == "ca"));
     assert!(mounted(&pod["volumes"]) && mounted(&pod["containers"][0]["volumeMounts"]), "{pod}");
-    // Values do not repeat a name that the chart sets.
+    // If the values set an annotation or a variable that the chart sets too, it appears only once.
     let own =
         [r"podAnnotations.prometheus\.io/scrape=no", "env[0].name=OTEL_RESOURCE_ATTRIBUTES", "env[0].value=team=shop"];
     let pod = render(&own)["DaemonSet"]["spec"]["template"].clone();

@@ -16,8 +16,8 @@ const HISTOGRAM: &str = "warren_dns_query_duration_seconds";
 /// Number of queries in it.
 const QUERIES: f64 = 43.0;
 
-/// Counts of buckets. The key is the upper bound, as the number of eighths of a power of two: that of all buckets that
-/// the agent exports.
+/// Counts of buckets. The key `k` stands for the upper bound 2^(k/8) seconds; all bounds that the agent exports have
+/// this form.
 type Buckets = BTreeMap<i32, f64>;
 
 fn bound(seconds: &str) -> i32 {
@@ -56,7 +56,7 @@ fn served(world: &World) -> Buckets {
     buckets
 }
 
-/// Adds up exponential buckets to those with the bounds of `cumulative`.
+/// Converts exponential buckets to cumulative ones with the same bounds as `cumulative`.
 fn add_up(exponential: &Buckets, cumulative: &Buckets) -> Buckets {
     let below = |bound: i32| exponential.range(..=bound).map(|(_, count)| count).sum::<f64>();
     cumulative.keys().map(|bound| (*bound, below(*bound))).collect()

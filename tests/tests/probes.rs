@@ -85,7 +85,7 @@ impl<'a> Runc<'a> {
     }
 
     fn pid(&self, id: &str) -> u32 {
-        // What a program prints goes to the file that `stderr` is read from.
+        // `run` returns both the standard output and the standard error of runc in `stderr`.
         let state: Value = serde_json::from_str(&self.run(&["state", id]).stderr).expect("JSON");
         state["pid"].as_u64().expect("a pid") as u32
     }
@@ -159,8 +159,9 @@ fn is_timed(program: &str) {
     until_counts(&world, [create + 1.0, start + 1.0, stop + 1.0]);
 
     if program == "crun" {
-        // Engines create and start containers apart. `crun run` starts the command from another process than the one that
-        // was executed, which is not recognised.
+        // `crun run` is not tested: the probes do not recognise its start, because the container's command is started
+        // by a process other than the one that executed `crun run`. Engines do not use it: they call `create` and
+        // `start` separately.
         return;
     }
     // `runc run` creates and starts the container in one process: this counts as a start, not as a create.
@@ -217,8 +218,9 @@ fn kernel_durations_match_those_of_runtime_calls() {
             excess[operation].push(wall - (sums(&world)[operation] - before));
         }
     }
-    // Measured with the same calls: 1.8 ms (1.5 to 1.9), 2.0 ms (0.3 to 4.1) and 9.0 ms (6.3 to 14.8); the last is the
-    // time that `runc kill` takes before it sends the signal. `until` checks every 20 ms, which adds to the stop.
+    // Excess seen in earlier runs, for create, start and stop: 1.8 ms (1.5 to 1.9), 2.0 ms (0.3 to 4.1) and 9.0 ms (6.3
+    // to 14.8); the last is the time that `runc kill` takes before it sends the signal. `until` checks every 20 ms,
+    // which adds to the stop.
     for (values, (name, range)) in
         excess.iter_mut().zip([("create", 0.0..10.0), ("start", -5.0..10.0), ("stop", 0.0..60.0)])
     {
@@ -507,7 +509,8 @@ fn counts_of_other_agent_versions_are_added_once() {
     until("it is timed", || (exits(&world) == 1.0).then_some(()));
 }
 
-/// The agent adds measurements of an unnamed container to its workload in several steps, and may be killed in between.
+/// Measurements of a container whose workload is not yet known wait in the map `UNNAMED`. The agent adds them to the
+/// workload in several steps, and may be killed in between.
 #[test]
 fn measurements_are_counted_once_when_the_agent_dies() {
     let mut world = World::empty("unnamed");
@@ -542,8 +545,8 @@ fn measurements_are_counted_once_when_the_agent_dies() {
     assert!(records.iter().flatten().next().is_none(), "nothing waits");
 }
 
-/// Version 1 counted containers per node: the totals are kept for the
-/// workload `unknown`. Its first agents did not store generations.
+/// Version 1 of the counts' format counted containers per node, not per workload: the migration adds these totals to
+/// the workload `unknown`. The earliest agents of that version stored no generation number with their pinned maps.
 #[test]
 fn counts_of_the_first_version_are_kept() {
     let mut world = World::empty("first-counts");
@@ -555,7 +558,7 @@ fn counts_of_the_first_version_are_kept() {
     for map in ["CONTAINER_DURATIONS", "CONTAINER_COUNTS", "UNNAMED", "GROUP_NAMES"] {
         fs::remove_file(pin(map)).expect("it is there");
     }
-    // Completed exits had index 6, and sent queries 10.
+    // In version 1, counter 6 counted completed exits, and counter 10 the DNS queries that were sent.
     let mut counters: PerCpuArray<_, u64> = open("COUNTERS").try_into().expect("counters");
     for (index, count) in [(6, 1), (10, 5)] {
         let cpus = counters.get(&index, 0).expect("readable").len();
@@ -610,7 +613,7 @@ fn unshared(namespaces: &[&str], script: &str, observer: &Command) -> Command {
     command
 }
 
-/// A pod has PIDs of its own, unless it is given those of its node.
+/// In a Kubernetes pod without `hostPID`, the agent runs in a PID namespace of its own.
 #[test]
 fn the_hosts_proc_filesystem_is_enough_without_its_pid_namespace() {
     let world = World::empty("host-proc");
@@ -655,7 +658,7 @@ fn each_reason_for_missing_probes_has_a_name() {
     const READ_ONLY: &str = "mount -t bpf bpf /sys/fs/bpf && mount -o remount,bind,ro /sys/fs/bpf";
     let world = World::empty("reasons");
     let exclusive = attach_exclusive_program(&world);
-    // Only the agent sees these mounts. CAP_SYS_ADMIN includes the others.
+    // Only the agent sees these mounts. CAP_SYS_ADMIN is dropped too, because it grants what the other capabilities do.
     for (prepare, dropped, reason) in [
         (BPFFS, "-bpf,-sys_admin", "no_cap_bpf"),
         (BPFFS, "-perfmon,-sys_admin", "no_cap_perfmon"),
@@ -676,14 +679,14 @@ fn each_reason_for_missing_probes_has_a_name() {
         assert!(process.log().contains(&format!("reason=\"{reason}\"")), "{}", process.log());
         assert_eq!(process.terminate().code(), Some(1));
     }
-    // By default it does not wait.
+    // Without `--exit-delay-s`, the agent exits at once.
     let script = "mount -t tmpfs tmpfs /sys/kernel/btf && exec \"$@\"";
     let refused = World::run(&mut unshared(&["--mount"], script, &world.observer_command())).failed(1);
     assert!(refused.starts_with("error: no_btf: "), "{refused}");
 }
 
-/// Creates the world's cgroup with a program for outgoing packets that allows no others. Returns the cgroup's path. The
-/// program is removed with it.
+/// Creates the world's cgroup with an eBPF program for outgoing packets, attached so that no other such program can be
+/// attached. Returns the cgroup's path. The program is removed with it.
 fn attach_exclusive_program(world: &World) -> String {
     const BPF_PROG_ATTACH: libc::c_long = 8;
     const BPF_CGROUP_INET_EGRESS: i32 = 1;

@@ -31,7 +31,8 @@ fn a_service_runs_until_the_power_is_cut() {
         let tables = fs::read_to_string(world.path("agent/network/tables.json")).unwrap_or_default();
         tables.contains("\"containerId\"").then_some(())
     });
-    // A file has its name a moment before this is on the disk, which only the agent syncs.
+    // The file is visible a moment before the agent has synced its directory to the disk. Waits for that: a `sync` here
+    // would hide a missing one in the agent.
     world.wait_for_reports(3);
     // Skips the cleanup, so that nothing is stopped and no data in memory is written.
     std::mem::forget(world);

@@ -85,7 +85,7 @@ fn http2_clients_get_all_responses() {
 fn slow_clients_do_not_keep_others_waiting() {
     let world = World::empty("slowhttptest");
     let (_files, port) = files(&world);
-    // 200 connections, half of them for each client.
+    // With 1600 open files, the ingress accepts 200 connections, and at most 100 from one client.
     let usual = getrlimit(Resource::Nofile);
     let few = Rlimit { current: Some(1600), maximum: usual.maximum };
     setrlimit(Resource::Nofile, few).expect("fewer files");
@@ -111,13 +111,13 @@ fn slow_clients_do_not_keep_others_waiting() {
             assert_eq!(curl.succeeded().len(), 1000, "{name}, after {:?}", began.elapsed());
             answered += 1;
         }
-        // A client that has to wait for them gets one or two answers.
+        // If curl had to wait until the slow clients leave, it would get only one or two answers.
         assert!(answered > 5, "slow {name}: {answered} requests, {}", slow.log());
     }
     assert!(ingress.process.is_running());
 }
 
-/// sslscan: what it offers to connect with.
+/// sslscan: the TLS versions and ciphers that the ingress offers.
 #[test]
 fn tls_offers_nothing_weak() {
     let world = World::empty("sslscan");

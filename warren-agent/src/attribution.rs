@@ -194,8 +194,9 @@ impl Attribution {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 1.. = started.recv_many(&mut new, usize::MAX) => {
-                    // Name them at once, because engines soon remove short-lived containers. Those that still run are
-                    // found in the maps, and those that failed before they had a cgroup have been counted as `unknown`.
+                    // Name them at once, because engines soon remove short-lived containers. Of the reported
+                    // containers, keep only those that have ended: running ones are taken from the maps in the next
+                    // step, and those that failed before they had a cgroup have been counted as `unknown`.
                     new.retain(|(_, cgroup)| *cgroup != 0 && self.maps.group(*cgroup).is_none());
                     new.extend(self.maps.in_group(|group| group == UNASSIGNED));
                     self.name(std::mem::take(&mut new), &mut since).await;
@@ -226,7 +227,8 @@ impl Attribution {
                         "the stop of a container will not be timed"
                     );
                 }
-                // If it has ended meanwhile, no event will remove it. Another container may have the same directory.
+                // If the container has ended meanwhile, no event will remove it from the maps. The cgroup's id is
+                // compared, because a new container may have reused the directory.
                 if cgroups::id_of(&found.directory) != Some(found.cgroup) {
                     maps.forget(&found.id, found.cgroup);
                 }
@@ -281,7 +283,7 @@ impl Attribution {
                     "container attributed"
                 );
             }
-            // Searches the cgroups, so at most once.
+            // Lazy: `runtime_of` searches the cgroup tree, so it runs only if needed, and at most once per container.
             let runtime = LazyCell::new(|| cgroups::runtime_of(&self.host, cgroup));
             // Steps of an image build get their fallback name at once: no engine lists them, and most end before
             // `MAX_WAIT`.
@@ -361,7 +363,7 @@ impl Listed {
 async fn list(engine: &dyn Attributor) -> Listed {
     match tokio::time::timeout(TIMEOUT, engine.names()).await {
         Ok(Ok(names)) => Listed::Names(names),
-        // Most hosts have one engine.
+        // Not a warning: most hosts run only one of the engines, so the requests to the others fail.
         Ok(Err(error)) => {
             tracing::debug!(engine = engine.engine(), %error, "containers cannot be listed");
             Listed::Absent
@@ -378,7 +380,7 @@ async fn list(engine: &dyn Attributor) -> Listed {
 
 /// Value of the `container` label of a pod's sandbox, which is a container that pauses for ever.
 const PAUSE: &str = "pause";
-/// Docker's builder, its containerd namespace and the name of its workload.
+/// Name of Docker's builder. It is also the builder's containerd namespace, and the workload name of build steps.
 const BUILDKIT: &str = "buildkit";
 
 /// Names a container after its runtime, like `docker-0123456789ab`. The steps of image builds share a name.

@@ -4,8 +4,7 @@
 //! Each container has its own network namespace with one interface, which has a /32 address and, with IPv6, a /128. A
 //! permanent neighbour entry sends all of its traffic to the node, and the node has a route to the container. There is
 //! no bridge, no ARP, and no forwarding state outside the kernel: the services and nodes of the directory are
-//! rendered as one nftables table and the overlay's routes, and both can be rebuilt from them at any time. Scheduling
-//! is not done here.
+//! rendered as one nftables table and the overlay's routes, and both can be rebuilt from them at any time.
 
 mod attach;
 mod conntrack;
@@ -178,7 +177,7 @@ impl OverlayKind {
 
 #[derive(Debug, Default)]
 struct NetworkState {
-    /// The node's subnets, and their addresses.
+    /// The node's subnets, from which `pool` allocates addresses.
     subnets: Vec<IpNet>,
     pool: Option<Pool>,
     /// Addresses of existing containers by id, including addresses from earlier subnets.

@@ -55,11 +55,11 @@ pub struct Options {
     pub telemetry_interval: Duration,
     /// Sources of telemetry.
     pub sources: Vec<Arc<dyn Source>>,
-    /// Identifies the start of the counters: those of another epoch began at zero.
+    /// Identifies the current set of telemetry counters. It changes when they begin at zero again.
     pub epoch: String,
     /// Conditions that the node may have.
     pub(crate) conditions: Conditions,
-    /// The node's copy of the cluster's tables, which the session updates.
+    /// The node's copy of the network directory, which the session updates.
     pub directory: Directory,
     /// The node's network, which reports the ports on which the node listens.
     pub network: Network,
@@ -298,8 +298,8 @@ impl Session<'_> {
         let mut applied = self.options.directory.applied();
         let mut confirmed = None;
         let (hints, mut started) = mpsc::channel(1);
-        // Starts of the agent's own containers are ignored: every other start makes it list all containers, which is
-        // expensive.
+        // When a container that is not the agent's own starts, the agent lists all containers. That is expensive, so
+        // starts of its own containers are ignored.
         let board = self.board.clone();
         let is_own = move |id: &str| board.get(id).is_some();
         let _watcher = AbortOnDropHandle::new(tokio::spawn(follow_starts(supervisor.containerd(), hints, is_own)));
@@ -367,7 +367,7 @@ impl Session<'_> {
                     next_question = Instant::now() + period * LEARN;
                     let asked = cluster.get_cluster_info(v1::GetClusterInfoRequest {});
                     if let Ok(Ok(info)) = tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
-                        // The node's resolver may be slow, which must not hold up the session.
+                        // Looking up the managers' host names may be slow, which must not hold up the session.
                         tokio::spawn(self.options.directory.clone().set_managers(info.get_ref().managers.clone()));
                         if self.options.managers.learn(info.get_ref()) {
                             return Err(Ended::Moves);

@@ -62,7 +62,7 @@ pub struct Settings {
     pub snapshot_after: u64,
     /// Approximate size of the log between snapshots, in bytes.
     pub snapshot_after_bytes: u64,
-    /// Raft timeouts, for the distance between the managers and their disks.
+    /// Raft timeouts, chosen for the network latency between managers and the speed of their disks.
     pub profile: Profile,
     /// Timing of agents' heartbeats.
     pub liveness: liveness::HeartbeatOptions,
@@ -333,7 +333,8 @@ fn leadership(raft: &Node, liveness: Liveness, shutdown: CancellationToken) -> w
 
 /// Interval between checks of the Raft members.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(1);
-/// A joint configuration that lasts for this many checks is completed: the caller that started the change has failed.
+/// If Raft stays in a joint configuration for this many checks, the leader completes the change of members itself: the
+/// caller that started it has failed.
 const JOINT_CHECKS: u32 = 3;
 
 /// While this manager leads, reconciles the Raft members with the managers in the state, and advances a CA rotation.
@@ -437,7 +438,7 @@ async fn raise_schema(store: Store, own: u64, newest: u32) {
     while store.view().schema() < newest {
         tokio::time::sleep(MEMBERS_PERIOD).await;
         let status = store.raft().status();
-        // Before the cluster is created, it has no members.
+        // The schema is not raised until the cluster has been created in the state.
         if !status.is_leader || store.view().cluster().is_none() {
             continue;
         }

@@ -71,7 +71,7 @@ pub struct Options {
     pub snapshot_after: u64,
     /// Approximate size of the log between snapshots, in bytes.
     pub snapshot_after_bytes: u64,
-    /// Raft timeouts, for the distance between the managers and their disks.
+    /// Raft timeouts, chosen for the network latency between managers and the speed of their disks.
     pub profile: Profile,
     /// Timing of agents' heartbeats.
     pub liveness: liveness::HeartbeatOptions,
@@ -505,7 +505,7 @@ async fn open_vault(options: &Options) -> Result<Vault, Error> {
 
 /// Stores the KEK on this manager's disk encrypted or in plain text, depending on the cluster's autolock.
 async fn keep_key(raft: Node, mut state: watch::Receiver<State>, vault: Vault, directory: PathBuf) {
-    // After a start, the state may be from before autolock was turned on, which must not store the KEK in plain text.
+    // Wait for the log's replay: a state from before autolock was turned on would put the KEK on disk in plain text.
     while raft.recovered().await.is_err() {
         tokio::time::sleep(ENTER_AGAIN).await;
     }

@@ -106,8 +106,8 @@ impl Store {
             }
             None => state::encode(transaction, self.view().schema()),
         };
-        // Callers make no changes that the cluster's schema does not support. One that does must fail in tests: a
-        // control loop would repeat the change until all managers are upgraded.
+        // Callers must not make changes that the cluster's schema does not support. Panic in tests if one does: in
+        // production, a control loop would retry the change until all managers are upgraded.
         debug_assert!(command.is_ok(), "a transaction could not be encoded: {command:?}");
         let command = command?;
         let span = tracing::info_span!("propose", changes = transaction.changes.len());

@@ -494,7 +494,7 @@ async fn implausible_node_descriptions_are_rejected() {
         let refused = register("node1", description).await.expect_err(why);
         assert!(refused.message().contains(why), "{refused}");
     }
-    // A node cannot take a hostname that the constraints of a service name.
+    // A node cannot change its hostname to one that appears in a service's constraints.
     let constraints = vec!["node.hostname==safe".to_owned()];
     let request = v1::CreateServiceRequest {
         spec: Some(v1::ServiceSpec { constraints, ..spec("vault", 0) }),

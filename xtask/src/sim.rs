@@ -19,7 +19,7 @@ pub(crate) struct Arguments {
     pub(crate) seed: Option<u64>,
 }
 
-/// With this many seeds, optimising the managers takes less time than it saves.
+/// From this many seeds on, an optimised build of the simulation saves more run time than it adds to the build.
 const MANY: u64 = 30;
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {

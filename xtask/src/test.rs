@@ -51,7 +51,7 @@ fn everything(arguments: Arguments) -> Result<()> {
         anyhow::Ok((installing.join().unwrap_or_else(|panic| resume_unwind(panic))?, previous))
     })?;
     step("unit and property tests", nextest().args(["--filterset", "not package(warren-tests)"]))?;
-    // Not in parallel with the end-to-end tests: even with idle priority, these delay those that measure durations.
+    // Not in parallel with the end-to-end tests: even at idle priority, fuzzing and simulation delay timing tests.
     thread::scope(|scope| {
         let fuzzing = scope.spawn(fuzz::ingress);
         sim::run(sim::Arguments { seeds: SEEDS, first: 1, seed: None })?;

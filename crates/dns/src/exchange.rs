@@ -1,8 +1,8 @@
 //! Queries the upstream resolvers in order until one answers.
 //!
 //! UDP sockets are connected, so that a closed port is reported at once (ICMP port unreachable) instead of after a
-//! timeout. A server that does not support EDNS is queried without it. After an error response such as SERVFAIL or
-//! REFUSED, the remaining servers are tried first.
+//! timeout. A server that does not support EDNS is queried without it. An error response such as SERVFAIL or REFUSED is
+//! returned only if no other server has a conclusive answer.
 
 use std::{
     collections::HashMap,
@@ -187,7 +187,8 @@ fn is_final(code: ResponseCode) -> bool {
     matches!(code, ResponseCode::NoError | ResponseCode::NXDomain)
 }
 
-/// Reads an answer. If its body is cut off or wrong, only the header of an error or a truncated response is read.
+/// Reads an answer. If its body is cut off or invalid, returns only its header, provided that this has an error code or
+/// the truncation flag; otherwise `None`.
 fn read(bytes: &[u8]) -> Option<Message> {
     const RESPONSE: u8 = 0x80;
     const TRUNCATED: u8 = 0x02;

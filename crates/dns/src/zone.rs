@@ -229,7 +229,7 @@ impl Zone {
         })
     }
 
-    /// The domain in DNS wire format, in any case.
+    /// The domain in DNS wire format. It may contain upper-case letters.
     pub(crate) fn domain_bytes(&self) -> &[u8] {
         &self.domain_bytes
     }

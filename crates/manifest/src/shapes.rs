@@ -363,7 +363,8 @@ impl FromWords for Volume {
         let mount = parse::mount(words)?;
         match mount.r#type() {
             v1::MountType::Tmpfs => Err("a tmpfs belongs under tmpfs, not under volumes".to_owned()),
-            // The type is not kept: a path is a bind mount, and a name is a volume.
+            // `Self` has no field for the type, which is later derived from the source: this path would silently become
+            // a bind mount.
             v1::MountType::Volume if mount.source.starts_with('/') => Err(format!(
                 "{:?} is not a volume's name; to mount a directory of the node, use type=bind",
                 mount.source

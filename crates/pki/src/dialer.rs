@@ -208,7 +208,8 @@ pub fn reason(error: &(dyn std::error::Error + 'static)) -> String {
 /// Returns the address from which this machine reaches others, unless it has only loopback addresses.
 #[must_use]
 pub fn own_address() -> Option<IpAddr> {
-    // Connecting a UDP socket sends nothing; the addresses are for documentation (RFC 5737, RFC 3849).
+    // Connecting a UDP socket sends nothing; the destinations are from the address ranges reserved for examples (RFC
+    // 5737, RFC 3849).
     let towards = |from: IpAddr, to: IpAddr| {
         let socket = UdpSocket::bind((from, 0)).ok()?;
         socket.connect((to, 9)).ok()?;

@@ -140,8 +140,8 @@ const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const MAX_ANONYMOUS: usize = 128;
 pub(crate) const MAX_ANONYMOUS_PER_CLIENT: usize = 32;
 pub(crate) const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of connections of one member. An agent has two, a manager four to each other manager, an operator one
-/// per command.
+/// Maximum number of connections of one member. An agent has one for its session and one per call (such as logs, stats
+/// or exec), a manager four to each other manager, an operator one per command.
 pub(crate) const CONNECTIONS_PER_MEMBER: usize = 256;
 /// Idle time before TCP keepalive probes are sent.
 const SILENCE: Duration = Duration::from_secs(60);

@@ -1,8 +1,8 @@
 //! Identities, certificates and mutual TLS of a cluster.
 //!
 //! Each cluster is its own certificate authority. Every member has a certificate that contains its cluster, role and id
-//! ([`Identity`]). Private keys never leave the machine that made them: only a signing request ([`Request`]) does. A
-//! new node authenticates with a join [`Token`], which also contains the digest of the authority to trust. All
+//! ([`Identity`]). Members' private keys never leave the machine that made them: only a signing request ([`Request`])
+//! does. A new node authenticates with a join [`Token`], which also contains the digest of the authority to trust. All
 //! connections use TLS 1.3 and, except that of a machine that joins with a token, authenticate both sides ([`Dialer`],
 //! [`incoming()`]).
 

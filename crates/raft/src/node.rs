@@ -106,7 +106,8 @@ impl Status {
     }
 }
 
-/// Time without an answer after which a member counts as unreachable. Many heartbeats in every profile.
+/// Time without an answer after which a member counts as unreachable. At least ten heartbeat intervals in every timing
+/// profile.
 const SILENT: Duration = Duration::from_secs(5);
 
 /// Maximum lag, in log entries, at which a learner is promoted to voter.
@@ -272,7 +273,8 @@ impl Node {
             return Err(Error::Unsupported { version, supported });
         }
         let (responder, written) = ProgressResponder::<Config, _>::complete_only();
-        // Another leader may have added a member since the check, even if this manager leads again.
+        // `with_leader` makes the write fail if there has been a new leader since the check, even if this manager leads
+        // again: another leader may have added a member meanwhile.
         let request = self.raft.write(Proposal(command)).with_leader(leader).responder(responder);
         request.await.map_err(|error| stopped(&error))?;
         let written = tokio::select! {
@@ -487,12 +489,14 @@ impl Node {
             None => ChangeMembers::AddNodes(nodes),
         };
         let supported = if id == status.id { Some(self.reads) } else { self.supported_version_at(address).await };
-        // A manager that is refused retries, which must not fill the log.
+        // Also checked before the blank entry below is written: a refused manager keeps retrying, and each attempt
+        // would add an entry to the log.
         self.check_supported(supported).await?;
         let _one_at_a_time = self.changes.lock().await;
         self.finish_membership_change().await?;
-        // Once this entry is applied, so are all commands before it. None of a newer version follows before the change:
-        // this manager proposes none during the lock, and if there was another leader, the precondition fails.
+        // Once this entry is applied, so are all commands before it. No command of a newer version can come between it
+        // and the membership change: this manager proposes none while the lock is held, and if another manager has led
+        // meanwhile, the precondition `same_leader` fails.
         let last = self.raft.write_blank().await.map_err(changing)?.log_id;
         self.check_supported(supported).await?;
         let same_leader: Precondition<Config> = Precondition::CommittedLeaderId { committed_leader_id: last.leader_id };
@@ -506,7 +510,8 @@ impl Node {
             Box::pin(async move { version })
         });
         let version = version.await.map_err(|error| Error::Stopped(error.to_string()))?;
-        // Managers that are too old to answer can only read what every manager can.
+        // A manager that did not answer may run an old release that does not know the question: assume that it can only
+        // read version 0.
         if version > supported.unwrap_or(0) { Err(Error::Unsupported { version, supported }) } else { Ok(()) }
     }
 

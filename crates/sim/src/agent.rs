@@ -491,7 +491,8 @@ async fn apply_tables(
     let mut pending = Vec::new();
     // Applies all queued updates together, as real agents do.
     while parts.recv_many(&mut pending, usize::MAX).await > 0 {
-        // This takes time, sometimes longer than a drained container goes on running.
+        // This takes time, sometimes longer than the default drain delay, so that a leader that did not wait for the
+        // confirmation would stop a container too early.
         let takes = if agent.roll(0..8) == 0 { 1200..2000 } else { 0..100 };
         tokio::time::sleep(Duration::from_millis(agent.roll(takes))).await;
         let confirmed = pending.iter().rev().find(|part| !part.more).map(|part| part.version);

@@ -14,8 +14,9 @@ pub fn coarse(duration: Duration) -> String {
     }
 }
 
-/// Adds to an agent's reason why a container is not ready how long this has lasted: `not listening on 80/tcp after
-/// 12s`. A reason that describes a mistake, which time does not mend, stays as it is.
+/// Appends the elapsed time to the agent's reason why a container is not ready: `not listening on 80/tcp after
+/// 12s`. A reason that describes a configuration mistake, such as listening on an undeclared port, is returned
+/// unchanged: waiting does not help there.
 #[must_use]
 pub fn not_ready_after(reason: &str, lasts: Duration) -> String {
     let is_plain = reason.starts_with("not ") && !reason.contains(',');

@@ -30,7 +30,7 @@ use crate::{
 
 /// The metrics of a process: OpenTelemetry instruments by their name in the [`table`], and [`Source`]s.
 ///
-/// Cheap to clone. A process has one per endpoint; an all-in-one process has two.
+/// Cheap to clone. A process has one per endpoint.
 #[derive(Clone)]
 pub struct Meters {
     inner: Arc<Inner>,
@@ -204,8 +204,8 @@ fn export_labels(succeeded: bool) -> [KeyValue; 2] {
     [KeyValue::new("result", result), KeyValue::new("signal", "metrics")]
 }
 
-/// A gauge that is read at every scrape. Not an instrument of the SDK, which exports at most 2000 series of each: a large
-/// cluster has more conditions of nodes.
+/// A gauge that is read at every scrape. Not an instrument of the SDK, which exports at most 2000 series per
+/// instrument: the gauge of node conditions has more in a large cluster.
 struct Gauge<F> {
     name: &'static str,
     observe: F,

@@ -132,7 +132,8 @@ impl Tables {
             let Some(Serving { ipv4, ipv6 }) = serving.get(&endpoint.container_id).copied() else { continue };
             let (healthy, addresses) = (ipv4 || ipv6, endpoint.addresses.len());
             if healthy {
-                // A manager lists all addresses of a container that is not ready yet.
+                // The managers may not know yet that the container is ready, and then list all of its addresses, also
+                // those that it does not serve.
                 endpoint.addresses.retain(|address| if address.contains(':') { ipv6 } else { ipv4 });
             }
             has_changed |= std::mem::replace(&mut endpoint.healthy, healthy) != healthy;

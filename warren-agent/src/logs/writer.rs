@@ -65,7 +65,8 @@ pub fn write(argument: &str) -> ExitCode {
 /// to copy.
 fn guard(directory: &Path, log: &Mutex<Rotating>, copying: mpsc::Receiver<()>) {
     const POLL_INTERVAL: Duration = Duration::from_secs(1);
-    /// Number of checks in which [`LeaseGuard`] must appear: the agent stores it once the container runs.
+    /// Number of checks in which [`LeaseGuard`] is looked for: the agent stores it once the container runs. If there is
+    /// none by then, the container is taken to have no lease.
     const STARTS_WITHIN: u32 = 120;
     let (mut guarded, mut checks) = (None, 0);
     while copying.recv_timeout(POLL_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout) {

@@ -45,7 +45,8 @@ pub(super) fn forward(v6: bool) -> Result<(), Error> {
         }
         write("/proc/sys/net/ipv6/conf/all/forwarding", "1")?;
     }
-    // The settings above apply to every link, but only when they change: a link may have been changed since.
+    // The kernel copies the global settings above to every link only when their value changes. Forwarding may have been
+    // switched off on a single link since.
     for path in links_that_do_not_forward(v6) {
         write(&path, "1")?;
     }

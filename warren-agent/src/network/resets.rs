@@ -11,8 +11,8 @@ use super::CONTAINER_LINKS;
 /// Name of the table.
 pub(super) const TABLE: &str = "warren-resets";
 
-/// States of TCP connections in nftables, and the kernel's settings of their timeouts. A policy that leaves out a state
-/// would override its setting.
+/// States of TCP connections in nftables, and the kernel's settings of their timeouts. All are listed: for a state that
+/// a timeout policy leaves out, the built-in default would apply instead of the setting.
 const STATES: [(&str, &str); 9] = [
     ("syn_sent", "syn_sent"),
     ("syn_recv", "syn_recv"),

@@ -256,7 +256,8 @@ impl Probes<'_> {
         let mut ebpf = self.load(&unfinished)?;
         detach(other);
         maps::make_room_for_overflow(&unfinished)?;
-        // With another epoch, managers and collectors add the new counts to the old ones instead of replacing them.
+        // Keep the epoch if the counts were copied. A new epoch tells managers and collectors that counting began at
+        // zero, so they would add the copied counts to those that they have already.
         let is_continued = migrate::take_over(other, meta, &unfinished)?;
         let epoch = if is_continued { meta.epoch } else { new_epoch() };
         maps::add_records(&unfinished)?;

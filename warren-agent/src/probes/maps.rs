@@ -151,7 +151,7 @@ impl Maps {
         &self.directory
     }
 
-    /// Returns the id of this set of maps. The counts of another set began at zero.
+    /// Returns the id of this run of counts. It changes whenever counting begins at zero again.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.epoch

@@ -1,10 +1,10 @@
 //! Counts DNS queries that were not answered.
 //!
 //! The kernel programs only track pending queries. Once a second the agent looks for those that have waited too long,
-//! removes them and counts them. Whichever side removes an entry accounts for it: an answer that arrives after the
-//! timeout does not remove the entry, and is counted as unmatched. Removing and counting are two system calls. An
-//! intent that is written before them lets the next agent complete the operation if this one is killed in between, so
-//! that no query is lost or counted twice.
+//! removes them and counts them. A query is counted by whoever removes its entry: the kernel program as answered, or
+//! the agent as timed out. An answer that arrives after the timeout does not remove the entry, and is counted as
+//! unmatched. Removing and counting are two system calls. An intent that is written before them lets the next agent
+//! complete the operation if this one is killed in between, so that no query is lost or counted twice.
 
 use std::time::Duration;
 

@@ -85,7 +85,7 @@ fn blob_path(digest: &str) -> String {
 
 impl Source for Archive {
     async fn manifest(&self, entry: &manifest::Entry) -> Result<Option<Bytes>, Error> {
-        // Archives often contain only one platform of an image for several.
+        // Archives often contain only one platform of a multi-platform image.
         let path = blob_path(&entry.digest);
         if self.entries.contains_key(&path) { Ok(Some(self.read(&path)?.into())) } else { Ok(None) }
     }
@@ -198,7 +198,7 @@ async fn import_blob_tree(
         Document::Index(_) if depth >= MAX_DEPTH => return Err(archive.bad("its indexes are nested too deep")),
         Document::Index(manifests) => {
             for (i, manifest) in manifests.iter().enumerate() {
-                // Archives often contain only one platform of an image for several.
+                // Archives often contain only one platform of a multi-platform image.
                 if archive.entries.contains_key(&blob_path(&manifest.digest)) {
                     Box::pin(import_blob_tree(containerd, archive, manifest, wanted, depth + 1)).await?;
                     labels.insert(manifest::label(&format!("m.{i}")), manifest.digest.clone());

@@ -221,8 +221,8 @@ impl Containerd {
     }
 }
 
-/// Whether another writer has locked the ingest. containerd returns `UNAVAILABLE` for this, which also means that it is
-/// down.
+/// Whether another writer has locked the ingest. containerd returns `UNAVAILABLE` both for this and when it is down, so
+/// the message is checked too.
 fn is_locked(status: &Status) -> bool {
     status.code() == Code::Unavailable && status.message().contains("locked")
 }

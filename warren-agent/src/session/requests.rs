@@ -38,8 +38,8 @@ impl Requests {
         Self { manager, board, logs, execs, sources }
     }
 
-    /// Opens a connection to the manager for one call. Errors are only logged: they end the session too, and the
-    /// manager then informs its client.
+    /// Opens a connection to the manager for one call. A failure to connect is only logged: the manager gets no answer,
+    /// and then reports an error to its client.
     fn call<F: Future<Output = ()> + Send>(&self, call: impl FnOnce(DispatcherClient<Channel>) -> F + Send + 'static) {
         let manager = self.manager.clone();
         tokio::spawn(async move {

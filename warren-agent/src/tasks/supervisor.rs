@@ -42,7 +42,7 @@ pub struct Options {
     pub timings: Arc<Timings>,
     /// Settings for the node's containers.
     pub node: NodeSettings,
-    /// The cluster's tables. Workers record there which containers can receive requests.
+    /// The node's copy of the network directory. Workers record there which containers can receive requests.
     pub directory: Directory,
     /// Connects containers to the network.
     pub network: Network,
@@ -119,8 +119,8 @@ struct ProbeRegistrar(Arc<Maps>, Arc<Mutex<Groups>>);
 impl Registrar for ProbeRegistrar {
     fn register(&self, id: &str, service: &str, stop_signal: u32, ports: &[u16]) {
         let mut groups = self.1.lock().unwrap_or_else(PoisonError::into_inner);
-        // The mask of stop signals in `register` below has only `stop_signal`: the kernel programs always count SIGKILL
-        // as one.
+        // The mask of stop signals that is passed to `register` below need not include SIGKILL: the kernel programs
+        // always treat it as a stop signal.
         let group = groups.number(&self.0, service).unwrap_or_else(|error| {
             tracing::warn!(
                 service,
@@ -314,7 +314,7 @@ impl Supervisor {
         }
     }
 
-    /// Restarts a container with the same id and addresses, which are in other nodes' tables.
+    /// Restarts a container with the same id and addresses, because other nodes have them in their network directories.
     fn restart_container(&mut self, assignment: v1::Assignment, ended: &v1::ContainerStatus, failures: u32) {
         let id = assignment.container_id.clone();
         let restarts = ended.restarts + 1;

@@ -379,7 +379,7 @@ impl Worker {
         );
         self.shared.timings.phase(self.service(), phase, took, exemplar);
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        // Every change is one assignment: a panic leaves the value consistent.
+        // Every change sets a single field, so a panic leaves the value consistent.
         let mut timing = self.took.lock().unwrap_or_else(PoisonError::into_inner);
         match phase {
             RuntimePhase::Pull => timing.pull_nanos = nanos,
@@ -407,8 +407,8 @@ impl Worker {
 
     async fn act(&mut self, action: Action) {
         match action {
-            // After a failed start the process may still exist. The failure is reported after cleaning up, because
-            // another node may then be given the volume.
+            // After a failed start the process may still exist. The failure is not reported until the container is
+            // cleaned up, because the report lets managers give its volume to another node.
             Action::Report if self.may_still_run() => {}
             Action::Report => self.report(),
             Action::Prepare => {

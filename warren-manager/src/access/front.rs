@@ -132,8 +132,8 @@ impl Front {
     /// Returns the caller, and whether another manager forwarded the call.
     fn caller(&self, path: &str, extensions: &http::Extensions, headers: &HeaderMap) -> Result<(Caller, bool), Status> {
         if let Some(socket) = extensions.get::<UdsConnectInfo>() {
-            // The socket's permissions should ensure this, but root may have relaxed them. The user that runs the
-            // manager is allowed as well, because it controls the manager anyway.
+            // Only root may use the socket. Its permissions should ensure this, but root may have relaxed them. The
+            // user that runs the manager is allowed as well, because it controls the manager anyway.
             let own = rustix::process::geteuid().as_raw();
             if socket.peer_cred.is_none_or(|credentials| ![0, own].contains(&credentials.uid())) {
                 return Err(Status::permission_denied("only root may use this socket"));

@@ -51,8 +51,8 @@ impl Assigned {
     }
 
     /// Returns until when an ended container stays assigned: until it is replaced. If no manager can be reached by
-    /// then, the agent restarts the container. `None` if it is not replaced later, if another container has its port, or
-    /// if the agent does not have it: the agent would start it as a new one.
+    /// then, the agent restarts the container. `None` if no delayed replacement is pending, if another container has
+    /// its port, or if the agent does not know the container and would therefore start it as a new one.
     fn replaced_at(&self, state: &State, container: &Container, moment: Moment) -> Option<Timestamp> {
         let has_it = match &self.sent {
             Some(sent) => sent.contains_key(&container.id),
@@ -64,8 +64,9 @@ impl Assigned {
 
     /// Returns the message that brings the agent from what it has to the desired state; `None` if nothing has changed.
     ///
-    /// A container is assigned until it reaches a terminal state, even if it is to be removed. An agent reports a
-    /// status for every assigned container, also for an unknown one, so no container waits forever for a report.
+    /// A container is assigned at least until it reaches a terminal state, even if it is to be removed; it may stay
+    /// assigned while its replacement is delayed. An agent reports a status for every assigned container, also for an
+    /// unknown one, so no container waits forever for a report.
     pub(super) fn next(
         &mut self,
         state: &State,

@@ -159,8 +159,8 @@ impl Ingresses {
         self.check_certificate(state, spec, before)
     }
 
-    /// Checks that a TCP port is free on all nodes. Otherwise the ingress would take it when the program that uses it
-    /// restarts.
+    /// Checks that a TCP port is free on all nodes. Without this check, the ingress would take the port away from a
+    /// program that uses it, as soon as that program restarts.
     fn check_port(&self, state: &State, port: u32) -> Result<(), String> {
         let is_same = |published: &v1::Port| published.host_port == port && published.protocol() != v1::Protocol::Udp;
         if let Some(service) = state.services().find(|service| service.spec.ports.iter().any(is_same)) {

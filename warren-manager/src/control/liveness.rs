@@ -314,7 +314,7 @@ impl Liveness {
     /// judged.
     pub fn keep_only(&self, state: &State) {
         let mut heartbeats = self.heartbeats();
-        // Comparing the numbers of nodes would not be enough: they can be equal while the nodes differ.
+        // Do not skip this when as many nodes were heard from as the state has: some of them may be deleted ones.
         heartbeats.heard.retain(|node, _| state.node(node).is_some());
         heartbeats.conditions.retain(|node, _| state.node(node).is_some());
     }
@@ -326,8 +326,8 @@ impl Liveness {
     }
 
     /// Whether connections may be sent to a node. `nodes` is the cluster's number of nodes. After a change of leader, a
-    /// silent node stops receiving them earlier than it counts as down and its containers are replaced: at once if it
-    /// was down before (`was_down`).
+    /// silent node may stop receiving them before it counts as down. If it was down under the previous leader
+    /// (`was_down`), it stops receiving them at once.
     #[must_use]
     pub fn may_serve(&self, node: &NodeId, was_down: bool, nodes: usize) -> bool {
         let (heartbeats, now) = (self.heartbeats(), Instant::now());
@@ -458,7 +458,8 @@ mod tests {
         let mut state = founded();
         apply(&mut state, ["a", "b", "c"].map(|id| crate::state::Change::PutNode(Box::new(node(id, 1, 1)))));
         let liveness = Liveness::new(HeartbeatOptions::default());
-        // This leader has not heard from b and c yet, but from as many nodes as there are.
+        // This leader has not heard from b and c yet, but from two deleted nodes: three nodes in all, as many as the
+        // cluster has.
         ["a", "gone-1", "gone-2"].iter().for_each(|id| liveness.heard(&(*id).into()));
         liveness.keep_only(&state);
         tokio::time::sleep(Duration::from_secs(60)).await;

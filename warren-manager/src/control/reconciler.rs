@@ -36,7 +36,7 @@ mod tests;
 const MONITOR: Duration = Duration::from_secs(5);
 /// Factor by which `update_monitor` is longer for a container whose predecessor has failed.
 const MONITOR_FACTOR_AFTER_FAILURE: u32 = 6;
-/// Time after the lease of a container or of its volume expired by which the unreachable node has certainly killed the
+/// This long after the lease of a container or of its volume has expired, the unreachable node has certainly killed the
 /// container.
 const FENCED: Duration = Duration::from_secs(10);
 /// Number of other nodes to try if a container with the restart condition `Never` cannot be started.
@@ -125,8 +125,8 @@ impl From<Timestamp> for Moment {
 }
 
 impl Moment {
-    /// Returns when a recorded event happened. If that seems to be in the future, it was before this manager began to
-    /// lead.
+    /// Returns when a recorded event happened. A time in the future must be from an earlier leader's clock, and is
+    /// replaced by the time at which this manager began to lead.
     fn past(self, at: Timestamp) -> Timestamp {
         if at > self.now { self.leads_since } else { at }
     }
@@ -225,8 +225,8 @@ impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
         by_policy.or_else(|| self.may_start_elsewhere(slot, ended).then_some(moment.now))
     }
 
-    /// Whether a container could not be started, and another node has not been tried yet. Its program never ran, so
-    /// this is no restart.
+    /// Whether a container could not be started, and there is still a node to try on which it has not failed. Its
+    /// program never ran, so this is no restart.
     fn may_start_elsewhere(&self, slot: &Slot, ended: &Container) -> bool {
         let never_started = |it: &Container| {
             it.status.state == ContainerState::Failed
@@ -647,9 +647,9 @@ fn failures_in_a_row(last: &Container) -> u32 {
     if ran.is_some_and(|(from, to)| to.since(from) >= HEALTHY_AFTER) { 1 } else { before + 1 }
 }
 
-/// Deletes the records of a slot's ended containers, except for the newest `keep`, and of removed containers that never
-/// had a node. The latest container that could not start on a node is kept as well, because the scheduler then avoids
-/// that node.
+/// Deletes the records of a slot's removed containers that never had a node, and of its ended containers except for the
+/// newest `keep`. Unless `keep` is 0, it also keeps, for each node, the latest container that could not start there, so
+/// that the scheduler avoids that node.
 fn tidy(plan: &mut ReconcilePlan, slot: &Slot, keep: usize) {
     let newest = slot.first().map_or(0, |container| container.revision.number);
     let mut failed_on = BTreeSet::new();

@@ -241,7 +241,7 @@ fn limited(field: &'static str, wire: &pbjson_types::Duration) -> Result<Duratio
     Ok(duration)
 }
 
-/// Validates a service's lease, which is measured in seconds like that of a volume.
+/// Validates a service's lease, which must be a whole number of seconds, like that of a volume.
 fn lease(wire: &pbjson_types::Duration, mode: Mode) -> Result<(), Invalid> {
     const FIELD: &str = "spec.container.lease";
     if mode == Mode::Global {
@@ -413,7 +413,7 @@ fn ports(ports: Vec<v1::Port>) -> Result<Vec<v1::Port>, Invalid> {
         let field = |name: &str| format!("spec.ports[{i}].{name}");
         if !port.name.is_empty() {
             label(field("name"), &port.name)?;
-            // Its SRV record is below `_NAME`, which is a label too.
+            // The port's SRV record has the DNS label `_NAME`, so the name must leave room for the underscore.
             if port.name.len() == MAX_NAME {
                 return invalid(field("name"), format!("{:?} is longer than {} characters", port.name, MAX_NAME - 1));
             }

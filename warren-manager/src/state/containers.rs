@@ -23,7 +23,7 @@ use crate::{
 pub struct Container {
     /// Its id.
     pub id: ContainerId,
-    /// The revision of its last write.
+    /// The state revision of its last write.
     pub version: u64,
     /// Its service.
     pub service: ServiceId,
@@ -459,8 +459,9 @@ impl State {
         self.live.range(first..).take_while(move |(slot, _)| *slot == key).map(|(_, id)| id)
     }
 
-    /// Returns the `traceparent` of the call that caused a container's start: it has created or updated the service
-    /// less than 10 minutes before. Empty for a container that is created later, or that replaces a failed one.
+    /// Returns the `traceparent` of the call that caused a container's start: the call that created or updated the
+    /// service less than 10 minutes before the container was created. Otherwise empty, and also for a container that
+    /// replaces a failed one.
     #[must_use]
     pub(crate) fn trace_of(&self, container: &Container) -> &str {
         const MOMENT: Duration = Duration::from_secs(600);

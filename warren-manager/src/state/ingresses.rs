@@ -313,7 +313,8 @@ mod tests {
         tests::{apply, founded},
     };
 
-    /// Returns the number of failed requests for a certificate after a change of the ingress; it was 3.
+    /// Returns the number of failed requests for a certificate after a change of the ingress. Before the change, it is
+    /// 3.
     fn failures_after(schema: u32, change: fn(&mut v1::IngressSpec)) -> u32 {
         let tls = v1::IngressTls { secret_name: "site".to_owned(), auto_issue: true, ..Default::default() };
         let rule = v1::IngressRule { host: "a.example".to_owned(), paths: Vec::new() };

@@ -15,8 +15,8 @@ use crate::{
     ids::{CertificateId, ContainerId, IngressId, NodeId, OperatorId, SecretId, ServiceId, VolumeId},
 };
 
-/// One change of the state. An object with several writers has a separate change for each, so that they do not
-/// overwrite one another.
+/// One change of the state. If an object has several writers, like a node's agent and operators, each has its own
+/// variant, so that they do not overwrite one another's fields.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Change {
     /// Creates the cluster, unless it exists.

@@ -49,7 +49,7 @@ fn refused(error: vault::Error) -> Status {
     }
 }
 
-/// Rejects all calls with this reason, except those of one service.
+/// Rejects all calls with the reason `why`, except those to the gRPC service `but`.
 #[derive(Clone, Copy, Debug)]
 struct Refuse {
     why: &'static str,

@@ -37,7 +37,7 @@ fn no_two_types_of_a_crate_have_the_same_name() {
     for root in crate_roots() {
         let mut modules = BTreeMap::<String, Vec<String>>::new();
         for (module, code) in sources(Path::new(&root), "crate") {
-            // Lines that are not indented: types in functions cannot be confused.
+            // Only unindented lines match: a type inside a function is local, so its name may be repeated.
             for line in code.lines() {
                 let mut words = line.split([' ', '<', '(', ';', ':']).skip_while(|word| is_visibility(word));
                 if let (Some("struct" | "enum" | "trait" | "type"), Some(name)) = (words.next(), words.next()) {

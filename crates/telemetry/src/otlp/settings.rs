@@ -199,7 +199,7 @@ impl Settings {
             Some(Protocol::Grpc) | None => DEFAULT_GRPC_ENDPOINT,
         });
         variables.check_sdk()?;
-        // A scheme has precedence. Without this variable, an endpoint needs one.
+        // The endpoint's own scheme overrides `INSECURE`. If `INSECURE` is not set, the endpoint must have a scheme.
         let given = match variables.exporter("INSECURE", boolean)?.filter(|_| !given.contains("://")) {
             Some(true) => format!("http://{given}"),
             Some(false) => format!("https://{given}"),
@@ -256,8 +256,8 @@ impl Settings {
 }
 
 impl<F: Fn(&str) -> Option<String>> Variables<F> {
-    /// Checks the settings that the SDK reads itself, because it ignores a value that it does not support, and those
-    /// that it does not support at all.
+    /// Checks the variables that the SDK reads itself, because it would ignore an unsupported value. Also rejects the
+    /// variables that the SDK does not support at all.
     fn check_sdk(&self) -> Result<(), InvalidEndpoint> {
         self.reject(&[
             "OTEL_CONFIG_FILE",
@@ -387,7 +387,7 @@ impl MetricSettings {
 
 fn parse_endpoint(endpoint: &str) -> Result<Uri, InvalidEndpoint> {
     if endpoint.contains('@') {
-        // Not quoted: it may contain a password.
+        // The error does not include the endpoint, which may contain a password.
         return Err(InvalidEndpoint::Credentials);
     }
     let invalid = || InvalidEndpoint::Address(endpoint.to_owned());
@@ -438,7 +438,8 @@ fn number(value: &str) -> Result<u32, String> {
 /// Parses a list of propagators. Returns whether it has that of W3C Trace Context.
 fn propagators(value: &str) -> Result<bool, String> {
     let names: Vec<_> = value.split(',').map(|name| name.trim().to_lowercase()).collect();
-    // `baggage` is a part of the default. It has no effect, because calls to other services forward none.
+    // `baggage` is accepted because the OpenTelemetry specification's default list includes it. It has no effect:
+    // Warren's own calls forward no baggage.
     if names.iter().all(|name| ["tracecontext", "baggage", "none"].contains(&name.as_str())) {
         Ok(names.iter().any(|name| name == "tracecontext"))
     } else {

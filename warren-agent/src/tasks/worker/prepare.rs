@@ -227,7 +227,8 @@ impl Worker {
         let owner = self.assignment.as_ref().map_or((String::new(), 0), |a| (a.service_id.clone(), a.slot));
         let output = block_in_place(|| self.shared.logs.uri(&self.id, owner.0, owner.1));
         let output = output.map_err(|error| Ending::Failed(format!("its log cannot be written: {error}")))?;
-        // A manager must have confirmed the node recently: the assignment may be old, or its image may have taken long.
+        // A container with a lease is only started while the lease is valid: the assignment may be old, or pulling the
+        // image may have taken long.
         if let Some(lease) = self.assignment.as_ref().and_then(lease::of) {
             let asked = Instant::now();
             while self.shared.leases.is_expired(lease) {

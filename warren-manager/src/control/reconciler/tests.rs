@@ -445,7 +445,7 @@ fn a_leaders_slow_clock_does_not_delay_restarts() {
     world.settle();
     let id = world.live()[0].id.clone();
     world.fail(&id);
-    // An earlier time, by the new leader's clock.
+    // A new leader takes over, whose clock shows a time before the container's failure.
     let leads_since = Timestamp(world.now / 2);
     let after = |seconds| Moment { now: leads_since.after(Duration::from_secs(seconds)), leads_since };
     let health = |_: &NodeId| Health::Ready;

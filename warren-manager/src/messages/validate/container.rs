@@ -418,7 +418,7 @@ fn mounts(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
         if NOT_TARGETS.iter().any(|own| warren_spec::inside(target, own)) {
             return invalid(field("target"), format!("{target:?} is reserved for the kernel's file systems"));
         }
-        // The node's own devices may be mounted there.
+        // A bind mount at /dev is allowed, so that a container can get the node's devices.
         if target == "/dev" && mount.r#type() != v1::MountType::Bind {
             return invalid(field("target"), "\"/dev\" has the container's devices; mount something below it");
         }
