@@ -201,7 +201,8 @@ tests:
     input_series:
       - {series: 'warren_scheduling_pending{job="warren-manager", instance="m1"}', values: '3x20'}
       - {series: 'warren_container_restarts_total{job="warren-manager", instance="m1", service="web"}', values: '0+1x20'}
-      - {series: 'warren_container_out_of_memory_total{job="warren-manager", instance="m1", service="web"}', values: '0 1x20'}
+      # The kill is well inside the alert's range: Prometheus 3 omits a sample at the very start of a range, Prometheus 2 includes it.
+      - {series: 'warren_container_out_of_memory_total{job="warren-manager", instance="m1", service="web"}', values: '0x5 1x15'}
       - {series: 'warren_container_start_duration_seconds_bucket{job="warren-manager", instance="m1", node="n1", source="kernel", le="8"}', values: '0+5x20'}
       - {series: 'warren_container_start_duration_seconds_bucket{job="warren-manager", instance="m1", node="n1", source="kernel", le="16"}', values: '0+6x20'}
       - {series: 'warren_container_start_duration_seconds_bucket{job="warren-manager", instance="m1", node="n1", source="kernel", le="+Inf"}', values: '0+6x20'}
