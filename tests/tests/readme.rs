@@ -1,14 +1,16 @@
-//! Runs the commands of the README's transcripts. Their output must match except for IDs, times and similar values.
+//! Runs the commands of the transcripts in the README and docs/cli.md. Their output must match except for IDs, times
+//! and similar values.
 
 use std::fs;
 
 use warren_tests::{Output, Process, World, until};
 
-/// Returns the README's code blocks of this kind.
-fn blocks(kind: &str) -> Vec<String> {
-    let readme = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md")).expect("readable");
-    let fence = format!("```{kind}\n");
-    readme.split(&fence).skip(1).map(|rest| rest.split("```").next().unwrap_or_default().to_owned()).collect()
+/// Returns the only `console` block of a page, whose path is relative to the workspace.
+fn transcript(page: &str) -> String {
+    let text = fs::read_to_string(format!("{}/../{page}", env!("CARGO_MANIFEST_DIR"))).expect("readable");
+    let blocks: Vec<&str> = text.split("```console\n").skip(1).collect();
+    assert_eq!(blocks.len(), 1, "{page} must have one transcript");
+    blocks[0].split("```").next().unwrap_or_default().to_owned()
 }
 
 /// Length of an id in a table, in characters.
@@ -33,7 +35,7 @@ fn shape(line: &str) -> String {
     line.split_whitespace().map(word).collect::<Vec<_>>().join(" ")
 }
 
-/// Whether `printed` matches what the README shows, where a line of dots stands for any number of lines.
+/// Whether `printed` matches what a page shows, where a line of dots stands for any number of lines.
 fn matches(shown: &[&str], printed: &[&str]) -> bool {
     match (shown.split_first(), printed.split_first()) {
         (None, None) => true,
@@ -70,7 +72,7 @@ fn readme_commands_print_the_output_shown() {
     until("the containers are timed", || {
         (world.manager_metrics().sum("warren_container_start_duration_seconds_count", &[]) == 3.0).then_some(())
     });
-    let [_, session] = blocks("console").try_into().expect("two transcripts");
+    let session = transcript("docs/cli.md");
     let mut commands = 0;
     for command in session.split("# ").skip(1) {
         let (command, shown) = command.split_once('\n').unwrap_or((command, ""));
@@ -79,7 +81,7 @@ fn readme_commands_print_the_output_shown() {
         // The kernel's durations reach the manager shortly after the container runs.
         let mut last = String::new();
         let mut ran = None;
-        until(&format!("{command} prints what the README shows"), || {
+        until(&format!("{command} prints what docs/cli.md shows"), || {
             // Only read-only commands may be repeated.
             let repeats = ["ls", "ps", "curl"].iter().any(|verb| command.split_whitespace().any(|word| word == *verb));
             if repeats || ran.is_none() {
@@ -100,9 +102,8 @@ fn readme_commands_print_the_output_shown() {
 fn up_prints_the_output_shown_in_the_readme() {
     let world = World::empty("readme-up");
     let up = Process::start("up", &mut world.up_command(), world.directory.path());
-    let [transcript, _] = blocks("console").try_into().expect("two transcripts");
     let address = format!("on {}", world.path("none.sock").display());
-    let shown = transcript.replace("on /run/containerd/containerd.sock", &address);
+    let shown = transcript("README.md").replace("on /run/containerd/containerd.sock", &address);
     let shown = lines(&shown);
     // Only the part before the timings must match exactly; their number depends on the containers' progress.
     let timings = shown.iter().position(|line| line.contains("demo-1")).expect("timings");

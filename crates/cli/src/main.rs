@@ -378,7 +378,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
     #[test]
     fn exit_codes_match_the_readme() {
         let readme =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../README.md")).expect("readable");
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cli.md")).expect("readable");
         let codes: Vec<_> =
             EXIT_CODES.lines().skip(1).map(|line| line.trim().split_once("  ").expect("a code")).collect();
         assert_eq!(codes.len(), 9);
