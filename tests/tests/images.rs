@@ -414,7 +414,9 @@ fn an_emptied_local_blob_is_pulled_again() {
     // As after a power failure: containerd knows the blob, but its file is empty.
     let file =
         world.path("root/io.containerd.content.v1.content/blobs/sha256").join(digest.trim_start_matches("sha256:"));
-    fs::write(&file, b"").expect("it is there");
+    // containerd 2 protects blobs against writes with fs-verity, where the file system has it.
+    fs::remove_file(&file).expect("it is there");
+    fs::write(&file, b"").expect("writable");
     create(&world, "demo", &image, &["--wait"]);
     let asked = until("the second pull is logged", || Some(registry.asked(&digest)).filter(|asked| *asked > 1));
     assert_eq!(asked, 2);

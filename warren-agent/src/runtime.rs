@@ -53,8 +53,8 @@ pub enum Error {
         #[source]
         source: tonic::transport::Error,
     },
-    /// containerd refused a call.
-    #[error("containerd: {action}: {}", status.message())]
+    /// containerd refused a call. Before version 2, it appends the name of the status code to messages of the runtime.
+    #[error("containerd: {action}: {}", status.message().trim_end_matches(": unknown"))]
     Call {
         /// The operation that failed.
         action: &'static str,

@@ -14,6 +14,7 @@ use containerd_client::{
 use tokio::sync::OnceCell;
 
 use super::{Error, keyed::Keyed, transfer::Transfer, users::Users};
+use crate::disk;
 
 /// Timeout of calls that only read or write metadata.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -97,8 +98,8 @@ impl Containerd {
         Ok(answer.map_err(Error::call("asking its version"))?.into_inner().version)
     }
 
-    /// Returns the directories in which containerd stores images and containers' files; empty if it does not report
-    /// them.
+    /// Returns directories on the file systems in which containerd stores images and containers' files; empty if it
+    /// does not report them.
     pub(crate) async fn directories(&self) -> Vec<PathBuf> {
         let request = self.request(api::PluginsRequest { filters: Vec::new() });
         let Ok(answer) = self.client().introspection().plugins(request).await else { return Vec::new() };
@@ -109,7 +110,16 @@ impl Containerd {
             )
         };
         let plugins = answer.into_inner().plugins.into_iter().filter(keeps);
-        plugins.filter_map(|plugin| plugin.exports.get("root").map(PathBuf::from)).collect()
+        // containerd 1.7 to 2.1 create the content store's directory at the first write, in their own root.
+        let existing = |root: PathBuf| match root.parent() {
+            Some(parent) if matches!(root.try_exists(), Ok(false)) => parent.to_owned(),
+            _ => root,
+        };
+        let roots: Vec<_> = plugins.filter_map(|plugin| plugin.exports.get("root").map(PathBuf::from)).collect();
+        // A file system that hangs must not block the caller, which has a timeout for its own check.
+        let reported = roots.clone();
+        let found = tokio::task::spawn_blocking(move || roots.into_iter().map(existing).collect());
+        tokio::time::timeout(disk::MAX_WAIT, found).await.ok().and_then(Result::ok).unwrap_or(reported)
     }
 
     /// Sets the maximum size of an image, in bytes.

@@ -276,6 +276,8 @@ impl Images {
         let image = api::Image {
             name: name.to_owned(),
             labels: HashMap::from([(LAST_USED.to_owned(), now().to_string())]),
+            // containerd 1.7 and later crash without this field. The mask below keeps them from storing it.
+            target: Some(containerd_client::types::Descriptor::default()),
             ..Default::default()
         };
         let update = self.containerd.request(api::UpdateImageRequest {

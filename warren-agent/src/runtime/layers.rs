@@ -48,6 +48,8 @@ fn mount_layer(layer: &Mount, target: &Path) -> io::Result<()> {
             "bind" => flags |= MountFlags::BIND,
             "rbind" => flags |= MountFlags::BIND | MountFlags::REC,
             "ro" | "rw" => {}
+            // After a volatile mount, the kernel would refuse the runtime's mount of the same directories.
+            "volatile" | "fsync=volatile" => {}
             other => match other.strip_prefix("lowerdir=") {
                 Some(layers) => {
                     let layers: Vec<_> = layers.split(':').collect();
