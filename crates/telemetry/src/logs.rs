@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal as _;
 
+use tracing::{Subscriber, level_filters::LevelFilter};
 use tracing_subscriber::{
     EnvFilter, Layer as _,
     filter::{FilterExt as _, filter_fn},
@@ -25,29 +26,32 @@ pub enum Style {
 /// syntax (`info`, `warren_agent=debug`); an invalid filter is treated as `info`. Does nothing if logging has already
 /// been started.
 pub fn init(filter: &str, style: Style, signals: &Signals) {
+    // Fails if a subscriber is already installed, which is then used.
+    drop(subscriber(filter, style, signals).try_init());
+}
+
+fn subscriber(filter: &str, style: Style, signals: &Signals) -> impl Subscriber + Send + Sync + use<> {
     let filter = quiet(filter);
     let layer = fmt::layer().with_writer(std::io::stderr).with_ansi(std::io::stderr().is_terminal());
     let stderr = match style {
         Style::Text => layer.with_target(false).boxed(),
         Style::Json => layer.json().boxed(),
     };
-    // Log only events: spans are for traces.
-    let events = parse(&filter).and(filter_fn(|metadata| metadata.is_event()));
+    // Log only events: spans are for traces. Without a hint here, the pair would have none, and every span of h2 and
+    // openraft would be recorded.
+    let events = parse(&filter).and(filter_fn(|metadata| metadata.is_event()).with_max_level_hint(LevelFilter::TRACE));
     let registry = tracing_subscriber::registry();
     // Exclude the exporter's own transport: exporting its log events would create new ones.
     let exported = parse(&format!(
         "{filter},h2=off,hyper=off,hyper_util=off,tonic=off,tower=off,opentelemetry=off,warren_telemetry::signals=off"
     ));
-    let started = registry.with(stderr.with_filter(events)).with(signals.traces()).with(signals.logs(exported));
-    // Fails if a subscriber is already installed, which is then used.
-    drop(started.try_init());
+    registry.with(stderr.with_filter(events)).with(signals.traces()).with(signals.logs(exported))
 }
 
 /// Returns the filter unchanged, or an error if it is invalid.
 pub(crate) fn checked(filter: &str) -> Result<String, String> {
     // A bare word that is not a level would be taken as a module's name, and turn off all other output.
-    let is_unknown =
-        |rule: &&str| !rule.contains(['=', '[']) && rule.trim().parse::<tracing::level_filters::LevelFilter>().is_err();
+    let is_unknown = |rule: &&str| !rule.contains(['=', '[']) && rule.trim().parse::<LevelFilter>().is_err();
     if let Some(rule) = filter.split(',').find(is_unknown) {
         return Err(format!("{rule:?} is not a level: use error, warn, info, debug or trace, or MODULE=LEVEL"));
     }
@@ -76,4 +80,15 @@ pub fn quiet(filter: &str) -> String {
         quiet.push_str(&format!(",{library}={level}"));
     }
     quiet
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spans_below_the_level_are_skipped_where_they_begin() {
+        let level = |filter| subscriber(filter, Style::Text, &Signals::default()).max_level_hint();
+        assert_eq!([level("info"), level("info,h2=debug")], [Some(LevelFilter::INFO), Some(LevelFilter::DEBUG)]);
+    }
 }
