@@ -70,7 +70,9 @@ impl Cluster {
     /// A node's containers as containerd lists them, with their process ids.
     fn tasks_of(&self, at: usize) -> Vec<String> {
         let listed = self.world.ctr_of(&node(at), &["tasks", "ls"]).succeeded();
-        let mut tasks: Vec<_> = listed.lines().skip(1).map(str::to_owned).collect();
+        // The width of a column depends on the other lines.
+        let unpadded = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
+        let mut tasks: Vec<_> = listed.lines().skip(1).map(unpadded).collect();
         tasks.sort();
         tasks
     }
