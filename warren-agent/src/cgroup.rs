@@ -8,6 +8,7 @@ use std::{
 };
 
 use warren_proto::v1;
+use warren_spec::{Controller, Controllers};
 
 use crate::disk;
 
@@ -53,6 +54,22 @@ pub(crate) fn limit_cpu(cgroup: &Path, millis: u64) -> io::Result<()> {
         Some((_, true)) => hierarchies.limit(cgroup, "cpu", "cpu.max", &format!("{quota} {PERIOD}")),
         _ => hierarchies.limit(cgroup, "cpu", "cpu.cfs_quota_us", &quota.to_string()),
     }
+}
+
+/// Returns the controllers that containers cannot have on this machine.
+pub(crate) fn absent_controllers() -> Controllers {
+    let hierarchies = Hierarchies::of_this_process();
+    Controllers::matching(|controller| !hierarchies.has(controller.name()))
+}
+
+/// Says what a missing controller means, and how to get it.
+pub(crate) fn absence(controller: Controller) -> String {
+    let (limits, remedy) = match controller {
+        Controller::Cpu => ("CPU", "use a kernel with CONFIG_CFS_BANDWIDTH=y"),
+        Controller::Memory => ("memory", "add cgroup_enable=memory to the kernel's command line, and reboot"),
+        Controller::Pids => ("process", "use a kernel with CONFIG_CGROUP_PIDS=y"),
+    };
+    format!("the cgroup controller {} is missing, so {limits} limits cannot be enforced: {remedy}", controller.name())
 }
 
 /// Whether the kernel can limit a cgroup's swap. Where it cannot, runtimes fail to create a container with such a
@@ -137,6 +154,24 @@ impl Hierarchies {
         Self(mountinfo.lines().filter_map(parse_line).collect())
     }
 
+    /// Whether runtimes can use a controller. Where v1 and v2 are mounted side by side, they use only those of v1.
+    fn has(&self, controller: &str) -> bool {
+        let lists = |hierarchy: &Hierarchy, controller: &str| {
+            if hierarchy.v2 {
+                Files(hierarchy.mount_point.clone())
+                    .read("cgroup.controllers")
+                    .split_whitespace()
+                    .any(|c| c == controller)
+            } else {
+                hierarchy.controllers.iter().any(|c| c == controller)
+            }
+        };
+        // A v1 hierarchy without controllers, like that of an old systemd in a container, does not count.
+        let has_limits = |hierarchy: &Hierarchy| Controller::ALL.iter().any(|known| lists(hierarchy, known.name()));
+        let v2 = !self.0.iter().any(|hierarchy| !hierarchy.v2 && has_limits(hierarchy));
+        self.0.iter().any(|hierarchy| hierarchy.v2 == v2 && lists(hierarchy, controller))
+    }
+
     /// Returns the directory of a process's cgroup for a controller, and whether it is v2. `cgroups` is the content of
     /// `/proc/PID/cgroup`.
     fn directory(&self, controller: &str, cgroups: &str) -> Option<(PathBuf, bool)> {
@@ -210,7 +245,9 @@ impl Hierarchies {
         } else {
             ["memory.usage_in_bytes", "memory.limit_in_bytes", "total_inactive_file"]
         };
-        let memory = files.number(usage).saturating_sub(files.entry("memory.stat", cache));
+        // Without the controller, the cgroup exists but this file does not.
+        let Ok(usage) = files.read(usage).trim().parse::<u64>() else { return (cpu, None) };
+        let memory = usage.saturating_sub(files.entry("memory.stat", cache));
         (cpu, Some((memory, Some(files.number(limit)).filter(|limit| *limit < NO_LIMIT).unwrap_or(0))))
     }
 
@@ -286,6 +323,21 @@ mod tests {
         for (name, text) in files {
             fs::write(directory.join(name), text).expect("writable");
         }
+    }
+
+    #[test]
+    fn missing_controllers_are_found_in_each_layout() {
+        let root = tempfile::tempdir().expect("a directory");
+        let v2 = format!("1 2 0:3 / {} rw - cgroup2 none rw\n", root.path().display());
+        let v1 = |options: &str| format!("1 2 0:3 / /sys/fs/cgroup/x rw - cgroup none rw,{options}\n");
+        let present =
+            |mounts: &[&str]| ["cpu", "memory", "pids"].map(|it| Hierarchies::parse(&mounts.concat()).has(it));
+        // Raspberry Pi OS.
+        write(root.path(), &[("cgroup.controllers", "cpuset cpu io pids\n")]);
+        assert_eq!(present(&[&v2]), [true, false, true]);
+        assert_eq!(Hierarchies::parse(&v2).cpu_and_memory("0::/\n").1, None);
+        assert_eq!(present(&[&v2, &v1("name=systemd")]), [true, false, true]);
+        assert_eq!(present(&[&v2, &v1("cpuset"), &v1("memory")]), [false, true, false]);
     }
 
     #[test]

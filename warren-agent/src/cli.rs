@@ -19,7 +19,7 @@ use warren_registry::cli::RegistryArguments;
 use warren_telemetry::{build, cli::TelemetryArguments, otlp::InvalidEndpoint};
 
 use crate::{
-    agent, dns,
+    agent, cgroup, dns,
     host::HostPaths,
     ingress, logs, network,
     node::{self, Hostname},
@@ -134,9 +134,6 @@ pub struct AgentArguments {
     /// Hostname of the node [default: the machine's]
     #[arg(long, env = "WARREN_HOSTNAME")]
     pub hostname: Option<String>,
-    /// Node label, as NAME=VALUE; may be repeated or comma-separated. In constraints it is node.labels.agent/NAME.
-    #[arg(long = "label", env = "WARREN_LABELS", value_delimiter = ',', value_parser = parse_label)]
-    pub labels: Vec<(String, String)>,
     /// Address of the HTTP endpoint for /metrics, /health, /ready and /live.
     #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = "0.0.0.0:9465")]
     pub metrics_addr: SocketAddr,
@@ -151,6 +148,9 @@ pub struct AgentArguments {
 /// Options for the node: runtime, network, DNS, ingress, images, logs and secrets.
 #[derive(Args, Clone, Debug)]
 pub struct NodeArguments {
+    /// Node label, as NAME=VALUE; may be repeated or comma-separated. In constraints it is node.labels.agent/NAME.
+    #[arg(long = "label", env = "WARREN_LABELS", value_delimiter = ',', value_parser = parse_label)]
+    pub labels: Vec<(String, String)>,
     /// containerd socket.
     #[arg(long, env = "WARREN_CONTAINERD_SOCKET", default_value = "/run/containerd/containerd.sock")]
     pub containerd_socket: PathBuf,
@@ -329,7 +329,7 @@ impl AgentArguments {
                 Some(name) => Hostname::fixed(name.clone()),
                 None => Hostname::of_node(&self.data_dir),
             },
-            labels: self.labels.iter().cloned().chain(no_ingress).collect(),
+            labels: node.labels.iter().cloned().chain(no_ingress).collect(),
             metrics_addr: self.metrics_addr,
             containerd_socket: node.containerd_socket.clone(),
             containerd_namespace: node.containerd_namespace.clone(),
@@ -340,6 +340,7 @@ impl AgentArguments {
                 runtime_timeout: Duration::from_secs_f64(node.runtime_timeout_s),
                 policy: node.policy.clone(),
                 pids_limit: node.limit_pids,
+                absent_controllers: cgroup::absent_controllers(),
             },
             network: network::Options {
                 run_dir: node.run_dir.clone(),
@@ -375,7 +376,7 @@ impl AgentArguments {
                 access_log_share: node.ingress_access_log_share,
                 trace_share: node.ingress_trace_share,
                 // Installed beside the agent's own program.
-                program: std::env::current_exe().unwrap_or_default().with_file_name("warren-ingress"),
+                program: std::env::current_exe().unwrap_or_default().with_file_name(warren_ingress::program::NAME),
             },
             secrets_dir: node.secrets_dir.clone(),
             cache_secrets: !node.no_secret_cache,

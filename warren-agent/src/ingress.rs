@@ -345,6 +345,8 @@ impl Ingress {
             // It may be left from a process that was killed.
             let _ = fs::remove_file(&control);
             let mut command = Command::new(program);
+            // By this name, `warren` knows that it is started as the ingress.
+            command.arg0(program.with_file_name(warren_ingress::program::NAME));
             command.arg("--control").arg(&control).stdin(Stdio::from(sockets.0)).stdout(Stdio::from(sockets.1));
             // Signals for the agent's group must not end it.
             command.current_dir("/").process_group(0).spawn()

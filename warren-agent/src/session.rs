@@ -256,6 +256,7 @@ impl Session<'_> {
             boot_id: self.options.epoch.clone(),
             confirms_network: true,
             ended: self.board.ended(),
+            conditions: Some(self.conditions()),
         };
         send(&sender, agent_message::Message::Hello(hello)).await?;
         let cluster = ClusterClient::new(channel.clone());

@@ -246,10 +246,7 @@ impl Dispatcher {
                         Err(_) => self.metrics.rejected_telemetry.add(hostname, 1),
                     }
                 }
-                Some(agent_message::Message::Conditions(report)) => {
-                    self.liveness.set_listeners(node, &report.listeners);
-                    self.liveness.set_conditions(node, report.conditions, self.store.now());
-                }
+                Some(agent_message::Message::Conditions(report)) => self.set_conditions(node, report),
                 Some(agent_message::Message::NetworkApplied(applied)) => {
                     self.confirmations.confirmed(node, session, applied.version);
                 }
@@ -257,6 +254,11 @@ impl Dispatcher {
                 Some(agent_message::Message::Hello(_)) | None => {}
             }
         }
+    }
+
+    fn set_conditions(&self, node: &NodeId, report: v1::NodeConditions) {
+        self.liveness.set_listeners(node, &report.listeners);
+        self.liveness.set_conditions(node, report.conditions, self.store.now());
     }
 
     fn compare_clock(&self, node: &NodeId, clock: Option<pbjson_types::Timestamp>) {
@@ -364,6 +366,9 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             return Err(Status::not_found(format!("node {node} is not registered")));
         };
         let hostname = known.description.hostname.clone();
+        if let Some(report) = hello.conditions {
+            self.set_conditions(&node, report);
+        }
         self.liveness.heard(&node);
         self.opened(&node, &hostname).await;
         let session = self.collected.opened(&node);

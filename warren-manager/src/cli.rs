@@ -48,15 +48,13 @@ fn http_url(text: &str) -> Result<String, String> {
     if is_url { Ok(text.to_owned()) } else { Err("it is not a URL like https://dns.example.com/acme".to_owned()) }
 }
 
-/// Command-line arguments of a manager.
+/// Command-line arguments of a manager. `warren up` names these differently or shares them with its agent; other options
+/// belong in [`ControlArguments`].
 #[derive(Args, Clone, Debug)]
 pub struct ManagerArguments {
     /// Directory of the manager's identity, Raft log and snapshots.
     #[arg(long, env = "WARREN_MANAGER_DATA_DIR", default_value = "/var/lib/warren/manager")]
     pub data_dir: PathBuf,
-    /// Address for API, agents and Raft, with mutual TLS.
-    #[arg(long, env = "WARREN_LISTEN_ADDR", default_value = "0.0.0.0:7443")]
-    pub listen_addr: SocketAddr,
     /// Address at which other managers and agents reach this one, as HOST:PORT [default: this machine's address]
     #[arg(long, env = "WARREN_MANAGER_ADVERTISE_ADDR")]
     pub advertise_addr: Option<String>,
@@ -71,7 +69,27 @@ pub struct ManagerArguments {
     /// Unix socket of the API, for root.
     #[arg(long, env = "WARREN_SOCKET", default_value = "/run/warren/warren.sock")]
     pub socket: PathBuf,
-    /// Address of the HTTP endpoint for /metrics, /health, /ready and /live.
+    /// Options that `warren up` has too.
+    #[command(flatten)]
+    pub control: ControlArguments,
+    /// What containers may access on their nodes. Agents have the same options.
+    #[command(flatten)]
+    pub policy: warren_spec::Policy,
+    #[command(flatten)]
+    /// Registries, to resolve the tag of a service's image to a digest when the service is created.
+    pub registries: RegistryArguments,
+    /// Logging and telemetry.
+    #[command(flatten)]
+    pub telemetry: TelemetryArguments,
+}
+
+/// Options for the control plane: API, Raft, certificates of ingresses, and the networks of a new cluster.
+#[derive(Args, Clone, Debug)]
+pub struct ControlArguments {
+    /// Address for API, agents and Raft, with mutual TLS.
+    #[arg(long, env = "WARREN_LISTEN_ADDR", default_value = "0.0.0.0:7443")]
+    pub listen_addr: SocketAddr,
+    /// Address of the manager's HTTP endpoint for /metrics, /health, /ready and /live.
     #[arg(long, env = "WARREN_METRICS_ADDR", default_value = "0.0.0.0:9464")]
     pub metrics_addr: SocketAddr,
     /// Maximum number of Raft log entries between snapshots.
@@ -93,12 +111,6 @@ pub struct ManagerArguments {
     /// version's schema.
     #[arg(long, env = "WARREN_MAX_SCHEMA", default_value_t = SCHEMA, value_parser = clap::value_parser!(u32).range(i64::from(OLDEST_WRITTEN_SCHEMA)..=i64::from(SCHEMA)))]
     pub max_schema: u32,
-    /// What containers may access on their nodes. Agents have the same options.
-    #[command(flatten)]
-    pub policy: warren_spec::Policy,
-    #[command(flatten)]
-    /// Registries, to resolve the tag of a service's image to a digest when the service is created.
-    pub registries: RegistryArguments,
     /// Directory URL of the ACME server that issues certificates for ingresses.
     #[arg(long, env = "WARREN_ACME_DIRECTORY", value_name = "URL", default_value = acme::LETS_ENCRYPT)]
     pub acme_directory: String,
@@ -148,12 +160,9 @@ pub struct ManagerArguments {
     /// Do not assign IPv6 addresses in a new cluster.
     #[arg(long, env = "WARREN_NO_IPV6")]
     pub no_ipv6: bool,
-    /// Logging and telemetry.
-    #[command(flatten)]
-    pub telemetry: TelemetryArguments,
 }
 
-impl ManagerArguments {
+impl ControlArguments {
     fn acme(&self) -> acme::Options {
         let external_account = self.acme_eab_key_id.clone().zip(self.acme_eab_key_file.clone());
         acme::Options {
@@ -169,35 +178,38 @@ impl ManagerArguments {
             }),
         }
     }
+}
 
+impl ManagerArguments {
     /// Converts the arguments to the manager's options.
     #[must_use]
     pub fn options(&self) -> Options {
+        let control = &self.control;
         Options {
             data_dir: self.data_dir.clone(),
-            listen_addr: self.listen_addr,
+            listen_addr: control.listen_addr,
             advertise_addr: self.advertise_addr.clone(),
             hostname: self.hostname.clone().unwrap_or_else(process::hostname),
             bootstrap: self.bootstrap,
             socket: self.socket.clone(),
-            metrics_addr: self.metrics_addr,
-            unlock_key: self.unlock_key.clone(),
-            snapshot_after: self.snapshot_after,
-            snapshot_after_bytes: self.snapshot_after_mib << 20,
-            profile: self.profile.into(),
+            metrics_addr: control.metrics_addr,
+            unlock_key: control.unlock_key.clone(),
+            snapshot_after: control.snapshot_after,
+            snapshot_after_bytes: control.snapshot_after_mib << 20,
+            profile: control.profile.into(),
             liveness: liveness::HeartbeatOptions::default(),
-            newest_schema: self.max_schema,
+            newest_schema: control.max_schema,
             policy: Policy {
                 containers: self.policy.clone(),
-                own_ports: [self.listen_addr.port(), self.metrics_addr.port()],
-                wildcard_certificates: self.acme_dns_hook.is_some(),
+                own_ports: [control.listen_addr.port(), control.metrics_addr.port()],
+                wildcard_certificates: control.acme_dns_hook.is_some(),
             },
             registries: self.registries.options(),
-            acme: self.acme(),
+            acme: control.acme(),
             networks: Networks {
-                containers: self.container_network,
-                services: self.service_network,
-                no_v6: self.no_ipv6,
+                containers: control.container_network,
+                services: control.service_network,
+                no_v6: control.no_ipv6,
             },
             telemetry: self.telemetry.options(),
         }
@@ -218,7 +230,7 @@ mod tests {
 
     #[test]
     fn a_flag_selects_the_staging_server() {
-        let directory = |flags: &[&str]| Flags::parse_from(flags).manager.acme().directory;
+        let directory = |flags: &[&str]| Flags::parse_from(flags).manager.control.acme().directory;
         assert_eq!(directory(&["warren-manager"]), acme::LETS_ENCRYPT);
         assert_eq!(directory(&["warren-manager", "--acme-staging"]), acme::STAGING);
     }

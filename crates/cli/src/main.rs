@@ -46,7 +46,7 @@ use crate::{
     output::{Format, FormatArguments, say},
 };
 
-/// Exit codes, for scripts; README.md has the same table.
+/// Exit codes, for scripts; docs/cli.md has the same table.
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done
@@ -216,8 +216,7 @@ fn manager_command() -> clap::Command {
 }
 
 fn main() -> ExitCode {
-    // `warren up` includes an agent: this executable is also started as a helper process for its containers.
-    if let Some(code) = warren_agent::cli::run_helper() {
+    if let Some(code) = up::run_helper() {
         return code;
     }
     // Answers a shell that requests completions.
@@ -376,7 +375,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
     }
 
     #[test]
-    fn exit_codes_match_the_readme() {
+    fn exit_codes_match_the_docs() {
         let readme =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cli.md")).expect("readable");
         let codes: Vec<_> =

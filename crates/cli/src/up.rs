@@ -1,6 +1,6 @@
 //! `warren up`: a manager and an agent in one process.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 
 use clap::Args;
 use tokio::sync::oneshot;
@@ -9,10 +9,7 @@ use warren_agent::{
     agent,
     cli::{AgentArguments, NodeArguments, cancelled_by_signals},
 };
-use warren_manager::{
-    api::acme::{Challenge, LETS_ENCRYPT},
-    cli::{ManagerArguments, ProfileArgument},
-};
+use warren_manager::cli::{ControlArguments, ManagerArguments};
 use warren_telemetry::{Identity, cli::TelemetryArguments};
 
 use crate::error::Error;
@@ -22,24 +19,20 @@ pub(crate) struct Arguments {
     /// Parent of the manager's and the agent's data directories.
     #[arg(long, env = "WARREN_DATA_DIR", default_value = "/var/lib/warren")]
     data_dir: PathBuf,
-    /// Address for API, agents and Raft, with mutual TLS.
-    #[arg(long, env = "WARREN_LISTEN_ADDR", default_value = "0.0.0.0:7443")]
-    listen_addr: SocketAddr,
     /// Address at which other managers and agents reach this manager, as HOST:PORT [default: this machine's address]
     #[arg(long, env = "WARREN_MANAGER_ADVERTISE_ADDR")]
     manager_advertise_addr: Option<String>,
     /// Unix socket of the API, for root.
     #[arg(long, env = "WARREN_SOCKET", default_value = "/run/warren/warren.sock")]
     socket: PathBuf,
-    /// Address of the manager's HTTP endpoint for /metrics, /health, /ready and /live.
-    #[arg(long, env = "WARREN_METRICS_ADDR", default_value = "0.0.0.0:9464")]
-    metrics_addr: SocketAddr,
     /// Address of the agent's HTTP endpoint for /metrics, /health, /ready and /live.
     #[arg(long, env = "WARREN_AGENT_METRICS_ADDR", default_value = "0.0.0.0:9465")]
     agent_metrics_addr: SocketAddr,
     /// Hostname of the node [default: the machine's]
     #[arg(long, env = "WARREN_HOSTNAME")]
     hostname: Option<String>,
+    #[command(flatten)]
+    control: ControlArguments,
     #[command(flatten)]
     node: NodeArguments,
     #[command(flatten)]
@@ -49,39 +42,19 @@ pub(crate) struct Arguments {
 pub(crate) async fn run(arguments: Arguments) -> Result<(), Error> {
     let manager = ManagerArguments {
         data_dir: arguments.data_dir.join("manager"),
-        listen_addr: arguments.listen_addr,
         advertise_addr: arguments.manager_advertise_addr,
         hostname: arguments.hostname.clone(),
         bootstrap: true,
         socket: arguments.socket.clone(),
-        metrics_addr: arguments.metrics_addr,
-        snapshot_after: 5000,
-        snapshot_after_mib: 64,
-        unlock_key: None,
-        profile: ProfileArgument::Lan,
-        max_schema: warren_manager::state::SCHEMA,
+        control: arguments.control,
         policy: arguments.node.policy.clone(),
         registries: arguments.node.registries.clone(),
-        container_network: None,
-        service_network: None,
-        no_ipv6: false,
-        acme_directory: LETS_ENCRYPT.to_owned(),
-        acme_staging: false,
-        acme_ca: None,
-        acme_eab_key_id: None,
-        acme_eab_key_file: None,
-        acme_profile: None,
-        acme_challenge: Challenge::default(),
-        acme_dns_hook: None,
-        acme_dns_hook_credentials: None,
-        acme_dns_resolver: None,
         telemetry: arguments.telemetry.clone(),
     };
     let agent = AgentArguments {
         data_dir: arguments.data_dir.join("agent"),
         socket: arguments.socket,
         hostname: arguments.hostname,
-        labels: Vec::new(),
         metrics_addr: arguments.agent_metrics_addr,
         node: arguments.node,
         telemetry: arguments.telemetry,
@@ -94,8 +67,22 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Error> {
     outcome
 }
 
+/// Runs one of the processes that `warren up` starts from its own executable, if this process was started as one.
+pub(crate) fn run_helper() -> Option<ExitCode> {
+    let program = PathBuf::from(std::env::args_os().next()?);
+    if program.ends_with(warren_ingress::program::NAME) {
+        return Some(warren_ingress::program::main());
+    }
+    warren_agent::cli::run_helper()
+}
+
 async fn run_both(manager: &ManagerArguments, agent: &AgentArguments) -> Result<(), Error> {
     let shutdown = cancelled_by_signals()?;
+    let mut options = agent.options();
+    // `cargo install` installs only this program, which contains the ingress.
+    if !options.ingress.program.exists() {
+        options.ingress.program = std::env::current_exe()?;
+    }
     // The agent stops first, so that its session has ended when the manager stops.
     let manager_shutdown = CancellationToken::new();
     let (started, manager_started) = oneshot::channel();
@@ -105,7 +92,7 @@ async fn run_both(manager: &ManagerArguments, agent: &AgentArguments) -> Result<
     });
     let agent_runs = async {
         let outcome = match manager_started.await {
-            Ok(()) => warren_agent::agent::run(agent.options(), shutdown.clone(), || {
+            Ok(()) => warren_agent::agent::run(options, shutdown.clone(), || {
                 tracing::info!("Warren is up");
             })
             .await
@@ -119,4 +106,24 @@ async fn run_both(manager: &ManagerArguments, agent: &AgentArguments) -> Result<
     let (manager_outcome, agent_outcome) = tokio::join!(manager_runs, agent_runs);
     manager_outcome?;
     agent_outcome
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn variables<A: Args>() -> BTreeSet<String> {
+        let command = A::augment_args(clap::Command::new("any"));
+        command.get_arguments().filter_map(|argument| Some(argument.get_env()?.to_str()?.to_owned())).collect()
+    }
+
+    #[test]
+    fn up_has_the_settings_of_manager_and_agent() {
+        let both = &variables::<ManagerArguments>() | &variables::<AgentArguments>();
+        let missing = Vec::from_iter(&both - &variables::<Arguments>());
+        // It has one data directory for both, and always creates a cluster if there is none.
+        assert_eq!(missing, ["WARREN_AGENT_DATA_DIR", "WARREN_BOOTSTRAP", "WARREN_MANAGER_DATA_DIR"]);
+    }
 }

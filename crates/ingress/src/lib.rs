@@ -7,6 +7,7 @@
 //!
 //! | module | subject |
 //! |---|---|
+//! | [`program`] | start of the process |
 //! | [`control`] | requests of the agent |
 //! | `server` | connections of clients |
 //! | `workers` | the threads that serve them |
@@ -60,6 +61,7 @@ mod outgoing;
 mod passthrough;
 mod pause;
 mod policy;
+pub mod program;
 mod proxy_protocol;
 mod rate_limit;
 mod server;

@@ -524,7 +524,7 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
     let (sender, outgoing) = mpsc::channel(16);
     let send = async |message| sender.send(v1::AgentMessage { message: Some(message) }).await;
     let (node_id, boot_id) = (agent.id.clone(), "boot".to_owned());
-    let hello = v1::Hello { node_id, boot_id, confirms_network: true, ended: agent.ended() };
+    let hello = v1::Hello { node_id, boot_id, confirms_network: true, ended: agent.ended(), conditions: None };
     send(agent_message::Message::Hello(hello)).await?;
     let mut dispatcher = DispatcherClient::new(channel);
     let opened = dispatcher.session(ReceiverStream::new(outgoing));

@@ -4,6 +4,7 @@
 mod architecture;
 mod backoff;
 mod capability;
+mod controller;
 mod duration;
 mod image;
 mod lease;
@@ -19,6 +20,7 @@ mod user;
 pub use architecture::architecture;
 pub use backoff::{HEALTHY_AFTER, backoff};
 pub use capability::{CAPABILITIES, capability};
+pub use controller::{Controller, Controllers};
 pub use duration::{coarse, not_ready_after};
 pub use image::{ImageName, InvalidImageName, Reference, is_digest};
 pub use lease::{LEASE, LEASES, lease};

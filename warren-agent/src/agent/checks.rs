@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use warren_spec::{Controller, Controllers};
 use warren_telemetry::Checks;
 
 use super::probing::Probing;
 use crate::{
+    cgroup,
     conditions::{Conditions, Finding, SETUP_GRACE},
     dns::Resolver,
     ingress::Ingress,
@@ -21,6 +23,7 @@ pub(super) fn conditions(
     network: &Network,
     resolver: &Resolver,
     ingress: &Ingress,
+    absent_controllers: Controllers,
 ) -> Conditions {
     let mut conditions = Conditions::default();
     let finding = containerd.clone();
@@ -40,6 +43,9 @@ pub(super) fn conditions(
     {
         let why = absence.to_string();
         conditions.add("probes_absent", false, Duration::ZERO, move || Err(why.clone()));
+    }
+    for controller in Controller::ALL.into_iter().filter(|controller| absent_controllers.contains(*controller)) {
+        conditions.add(controller.condition(), false, Duration::ZERO, move || Err(cgroup::absence(controller)));
     }
     conditions
 }

@@ -20,7 +20,7 @@ use oci_spec::{
     },
 };
 use warren_proto::v1;
-use warren_spec::{NotAllowed, Policy};
+use warren_spec::{Controller, Controllers, NotAllowed, Policy};
 
 use super::{Error, VolumePath, users::Identity};
 use crate::cgroup;
@@ -65,6 +65,8 @@ pub struct ContainerOptions {
     pub policy: Policy,
     /// Maximum number of processes if its service sets none; 0 is no limit.
     pub pids_limit: i64,
+    /// The cgroup controllers that the node lacks.
+    pub absent_controllers: Controllers,
 }
 
 /// Which network namespace a container is in.
@@ -102,6 +104,7 @@ impl ContainerOptions {
 pub(super) fn build(image: &ImageConfig, options: &ContainerOptions, identity: &Identity) -> Result<Spec, Error> {
     let spec = &options.spec;
     allowed(spec, &options.policy)?;
+    enforceable(options)?;
     let process = process::build(image, options, identity)?;
     let mounts = mounts(options)?;
     let (devices, rules) = if spec.privileged { devices::all()? } else { devices::named(&spec.devices)? };
@@ -148,6 +151,19 @@ fn allowed(spec: &v1::ContainerSpec, policy: &Policy) -> Result<(), Error> {
         policy.device(&device.source).map_err(refused(format!("device {}", device.source)))?;
     }
     Ok(())
+}
+
+/// Checks that the node can enforce the container's limits. The scheduler avoids nodes that cannot, as far as it knows.
+fn enforceable(options: &ContainerOptions) -> Result<(), Error> {
+    let limits = options.resources.limits.unwrap_or_default();
+    let needed = Controllers::matching(|controller| match controller {
+        Controller::Cpu => limits.cpu_millis > 0,
+        Controller::Memory => limits.memory_bytes > 0,
+        Controller::Pids => options.spec.pids_limit > 0,
+    });
+    needed
+        .first_shared(options.absent_controllers)
+        .map_or(Ok(()), |absent| Err(Error::BadSpec(cgroup::absence(absent))))
 }
 
 /// Resolves symbolic links in a path of the node. Fails if containers may not use the result.
@@ -305,14 +321,13 @@ fn bind(source: &Path, target: &str, read_only: bool) -> Result<Mount, Error> {
 }
 
 fn bind_with(source: &Path, target: &str, read_only: bool, more: &[&str]) -> Result<Mount, Error> {
-    let access = if read_only { "ro" } else { "rw" };
+    // Never `rw`: with it, runc 1.2 and later clear the source's `ro`, `nosuid`, `nodev` and `noexec`.
+    let options = ["rbind", "rprivate"].into_iter().chain(read_only.then_some("ro")).chain(more.iter().copied());
     MountBuilder::default()
         .destination(target)
         .typ("bind")
         .source(source)
-        .options(
-            ["rbind", "rprivate", access].iter().chain(more).map(|option| (*option).to_owned()).collect::<Vec<_>>(),
-        )
+        .options(options.map(str::to_owned).collect::<Vec<_>>())
         .build()
         .map_err(cannot_be_built)
 }
@@ -324,7 +339,9 @@ fn resources(options: &ContainerOptions, allowed: Vec<LinuxDeviceCgroup>) -> Res
     let mut resources = LinuxResourcesBuilder::default().devices(devices).build()?;
     let limits = options.resources.limits.unwrap_or_default();
     let reservations = options.resources.reservations.unwrap_or_default();
-    if limits.memory_bytes > 0 || reservations.memory_bytes > 0 {
+    // Without its controller, a reservation counts only for scheduling, and the node's default limit does not apply.
+    let has = |controller| !options.absent_controllers.contains(controller);
+    if has(Controller::Memory) && (limits.memory_bytes > 0 || reservations.memory_bytes > 0) {
         let mut memory = LinuxMemoryBuilder::default();
         if limits.memory_bytes > 0 {
             memory = memory.limit(limits.memory_bytes);
@@ -339,7 +356,7 @@ fn resources(options: &ContainerOptions, allowed: Vec<LinuxDeviceCgroup>) -> Res
         }
         resources.set_memory(Some(memory.build()?));
     }
-    if limits.cpu_millis > 0 || reservations.cpu_millis > 0 {
+    if has(Controller::Cpu) && (limits.cpu_millis > 0 || reservations.cpu_millis > 0) {
         let mut cpu = LinuxCpuBuilder::default();
         if limits.cpu_millis > 0 {
             let quota = limits.cpu_millis.saturating_mul(CPU_PERIOD as i64) / 1000;
@@ -352,7 +369,7 @@ fn resources(options: &ContainerOptions, allowed: Vec<LinuxDeviceCgroup>) -> Res
         resources.set_cpu(Some(cpu.build()?));
     }
     let processes = if options.spec.pids_limit > 0 { options.spec.pids_limit } else { options.pids_limit };
-    if processes > 0 {
+    if has(Controller::Pids) && processes > 0 {
         resources.set_pids(Some(LinuxPidsBuilder::default().limit(processes).build()?));
     }
     Ok(resources)
@@ -374,6 +391,21 @@ mod tests {
         let id = "0123456789abcdefghijklmno".to_owned();
         let policy = Policy::everything();
         ContainerOptions { id, cgroup_parent: "/warren".into(), spec, policy, pids_limit: 77, ..Default::default() }
+    }
+
+    #[test]
+    fn without_controllers_reservations_are_left_out_and_limits_are_refused() {
+        let amounts = Some(v1::ResourceAmounts { cpu_millis: 250, memory_bytes: 1 << 23 });
+        let built = |resources| {
+            let absent_controllers = Controllers::matching(|_| true);
+            let options = ContainerOptions { resources, absent_controllers, ..options(v1::ContainerSpec::default()) };
+            build(&image(), &options, &Identity::ROOT)
+        };
+        let spec = built(v1::Resources { limits: None, reservations: amounts }).expect("a spec");
+        let resources = spec.linux().as_ref().and_then(|linux| linux.resources().as_ref()).expect("resources");
+        assert!(resources.cpu().is_none() && resources.memory().is_none() && resources.pids().is_none());
+        let refused = built(v1::Resources { limits: amounts, reservations: None }).expect_err("refused");
+        assert!(refused.to_string().contains("the cgroup controller cpu is missing"), "{refused}");
     }
 
     #[test]

@@ -96,6 +96,8 @@ pub struct NodeSettings {
     pub policy: Policy,
     /// Default limit of processes per container; 0 means no limit.
     pub pids_limit: i64,
+    /// The cgroup controllers that the node lacks.
+    pub absent_controllers: warren_spec::Controllers,
 }
 
 /// What all workers share.

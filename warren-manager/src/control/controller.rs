@@ -207,7 +207,7 @@ impl Controller {
     async fn schedule(&self) -> Result<(), Error> {
         let state = self.store.view();
         let listens = |node: &NodeId, port, protocol| self.liveness.listens(node, port, protocol);
-        let plan = scheduler::plan_beside(&state, |node| self.liveness.health(node), listens);
+        let plan = scheduler::plan_beside(&state, |node| self.liveness.standing(node), listens);
         let batch = plan.assignments.len() + plan.refusals.len();
         if batch == 0 {
             return Ok(());

@@ -10,6 +10,7 @@ use std::{
 
 use tokio::{sync::watch, time::Instant};
 use warren_proto::v1;
+use warren_spec::Controllers;
 
 pub(crate) use conditions::Conditions;
 pub use conditions::{CONDITIONS, Condition};
@@ -58,18 +59,20 @@ impl Health {
     }
 }
 
-/// A node's health, and how long it has been down.
+/// A node's health, how long it has been down, and which limits it cannot enforce.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
     /// The node's health.
     pub health: Health,
     /// How long the node has been down; zero if it is not.
     pub down_for: Duration,
+    /// The cgroup controllers that the node lacks.
+    pub absent_controllers: Controllers,
 }
 
 impl From<Health> for Standing {
     fn from(health: Health) -> Self {
-        Self { health, down_for: Duration::ZERO }
+        Self { health, down_for: Duration::ZERO, absent_controllers: Controllers::default() }
     }
 }
 
@@ -203,7 +206,8 @@ impl Heartbeats {
             Some(_) => Health::Ready,
         };
         let down_for = if health == Health::Down { silent.saturating_sub(max_silence) } else { Duration::ZERO };
-        Standing { health, down_for }
+        let absent_controllers = self.conditions.get(node).map(Conditions::absent_controllers).unwrap_or_default();
+        Standing { health, down_for, absent_controllers }
     }
 
     /// Whether a node that has sent no heartbeat to this leader counts as missing: at once if it was down before,

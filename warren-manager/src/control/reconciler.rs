@@ -292,7 +292,7 @@ impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
         successor.status.state == ContainerState::Pending
             && is_complete()
             && (self.must_move(former)
-                || scheduler::has_room_without(self.state, former, successor, |node| (self.standing)(node).health))
+                || scheduler::has_room_without(self.state, former, successor, |node| (self.standing)(node)))
     }
 
     /// Plans a container for a slot. `after` is the one that ended by itself, `beside` the one that serves until the

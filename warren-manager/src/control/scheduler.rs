@@ -19,10 +19,11 @@ use std::{
 };
 
 use warren_proto::v1;
+use warren_spec::{Controller, Controllers};
 
 use crate::{
     clock::Timestamp,
-    control::liveness::Health,
+    control::liveness::{Health, Standing},
     ids::{ContainerId, NodeId, ServiceId, VolumeId},
     state::{Amounts, Availability, Container, Node, Revision, State, Volume, protocol_name},
 };
@@ -47,6 +48,8 @@ pub enum Refusal {
     Drained,
     /// The node does not meet the constraint with this index.
     Constraint(usize),
+    /// The node lacks the cgroup controller that enforces a limit of the container.
+    Controller(Controller),
     /// Too little CPU is left.
     Cpu,
     /// Too little memory is left.
@@ -88,6 +91,7 @@ impl Refusal {
             Self::Cordoned => "cordoned",
             Self::Drained => "drained",
             Self::Constraint(_) => "constraint",
+            Self::Controller(_) => "controller",
             Self::Memory => "memory",
             Self::Cpu => "cpu",
             Self::Addresses => "addresses",
@@ -110,6 +114,9 @@ impl Refusal {
                     .constraints
                     .get(at)
                     .map_or_else(|| "not matching a constraint".to_owned(), |it| format!("not matching {it}"));
+            }
+            Self::Controller(absent) => {
+                return format!("cannot enforce the limit without the cgroup controller {}", absent.name());
             }
             Self::Memory => "not enough memory left",
             Self::Cpu => "not enough CPU left",
@@ -165,6 +172,7 @@ struct Candidate {
     node: Arc<Node>,
     /// Why the node accepts no containers at all.
     closed: Option<Refusal>,
+    absent_controllers: Controllers,
     reserved: Amounts,
     containers: u32,
     /// Containers with an address of their own.
@@ -177,6 +185,8 @@ struct Candidate {
 #[derive(Debug)]
 struct Wanted {
     reservations: Amounts,
+    /// The controllers that enforce its limits.
+    controllers: Controllers,
     has_address: bool,
     ports: Vec<(u32, &'static str)>,
     volumes: Vec<Arc<Volume>>,
@@ -185,8 +195,14 @@ struct Wanted {
 
 impl Wanted {
     fn new(state: &State, container: &Container) -> Self {
+        let limits = container.revision.resources.limits;
         Self {
             reservations: container.revision.resources.reservations,
+            controllers: Controllers::matching(|controller| match controller {
+                Controller::Cpu => limits.cpu_millis > 0,
+                Controller::Memory => limits.memory_bytes > 0,
+                Controller::Pids => container.revision.spec.pids_limit > 0,
+            }),
             has_address: has_address(container),
             ports: host_ports(container),
             volumes: state.volumes_of(&container.revision.spec).cloned().collect(),
@@ -197,8 +213,8 @@ impl Wanted {
 
 impl Candidate {
     /// Creates a candidate without containers.
-    fn new(node: &Arc<Node>, health: Health) -> Self {
-        let closed = match (health, node.availability) {
+    fn new(node: &Arc<Node>, standing: Standing) -> Self {
+        let closed = match (standing.health, node.availability) {
             (Health::Down | Health::Unknown, _) => Some(Refusal::Down),
             (_, Availability::Drained) => Some(Refusal::Drained),
             (_, Availability::Cordoned) => Some(Refusal::Cordoned),
@@ -209,6 +225,7 @@ impl Candidate {
         Self {
             node: Arc::clone(node),
             closed,
+            absent_controllers: standing.absent_controllers,
             reserved: Amounts::default(),
             containers: 0,
             addresses: 0,
@@ -230,6 +247,9 @@ impl Candidate {
         let constraints = wanted.revision.constraints.iter();
         if let Some((at, _)) = constraints.enumerate().find(|(_, constraint)| !constraint.allows(&self.node)) {
             return Some(Refusal::Constraint(at));
+        }
+        if let Some(absent) = wanted.controllers.first_shared(self.absent_controllers) {
+            return Some(Refusal::Controller(absent));
         }
         let capacity = self.node.description.resources;
         // A container that reserves nothing also fits on an overcommitted node.
@@ -318,14 +338,14 @@ struct Round {
 /// Decides where pending containers are placed.
 #[must_use]
 pub fn plan(state: &State, health: impl Fn(&NodeId) -> Health) -> Placements {
-    plan_beside(state, health, |_, _, _| false)
+    plan_beside(state, |node| health(node).into(), |_, _, _| false)
 }
 
 /// Decides where pending containers are placed. `listens` tells whether a process of a node uses a host port.
 #[must_use]
 pub fn plan_beside(
     state: &State,
-    health: impl Fn(&NodeId) -> Health,
+    standing: impl Fn(&NodeId) -> Standing,
     listens: impl Fn(&NodeId, u32, v1::Protocol) -> bool,
 ) -> Placements {
     let mut waiting: Vec<_> = state.waiting().collect();
@@ -333,7 +353,7 @@ pub fn plan_beside(
         return Placements::default();
     }
     waiting.sort_by(|a, b| (a.created_at, &a.service, a.slot, &a.id).cmp(&(b.created_at, &b.service, b.slot, &b.id)));
-    let mut round = Round::begin(state, &waiting, health);
+    let mut round = Round::begin(state, &waiting, standing);
     round.avoid_processes(&waiting, listens);
     round.avoid_failures(state, &waiting);
     let is_alike = |a: &&Arc<Container>, b: &&Arc<Container>| {
@@ -357,10 +377,10 @@ pub fn has_room_without(
     state: &State,
     gone: &Container,
     waiting: &Container,
-    health: impl Fn(&NodeId) -> Health,
+    standing: impl Fn(&NodeId) -> Standing,
 ) -> bool {
     let Some(node) = gone.node.as_ref().and_then(|node| state.node(node)) else { return false };
-    let mut candidate = Candidate::new(node, health(&node.id));
+    let mut candidate = Candidate::new(node, standing(&node.id));
     let others = state.containers_on(&node.id).filter(|other| other.holds_resources() && other.id != gone.id);
     others.for_each(|other| candidate.add(other));
     let is_eligible = waiting.pinned.as_ref().is_none_or(|pinned| *pinned == node.id);
@@ -368,12 +388,12 @@ pub fn has_room_without(
 }
 
 impl Round {
-    fn begin(state: &State, waiting: &[&Arc<Container>], health: impl Fn(&NodeId) -> Health) -> Self {
+    fn begin(state: &State, waiting: &[&Arc<Container>], standing: impl Fn(&NodeId) -> Standing) -> Self {
         let mut of_service: HashMap<ServiceId, BTreeMap<usize, u32>> =
             waiting.iter().map(|container| (container.service.clone(), BTreeMap::new())).collect();
         let (mut candidates, mut starts) = (Vec::new(), Vec::new());
         for (at, node) in state.nodes().enumerate() {
-            let mut candidate = Candidate::new(node, health(&node.id));
+            let mut candidate = Candidate::new(node, standing(&node.id));
             let mut own = Starts::default();
             for container in state.containers_on(&node.id) {
                 own.add(container);

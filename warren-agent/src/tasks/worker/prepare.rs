@@ -88,6 +88,7 @@ impl Worker {
             init: self.shared.node.init.clone(),
             policy: self.shared.node.policy.clone(),
             pids_limit: self.shared.node.pids_limit,
+            absent_controllers: self.shared.node.absent_controllers,
         };
         retry(|| self.shared.containerd.create_container(&image, &rootfs, &options, labels.clone())).await?;
         let readiness = self.readiness();

@@ -7,6 +7,7 @@ use std::{
 
 use tokio::time::Instant;
 use warren_proto::v1;
+use warren_spec::{Controller, Controllers};
 
 use crate::clock::Timestamp;
 
@@ -27,13 +28,16 @@ const REPORTS_REFUSED: &str = "reports_refused";
 const REFUSED_FOR: Duration = Duration::from_secs(600);
 
 /// The types of conditions that this version supports; see `NodeCondition` in the API.
-pub const CONDITIONS: [&str; 9] = [
+pub const CONDITIONS: [&str; 12] = [
     "clock_skewed",
     "containerd_unavailable",
+    Controller::Cpu.condition(),
     "disk_full",
     "dns_failed",
     "ingress_failed",
+    Controller::Memory.condition(),
     "network_failed",
+    Controller::Pids.condition(),
     "port_conflict",
     "probes_absent",
     "reports_refused",
@@ -141,6 +145,10 @@ impl Conditions {
 
     pub(super) fn blocks(&self) -> bool {
         self.reported.values().any(|condition| condition.blocks)
+    }
+
+    pub(super) fn absent_controllers(&self) -> Controllers {
+        Controllers::matching(|controller| self.reported.contains_key(controller.condition()))
     }
 
     pub(super) fn all(&self, at: Instant) -> Vec<Condition> {

@@ -394,7 +394,7 @@ fn an_exclusive_volume_is_reassigned_after_its_lease_expires() {
     let down_for = |seconds| {
         let lost = first.node.clone();
         move |node: &NodeId| match Some(node) == lost.as_ref() {
-            true => Standing { health: Health::Down, down_for: Duration::from_secs(seconds) },
+            true => Standing { down_for: Duration::from_secs(seconds), ..Health::Down.into() },
             false => Health::Ready.into(),
         }
     };
@@ -413,7 +413,7 @@ fn an_exclusive_volume_is_reassigned_after_its_lease_expires() {
     world.settle();
     let first = world.live()[0].clone();
     let standing = |node: &NodeId| match Some(node) == first.node.as_ref() {
-        true => Standing { health: Health::Down, down_for: Duration::from_secs(1_000_000) },
+        true => Standing { down_for: Duration::from_secs(1_000_000), ..Health::Down.into() },
         false => Health::Ready.into(),
     };
     assert_eq!(plan(&world.state, standing, Timestamp(world.now)).changes, []);
@@ -429,7 +429,7 @@ fn a_leased_container_is_replaced_after_lease_expiry() {
     let lost = world.live()[0].node.clone();
     let changes = |seconds| {
         let standing = |node: &NodeId| match Some(node) == lost.as_ref() {
-            true => Standing { health: Health::Down, down_for: Duration::from_secs(seconds) },
+            true => Standing { down_for: Duration::from_secs(seconds), ..Health::Down.into() },
             false => Health::Ready.into(),
         };
         plan(&world.state, standing, Timestamp(world.now)).changes
@@ -462,7 +462,7 @@ fn replacement_of_lost_containers_waits_for_lost_after() {
     world.settle();
     let plan_when_down_for = |world: &World, seconds: u64| {
         let standing = |node: &NodeId| match node.as_str() {
-            "a" => Standing { health: Health::Down, down_for: Duration::from_secs(seconds) },
+            "a" => Standing { down_for: Duration::from_secs(seconds), ..Health::Down.into() },
             _ => Health::Ready.into(),
         };
         plan(&world.state, standing, Timestamp(world.now))

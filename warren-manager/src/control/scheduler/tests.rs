@@ -123,9 +123,24 @@ fn host_ports_used_by_node_processes_are_unavailable() {
     let mut state = cluster(&[("a", 1000, 1000), ("b", 1000, 1000)]);
     add_with_port(&mut state, "web", 2);
     let listens = |node: &NodeId, port, protocol| (node.as_str(), port, protocol) == ("a", 80, v1::Protocol::Tcp);
-    let plan = plan_beside(&state, ready, listens);
+    let plan = plan_beside(&state, |_| Health::Ready.into(), listens);
     assert_eq!(by_node(&plan), BTreeMap::from([("b", 1)]));
     assert_eq!(plan.refusals[0].1, "no suitable node (2 nodes: 2 a host port is taken)");
+}
+
+#[test]
+fn a_limit_needs_a_node_with_its_controller() {
+    let mut state = cluster(&[("pi", 1000, 1000)]);
+    add(&mut state, "reserves", 1, Amounts { cpu_millis: 0, memory_bytes: 10 });
+    let mut limited = service("limited", "limited", 1);
+    limited.spec.resources.limits.memory_bytes = 10;
+    let waiting = container("limited-1", &limited, 1, 1);
+    apply(&mut state, [put(limited), Change::CreateContainer(Box::new(waiting))]);
+    let absent_controllers = Controllers::matching(|controller| controller == Controller::Memory);
+    let plan = plan_beside(&state, |_| Standing { absent_controllers, ..Health::Ready.into() }, |_, _, _| false);
+    assert_eq!(plan.assignments, [("reserves-001".into(), "pi".into())]);
+    let why = "no suitable node (1 node: 1 cannot enforce the limit without the cgroup controller memory)";
+    assert_eq!(plan.refusals[0].1, why);
 }
 
 #[test]
@@ -191,7 +206,7 @@ fn a_node_gets_no_more_containers_than_addresses() {
 fn slow_plan(state: &State, health: impl Fn(&NodeId) -> Health) -> Vec<(ContainerId, Option<NodeId>)> {
     let mut waiting: Vec<_> = state.waiting().collect();
     waiting.sort_by(|a, b| (a.created_at, &a.service, a.slot, &a.id).cmp(&(b.created_at, &b.service, b.slot, &b.id)));
-    let mut round = Round::begin(state, &waiting, health);
+    let mut round = Round::begin(state, &waiting, |node| health(node).into());
     round.avoid_failures(state, &waiting);
     for container in &waiting {
         let wanted = Wanted::new(state, container);
