@@ -196,7 +196,7 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 #[test]
 fn data_of_earlier_versions_is_readable() {
     let world = World::empty("upgrade");
-    for schema in [3, 4, 5, 6, 7, 10, 14] {
+    for schema in [3, 4, 5, 6, 7, 10, 14, 16] {
         let mut manager = Manager::new(&world, &format!("m{schema}"));
         let directory = manager.directory.display().to_string();
         let left = format!("{FIXTURES}/manager-schema-{schema}.tar.gz");
@@ -216,8 +216,11 @@ fn data_of_earlier_versions_is_readable() {
         assert_eq!(inspect("svc-3")["spec"]["replicated"]["replicas"], "5");
         assert!(manager.warren(&["secret", "ls"]).succeeded().contains("password"));
         assert!(manager.warren(&["volume", "ls"]).succeeded().contains("data"));
-        assert_eq!(manager.warren(&["ingress", "ls"]).succeeded().contains("a.example"), schema >= 10);
-        // One is in the snapshot, the other in the log.
+        let ingresses = manager.warren(&["ingress", "ls", "--format", "json"]).succeeded();
+        assert_eq!(ingresses.contains("a.example"), schema >= 10);
+        let newest = ["preferSameNode", "X-Api-Key", ": 5432", ": 6379"];
+        assert_eq!(newest.map(|setting| ingresses.contains(setting)), [schema >= 16; 4], "{ingresses}");
+        // One is in the snapshot, the other in the log, as with the two TCP ports.
         let certificates = manager.warren(&["certificate", "ls"]).succeeded();
         assert_eq!(["uploaded", "logged"].map(|name| certificates.contains(name)), [schema >= 14; 2], "{certificates}");
         let events = manager.warren(&["events", "--type", "service.deleted"]).succeeded();

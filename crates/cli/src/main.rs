@@ -23,6 +23,8 @@ mod node;
 mod objects;
 mod operator;
 mod output;
+#[cfg(test)]
+mod released;
 mod secret;
 mod service;
 mod stats;
