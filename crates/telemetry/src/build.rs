@@ -7,7 +7,7 @@ use crate::{
 
 /// The version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The Git commit.
+/// The Git commit, or `dev` in an unoptimised build.
 pub const REVISION: &str = env!("WARREN_REVISION");
 /// Version and commit, as shown by `--version`.
 pub const LONG_VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("WARREN_REVISION"), ")");
