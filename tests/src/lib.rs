@@ -36,7 +36,7 @@ pub use load::Load;
 pub use metrics::{Metrics, Prometheus};
 pub use outside::{ExternalHost, start_second_agent, start_two_nodes, wait_both_ready};
 pub use ports::free_port;
-pub use process::{Process, find, find_program, until, until_within};
+pub use process::{Process, find, find_program, tool, until, until_within, without_settings};
 pub use registry::{Registry, RegistryOptions};
 pub use requests::{Outcome, Requests, Target};
 pub use service::{Server, ServiceClients};
@@ -46,4 +46,4 @@ pub use watch::Watch;
 /// Shell script that runs until it receives SIGTERM, then exits with code 0.
 pub const EXIT_ON_SIGTERM: &str = "trap 'exit 0' TERM; while :; do sleep 0.05; done";
 
-pub use world::{Output, World, image_name, of_previous_release, run};
+pub use world::{CONTAINERD_VERSIONS, Output, World, image_name, of_previous_release, run};

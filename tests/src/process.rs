@@ -1,5 +1,6 @@
 use std::{
     env,
+    ffi::OsStr,
     fs::File,
     os::fd::OwnedFd,
     path::{Path, PathBuf},
@@ -116,7 +117,8 @@ impl Drop for Process {
 /// How long tests wait for what usually takes seconds. Other machines are several times slower, especially while other
 /// tests run, and emulated processors even more.
 fn time_limit() -> Duration {
-    let is_emulated = std::fs::read_to_string("/proc/cpuinfo").is_ok_and(|cpus| cpus.contains("QEMU"));
+    // Set by `cargo xtask kernels`.
+    let is_emulated = env::var_os("EMULATED").is_some();
     Duration::from_secs(if is_emulated { 300 } else { 120 })
 }
 
@@ -154,4 +156,26 @@ pub fn find_program(program: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH").unwrap_or_default();
     let directories = env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
     directories.map(|directory| directory.join(program)).find(|candidate| candidate.is_file())
+}
+
+/// Returns a path among the tools that `cargo xtask setup --tests` unpacks.
+#[must_use]
+pub fn tool(path: &str) -> PathBuf {
+    let path = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools")).join(path);
+    assert!(path.exists(), "{} is missing: run `cargo xtask setup --tests`", path.display());
+    path
+}
+
+/// Builds a command that is, or starts, one of Warren's programs. The caller's settings do not reach it.
+#[must_use]
+pub fn without_settings(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    let is_setting = |name: &OsStr| ["WARREN_", "OTEL_"].iter().any(|start| name.to_string_lossy().starts_with(start));
+    for (variable, _) in env::vars_os().filter(|(name, _)| is_setting(name)) {
+        command.env_remove(variable);
+    }
+    // Sets `--stable` to 0. By default, `--wait` waits until containers without a health check have run for a while;
+    // only the tests of that option need this delay.
+    command.env("WARREN_STABLE_S", "0").env("RUST_BACKTRACE", "0").env("WARREN_CONFIG_DIR", "/nonexistent");
+    command
 }

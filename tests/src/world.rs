@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use crate::{
     metrics::Metrics,
     ports::free_port,
-    process::{Process, find, until},
+    process::{Process, find, tool, until, without_settings},
 };
 
 /// Result of a command.
@@ -58,6 +58,9 @@ impl Output {
         line.to_owned()
     }
 }
+
+/// The versions of containerd that `cargo xtask setup --tests` unpacks.
+pub const CONTAINERD_VERSIONS: [&str; 3] = ["1.6", "1.7", "2"];
 
 /// Name of the demo image.
 #[must_use]
@@ -124,6 +127,8 @@ pub struct World {
     /// Directory that holds all files of this world.
     pub directory: TempDir,
     containerd: Option<Process>,
+    /// Directory of containerd's programs, if they are not the machine's.
+    containerd_programs: Option<PathBuf>,
     /// The manager, if it is running.
     pub manager: Option<Process>,
     /// The agent, if it is running.
@@ -169,6 +174,7 @@ impl World {
             name: format!("{name}-{id}").replace('.', "-"),
             directory,
             containerd: None,
+            containerd_programs: None,
             manager: None,
             agent: None,
             manager_port: free_port(),
@@ -256,6 +262,23 @@ impl World {
         let _ = Self::run(&mut join).succeeded();
     }
 
+    /// Starts an empty containerd of one of the [`CONTAINERD_VERSIONS`].
+    pub fn start_containerd_of(&mut self, version: &str) {
+        self.containerd_programs = Some(tool(&format!("containerd-{version}/usr/bin")));
+        self.start_containerd();
+        let shown = self.ctr(&["version"]).succeeded();
+        assert_eq!(shown.matches(&format!("Version:  {version}.")).count(), 2, "client and server: {shown}");
+    }
+
+    /// Builds the command for `containerd` or `ctr`.
+    fn containerd_program(&self, name: &str) -> Command {
+        let Some(directory) = &self.containerd_programs else { return Command::new(find(name)) };
+        let mut command = Command::new(directory.join(name));
+        // containerd looks for its shim there.
+        command.env("PATH", format!("{}:{}", directory.display(), std::env::var("PATH").unwrap_or_default()));
+        command
+    }
+
     /// Starts containerd.
     pub fn start_containerd(&mut self) {
         self.start_containerd_as("disabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n");
@@ -275,11 +298,12 @@ impl World {
         let directory = self.directory.path().display();
         let text = format!(
             "version = 2\nroot = \"{directory}/root\"\nstate = \"{directory}/state\"\n{plugins}\
+             [plugins.\"io.containerd.nri.v1.nri\"]\n  disable = true\n\
              [debug]\n  level = \"error\"\n[grpc]\n  address = \"{}\"\n",
             self.containerd_socket().display()
         );
         fs::write(&config, text).expect("writable");
-        let mut command = Command::new(find("containerd"));
+        let mut command = self.containerd_program("containerd");
         command.arg("-c").arg(&config);
         self.containerd = Some(Process::start("containerd", &mut command, self.directory.path()));
         until("containerd answers", || (self.ctr(&["version"]).code == 0).then_some(()));
@@ -299,20 +323,7 @@ impl World {
         let own = std::env::current_exe().expect("a path");
         let candidates = own.ancestors().skip(1).take(2).map(|directory| directory.join(name));
         let binary = candidates.into_iter().find(|candidate| candidate.is_file());
-        let mut command =
-            Command::new(binary.unwrap_or_else(|| panic!("{name} is missing: run `cargo build --workspace`")));
-        // Settings of the machine's environment must not reach the test's processes.
-        for (variable, _) in std::env::vars_os().filter(|(v, _)| v.to_string_lossy().starts_with("WARREN_")) {
-            command.env_remove(variable);
-        }
-        command
-            // Sets `--stable` to 0. By default, `--wait` waits until containers without a health check have run for a
-            // while; only the tests of that option need this delay.
-            .env("WARREN_STABLE_S", "0")
-            .env("RUST_BACKTRACE", "0")
-            .env("WARREN_CONFIG_DIR", "/nonexistent")
-            .env_remove("OTEL_EXPORTER_OTLP_ENDPOINT");
-        command
+        without_settings(binary.unwrap_or_else(|| panic!("{name} is missing: run `cargo build --workspace`")))
     }
 
     /// Builds the manager's command.
@@ -497,9 +508,17 @@ impl World {
     /// Builds the `xtask up` command for this world; it starts its own containerd, manager and agent.
     #[must_use]
     pub fn up_command(&self) -> Command {
+        let mut command = self.up_command_that_builds();
+        command.arg("--no-build");
+        command
+    }
+
+    /// Like [`Self::up_command`], but it first sets up the machine and builds the programs.
+    #[must_use]
+    pub fn up_command_that_builds(&self) -> Command {
         let mut command = Self::binary("xtask");
         command
-            .args(["up", "--no-build", "--name", self.cgroup_parent().trim_start_matches('/')])
+            .args(["up", "--name", self.cgroup_parent().trim_start_matches('/')])
             .args(["--api-port", &self.api_port.to_string()])
             .args(["--metrics-port", &self.manager_port.to_string()])
             .args(["--agent-metrics-port", &self.agent_port.to_string()])
@@ -557,7 +576,7 @@ impl World {
     /// Runs `ctr` in another containerd namespace.
     #[must_use]
     pub fn ctr_of(&self, namespace: &str, arguments: &[&str]) -> Output {
-        let mut command = Command::new(find("ctr"));
+        let mut command = self.containerd_program("ctr");
         command.arg("--address").arg(self.containerd_socket()).args(["--namespace", namespace]).args(arguments);
         Output::of(&mut command)
     }

@@ -515,7 +515,9 @@ fn the_daemonset_runs_unprivileged_and_keeps_its_counts() {
     let archive = cri.world.path("agent.tar");
     let image = &container.image.as_ref().expect("an image").id;
     let agent = World::binary("warren-agent");
-    warren_demo_image::write_program(image, Path::new(agent.get_program()), &archive).expect("an archive");
+    let program = Path::new(agent.get_program());
+    let libraries = warren_demo_image::Libraries::of(program).expect("its libraries");
+    warren_demo_image::write_program(image, program, &libraries, &archive).expect("an archive");
     cri.import(&archive);
     let pod = |name| Pod { metadata: metadata(name, "warren"), labels: BTreeMap::new(), linux: None };
 

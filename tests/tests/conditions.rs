@@ -14,7 +14,7 @@ fn node(world: &World, name: &str) -> Value {
 }
 
 /// Waits until a node has a condition, or until it is cleared; returns the condition's message.
-fn until_condition(world: &World, name: &str, kind: &str, holds: bool) -> String {
+pub(crate) fn until_condition(world: &World, name: &str, kind: &str, holds: bool) -> String {
     until_within(Duration::from_secs(60), &format!("{name}: {kind} {holds}"), || {
         let node = node(world, name);
         let conditions = node["conditions"].as_array().cloned().unwrap_or_default();

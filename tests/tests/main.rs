@@ -21,6 +21,7 @@ mod health;
 mod images;
 mod ingress;
 mod logs;
+mod machines;
 mod mixin;
 mod names;
 mod network;

@@ -56,8 +56,10 @@ fn rendered_alerts_and_dashboards_match_the_mixin() {
 
 #[test]
 fn alert_rules_pass_their_promtool_tests() {
-    let mut promtool = Command::new(find("promtool"));
-    succeed(promtool.args(["test", "rules", "alerts.test.yaml"]).current_dir(deploy().join("prometheus")));
+    for promtool in [find("promtool"), warren_tests::tool("promtool-3/usr/bin/promtool")] {
+        let mut promtool = Command::new(promtool);
+        succeed(promtool.args(["test", "rules", "alerts.test.yaml"]).current_dir(deploy().join("prometheus")));
+    }
 }
 
 #[test]

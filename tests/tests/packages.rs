@@ -10,7 +10,9 @@ use std::{
 };
 
 use serde_json::Value;
-use warren_tests::{EXIT_ON_SIGTERM, Output, World, find, run, until};
+use warren_tests::{CONTAINERD_VERSIONS, EXIT_ON_SIGTERM, Output, World, find, run, tool, until, without_settings};
+
+use crate::machines::up_times_a_pulled_container;
 
 /// Runs `warren-agent reset` with the settings of the world's agent.
 fn reset(world: &World, more: &[&str]) -> Output {
@@ -98,12 +100,12 @@ fn audited_crates(world: &World, program: &Path) -> Vec<Value> {
 /// none. It finds `files` in `/mnt` by these names.
 fn leaves_no_trace(world: &World, script: &str, files: &[(&str, &PathBuf)]) {
     let overlay = tempfile::tempdir_in(world.directory.path()).expect("writable");
-    let mut install = Command::new("unshare");
+    let mut install = without_settings("unshare");
     install.args(["--mount", "--pid", "--fork", "--kill-child", "sh", "-c", include_str!("packages.sh"), "sh"]);
     install.arg(overlay.path()).args([world.cgroup_parent().as_str(), script]);
     install.args(files.iter().map(|(name, path)| format!("{name}={}", path.display())));
-    // Tests have no time to wait until containers have been stable for seconds.
-    install.env("WARREN_STABLE_S", "0");
+    // The script writes its settings to the default directory.
+    install.env_remove("WARREN_CONFIG_DIR");
     let installed = install.output().expect("it runs");
     let said = String::from_utf8_lossy(&installed.stdout);
     assert!(installed.status.success(), "{said}{}", String::from_utf8_lossy(&installed.stderr));
@@ -146,12 +148,29 @@ fn a_package_is_installed_upgraded_and_purged_without_a_trace() {
     let files = [("older.deb", &package), ("newer.deb", &newer), ("image.tar", &image)];
     leaves_no_trace(&world, include_str!("packages_deb.sh"), &files);
     leaves_no_trace(&world, include_str!("packages_rpm.sh"), &[("warren.rpm", &file(".rpm"))]);
+    for version in CONTAINERD_VERSIONS {
+        up_times_a_pulled_container(&unpacked.join("usr/bin/warren"), version);
+    }
+}
+
+/// Installs the last commit. cargo keeps what it has compiled beside the tests' own programs.
+#[test]
+fn cargo_install_gives_kernel_timings_and_an_ingress() {
+    let root = tempfile::tempdir().expect("a directory");
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("a workspace");
+    let mut install = without_settings(env!("CARGO"));
+    install.args(["install", "--git", &format!("file://{}", workspace.display()), "warren-cli", "--locked", "--debug"]);
+    install.arg("--root").arg(root.path()).arg("--target-dir").arg(workspace.join("target/install"));
+    let installed = install.env_remove("RUSTC_WORKSPACE_WRAPPER").output().expect("cargo runs");
+    assert!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
+    for version in CONTAINERD_VERSIONS {
+        up_times_a_pulled_container(&root.path().join("bin/warren"), version);
+    }
 }
 
 /// Runs helm on the agent's chart.
 fn helm(arguments: &[&str]) -> Output {
-    let helm = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/helm/bin/helm");
-    assert!(Path::new(helm).exists(), "helm is missing: run `cargo xtask setup --tests`");
+    let helm = tool("helm/bin/helm");
     let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/helm/warren-agent");
     // Prevents helm from using the settings of this machine's user.
     let home = tempfile::tempdir().expect("a directory");

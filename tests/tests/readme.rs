@@ -105,18 +105,6 @@ fn up_prints_the_output_shown_in_the_readme() {
     let address = format!("on {}", world.path("none.sock").display());
     let shown = transcript("README.md").replace("on /run/containerd/containerd.sock", &address);
     let shown = lines(&shown);
-    // Only the part before the timings must match exactly; their number depends on the containers' progress.
-    let timings = shown.iter().position(|line| line.contains("demo-1")).expect("timings");
-    let (head, timed) = shown.split_at(timings);
-    until("it prints what the README shows", || {
-        let log = up.log();
-        let printed = lines(&log);
-        let begin = printed.iter().position(|line| line.contains("demo-"))?;
-        let complete = printed[begin..].iter().filter(|line| line.matches(" ms").count() == 2).count() == timed.len();
-        (complete && matches(head, &printed[..begin])).then_some(())
-    });
-    let log = up.log();
-    let last = lines(&log).into_iter().rfind(|line| line.matches(" ms").count() == 2).map(shape);
-    assert_eq!(last, timed.last().map(|line| shape(line)), "{log}");
+    until("it prints what the README shows", || matches(&shown, &lines(&up.log())).then_some(()));
     assert!(up.terminate().success());
 }

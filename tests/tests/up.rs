@@ -1,8 +1,11 @@
 //! `cargo xtask up`, as described in the README.
 
-use rustix::process::Signal;
+use std::time::Duration;
 
-use warren_tests::{Process, World, run, until};
+use rustix::process::Signal;
+use warren_tests::{Process, World, run, until, until_within};
+
+use crate::ingress::curl;
 
 #[test]
 fn up_touches_nothing_that_is_not_its_own() {
@@ -27,6 +30,8 @@ fn up_touches_nothing_that_is_not_its_own() {
 #[test]
 fn up_cleans_up_when_its_manager_is_unreachable() {
     let world = World::empty("up-deaf");
+    // The demo then takes another port.
+    let _web_server = std::net::TcpListener::bind("0.0.0.0:80").expect("a free port");
     let up = Process::start("up", &mut world.up_command(), world.directory.path());
     until("it is up", || up.log().contains("Warren is up.").then_some(()));
     std::fs::remove_file(world.path("w.sock")).expect("removable");
@@ -46,19 +51,31 @@ fn up_cleans_up_when_its_manager_is_unreachable() {
 }
 
 #[test]
-fn up_shows_durations_and_leaves_nothing_behind() {
+fn up_builds_its_programs_shows_durations_and_leaves_nothing_behind() {
     let world = World::empty("up");
     let network = || {
         let rules = run("nft", &["list", "ruleset"]).succeeded();
         rules + &["link", "address", "route"].map(|what| run("ip", &["-oneline", what]).succeeded()).concat()
     };
     let before = network();
-    let up = Process::start("up", &mut world.up_command(), world.directory.path());
-    until("three containers are timed", || {
-        let log = up.log();
-        let timed = log.lines().filter(|line| line.contains(" running ") && line.matches(" ms").count() == 2);
-        (log.contains("Warren is up.") && timed.count() == 3).then_some(())
+    // A target directory without programs. cargo takes the compiled crates from that of the tests.
+    let tests = std::env::current_exe().expect("a path");
+    let compiled = tests.ancestors().nth(3).expect("target/debug/deps");
+    let empty = tempfile::tempdir_in(compiled).expect("writable");
+    let mut command = world.up_command_that_builds();
+    command.env("CARGO_TARGET_DIR", empty.path()).env("CARGO_BUILD_BUILD_DIR", compiled);
+    let mut up = Process::start("up", &mut command, world.directory.path());
+    until_within(Duration::from_secs(900), "it is up", || {
+        assert!(up.is_running());
+        up.log().contains("demo-3").then_some(())
     });
+    let log = up.log();
+    let timed = |state: &str, timings: usize| {
+        log.lines().filter(|line| line.contains(state) && line.matches(" ms").count() == timings).count()
+    };
+    assert_eq!([timed(" running ", 2), timed("demo-1 ", 3), timed(" DNS ", 1)], [3, 1, 1], "{log}");
+    let answer = curl(&["--header", "Host: demo.localhost", "http://127.0.0.1/"]).succeeded();
+    assert!(answer.starts_with("hello from "), "{answer}");
     let (_, text) = world.get(world.manager_port, "/metrics").expect("metrics");
     assert!(text.contains("warren_services_total 1"));
     let log = world.path("up.log");
@@ -68,6 +85,7 @@ fn up_shows_durations_and_leaves_nothing_behind() {
     assert!(log.contains("nothing is left"), "{log}");
     assert!(!world.path("up").exists() && !world.pins().exists());
     assert_eq!(network(), before);
+    until("the ingress has ended", || world.ingress_processes().is_empty().then_some(()));
 }
 
 #[test]

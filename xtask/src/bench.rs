@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use crate::{
     build_ebpf,
-    run::{PACKAGED, build, step, target},
+    run::{PACKAGED, build, cargo, step, target},
     setup,
 };
 
@@ -23,7 +23,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     setup::run(setup::Arguments { tests: true, bench: true })?;
     build_ebpf::run()?;
     // Not --quiet: the first optimised build takes many minutes.
-    step("building the programs as they are packaged", &mut build(PACKAGED, PROGRAMS))?;
+    step("building the programs as they are packaged", &mut build(cargo(), PACKAGED, PROGRAMS))?;
     let bench = target().join(PACKAGED).join("warren-bench");
     step("measuring", std::process::Command::new(bench).args(&arguments.sections))
 }

@@ -7,13 +7,15 @@ mod sbom;
 
 use std::{fs, path::Path, process::Command, time::Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 
 use self::dependencies::Dependencies;
 use crate::{
+    architecture::Architecture,
     build_ebpf,
-    run::{PACKAGED, build, find, output, step, target, took, workspace},
+    run::{PACKAGED, build, capture, find, step, target, took, workspace},
     setup,
+    system::System,
 };
 
 #[derive(Debug, clap::Args)]
@@ -24,6 +26,9 @@ pub(crate) struct Arguments {
     /// Skip the build.
     #[arg(long)]
     pub(crate) no_build: bool,
+    /// Target to build for; by default this machine's. A cross compiler is installed if it is missing.
+    #[arg(long, value_enum, default_value_t = Architecture::HOST)]
+    pub(crate) target: Architecture,
 }
 
 /// The programs, each with the package that builds it.
@@ -36,15 +41,16 @@ const PROGRAMS: [(&str, &str); 4] = [
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    let architecture = arguments.target;
     if !arguments.no_build {
         setup::run(setup::Arguments { tests: false, bench: false })?;
         build_ebpf::run()?;
-        step("building Warren", &mut build(&arguments.profile, PROGRAMS.map(|(program, _)| program)))?;
+        let programs = PROGRAMS.map(|(program, _)| program);
+        step("building Warren", &mut build(architecture.cargo()?, &arguments.profile, programs))?;
     }
-    // Cargo's profile `dev` has another directory name.
-    let built = target().join(if arguments.profile == "dev" { "debug" } else { &arguments.profile });
+    let (built, system) = (architecture.programs(&arguments.profile), System::with(architecture, "libc", &[])?);
     let dist = target().join("dist");
-    let name = format!("warren-{VERSION}-{}", std::env::consts::ARCH);
+    let name = format!("warren-{VERSION}-{}", architecture.machine());
     let staged = dist.join(&name);
     if dist.exists() {
         fs::remove_dir_all(&dist)?;
@@ -52,20 +58,20 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     for directory in ["bin", "man", "completions", "systemd", "scripts"] {
         fs::create_dir_all(staged.join(directory))?;
     }
-    let dependencies = Dependencies::read()?;
+    let dependencies = Dependencies::read(&architecture.target())?;
     let section = dist.join("section");
     for (program, package) in PROGRAMS {
         fs::write(&section, audit::section(&dependencies.of(package)?)?)?;
-        let mut copy = Command::new("objcopy");
+        let mut copy = Command::new(architecture.tool("objcopy"));
         copy.args(["--strip-debug", "--add-section"]).arg(format!("{}={}", audit::SECTION, section.display()));
         copy.arg(built.join(program)).arg(staged.join("bin").join(program));
         step(&format!("copying {program} with a list of its crates, without its debug information"), &mut copy)?;
     }
     fs::remove_file(&section)?;
     let warren = staged.join("bin/warren");
-    step("writing manual pages", Command::new(&warren).arg("man").arg(staged.join("man")))?;
+    step("writing manual pages", system.command(&warren).arg("man").arg(staged.join("man")))?;
     for shell in ["bash", "fish", "zsh"] {
-        let script = output(&warren, &["completion", shell]).with_context(|| format!("no completions for {shell}"))?;
+        let script = capture(system.command(&warren).args(["completion", shell]))?;
         fs::write(staged.join(format!("completions/warren.{shell}")), script)?;
     }
     fs::copy(workspace().join("LICENSE"), staged.join("LICENSE"))?;
@@ -75,10 +81,11 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     println!("==> building the agent's container image");
     let (image, began) = (format!("localhost/warren-agent:{VERSION}"), Instant::now());
     let archive = dist.join(format!("warren-agent-image-{VERSION}.tar"));
-    warren_demo_image::write_program(&image, &staged.join("bin/warren-agent"), &archive)?;
+    let agent = staged.join("bin/warren-agent");
+    warren_demo_image::write_program(&image, &agent, &system.libraries(&agent)?, &archive)?;
     took("the agent's container image", began.elapsed());
 
-    let nfpm = setup::nfpm()?;
+    let nfpm = setup::program(&setup::NFPM)?;
     for packager in ["deb", "rpm"] {
         let mut package = Command::new(&nfpm);
         package
@@ -88,7 +95,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
             .arg("--config")
             .arg(workspace().join("deploy/packages/nfpm.yaml"))
             .env("VERSION", VERSION)
-            .env("ARCHITECTURE", architecture()?);
+            .env("ARCHITECTURE", architecture.debian());
         step(&format!("building the .{packager}"), &mut package)?;
     }
     // These scripts are only for the .deb and the .rpm.
@@ -115,23 +122,17 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
 
 /// Builds the packages, and installs the .deb on this machine.
 pub(crate) fn install(arguments: Arguments) -> Result<()> {
+    if arguments.target != Architecture::HOST {
+        bail!("this machine cannot run programs for {}", arguments.target.target());
+    }
     run(arguments)?;
-    let package = target().join("dist").join(format!("warren_{VERSION}_{}.deb", architecture()?));
+    let package = target().join("dist").join(format!("warren_{VERSION}_{}.deb", Architecture::HOST.debian()));
     if find("apt-get").is_none() {
         bail!("this machine has no apt-get: install another package from {}", target().join("dist").display());
     }
     let mut apt = Command::new("apt-get");
     apt.args(["install", "--yes", "--reinstall", "--allow-downgrades"]).arg(package);
     step("installing the package", &mut apt)
-}
-
-/// This machine's architecture by the name that nfpm expects.
-fn architecture() -> Result<&'static str> {
-    Ok(match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => bail!("cannot build packages for {other}: only x86_64 and aarch64 are supported"),
-    })
 }
 
 fn copy_all(from: &Path, to: &Path) -> Result<()> {

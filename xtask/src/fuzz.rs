@@ -27,7 +27,7 @@ pub(crate) fn ingress() -> Result<()> {
 
 /// Returns the command that runs the tests whose names contain `name`, each with this many inputs.
 fn tests(name: &str, inputs: u64) -> Command {
-    let mut tests = nextest();
-    tests.args(["--retries", "0", name]).env("WARREN_FUZZ_INPUTS", inputs.to_string());
+    let mut tests = nextest("fuzz");
+    tests.arg(name).env("WARREN_FUZZ_INPUTS", inputs.to_string());
     tests
 }

@@ -2,6 +2,7 @@
 //! kernels in QEMU, without KVM, with an initramfs that contains these tests.
 
 mod initramfs;
+mod machine;
 mod package;
 
 use std::{
@@ -10,7 +11,7 @@ use std::{
     fs::{self, File},
     io::Read as _,
     panic::resume_unwind,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Command, Stdio},
     sync::{Mutex, PoisonError},
     thread,
@@ -19,26 +20,29 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 
-use self::package::Package;
 use crate::{
+    architecture::Architecture,
     build_ebpf,
-    run::{build_tests, find, install, step, target, took, workspace},
+    run::{install_missing, step, target, took},
     setup,
 };
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Kernel versions: 5.10, 6.1, 6.12 [default: all].
+    /// Kernel versions: 5.10, 6.1, 6.12 [default: all; 6.1 for another architecture].
     versions: Vec<String>,
-    /// Run only the tests that depend most on the kernel, as `cargo xtask test` does.
+    /// Run only the tests that depend most on the kernel, as `cargo xtask test --all` does.
     #[arg(long)]
     short: bool,
+    /// Architecture of the virtual machines, `amd64` or `arm64`. For another one than this machine's, Warren is
+    /// cross-compiled, and only one boot runs, with the tests of --short.
+    #[arg(long, value_enum, default_value_t = Architecture::HOST, hide_possible_values = true)]
+    arch: Architecture,
 }
 
 /// A kernel, and the Debian suite that contains it.
 pub(crate) struct Kernel {
     version: &'static str,
-    archive: &'static str,
     suite: &'static str,
     /// Boots for [`Arguments::short`], in order.
     short: &'static [Boot],
@@ -70,6 +74,7 @@ const SHORT: Boot = Boot {
     suites: &[
         PACKETS,
         RESOLVER,
+        Suite { name: "machines", tests: Tests::Only(&["a_container_and_its_dns_query"]) },
         Suite {
             name: "probes",
             tests: Tests::Only(&[
@@ -89,6 +94,12 @@ const WITHOUT_IPV6: Boot = Boot {
     suites: &[Suite { name: "drift", tests: Tests::Only(&["a_node_without_ipv6"]) }],
     disk: Disk::None,
 };
+/// Disables the memory controller, as Raspberry Pi OS does.
+const WITHOUT_MEMORY: Boot = Boot {
+    parameter: "cgroup_disable=memory",
+    suites: &[Suite { name: "machines", tests: Tests::Only(&["a_small_board"]) }],
+    disk: Disk::None,
+};
 const POWER_FAILURE: Boot = Boot {
     parameter: "warren.power=cut",
     suites: &[Suite { name: "reboot", tests: Tests::Only(&["until_the_power_is_cut"]) }],
@@ -100,19 +111,18 @@ const POWER_RESTORED: Boot = Boot {
     disk: Disk::Kept,
 };
 /// All boots. The default one is last, because its empty parameter matches every kernel command line.
-const BOOTS: [&Boot; 5] = [&SHORT, &WITHOUT_IPV6, &POWER_FAILURE, &POWER_RESTORED, &DEFAULT_BOOT];
+const BOOTS: [&Boot; 6] = [&SHORT, &WITHOUT_IPV6, &WITHOUT_MEMORY, &POWER_FAILURE, &POWER_RESTORED, &DEFAULT_BOOT];
 
 const KERNELS: [Kernel; 3] = [
     // The only one of these kernels whose `mark_victim` tracepoint passes a pid instead of a task.
-    Kernel { version: "5.10", archive: "debian", suite: "bullseye", short: &[SHORT], boots: &[DEFAULT_BOOT] },
+    Kernel { version: "5.10", suite: "bullseye", short: &[SHORT], boots: &[DEFAULT_BOOT] },
     Kernel {
         version: "6.1",
-        archive: "debian",
         suite: "bookworm",
-        short: &[SHORT, WITHOUT_IPV6, POWER_FAILURE, POWER_RESTORED],
-        boots: &[DEFAULT_BOOT, WITHOUT_IPV6, POWER_FAILURE, POWER_RESTORED],
+        short: &[SHORT, WITHOUT_IPV6, WITHOUT_MEMORY, POWER_FAILURE, POWER_RESTORED],
+        boots: &[DEFAULT_BOOT, WITHOUT_IPV6, WITHOUT_MEMORY, POWER_FAILURE, POWER_RESTORED],
     },
-    Kernel { version: "6.12", archive: "debian", suite: "trixie", short: &[SHORT], boots: &[DEFAULT_BOOT] },
+    Kernel { version: "6.12", suite: "trixie", short: &[SHORT], boots: &[DEFAULT_BOOT] },
 ];
 
 /// Timeout of a boot and its tests. Emulation is slow: they take eight minutes, and several times as long on a slow or
@@ -157,11 +167,12 @@ const SUITES: [Suite; 7] = [
 ];
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
-    let kernels = select(&arguments.versions)?;
-    setup::run(setup::Arguments { tests: true, bench: false })?;
+    let is_foreign = arguments.arch != Architecture::HOST;
+    let kernels =
+        if is_foreign && arguments.versions.is_empty() { select(&["6.1"]) } else { select(&arguments.versions) }?;
+    setup::run(setup::Arguments { tests: false, bench: false })?;
     build_ebpf::run()?;
-    build_tests()?;
-    test(fetch(kernels)?, arguments.short)
+    test(kernels, arguments.arch, arguments.short)
 }
 
 /// Returns the kernels with these versions; all if there are none.
@@ -177,47 +188,23 @@ pub(crate) fn select(versions: &[impl AsRef<str>]) -> Result<Vec<&'static Kernel
     }
 }
 
-fn directory() -> PathBuf {
-    target().join("kernels")
-}
-
-/// A kernel that is ready to boot.
-pub(crate) struct Fetched {
-    kernel: &'static Kernel,
-    package: Package,
-    /// The archive of its modules.
-    modules: PathBuf,
-}
-
-/// Installs QEMU, and downloads kernels. Compiles nothing.
-pub(crate) fn fetch(kernels: Vec<&'static Kernel>) -> Result<Vec<Fetched>> {
-    let tools = [
-        ("qemu-system-x86_64", "qemu-system-x86"),
+/// Builds the tests, downloads kernels, and boots them. For `short`, see [`Arguments::short`].
+pub(crate) fn test(kernels: Vec<&Kernel>, architecture: Architecture, short: bool) -> Result<()> {
+    let directory = target().join("kernels").join(architecture.debian());
+    fs::create_dir_all(&directory)?;
+    install_missing(&[
+        machine::emulator(architecture),
         ("cpio", "cpio"),
-        ("curl", "curl"),
         ("strip", "binutils"),
         ("depmod", "kmod"),
-        ("rpc.nfsd", "nfs-kernel-server"),
         ("xz", "xz-utils"),
         ("mke2fs", "e2fsprogs"),
-    ];
-    let missing: Vec<&str> =
-        tools.into_iter().filter(|(program, _)| find(program).is_none()).map(|(_, package)| package).collect();
-    install(&missing)?;
-    fs::create_dir_all(directory())?;
-    let one = |kernel| {
-        let package = package::fetch(kernel, &directory())?;
-        Ok(Fetched { kernel, modules: initramfs::modules_archive(&package)?, package })
-    };
-    kernels.into_iter().map(one).collect()
-}
-
-/// Boots kernels, and runs the tests, which must have been built. For `short`, see [`Arguments::short`].
-pub(crate) fn test(kernels: Vec<Fetched>, short: bool) -> Result<()> {
-    let directory = directory();
-    let programs = initramfs::programs_archive(&directory)?;
+    ])?;
+    let programs = initramfs::programs_archive(architecture, &directory)?;
     let mut machines = Vec::new();
-    for Fetched { kernel, package, modules } in kernels {
+    for kernel in kernels {
+        let package = package::fetch(kernel, architecture, &directory)?;
+        let modules = initramfs::modules_archive(&package)?;
         let initramfs = directory.join(format!("{}.initramfs", kernel.version));
         // The kernel unpacks concatenated archives.
         fs::write(&initramfs, [fs::read(&programs)?, fs::read(&modules)?].concat())?;
@@ -226,7 +213,12 @@ pub(crate) fn test(kernels: Vec<Fetched>, short: bool) -> Result<()> {
     let mut rows = Vec::new();
     for machine in &machines {
         let kernel = machine.0;
-        rows.extend(sequences(if short { kernel.short } else { kernel.boots }).map(|row| (machine, row)));
+        let boots = match (architecture == Architecture::HOST, short) {
+            (false, _) => &[SHORT],
+            (true, true) => kernel.short,
+            (true, false) => kernel.boots,
+        };
+        rows.extend(sequences(boots).map(|row| (machine, row)));
     }
     // The longest first, so that all processors are used until the end.
     rows.sort_by_key(|(_, row)| Reverse(row.len()));
@@ -235,8 +227,10 @@ pub(crate) fn test(kernels: Vec<Fetched>, short: bool) -> Result<()> {
         loop {
             let next = rows.lock().unwrap_or_else(PoisonError::into_inner).next();
             let Some(((kernel, package, initramfs), row)) = next else { return Ok(()) };
-            boot_all(row, |one| boot(kernel, one, package, initramfs, &directory))
-                .with_context(|| format!("Linux {}; see the logs in {}", kernel.version, directory.display()))?;
+            boot_all(row, |one| {
+                boot(kernel, one, machine::command(architecture, &package.image, initramfs, one.parameter), &directory)
+            })
+            .with_context(|| format!("Linux {}; see the logs in {}", kernel.version, directory.display()))?;
         }
     };
     // One virtual machine per processor: QEMU emulates both of its CPUs in one thread.
@@ -253,8 +247,6 @@ fn sequences(boots: &[Boot]) -> impl Iterator<Item = &[Boot]> {
     boots.chunk_by(|_, next| next.disk == Disk::Kept)
 }
 
-/// Kernel parameters of all boots. Without `norandmaps`, QEMU would translate a program again each time it is started.
-const PARAMETERS: &str = "console=ttyS0 quiet panic=-1 mitigations=off norandmaps init_on_alloc=0";
 /// First output of the initramfs.
 const STARTED: &str = "KERNEL ";
 /// Maximum number of boots of a kernel that crashes.
@@ -306,7 +298,7 @@ fn boot_all(row: &[Boot], mut boot: impl FnMut(&Boot) -> Result<End>) -> Result<
 }
 
 /// Boots a kernel and prints its output, or the results of its tests if all have passed.
-fn boot(kernel: &Kernel, boot_as: &Boot, package: &Package, initramfs: &Path, directory: &Path) -> Result<End> {
+fn boot(kernel: &Kernel, boot_as: &Boot, mut qemu: Command, directory: &Path) -> Result<End> {
     let Boot { parameter, suites, disk } = boot_as;
     println!("==> Linux {} in QEMU {parameter}", kernel.version);
     let began = Instant::now();
@@ -317,37 +309,10 @@ fn boot(kernel: &Kernel, boot_as: &Boot, package: &Package, initramfs: &Path, di
         File::create(&image)?.set_len(DISK_SIZE)?;
         step("making a disk", Command::new("mke2fs").args(["-q", "-F", "-t", "ext4"]).arg(&image))?;
     }
-    let mut qemu = Command::new("qemu-system-x86_64");
     if *disk != Disk::None {
         qemu.arg("-drive").arg(format!("file={},format=raw,if=virtio", image.display()));
     }
-    let mut qemu = qemu
-        // A single thread for both processors: with two threads, a kernel that patches its own code may execute a
-        // half-written patch.
-        .args([
-            "-machine",
-            "q35",
-            "-accel",
-            "tcg,thread=single",
-            // Vector instructions and five levels of page tables are slow to emulate.
-            "-cpu",
-            "qemu64",
-            "-m",
-            "3000",
-            "-smp",
-            "2",
-            "-nographic",
-            "-no-reboot",
-        ])
-        .args(["-net", "none", "-append", &format!("{PARAMETERS} {parameter}")])
-        .arg("-kernel")
-        .arg(&package.image)
-        .arg("-initrd")
-        .arg(initramfs)
-        .current_dir(workspace())
-        .stdin(Stdio::null())
-        .stdout(File::create(&log)?)
-        .spawn()?;
+    let mut qemu = qemu.stdin(Stdio::null()).stdout(File::create(&log)?).spawn()?;
     let ended = loop {
         if qemu.try_wait()?.is_some() {
             break true;

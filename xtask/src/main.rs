@@ -1,8 +1,11 @@
 //! Development tasks. `cargo xtask up` runs Warren, `cargo xtask test` runs all tests; both install what the machine
 //! needs.
 
+mod architecture;
 mod bench;
 mod build_ebpf;
+mod containerd;
+mod debian;
 mod dist;
 mod fuzz;
 mod kernels;
@@ -12,6 +15,7 @@ mod platforms;
 mod run;
 mod setup;
 mod sim;
+mod system;
 mod test;
 mod up;
 mod upgrade;
@@ -27,9 +31,9 @@ enum Command {
     Setup(setup::Arguments),
     /// Build the eBPF programs that the agent embeds.
     BuildEbpf,
-    /// Run a manager and an agent with three containers on this machine until Ctrl-C.
+    /// Run a manager, an agent and a demo on this machine until Ctrl-C.
     Up(up::Arguments),
-    /// Run all checks as CI does: formatting, lints, unit tests, simulation, end-to-end tests, kernels.
+    /// Run all checks as CI does: formatting, lints, unit tests, simulation, end-to-end tests.
     Test(test::Arguments),
     /// Simulate managers, agents and operators with random faults. A seed determines each run.
     Sim(sim::Arguments),

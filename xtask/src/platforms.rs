@@ -3,6 +3,7 @@
 use anyhow::Result;
 
 use crate::{
+    architecture::Architecture,
     build_ebpf, dist,
     run::{build_tests, nextest, step},
     setup,
@@ -13,8 +14,8 @@ pub(crate) fn run() -> Result<()> {
     setup::platforms()?;
     build_ebpf::run()?;
     build_tests()?;
-    dist::run(dist::Arguments { profile: "dev".to_owned(), no_build: true })?;
+    dist::run(dist::Arguments { profile: "dev".to_owned(), no_build: true, target: Architecture::HOST })?;
     // One after the other: each agent sees all containers of the machine.
-    let tests = ["--profile", "e2e", "--test-threads", "1", "--run-ignored", "only", "platforms::"];
-    step("systemd and Kubernetes", nextest().args(tests))
+    let tests = ["--test-threads", "1", "--run-ignored", "only", "platforms::"];
+    step("systemd and Kubernetes", nextest("e2e").args(tests))
 }

@@ -4,9 +4,11 @@ use std::{
     env,
     ffi::OsStr,
     fs,
+    panic::resume_unwind,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{Mutex, PoisonError},
+    thread,
     time::{Duration, Instant},
 };
 
@@ -23,6 +25,11 @@ pub(crate) fn target() -> PathBuf {
     env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace().join("target"), PathBuf::from)
 }
 
+/// Directory of a downloaded tool: in the workspace, where tests expect it, even if `CARGO_TARGET_DIR` is set.
+pub(crate) fn tool_directory(name: &str) -> PathBuf {
+    workspace().join("target/tools").join(name)
+}
+
 /// Returns a command for the cargo that runs this program, in the workspace's directory.
 pub(crate) fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
@@ -34,31 +41,57 @@ pub(crate) fn cargo() -> Command {
             command.env_remove(name);
         }
     }
+    // These commands mostly compile a crate once, and data for incremental builds makes that slower.
+    if env::var_os("CARGO_INCREMENTAL").is_none() {
+        command.env("CARGO_INCREMENTAL", "0");
+    }
     command
+}
+
+/// Variables that control builds and tests. All others that begin with `WARREN_` are settings of the programs.
+const TEST_VARIABLES: [&str; 4] = ["WARREN_BLESS", "WARREN_EBPF_OBJECT", "WARREN_FUZZ_INPUTS", "WARREN_SIM_LOG"];
+
+/// Returns the cargo that builds and runs tests, without the caller's settings for Warren.
+///
+/// It compiles Warren's crates with clippy's driver, which lints them on the way. `cargo clippy` would check them and
+/// all their dependencies a second time.
+pub(crate) fn cargo_for_tests() -> Command {
+    let mut command = cargo();
+    command.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
+    for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(|name| is_setting(name)) {
+        command.env_remove(name);
+    }
+    command
+}
+
+fn is_setting(variable: &str) -> bool {
+    (variable.starts_with("WARREN_") || variable.starts_with("OTEL_")) && !TEST_VARIABLES.contains(&variable)
 }
 
 /// The profile of the programs that users get.
 pub(crate) const PACKAGED: &str = "packaged";
 
-/// Returns the command that builds these programs. Only they are linked: each takes minutes with [`PACKAGED`]. Their
+/// Makes a cargo command build these programs. Only they are linked: each takes minutes with [`PACKAGED`]. Their
 /// dependencies have the same features as in a build of the whole workspace.
-pub(crate) fn build(profile: &str, programs: impl IntoIterator<Item = &'static str>) -> Command {
-    let mut command = cargo();
+pub(crate) fn build(mut command: Command, profile: &str, programs: impl IntoIterator<Item = &'static str>) -> Command {
     command.args(["build", "--locked", "--workspace", "--profile", profile]);
     command.args(programs.into_iter().flat_map(|program| ["--bin", program]));
     command
 }
 
-/// Builds all programs and tests. Always the whole workspace: a selection of packages enables fewer features, and would
-/// compile everything again.
+/// Arguments that build all programs and tests. Always the whole workspace: a selection of packages enables fewer
+/// features, and would compile everything again.
+pub(crate) const BUILD_TESTS: [&str; 6] = ["build", "--quiet", "--workspace", "--bins", "--tests", "--locked"];
+
+/// Builds all programs and tests, and prints clippy's warnings.
 pub(crate) fn build_tests() -> Result<()> {
-    step("building", cargo().args(["build", "--quiet", "--workspace", "--bins", "--tests", "--locked"]))
+    step("building", cargo_for_tests().args(BUILD_TESTS))
 }
 
-/// Returns the command that runs tests, each in its own process.
-pub(crate) fn nextest() -> Command {
-    let mut command = cargo();
-    command.args(["nextest", "run", "--workspace", "--locked"]);
+/// Returns the command that runs tests, each in its own process, with a profile of .config/nextest.toml.
+pub(crate) fn nextest(profile: &str) -> Command {
+    let mut command = cargo_for_tests();
+    command.args(["nextest", "run", "--workspace", "--locked", "--cargo-quiet", "--profile", profile]);
     command
 }
 
@@ -72,6 +105,16 @@ pub(crate) fn step(what: &str, command: &mut Command) -> Result<()> {
         bail!("{what} failed: {} ended with {status}", name(command));
     }
     Ok(())
+}
+
+/// Runs two functions at the same time, and returns the results when both have ended.
+pub(crate) fn both<A, B: Send>(a: impl FnOnce() -> Result<A>, b: impl FnOnce() -> Result<B> + Send) -> Result<(A, B)> {
+    thread::scope(|scope| {
+        let b = scope.spawn(b);
+        let a = a();
+        let b = b.join().unwrap_or_else(|panic| resume_unwind(panic));
+        Ok((a?, b?))
+    })
 }
 
 /// Steps that have run so far, with their durations.
@@ -105,8 +148,23 @@ pub(crate) fn find(program: &str) -> Option<PathBuf> {
     directories.map(|directory| directory.join(program)).find(|candidate| candidate.is_file())
 }
 
+/// Returns a command's standard output, or an error with what it wrote to standard error.
+pub(crate) fn capture(command: &mut Command) -> Result<String> {
+    let output = command.output().with_context(|| format!("{} cannot be run", name(command)))?;
+    if !output.status.success() {
+        bail!("{} failed: {}", name(command), String::from_utf8_lossy(&output.stderr).trim());
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
 fn name(command: &Command) -> String {
     command.get_program().to_string_lossy().into_owned()
+}
+
+/// Installs the packages of those programs that are missing. Each entry is a program and its package.
+pub(crate) fn install_missing(programs: &[(&str, &str)]) -> Result<()> {
+    let missing = programs.iter().filter(|(program, _)| find(program).is_none()).map(|(_, package)| *package);
+    install(&missing.collect::<Vec<_>>())
 }
 
 /// Installs Debian packages without starting their services. On other systems, fails with the list of packages to
@@ -127,7 +185,13 @@ pub(crate) fn install(packages: &[&str]) -> Result<()> {
         command.env("DEBIAN_FRONTEND", "noninteractive").env("RUNLEVEL", "1");
         command
     };
-    step("updating the list of packages", apt().args(["update", "-qq"]))?;
+    // Also makes threads take turns, because apt fails while another one runs.
+    static HAS_UPDATED: Mutex<bool> = Mutex::new(false);
+    let mut has_updated = HAS_UPDATED.lock().unwrap_or_else(PoisonError::into_inner);
+    if !*has_updated {
+        step("updating the list of packages", apt().args(["update", "-qq"]))?;
+        *has_updated = true;
+    }
     step(
         &format!("installing {}", packages.join(" ")),
         apt().args(["install", "-y", "-qq", "--no-install-recommends"]).args(packages),

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::run::{cargo, step, target};
+use crate::run::{cargo_for_tests, step, target};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -23,14 +23,14 @@ pub(crate) struct Arguments {
 const MANY: u64 = 30;
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
-    let mut build = cargo();
+    let mut build = cargo_for_tests();
     build.args(["build", "--quiet", "--workspace", "--bin", "warren-sim", "--locked"]);
     if arguments.seed.is_none() && arguments.seeds >= MANY {
         for package in ["warren-manager", "warren-proto", "warren-raft", "warren-sim"] {
             build.args(["--config", &format!("profile.dev.package.{package}.opt-level=1")]);
         }
     }
-    step("building", &mut build)?;
+    step("building the simulation", &mut build)?;
     let mut sim = Command::new(target().join("debug/warren-sim"));
     match arguments.seed {
         Some(seed) => sim.args(["--seed", &seed.to_string()]),

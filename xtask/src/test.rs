@@ -2,97 +2,92 @@
 
 #[cfg(test)]
 mod imports;
+mod lint;
 
-use std::{panic::resume_unwind, thread, time::Instant};
+use std::time::Instant;
 
 use anyhow::Result;
 
 use crate::{
-    build_ebpf, fuzz, kernels,
-    run::{build_tests, cargo, nextest, print_step_times, step, workspace},
+    architecture::Architecture,
+    build_ebpf, containerd, fuzz, kernels,
+    run::{both, build_tests, nextest, print_step_times, step},
     setup, sim, upgrade,
 };
 
-/// Number of seeds to simulate. Of the injected bugs in docs/simulation.md, the first six seeds find at least four.
-/// `cargo xtask sim` runs more.
+/// Number of seeds to simulate; docs/simulation.md says which injected bugs they find. `cargo xtask sim` runs more.
 const SEEDS: u64 = 6;
 /// The kernels to boot. 6.12 is omitted because it has problems in the emulation; see CONTRIBUTING.md.
 const KERNELS: [&str; 2] = ["5.10", "6.1"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Run only the tests, without formatting, lints and documentation.
+    /// Run only the tests, without formatting and lints.
     #[arg(long)]
     tests_only: bool,
+    /// Also run the slow checks: documentation, packages, outside test suites, long load runs, a million fuzzed
+    /// requests, the upgrade from the latest release, and emulated kernels.
+    #[arg(long)]
+    all: bool,
+    /// Run only the end-to-end tests, with this version of containerd instead of the machine's.
+    #[arg(long, value_name = "VERSION")]
+    containerd: Option<containerd::Version>,
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let began = Instant::now();
-    let result = everything(arguments);
+    let result = everything(&arguments);
     print_step_times(began);
     result
 }
 
-fn everything(arguments: Arguments) -> Result<()> {
+fn everything(arguments: &Arguments) -> Result<()> {
+    let with_lints = !arguments.tests_only && arguments.containerd.is_none();
+    if with_lints {
+        lint::formatting()?;
+    }
     setup::run(setup::Arguments { tests: false, bench: false })?;
-    // The tools of the tests are installed while the compiler runs.
-    let (kernels, previous) = thread::scope(|scope| {
-        let installing = scope.spawn(|| {
-            setup::run(setup::Arguments { tests: true, bench: false })?;
-            // An error is reported last: the other tests need no kernels.
-            anyhow::Ok(kernels::select(&KERNELS).and_then(kernels::fetch))
-        });
-        build_ebpf::run()?;
-        if !arguments.tests_only {
-            lint()?;
+    let build = || build_ebpf::run().and_then(|()| build_tests());
+    both(build, || setup::tools(setup::Arguments { tests: true, bench: false }))?;
+    if arguments.containerd.is_some() {
+        return end_to_end(arguments);
+    }
+    if with_lints {
+        lint::all()?;
+    }
+    // Not in parallel with the end-to-end tests: even at idle priority, they would delay tests that measure time.
+    let unit =
+        || step("unit and property tests", nextest("default").args(["--filterset", "not package(warren-tests)"]));
+    both(unit, || sim::run(sim::Arguments { seeds: SEEDS, first: 1, seed: None }))?;
+    end_to_end(arguments)?;
+    if arguments.all {
+        fuzz::ingress()?;
+        if with_lints {
+            lint::documentation()?;
         }
-        let previous = upgrade::latest_release().map(|release| upgrade::build(&release)).transpose()?;
-        build_tests()?;
-        anyhow::Ok((installing.join().unwrap_or_else(|panic| resume_unwind(panic))?, previous))
-    })?;
-    step("unit and property tests", nextest().args(["--filterset", "not package(warren-tests)"]))?;
-    // Not in parallel with the end-to-end tests: even at idle priority, fuzzing and simulation delay timing tests.
-    thread::scope(|scope| {
-        let fuzzing = scope.spawn(fuzz::ingress);
-        sim::run(sim::Arguments { seeds: SEEDS, first: 1, seed: None })?;
-        fuzzing.join().unwrap_or_else(|panic| resume_unwind(panic))
-    })?;
-    // .config/nextest.toml defines which tests run in parallel.
-    let end_to_end = ["--profile", "e2e", "--filterset", "package(warren-tests) & kind(test)"];
-    step("end-to-end tests", nextest().args(end_to_end).envs(previous.map(|programs| (upgrade::VARIABLE, programs))))?;
-    kernels::test(kernels?, true)
+        kernels::test(kernels::select(&KERNELS)?, Architecture::HOST, true)?;
+    }
+    Ok(())
 }
 
-/// Checks formatting, lints and documentation.
-fn lint() -> Result<()> {
-    step("formatting", cargo().args(["fmt", "--all", "--check"]))?;
-    step(
-        "lints",
-        cargo().args(["clippy", "--quiet", "--workspace", "--all-targets", "--locked", "--", "--deny", "warnings"]),
-    )?;
-    step(
-        "lints of the kernel programs",
-        cargo()
-            .args(["clippy", "--quiet", "--profile", "ebpf", "--package", "warren-agent-ebpf", "--locked"])
-            .args(["--bin", build_ebpf::BINARY, "--features", "programs", "--", "--deny", "warnings"])
-            // The programs use unstable features. For lints, the stable compiler with this machine as the target is
-            // sufficient.
-            .env("RUSTC_BOOTSTRAP", "1")
-            .env("CARGO_TARGET_DIR", workspace().join("target/ebpf-lints")),
-    )?;
-    step(
-        "documentation",
-        cargo()
-            .args(["doc", "--quiet", "--workspace", "--no-deps", "--locked", "--document-private-items"])
-            .env("RUSTDOCFLAGS", "--deny warnings"),
-    )
+/// Runs the end-to-end tests. .config/nextest.toml says which of them are slow, and which run in parallel.
+fn end_to_end(arguments: &Arguments) -> Result<()> {
+    let mut tests = nextest("e2e");
+    tests.args(["--filterset", "package(warren-tests)"]);
+    if arguments.all {
+        tests.arg("--ignore-default-filter").env(upgrade::VARIABLE, upgrade::build(upgrade::LATEST_RELEASE)?);
+    }
+    if let Some(version) = arguments.containerd {
+        tests.env("PATH", version.path()?);
+    }
+    step("end-to-end tests", &mut tests)
 }
 
 #[cfg(test)]
 mod tests {
     use std::{collections::BTreeSet, fs};
 
-    use super::workspace;
+    use crate::run::workspace;
 
     #[test]
     fn tests_named_in_the_specification_exist() {

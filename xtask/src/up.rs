@@ -1,9 +1,18 @@
-//! Runs Warren on this machine: containerd if none is running, a manager and an agent, and a demo service with three
-//! containers.
+//! Runs Warren on this machine: containerd if none is running, a manager and an agent, and a demo.
+
+/// Prints a line and ignores errors: if the reader of the output is gone, the cleanup must still run.
+macro_rules! say {
+    ($($text:tt)*) => {{
+        use std::io::Write as _;
+        let _ = writeln!(std::io::stdout(), $($text)*);
+    }};
+}
+
+mod demo;
 
 use std::{
     fs,
-    io::Write as _,
+    net::{SocketAddr, TcpListener},
     os::unix::{net::UnixStream, process::CommandExt as _},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -12,13 +21,16 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::{
+    net::sockopt::socket_peercred,
+    process::{Pid, Signal, kill_process},
+};
 use serde_json::Value;
 
 use crate::{
     build_ebpf,
     network::Before,
-    run::{build, find, step, target},
+    run::{both, build, cargo, find, step, target},
     setup,
 };
 
@@ -42,6 +54,9 @@ pub(crate) struct Arguments {
     metrics_port: u16,
     #[arg(long, default_value_t = 9465)]
     agent_metrics_port: u16,
+    /// Address of the ingress for HTTP. If its port is taken, a free one is used.
+    #[arg(long, default_value = "127.0.0.1:80")]
+    ingress_addr: SocketAddr,
     /// Name of the cgroup, the BPF pin directory and the containerd namespace.
     #[arg(long, default_value = "warren")]
     name: String,
@@ -73,31 +88,19 @@ impl Arguments {
     }
 }
 
-/// Prints a line and ignores errors: if the reader of the output is gone, the cleanup must still run.
-macro_rules! say {
-    ($($text:tt)*) => {{
-        let _ = writeln!(std::io::stdout(), $($text)*);
-    }};
-}
-
 /// File that marks a directory as created by this command, which may delete it.
 const MARKER: &str = ".warren-up";
-const SERVICE: &str = "demo";
-const REPLICAS: &str = "3";
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
-pub(crate) fn run(arguments: Arguments) -> Result<()> {
+pub(crate) fn run(mut arguments: Arguments) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         bail!("this must run as root: it runs containers and loads BPF programs");
     }
     if !arguments.no_build {
-        setup::run(setup::Arguments { tests: false, bench: false })?;
-        build_ebpf::run()?;
-        let profile = if arguments.release { "release" } else { "dev" };
-        // Not --quiet: the first build takes minutes.
-        step("building Warren", &mut build(profile, ["warren"]))?;
+        build_programs(if arguments.release { "release" } else { "dev" })?;
     }
     arguments.check()?;
+    arguments.ingress_addr = available(arguments.ingress_addr)?;
     // Ctrl-C ends the wait below. The children have process groups of their own and do not receive it.
     let (interrupt, interrupted) = mpsc::channel();
     // Fails when the wait is over, because the receiver is dropped.
@@ -116,13 +119,29 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         made_socket_directory,
         network: Before::record(),
     };
-    let outcome = up.start().and_then(|()| up.show(&interrupted));
+    let outcome = up.start().and_then(|()| demo::run(&mut up, &interrupted));
     say!("\n==> cleaning up");
     if let Err(error) = up.clean_up() {
         say!("    {error:#}");
         return outcome.and(Err(error));
     }
     outcome
+}
+
+/// Installs what is missing, and builds the eBPF programs and Warren.
+fn build_programs(profile: &str) -> Result<()> {
+    setup::tools(setup::Arguments { tests: false, bench: false })?;
+    // Only the agent needs the eBPF programs, and their toolchain often keeps just one processor busy.
+    // Not --quiet: the first build takes minutes.
+    let ingress = || step("building the ingress", &mut build(cargo(), profile, ["warren-ingress"]));
+    both(ingress, || build_ebpf::setup().and_then(|()| build_ebpf::run()))?;
+    step("building Warren", &mut build(cargo(), profile, ["warren"]))
+}
+
+/// Returns `wanted`, or another port of its IP address if it is taken.
+fn available(wanted: SocketAddr) -> Result<SocketAddr> {
+    let listener = TcpListener::bind(wanted).or_else(|_| TcpListener::bind((wanted.ip(), 0)));
+    Ok(listener.with_context(|| format!("--ingress-addr: cannot listen on {}", wanted.ip()))?.local_addr()?)
 }
 
 struct Up {
@@ -166,6 +185,8 @@ impl Up {
             .args(["--listen-addr", &format!("127.0.0.1:{}", self.arguments.api_port)])
             .args(["--metrics-addr", &format!("127.0.0.1:{}", self.arguments.metrics_port)])
             .args(["--agent-metrics-addr", &format!("127.0.0.1:{}", self.arguments.agent_metrics_port)])
+            .args(["--ingress-http-addr", &self.arguments.ingress_addr.to_string()])
+            .args(["--ingress-https-addr", &available((self.arguments.ingress_addr.ip(), 443).into())?.to_string()])
             .arg("--containerd-socket")
             .arg(self.containerd_socket())
             .args(["--containerd-namespace", name, "--cgroup-parent", &format!("/{name}")])
@@ -185,17 +206,6 @@ impl Up {
         let socket = self.containerd_socket().to_string_lossy().into_owned();
         let archive = archive.to_string_lossy().into_owned();
         self.warren(&["image", "import", &archive, "--containerd-socket", &socket, "--containerd-namespace", name])?;
-        say!("==> creating the service {SERVICE} with {REPLICAS} containers");
-        self.warren(&[
-            "service",
-            "create",
-            SERVICE,
-            "--image",
-            warren_demo_image::NAME,
-            "--replicas",
-            REPLICAS,
-            "--wait",
-        ])?;
         Ok(())
     }
 
@@ -250,72 +260,9 @@ impl Up {
         Ok(false)
     }
 
-    /// Prints the endpoints and some commands to try, then every change of the service's containers until Ctrl-C.
-    fn show(&mut self, interrupted: &mpsc::Receiver<()>) -> Result<()> {
-        let Arguments { metrics_port, agent_metrics_port, socket, .. } = &self.arguments;
-        let warren = match socket.to_str() {
-            Some("/run/warren/warren.sock") => self.warren.display().to_string(),
-            _ => format!("{} --manager unix://{}", self.warren.display(), socket.display()),
-        };
-        say!(
-            "\nWarren is up.\n\n  \
-             metrics        http://127.0.0.1:{metrics_port}/metrics (manager, every node's kernel timings)\n                 \
-             http://127.0.0.1:{agent_metrics_port}/metrics (agent)\n  \
-             health         http://127.0.0.1:{metrics_port}/ready and http://127.0.0.1:{agent_metrics_port}/ready\n  \
-             logs           {}\n  \
-             try            {warren} service ps {SERVICE}\n                 \
-             {warren} service scale {SERVICE} 5\n                 \
-             {warren} node ls\n                 \
-             {warren} image import FILE.tar --containerd-socket {containerd} --containerd-namespace {name}\n\n\
-             Timings measured in the kernel (press Ctrl-C to stop and clean up):\n",
-            self.directory.display(),
-            containerd = self.containerd_socket().display(),
-            name = self.arguments.name,
-        );
-        let mut shown = Vec::new();
-        loop {
-            let lines = self.timings()?;
-            for line in lines.iter().filter(|line| !shown.contains(*line)) {
-                say!("  {line}");
-            }
-            shown = lines;
-            if interrupted.recv_timeout(Duration::from_millis(500)).is_ok() {
-                return Ok(());
-            }
-            let ended =
-                self.manager_and_agent.as_mut().is_some_and(|child| child.try_wait().is_ok_and(|s| s.is_some()));
-            if ended {
-                bail!("Warren ended; see {}", self.directory.join("warren.log").display());
-            }
-        }
-    }
-
-    /// Returns a line for each of the service's containers.
-    fn timings(&self) -> Result<Vec<String>> {
-        let listed = match self.warren(&["service", "ps", SERVICE, "--format", "json"]) {
-            Ok(listed) => listed,
-            // The user may have deleted the service.
-            Err(_) => return Ok(Vec::new()),
-        };
-        let containers: Vec<Value> = serde_json::from_str(&listed)?;
-        let line = |container: &Value| {
-            let status = &container["status"];
-            let ms = |what: &str| {
-                // 64-bit integers are strings in protobuf's JSON.
-                let nanos = status["kernel"][what].as_str().and_then(|nanos| nanos.parse::<f64>().ok());
-                nanos.map_or_else(|| "      -   ".to_owned(), |nanos| format!("{:7.1} ms", nanos / 1e6))
-            };
-            format!(
-                "{SERVICE}-{}  {}  {:9}  create {}  start {}  stop {}",
-                container["slot"],
-                container["id"].as_str().unwrap_or_default().chars().take(12).collect::<String>(),
-                status["state"].as_str().unwrap_or_default().trim_start_matches("CONTAINER_STATE_").to_lowercase(),
-                ms("createNanos"),
-                ms("startNanos"),
-                ms("stopNanos")
-            )
-        };
-        Ok(containers.iter().map(line).collect())
+    /// Whether this run's manager and agent are running. Another manager may answer on the socket.
+    fn runs(&mut self) -> bool {
+        self.manager_and_agent.as_mut().is_some_and(|child| child.try_wait().is_ok_and(|status| status.is_none()))
     }
 
     /// Removes containers left by an agent that crashed. The containerd namespace is used only by this run.
@@ -340,9 +287,18 @@ impl Up {
         }
     }
 
+    /// Ends the processes of the ingress, which outlive their agent.
+    fn end_ingress(&self) {
+        for socket in fs::read_dir(self.directory.join("network-ingress")).into_iter().flatten().flatten() {
+            if let Some(peer) = UnixStream::connect(socket.path()).ok().and_then(|it| socket_peercred(it).ok()) {
+                // Fails if the process has exited.
+                let _ = kill_process(peer.pid, Signal::KILL);
+            }
+        }
+    }
+
     fn clean_up(&mut self) -> Result<()> {
-        // Checks that this run's manager is running: another one may answer on the socket.
-        let runs = self.manager_and_agent.as_mut().is_some_and(|child| child.try_wait().is_ok_and(|s| s.is_none()));
+        let runs = self.runs();
         // Delete the services through the manager if it answers in time. Remaining containers are killed below.
         let listed = if runs { self.warren(&["service", "ls", "--format", "json"]) } else { Ok(String::new()) };
         let services: Vec<Value> =
@@ -361,6 +317,7 @@ impl Up {
             end(child);
         }
         self.remove_containers();
+        self.end_ingress();
         if let Some((child, _)) = self.containerd.take() {
             end(child);
         }

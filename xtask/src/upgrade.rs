@@ -1,76 +1,89 @@
 //! Tests an upgrade from the programs of an earlier release or commit.
 
-use std::{fs, path::PathBuf, process::Command};
+use std::{
+    fs,
+    ops::Range,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use anyhow::{Context as _, Result};
 
 use crate::{
     build_ebpf,
-    run::{build_tests, cargo, nextest, output, step, target, workspace},
+    run::{build_tests, capture, cargo, nextest, step, target, workspace},
     setup,
 };
 
-const PROGRAMS: [&str; 4] = ["warren", "warren-agent", "warren-ingress", "warren-manager"];
-/// Environment variable that tells the tests where these programs are.
+/// The commit of the latest release.
+pub(crate) const LATEST_RELEASE: &str = "7d7bbf7";
+/// Environment variable that tells the tests where the earlier programs are.
 pub(crate) const VARIABLE: &str = "WARREN_PREVIOUS";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Git tag or commit to upgrade from [default: the latest release]
-    from: Option<String>,
+    /// Git tag or commit to upgrade from; by default the latest release.
+    #[arg(default_value = LATEST_RELEASE)]
+    from: String,
 }
 
-pub(crate) fn run(arguments: Arguments) -> Result<()> {
-    let from = arguments.from.or_else(latest_release).context("there is no release yet: name a commit")?;
+pub(crate) fn run(Arguments { from }: Arguments) -> Result<()> {
     setup::run(setup::Arguments { tests: true, bench: false })?;
-    build_ebpf::run()?;
     let programs = build(&from)?;
+    build_ebpf::run()?;
     build_tests()?;
-    step(&format!("upgrading from {from}"), nextest().args(["--profile", "e2e", "upgrade::"]).env(VARIABLE, programs))
+    step(&format!("upgrading from {from}"), nextest("e2e").arg("upgrade::").env(VARIABLE, programs))
 }
 
-/// Returns the latest tag like `v1.2.3` before the current commit.
-pub(crate) fn latest_release() -> Option<String> {
-    git(&["describe", "--tags", "--abbrev=0", "--match", "v[0-9]*", "HEAD^"])
+fn git(directory: &Path) -> Command {
+    let mut git = Command::new("git");
+    git.current_dir(directory);
+    git
 }
 
-fn git(arguments: &[&str]) -> Option<String> {
-    Some(output("git", &[&["-C", workspace().to_str()?], arguments].concat())?.trim().to_owned())
-}
-
-/// Builds the programs of a tag or commit, unless they exist, and returns their directory. Must precede the build of the
-/// current programs, whose files it replaces.
+/// Builds the programs of a tag or commit, unless they exist, and returns their directory.
 pub(crate) fn build(revision: &str) -> Result<PathBuf> {
-    let commit = git(&["rev-parse", "--verify", &format!("{revision}^{{commit}}")]);
-    let commit = commit.with_context(|| format!("{revision} is neither a tag nor a commit"))?;
-    let directory = target().join("previous").join(&commit);
-    let (sources, programs) = (directory.join("sources"), directory.join("bin"));
-    if PROGRAMS.iter().all(|program| programs.join(program).exists()) {
+    let commit = capture(git(&workspace()).args(["rev-parse", "--verify", &format!("{revision}^{{commit}}")]));
+    let commit = commit.ok().with_context(|| format!("{revision} is neither a tag nor a commit of this clone"))?;
+    let (previous, commit) = (target().join("previous"), commit.trim());
+    let (sources, programs) = (previous.join("sources"), previous.join(commit));
+    if programs.exists() {
         return Ok(programs);
     }
-    fs::create_dir_all(&programs)?;
-    if !sources.exists() {
-        let mut clone = Command::new("git");
-        step("cloning", clone.args(["clone", "--quiet", "--shared", "--no-checkout"]).args([&workspace(), &sources]))?;
+    if sources.exists() {
+        fs::remove_dir_all(&sources)?;
     }
-    step(
-        &format!("checking out {revision}"),
-        Command::new("git").current_dir(&sources).args(["checkout", "--quiet", &commit]),
-    )?;
-    let earlier = |arguments: &[&str]| {
-        let mut command = cargo();
-        // Reuses the compiled dependencies of the current programs. A different debug level keeps the artifacts of
-        // Warren's own crates separate.
-        command.current_dir(&sources).env("CARGO_TARGET_DIR", target()).env("CARGO_PROFILE_DEV_DEBUG", "limited");
-        command.args(arguments);
-        command
-    };
-    step(&format!("building the kernel programs of {revision}"), &mut earlier(&["xtask", "build-ebpf"]))?;
-    let mut all = earlier(&["build", "--quiet", "--workspace", "--locked"]);
-    step(&format!("building {revision}"), all.args(PROGRAMS.iter().flat_map(|program| ["--bin", program])))?;
-    for program in PROGRAMS {
-        fs::copy(target().join("debug").join(program), programs.join(program))?;
+    capture(git(&workspace()).args(["clone", "--quiet", "--shared", "--no-checkout", "."]).arg(&sources))?;
+    capture(git(&sources).args(["checkout", "--quiet", commit]))?;
+    adopt_profile(&sources.join("Cargo.toml"))?;
+    build_ebpf::build(&sources)?;
+    let mut build = cargo();
+    build.current_dir(&sources).args(["build", "--quiet", "--workspace", "--locked"]);
+    // The first release has no ingress.
+    let ingress = sources.join("crates/ingress").exists().then_some("warren-ingress");
+    for program in ["warren", "warren-agent", "warren-manager"].into_iter().chain(ingress) {
+        build.args(["--bin", program]);
     }
+    build
+        // Shares compiled dependencies with the current programs. Without debug assertions, Warren's own crates get other
+        // file names than theirs.
+        .env("CARGO_BUILD_BUILD_DIR", target())
+        .env("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false")
+        .env("CARGO_TARGET_DIR", sources.join("target"))
+        .env_remove("WARREN_EBPF_OBJECT");
+    step(&format!("building {revision}"), &mut build)?;
+    fs::rename(sources.join("target/debug"), &programs)?;
     fs::remove_dir_all(sources)?;
     Ok(programs)
+}
+
+/// Gives another manifest of the workspace the current profile `dev`, so that both compile dependencies alike.
+fn adopt_profile(manifest: &Path) -> Result<()> {
+    let profile =
+        |text: &str| -> Option<Range<usize>> { Some(text.find("[profile.dev]")?..text.find("[profile.release]")?) };
+    let (current, mut other) = (fs::read_to_string(workspace().join("Cargo.toml"))?, fs::read_to_string(manifest)?);
+    if let Some((wanted, replaced)) = profile(&current).zip(profile(&other)) {
+        other.replace_range(replaced, &current[wanted]);
+    }
+    Ok(fs::write(manifest, other)?)
 }

@@ -2,9 +2,10 @@
 //! Warren without a registry, and images of a single program.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
     io::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
     process::Command,
 };
 
@@ -40,7 +41,47 @@ impl Blob {
 ///
 /// When busybox cannot be run or read, or the archive not be written.
 pub fn write(busybox: &Path, to: &Path) -> io::Result<()> {
-    archive(NAME, &json!({ "Env": ["PATH=/bin"], "Cmd": ["sh", "-c", DEFAULT_SCRIPT] }), layer(busybox)?, to)
+    let config = json!({ "Env": ["PATH=/bin"], "Cmd": ["sh", "-c", DEFAULT_SCRIPT] });
+    archive(NAME, OWN_ARCHITECTURE, &config, layer(busybox)?, to)
+}
+
+const OWN_ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+
+/// The shared libraries that a program needs.
+#[derive(Clone, Debug)]
+pub struct Libraries {
+    /// Their architecture, as images name it.
+    pub architecture: &'static str,
+    /// For each, its path in an image and its file on this machine.
+    pub files: BTreeMap<PathBuf, PathBuf>,
+}
+
+impl Libraries {
+    /// Finds those of a program for this machine.
+    ///
+    /// # Errors
+    ///
+    /// When `ldd` cannot be run, or a library is missing.
+    pub fn of(program: &Path) -> io::Result<Self> {
+        Self::listed_by(Command::new("ldd").arg(program), OWN_ARCHITECTURE, Path::new("/"))
+    }
+
+    /// Finds those that a command lists as `ldd` does, below `root`. A static program has none.
+    ///
+    /// # Errors
+    ///
+    /// When the command cannot be run, or a library is missing.
+    pub fn listed_by(command: &mut Command, architecture: &'static str, root: &Path) -> io::Result<Self> {
+        let output = command.output()?;
+        let listed = String::from_utf8_lossy(&output.stdout);
+        if let Some(missing) = listed.lines().find(|line| line.contains("not found")) {
+            return Err(io::Error::other(missing.trim().to_owned()));
+        }
+        // `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x...)`, or the dynamic loader's path alone.
+        let paths = listed.split_whitespace().filter_map(|word| word.strip_prefix('/'));
+        let files = paths.map(|path| (PathBuf::from(path), root.join(path))).filter(|(_, file)| file.exists());
+        Ok(Self { architecture, files: files.collect() })
+    }
 }
 
 /// Writes an image of a program with the shared libraries that it needs, and this machine's CA certificates. `name` is
@@ -48,36 +89,26 @@ pub fn write(busybox: &Path, to: &Path) -> io::Result<()> {
 ///
 /// # Errors
 ///
-/// When the program cannot be read, a library is missing, or the archive cannot be written.
-pub fn write_program(name: &str, program: &Path, to: &Path) -> io::Result<()> {
-    let listed = Command::new("ldd").arg(program).output()?;
-    let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
-    if let Some(missing) = listed.lines().find(|line| line.contains("not found")) {
-        return Err(io::Error::other(missing.trim().to_owned()));
-    }
-    // `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x...)`, or the dynamic loader's path alone.
-    let libraries = listed.split_whitespace().filter(|word| word.starts_with('/'));
+/// When a file cannot be read, or the archive cannot be written.
+pub fn write_program(name: &str, program: &Path, libraries: &Libraries, to: &Path) -> io::Result<()> {
     let file = program.file_name().unwrap_or_default().to_string_lossy();
     let mut layer = tar::Builder::new(Vec::new());
     append(&mut layer, &format!("usr/bin/{file}"), &std::fs::read(program)?, 0o755)?;
-    for path in libraries.chain([AUTHORITIES]) {
-        if Path::new(path).exists() {
-            append(&mut layer, path.trim_start_matches('/'), &std::fs::read(path)?, 0o755)?;
-        }
+    for (path, file) in &libraries.files {
+        append(&mut layer, &path.to_string_lossy(), &std::fs::read(file)?, 0o755)?;
     }
-    archive(name, &json!({ "Entrypoint": [format!("/usr/bin/{file}")] }), layer.into_inner()?, to)
+    if Path::new(AUTHORITIES).exists() {
+        append(&mut layer, AUTHORITIES.trim_start_matches('/'), &std::fs::read(AUTHORITIES)?, 0o755)?;
+    }
+    let config = json!({ "Entrypoint": [format!("/usr/bin/{file}")] });
+    archive(name, libraries.architecture, &config, layer.into_inner()?, to)
 }
 
 /// CA certificates on Debian.
 const AUTHORITIES: &str = "/etc/ssl/certs/ca-certificates.crt";
 
-fn archive(name: &str, config: &Value, layer: Vec<u8>, to: &Path) -> io::Result<()> {
+fn archive(name: &str, architecture: &str, config: &Value, layer: Vec<u8>, to: &Path) -> io::Result<()> {
     let layer = Blob::new(layer);
-    let architecture = match std::env::consts::ARCH {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    };
     let config = Blob::json(&json!({
         "architecture": architecture,
         "os": "linux",

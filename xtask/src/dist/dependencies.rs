@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::run::cargo;
 
-/// Output of `cargo metadata` for this machine's platform.
+/// Output of `cargo metadata` for one platform.
 pub(super) struct Dependencies(Value);
 
 /// A crate that is part of a program.
@@ -21,9 +21,8 @@ pub(super) struct Crate<'a> {
 }
 
 impl Dependencies {
-    pub(super) fn read() -> Result<Self> {
-        let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
-        let arguments = ["metadata", "--locked", "--format-version", "1", "--filter-platform", &platform];
+    pub(super) fn read(platform: &str) -> Result<Self> {
+        let arguments = ["metadata", "--locked", "--format-version", "1", "--filter-platform", platform];
         let found = cargo().args(arguments).output()?;
         Ok(Self(serde_json::from_slice(&found.stdout).context("cargo metadata failed")?))
     }

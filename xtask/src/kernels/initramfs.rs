@@ -1,7 +1,7 @@
 //! Builds the initramfs of the virtual machines.
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     fs,
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
@@ -11,25 +11,29 @@ use std::{
 use anyhow::{Context as _, Result, bail};
 
 use super::{BOOTS, Tests, package::Package};
-use crate::run::{cargo, find, output, step, target};
+use crate::{
+    architecture::Architecture,
+    run::{cargo_for_tests, output, step},
+    system::System,
+};
 
-/// Programs from Debian that a node and the tests need.
-const PROGRAMS: [&str; 15] = [
-    "busybox",
-    "dnsmasq",
-    "setpriv",
-    "unshare",
-    "runc",
-    "crun",
-    "containerd",
-    "containerd-shim-runc-v2",
-    "ctr",
-    "nft",
-    "ip",
-    "nsenter",
-    "rpc.nfsd",
-    "rpc.mountd",
-    "exportfs",
+/// Programs from Debian that a node and the tests need, with their packages.
+const PROGRAMS: [(&str, &str); 15] = [
+    ("busybox", "busybox-static"),
+    ("dnsmasq", "dnsmasq-base"),
+    ("setpriv", "util-linux"),
+    ("unshare", "util-linux"),
+    ("runc", "runc"),
+    ("crun", "crun"),
+    ("containerd", "containerd"),
+    ("containerd-shim-runc-v2", "containerd"),
+    ("ctr", "containerd"),
+    ("nft", "nftables"),
+    ("ip", "iproute2"),
+    ("nsenter", "util-linux"),
+    ("rpc.nfsd", "nfs-kernel-server"),
+    ("rpc.mountd", "nfs-kernel-server"),
+    ("exportfs", "nfs-kernel-server"),
 ];
 const APPLETS: [&str; 13] = [
     "sh",
@@ -76,7 +80,9 @@ const MODULES: [&str; 23] = [
 ];
 
 /// Builds the archive shared by all kernels: Debian's programs, Warren, the tests, and the libraries they need.
-pub(super) fn programs_archive(directory: &Path) -> Result<PathBuf> {
+pub(super) fn programs_archive(architecture: Architecture, directory: &Path) -> Result<PathBuf> {
+    let tests = build_tests(architecture)?;
+    let system = System::with(architecture, "node", &PROGRAMS)?;
     let root = directory.join("root");
     if root.exists() {
         fs::remove_dir_all(&root)?;
@@ -86,14 +92,15 @@ pub(super) fn programs_archive(directory: &Path) -> Result<PathBuf> {
     }
     let mut programs = Vec::new();
     symlink("/run", root.join("var/run"))?;
-    for program in PROGRAMS {
-        let found = find(program).with_context(|| format!("{program} is missing"))?;
+    for (program, _) in PROGRAMS {
+        let found = system.find(program).with_context(|| format!("{program} is missing"))?;
         fs::copy(&found, root.join("bin").join(program))?;
         programs.push(found);
     }
     // The NFS server's programs need this file to use the network.
     fs::create_dir_all(root.join("etc"))?;
-    fs::copy("/etc/netconfig", root.join("etc/netconfig")).context("netconfig, of libtirpc-common, is missing")?;
+    fs::copy(system.root.join("etc/netconfig"), root.join("etc/netconfig"))
+        .context("netconfig, of libtirpc-common, is missing")?;
     for (file, text) in [
         ("hosts", "127.0.0.1 localhost\n"),
         ("exports", ""),
@@ -105,8 +112,7 @@ pub(super) fn programs_archive(directory: &Path) -> Result<PathBuf> {
     for applet in APPLETS {
         symlink("busybox", root.join("bin").join(applet))?;
     }
-    let tests = test_executable()?;
-    strip(&tests, &root.join("t/deps").join(TESTS))?;
+    strip(architecture, &tests, &root.join("t/deps").join(TESTS))?;
     programs.push(tests);
     let mut script = String::from(SECOND);
     script.push_str("read -r told < /proc/cmdline\ncase \"$told\" in\n");
@@ -128,17 +134,16 @@ pub(super) fn programs_archive(directory: &Path) -> Result<PathBuf> {
     // Powers off without syncing, like a power failure.
     script.push_str("esac\npoweroff -nf\n");
     for binary in ["warren", "warren-agent", "warren-manager"] {
-        let built = target().join("debug").join(binary);
-        strip(&built, &root.join("t").join(binary))?;
+        let built = architecture.programs("dev").join(binary);
+        strip(architecture, &built, &root.join("t").join(binary))?;
         programs.push(built);
     }
-    let mut libraries = BTreeSet::new();
+    let mut libraries = BTreeMap::new();
     for program in &programs {
-        let listed = output("ldd", &[&program.to_string_lossy()]).unwrap_or_default();
-        libraries.extend(listed.split_whitespace().filter(|word| word.starts_with('/')).map(PathBuf::from));
+        libraries.extend(system.libraries(program)?.files);
     }
-    for library in libraries {
-        let copy = root.join(library.strip_prefix("/").unwrap_or(&library));
+    for (path, library) in libraries {
+        let copy = root.join(path);
         fs::create_dir_all(copy.parent().context("a library is in a directory")?)?;
         fs::copy(&library, &copy).with_context(|| format!("copying {}", library.display()))?;
     }
@@ -204,7 +209,7 @@ exec switch_root /new /second
 ";
 
 const SECOND: &str = "#!/bin/sh
-export PATH=/bin RUST_BACKTRACE=0
+export PATH=/bin RUST_BACKTRACE=0 EMULATED=1
 mount -t proc proc /proc
 mount -t sysfs sys /sys
 mount -t devtmpfs dev /dev
@@ -216,8 +221,8 @@ ip link set lo up
 echo \"KERNEL $(uname -r)\"
 ";
 
-fn strip(from: &Path, to: &Path) -> Result<()> {
-    let status = Command::new("strip").arg("-o").arg(to).arg(from).status()?;
+fn strip(architecture: Architecture, from: &Path, to: &Path) -> Result<()> {
+    let status = Command::new(architecture.tool("strip")).arg("-o").arg(to).arg(from).status()?;
     if !status.success() {
         bail!("{} cannot be stripped", from.display());
     }
@@ -227,12 +232,13 @@ fn strip(from: &Path, to: &Path) -> Result<()> {
 /// Name of the program that contains all end-to-end tests.
 const TESTS: &str = "e2e";
 
-/// Builds the end-to-end tests and returns their executable.
-fn test_executable() -> Result<PathBuf> {
+/// Builds the end-to-end tests and the programs, and returns the tests' executable.
+fn build_tests(architecture: Architecture) -> Result<PathBuf> {
     println!("==> building the end-to-end tests");
-    let built = cargo()
-        .args(["test", "--no-run", "--quiet", "--locked", "--workspace", "--test", TESTS])
-        .args(["--message-format", "json"])
+    let mut cargo = if architecture == Architecture::HOST { cargo_for_tests() } else { architecture.cargo()? };
+    let built = cargo
+        .args(["build", "--quiet", "--locked", "--workspace", "--bins", "--test", TESTS])
+        .args(["--message-format", "json-render-diagnostics"])
         .stderr(Stdio::inherit())
         .output()?;
     let messages = String::from_utf8_lossy(&built.stdout);
@@ -240,5 +246,5 @@ fn test_executable() -> Result<PathBuf> {
         let message: serde_json::Value = serde_json::from_str(line).ok()?;
         (message["target"]["name"] == TESTS).then(|| message["executable"].as_str().map(PathBuf::from))?
     });
-    executable.context("they were not built")
+    executable.filter(|_| built.status.success()).context("they were not built")
 }

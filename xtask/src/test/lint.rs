@@ -1,0 +1,124 @@
+//! Checks formatting, lints and documentation.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Result, bail};
+use serde_json::Value;
+
+use crate::{
+    run::{BUILD_TESTS, capture, cargo, cargo_for_tests, step, workspace},
+    setup,
+};
+
+/// Scripts that are not linted. Remove one from this list when you rework it; add none.
+const UNLINTED: [&str; 12] = [
+    "deploy/mixin/render.py",
+    "deploy/packages/scripts/postinstall.sh",
+    "deploy/packages/scripts/postremove.sh",
+    "deploy/packages/scripts/preremove.sh",
+    "tests/tests/acme.py",
+    "tests/tests/dns_hook.py",
+    "tests/tests/packages.sh",
+    "tests/tests/packages_deb.sh",
+    "tests/tests/packages_rpm.sh",
+    "tests/tests/platforms_kubernetes.sh",
+    "tests/tests/platforms_systemd.sh",
+    "tests/tests/upstream.py",
+];
+
+pub(super) fn formatting() -> Result<()> {
+    step("formatting", cargo().args(["fmt", "--all", "--check"]))
+}
+
+/// Lints Rust, Python and shell code. The tests must have been built.
+pub(super) fn all() -> Result<()> {
+    rust()?;
+    step(
+        "lints of the kernel programs",
+        cargo()
+            .args(["clippy", "--quiet", "--profile", "ebpf", "--package", "warren-agent-ebpf", "--locked"])
+            .args(["--bin", warren_ebpf_build::BINARY, "--features", "programs", "--", "--deny", "warnings"])
+            // The programs use unstable features. For lints, the stable compiler with this machine as the target is
+            // sufficient.
+            .env("RUSTC_BOOTSTRAP", "1")
+            .env("CARGO_TARGET_DIR", workspace().join("target/ebpf-lints")),
+    )?;
+    scripts()
+}
+
+/// Fails if clippy warned during the build. cargo repeats the warnings of crates that it does not compile again.
+fn rust() -> Result<()> {
+    println!("==> lints");
+    let messages = capture(cargo_for_tests().args(BUILD_TESTS).arg("--message-format=json"))?;
+    let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    match messages.filter(|message| message["message"]["level"] == "warning").count() {
+        0 => Ok(()),
+        count => bail!("the build above has {count} warnings"),
+    }
+}
+
+fn scripts() -> Result<()> {
+    let mut git = Command::new("git");
+    git.current_dir(workspace()).args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]);
+    let files = capture(&mut git)?;
+    let of = |wanted: Language| -> Vec<PathBuf> {
+        let paths = files.split('\0').filter(|file| !UNLINTED.contains(file)).map(|file| workspace().join(file));
+        paths.filter(|path| language(path) == Some(wanted)).collect()
+    };
+    step("lints of shell scripts", Command::new("shellcheck").args(of(Language::Shell)))?;
+    let python = of(Language::Python);
+    if !python.is_empty() {
+        for (what, command) in [("lints of Python", &["check"][..]), ("formatting of Python", &["format", "--check"])] {
+            let mut ruff = Command::new(setup::program(&setup::RUFF)?);
+            ruff.current_dir(workspace()).args(command).args(["--no-cache", "--config", ".config/ruff.toml"]);
+            step(what, ruff.args(&python))?;
+        }
+    }
+    Ok(())
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Language {
+    Python,
+    Shell,
+}
+
+/// Returns the language of a script, by its extension or its first line.
+fn language(path: &Path) -> Option<Language> {
+    let text = fs::read_to_string(path).ok()?;
+    let mut interpreter =
+        text.lines().next().and_then(|line| line.strip_prefix("#!/")).unwrap_or_default().split(['/', ' ']);
+    let named = |word: &str| match word {
+        "py" | "python" | "python3" => Some(Language::Python),
+        "sh" | "bash" | "dash" => Some(Language::Shell),
+        _ => None,
+    };
+    path.extension().and_then(|extension| named(extension.to_str()?)).or_else(|| interpreter.find_map(named))
+}
+
+pub(super) fn documentation() -> Result<()> {
+    step(
+        "documentation",
+        cargo()
+            .args(["doc", "--quiet", "--workspace", "--no-deps", "--locked", "--document-private-items"])
+            .env("RUSTDOCFLAGS", "--deny warnings"),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scripts_are_recognised_by_extension_or_first_line() {
+        let of = |file: &str| language(&workspace().join(file));
+        assert_eq!(of(".ci/run"), Some(Language::Shell));
+        assert_eq!(of("tests/tests/packages.sh"), Some(Language::Shell));
+        assert_eq!(of("tests/tests/acme.py"), Some(Language::Python));
+        assert_eq!(of("warren-agent-ebpf/src/main.rs"), None);
+    }
+}
