@@ -46,4 +46,4 @@ pub use watch::Watch;
 /// Shell script that runs until it receives SIGTERM, then exits with code 0.
 pub const EXIT_ON_SIGTERM: &str = "trap 'exit 0' TERM; while :; do sleep 0.05; done";
 
-pub use world::{CONTAINERD_VERSIONS, Output, World, image_name, of_previous_release, run};
+pub use world::{CONTAINERD_VERSIONS, Output, World, image_name, is_first_release, of_previous_release, run};

@@ -90,8 +90,21 @@ pub fn of_previous_release(command: Command) -> Command {
     let Some(directory) = std::env::var_os("WARREN_PREVIOUS") else { return command };
     let name = Path::new(command.get_program()).file_name().expect("a program");
     let mut previous = Command::new(Path::new(&directory).join(name));
-    copy_environment(&command, &mut previous).args(command.get_args());
+    copy_environment(&command, &mut previous);
+    let mut arguments: Vec<_> = command.get_args().collect();
+    if is_first_release() {
+        // It allows containers everything, and has no options for that.
+        let policy = arguments.windows(ALLOWED.len()).position(|some| some == ALLOWED);
+        arguments.drain(policy.map_or(0..0, |at| at..at + ALLOWED.len()));
+    }
+    previous.args(arguments);
     previous
+}
+
+/// Whether the previous release is the first one, which has no ingress.
+#[must_use]
+pub fn is_first_release() -> bool {
+    std::env::var_os("WARREN_PREVIOUS").is_some_and(|directory| !Path::new(&directory).join("warren-ingress").exists())
 }
 
 /// Sets and removes the variables that `from` does.

@@ -7,7 +7,7 @@ use warren_manager::state::SCHEMA;
 use warren_tests::{
     Process, Requests, Server, Target, World,
     cluster::{self, Manager},
-    of_previous_release, until,
+    is_first_release, of_previous_release, until,
 };
 
 use crate::ingress::curl;
@@ -15,7 +15,9 @@ use crate::ingress::curl;
 #[test]
 fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     let mut world = World::with_containerd("release");
-    let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name).with(&["--allow-host-path", "/"]));
+    let policy = ["--allow-host-path", "/"];
+    let earlier_policy: &[&str] = if is_first_release() { &[] } else { &policy };
+    let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name).with(earlier_policy));
     managers.iter_mut().for_each(|manager| manager.is_previous = true);
     let token = cluster::found(&mut managers);
     world.join(&token, &managers[0].address());
@@ -25,11 +27,21 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     world.use_manager(managers[0].socket());
     let mut server = Server { delay_ms: 0, ..Server::new(2) };
     let _ = server.apply(&world, &["--wait"]).succeeded();
-    let _ = world.warren(&["ingress", "create", "api", "--service", "api", "--port", "8000"]).succeeded();
-    until("the ingress answers", || (curl(&["http://a.example/"]).stdout == "version=1\n").then_some(()));
-    let clients = [80, server.port].map(|port| {
+    let create_ingress = |world: &World| {
+        let _ = world.warren(&["ingress", "create", "api", "--service", "api", "--port", "8000"]).succeeded();
+        until("the ingress answers", || (curl(&["http://a.example/"]).stdout == "version=1\n").then_some(()));
+    };
+    let client = |port: u16| {
         Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], port))), false, 1, Duration::from_millis(20))
-    });
+    };
+    let direct = format!("http://127.0.0.1:{}/", server.port);
+    // The first release does not wait until containers listen.
+    until("both containers listen", || (0..10).all(|_| curl(&[&direct]).code == 0).then_some(()));
+    let mut clients = vec![client(server.port)];
+    if !is_first_release() {
+        create_ingress(&world);
+        clients.push(client(80));
+    }
     let starts = |world: &World| world.agent_metrics().sum("warren_container_start_duration_seconds_count", &[]);
     let before = (world.tasks(), starts(&world));
     assert_eq!((before.0.len(), before.1), (2, 2.0));
@@ -38,6 +50,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     for one in 0..managers.len() {
         managers[one].stop();
         managers[one].is_previous = false;
+        managers[one].set_arguments(&policy);
         managers[one].start();
         cluster::wait_caught_up(&managers, one);
         let _ = managers[one].warren(&["volume", "create", &format!("after-{one}")]).succeeded();
@@ -48,6 +61,9 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     world.wait_ready();
     assert_eq!((world.tasks(), starts(&world)), before, "containers and counts stay");
 
+    if is_first_release() {
+        create_ingress(&world);
+    }
     server.version = 2;
     let _ = server.apply(&world, &["--wait"]).succeeded();
     assert_eq!((curl(&["http://a.example/"]).stdout.as_str(), starts(&world)), ("version=2\n", 4.0));

@@ -53,10 +53,14 @@ impl Architecture {
         if self == Self::HOST { program.to_owned() } else { format!("{}-linux-gnu-{program}", self.machine()) }
     }
 
+    /// Returns its part of cargo's target directory.
+    pub(crate) fn directory(self) -> PathBuf {
+        if self == Self::HOST { target() } else { target().join(self.target()) }
+    }
+
     /// Returns the directory of its programs of a cargo profile.
     pub(crate) fn programs(self, profile: &str) -> PathBuf {
-        let directory = if self == Self::HOST { target() } else { target().join(self.target()) };
-        directory.join(if profile == "dev" { "debug" } else { profile })
+        self.directory().join(if profile == "dev" { "debug" } else { profile })
     }
 
     /// Returns a cargo that builds for it. Installs the toolchain if it is missing.

@@ -45,7 +45,8 @@ fn install_linker(llvm: u32) -> Result<()> {
             .args(["install", "bpf-linker", "--version", LINKER_VERSION, "--locked", "--quiet"])
             .args(["--no-default-features", "--features", &format!("llvm-{llvm}")])
             // An unoptimised build is enough: bpf-linker spends its time in LLVM, which is a shared library.
-            .arg("--debug")
+            .args(["--debug", "--root"])
+            .arg(warren_ebpf_build::cargo_home().context("cargo has no home directory: set CARGO_HOME")?)
             .env("CARGO_PROFILE_DEV_DEBUG", "false")
             .env("CARGO_TARGET_DIR", tool_directory("build"))
             .env("LLVM_PREFIX", &prefix)

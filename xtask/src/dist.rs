@@ -49,7 +49,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         step("building Warren", &mut build(architecture.cargo()?, &arguments.profile, programs))?;
     }
     let (built, system) = (architecture.programs(&arguments.profile), System::with(architecture, "libc", &[])?);
-    let dist = target().join("dist");
+    let dist = architecture.directory().join("dist");
     let name = format!("warren-{VERSION}-{}", architecture.machine());
     let staged = dist.join(&name);
     if dist.exists() {

@@ -123,6 +123,8 @@ pub(crate) fn tools(arguments: Arguments) -> Result<()> {
     }
     install(&missing)?;
     if arguments.tests {
+        // Part of docker.io until Debian 12.
+        install_missing(&[("docker", "docker-cli")])?;
         install_nextest()?;
         WHEELS.iter().chain([&NFPM]).try_for_each(unpack)?;
         install_helm()?;

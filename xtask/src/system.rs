@@ -12,7 +12,7 @@ use warren_demo_image::Libraries;
 use crate::{
     architecture::Architecture,
     debian::Archive,
-    run::{find, install_missing, tool_directory},
+    run::{capture, find, install_missing, tool_directory},
 };
 
 /// The files of a Debian system.
@@ -38,10 +38,9 @@ impl System {
             let archive = Archive::binaries(suite.context("this machine names no release")?, architecture.debian())?;
             let packages: Vec<_> = programs.iter().map(|(_, package)| *package).chain(["libc6", "libgcc-s1"]).collect();
             archive.unpack(&archive.with_dependencies(&packages)?, &system.root)?;
-            // The packages of Debian 13 rely on this link.
-            if !system.root.join("lib").exists() {
-                std::os::unix::fs::symlink("usr/lib", system.root.join("lib"))?;
-            }
+            // As on an installed system, `lib` is a link: packages of Debian 12 still have files in both places.
+            let merge = "if [ -d lib ]; then cp -a lib/. usr/lib && rm -r lib; fi && ln -s usr/lib lib";
+            capture(Command::new("sh").args(["-c", merge]).current_dir(&system.root))?;
         }
         Ok(system)
     }
@@ -81,7 +80,7 @@ impl System {
             Libraries::of(program)
         } else {
             let mut loader = self.command(&self.root.join(self.architecture.loader()));
-            Libraries::listed_by(loader.arg("--list").arg(program), self.architecture.debian(), &self.root)
+            Libraries::listed_by(loader.arg("--list"), program, self.architecture.debian(), &self.root)
         };
         libraries.with_context(|| format!("listing the libraries of {}", program.display()))
     }

@@ -32,7 +32,10 @@ pub(crate) fn run(Arguments { from }: Arguments) -> Result<()> {
     let programs = build(&from)?;
     build_ebpf::run()?;
     build_tests()?;
-    step(&format!("upgrading from {from}"), nextest("e2e").arg("upgrade::").env(VARIABLE, programs))
+    step(
+        &format!("upgrading from {from}"),
+        nextest("e2e").args(["--ignore-default-filter", "upgrade::"]).env(VARIABLE, programs),
+    )
 }
 
 fn git(directory: &Path) -> Command {

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     fs::File,
-    io::{self, Write},
+    io::{self, Read as _, Write},
     path::{Path, PathBuf},
     process::Command,
 };
@@ -63,24 +63,29 @@ impl Libraries {
     ///
     /// When `ldd` cannot be run, or a library is missing.
     pub fn of(program: &Path) -> io::Result<Self> {
-        Self::listed_by(Command::new("ldd").arg(program), OWN_ARCHITECTURE, Path::new("/"))
+        Self::listed_by(&mut Command::new("ldd"), program, OWN_ARCHITECTURE, Path::new("/"))
     }
 
-    /// Finds those that a command lists as `ldd` does, below `root`. A static program has none.
+    /// Finds those of a program with a command that lists them as `ldd` does, below `root`. A static program has none.
     ///
     /// # Errors
     ///
-    /// When the command cannot be run, or a library is missing.
-    pub fn listed_by(command: &mut Command, architecture: &'static str, root: &Path) -> io::Result<Self> {
-        let output = command.output()?;
+    /// When the program cannot be read, the command fails, or a library is missing.
+    pub fn listed_by(ldd: &mut Command, program: &Path, architecture: &'static str, root: &Path) -> io::Result<Self> {
+        // The path of the dynamic loader follows the program's headers.
+        let mut head = Vec::new();
+        File::open(program)?.take(4096).read_to_end(&mut head)?;
+        if !String::from_utf8_lossy(&head).contains("/ld-") {
+            return Ok(Self { architecture, files: BTreeMap::new() });
+        }
+        let output = ldd.arg(program).output()?;
         let listed = String::from_utf8_lossy(&output.stdout);
-        if let Some(missing) = listed.lines().find(|line| line.contains("not found")) {
-            return Err(io::Error::other(missing.trim().to_owned()));
+        if !output.status.success() || listed.contains("not found") {
+            return Err(io::Error::other(format!("{listed}{}", String::from_utf8_lossy(&output.stderr))));
         }
         // `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x...)`, or the dynamic loader's path alone.
-        let paths = listed.split_whitespace().filter_map(|word| word.strip_prefix('/'));
-        let files = paths.map(|path| (PathBuf::from(path), root.join(path))).filter(|(_, file)| file.exists());
-        Ok(Self { architecture, files: files.collect() })
+        let paths = listed.lines().filter_map(|line| line.split_whitespace().find_map(|word| word.strip_prefix('/')));
+        Ok(Self { architecture, files: paths.map(|path| (path.into(), root.join(path))).collect() })
     }
 }
 

@@ -90,12 +90,17 @@ impl Compiler {
     }
 }
 
-/// Finds bpf-linker on the search path, or where `cargo install` puts it.
+/// Returns cargo's home directory, in whose `bin` bpf-linker is found even if that is not on the search path.
+#[must_use]
+pub fn cargo_home() -> Option<PathBuf> {
+    env::var_os("CARGO_HOME").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".cargo")))
+}
+
+/// Finds bpf-linker.
 #[must_use]
 pub fn linker() -> Option<PathBuf> {
-    let home = env::var_os("CARGO_HOME").map(PathBuf::from).or_else(|| Some(env::home_dir()?.join(".cargo")));
     let path = env::var_os("PATH").unwrap_or_default();
-    let directories = env::split_paths(&path).chain(home.map(|home| home.join("bin")));
+    let directories = env::split_paths(&path).chain(cargo_home().map(|home| home.join("bin")));
     directories.map(|directory| directory.join("bpf-linker")).find(|candidate| candidate.is_file())
 }
 
