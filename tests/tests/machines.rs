@@ -141,22 +141,18 @@ fn own_mounts() {
 /// As on Raspberry Pi OS: no memory controller, and no BTF.
 #[test]
 fn a_small_board_runs_what_it_can_and_says_what_it_lacks() {
-    let mut world = World::empty("board");
-    let listed = "/sys/fs/cgroup/cgroup.controllers";
-    let unified = fs::read_to_string(listed).ok();
-    // runc refuses a mount on that file, so only the agent is deceived there. `cargo xtask kernels` has the real thing.
-    if unified.is_some() {
-        world = world.and_containerd();
-    }
+    let world = World::empty("board");
     own_mounts();
     mount("tmpfs", "/sys/kernel/btf", "tmpfs", MountFlags::empty(), None).expect("BTF is hidden");
-    if let Some(controllers) = unified {
+    let listed = "/sys/fs/cgroup/cgroup.controllers";
+    let unified = fs::read_to_string(listed).ok();
+    if let Some(controllers) = &unified {
         fs::write(world.path("controllers"), controllers.replace("memory", "")).expect("writable");
         mount_bind(world.path("controllers"), listed).expect("the controller is hidden");
     } else {
         unmount("/sys/fs/cgroup/memory", UnmountFlags::DETACH).expect("a v1 hierarchy");
-        world = world.and_containerd();
     }
+    let mut world = world.and_containerd();
     world.start_manager();
     world.start_agent(&[]);
     until("the node is known", || (world.warren(&["node", "inspect", "node-1"]).code == 0).then_some(()));
@@ -164,6 +160,11 @@ fn a_small_board_runs_what_it_can_and_says_what_it_lacks() {
     assert!(said.contains("cgroup_enable=memory"), "{said}");
     let said = until_condition(&world, "node-1", "probes_absent", true);
     assert!(said.starts_with("no_btf: ") && said.contains("CONFIG_DEBUG_INFO_BTF"), "{said}");
+    if unified.is_some() {
+        // The agent has read the file, and runc refuses a mount on it. `cargo xtask kernels` also boots without the
+        // controller.
+        unmount(listed, UnmountFlags::DETACH).expect("mounted above");
+    }
 
     world.create("web", 1, &["--reserve-memory", "64M", "--limit-cpu", "0.5"], EXIT_ON_SIGTERM);
     until_counted(&world, "warren_container_start_duration_seconds_count", "source=\"runtime\"");

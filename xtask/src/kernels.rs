@@ -74,7 +74,7 @@ const SHORT: Boot = Boot {
     suites: &[
         PACKETS,
         RESOLVER,
-        Suite { name: "machines", tests: Tests::Only(&["a_container_and_its_dns_query"]) },
+        Suite { name: "machines", tests: Tests::Only(&["a_container_and_its_dns_query", "a_small_board"]) },
         Suite {
             name: "probes",
             tests: Tests::Only(&[
