@@ -167,7 +167,9 @@ impl Default for Schema {
 }
 
 /// Newest schema of states and transactions.
-pub const SCHEMA: u32 = 16;
+pub const SCHEMA: u32 = SCHEMA_17;
+/// Schema of all state that the latest release does not know.
+pub(crate) const SCHEMA_17: u32 = 17;
 /// First schema in which a secret can be an environment variable, and the first whose managers all support named owners
 /// of a secret's file and `no_new_privileges`.
 const SECRET_OPTIONS: u32 = 7;
