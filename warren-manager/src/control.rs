@@ -2,6 +2,7 @@
 //! applies them.
 
 pub(crate) mod controller;
+pub(crate) mod drain;
 pub mod liveness;
 pub mod reconciler;
 pub mod scheduler;

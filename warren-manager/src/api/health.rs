@@ -58,7 +58,7 @@ fn check(name: &str, well: String, troubles: &[String]) -> v1::ClusterCheck {
     if troubles.len() > NAMED {
         message = format!("{message}; and {} more", troubles.len() - NAMED);
     }
-    v1::ClusterCheck { name: name.to_owned(), ok: troubles.is_empty(), message }
+    v1::ClusterCheck { name: name.to_owned(), ok: troubles.is_empty(), message, ..Default::default() }
 }
 
 fn managers(status: &Status, leads_for: Duration, state: &State) -> v1::ClusterCheck {

@@ -6,11 +6,16 @@ use prost::Message;
 use super::Error;
 
 const DEFAULT_SIZE: usize = 1000;
-const MAX_SIZE: usize = 10_000;
+pub(super) const MAX_SIZE: usize = 10_000;
 
 /// Size in bytes at which a page ends. By default, clients accept messages of up to 4 MiB, and the last object may be a
 /// large one.
 const MAX_BYTES: usize = 2 << 20;
+
+/// Returns the key in a page token; `None` for the first page.
+pub(super) fn last_key(token: &str) -> Result<Option<&str>, Error> {
+    if token.is_empty() { Ok(None) } else { token.strip_prefix("after:").map(Some).ok_or(Error::PageToken) }
+}
 
 /// Returns a page of `objects`, which must be sorted by `key`, converted with `shown`; and the token of the next page,
 /// which is empty if there is none.
@@ -20,10 +25,7 @@ pub(super) fn page<T, W: Message>(
     (size, token): (u32, &str),
     mut shown: impl FnMut(T) -> Result<W, Error>,
 ) -> Result<(Vec<W>, String), Error> {
-    let after = token.strip_prefix("after:");
-    if !token.is_empty() && after.is_none() {
-        return Err(Error::PageToken);
-    }
+    let after = last_key(token)?;
     let size = match size as usize {
         0 => DEFAULT_SIZE,
         size => size.min(MAX_SIZE),

@@ -153,47 +153,73 @@ fn completed(service: &Service, state: &State) -> u32 {
 }
 
 /// Counts the service's slots with a running container, with a ready one, and with a ready one of the current revision.
-/// During a replacement, a slot has two containers. Containers on nodes that are down are not counted, because it is
-/// unknown whether they run.
+/// During a replacement, a slot has two containers. Containers on silent nodes are not counted, because it is unknown
+/// whether they run.
 #[must_use]
 pub(crate) fn status(service: &Service, state: &State, health: impl Fn(&NodeId) -> Health) -> v1::ServiceStatus {
-    let is_up = |container: &&Arc<Container>| {
-        container.status.state == ContainerState::Running
-            && container.desired == Desired::Running
-            && !container.node.as_ref().is_some_and(|node| health(node) == Health::Down)
-    };
-    let (mut running, mut ready, mut updated) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    for container in state.containers_of(&service.id).filter(is_up) {
+    count(service, state, &placed(service, state), health)
+}
+
+/// Returns the containers of a service that are on a node and have not ended.
+fn placed<'a>(service: &'a Service, state: &'a State) -> Vec<&'a Arc<Container>> {
+    state.containers_of(&service.id).filter(|container| container.holds_resources()).collect()
+}
+
+fn count(
+    service: &Service,
+    state: &State,
+    placed: &[&Arc<Container>],
+    health: impl Fn(&NodeId) -> Health,
+) -> v1::ServiceStatus {
+    let [mut running, mut ready, mut updated, mut unknown]: [BTreeSet<_>; 4] = Default::default();
+    for container in
+        placed.iter().filter(|it| it.status.state == ContainerState::Running && it.desired == Desired::Running)
+    {
         let slot = (container.slot, &container.pinned);
-        running.insert(slot);
-        if container.status.serves() {
-            ready.insert(slot);
-            if container.revision.number == service.generation {
-                updated.insert(slot);
+        let health = container.node.as_ref().map_or(Health::Down, &health);
+        if health.is_reachable() {
+            running.insert(slot);
+            if container.status.serves() {
+                ready.insert(slot);
+                if container.revision.number == service.generation {
+                    updated.insert(slot);
+                }
             }
+        } else if health == Health::Unknown && container.status.serves() {
+            unknown.insert(slot);
         }
     }
-    let count = |slots: BTreeSet<_>| u32::try_from(slots.len()).unwrap_or(u32::MAX);
-    let (running, ready, updated) = (count(running), count(ready), count(updated));
+    let counts = [running.len(), ready.len(), updated.len(), unknown.difference(&ready).count()];
+    let [running, ready, updated, unknown] = counts.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
     v1::ServiceStatus {
         desired: desired(service, state),
         running,
         ready,
         updated,
         completed: completed(service, state),
+        unknown,
     }
+}
+
+/// Describes a node if the leader receives no heartbeats from it.
+pub(crate) fn silent_node(node: &NodeId, state: &State, health: Health) -> Option<v1::SilentNode> {
+    let hostname = state.node(node).filter(|_| !health.is_reachable())?.description.hostname.clone();
+    Some(v1::SilentNode { id: node.to_string(), hostname, down: health == Health::Down })
 }
 
 /// Converts a service, including the numbers of its containers.
 #[must_use]
 pub(crate) fn service(service: &Service, state: &State, health: impl Fn(&NodeId) -> Health) -> v1::Service {
+    let placed = placed(service, state);
+    let nodes: BTreeSet<_> = placed.iter().filter_map(|container| container.node.as_ref()).collect();
     v1::Service {
         id: service.id.to_string(),
         version: service.version,
         created_at: Some(service.created_at.to_proto()),
         updated_at: Some(service.updated_at.to_proto()),
         spec: Some(wire_spec(&service.spec)),
-        status: Some(status(service, state, health)),
+        status: Some(count(service, state, &placed, &health)),
+        silent_nodes: nodes.into_iter().filter_map(|node| silent_node(node, state, health(node))).collect(),
         virtual_addresses: text(state.virtual_addresses_of(service)),
         revision: service.generation,
     }
@@ -349,8 +375,9 @@ pub(crate) fn container(container: &Container) -> v1::Container {
         resources: Some(wire_resources(&container.revision.resources)),
         revision: container.revision.number,
         failures: container.failures,
-        // Callers that know the current time set this.
+        // Callers that know the current time and the health of nodes set these.
         next_try_at: None,
+        silent_node: None,
     }
 }
 

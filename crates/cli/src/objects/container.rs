@@ -43,18 +43,31 @@ pub(crate) async fn list(
     service: String,
     node: String,
 ) -> Result<(Vec<v1::Container>, u64), Error> {
+    let listed = list_some(client, service, node, None).await?;
+    Ok((listed.containers, listed.revision))
+}
+
+/// Lists containers, but at most `max_pending` of those whose slots have never had a node.
+pub(crate) async fn list_some(
+    client: &ClientArguments,
+    service: String,
+    node: String,
+    max_pending: Option<u32>,
+) -> Result<v1::ListContainersResponse, Error> {
     let mut client = client.containers().await?;
-    let mut revision = None;
+    let mut first = None;
     let containers = all_pages(async |page_token| {
         let (service, node) = (service.clone(), node.clone());
-        let request = v1::ListContainersRequest { service, node, page_size: 0, page_token };
+        // The manager looks at all containers for each page, so pages are as large as it allows.
+        let request = v1::ListContainersRequest { service, node, page_size: u32::MAX, page_token, max_pending };
         let page = client.list_containers(request).await?.into_inner();
         // The first page's revision: the watch then includes changes made while the other pages were read.
-        revision.get_or_insert(page.revision);
+        first.get_or_insert((page.revision, page.omitted));
         Ok((page.containers, page.next_page_token))
     })
     .await?;
-    Ok((containers, revision.unwrap_or_default()))
+    let (revision, omitted) = first.unwrap_or_default();
+    Ok(v1::ListContainersResponse { containers, revision, omitted, next_page_token: String::new() })
 }
 
 /// Returns a state's name in lower case, without the prefix `CONTAINER_STATE_`.
