@@ -12,16 +12,24 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 use warren_proto::v1::{self, manager_message::Message};
 
-use crate::{caller::Caller, ids::NodeId};
+use crate::{
+    caller::Caller,
+    control::liveness::{Health, Liveness},
+    ids::NodeId,
+};
 
 /// Capacity of the queues between agent and client. A client that does not read delays only the answer to its own
 /// request.
 const QUEUE_LENGTH: usize = 256;
 /// How long an agent may take to begin its answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after an election in which agents connect to the new leader, and the interval at which a request checks that.
+const RECONNECT_TIME: Duration = Duration::from_secs(7);
+const RECONNECT_POLL: Duration = Duration::from_millis(100);
 
 type Session = mpsc::Sender<Result<v1::ManagerMessage, Status>>;
 type Answers<T> = mpsc::Sender<Result<T, Status>>;
+type Answered<T> = mpsc::Receiver<Result<T, Status>>;
 
 /// A request that waits for its agent's answer.
 #[derive(Debug)]
@@ -88,12 +96,32 @@ impl Relay {
         }
     }
 
+    /// Checks that a node may answer a request. Right after an election, waits for its agent to connect.
+    ///
+    /// # Errors
+    ///
+    /// If the node has no session, or is down: the session of a lost machine stays open for a while.
+    pub(crate) async fn reach(&self, node: &NodeId, liveness: &Liveness) -> Result<(), Status> {
+        loop {
+            if liveness.health(node) == Health::Down {
+                return Err(Status::unavailable("the node is down"));
+            }
+            if lock(&self.0.sessions).contains_key(node) {
+                return Ok(());
+            }
+            if liveness.leads_for() >= RECONNECT_TIME {
+                return Err(not_connected());
+            }
+            tokio::time::sleep(RECONNECT_POLL).await;
+        }
+    }
+
     async fn send(&self, node: &NodeId, request: Message) -> Option<()> {
         let session = lock(&self.0.sessions).get(node).cloned();
         session?.send(Ok(v1::ManagerMessage { message: Some(request) })).await.ok()
     }
 
-    /// Sends a request to a node; `None` if it has no session. The receiver yields the answer, or an error if the agent
+    /// Sends a request to a node; fails if it has no session. The receiver yields the answer, or an error if the agent
     /// does not begin one within `ANSWER_TIMEOUT`.
     async fn request<T: Send + 'static, B: Send + 'static>(
         &self,
@@ -101,48 +129,48 @@ impl Relay {
         (id, request): (String, Message),
         waiting: fn(&RelayState) -> &Waiting<T, B>,
         extra: B,
-    ) -> Option<mpsc::Receiver<Result<T, Status>>> {
+    ) -> Result<Answered<T>, Status> {
         let (answers, receiver) = mpsc::channel(QUEUE_LENGTH);
         lock(&waiting(&self.0).0).insert(id.clone(), PendingRequest { node: node.clone(), answers, extra });
         if self.send(node, request).await.is_none() {
             waiting(&self.0).take(&id);
-            return None;
+            return Err(not_connected());
         }
         let relay = self.clone();
         tokio::spawn(async move {
             tokio::time::sleep(ANSWER_TIMEOUT).await;
             if let Some(request) = waiting(&relay.0).take(&id) {
-                let _ = request.answers.send(Err(Status::unavailable("the container's node does not answer"))).await;
+                let _ = request.answers.send(Err(Status::unavailable("the node does not answer"))).await;
             }
         });
-        Some(receiver)
+        Ok(receiver)
     }
 
-    /// Requests a container's log lines from a node; `None` if it has no session.
+    /// Requests a container's log lines from a node; fails if it has no session.
     pub(crate) async fn logs(
         &self,
         node: &NodeId,
         request: v1::LogRequest,
-    ) -> Option<mpsc::Receiver<Result<v1::StreamLogsResponse, Status>>> {
+    ) -> Result<Answered<v1::StreamLogsResponse>, Status> {
         self.request(node, (request.id.clone(), Message::Logs(request)), |inner| &inner.logs, ()).await
     }
 
-    /// Requests the resource usage of containers from a node; `None` if it has no session.
+    /// Requests the resource usage of containers from a node; fails if it has no session.
     pub(crate) async fn stats(
         &self,
         node: &NodeId,
         request: v1::AgentStatsRequest,
-    ) -> Option<mpsc::Receiver<Result<v1::StreamStatsResponse, Status>>> {
+    ) -> Result<Answered<v1::StreamStatsResponse>, Status> {
         self.request(node, (request.id.clone(), Message::Stats(request)), |inner| &inner.stats, ()).await
     }
 
-    /// Asks a node to run a command in a container; `None` if it has no session.
+    /// Asks a node to run a command in a container; fails if it has no session.
     pub(crate) async fn exec(
         &self,
         node: NodeId,
         request: v1::AgentExecRequest,
         requests: Streaming<v1::ExecRequest>,
-    ) -> Option<ReceiverStream<Result<v1::ExecResponse, Status>>> {
+    ) -> Result<ReceiverStream<Result<v1::ExecResponse, Status>>, Status> {
         let id = request.id.clone();
         let request = (id.clone(), Message::Exec(request));
         let mut answers = self.request(&node, request, |inner| &inner.execs, requests).await?;
@@ -165,7 +193,7 @@ impl Relay {
             relay.0.execs.take(&id);
             let _ = relay.send(&node, Message::Exec(v1::AgentExecRequest { id, start: None })).await;
         });
-        Some(ReceiverStream::new(receiver))
+        Ok(ReceiverStream::new(receiver))
     }
 
     /// Passes on log lines from an agent, until they end or the client disconnects.
@@ -232,6 +260,10 @@ impl Relay {
         });
         Ok(ReceiverStream::new(input))
     }
+}
+
+fn not_connected() -> Status {
+    Status::unavailable("the node is not connected to the managers")
 }
 
 /// Returns the calling agent and its message.

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 
-use tokio_stream::Stream;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 use warren_proto::v1::{self, exec_request, exec_server};
 
@@ -84,6 +84,7 @@ impl exec_server::Exec for Exec {
         };
         check(&start).map_err(Error::from)?;
         let state = self.0.store.read().await.map_err(super::status)?;
+        let name = start.container.clone();
         let (node, start) = Self::find(&state, start)?;
         // Only the program is logged, because arguments may contain secrets.
         let by = Caller::current().map(|caller| caller.actor().id).unwrap_or_default();
@@ -97,15 +98,13 @@ impl exec_server::Exec for Exec {
         }
         let agent_request =
             v1::AgentExecRequest { id: format!("{:032x}", self.0.environment.random()), start: Some(start) };
-        match self.1.exec(node.clone(), agent_request, requests).await {
-            Some(responses) => Ok(Response::new(Box::pin(responses))),
-            None => {
-                let hostname = state.node(&node).map(|node| node.description.hostname.clone()).unwrap_or_default();
-                Err(Status::unavailable(format!(
-                    "node {hostname} is not connected to the managers: no command can be run there"
-                )))
-            }
-        }
+        let hostname = state.node(&node).map(|node| node.description.hostname.clone()).unwrap_or_default();
+        let named = move |why: Status| {
+            Status::new(why.code(), format!("cannot reach container {name} on node {hostname}: {}", why.message()))
+        };
+        self.1.reach(&node, &self.0.liveness).await.map_err(&named)?;
+        let responses = self.1.exec(node, agent_request, requests).await.map_err(&named)?;
+        Ok(Response::new(Box::pin(responses.map(move |response| response.map_err(&named)))))
     }
 }
 

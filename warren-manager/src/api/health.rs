@@ -1,6 +1,6 @@
 //! The cluster's health checks.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use warren_proto::v1;
 use warren_raft::Status;
@@ -10,7 +10,7 @@ use crate::{
     control::liveness::{Condition, Health},
     ids::NodeId,
     messages::convert,
-    state::{Container, Ingress, State, TlsCertificate},
+    state::{Container, ContainerState, Desired, Ingress, RestartCondition, Service, State, TlsCertificate},
 };
 
 /// How many log entries a manager may lag behind before this is reported.
@@ -19,6 +19,8 @@ const BEHIND: u64 = 1000;
 const FIRST_ANSWER: Duration = Duration::from_secs(5);
 /// How long the replacement of a failed container must serve before its service counts as healthy.
 const PROVEN: Duration = Duration::from_secs(30);
+/// How long a new container may wait for a node before its rollout counts as failing.
+const STUCK: Duration = Duration::from_secs(30);
 /// How many problems are listed in a message; the others are only counted.
 const NAMED: usize = 5;
 
@@ -32,25 +34,38 @@ pub(super) fn checks(
     of_ingress: impl Fn(&Ingress) -> Vec<String>,
     of_certificate: impl Fn(&TlsCertificate) -> Vec<String>,
 ) -> Vec<v1::ClusterCheck> {
-    let checks = [managers(status, leads_for, state), nodes(state, &health, conditions), services(state, now, &health)];
+    let checks = [
+        managers(status, leads_for, state),
+        nodes(state, &health, &conditions),
+        services(state, now, &health, &conditions),
+    ];
     let ingresses = state.ingresses().map(|it| (format!("ingress {}", it.spec.name), of_ingress(it)));
     let certificates = state.certificates().map(|it| (format!("certificate {}", it.name), of_certificate(it)));
-    let more = [objects("ingresses", ingresses), objects("certificates", certificates)];
+    // Nodes run the ingresses, and report their problems.
+    let unheard = state.nodes().filter(|node| health(&node.id) == Health::Unknown).count();
+    let more = [objects("ingresses", ingresses, unheard), objects("certificates", certificates, 0)];
     checks.into_iter().chain(more.into_iter().flatten()).collect()
 }
 
-/// Checks that objects of a kind, given with their problems, have none; `None` if there are no objects.
-fn objects(kind: &str, objects: impl Iterator<Item = (String, Vec<String>)>) -> Option<v1::ClusterCheck> {
+/// Checks that objects of a kind, given with their problems, have none; `None` if there are no objects. `unheard` is
+/// the number of nodes that may know of more problems.
+fn objects(
+    kind: &str,
+    objects: impl Iterator<Item = (String, Vec<String>)>,
+    unheard: usize,
+) -> Option<v1::ClusterCheck> {
     let (mut all, mut well, mut troubles) = (0, 0, Vec::new());
     for (name, problems) in objects {
         all += 1;
         well += usize::from(problems.is_empty());
         troubles.extend(problems.into_iter().map(|problem| format!("{name}: {problem}")));
     }
-    (all > 0).then(|| check(kind, format!("{well} of {all} have no problems"), &troubles))
+    let so_far = if unheard == 0 { "" } else { " so far, but not all nodes have been heard from" };
+    (all > 0).then(|| check(kind, format!("{well} of {all} have no problems{so_far}"), unheard, &troubles))
 }
 
-fn check(name: &str, well: String, troubles: &[String]) -> v1::ClusterCheck {
+/// Sums up a check. It is ok only if there are no troubles, and no objects whose state is `unknown`.
+fn check(name: &str, well: String, unknown: usize, troubles: &[String]) -> v1::ClusterCheck {
     let mut message = well;
     for trouble in troubles.iter().take(NAMED) {
         message = format!("{message}; {trouble}");
@@ -58,7 +73,12 @@ fn check(name: &str, well: String, troubles: &[String]) -> v1::ClusterCheck {
     if troubles.len() > NAMED {
         message = format!("{message}; and {} more", troubles.len() - NAMED);
     }
-    v1::ClusterCheck { name: name.to_owned(), ok: troubles.is_empty(), message, ..Default::default() }
+    v1::ClusterCheck {
+        name: name.to_owned(),
+        ok: troubles.is_empty() && unknown == 0,
+        unknown: troubles.is_empty() && unknown > 0,
+        message,
+    }
 }
 
 fn managers(status: &Status, leads_for: Duration, state: &State) -> v1::ClusterCheck {
@@ -89,7 +109,7 @@ fn managers(status: &Status, leads_for: Duration, state: &State) -> v1::ClusterC
     let plural = if spare == 1 { "" } else { "s" };
     let not_yet = if awaited == 0 { String::new() } else { format!(", {awaited} not heard from yet") };
     let well = format!("{answering} of {voters} voters answer{not_yet}; tolerates {spare} failure{plural}");
-    check("managers", well, &troubles)
+    check("managers", well, awaited, &troubles)
 }
 
 fn nodes(
@@ -108,7 +128,6 @@ fn nodes(
                     troubles.push(format!("{hostname} has {}", convert::described(&conditions)));
                 }
             }
-            // A new leader has not heard from all nodes yet, which is not a problem.
             Health::Unknown => unknown += 1,
             Health::NotReady => {
                 troubles.push(format!("{hostname} is not ready ({})", convert::described(&conditions)));
@@ -122,59 +141,80 @@ fn nodes(
         0 => String::new(),
         awaited => format!(", {awaited} joined and never started"),
     };
-    check("nodes", format!("{ready} of {} are ready{not_yet}{awaited}", state.nodes().count()), &troubles)
+    check("nodes", format!("{ready} of {} are ready{not_yet}{awaited}", state.nodes().count()), unknown, &troubles)
 }
 
 /// Checks that every service has its desired number of containers that are ready or have completed.
-fn services(state: &State, now: Timestamp, health: impl Fn(&NodeId) -> Health) -> v1::ClusterCheck {
-    let (mut whole, mut all) = (0, 0);
+fn services(
+    state: &State,
+    now: Timestamp,
+    health: impl Fn(&NodeId) -> Health,
+    conditions: impl Fn(&NodeId) -> Vec<Condition>,
+) -> v1::ClusterCheck {
+    let mut cut_off = BTreeMap::new();
+    for node in state.nodes().filter(|node| conditions(&node.id).iter().any(|it| it.kind == "network_failed")) {
+        let serving = state.containers_on(&node.id).filter(|it| it.status.serves() && it.desired == Desired::Running);
+        cut_off.extend(serving.map(|container| (&container.service, &node.description.hostname)));
+    }
+    let (mut whole, mut unknown) = (0, 0);
     let mut troubles = Vec::new();
     for service in state.services() {
-        let slots = convert::newest(service, state);
-        let v1::ServiceStatus { desired, ready, completed, .. } = convert::status(service, state, &health);
-        let well = ready + completed;
-        all += 1;
-        let reason = |newest: &&Arc<Container>| {
-            let status = &newest.status;
-            let lasts = now.since(status.serves_since());
-            let why = status.why_not_ready().map(|why| warren_spec::not_ready_after(why, lasts));
-            why.or_else(|| (!status.serves() && !status.message.is_empty()).then(|| status.message.clone()))
-        };
-        let why = slots.values().filter_map(reason).min().map_or(String::new(), |why| format!(" ({why})"));
-        // If the old containers of a slot still serve, the number of ready containers does not show that the new one
-        // fails.
-        let fails = |newest: &&Arc<Container>| {
-            !newest.status.serves() && (newest.failures > 0 || newest.status.state.is_failure())
-        };
-        let is_new = |newest: &&&Arc<Container>| {
-            newest.status.serves() && newest.failures > 0 && now < newest.status.serves_since().after(PROVEN)
-        };
-        if well < desired {
-            troubles.push(format!("{} has {well} of {desired} containers ready{why}", service.spec.name));
-        } else if let Some(newest) = slots.values().find(|newest| is_new(newest)) {
-            let (name, failures) = (&service.spec.name, newest.failures);
-            let plural = if failures == 1 { "" } else { "s" };
-            troubles
-                .push(format!("{name}: a container restarted after {failures} failure{plural} and is not stable yet"));
-        } else if slots.values().any(fails) {
-            troubles.push(format!("rollout of {} is failing; old containers still serve{why}", service.spec.name));
+        let status = convert::status(service, state, &health);
+        if let Some(trouble) = service_trouble(service, &status, state, now) {
+            troubles.push(trouble);
+        } else if let Some(node) = cut_off.get(&service.id) {
+            troubles.push(format!("{} may be unreachable on {node}, whose network has failed", service.spec.name));
+        } else if status.unknown > 0 {
+            unknown += 1;
         } else {
             whole += 1;
         }
     }
     troubles.sort();
-    check("services", format!("{whole} of {all} have all their containers"), &troubles)
+    let not_yet = if unknown == 0 { String::new() } else { format!(", {unknown} on nodes not heard from yet") };
+    let well = format!("{whole} of {} have all their containers{not_yet}", state.services().count());
+    check("services", well, unknown, &troubles)
+}
+
+/// Describes what is known to be wrong with a service.
+fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State, now: Timestamp) -> Option<String> {
+    let name = &service.spec.name;
+    let may_end = service.spec.restart.condition != RestartCondition::Any;
+    let is_done = |it: &Container| may_end && it.status.state == ContainerState::Complete;
+    let newest = convert::newest(service, state).into_values();
+    let (serving, others): (Vec<_>, Vec<_>) =
+        newest.filter(|it| it.desired == Desired::Running && !is_done(it)).partition(|it| it.status.serves());
+    let reasons = others.iter().map(|it| match it.status.why_not_ready() {
+        Some(why) => warren_spec::not_ready_after(why, now.since(it.status.serves_since())),
+        None => it.status.message.clone(),
+    });
+    let why = reasons.filter(|why| !why.is_empty()).min().map_or(String::new(), |why| format!(" ({why})"));
+    let well = status.ready + status.completed;
+    if well + status.unknown < status.desired {
+        return Some(format!("{name} has {well} of {} containers ready{why}", status.desired));
+    }
+    if let Some(new) = serving.iter().find(|it| it.failures > 0 && now < it.status.serves_since().after(PROVEN)) {
+        let (failures, plural) = (new.failures, if new.failures == 1 { "" } else { "s" });
+        return Some(format!("{name}: a container restarted after {failures} failure{plural} and is not stable yet"));
+    }
+    // While the old container of a slot serves, the number of ready containers does not show that the new one is stuck.
+    let is_stuck = |it: &Container| match it.status.state {
+        ContainerState::Pending => now.since(it.status.changed_at) > STUCK,
+        state => state.is_terminal(),
+    };
+    if others.iter().any(|it| it.failures > 0 || is_stuck(it)) {
+        return Some(format!("rollout of {name} is failing; old containers still serve{why}"));
+    }
+    status.mixed_images.then(|| format!("{name} runs different images under one name (`warren service ps {name}`)"))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use warren_raft::Member;
 
     use super::*;
     use crate::state::{
-        Change, ContainerState, RestartCondition,
+        Change, NewContainer,
         tests::{apply, container, founded, node, observe, put, service},
     };
 
@@ -215,7 +255,7 @@ mod tests {
         assert!(!managers(&joint, FIRST_ANSWER, &state).ok);
         let new = managers(&leader(&[(2, 0)], 0), Duration::from_secs(1), &state);
         let not_yet = "2 of 3 voters answer, 2 not heard from yet; tolerates 0 failures";
-        assert_eq!((new.ok, &*new.message), (true, not_yet), "after an election nobody is alarmed");
+        assert_eq!((new.ok, new.unknown, &*new.message), (false, true, not_yet));
     }
 
     #[test]
@@ -233,10 +273,10 @@ mod tests {
             &mut state,
             [observe("c1", "a", ContainerState::Running, 2), observe("c2", "a", ContainerState::Complete, 2)],
         );
-        let found = services(&state, Timestamp(9), |_| Health::Ready);
+        let found = services(&state, Timestamp(9), |_| Health::Ready, |_| vec![]);
         assert!(!found.ok);
         assert_eq!(found.message, "1 of 2 have all their containers; web has 1 of 2 containers ready");
-        let found = services(&state, Timestamp(9), |_| Health::Down);
+        let found = services(&state, Timestamp(9), |_| Health::Down, |_| vec![]);
         assert_eq!(
             found.message, "1 of 2 have all their containers; web has 0 of 2 containers ready",
             "nobody knows of it"
@@ -261,10 +301,63 @@ mod tests {
         assert_eq!((found.ok, found.message), (false, said));
         let found = super::nodes(&state, |_| Health::Ready, of_a);
         assert!(!found.ok && found.message.contains(" has disk_full: "), "{}", found.message);
-        // A new leader has not heard from any node, which is not a problem.
+        // A new leader has not heard from any node.
         let found = super::nodes(&state, |_| Health::Unknown, |_| vec![]);
-        assert_eq!((found.ok, found.message.as_str()), (true, "0 of 7 are ready, 7 not heard from yet"));
-        let found = services(&state, Timestamp(9), |_| Health::Unknown);
-        assert_eq!(found.message, "1 of 2 have all their containers; web has 1 of 2 containers ready");
+        assert_eq!((found.ok, found.unknown, &*found.message), (false, true, "0 of 7 are ready, 7 not heard from yet"));
+        let found = services(&state, Timestamp(9), |_| Health::Unknown, |_| vec![]);
+        assert_eq!(found.message, "1 of 2 have all their containers; web has 0 of 2 containers ready");
+    }
+
+    /// A service with one slot on node `a`, whose containers have these states and numbers of earlier failures.
+    fn slot(restart: RestartCondition, history: &[(ContainerState, u32)]) -> State {
+        let (mut state, mut web) = (founded(), service("s1", "web", 1));
+        web.spec.restart.condition = restart;
+        apply(&mut state, [Change::PutNode(Box::new(node("a", 1000, 1))), put(web)]);
+        for (at, &(reached, failures)) in (1..).zip(history) {
+            let id = format!("c{at}");
+            let new = NewContainer {
+                id: id.as_str().into(),
+                service: "s1".into(),
+                generation: 1,
+                slot: 1,
+                pinned: None,
+                failures,
+                beside: Some("c1".into()),
+                at: Timestamp(at),
+            };
+            let assign = Change::Assign { id: new.id.clone(), node: "a".into(), at: new.at };
+            apply(&mut state, [Change::Create(new), assign, observe(&id, "a", reached, at)]);
+        }
+        state
+    }
+
+    #[test]
+    fn a_container_that_has_completed_fails_only_if_it_should_keep_running() {
+        use ContainerState::{Complete, Failed, Running, Starting};
+        use RestartCondition::{Any, OnFailure};
+        for (restart, history, ok) in [
+            (OnFailure, [(Failed, 0), (Complete, 1)], true),
+            (OnFailure, [(Failed, 0), (Failed, 1)], false),
+            (Any, [(Running, 0), (Starting, 0)], true),
+            (Any, [(Running, 0), (Failed, 0)], false),
+            (Any, [(Running, 0), (Complete, 0)], false),
+        ] {
+            let found = services(&slot(restart, &history), Timestamp(9), |_| Health::Ready, |_| vec![]);
+            assert_eq!(found.ok, ok, "{restart:?} {history:?}: {}", found.message);
+        }
+    }
+
+    #[test]
+    fn a_service_is_not_ok_on_a_node_that_is_silent_or_cut_off() {
+        let state = slot(RestartCondition::Any, &[(ContainerState::Running, 0)]);
+        let found = services(&state, Timestamp(9), |_| Health::Unknown, |_| vec![]);
+        assert_eq!((found.ok, found.unknown), (false, true));
+        let found = objects("ingresses", [("site".to_owned(), vec![])].into_iter(), 1).expect("a check");
+        assert_eq!((found.ok, found.unknown), (false, true));
+        let failed =
+            Condition { kind: "network_failed".to_owned(), message: String::new(), since: Timestamp(1), blocks: true };
+        let found = services(&state, Timestamp(9), |_| Health::NotReady, |_| vec![failed.clone()]);
+        assert_eq!((found.ok, found.unknown), (false, false));
+        assert!(found.message.ends_with("web may be unreachable on a, whose network has failed"), "{}", found.message);
     }
 }

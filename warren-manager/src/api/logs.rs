@@ -1,6 +1,11 @@
 //! gRPC service `Logs`: streams containers' logs from their nodes.
 
-use std::{collections::HashSet, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashSet},
+    pin::Pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{sync::mpsc, task::JoinSet};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
@@ -29,6 +34,41 @@ enum Whose {
 
 type LogSender = mpsc::Sender<Result<v1::StreamLogsResponse, Status>>;
 
+/// Logs that a node did not deliver.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct MissingLogs {
+    hostname: String,
+    /// Whose logs they are.
+    of: String,
+    why: String,
+}
+
+/// Returns the error that names the missing logs, node by node; `None` if there are none.
+fn incomplete(mut missing: Vec<MissingLogs>) -> Option<Status> {
+    /// How many are named: the message is sent in a header, whose size is limited.
+    const NAMED: usize = 10;
+    missing.sort();
+    let mut nodes = BTreeMap::<_, Vec<&str>>::new();
+    for MissingLogs { hostname, of, why } in missing.iter().take(NAMED) {
+        nodes.entry((hostname, why)).or_default().push(of);
+    }
+    let mut parts: Vec<_> =
+        nodes.iter().map(|((node, why), of)| format!("of {} on node {node}: {why}", of.join(", "))).collect();
+    if missing.len() > NAMED {
+        parts.push(format!("and of {} more", missing.len() - NAMED));
+    }
+    (!parts.is_empty()).then(|| Status::unavailable(format!("cannot read the logs {}", parts.join("; "))))
+}
+
+/// Names a container as tables do, with its short id.
+fn label(container: &Container) -> String {
+    let (service, id) = (&container.service_name, warren_spec::short_id(container.id.as_str()));
+    match container.slot {
+        0 => format!("{service} ({id})"),
+        slot => format!("{service}-{slot} ({id})"),
+    }
+}
+
 impl Logs {
     fn containers(whose: &Whose, state: &State) -> Vec<Arc<Container>> {
         // Containers that have not started have no logs.
@@ -47,7 +87,8 @@ impl Logs {
         node: NodeId,
         request: v1::StreamLogsRequest,
         to: LogSender,
-    ) -> Result<(), Status> {
+    ) -> Result<(), MissingLogs> {
+        let missing = |why: Status| self.missing(&node, label(&container), &why);
         let wanted = v1::LogRequest {
             container_id: container.id.to_string(),
             follow: request.follow,
@@ -74,9 +115,9 @@ impl Logs {
             };
             // Agents have their sessions with the leader.
             if request.follow && is_service && !self.0.store.raft().status().is_leader {
-                return Err(Status::unavailable("this manager no longer leads"));
+                return Err(missing(Status::unavailable("this manager no longer leads")));
             }
-            if request.follow && is_service && !matches!(passed, Some(Ok(()))) && !to.is_closed() && runs() {
+            if request.follow && is_service && passed.is_err() && !to.is_closed() && runs() {
                 if let Some(mut since) = last {
                     // Resume right after the last line that was passed on.
                     since.nanos += 1;
@@ -88,26 +129,22 @@ impl Logs {
                 tokio::time::sleep(AGAIN).await;
                 continue;
             }
-            return passed.unwrap_or_else(|| {
-                let node = self.hostname(&node);
-                let why = format!(
-                    "node {node}, which has the logs of container {}, is not connected to the managers",
-                    container.id
-                );
-                Err(Status::unavailable(why))
-            });
+            return passed.map_err(missing);
         }
     }
 
-    /// Passes on the logs that a node still has of the service's deleted containers. A node without a session is
-    /// skipped.
+    /// Passes on the logs that a node still has of the service's deleted containers. A node that is down or not
+    /// connected is skipped.
     async fn pass_kept(
         self,
         service: Arc<Service>,
         node: NodeId,
         request: v1::StreamLogsRequest,
         to: LogSender,
-    ) -> Result<(), Status> {
+    ) -> Result<(), MissingLogs> {
+        if self.1.reach(&node, &self.0.liveness).await.is_err() {
+            return Ok(());
+        }
         let known = self.0.store.view();
         let wanted = v1::LogRequest {
             service_id: service.id.to_string(),
@@ -117,7 +154,8 @@ impl Logs {
             ..Default::default()
         };
         let about = v1::StreamLogsResponse { service_name: service.spec.name.clone(), ..Default::default() };
-        self.pass_lines(&node, wanted, about, &to, &mut None).await.unwrap_or(Ok(()))
+        let passed = self.pass_lines(&node, wanted, about, &to, &mut None).await;
+        passed.map_err(|why| self.missing(&node, "deleted containers".to_owned(), &why))
     }
 
     /// Passes on the logs that nodes still have of a deleted container. The request names it by its id, or by service
@@ -163,7 +201,8 @@ impl Logs {
             since: request.since,
             ..Default::default()
         };
-        let mut lines = self.1.logs(&node, wanted).await?;
+        self.1.reach(&node, &self.0.liveness).await.ok()?;
+        let mut lines = self.1.logs(&node, wanted).await.ok()?;
         let mut is_found = false;
         while let Some(line) = lines.recv().await {
             let line = line.ok()?;
@@ -180,12 +219,15 @@ impl Logs {
         Some(is_found)
     }
 
+    fn missing(&self, node: &NodeId, of: String, why: &Status) -> MissingLogs {
+        MissingLogs { hostname: self.hostname(node), of, why: why.message().to_owned() }
+    }
+
     fn hostname(&self, node: &NodeId) -> String {
         self.0.store.view().node(node).map(|node| node.description.hostname.clone()).unwrap_or_default()
     }
 
-    /// Passes on log lines, with the fields of `about`, until they end; `None` if the node has no session. Sets `last`
-    /// to the time of the last line.
+    /// Passes on log lines, with the fields of `about`, until they end. Sets `last` to the time of the last line.
     async fn pass_lines(
         &self,
         node: &NodeId,
@@ -193,18 +235,18 @@ impl Logs {
         about: v1::StreamLogsResponse,
         to: &LogSender,
         last: &mut Option<pbjson_types::Timestamp>,
-    ) -> Option<Result<(), Status>> {
+    ) -> Result<(), Status> {
+        self.1.reach(node, &self.0.liveness).await?;
         let wanted = v1::LogRequest { id: format!("{:032x}", self.0.environment.random()), ..wanted };
         let hostname = self.hostname(node);
         let mut lines = self.1.logs(node, wanted).await?;
         loop {
             let line = tokio::select! {
                 line = lines.recv() => match line {
-                    Some(Ok(line)) => line,
-                    Some(Err(status)) => return Some(Err(status)),
-                    None => return Some(Ok(())),
+                    Some(line) => line?,
+                    None => return Ok(()),
                 },
-                () = to.closed() => return Some(Ok(())),
+                () = to.closed() => return Ok(()),
             };
             let mut response = v1::StreamLogsResponse { hostname: hostname.clone(), line: line.line, ..about.clone() };
             if response.container_id.is_empty() {
@@ -212,7 +254,7 @@ impl Logs {
             }
             let at = response.line.as_ref().and_then(|line| line.time);
             if to.send(Ok(response)).await.is_err() {
-                return Some(Ok(()));
+                return Ok(());
             }
             *last = at.or(*last);
         }
@@ -253,11 +295,11 @@ impl Logs {
                 () = to.closed() => return,
             }
         }
-        let mut failed = None;
+        let mut missing = Vec::new();
         while let Some(passed) = passing.join_next().await {
-            failed = failed.or(passed.ok().and_then(Result::err));
+            missing.extend(passed.ok().and_then(Result::err));
         }
-        if let Some(status) = failed {
+        if let Some(status) = incomplete(missing) {
             // This fails if the client has disconnected.
             let _ = to.send(Err(status)).await;
         }

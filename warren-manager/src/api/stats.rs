@@ -10,6 +10,7 @@ use warren_proto::v1::{self, stats_server};
 use super::{Context, Error, lookup};
 use crate::{
     agents::Relay,
+    control::liveness::Health,
     ids::{ContainerId, NodeId, ServiceId},
     messages::{convert, validate::Invalid},
     state::{Service, State},
@@ -92,7 +93,7 @@ impl Stats {
         while !to.is_closed() && self.0.store.view().node(&node).is_some() {
             let id = format!("{:032x}", self.0.environment.random());
             let agent_request = v1::AgentStatsRequest { id, interval: Some(convert::wire_duration(interval)) };
-            if let Some(mut answers) = self.1.stats(&node, agent_request).await {
+            if let Ok(mut answers) = self.1.stats(&node, agent_request).await {
                 loop {
                     tokio::select! {
                         () = to.closed() => return,
@@ -146,6 +147,11 @@ impl stats_server::Stats for Stats {
         let interval = interval(&request).map_err(Error::from)?;
         let state = self.0.store.read().await.map_err(super::status)?;
         let filter = Filter::new(&state, &request)?;
+        if let Some(node) = filter.node.as_ref().and_then(|node| state.node(node))
+            && self.0.liveness.health(&node.id) == Health::Down
+        {
+            return Err(Status::unavailable(format!("node {} is down", node.description.hostname)));
+        }
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         tokio::spawn(self.clone().run(filter, interval, sender));
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))

@@ -126,6 +126,23 @@ pub(crate) fn desired(service: &Service, state: &State) -> u32 {
     }
 }
 
+/// Whether running containers of a service's current revision have different images. Each architecture may have its own.
+fn has_mixed_images(
+    service: &Service,
+    state: &State,
+    placed: &[&Arc<Container>],
+    health: impl Fn(&NodeId) -> Health,
+) -> bool {
+    let mut digests = BTreeMap::new();
+    placed.iter().any(|container| {
+        let Some(node) = container.node.as_ref().and_then(|node| state.node(node)) else { return false };
+        let digest = &container.status.image_digest;
+        let runs = container.status.state == ContainerState::Running && health(&node.id) != Health::Down;
+        let counts = runs && container.revision.number == service.generation && !digest.is_empty();
+        counts && *digests.entry(&node.description.architecture).or_insert(digest) != digest
+    })
+}
+
 /// Returns the newest container of each of a service's slots.
 pub(crate) fn newest<'a>(
     service: &'a Service,
@@ -198,6 +215,7 @@ fn count(
         updated,
         completed: completed(service, state),
         unknown,
+        mixed_images: has_mixed_images(service, state, placed, &health),
     }
 }
 
@@ -320,6 +338,7 @@ pub(crate) fn observed_status(wire: v1::ContainerStatus) -> Option<Status> {
         }),
         restarts: wire.restarts,
         failures: wire.failures,
+        image_digest: Some(wire.image_digest).filter(|digest| warren_spec::is_digest(digest)).unwrap_or_default(),
     })
 }
 
@@ -347,6 +366,7 @@ fn wire_status(status: &Status) -> v1::ContainerStatus {
         }),
         restarts: status.restarts,
         failures: status.failures,
+        image_digest: status.image_digest.clone(),
     }
 }
 
