@@ -271,6 +271,7 @@ fn cluster_gauges(meters: &Meters, store: &Store, liveness: &Liveness) {
                 ("running", status.running),
                 ("ready", status.ready),
                 ("completed", status.completed),
+                ("unknown", status.unknown),
             ] {
                 let labels = [KeyValue::new("service", service.spec.name.clone()), KeyValue::new("state", state)];
                 gauge.observe(count.into(), &labels);

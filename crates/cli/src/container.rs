@@ -17,7 +17,7 @@ use crate::{
     filter::ListArguments,
     logs::{self, LogArguments},
     objects::{
-        container::{get, has_ended, list, name_of, state_name, status, why_not_ready},
+        container::{get, has_ended, list_some, name_of, state_name, status, why_not_ready},
         node,
     },
     output::{self, Format, FormatArguments, say},
@@ -87,9 +87,8 @@ pub(crate) enum Command {
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     match command {
         Command::Ls { service, node, all, list: wanted } => {
-            let (mut containers, _) = list(client, service.unwrap_or_default(), node.unwrap_or_default()).await?;
-            containers.retain(|container| all || !has_ended(container));
-            show(client, &wanted.apply(containers)?, wanted.format()).await
+            let leave_out_ended = |containers: &mut Vec<v1::Container>| containers.retain(|it| !has_ended(it));
+            ls(client, (service.unwrap_or_default(), node.unwrap_or_default()), all, leave_out_ended, &wanted).await
         }
         Command::Logs { container, logs } => logs::show(client, String::new(), container, logs).await,
         Command::Exec(arguments) => exec::run(arguments, client).await,
@@ -114,6 +113,28 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     }
 }
 
+/// Number of pending containers in a table, unless all are asked for.
+const PENDING_SHOWN: u32 = 1000;
+
+/// Lists the containers of a service, a node or the cluster: `all`, or those that `shorten` leaves.
+pub(crate) async fn ls(
+    client: &ClientArguments,
+    (service, node): (String, String),
+    all: bool,
+    shorten: fn(&mut Vec<v1::Container>),
+    wanted: &ListArguments,
+) -> Result<(), Error> {
+    let mut listed = list_some(client, service, node, (!all && wanted.is_plain()).then_some(PENDING_SHOWN)).await?;
+    if !all {
+        shorten(&mut listed.containers);
+    }
+    show(client, &wanted.apply(listed.containers)?, wanted.format()).await?;
+    if listed.omitted > 0 {
+        say!("and {} more that are pending: --all lists them", listed.omitted);
+    }
+    Ok(())
+}
+
 /// Removes containers from a service's list that have ended and have been replaced in their slot.
 pub(crate) fn leave_out_replaced(containers: &mut Vec<v1::Container>) {
     let slots = wait::slots(containers.iter());
@@ -132,7 +153,7 @@ fn health_name(health: v1::Health) -> &'static str {
 }
 
 /// Shows containers with their kernel timings.
-pub(crate) async fn show(client: &ClientArguments, containers: &[v1::Container], format: Format) -> Result<(), Error> {
+async fn show(client: &ClientArguments, containers: &[v1::Container], format: Format) -> Result<(), Error> {
     if output::print_structured(format, &containers)? {
         return Ok(());
     }
@@ -146,11 +167,16 @@ pub(crate) async fn show(client: &ClientArguments, containers: &[v1::Container],
         let mut state = state_name(status.state());
         let not_ready = why_not_ready(container);
         let (mut message, health) = (status.message.clone(), health_name(status.health()));
-        if container.desired_state() == v1::ContainerState::Removed && !has_ended(container) {
-            state.push_str(" (stopping)");
-        } else if !has_ended(container) && node.is_some_and(|node| node.status() == v1::NodeStatus::Down) {
-            // The container's current state is unknown.
+        let node_status = node.filter(|_| !has_ended(container)).map(|node| node.status());
+        if node_status == Some(v1::NodeStatus::Down) {
             state.push_str(" (node down)");
+            if container.desired_state() != v1::ContainerState::Running {
+                "is removed when its node returns".clone_into(&mut message);
+            }
+        } else if node_status == Some(v1::NodeStatus::Unspecified) {
+            state.push_str(" (node unknown)");
+        } else if container.desired_state() == v1::ContainerState::Removed && !has_ended(container) {
+            state.push_str(" (stopping)");
         } else if container.desired_state() == v1::ContainerState::Draining && !has_ended(container) {
             state.push_str(" (draining)");
         } else if let Some(why) = &not_ready {
@@ -185,10 +211,11 @@ pub(crate) async fn show(client: &ClientArguments, containers: &[v1::Container],
             output::ms(kernel.create_nanos),
             output::ms(kernel.start_nanos),
             output::ms(kernel.stop_nanos),
+            status.image_digest.split_once(':').map_or_else(|| "-".to_owned(), |(_, hex)| output::short(hex)),
             message,
         ]
     };
-    let header = ["ID", "NAME", "IMAGE", "NODE", "STATE", "SINCE", "CREATE", "START", "STOP", "MESSAGE"];
+    let header = ["ID", "NAME", "IMAGE", "NODE", "STATE", "SINCE", "CREATE", "START", "STOP", "DIGEST", "MESSAGE"];
     output::table(header, containers.iter().map(row));
     Ok(())
 }
@@ -215,12 +242,14 @@ fn inspect(container: &v1::Container) {
     };
     let next_try = output::left(container.next_try_at.as_ref());
     let next_try = next_try.map_or_else(|| "-".to_owned(), |left| format!("in {}", warren_spec::coarse(left)));
+    let stale = container.silent_node.as_ref().map(|it| format!(" (last reported by {})", node::silent(it)));
     output::fields(&[
         ("id", container.id.clone()),
         ("name", name_of(&container.service_name, container.slot)),
         ("node", container.node_id.clone()),
         ("image", spec.image),
-        ("state", state_name(status.state.try_into().unwrap_or_default())),
+        ("digest", status.image_digest.clone()),
+        ("state", state_name(status.state()) + &stale.unwrap_or_default()),
         ("desired state", state_name(container.desired_state())),
         ("message", status.message.clone()),
         ("addresses", status.addresses.join(", ")),

@@ -30,6 +30,11 @@ impl ListArguments {
         self.format.format
     }
 
+    /// Returns whether the list is shown as a table, without filters.
+    pub(crate) fn is_plain(&self) -> bool {
+        matches!(self.format(), Format::Table) && self.filters.is_empty()
+    }
+
     /// Returns the elements that match all filters.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use clap::Args;
 use warren_manifest::parse;
 use warren_proto::v1::{self, LogStream};
 
-use crate::{client::ClientArguments, error::Error, output, terminal};
+use crate::{client::ClientArguments, error::Error, objects, output, terminal};
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct LogArguments {
@@ -49,6 +49,11 @@ pub(crate) async fn show(
     arguments: LogArguments,
 ) -> Result<(), Error> {
     let of_service = !service.is_empty();
+    if of_service && arguments.follow {
+        for node in &objects::service::get(client, &service).await?.silent_nodes {
+            output::warn(&format!("waiting for the logs on {}", objects::node::silent(node)));
+        }
+    }
     let request = v1::StreamLogsRequest {
         service,
         container,
@@ -81,6 +86,37 @@ pub(crate) async fn show(
     }
     written.end();
     failed
+}
+
+/// Returns the last lines that a container wrote, to explain its failure; as many as its node delivers in time.
+pub(crate) async fn last_lines(client: &ClientArguments, container: &v1::Container) -> Vec<String> {
+    const LINES: usize = 10;
+    /// Maximum number of characters per line.
+    const WIDTH: usize = 300;
+    const TIMEOUT: Duration = Duration::from_secs(3);
+    let status = objects::container::status(container);
+    // The log of a container that never ran only repeats the runtime's error.
+    if status.started_at.is_none() && status.exit_code.is_none() {
+        return Vec::new();
+    }
+    let request =
+        v1::StreamLogsRequest { container: container.id.clone(), tail: Some(LINES as u32), ..Default::default() };
+    let mut lines = Vec::new();
+    let read = async {
+        let mut responses = client.logs().await.ok()?.stream_logs(request).await.ok()?.into_inner();
+        let mut is_continued = false;
+        while lines.len() < LINES {
+            let line = responses.message().await.ok()??.line?;
+            if !is_continued {
+                lines.push(String::from_utf8_lossy(&line.text).trim_end().chars().take(WIDTH).collect());
+            }
+            is_continued = line.partial;
+        }
+        Some(())
+    };
+    // The failure is reported even without them.
+    let _ = tokio::time::timeout(TIMEOUT, read).await;
+    lines
 }
 
 /// State and options of the output.

@@ -1,9 +1,8 @@
 //! `warren node ...`
 
-use std::time::{Duration, Instant};
+mod drain;
 
 use clap::Subcommand;
-use warren_manifest::parse;
 use warren_proto::v1;
 
 use crate::{
@@ -14,7 +13,6 @@ use crate::{
     labels,
     objects::node::list,
     output::{self, FormatArguments, say},
-    wait::retry_while_unavailable,
 };
 
 #[derive(Debug, Subcommand)]
@@ -45,18 +43,9 @@ pub(crate) enum Command {
         #[arg(add = complete::nodes())]
         node: String,
     },
-    /// Drain a node: move its containers to other nodes, one container per service at a time.
-    Drain {
-        /// Hostname, ID or unique ID prefix.
-        #[arg(add = complete::nodes())]
-        node: String,
-        /// Wait until the node has no containers left.
-        #[arg(long)]
-        wait: bool,
-        /// Timeout of --wait: a number of seconds, or 90s, 5m.
-        #[arg(long, value_name = "DURATION", default_value = "300", requires = "wait", value_parser = parse::seconds)]
-        timeout: u64,
-    },
+    /// Drain a node: move its containers to other nodes, one container per service at a time. Those that cannot
+    /// move are named, then stopped.
+    Drain(drain::Arguments),
     /// Set or remove labels of a node.
     Label {
         /// Hostname, ID or unique ID prefix.
@@ -109,14 +98,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             say!("{node} uncordoned");
             Ok(())
         }
-        Command::Drain { node, wait, timeout } => {
-            let drained = set(client, &node, v1::Availability::Drained).await?;
-            if wait {
-                until_empty(client, &drained, Duration::from_secs(timeout)).await?;
-            }
-            say!("{node} {}", if wait { "drained" } else { "draining" });
-            Ok(())
-        }
+        Command::Drain(arguments) => drain::run(arguments, client).await,
         Command::Label { node, labels } => {
             let set_labels = labels.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect();
             let removed = labels.into_iter().filter(|(_, value)| value.is_none());
@@ -151,28 +133,6 @@ async fn set(client: &ClientArguments, node: &str, availability: v1::Availabilit
 
 async fn update(client: &ClientArguments, request: v1::UpdateNodeRequest) -> Result<v1::Node, Error> {
     Ok(client.nodes().await?.update_node(request).await?.into_inner().node.unwrap_or_default())
-}
-
-/// Polling interval while a node is drained.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-async fn until_empty(client: &ClientArguments, node: &v1::Node, timeout: Duration) -> Result<(), Error> {
-    let end = Instant::now() + timeout;
-    loop {
-        let now = retry_while_unavailable(Some(end), async || {
-            let request = v1::GetNodeRequest { node: node.id.clone() };
-            Ok(client.nodes().await?.get_node(request).await?.into_inner().node.unwrap_or_default())
-        });
-        let now = now.await?;
-        if now.containers == 0 {
-            return Ok(());
-        }
-        if Instant::now() >= end {
-            let node = now.description.unwrap_or_default().hostname;
-            return Err(Error::NotEmpty { node, containers: now.containers, timeout });
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Describes a node's status and availability.

@@ -121,15 +121,18 @@ macro_rules! say {
 }
 pub(crate) use say;
 
+/// Prints a warning, which may contain untrusted text, to stderr.
+pub(crate) fn warn(text: &str) {
+    eprintln!("warning: {}", printable(text));
+}
+
 /// Shortens an id for a table.
 pub(crate) fn short(id: &str) -> String {
     warren_spec::short_id(id).to_owned()
 }
 
 pub(crate) fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) {
-    for line in render(header, rows) {
-        say!("{line}");
-    }
+    write(&render(header, rows).join("\n"));
 }
 
 /// Renders a table as lines.

@@ -1,6 +1,7 @@
 //! `warren service ...`
 
 mod create;
+mod rebalance;
 
 use clap::Subcommand;
 use warren_manifest::manifest_of;
@@ -79,6 +80,16 @@ pub(crate) enum Command {
         #[command(flatten)]
         wait: WaitArguments,
     },
+    /// Spread services evenly over the nodes, by a rolling update of as few containers as possible.
+    ///
+    /// Use it after a node has joined or returned: running containers do not move there by themselves.
+    Rebalance {
+        /// Names, IDs or unique ID prefixes.
+        #[arg(required = true, add = complete::services())]
+        services: Vec<String>,
+        #[command(flatten)]
+        wait: WaitArguments,
+    },
     /// Wait until a service is ready. With restart policy never or on-failure, wait instead until all its containers
     /// have ended, and exit with their first nonzero exit code, or 0.
     Wait(wait::Arguments),
@@ -98,11 +109,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Ls { list } => ls(client, &list).await,
         Command::Inspect { service, format } => inspect(client, service, format.format).await,
         Command::Ps { service, all, list } => {
-            let (mut containers, _) = objects::container::list(client, service, String::new()).await?;
-            if !all {
-                container::leave_out_replaced(&mut containers);
-            }
-            container::show(client, &list.apply(containers)?, list.format()).await
+            container::ls(client, (service, String::new()), all, container::leave_out_replaced, &list).await
         }
         Command::Logs { service, logs } => logs::show(client, service, String::new(), logs).await,
         Command::Scale { service, replicas, wait } => scale(client, service, replicas, wait).await,
@@ -117,6 +124,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             outcomes.push(wait::ready(client, restarted, wait).await);
             Error::all(outcomes)
         }
+        Command::Rebalance { services, wait } => rebalance::run(client, services, wait).await,
         Command::Wait(arguments) => wait::run(arguments, client).await,
         Command::Rm { services, wait } => {
             // A missing service does not prevent the removal of the others. All are waited for together.
@@ -145,17 +153,38 @@ async fn ls(client: &ClientArguments, wanted: &ListArguments) -> Result<(), Erro
             output::short(&service.id),
             spec.name,
             mode(spec.mode.as_ref()),
-            match status.completed {
-                0 => format!("{}/{}", status.ready, status.desired),
-                completed => format!("{}/{} ({completed} completed)", status.ready, status.desired),
-            },
-            format!("{}/{}", status.updated, status.desired),
+            format!("{}/{}{}", status.ready, status.desired, uncounted(&status)),
+            format!("{}/{}{}", status.updated, status.desired, mixed_images(&status)),
             spec.container.unwrap_or_default().image,
             output::ago(service.created_at.as_ref()),
         ]
     };
     output::table(["ID", "NAME", "MODE", "READY", "UP-TO-DATE", "IMAGE", "CREATED"], services.iter().map(row));
     Ok(())
+}
+
+/// Accounts for the slots that are neither ready nor missing, like ` (2 completed)`.
+fn uncounted(status: &v1::ServiceStatus) -> String {
+    match (status.completed, status.unknown) {
+        (0, 0) => String::new(),
+        (completed, 0) => format!(" ({completed} completed)"),
+        (0, unknown) => format!(" ({unknown} unknown)"),
+        (completed, unknown) => format!(" ({completed} completed, {unknown} unknown)"),
+    }
+}
+
+fn mixed_images(status: &v1::ServiceStatus) -> &'static str {
+    if status.mixed_images { " (different images)" } else { "" }
+}
+
+/// Lists the digests of the images that these containers run.
+fn running_digests(containers: &[v1::Container]) -> String {
+    let running = containers.iter().filter(|container| !objects::container::has_ended(container));
+    let mut digests: Vec<_> = running.map(|container| objects::container::status(container).image_digest).collect();
+    digests.retain(|digest| !digest.is_empty());
+    digests.sort();
+    digests.dedup();
+    digests.join(", ")
 }
 
 fn mode(mode: Option<&Mode>) -> String {
@@ -185,18 +214,21 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
         let amounts: Vec<_> = cpu.into_iter().chain(memory).collect();
         output::joined(&amounts, ", ")
     };
-    let (containers, _) = objects::container::list(client, service.id.clone(), String::new()).await?;
+    let containers =
+        objects::container::list_some(client, service.id.clone(), String::new(), Some(0)).await?.containers;
     let why = containers.iter().filter_map(objects::container::why_not_ready).min();
     let why = why.map_or(String::new(), |why| format!(" ({})", output::printable(&why)));
+    let digest = if container.image_digest.is_empty() { running_digests(&containers) } else { container.image_digest };
     output::fields(&[
         ("id", service.id),
         ("name", spec.name),
         ("mode", mode(spec.mode.as_ref())),
         ("running", format!("{} of {}", status.running, status.desired)),
-        ("ready", format!("{} of {}{why}", status.ready, status.desired)),
+        ("ready", format!("{} of {}{}{why}", status.ready, status.desired, uncounted(&status))),
         ("addresses", service.virtual_addresses.join(", ")),
         ("ports", spec.ports.iter().map(port).collect::<Vec<_>>().join(", ")),
         ("image", container.image),
+        ("digest", digest + mixed_images(&status)),
         ("command", container.command.join(" ")),
         ("args", container.args.join(" ")),
         ("env", output::pairs(&container.env)),
@@ -230,7 +262,8 @@ fn port(port: &v1::Port) -> String {
     let mode = if port.publish_mode() == v1::PublishMode::Host { " (mode host)" } else { "" };
     let published = if port.host_port == 0 { String::new() } else { format!("{}:", port.host_port) };
     let name = if port.name.is_empty() { String::new() } else { format!("{} ", port.name) };
-    format!("{name}{published}{}/{protocol}{mode}", port.container_port)
+    let address = if port.host_ip.is_empty() { String::new() } else { format!("{}:", port.host_ip) };
+    format!("{name}{address}{published}{}/{protocol}{mode}", port.container_port)
 }
 
 async fn scale(client: &ClientArguments, service: String, replicas: i64, wait: WaitArguments) -> Result<(), Error> {
@@ -249,6 +282,9 @@ async fn scale(client: &ClientArguments, service: String, replicas: i64, wait: W
     };
     let updated = client.services().await?.update_service(request).await?.into_inner().service.unwrap_or_default();
     say!("{} scaled to {replicas}", updated.spec.clone().unwrap_or_default().name);
+    if updated.revision != known.revision {
+        eprintln!("some of the remaining containers are replaced, to keep the service spread over the nodes");
+    }
     wait::ready(client, vec![updated], wait).await
 }
 

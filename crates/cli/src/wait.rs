@@ -11,7 +11,7 @@ use std::{
 };
 
 use clap::Args;
-use futures::{StreamExt as _, future::join_all, stream::FuturesOrdered};
+use futures::{FutureExt as _, StreamExt as _, future::join_all, stream::FuturesOrdered};
 use tonic::Streaming;
 use warren_manifest::parse;
 use warren_proto::v1::{
@@ -22,8 +22,9 @@ use crate::{
     client::ClientArguments,
     complete,
     error::Error,
+    logs,
     objects::{container, node, service},
-    output::{printable, say},
+    output::{self, printable, say},
 };
 use assess::{Assessment, End, assess};
 pub(crate) use assess::{failure, is_final, slots};
@@ -77,7 +78,19 @@ impl Follower {
     /// Waits for a change, until `until` at most.
     async fn changed(&mut self, until: Instant) -> Result<(), Error> {
         let Ok(message) = tokio::time::timeout_at(until.into(), self.changes.message()).await else { return Ok(()) };
-        match message?.and_then(|message| message.change) {
+        self.apply(message?)
+    }
+
+    /// Applies the changes that have already arrived.
+    fn catch_up(&mut self) -> Result<(), Error> {
+        while let Some(message) = self.changes.message().now_or_never() {
+            self.apply(message?)?;
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, message: Option<WatchContainersResponse>) -> Result<(), Error> {
+        match message.and_then(|message| message.change) {
             Some(Change::Changed(container)) => drop(self.containers.insert(container.id.clone(), container)),
             Some(Change::Deleted(id)) => drop(self.containers.remove(&id)),
             None => return Err(tonic::Status::unavailable("the manager ended the watch").into()),
@@ -90,6 +103,8 @@ impl Follower {
 const REFETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Grace period before a failure is reported as final: the container may be retried on another node.
 const RETRY_GRACE: Duration = Duration::from_secs(1);
+/// A wait that cannot succeed in time is cut short if more than this is left of it.
+const SHORT_WAIT: Duration = Duration::from_secs(15);
 /// Exit code after SIGINT, as in shells.
 const INTERRUPTED: u8 = 130;
 /// Delay before a retry when managers do not answer.
@@ -261,22 +276,28 @@ impl Wait<'_> {
                 // containers yet, so the manager is asked.
                 let fresh = service::get_applied(self.client, &service.id).await?;
                 let running = fresh.status.unwrap_or_default().running as usize;
-                let is_down = running < follower.containers.values().filter(|container| runs(container)).count();
+                let is_down = running < follower.containers.values().filter(|it| container::runs(it)).count();
                 if fresh.revision == service.revision && !is_down {
+                    service::warn_of_mixed_images(&fresh);
                     return Ok(());
                 }
                 *service = fresh;
                 if is_over(self.deadline) {
-                    return Err(self.not_ready(name, &assessment, is_down.then_some("a node is down")));
+                    let assessment = assess(service, follower.containers.values());
+                    let unnamed = (is_down && assessment.is_ready()).then_some("a node is down");
+                    return Err(self.not_ready(name, &assessment, unnamed).await);
                 }
             } else if is_stuck || is_over(self.deadline) {
-                return Err(self.not_ready(name, &assessment, None));
+                return Err(self.not_ready(name, &assessment, None).await);
+            } else if assessment.failed.as_ref().is_some_and(|failed| self.is_retried_too_late(failed)) {
+                return Err(self.not_ready(name, &assessment, Some("the next attempt comes after the timeout")).await);
             }
             let mut until = fetched_at + REFETCH_INTERVAL;
             if assessment.is_ready() && !unproven_for.is_zero() {
                 until = until.min(Instant::now() + unproven_for);
             }
             follower.changed(self.deadline.map_or(until, |deadline| until.min(deadline))).await?;
+            follower.catch_up()?;
             if fetched_at.elapsed() >= REFETCH_INTERVAL {
                 *service = service::get(self.client, &service.id).await?;
                 fetched_at = Instant::now();
@@ -305,7 +326,18 @@ impl Wait<'_> {
         longest
     }
 
-    fn not_ready(&self, name: &str, assessment: &Assessment, more: Option<&str>) -> Error {
+    /// Returns whether the backoff after a container's failure outlasts the wait.
+    fn is_retried_too_late(&self, failed: &v1::Container) -> bool {
+        let (Some(deadline), Some(next_try)) = (self.deadline, output::left(failed.next_try_at.as_ref())) else {
+            return false;
+        };
+        // This machine's clock may be behind the leader's.
+        let failed_at = elapsed(container::status(failed).changed_at.as_ref());
+        let backoff = elapsed(failed.next_try_at.as_ref()).saturating_sub(failed_at);
+        (SHORT_WAIT..next_try.min(backoff)).contains(&deadline.saturating_duration_since(Instant::now()))
+    }
+
+    async fn not_ready(&self, name: &str, assessment: &Assessment, more: Option<&str>) -> Error {
         /// Maximum number of reasons in the error.
         const REASONS: usize = 3;
         let mut reasons: Vec<&str> = more.into_iter().chain(assessment.reasons.iter().map(String::as_str)).collect();
@@ -320,20 +352,15 @@ impl Wait<'_> {
         } else if why.is_empty() {
             why = format!("its containers have not run for {} s yet (--stable)", self.stable.as_secs());
         }
-        let ready = assessment.ready.min(assessment.desired);
-        Error::NotReady {
-            service: name.to_owned(),
-            ready,
-            desired: assessment.desired,
-            after: self.began.elapsed(),
-            why,
+        let after = self.began.elapsed();
+        if let Some(failed) = &assessment.failed
+            && let lines = logs::last_lines(self.client, failed).await
+            && !lines.is_empty()
+        {
+            why = format!("{why}; last output of {}: {}", container::name(failed), lines.join(" | "));
         }
+        Error::NotReady { service: name.to_owned(), counts: assessment.counts(), after, why }
     }
-}
-
-fn runs(container: &v1::Container) -> bool {
-    container::status(container).state() == v1::ContainerState::Running
-        && container.desired_state() == v1::ContainerState::Running
 }
 
 /// Condition to wait for.

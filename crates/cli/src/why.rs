@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use clap::Args;
+use futures::future::join_all;
 use serde::Serialize;
 use tonic::{Code, Status};
 use warren_proto::v1::{self, ContainerState, Health, NodeStatus};
@@ -11,8 +12,9 @@ use crate::{
     client::ClientArguments,
     complete,
     error::Error,
+    logs,
     objects::{container, node, service},
-    output::{self, FormatArguments, say},
+    output::{self, Format, FormatArguments, say},
     wait,
 };
 
@@ -29,6 +31,12 @@ pub(crate) struct Arguments {
 const SLOW: f64 = 2.0;
 /// A step is not reported as slow if the difference is less than this.
 const SLOW_THRESHOLD: Duration = Duration::from_millis(100);
+/// Number of containers from which typical durations are taken.
+const SAMPLE: usize = 50;
+/// Number of pending containers that are explained to people. JSON and YAML have all.
+const PENDING_SHOWN: u32 = 10;
+/// Number of containers whose last output is fetched.
+const OUTPUTS_SHOWN: usize = 10;
 
 /// A container's history.
 #[derive(Debug, Serialize)]
@@ -39,6 +47,9 @@ struct Story {
     /// The current state and its reason, in one sentence.
     summary: String,
     steps: Vec<Step>,
+    /// The last log lines of the container that failed or is not ready: this one, or the one that it replaces.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    last_output: Vec<String>,
 }
 
 /// An event of a container, or something that was done for it.
@@ -72,34 +83,41 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         Err(error) => return Err(error),
     };
     let of_service = service.as_ref().map(|found| &found.id).or(wanted.as_ref().map(|found| &found.service_id));
-    let (containers, _) = container::list(client, of_service.cloned().unwrap_or_default(), String::new()).await?;
-    let events = events(client).await?;
-    let nodes = node::list(client).await?;
+    let max_pending = (wanted.is_some() || matches!(arguments.format.format, Format::Table)).then_some(PENDING_SHOWN);
+    let listed = container::list_some(client, of_service.cloned().unwrap_or_default(), String::new(), max_pending);
+    let (listed, events, nodes) = tokio::try_join!(listed, events(client), node::list(client))?;
+    let containers = listed.containers;
     let node_of = |it: &v1::Container| nodes.iter().find(|node| node.id == it.node_id);
     let node_status = |it: &v1::Container| node_of(it).map_or(NodeStatus::Ready, v1::Node::status);
     let hostname = |it: &v1::Container| {
         node_of(it).and_then(|node| node.description.as_ref()).map_or("", |description| &description.hostname)
     };
-    let newest: Vec<_> = wait::slots(&containers).into_values().filter_map(|slot| slot.last().copied()).collect();
-    let selected: Vec<_> = match wanted {
-        Some(found) => containers.iter().filter(|container| container.id == found.id).collect(),
-        None => newest,
+    let slots = wait::slots(&containers);
+    // Each container to explain, with the history of its slot.
+    let selected: Vec<(&v1::Container, Vec<&v1::Container>)> = match &wanted {
+        Some(found) => vec![(found, containers.iter().collect())],
+        None => slots.into_values().filter_map(|slot| Some((*slot.last()?, slot))).collect(),
     };
+    let sample: Vec<_> = containers.iter().filter(|it| !it.node_id.is_empty()).take(SAMPLE).cloned().collect();
     let spec = service.as_ref().and_then(|found| found.spec.clone());
     let policy = spec.as_ref().map(|spec| spec.restart.unwrap_or_default());
-    let stories: Vec<_> = selected
-        .into_iter()
-        .map(|it| {
-            let steps = steps(it, hostname(it), &containers, &events);
-            let summary = summary(it, node_status(it), policy, last_failure(it, &containers));
-            Story {
-                id: it.id.clone(),
-                name: container::name_of(&it.service_name, it.slot),
-                summary: summary + &slowest(&steps),
-                steps,
-            }
-        })
-        .collect();
+    let (mut stories, mut troubled) = (Vec::new(), Vec::new());
+    for (it, slot) in selected {
+        let (steps, before) = (steps(it, hostname(it), &sample, &events), last_failure(it, slot));
+        troubled.extend(explained_by_output(it, before).map(|source| (stories.len(), source)));
+        stories.push(Story {
+            id: it.id.clone(),
+            name: container::name_of(&it.service_name, it.slot),
+            summary: summary(it, node_status(it), policy, before) + &slowest(&steps),
+            steps,
+            last_output: Vec::new(),
+        });
+    }
+    let outputs = troubled.into_iter().take(OUTPUTS_SHOWN);
+    for (at, lines) in join_all(outputs.map(async |(at, source)| (at, logs::last_lines(client, source).await))).await {
+        stories[at].last_output = lines;
+    }
+    service.iter().for_each(service::warn_of_mixed_images);
     if output::print_structured(arguments.format.format, &stories)? {
         return Ok(());
     }
@@ -123,6 +141,12 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         for line in output::render(header, story.steps.iter().map(row)) {
             say!("{line}");
         }
+        if !story.last_output.is_empty() {
+            say!("   last output:\n     {}", story.last_output.join("\n     "));
+        }
+    }
+    if service.is_some() && listed.omitted > 0 {
+        say!("\nand {} more that are pending", listed.omitted);
     }
     Ok(())
 }
@@ -141,15 +165,22 @@ async fn events(client: &ClientArguments) -> Result<BTreeMap<String, Vec<v1::Eve
 }
 
 /// Returns the previous container in the slot, if it failed and this one has not ended.
-fn last_failure<'a>(it: &v1::Container, all: &'a [v1::Container]) -> Option<&'a v1::Container> {
+fn last_failure<'a>(it: &v1::Container, all: impl IntoIterator<Item = &'a v1::Container>) -> Option<&'a v1::Container> {
     let created = |one: &v1::Container| one.created_at.map(|at| (at.seconds, at.nanos));
-    let before = all.iter().filter(|other| {
+    let before = all.into_iter().filter(|other| {
         (other.slot, other.revision) == (it.slot, it.revision)
             && (it.slot != 0 || other.node_id == it.node_id)
             && created(other) < created(it)
     });
     let is_new = it.failures > 0 && !container::has_ended(it);
     before.filter(|_| is_new).max_by_key(|other| created(other))
+}
+
+/// Returns the container whose output may say what is wrong with `it`: itself, or the one that failed `before` it.
+fn explained_by_output<'a>(it: &'a v1::Container, before: Option<&'a v1::Container>) -> Option<&'a v1::Container> {
+    let is_troubled =
+        container::has_failed(it) || it.next_try_at.is_some() || (container::runs(it) && !container::is_ready(it));
+    before.or(is_troubled.then_some(it))
 }
 
 /// Summarizes the state of a container and its latest failure. `node` is the status of its node, `policy` the service's
@@ -161,8 +192,7 @@ fn summary(
     last_failure: Option<&v1::Container>,
 ) -> String {
     let mut now = now(it, node);
-    let has_failed = container::status(it).state() >= ContainerState::Failed;
-    if has_failed && policy.is_some_and(|policy| wait::is_final(policy, it)) {
+    if container::has_failed(it) && policy.is_some_and(|policy| wait::is_final(policy, it)) {
         now += "; its restart policy allows no further attempt";
     }
     let times = |count: u32| if count == 1 { "once".to_owned() } else { format!("{count} times in a row") };
@@ -205,7 +235,7 @@ fn now(it: &v1::Container, node: NodeStatus) -> String {
             (None, _) if container::is_ready(it) => "is ready".to_owned(),
             (None, _) => "running, not ready yet".to_owned(),
         },
-        ContainerState::Complete => "has completed".to_owned(),
+        ContainerState::Complete => format!("has completed{next}"),
         ContainerState::Shutdown | ContainerState::Removed => "was stopped".to_owned(),
         _ if it.failures > 0 => format!("failed {} times in a row, last: {}{next}", it.failures + 1, wait::failure(it)),
         _ => format!("failed: {}{next}", wait::failure(it)),

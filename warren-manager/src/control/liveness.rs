@@ -291,6 +291,11 @@ impl Liveness {
         self.heartbeats().conditions.get(node).is_some_and(|conditions| conditions.listens(port, protocol))
     }
 
+    /// Whether a node's ingress listens on a TCP port, as last reported by its agent.
+    pub(crate) fn ingress_listens(&self, node: &NodeId, port: u32) -> bool {
+        self.heartbeats().conditions.get(node).is_some_and(|conditions| conditions.ingress_listens(port))
+    }
+
     /// Records a node's clock, as contained in a message that has just arrived.
     pub fn set_clock(&self, node: &NodeId, clock: Timestamp, now: Timestamp) {
         if self.heartbeats().conditions.entry(node.clone()).or_default().set_clock(clock, now) {

@@ -17,6 +17,16 @@ pub(crate) fn has_ended(container: &v1::Container) -> bool {
     status(container).state() >= v1::ContainerState::Complete
 }
 
+/// Returns whether a container has ended with a failure.
+pub(crate) fn has_failed(container: &v1::Container) -> bool {
+    status(container).state() >= v1::ContainerState::Failed
+}
+
+/// Returns whether a container runs, and should.
+pub(crate) fn runs(container: &v1::Container) -> bool {
+    status(container).state() == v1::ContainerState::Running && container.desired_state() == v1::ContainerState::Running
+}
+
 pub(crate) fn status(container: &v1::Container) -> v1::ContainerStatus {
     container.status.clone().unwrap_or_default()
 }

@@ -15,3 +15,8 @@ pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Node>, Erro
     })
     .await
 }
+
+/// Names a silent node and its state, like `node-2, which is down`.
+pub(crate) fn silent(node: &v1::SilentNode) -> String {
+    format!("{}, which {}", node.hostname, if node.down { "is down" } else { "has not been heard from yet" })
+}

@@ -5,6 +5,7 @@ use warren_proto::v1;
 use crate::{
     client::{ClientArguments, all_pages},
     error::Error,
+    output,
 };
 
 pub(crate) async fn get(client: &ClientArguments, service: &str) -> Result<v1::Service, Error> {
@@ -28,4 +29,13 @@ pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Service>, E
         Ok((page.services, page.next_page_token))
     })
     .await
+}
+
+/// Warns if the containers of a service run different images under one name.
+pub(crate) fn warn_of_mixed_images(service: &v1::Service) {
+    if let Some(v1::ServiceSpec { name, .. }) = &service.spec
+        && service.status.unwrap_or_default().mixed_images
+    {
+        output::warn(&format!("{name} runs different images under one name (`warren service ps {name}`)"));
+    }
 }

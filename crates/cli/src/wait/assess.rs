@@ -5,21 +5,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use warren_proto::v1::{self, ContainerState, Health, RestartCondition};
 use warren_spec::HEALTHY_AFTER;
 
-use crate::objects::container;
+use crate::objects::{container, node};
 
 /// Progress of a service's rollout.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Assessment {
     /// Number of containers that should run or have completed.
     pub(super) desired: usize,
     /// Number of containers of the current revision that run (and are healthy, if they have a health check) or have
     /// completed successfully.
     pub(super) ready: usize,
+    /// Number of ready containers of earlier revisions.
+    pub(super) old: usize,
+    /// The container whose failure is the first of the reasons.
+    pub(super) failed: Option<v1::Container>,
     /// IDs of the ready containers that run without a health check.
     pub(super) unproven: BTreeSet<String>,
     /// Why the service is not ready, failures first; includes earlier failures in the slots of unproven containers.
     pub(super) reasons: Vec<String>,
-    /// Number of containers of earlier revisions or surplus slots that have not ended.
+    /// Number of containers of earlier revisions or surplus slots that have not ended, on nodes that are not down.
     pub(super) leaving: usize,
     /// Whether a container has failed for good, so that the service cannot become ready.
     pub(super) is_stuck: bool,
@@ -30,11 +34,35 @@ impl Assessment {
     pub(super) fn is_ready(&self) -> bool {
         self.ready == self.desired && self.leaving == 0
     }
+
+    /// Says how many containers are ready: during an update, new and old ones apart.
+    pub(super) fn counts(&self) -> String {
+        let (ready, desired) = (self.ready.min(self.desired), self.desired);
+        match self.old {
+            0 => format!("{ready} of {desired} containers ready"),
+            1 => format!("{ready} of {desired} new containers ready, 1 old one still serves"),
+            old => format!("{ready} of {desired} new containers ready, {old} old ones still serve"),
+        }
+    }
+}
+
+/// Returns the node of a container that has not ended, if it is silent.
+fn silent_node<'a>(service: &'a v1::Service, it: &v1::Container) -> Option<&'a v1::SilentNode> {
+    service.silent_nodes.iter().find(|node| node.id == it.node_id && !container::has_ended(it))
+}
+
+/// Returns whether a container should stop, but is on a node that is down and may never report that.
+fn is_abandoned(service: &v1::Service, it: &v1::Container) -> bool {
+    it.desired_state() != ContainerState::Running && silent_node(service, it).is_some_and(|node| node.down)
+}
+
+fn serves(service: &v1::Service, it: &v1::Container) -> bool {
+    container::runs(it) && container::is_ready(it) && silent_node(service, it).is_none()
 }
 
 /// Returns whether the restart policy does not restart an ended container.
 pub(crate) fn is_final(policy: v1::RestartPolicy, ended: &v1::Container) -> bool {
-    let failed = container::status(ended).state() >= ContainerState::Failed;
+    let failed = container::has_failed(ended);
     match policy.condition() {
         RestartCondition::Never => true,
         RestartCondition::OnFailure if !failed => true,
@@ -82,7 +110,7 @@ pub(crate) fn slots<'a>(
 pub(super) fn assess<'a>(service: &v1::Service, containers: impl IntoIterator<Item = &'a v1::Container>) -> Assessment {
     let desired = service.status.unwrap_or_default().desired as usize;
     let policy = service.spec.as_ref().and_then(|spec| spec.restart).unwrap_or_default();
-    let slots = slots(containers);
+    let slots = slots(containers.into_iter().filter(|it| !is_abandoned(service, it)));
     let is_wanted = |slot: u32| slot == 0 || slot as usize <= desired;
     let mut assessment = Assessment { desired, ..Assessment::default() };
     let (mut failures, mut waits) = (Vec::new(), Vec::new());
@@ -96,6 +124,7 @@ pub(super) fn assess<'a>(service: &v1::Service, containers: impl IntoIterator<It
             }
             continue;
         }
+        assessment.old += slot.iter().filter(|it| it.revision < service.revision && serves(service, it)).count();
         let is_current = newest.revision == service.revision;
         let before = older.last().filter(|it| is_current && it.revision == newest.revision && newest.failures > 0);
         match slot_state(service, policy, newest) {
@@ -104,15 +133,15 @@ pub(super) fn assess<'a>(service: &v1::Service, containers: impl IntoIterator<It
                 assessment.ready += 1;
                 assessment.unproven.insert(newest.id.clone());
                 if let Some(before) = before {
-                    failures.push(again(newest, before));
+                    failures.push((*before, again(newest, before)));
                 }
             }
             SlotState::Failed(why) => {
-                failures.push(why);
+                failures.push((*newest, why));
                 assessment.is_stuck |= is_final(policy, newest);
             }
-            SlotState::Waits(why) => match before {
-                Some(before) => failures.push(again(newest, before)),
+            SlotState::Waits(why) => match before.filter(|_| silent_node(service, newest).is_none()) {
+                Some(before) => failures.push((*before, again(newest, before))),
                 None => waits.push(why),
             },
         }
@@ -121,8 +150,8 @@ pub(super) fn assess<'a>(service: &v1::Service, containers: impl IntoIterator<It
     if seen < desired {
         waits.push(format!("{} not created yet", desired - seen));
     }
-    failures.extend(waits);
-    assessment.reasons = failures;
+    assessment.failed = failures.first().map(|(container, _)| v1::Container::clone(container));
+    assessment.reasons = failures.into_iter().map(|(_, why)| why).chain(waits).collect();
     assessment
 }
 
@@ -144,6 +173,9 @@ fn slot_state(service: &v1::Service, policy: v1::RestartPolicy, newest: &v1::Con
     let (name, status) = (container::name(newest), container::status(newest));
     // With these policies, a container that completes is done.
     let may_end = matches!(policy.condition(), RestartCondition::Never | RestartCondition::OnFailure);
+    if let Some(node) = silent_node(service, newest) {
+        return SlotState::Waits(format!("{name} is on {}", node::silent(node)));
+    }
     if newest.revision != service.revision {
         return SlotState::Waits(format!("{name} still runs the previous revision"));
     }
@@ -198,12 +230,15 @@ pub(super) enum End {
 pub(super) fn end<'a>(service: &v1::Service, containers: impl IntoIterator<Item = &'a v1::Container>) -> End {
     let desired = service.status.unwrap_or_default().desired as usize;
     let policy = service.spec.as_ref().and_then(|spec| spec.restart).unwrap_or_default();
-    let slots = slots(containers);
+    let slots = slots(containers.into_iter().filter(|it| !is_abandoned(service, it)));
     let (mut code, mut ended) = (0, 0);
     for ((number, _), slot) in &slots {
         let Some(newest) = slot.last().filter(|_| *number == 0 || *number as usize <= desired) else { continue };
         if newest.revision != service.revision || !container::has_ended(newest) || !is_final(policy, newest) {
-            let state = container::state_name(container::status(newest).state());
+            let state = match silent_node(service, newest) {
+                Some(node) => format!("on {}", node::silent(node)),
+                None => container::state_name(container::status(newest).state()),
+            };
             return End::NotYet(format!("{} is {state}", container::name(newest)));
         }
         ended += 1;
@@ -279,6 +314,23 @@ mod tests {
             let explained = !found.reasons.is_empty() || found.leaving > 0;
             assert_eq!(explained, !ready, "{found:?}");
         }
+    }
+
+    #[test]
+    fn containers_on_silent_nodes_are_not_ready_and_not_waited_for_once_down() {
+        let with = |desired, down| v1::Service {
+            silent_nodes: vec![v1::SilentNode { id: "n".to_owned(), hostname: "node-2".to_owned(), down }],
+            ..service(desired, RestartCondition::Any)
+        };
+        let mut lost = v1::Container { id: "0".to_owned(), node_id: "n".to_owned(), ..one((1, 2, Running)) };
+        assert_eq!(assess(&with(1, true), [&lost]).reasons, ["web-1 is on node-2, which is down"]);
+        assert!(!assess(&with(1, false), [&lost]).is_ready());
+        lost.set_desired_state(ContainerState::Removed);
+        let replacement = one((1, 2, Running));
+        assert!(assess(&with(1, true), [&lost, &replacement]).is_ready());
+        assert!(!assess(&with(1, false), [&lost, &replacement]).is_ready());
+        assert!(!assess(&with(1, true), [&lost]).is_ready());
+        assert!(assess(&with(0, true), [&lost]).is_ready());
     }
 
     #[test]
