@@ -23,9 +23,9 @@ use sha2::{Digest as _, Sha256};
 use siphasher::sip128::SipHasher13;
 use tokio::sync::{Notify, futures::Notified};
 use tokio_util::sync::CancellationToken;
-use warren_certificate::Certificate;
+use warren_certificate::Bundle;
 use warren_proto::v1;
-use warren_routing::{Match, Router};
+use warren_routing::{Match, Rewrite, Router};
 
 use crate::{
     access_log::AccessLog,
@@ -210,7 +210,9 @@ pub(crate) struct Route {
     pub(crate) mirror: Option<Arc<Mirror>>,
     /// The rule's path, and what replaces it.
     pub(crate) path: String,
-    replace_path: String,
+    pub(crate) rewrite: Rewrite,
+    /// Whether `rewrite` is undone in the `Location` of responses.
+    pub(crate) rewrites_location: bool,
     /// Without those of weight 0.
     targets: Vec<Target>,
     /// Counter for weighted round robin over the targets.
@@ -281,11 +283,6 @@ impl Route {
         let mut endpoints = self.targets.iter().flat_map(|target| &target.endpoints);
         endpoints.any(|endpoint| endpoint.load() >= self.policy.selection.max_requests)
     }
-
-    /// Returns the path for the container, or for a redirect.
-    pub(crate) fn replaced(&self, path: &str) -> String {
-        warren_routing::replace(path, &self.path, &self.replace_path)
-    }
 }
 
 #[derive(Debug, Default)]
@@ -301,7 +298,7 @@ pub(crate) struct Config {
     tls_hosts: HashMap<String, Arc<Route>>,
     /// Certificates by the hash of their secret's content: parsing one takes far longer than loading the rest of an
     /// ingress's configuration.
-    parsed: HashMap<u128, Arc<CertifiedKey>>,
+    parsed: HashMap<u128, Arc<Bundle>>,
     /// By host, as in the rules.
     certificates: HashMap<String, Arc<CertifiedKey>>,
     /// By host, as in the rules. Only hosts that require client certificates.
@@ -376,10 +373,16 @@ impl Config {
                 let targets: Vec<_> = backends.filter(|backend| backend.weight != Some(0)).map(target).collect();
                 let mirror = path.mirror.as_ref().map(|mirror| Arc::new(config.mirror(mirror, &services, before)));
                 let (tls, tcp) = (spec.tls.as_ref(), spec.tcp.as_ref());
+                // A host that is in use stays up until it has a certificate, unless its clients would send passwords.
+                let awaits_certificate = |tls: &v1::IngressTls| {
+                    let has_others = tls.auto_issue && wire.secrets.contains_key(&tls.secret_name);
+                    has_others && !config.certificates.contains_key(host) && !spec.has_login()
+                };
                 let route = Arc::new(Route {
                     host: if host.is_empty() { "*" } else { host }.to_owned(),
                     service: targets.first().map(|target| target.service.clone()).unwrap_or_default(),
-                    needs_tls: tls.is_some_and(|tls| !tls.allow_http) || client_ca.is_some(),
+                    needs_tls: tls.is_some_and(|tls| !tls.allow_http && !awaits_certificate(tls))
+                        || client_ca.is_some(),
                     is_passthrough: tls.is_some_and(|tls| tls.passthrough),
                     sends_proxy_header: tls.is_some_and(|tls| tls.proxy_protocol)
                         || tcp.is_some_and(|tcp| tcp.proxy_protocol),
@@ -391,7 +394,8 @@ impl Config {
                     auth: auth.clone(),
                     mirror,
                     path: path.path.clone(),
-                    replace_path: path.replace_path.clone(),
+                    rewrite: Rewrite::new(path),
+                    rewrites_location: path.rewrite_location,
                     targets,
                     next: AtomicU64::new(rand::random_range(0..1000)),
                 });
@@ -421,7 +425,11 @@ impl Config {
         let read = pem.map(|pem| self.parse(pem, before));
         for rule in &spec.rules {
             let certificate = match &read {
-                Some(Ok(certificate)) => Some(certificate),
+                Some(Ok(bundle)) => {
+                    // An operator's certificate is served whatever its names: a proxy in front may not check them.
+                    let chosen = (!tls.auto_issue).then_some(&bundle.latest);
+                    bundle.for_host(&rule.host).or(chosen).map(|certificate| &certificate.key)
+                }
                 _ => before.certificates.get(&rule.host),
             };
             if let Some(certificate) = certificate {
@@ -439,17 +447,17 @@ impl Config {
         Some(format!("ingress {}: secret {}: {why}", spec.name, tls.secret_name))
     }
 
-    /// Reads a certificate with its key, unless it is known.
-    fn parse(&mut self, pem: &[u8], before: &Self) -> Result<Arc<CertifiedKey>, String> {
+    /// Reads the certificates of a secret, unless they are known.
+    fn parse(&mut self, pem: &[u8], before: &Self) -> Result<Arc<Bundle>, String> {
         // SHA-256 would double the time of a configuration change. The hash need not resist collision attacks: only
         // operators supply certificates.
         let hash = SipHasher13::new().hash(pem).as_u128();
-        let key = match self.parsed.get(&hash).or_else(|| before.parsed.get(&hash)) {
+        let bundle = match self.parsed.get(&hash).or_else(|| before.parsed.get(&hash)) {
             Some(known) => Arc::clone(known),
-            None => Certificate::read(pem).map_err(|error| error.to_string())?.key,
+            None => Arc::new(Bundle::read(pem).map_err(|error| error.to_string())?),
         };
-        self.parsed.insert(hash, Arc::clone(&key));
-        Ok(key)
+        self.parsed.insert(hash, Arc::clone(&bundle));
+        Ok(bundle)
     }
 
     /// Loads the CA certificates for the clients of an ingress. If they are missing or invalid, its hosts keep the
@@ -655,131 +663,4 @@ impl ResolvesServerCert for Current {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::net::Ipv4Addr;
-
-    use proptest::prelude::*;
-
-    use super::*;
-
-    /// Returns a target with the containers `web-1` to `web-COUNT`. Those from `web-5` on are on this node.
-    fn target(count: u8) -> Target {
-        let endpoint = |slot: u8| {
-            let address = SocketAddr::from(([192, 0, 2, slot], 80));
-            Arc::new(Endpoint::new(address, "web".to_owned(), format!("web-{slot}"), slot > 4))
-        };
-        Target {
-            service: "web".to_owned(),
-            name: "web:80".to_owned(),
-            weight: 1,
-            endpoints: (1..=count).map(endpoint).collect(),
-            next: AtomicUsize::default(),
-        }
-    }
-
-    fn selection(balancing: v1::Balancing, max_requests: usize) -> Selection {
-        Selection { balancing, max_requests, prefers_local: false }
-    }
-
-    /// Returns the container for a client's requests.
-    fn container(target: &Target, limit: usize, tried: &[SocketAddr], client: u32) -> String {
-        let affinity = Affinity { cookie: None, key: Key::of_client(Ipv4Addr::from(client).into()) };
-        let endpoint = target.pick(selection(v1::Balancing::Hash, limit), tried, affinity).expect("one is available");
-        endpoint.name().to_owned()
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(20))]
-        #[test]
-        fn containers_have_equal_shares_and_a_new_one_takes_only_its_own(count in 1_u8..8, first: u32) {
-            const EACH: u32 = 400;
-            // All nodes choose the same containers, whatever the order of their endpoints.
-            let (before, mut after) = (target(count), target(count + 1));
-            after.endpoints.reverse();
-            let mut shares = HashMap::new();
-            let newest = format!("web-{}", count + 1);
-            for i in 0..EACH * u32::from(count + 1) {
-                let client = first.wrapping_add(i);
-                let chosen = container(&after, usize::MAX, &[], client);
-                prop_assert!(chosen == newest || chosen == container(&before, usize::MAX, &[], client));
-                *shares.entry(chosen).or_insert(0) += 1;
-            }
-            // More than six standard deviations.
-            prop_assert!(shares.len() == usize::from(count + 1));
-            prop_assert!(shares.values().all(|share| (EACH - 130..EACH + 130).contains(share)), "{:?}", shares);
-        }
-    }
-
-    #[test]
-    fn another_container_replaces_one_that_is_busy_or_fails_until_it_is_back() {
-        let target = target(4);
-        let own = container(&target, 1, &[], 1);
-        let endpoint = target.endpoints.iter().find(|endpoint| endpoint.name() == own).expect("it exists");
-        let next = container(&target, 1, &[endpoint.address()], 1);
-        assert_ne!(next, own);
-        let busy = endpoint.begin(1);
-        assert_eq!(container(&target, 1, &[], 1), next);
-        drop(busy);
-        assert_eq!(container(&target, 1, &[], 1), own);
-        endpoint.failed();
-        assert_eq!(container(&target, 1, &[], 1), next);
-        endpoint.responded();
-        assert_eq!(container(&target, 1, &[], 1), own);
-    }
-
-    #[test]
-    fn of_two_containers_the_less_busy_one_gets_a_request() {
-        let target = target(4);
-        let pick = |limit| target.pick(selection(v1::Balancing::TwoChoices, limit), &[], Affinity::default());
-        let _busy = target.endpoints[0].begin(usize::MAX);
-        let mut chosen: Vec<_> = (0..200).filter_map(|_| pick(usize::MAX)).map(|endpoint| endpoint.name()).collect();
-        chosen.sort_unstable();
-        chosen.dedup();
-        assert_eq!(chosen, ["web-2", "web-3", "web-4"]);
-        let _others: Vec<_> = target.endpoints[1..].iter().map(|endpoint| endpoint.begin(usize::MAX)).collect();
-        assert!(pick(1).is_none() && pick(2).is_some());
-    }
-
-    #[test]
-    fn containers_of_this_node_come_first_while_they_are_free() {
-        let target = target(6);
-        let local = Selection { prefers_local: true, ..selection(v1::Balancing::Cookie, 1) };
-        let pick = |cookie| target.pick(local, &[], Affinity { cookie, ..Affinity::default() }).map(|it| it.name());
-        let chosen: Vec<_> = (0..6).filter_map(|_| pick(None)).collect();
-        assert_eq!(chosen, ["web-5", "web-6"].repeat(3));
-        assert_eq!(pick(Some(target.endpoints[1].cookie())), Some("web-2"), "sessions stay");
-        let _busy = target.endpoints[4].begin(1);
-        assert_eq!([pick(None), pick(None)], [Some("web-6"); 2]);
-        target.endpoints[5].failed();
-        assert!(pick(None).is_some_and(|name| name < "web-5"));
-    }
-
-    #[test]
-    fn timeouts_leave_at_least_half_of_the_containers() {
-        for (count, left) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3)] {
-            let target = target(count);
-            target.endpoints.iter().for_each(|endpoint| target.note_timeout(endpoint));
-            assert_eq!(target.endpoints.iter().filter(|endpoint| endpoint.is_available()).count(), left, "of {count}");
-        }
-    }
-
-    #[test]
-    fn a_broken_certificate_does_not_replace_a_good_one() {
-        let made = rcgen::generate_simple_self_signed(vec!["a.example".to_owned()]).expect("a certificate");
-        let good = made.cert.pem() + &made.signing_key.serialize_pem();
-        let tls = v1::IngressTls { secret_name: "site".to_owned(), ..Default::default() };
-        let rule = v1::IngressRule { host: "a.example".to_owned(), ..Default::default() };
-        let spec = v1::IngressSpec { name: "web".to_owned(), rules: vec![rule], tls: Some(tls), ..Default::default() };
-        let entry = v1::IngressEntry { spec: Some(spec), ..Default::default() };
-        let wire = |pem: &str| v1::IngressConfig {
-            ingresses: vec![entry.clone()],
-            secrets: [("site".to_owned(), pem.as_bytes().to_vec())].into(),
-            ..Default::default()
-        };
-        let (first, problems) = Config::new(&wire(&good), &Config::default());
-        assert!(first.certificate("a.example").is_some() && problems.is_empty(), "{problems:?}");
-        let (second, problems) = Config::new(&wire("junk"), &first);
-        assert!(second.certificate("a.example").is_some());
-        assert_eq!(problems, ["ingress web: secret site: it contains no certificate in PEM"]);
-    }
-}
+mod tests;

@@ -340,7 +340,7 @@ impl Proxy {
         if let Some(fixed) = &route.respond {
             return Err(Box::new(fixed.response()));
         }
-        let path = route.replaced(&path) + &query;
+        let path = route.rewrite.path(&path) + &query;
         if let Some(to) = &route.redirect {
             return redirect(to, client, &authority, &path);
         }
@@ -453,6 +453,9 @@ impl Proxy {
                     exchange.stream = stream;
                     let mut response =
                         respond(response, busy, outgoing.on_client.take(), &self.connections, connection);
+                    if route.rewrites_location {
+                        headers::map_location(response.headers_mut(), &route.rewrite, &accepted.authority);
+                    }
                     // Keeps the cookie while the session's container is available, even if it was busy and another one
                     // got this request.
                     if is_sticky && cookie.as_deref().is_none_or(|cookie| !route.has_session(cookie)) {

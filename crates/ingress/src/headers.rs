@@ -5,9 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use http::{
     HeaderMap, HeaderValue,
-    header::{CONNECTION, COOKIE, HOST, HeaderName, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE},
+    header::{CONNECTION, COOKIE, HOST, HeaderName, LOCATION, SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING, UPGRADE},
 };
 use siphasher::sip::SipHasher13;
+use warren_routing::Rewrite;
 
 use crate::client::Client;
 
@@ -24,6 +25,7 @@ const HOP_BY_HOP: [&str; 8] = [
 
 pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(crate) const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
@@ -251,6 +253,23 @@ pub(crate) fn for_container(
     headers.insert(FORWARDED_FOR, forwarded_for.unwrap_or(client.header()).clone());
     headers.insert(REAL_IP, client.header().clone());
     headers.insert(FORWARDED_PROTO, HeaderValue::from_static(if client.is_tls { "https" } else { "http" }));
+}
+
+/// Tells the container which prefix was removed from the path, after the one that trusted proxies removed.
+pub(crate) fn add_prefix(headers: &mut HeaderMap, prefix: &str) {
+    let outer = headers.get(FORWARDED_PREFIX).and_then(|outer| outer.to_str().ok()).unwrap_or_default();
+    if let Ok(both) = HeaderValue::try_from([outer.trim_end_matches('/'), prefix].concat()) {
+        headers.insert(FORWARDED_PREFIX, both);
+    }
+}
+
+/// Undoes a rule's change of the path in the `Location` of the response to a request to `authority`.
+pub(crate) fn map_location(headers: &mut HeaderMap, rewrite: &Rewrite, authority: &str) {
+    let location = headers.get(LOCATION).and_then(|location| str::from_utf8(location.as_bytes()).ok());
+    let mapped = location.and_then(|location| rewrite.location(location, authority));
+    if let Some(Ok(mapped)) = mapped.map(HeaderValue::try_from) {
+        headers.insert(LOCATION, mapped);
+    }
 }
 
 /// Returns the trailers that a request announces, except hop-by-hop ones.

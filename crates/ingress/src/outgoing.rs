@@ -126,6 +126,11 @@ fn convert(
         && (parts.version == Version::HTTP_2 || body.size_hint().exact().is_none());
     let trailers = if may_have_trailers { headers::announced_trailers(&parts.headers) } else { Vec::new() };
     headers::for_container(&mut parts.headers, authority, client, *forwarded_for);
+    if let Some(prefix) = route.rewrite.stripped_prefix()
+        && !route.policy.request_headers.adds(&headers::FORWARDED_PREFIX)
+    {
+        headers::add_prefix(&mut parts.headers, prefix);
+    }
     route.policy.request_headers.apply(&mut parts.headers);
     if let Some(auth) = &route.auth {
         // The client may have forged them.

@@ -75,7 +75,7 @@ impl Users {
     fn new(text: &[u8]) -> Self {
         let source = Sha256::digest(text).into();
         let text = String::from_utf8_lossy(text);
-        let lines = text.lines().filter_map(|line| line.trim().split_once(':'));
+        let lines = text.trim_start_matches('\u{feff}').lines().filter_map(|line| line.trim().split_once(':'));
         let hashes = lines.map(|(name, hash)| (name.to_owned(), hash.to_owned())).collect();
         let each = Quota::per_second(LOGINS).allow_burst(LOGINS_AT_ONCE);
         Self {
@@ -156,6 +156,11 @@ impl Headers {
     /// Returns the headers whose values the client may not choose.
     pub(crate) fn removed(&self) -> &[HeaderName] {
         &self.remove
+    }
+
+    /// Whether a header of this name is added to the existing ones.
+    pub(crate) fn adds(&self, name: &HeaderName) -> bool {
+        self.add.iter().any(|(added, _)| added == name)
     }
 
     pub(crate) fn apply(&self, headers: &mut HeaderMap) {

@@ -207,6 +207,8 @@ struct Path {
     backends: Vec<Backend>,
     #[serde(default, deserialize_with = "or_default")]
     replace_path: String,
+    #[serde(default, deserialize_with = "or_default")]
+    rewrite_location: bool,
     mirror: Option<Mirror>,
     redirect: Option<Redirect>,
     respond: Option<Respond>,
@@ -355,6 +357,7 @@ impl IngressSpec {
                 PathType::RegularExpression => v1::PathType::RegularExpression.into(),
             },
             replace_path: path.replace_path,
+            rewrite_location: path.rewrite_location,
             redirect: path.redirect.map(|to| v1::IngressRedirect {
                 scheme: to.scheme,
                 host: to.host,

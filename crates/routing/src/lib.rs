@@ -5,6 +5,8 @@
 //! the most headers, then the most query parameters, then the rule that was added first. The API leaves the place of
 //! regular expressions to its implementations; most of them, like Envoy Gateway, have this order.
 
+mod rewrite;
+
 use std::{
     borrow::Cow,
     cmp::Reverse,
@@ -15,6 +17,8 @@ use std::{
 use http::{HeaderValue, Request};
 use regex::bytes::{Regex, RegexBuilder};
 use warren_proto::v1;
+
+pub use rewrite::Rewrite;
 
 /// Maximum size of a compiled regular expression in bytes, and of the cache of each thread that uses it.
 const MAX_PATTERN: usize = 64 << 10;
@@ -263,19 +267,6 @@ pub fn host(authority: &str) -> String {
     let end_of_address = authority.rfind(']').map_or(0, |at| at + 1);
     let end = authority[end_of_address..].find(':').map_or(authority.len(), |at| end_of_address + at);
     authority[..end].trim_end_matches('.').to_ascii_lowercase()
-}
-
-/// Replaces the prefix `rule`, which the path must have, by `to`. An empty `to` leaves the path unchanged.
-#[must_use]
-pub fn replace(path: &str, rule: &str, to: &str) -> String {
-    let rest = path.strip_prefix(rule.trim_end_matches('/')).filter(|_| !to.is_empty());
-    let Some(rest) = rest else { return path.to_owned() };
-    let to = to.trim_end_matches('/');
-    if rest.is_empty() && !to.is_empty() {
-        to.to_owned()
-    } else {
-        format!("{to}/{}", rest.strip_prefix('/').unwrap_or(rest))
-    }
 }
 
 /// Whether an allowed origin includes the origin of a request. `https://*.example.com` includes all names that end so,
@@ -608,23 +599,6 @@ mod tests {
             ("", ""),
         ] {
             assert_eq!(host(authority), expected);
-        }
-    }
-
-    #[test]
-    fn path_prefixes_are_replaced_by_whole_segments() {
-        for (rule, to, path, expected) in [
-            ("/api", "/", "/api/v1", "/v1"),
-            ("/api", "/", "/api", "/"),
-            ("/api/", "/v2", "/api/x/", "/v2/x/"),
-            ("/api", "/v2/", "/api", "/v2"),
-            ("/api", "/v2/", "/api/", "/v2/"),
-            ("/api", "/v2", "/api//x", "/v2//x"),
-            ("/", "/v2", "/x", "/v2/x"),
-            ("/", "/v2", "/", "/v2/"),
-            ("/api", "", "/api/v1", "/api/v1"),
-        ] {
-            assert_eq!(replace(path, rule, to), expected, "{rule} -> {to}: {path}");
         }
     }
 

@@ -159,6 +159,12 @@ fn listed(items: &[impl ToString]) -> String {
     output::joined(&items.iter().map(ToString::to_string).collect::<Vec<_>>(), ", ")
 }
 
+/// Returns when the certificate of a host expires; `None` if it has none.
+pub(super) fn certificate_expiry(ingress: &v1::Ingress, host: &str) -> Option<pbjson_types::Timestamp> {
+    // Managers of earlier versions report one time for all hosts.
+    ingress.host_certificates_not_after.get(host).copied().or(ingress.certificate_not_after)
+}
+
 /// Returns the status of an ingress's hosts.
 pub(super) async fn status(client: &ClientArguments, ingress: &v1::Ingress) -> Result<Vec<Host>, Error> {
     let (Some(spec), not_after) = (&ingress.spec, ingress.certificate_not_after) else { return Ok(Vec::new()) };
@@ -172,7 +178,7 @@ pub(super) async fn status(client: &ClientArguments, ingress: &v1::Ingress) -> R
     let status = |(host, resolves_to): (&str, _)| Host {
         host: if host.is_empty() { "*" } else { host }.to_owned(),
         resolves_to,
-        certificate: CertificateState::new(spec.tls.as_ref(), not_after, &certificates),
+        certificate: CertificateState::new(spec.tls.as_ref(), certificate_expiry(ingress, host), &certificates),
         services: Backend::all(spec, host, &services),
     };
     Ok(hosts.into_iter().zip(resolved).map(status).collect())

@@ -143,7 +143,8 @@ pub(super) async fn run(
     };
     let spec = ingress.spec.clone().unwrap_or_default();
     // While the certificate is missing, HTTP is served, unless it would carry passwords.
-    let is_pending = spec.tls.as_ref().is_some_and(|tls| !tls.passthrough) && ingress.certificate_not_after.is_none();
+    let is_pending = spec.tls.as_ref().is_some_and(|tls| !tls.passthrough)
+        && super::hosts::certificate_expiry(ingress, host).is_none();
     let needs_tls = |tls: &v1::IngressTls| !tls.allow_http && (spec.has_login() || !is_pending);
     let redirects = spec.tls.as_ref().is_some_and(needs_tls) && !url.is_https;
     let mut fields = vec![("ingress", spec.name.clone()), ("rule", rule_name(host, path))];
@@ -171,7 +172,7 @@ pub(super) async fn run(
     if let Some(response) = &path.respond {
         fields.push(("body", format!("{} bytes", response.body.len())));
     } else {
-        fields.push(("path at target", warren_routing::replace(requested, &path.path, &path.replace_path)));
+        fields.push(("path at target", warren_routing::Rewrite::new(path).path(requested)));
     }
     fields.extend(settings::describe(&spec));
     if let Some(cors) = &spec.cors {

@@ -9,7 +9,7 @@ use std::{
 use http::{HeaderName, HeaderValue, Method, Request, header::HOST, uri::PathAndQuery};
 use ipnet::IpNet;
 use warren_proto::v1;
-use warren_routing::{Match, Router};
+use warren_routing::{Match, Rewrite, Router};
 
 use super::{ACME_ACCOUNT, Faults, Invalid, MAX_TEXT, email, invalid, limited, name, object_name, text};
 
@@ -250,7 +250,7 @@ fn loops(i: usize, rule: &v1::IngressRule) -> Result<(), Invalid> {
     let router: Router<usize> = rule.paths.iter().enumerate().map(|(j, path)| (Match::new("", path), j)).collect();
     for (j, path) in rule.paths.iter().enumerate() {
         let stays = |to: &v1::IngressRedirect| to.host.is_empty() || to.host == rule.host;
-        let target = warren_routing::replace(&path.path, &path.path, &path.replace_path);
+        let target = Rewrite::new(path).path(&path.path);
         // A regular expression cannot have `replace_path`, so the redirect keeps the path and matches again.
         let is_found = || {
             path.path_type() == v1::PathType::RegularExpression
@@ -713,6 +713,9 @@ pub(crate) fn ingress_spec(spec: Option<v1::IngressSpec>) -> Result<v1::IngressS
             }
             if !one.replace_path.is_empty() {
                 one.replace_path = faults.take(path(field("replace_path"), &one.replace_path));
+            }
+            if one.rewrite_location && (one.replace_path.is_empty() || backends(one).next().is_none()) {
+                faults.take(invalid(field("rewrite_location"), "is only allowed with replacePath and a service"))
             }
             match v1::PathType::try_from(one.path_type) {
                 Ok(v1::PathType::Unspecified) => one.set_path_type(v1::PathType::Prefix),

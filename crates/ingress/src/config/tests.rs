@@ -1,0 +1,126 @@
+use std::net::Ipv4Addr;
+
+use proptest::prelude::*;
+
+use super::*;
+
+/// Returns a target with the containers `web-1` to `web-COUNT`. Those from `web-5` on are on this node.
+fn target(count: u8) -> Target {
+    let endpoint = |slot: u8| {
+        let address = SocketAddr::from(([192, 0, 2, slot], 80));
+        Arc::new(Endpoint::new(address, "web".to_owned(), format!("web-{slot}"), slot > 4))
+    };
+    Target {
+        service: "web".to_owned(),
+        name: "web:80".to_owned(),
+        weight: 1,
+        endpoints: (1..=count).map(endpoint).collect(),
+        next: AtomicUsize::default(),
+    }
+}
+
+fn selection(balancing: v1::Balancing, max_requests: usize) -> Selection {
+    Selection { balancing, max_requests, prefers_local: false }
+}
+
+/// Returns the container for a client's requests.
+fn container(target: &Target, limit: usize, tried: &[SocketAddr], client: u32) -> String {
+    let affinity = Affinity { cookie: None, key: Key::of_client(Ipv4Addr::from(client).into()) };
+    let endpoint = target.pick(selection(v1::Balancing::Hash, limit), tried, affinity).expect("one is available");
+    endpoint.name().to_owned()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(20))]
+    #[test]
+    fn containers_have_equal_shares_and_a_new_one_takes_only_its_own(count in 1_u8..8, first: u32) {
+        const EACH: u32 = 400;
+        // All nodes choose the same containers, whatever the order of their endpoints.
+        let (before, mut after) = (target(count), target(count + 1));
+        after.endpoints.reverse();
+        let mut shares = HashMap::new();
+        let newest = format!("web-{}", count + 1);
+        for i in 0..EACH * u32::from(count + 1) {
+            let client = first.wrapping_add(i);
+            let chosen = container(&after, usize::MAX, &[], client);
+            prop_assert!(chosen == newest || chosen == container(&before, usize::MAX, &[], client));
+            *shares.entry(chosen).or_insert(0) += 1;
+        }
+        // More than six standard deviations.
+        prop_assert!(shares.len() == usize::from(count + 1));
+        prop_assert!(shares.values().all(|share| (EACH - 130..EACH + 130).contains(share)), "{:?}", shares);
+    }
+}
+
+#[test]
+fn another_container_replaces_one_that_is_busy_or_fails_until_it_is_back() {
+    let target = target(4);
+    let own = container(&target, 1, &[], 1);
+    let endpoint = target.endpoints.iter().find(|endpoint| endpoint.name() == own).expect("it exists");
+    let next = container(&target, 1, &[endpoint.address()], 1);
+    assert_ne!(next, own);
+    let busy = endpoint.begin(1);
+    assert_eq!(container(&target, 1, &[], 1), next);
+    drop(busy);
+    assert_eq!(container(&target, 1, &[], 1), own);
+    endpoint.failed();
+    assert_eq!(container(&target, 1, &[], 1), next);
+    endpoint.responded();
+    assert_eq!(container(&target, 1, &[], 1), own);
+}
+
+#[test]
+fn of_two_containers_the_less_busy_one_gets_a_request() {
+    let target = target(4);
+    let pick = |limit| target.pick(selection(v1::Balancing::TwoChoices, limit), &[], Affinity::default());
+    let _busy = target.endpoints[0].begin(usize::MAX);
+    let mut chosen: Vec<_> = (0..200).filter_map(|_| pick(usize::MAX)).map(|endpoint| endpoint.name()).collect();
+    chosen.sort_unstable();
+    chosen.dedup();
+    assert_eq!(chosen, ["web-2", "web-3", "web-4"]);
+    let _others: Vec<_> = target.endpoints[1..].iter().map(|endpoint| endpoint.begin(usize::MAX)).collect();
+    assert!(pick(1).is_none() && pick(2).is_some());
+}
+
+#[test]
+fn containers_of_this_node_come_first_while_they_are_free() {
+    let target = target(6);
+    let local = Selection { prefers_local: true, ..selection(v1::Balancing::Cookie, 1) };
+    let pick = |cookie| target.pick(local, &[], Affinity { cookie, ..Affinity::default() }).map(|it| it.name());
+    let chosen: Vec<_> = (0..6).filter_map(|_| pick(None)).collect();
+    assert_eq!(chosen, ["web-5", "web-6"].repeat(3));
+    assert_eq!(pick(Some(target.endpoints[1].cookie())), Some("web-2"), "sessions stay");
+    let _busy = target.endpoints[4].begin(1);
+    assert_eq!([pick(None), pick(None)], [Some("web-6"); 2]);
+    target.endpoints[5].failed();
+    assert!(pick(None).is_some_and(|name| name < "web-5"));
+}
+
+#[test]
+fn timeouts_leave_at_least_half_of_the_containers() {
+    for (count, left) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3)] {
+        let target = target(count);
+        target.endpoints.iter().for_each(|endpoint| target.note_timeout(endpoint));
+        assert_eq!(target.endpoints.iter().filter(|endpoint| endpoint.is_available()).count(), left, "of {count}");
+    }
+}
+
+#[test]
+fn a_broken_certificate_does_not_replace_a_good_one() {
+    let made = rcgen::generate_simple_self_signed(vec!["a.example".to_owned()]).expect("a certificate");
+    let good = made.cert.pem() + &made.signing_key.serialize_pem();
+    let tls = v1::IngressTls { secret_name: "site".to_owned(), ..Default::default() };
+    let rule = v1::IngressRule { host: "a.example".to_owned(), ..Default::default() };
+    let spec = v1::IngressSpec { name: "web".to_owned(), rules: vec![rule], tls: Some(tls), ..Default::default() };
+    let entry = v1::IngressEntry { spec: Some(spec), ..Default::default() };
+    let wire = |pem: &str| v1::IngressConfig {
+        ingresses: vec![entry.clone()],
+        secrets: [("site".to_owned(), pem.as_bytes().to_vec())].into(),
+        ..Default::default()
+    };
+    let (first, problems) = Config::new(&wire(&good), &Config::default());
+    assert!(first.certificate("a.example").is_some() && problems.is_empty(), "{problems:?}");
+    let (second, problems) = Config::new(&wire("junk"), &first);
+    assert!(second.certificate("a.example").is_some());
+    assert_eq!(problems, ["ingress web: secret site: it contains no certificate in PEM"]);
+}
