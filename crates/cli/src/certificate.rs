@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use warren_manifest::parse;
-use warren_proto::v1;
+use warren_proto::v1::{self, renew_tls_certificate_response::Owner};
 
 use crate::{
     client::ClientArguments,
@@ -91,6 +91,12 @@ pub(crate) enum Command {
         #[arg(long, value_parser = labels::change)]
         label: Vec<labels::Change>,
     },
+    /// Request a certificate from the ACME server now, for example after correcting DNS.
+    Renew {
+        /// Name, ID or unique ID prefix of a certificate, or the name of an ingress.
+        #[arg(add = complete::certificates())]
+        certificate: String,
+    },
     /// Remove certificates and their secrets. Fails for those that an ingress uses.
     Rm {
         /// Names, IDs or unique ID prefixes.
@@ -102,7 +108,7 @@ pub(crate) enum Command {
 /// Reads a file; empty without a path.
 fn read(path: Option<&Path>) -> Result<Vec<u8>, Error> {
     let Some(path) = path else { return Ok(Vec::new()) };
-    std::fs::read(path).map_err(|source| Error::File { path: path.to_owned(), source })
+    warren_input::read_pem(path).map_err(|source| Error::File { path: path.to_owned(), source })
 }
 
 /// Adds hosts; removes those that are followed by `-`.
@@ -214,6 +220,15 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             let name = spec.name.clone();
             let outcome = update(&mut api, known).await.map_err(flags::named)?;
             say!("{name} {outcome}");
+        }
+        Command::Renew { certificate } => {
+            let request = v1::RenewTlsCertificateRequest { certificate: certificate.clone(), request_id: request_id() };
+            let (kind, name) = match api.renew_tls_certificate(request).await?.into_inner().owner {
+                Some(Owner::Ingress(name)) => ("ingress", name),
+                Some(Owner::Certificate(name)) => ("certificate", name),
+                None => ("certificate", certificate),
+            };
+            say!("renewal requested; `warren {kind} inspect {name}` shows the result");
         }
         Command::Rm { certificates } => {
             let mut outcome = Ok(());

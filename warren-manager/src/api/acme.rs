@@ -5,6 +5,8 @@ mod challenge;
 mod client;
 mod dns;
 mod external_account;
+mod failure;
+mod order;
 mod owner;
 mod renewal;
 
@@ -15,20 +17,18 @@ use std::{
     time::Duration,
 };
 
-use instant_acme::{
-    Account, AccountBuilder, AccountCredentials, AuthorizationStatus, CertificateIdentifier, Identifier, NewAccount,
-    NewOrder, OrderStatus, RetryPolicy,
-};
+use instant_acme::{Account, AccountBuilder, AccountCredentials, CertificateIdentifier, NewAccount};
 use tokio::{sync::watch, time::Instant};
-use warren_certificate::Certificate;
+use warren_certificate::{Bundle, Certificate};
 use warren_proto::v1::{CreateSecretRequest, SecretKind};
 use zeroize::Zeroizing;
 
+pub(super) use self::owner::Owner;
 pub use self::{challenge::Challenge, dns::DnsHook, external_account::ExternalAccount};
 use self::{
     client::{Client, RetryAfter},
     dns::Records,
-    owner::Owner,
+    failure::Failure,
     renewal::{FIRST_RETRY, Suggestions},
 };
 use super::{Context, secrets::Secrets};
@@ -36,34 +36,19 @@ use crate::{
     agents::Confirmations,
     clock::Timestamp,
     messages::validate::ACME_ACCOUNT,
-    state::{Certification, Change, Expected, State, Transaction, is_in_wildcard},
+    state::{Certification, Change, Expected, State, Transaction},
 };
 
 /// Interval between checks if no ingress or certificate changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay after a change, and the shortest interval between checks.
 const QUIET: Duration = Duration::from_secs(1);
-/// How long to wait for nodes to confirm that they serve a challenge.
-const CONFIRMED: Duration = Duration::from_secs(15);
-/// How long the server may take to check a host, and to issue a certificate.
-const MAX_WAIT: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_secs(2);
 /// Timeout of a request for the time at which to renew a certificate.
 const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// ACME error type for an unknown account.
-const NO_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
-/// ACME error type for too many requests.
-const RATE_LIMITED: &str = "urn:ietf:params:acme:error:rateLimited";
 /// ACME error type of servers that require an external account.
 const NO_EXTERNAL_ACCOUNT: &str = "urn:ietf:params:acme:error:externalAccountRequired";
-/// ACME error type for a request whose nonce the server does not know, for example behind a load balancer.
-const BAD_NONCE: &str = "urn:ietf:params:acme:error:badNonce";
-/// Maximum number of orders in a row that fail with [`BAD_NONCE`]. instant-acme tries each request three times.
-const ORDERS: usize = 3;
 /// Label of the secrets that this module writes. Its value is the URL of the server's directory.
 const DIRECTORY: &str = "acme-directory";
-/// Timeout for obtaining one certificate, all requests included.
-const LONGEST: Duration = Duration::from_secs(300);
 /// Directory URL of the default ACME server.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Directory URL of its server for tests.
@@ -125,6 +110,15 @@ struct Managed {
     is_leftover: bool,
 }
 
+/// The outcome of the orders for one owner.
+#[derive(Debug)]
+struct Attempt {
+    /// Why some or all hosts got no certificate.
+    problems: Vec<String>,
+    /// Whether some hosts have a certificate that is not due.
+    has_certificate: bool,
+}
+
 /// Requests and renews certificates.
 #[derive(Clone, Debug)]
 pub(crate) struct Issuer {
@@ -139,28 +133,6 @@ fn is_problem(error: &instant_acme::Error, of_type: &str) -> bool {
     matches!(error, instant_acme::Error::Api(problem) if problem.r#type.as_deref() == Some(of_type))
 }
 
-/// Checks that the server offers a profile.
-///
-/// # Errors
-///
-/// If it does not. The error lists those that it offers.
-fn check_profile<'a>(server: &str, wanted: &str, offered: impl Iterator<Item = &'a str>) -> Result<(), String> {
-    let offered: BTreeSet<_> = offered.collect();
-    if offered.contains(wanted) {
-        return Ok(());
-    }
-    let offered = Vec::from_iter(offered).join(", ");
-    Err(match offered.is_empty() {
-        true => format!("--acme-profile: {server} offers no profiles: remove the option"),
-        false => format!("--acme-profile: {server} does not offer {wanted:?}: choose one of {offered}"),
-    })
-}
-
-/// Returns the names of a certificate for these hosts. Servers refuse a host that a wildcard includes.
-fn requested_names(hosts: &BTreeSet<String>) -> impl Iterator<Item = String> {
-    hosts.iter().filter(|host| host.starts_with('*') || !is_in_wildcard(hosts, host)).cloned()
-}
-
 /// Whether a certificate is for these hosts, and need not be renewed yet.
 fn is_good(certificate: &Certificate, hosts: &BTreeSet<String>, suggested: Option<Timestamp>, now: Timestamp) -> bool {
     hosts.iter().all(|host| certificate.is_valid_for(host)) && now < renewal::due_at(certificate, suggested)
@@ -168,14 +140,19 @@ fn is_good(certificate: &Certificate, hosts: &BTreeSet<String>, suggested: Optio
 
 impl Managed {
     fn is_due(&self, suggestions: &Suggestions, now: Timestamp) -> bool {
-        let suggested = self.id.as_ref().and_then(|id| suggestions.renew_at(&id.to_string()));
-        let is_good = |current| is_good(current, &self.owner.hosts(), suggested, now);
-        self.is_leftover || !self.certificate.as_ref().is_some_and(is_good)
+        self.is_due_for(&self.owner.hosts(), suggestions, now)
     }
 
-    /// Whether others with these hosts can use the certificate too, instead of requesting another one.
+    /// Whether one of these hosts needs a new certificate.
+    fn is_due_for(&self, hosts: &BTreeSet<String>, suggestions: &Suggestions, now: Timestamp) -> bool {
+        let suggested = self.id.as_ref().and_then(|id| suggestions.renew_at(&id.to_string()));
+        let is_good = |current| is_good(current, hosts, suggested, now);
+        self.is_leftover || self.owner.certification().is_forced || !self.certificate.as_ref().is_some_and(is_good)
+    }
+
+    /// Whether others can use the certificate for these hosts too, instead of requesting another one.
     fn is_shared_with(&self, hosts: &BTreeSet<String>, suggestions: &Suggestions, now: Timestamp) -> bool {
-        self.id.is_some() && self.owner.hosts() == *hosts && !self.is_due(suggestions, now)
+        self.id.is_some() && !self.is_due_for(hosts, suggestions, now)
     }
 }
 
@@ -230,14 +207,23 @@ impl Issuer {
         Managed { owner, certificate, id, is_leftover }
     }
 
-    /// Returns the name of the secret with a certificate that the server has already issued for the same hosts, for
-    /// example for another ingress. Servers limit the number of certificates for the same hosts.
-    fn shared_secret(&self, options: &Options, owner: &Owner, suggestions: &Suggestions) -> Option<String> {
-        let (state, hosts, now) = (self.context.store.view(), owner.hosts(), self.context.environment.now());
-        let mut same = Owner::all(&state).filter(|other| other.hosts() == hosts);
+    /// Returns the name of the secret with a certificate for `hosts` that the server has already issued to an owner
+    /// with the same hosts, for example another ingress. Servers limit the number of certificates for the same hosts.
+    fn shared_secret(
+        &self,
+        options: &Options,
+        owner: &Owner,
+        hosts: &BTreeSet<String>,
+        suggestions: &Suggestions,
+    ) -> Option<String> {
+        if owner.certification().is_forced {
+            return None;
+        }
+        let (state, own, now) = (self.context.store.view(), owner.hosts(), self.context.environment.now());
+        let mut same = Owner::all(&state).filter(|other| other.hosts() == own);
         same.find_map(|other| {
             let other = self.with_certificate(options, &state, other);
-            other.is_shared_with(&hosts, suggestions, now).then(|| other.owner.secret_name().to_owned())
+            other.is_shared_with(hosts, suggestions, now).then(|| other.owner.secret_name().to_owned())
         })
     }
 
@@ -289,53 +275,74 @@ impl Issuer {
         is_changed
     }
 
+    /// Requests a certificate, and records the outcome.
     async fn renew(&self, options: &Options, managed: &Managed, suggestions: &Suggestions) {
-        let owner = &managed.owner;
+        let (owner, before) = (&managed.owner, managed.owner.certification());
         // Discards the `Retry-After` time of an earlier request.
         let _ = self.retry_after.take();
-        let mut records = owner.certification().dns_records.clone();
-        let issued = match self.shared_secret(options, owner, suggestions) {
-            Some(shared) => self.copy(options, &shared, owner).await,
-            None => {
-                let began = Instant::now();
-                let issued =
-                    tokio::time::timeout(LONGEST, self.issue_with_retries(options, managed, &mut records)).await;
-                let issued = issued.unwrap_or_else(|_| Err(format!("{} does not answer", options.directory)));
-                let result = if issued.is_ok() { "success" } else { "failure" };
-                self.context.metrics.certificate_requested(result, began.elapsed());
-                issued
-            }
-        };
-        if let Some(hook) = &options.dns_hook {
-            records = hook.clean_up(records).await;
+        let mut dns_records = before.dns_records.clone();
+        let Attempt { problems, has_certificate } = self.attempt(options, managed, suggestions, &mut dns_records).await;
+        let (state, now) = (self.context.store.view(), self.context.environment.now());
+        let current = self.with_certificate(options, &state, owner.clone()).certificate;
+        let meanwhile = owner.certification_in(&state);
+        let mut outcome = Certification { dns_records, ..Certification::default() };
+        if !owner.is_current(&state) {
+            tracing::debug!(%owner, "changed during the request for its certificate");
+        } else if problems.is_empty() {
+            // Wait before the next request after a success too, in case the secret is overwritten: servers limit the
+            // number of certificates.
+            outcome.retry_at = renewal::until_due(now.after(FIRST_RETRY), current.as_ref(), now);
+        } else {
+            outcome.problem = problems.join("; ");
+            outcome.failures = meanwhile.failures + 1;
+            outcome.is_forced = before.is_forced && !has_certificate;
+            let delay = renewal::delay(outcome.failures, current.as_ref(), now);
+            let requested = self.retry_after.take().max(client::retry_time(&outcome.problem));
+            outcome.retry_at = if meanwhile.retry_at == before.retry_at {
+                renewal::until_due(renewal::retry_at(delay, requested, now), current.as_ref(), now)
+            } else {
+                // An operator has asked for another attempt since this one began.
+                now
+            };
+            let retry_s = outcome.retry_at.since(now).as_secs();
+            tracing::warn!(%owner, problem = outcome.problem, retry_s, "no certificate could be obtained");
         }
-        let state = self.context.store.view();
-        let outcome = match issued {
-            // The request was for the previous hosts.
-            _ if !owner.is_current(&state) => Certification::default(),
-            Ok(()) => {
-                tracing::info!(%owner, "a certificate was stored");
-                // Wait before the next request after a success too, in case the secret is overwritten: servers limit
-                // the number of certificates.
-                Certification {
-                    retry_at: self.context.environment.now().after(FIRST_RETRY),
-                    ..Certification::default()
-                }
-            }
-            Err(problem) => {
-                let (failures, now) = (owner.certification().failures + 1, self.context.environment.now());
-                let delay = renewal::delay(failures, managed.certificate.as_ref(), now);
-                let requested = self.retry_after.take().max(client::retry_time(&problem));
-                let retry_at = renewal::retry_at(delay, requested, now);
-                let retry_s = retry_at.since(now).as_secs();
-                tracing::warn!(%owner, problem, retry_s, "no certificate could be obtained");
-                Certification { failures, retry_at, problem, ..Certification::default() }
-            }
-        };
-        let outcome = Certification { dns_records: records, ..outcome };
         if let Err(error) = self.record(owner, outcome).await {
             tracing::warn!(%owner, error, "the state of its certificate could not be recorded");
         }
+    }
+
+    /// Obtains a certificate for as many hosts of an owner as possible: those that fail are left out of the next order.
+    async fn attempt(
+        &self,
+        options: &Options,
+        managed: &Managed,
+        suggestions: &Suggestions,
+        records: &mut Records,
+    ) -> Attempt {
+        let (mut hosts, mut problems) = (managed.owner.hosts(), Vec::new());
+        let has_certificate = loop {
+            if !managed.is_due_for(&hosts, suggestions, self.context.environment.now()) {
+                break true;
+            }
+            let obtained = match self.shared_secret(options, &managed.owner, &hosts, suggestions) {
+                Some(shared) => self.copy(options, &shared, &managed.owner).await.map_err(Failure::Order),
+                None => self.order(options, managed, &hosts, records).await,
+            };
+            let ordered = hosts.len();
+            match obtained {
+                Ok(()) => break true,
+                Err(Failure::Order(why)) => problems.push(why),
+                Err(Failure::Hosts(failed)) => {
+                    hosts.retain(|host| !failed.contains_key(host));
+                    problems.extend(failed.iter().map(|(host, why)| format!("{host}: {why}")));
+                }
+            }
+            if hosts.is_empty() || hosts.len() == ordered {
+                break false;
+            }
+        };
+        Attempt { problems, has_certificate }
     }
 
     /// Stores the certificate and key of this secret for an owner with the same hosts.
@@ -344,151 +351,35 @@ impl Issuer {
             // Several ingresses have the same secret.
             return Ok(());
         }
-        let state = self.context.store.view();
-        if !owner.accepts(&state) {
+        let pem = self.open(secret)?.ok_or_else(|| format!("secret {secret} was removed meanwhile"))?;
+        self.store_certificate(options, owner, &pem).await
+    }
+
+    /// Stores an owner's new certificate and key. Hosts that it is not for keep the one that they have.
+    async fn store_certificate(&self, options: &Options, owner: &Owner, pem: &[u8]) -> Result<(), String> {
+        if !owner.accepts(&self.context.store.view()) {
             return Err(format!("{owner} was changed meanwhile"));
         }
-        let Some(known) = state.secret_named(SecretKind::Secret, secret) else {
-            return Err(format!("secret {secret} was removed meanwhile"));
-        };
-        let opened = self.context.vault.open_sealed(&known.id, known.sequence, &known.sealed);
-        self.store(options, owner.secret_name(), opened.map_err(|error| error.to_string())?).await
+        let before = self.open(owner.secret_name())?.unwrap_or_default();
+        let merged =
+            Bundle::merge(pem, &before, owner.hosts()).map_err(|error| format!("the new certificate: {error}"))?;
+        self.store(options, owner.secret_name(), merged).await?;
+        tracing::info!(%owner, "a certificate was stored");
+        Ok(())
+    }
+
+    /// Returns the value of a secret, if it exists.
+    fn open(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
+        let state = self.context.store.view();
+        let secret = state.secret_named(SecretKind::Secret, name);
+        let opened = secret.map(|it| self.context.vault.open_sealed(&it.id, it.sequence, &it.sealed));
+        opened.transpose().map_err(|error| error.to_string())
     }
 
     /// Stores the progress of a request. Returns the state's revision.
     async fn record(&self, owner: &Owner, certification: Certification) -> Result<u64, String> {
         let transaction = Transaction { changes: vec![owner.certified(certification)], ..Transaction::default() };
         self.context.store.transact(&transaction).await.map_err(|error| error.to_string())
-    }
-
-    /// Like [`Self::issue`], but begins again at once if the server has only rejected nonces: nothing is wrong then that
-    /// waiting would change.
-    async fn issue_with_retries(
-        &self,
-        options: &Options,
-        managed: &Managed,
-        records: &mut Records,
-    ) -> Result<(), String> {
-        for _ in 1..ORDERS {
-            match self.issue(options, managed, records).await {
-                Err(problem) if problem.contains(BAD_NONCE) => {
-                    tracing::debug!(problem, "repeating a certificate order")
-                }
-                outcome => return outcome,
-            }
-            // The next order may need the same records, which the hook must not create twice.
-            if let Some(hook) = &options.dns_hook {
-                *records = hook.clean_up(records.clone()).await;
-            }
-        }
-        self.issue(options, managed, records).await
-    }
-
-    /// Obtains a certificate and stores it with its key. Adds to `records` the DNS records that it creates, which the
-    /// caller removes.
-    async fn issue(&self, options: &Options, managed: &Managed, records: &mut Records) -> Result<(), String> {
-        let to_failure = |error: instant_acme::Error| options.failure(&error);
-        let owner = &managed.owner;
-        // Checked before ordering: a certificate that cannot be stored would still count against the server's rate
-        // limit.
-        self.check_own(owner.secret_name())?;
-        let mut account = self.account(options, owner.email(), false).await?;
-        if let Some(profile) = &options.profile {
-            check_profile(&options.directory, profile, account.profiles().map(|offered| offered.name))?;
-        }
-        let identifiers: Vec<_> = requested_names(&owner.hosts()).map(Identifier::Dns).collect();
-        let new = |replaced: Option<CertificateIdentifier<'static>>| {
-            let mut new = NewOrder::new(&identifiers);
-            if let Some(profile) = &options.profile {
-                new = new.profile(profile);
-            }
-            if let Some(replaced) = replaced {
-                new = new.replaces(replaced);
-            }
-            new
-        };
-        let mut order = account.new_order(&new(managed.id.clone())).await;
-        if order.as_ref().is_err_and(|error| is_problem(error, NO_ACCOUNT)) {
-            account = self.account(options, owner.email(), true).await?;
-            order = account.new_order(&new(None)).await;
-        } else if managed.id.is_some() && order.as_ref().is_err_and(|error| !is_problem(error, RATE_LIMITED)) {
-            // The server may not support replacements, or not know the certificate, or have replaced it already.
-            order = account.new_order(&new(None)).await;
-        }
-        let mut order = order.map_err(to_failure)?;
-        let (mut challenges, mut new_records) = (BTreeMap::new(), Records::new());
-        let mut authorizations = order.authorizations();
-        while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.map_err(to_failure)?;
-            if authorization.status == AuthorizationStatus::Valid {
-                continue;
-            }
-            let host = authorization.identifier().to_string();
-            let kind = options.challenge_for(authorization.wildcard);
-            if kind == Challenge::Dns01 && options.dns_hook.is_none() {
-                return Err(format!("{host} needs the DNS-01 challenge: set --acme-dns-hook on all managers"));
-            }
-            let Some(challenge) = authorization.challenge(kind.into()) else {
-                return Err(format!("{} does not offer the {kind} challenge", options.directory));
-            };
-            let response = challenge.key_authorization();
-            match kind {
-                Challenge::Http01 => challenges.insert(challenge.token.clone(), response.as_str().to_owned()),
-                Challenge::TlsAlpn01 => challenges.insert(host, response.as_str().to_owned()),
-                Challenge::Dns01 => new_records.insert(response.dns_value(), dns::record_name(&host)),
-            };
-        }
-        records.extend(new_records.clone());
-        let is_answered_by_nodes = !challenges.is_empty();
-        // Before the records are created: another leader may have to remove them.
-        let waiting = Certification { challenges, dns_records: records.clone(), ..owner.certification().clone() };
-        let revision = self.record(owner, waiting).await?;
-        if is_answered_by_nodes {
-            self.confirmations.applied(&self.context.store, revision, CONFIRMED).await;
-        }
-        if let Some(hook) = &options.dns_hook {
-            hook.present(&new_records).await?;
-        }
-        let mut authorizations = order.authorizations();
-        while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.map_err(to_failure)?;
-            let kind = options.challenge_for(authorization.wildcard);
-            if authorization.status != AuthorizationStatus::Valid
-                && let Some(mut challenge) = authorization.challenge(kind.into())
-            {
-                challenge.set_ready().await.map_err(to_failure)?;
-            }
-        }
-        let retry_policy = RetryPolicy::new().initial_delay(POLL).backoff(1.0).timeout(MAX_WAIT);
-        let failure = match order.poll_ready(&retry_policy).await {
-            Ok(OrderStatus::Ready) => None,
-            Ok(status) => Some(format!("{}: the order is {status:?}", options.directory)),
-            Err(error) => Some(to_failure(error)),
-        };
-        if let Some(failure) = failure {
-            // The server's error for the host explains more.
-            return Err(self.refusal(&mut order).await.unwrap_or(failure));
-        }
-        let key = Zeroizing::new(order.finalize().await.map_err(to_failure)?);
-        let chain = order.poll_certificate(&retry_policy).await.map_err(to_failure)?;
-        if !owner.accepts(&self.context.store.view()) {
-            return Err(format!("{owner} was changed meanwhile"));
-        }
-        self.store(options, owner.secret_name(), Zeroizing::new((chain + key.as_str()).into_bytes())).await
-    }
-
-    /// Returns the server's error for a host that it could not validate.
-    async fn refusal(&self, order: &mut instant_acme::Order) -> Option<String> {
-        let mut authorizations = order.authorizations();
-        while let Some(authorization) = authorizations.next().await {
-            let mut authorization = authorization.ok()?;
-            let state = authorization.refresh().await.ok()?;
-            let problem = state.challenges.iter().find_map(|challenge| challenge.error.as_ref());
-            if let Some(problem) = problem {
-                return Some(format!("{}: {problem}", state.identifier()));
-            }
-        }
-        None
     }
 
     /// Connects to the server.
@@ -629,21 +520,5 @@ mod tests {
         assert!(good("a.example", None, 0) && good("a.example", None, 59));
         assert!(!good("a.example", None, 61) && !good("b.example", None, 0));
         assert!(good("a.example", Some(70), 69) && !good("a.example", Some(3), 4));
-    }
-
-    #[test]
-    fn hosts_that_a_wildcard_includes_are_not_requested() {
-        let hosts = ["*.a.example", "a.example", "b.a.example", "c.b.a.example"].map(str::to_owned);
-        let requested: Vec<_> = requested_names(&hosts.into()).collect();
-        assert_eq!(requested, ["*.a.example", "a.example", "c.b.a.example"]);
-    }
-
-    #[test]
-    fn an_unknown_profile_is_refused_with_those_on_offer() {
-        let check = |offered: &[&'static str]| check_profile("https://ca", "short", offered.iter().copied());
-        assert_eq!(check(&["long", "short"]), Ok(()));
-        let other = "--acme-profile: https://ca does not offer \"short\": choose one of classic, tlsserver";
-        assert_eq!(check(&["tlsserver", "classic"]), Err(other.to_owned()));
-        assert_eq!(check(&[]), Err("--acme-profile: https://ca offers no profiles: remove the option".to_owned()));
     }
 }

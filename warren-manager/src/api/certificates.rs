@@ -1,19 +1,21 @@
-//! gRPC service `Certificates`: creates, updates, lists and deletes certificates for HTTPS. It never returns a private
-//! key.
+//! gRPC service `Certificates`: creates, updates, renews, lists and deletes certificates for HTTPS. It never returns a
+//! private key.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use tonic::{Request, Response, Status};
 use warren_certificate::Certificate;
-use warren_proto::v1::{self, SecretKind, certificates_server};
+use warren_proto::v1::{self, SecretKind, certificates_server, renew_tls_certificate_response};
 use zeroize::Zeroizing;
 
-use super::{Context, Error, ingresses::problems, lookup, pages::page, secrets::Secrets};
+use super::{Context, Error, acme::Owner, ingresses::problems, lookup, pages::page, secrets::Secrets};
 use crate::{
     clock::Timestamp,
     ids::CertificateId,
     messages::validate::{self, Invalid},
-    state::{CERTIFICATES, Certification, Change, Expected, Ingress, Secret, State, TlsCertificate, Transaction},
+    state::{
+        CERTIFICATES, Certification, Change, Expected, Ingress, SCHEMA_17, Secret, State, TlsCertificate, Transaction,
+    },
 };
 
 #[derive(Clone, Debug)]
@@ -46,11 +48,26 @@ fn uploaded(spec: &v1::TlsCertificateSpec, state: &State, now: Timestamp) -> Res
     Ok(pem)
 }
 
+/// Finds what requests a certificate, by the name of its secret or of an ingress that uses it, or by its id.
+fn owner(state: &State, name: &str) -> Result<Owner, Error> {
+    let of_secret = |secret: &str| Owner::all(state).find(|owner| owner.secret_name() == secret);
+    let found = match (of_secret(name), state.ingress_named(name)) {
+        (Some(owner), _) => Some(owner),
+        (None, Some(ingress)) => ingress.certificate().and_then(of_secret),
+        (None, None) => of_secret(&lookup::find::<TlsCertificate>(state, name)?.name),
+    };
+    found.ok_or_else(|| {
+        Error::Precondition(format!(
+            "{name:?} has no certificate from an ACME server: replace an uploaded one with `warren certificate update`"
+        ))
+    })
+}
+
 impl Certificates {
     fn shown(&self, certificate: &TlsCertificate, state: &State) -> v1::TlsCertificate {
         let (vault, now) = (&self.0.vault, self.0.environment.now());
         let secret = state.secret(&certificate.secret());
-        let current = secret.and_then(|secret| problems::read(vault, secret)?.ok());
+        let current = secret.and_then(|secret| problems::read(vault, secret)?.ok()).map(|bundle| bundle.latest);
         let time = |seconds: i64| pbjson_types::Timestamp { seconds, nanos: 0 };
         let uses = |ingress: &&Arc<Ingress>| ingress.certificate() == Some(certificate.name.as_str());
         let mut used_by: Vec<_> = state.ingresses().filter(uses).map(|ingress| ingress.spec.name.clone()).collect();
@@ -72,6 +89,7 @@ impl Certificates {
             not_after: current.as_ref().map(|current| time(current.not_after)),
             issuer: current.map(|current| current.issuer).unwrap_or_default(),
             used_by,
+            retry_at: certificate.certification.next_attempt().map(Timestamp::to_proto),
             problems: problems::of_certificate(certificate, state, vault, now),
         }
     }
@@ -187,6 +205,20 @@ impl Certificates {
         self.shown_now(&known.name)
     }
 
+    async fn renew(&self, request: v1::RenewTlsCertificateRequest) -> Result<Owner, Error> {
+        let v1::RenewTlsCertificateRequest { certificate, request_id } = request;
+        validate::request_id(&request_id)?;
+        let state = self.0.store.read().await?;
+        let owner = owner(&state, &certificate)?;
+        let renewed = owner.certification().renewed(self.0.environment.now());
+        if renewed.is_forced && state.schema() < SCHEMA_17 {
+            return Err(Invalid::unsupported("certificate").into());
+        }
+        let changes = vec![owner.certified(renewed)];
+        self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
+        Ok(owner)
+    }
+
     async fn delete(&self, request: v1::DeleteTlsCertificateRequest) -> Result<(), Error> {
         let v1::DeleteTlsCertificateRequest { certificate, request_id } = request;
         validate::request_id(&request_id)?;
@@ -217,6 +249,17 @@ impl certificates_server::Certificates for Certificates {
     ) -> Result<Response<v1::UpdateTlsCertificateResponse>, Status> {
         let certificate = self.update(request.into_inner()).await?;
         Ok(Response::new(v1::UpdateTlsCertificateResponse { certificate: Some(certificate) }))
+    }
+
+    async fn renew_tls_certificate(
+        &self,
+        request: Request<v1::RenewTlsCertificateRequest>,
+    ) -> Result<Response<v1::RenewTlsCertificateResponse>, Status> {
+        let owner = match self.renew(request.into_inner()).await? {
+            Owner::Ingress(it) => renew_tls_certificate_response::Owner::Ingress(it.spec.name.clone()),
+            Owner::Certificate(it) => renew_tls_certificate_response::Owner::Certificate(it.name.clone()),
+        };
+        Ok(Response::new(v1::RenewTlsCertificateResponse { owner: Some(owner) }))
     }
 
     async fn get_tls_certificate(

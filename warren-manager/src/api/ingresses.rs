@@ -18,6 +18,7 @@ use super::{
     ports::{self, FreeOn},
 };
 use crate::{
+    clock::Timestamp,
     ids::IngressId,
     messages::validate::{self, Invalid},
     state::{Certification, Change, Expected, Ingress, State, Transaction},
@@ -43,6 +44,8 @@ fn mirrors(spec: &v1::IngressSpec) -> impl Iterator<Item = &v1::IngressMirror> {
 
 impl Ingresses {
     fn shown(&self, ingress: &Ingress, state: &State) -> v1::Ingress {
+        let expiries = problems::certificate_expiries(ingress, state, &self.0.vault);
+        let is_complete = expiries.len() == ingress.hosts().len();
         v1::Ingress {
             id: ingress.id.to_string(),
             version: ingress.version,
@@ -50,7 +53,9 @@ impl Ingresses {
             updated_at: Some(ingress.updated_at.to_proto()),
             spec: Some(ingress.spec.clone()),
             problems: problems::of(ingress, state, &self.0),
-            certificate_not_after: problems::certificate_expiry(ingress, state, &self.0.vault),
+            certificate_not_after: expiries.values().copied().min_by_key(|at| at.seconds).filter(|_| is_complete),
+            host_certificates_not_after: expiries,
+            certificate_retry_at: problems::certification(ingress, state).next_attempt().map(Timestamp::to_proto),
         }
     }
 
@@ -70,7 +75,9 @@ impl Ingresses {
                 self.0.policy.check_requested(format!("spec.rules[{i}].host"), &rule.host)?;
             }
         }
-        let others = || state.ingresses().filter(|other| before.is_none_or(|own| own.name != other.spec.name));
+        let overlapping = state.ingresses_overlapping(spec);
+        let others =
+            || overlapping.iter().copied().filter(|other| before.is_none_or(|own| own.name != other.spec.name));
         let hosts = |spec: &v1::IngressSpec| spec.rules.iter().map(|rule| rule.host.clone()).collect::<BTreeSet<_>>();
         let issued =
             |spec: &v1::IngressSpec| spec.tls.as_ref().filter(|tls| tls.auto_issue).map(|tls| tls.secret_name.clone());

@@ -28,9 +28,23 @@ pub struct Certification {
     pub retry_at: Timestamp,
     /// Why the last request failed.
     pub problem: String,
+    /// Whether an operator has asked for a new certificate before it is due.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_forced: bool,
 }
 
 impl Certification {
+    /// Returns when a failed request is repeated; `None` if the last one did not fail.
+    pub(crate) fn next_attempt(&self) -> Option<Timestamp> {
+        (!self.problem.is_empty()).then_some(self.retry_at)
+    }
+
+    /// Returns a copy that is requested `now`. After a failure only what failed is repeated, so that attempts for one
+    /// host do not use up the server's limit of certificates for the others.
+    pub(crate) fn renewed(&self, now: Timestamp) -> Self {
+        Self { failures: 0, retry_at: now, is_forced: self.is_forced || self.problem.is_empty(), ..self.clone() }
+    }
+
     /// Returns a copy without failures and backoff, so that the certificate of a changed object is requested at once.
     /// Pending challenges and DNS records are kept.
     pub(super) fn restarted(&self) -> Self {
@@ -299,6 +313,7 @@ mod tests {
             failures: 3,
             retry_at: Timestamp(99),
             problem: "refused".to_owned(),
+            is_forced: false,
         };
         let version = state.certificate_named("shop").expect("it exists").version;
         succeeded(&mut state, Change::SetCertification { id: "a".into(), certification: Box::new(failed.clone()) });

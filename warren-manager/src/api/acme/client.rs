@@ -9,17 +9,9 @@ use std::{
 };
 
 use bytes::Bytes;
-use http::{Request, header::RETRY_AFTER};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{self, connect::HttpConnector},
-    rt::TokioExecutor,
-};
+use http::{Request, Response, header::RETRY_AFTER};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, pem::PemObject as _},
-};
+use reqwest::{Body, Certificate, ClientBuilder, redirect};
 use time::{
     OffsetDateTime,
     format_description::well_known::{Rfc2822, Rfc3339},
@@ -48,7 +40,7 @@ impl RetryAfter {
 
 /// An HTTP client for the server.
 pub(super) struct Client {
-    http: legacy::Client<HttpsConnector<HttpConnector>, BodyWrapper<Bytes>>,
+    http: reqwest::Client,
     environment: Arc<dyn Environment>,
     retry_after: RetryAfter,
 }
@@ -57,8 +49,15 @@ fn other(error: impl error::Error + Send + Sync + 'static) -> Error {
     Error::Other(Box::new(error))
 }
 
+/// Begins a client that uses the proxy in `HTTPS_PROXY`, except for the hosts in `NO_PROXY`.
+pub(super) fn builder() -> ClientBuilder {
+    // Fails only if a provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    ClientBuilder::new().redirect(redirect::Policy::none())
+}
+
 impl Client {
-    /// Creates a client that trusts only the CA certificate in the file `root`; default: the system's CA certificates.
+    /// Creates a client that trusts only the CA certificates in the file `root`; default: the system's CA certificates.
     ///
     /// # Errors
     ///
@@ -68,17 +67,14 @@ impl Client {
         environment: Arc<dyn Environment>,
         retry_after: RetryAfter,
     ) -> Result<Self, Error> {
-        let connector = HttpsConnectorBuilder::new();
-        let connector = match root {
-            None => connector.try_with_platform_verifier().map_err(other)?,
-            Some(root) => {
-                let mut roots = RootCertStore::empty();
-                roots.add(CertificateDer::from_pem_file(root).map_err(other)?).map_err(other)?;
-                connector.with_tls_config(ClientConfig::builder().with_root_certificates(roots).with_no_client_auth())
-            }
-        };
-        let connector = connector.https_only().enable_http1().enable_http2().build();
-        Ok(Self { http: legacy::Client::builder(TokioExecutor::new()).build(connector), environment, retry_after })
+        let mut http = builder().https_only(true);
+        if let Some(root) = root {
+            let unusable = |why: String| Error::Other(format!("--acme-ca: {}: {why}", root.display()).into());
+            let pem = warren_input::read_pem(root).map_err(|error| unusable(error.to_string()))?;
+            let roots = Certificate::from_pem_bundle(&pem).ok().filter(|roots| !roots.is_empty());
+            http = http.tls_certs_only(roots.ok_or_else(|| unusable("it contains no certificate in PEM".to_owned()))?);
+        }
+        Ok(Self { http: http.build().map_err(other)?, environment, retry_after })
     }
 }
 
@@ -87,10 +83,12 @@ impl HttpClient for Client {
         &self,
         request: Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
-        let response = HttpClient::request(&self.http, request);
+        let http = self.http.clone();
         let (environment, retry_after) = (Arc::clone(&self.environment), self.retry_after.clone());
         Box::pin(async move {
-            let mut response = response.await?;
+            let request = reqwest::Request::try_from(request.map(Body::wrap)).map_err(other)?;
+            let response = http.execute(request).await.map_err(|error| other(error.without_url()))?;
+            let mut response = BytesResponse::from(Response::<Body>::from(response));
             // instant-acme adds the seconds to the current time, and panics if there are too many.
             let seconds = response.parts.headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok());
             if let Some(seconds) = seconds.and_then(|value| value.trim().parse::<u64>().ok()) {

@@ -10,22 +10,19 @@ use std::{
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use bytes::Bytes;
 use hickory_proto::{
     op::{Message, MessageType, OpCode, Query},
     rr::{Name, RData, RecordType},
 };
 use http::{
-    HeaderValue, Request,
+    HeaderValue,
     header::{AUTHORIZATION, CONTENT_TYPE},
 };
-use http_body_util::Full;
-use hyper_rustls::HttpsConnectorBuilder;
-use hyper_util::{client::legacy, rt::TokioExecutor};
-use rustls::{ClientConfig, RootCertStore};
 use tokio::{net::UdpSocket, time::timeout};
 use warren_telemetry::describe;
 use zeroize::Zeroizing;
+
+use super::client;
 
 /// Timeout of a request to the hook. Services of DNS providers can be slow.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -62,10 +59,10 @@ impl DnsHook {
     ///
     /// # Errors
     ///
-    /// If the hook does not create one of them.
-    pub(super) async fn present(&self, records: &Records) -> Result<(), String> {
+    /// The name of the first record that the hook does not create, and why.
+    pub(super) async fn present(&self, records: &Records) -> Result<(), (String, String)> {
         for (value, name) in records {
-            self.call("present", name, value).await?;
+            self.call("present", name, value).await.map_err(|why| (name.clone(), why))?;
         }
         let visible = async {
             for (value, name) in records {
@@ -95,25 +92,20 @@ impl DnsHook {
     async fn call(&self, action: &str, name: &str, value: &str) -> Result<(), String> {
         let url = format!("{}/{action}", self.url.trim_end_matches('/'));
         let failure = |why: String| format!("--acme-dns-hook: {url}: {why}");
-        let mut request = Request::post(&url).header(CONTENT_TYPE, "application/json");
+        let mut client = client::builder();
+        if !url.starts_with("https:") {
+            // A proxy could read the credentials. No CA certificates are needed, and this machine may have none.
+            client = client.no_proxy().tls_certs_only([]);
+        }
+        let client = client.build().map_err(|error| failure(describe(&error)))?;
+        let mut request = client.post(&url).header(CONTENT_TYPE, "application/json");
         if let Some(credentials) = self.credentials()? {
             request = request.header(AUTHORIZATION, credentials);
         }
         let body = serde_json::json!({"fqdn": name, "value": value}).to_string();
-        let request = request.body(Full::new(Bytes::from(body))).map_err(|error| failure(error.to_string()))?;
-        let connector = HttpsConnectorBuilder::new();
-        let connector = if url.starts_with("https:") {
-            connector.try_with_platform_verifier().map_err(|error| failure(error.to_string()))?
-        } else {
-            // No CA certificates are needed, and this machine may have none.
-            let tls = ClientConfig::builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
-            connector.with_tls_config(tls)
-        };
-        let connector = connector.https_or_http().enable_http1().build();
-        let client = legacy::Client::builder(TokioExecutor::new()).build::<_, Full<Bytes>>(connector);
-        let response = timeout(REQUEST_TIMEOUT, client.request(request)).await;
+        let response = timeout(REQUEST_TIMEOUT, request.body(body).send()).await;
         let response = response.map_err(|_| failure("it does not answer".to_owned()))?;
-        let status = response.map_err(|error| failure(describe(&error)))?.status();
+        let status = response.map_err(|error| failure(describe(&error.without_url())))?.status();
         if status.is_success() { Ok(()) } else { Err(failure(format!("it answers with status {status}"))) }
     }
 
@@ -121,7 +113,7 @@ impl DnsHook {
     fn credentials(&self) -> Result<Option<HeaderValue>, String> {
         let Some(path) = &self.credentials else { return Ok(None) };
         let failure = |why: &str| format!("--acme-dns-hook-credentials: {}: {why}", path.display());
-        let text = std::fs::read_to_string(path).map(Zeroizing::new).map_err(|error| failure(&error.to_string()))?;
+        let text = warren_input::read_text(path).map(Zeroizing::new).map_err(|error| failure(&error.to_string()))?;
         let text = text.trim();
         if !text.contains(':') {
             return Err(failure("it is not USER:PASSWORD"));
@@ -244,7 +236,7 @@ mod tests {
             assert!(request.ends_with(r#"{"fqdn":"_acme-challenge.a.example.","value":"digest"}"#), "{request}");
         }
         std::fs::write(&file, "secret").expect("writable");
-        let error = hook.present(&records).await.expect_err("there is no user");
+        let (_, error) = hook.present(&records).await.expect_err("there is no user");
         assert!(error.ends_with("it is not USER:PASSWORD") && !error.contains("secret"), "{error}");
     }
 

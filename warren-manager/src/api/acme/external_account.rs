@@ -24,7 +24,7 @@ impl ExternalAccount {
     /// If the file cannot be read, or has no key in base64url.
     pub(super) fn read(&self) -> Result<ExternalAccountKey, String> {
         let path = self.key_file.display();
-        let text = std::fs::read_to_string(&self.key_file).map(Zeroizing::new);
+        let text = warren_input::read_text(&self.key_file).map(Zeroizing::new);
         let text = text.map_err(|error| format!("--acme-eab-key-file: cannot read {path}: {error}"))?;
         let key = decode(&text).ok_or_else(|| format!("--acme-eab-key-file: {path} has no key in base64url"))?;
         Ok(ExternalAccountKey::new(self.key_id.clone(), &key))

@@ -6,7 +6,7 @@ use crate::state::{Certification, Change, Ingress, State, TlsCertificate};
 
 /// An object whose certificate is requested and renewed.
 #[derive(Clone, Debug)]
-pub(super) enum Owner {
+pub(in crate::api) enum Owner {
     Ingress(Arc<Ingress>),
     Certificate(Arc<TlsCertificate>),
 }
@@ -23,7 +23,7 @@ impl fmt::Display for Owner {
 
 impl Owner {
     /// Returns all of them.
-    pub(super) fn all(state: &State) -> impl Iterator<Item = Self> {
+    pub(in crate::api) fn all(state: &State) -> impl Iterator<Item = Self> {
         let is_from_acme = |ingress: &&Arc<Ingress>| ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue);
         let ingresses = state.ingresses().filter(is_from_acme).map(|ingress| Self::Ingress(Arc::clone(ingress)));
         let certificates = state.certificates().filter(|certificate| certificate.is_from_acme());
@@ -54,7 +54,7 @@ impl Owner {
     }
 
     /// Returns the name of the secret that stores the certificate.
-    pub(super) fn secret_name(&self) -> &str {
+    pub(in crate::api) fn secret_name(&self) -> &str {
         match self {
             Self::Ingress(ingress) => ingress.certificate().unwrap_or_default(),
             Self::Certificate(certificate) => &certificate.name,
@@ -62,11 +62,20 @@ impl Owner {
     }
 
     /// Returns the progress of the request.
-    pub(super) fn certification(&self) -> &Certification {
+    pub(in crate::api) fn certification(&self) -> &Certification {
         match self {
             Self::Ingress(ingress) => &ingress.certification,
             Self::Certificate(certificate) => &certificate.certification,
         }
+    }
+
+    /// Returns the progress of the request in a later state.
+    pub(super) fn certification_in(&self, state: &State) -> Certification {
+        let known = match self {
+            Self::Ingress(own) => state.ingress(&own.id).map(|known| &known.certification),
+            Self::Certificate(own) => state.certificate(&own.id).map(|known| &known.certification),
+        };
+        known.cloned().unwrap_or_default()
     }
 
     /// Whether the outcome of its request still applies: it was not deleted, or changed so that a new request starts.
@@ -87,7 +96,7 @@ impl Owner {
     }
 
     /// Returns the change that records the progress of the request.
-    pub(super) fn certified(&self, certification: Certification) -> Change {
+    pub(in crate::api) fn certified(&self, certification: Certification) -> Change {
         let certification = Box::new(certification);
         match self {
             Self::Ingress(ingress) => Change::SetIngressCertification { id: ingress.id.clone(), certification },

@@ -94,6 +94,12 @@ pub(super) fn retry_at(delay: Duration, requested: Option<Timestamp>, now: Times
     now.after(delay).max(requested.unwrap_or_default().min(now.after(MAX_REQUESTED)))
 }
 
+/// Ends a wait when the current certificate becomes due: the backoff of one host must not delay the renewal for others.
+pub(super) fn until_due(retry_at: Timestamp, current: Option<&Certificate>, now: Timestamp) -> Timestamp {
+    let due = current.map(|current| due_at(current, None)).filter(|due| *due > now);
+    due.map_or(retry_at, |due| due.min(retry_at))
+}
+
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
@@ -169,6 +175,14 @@ pub(super) mod tests {
             |requested: Option<u64>| retry_at(delay, requested.map(|hour| Timestamp(hour * HOUR)), Timestamp(HOUR));
         assert_eq!([None, Some(0), Some(2), Some(30)].map(next), [2, 2, 2, 30].map(|hour| Timestamp(hour * HOUR)));
         assert_eq!(next(Some(1_000_000)), Timestamp(HOUR + 7 * DAY));
+    }
+
+    #[test]
+    fn the_backoff_of_one_host_ends_when_the_others_are_due() {
+        let certificate = certificate(6);
+        let next =
+            |retry: u64, now: u64| until_due(Timestamp(retry * DAY), Some(&certificate), Timestamp(now * DAY)).0 / DAY;
+        assert_eq!([next(1002, 1001), next(1008, 1001), next(1008, 1004)], [1002, 1004, 1008]);
     }
 
     #[test]

@@ -7,7 +7,8 @@ use std::{
 };
 
 use opentelemetry::KeyValue;
-use warren_certificate::Certificate;
+use time::OffsetDateTime;
+use warren_certificate::{Bundle, Certificate};
 use warren_proto::v1;
 use warren_telemetry::Meters;
 
@@ -16,7 +17,7 @@ use crate::{
     clock::Timestamp,
     ids::{NodeId, SecretId},
     messages::convert,
-    state::{Ingress, Secret, State, TlsCertificate},
+    state::{Certification, Ingress, Secret, State, TlsCertificate},
     telemetry,
     trust::vault::Vault,
 };
@@ -32,10 +33,10 @@ fn expires_soon(left: i64, lifetime: i64) -> bool {
     left < EXPIRES_SOON_S.min(lifetime / 4)
 }
 
-/// Reads the certificate in a secret. `None` if the vault is locked.
-pub(in crate::api) fn read(vault: &Vault, secret: &Secret) -> Option<Result<Certificate, warren_certificate::Error>> {
+/// Reads the certificates in a secret. `None` if the vault is locked.
+pub(in crate::api) fn read(vault: &Vault, secret: &Secret) -> Option<Result<Bundle, warren_certificate::Error>> {
     let pem = vault.open_sealed(&secret.id, secret.sequence, &secret.sealed).ok()?;
-    Some(Certificate::read(&pem))
+    Some(Bundle::read(&pem))
 }
 
 /// Returns a host of an ingress for which a certificate is not valid.
@@ -44,13 +45,36 @@ pub(in crate::api) fn uncovered_host<'a>(certificate: &Certificate, spec: &'a v1
     hosts.find(|host| !host.is_empty() && !certificate.is_valid_for(host))
 }
 
-/// Returns when the certificate of an ingress expires. `None` if it has none that is valid for all its hosts, or if the
-/// vault is locked.
-pub(super) fn certificate_expiry(ingress: &Ingress, state: &State, vault: &Vault) -> Option<pbjson_types::Timestamp> {
-    let secret = state.secret_named(v1::SecretKind::Secret, ingress.certificate()?)?;
-    let certificate = read(vault, secret)?.ok()?;
-    let is_usable = uncovered_host(&certificate, &ingress.spec).is_none();
-    is_usable.then_some(pbjson_types::Timestamp { seconds: certificate.not_after, nanos: 0 })
+/// Returns when the certificates of an ingress's hosts expire. Empty if the vault is locked.
+pub(super) fn certificate_expiries(
+    ingress: &Ingress,
+    state: &State,
+    vault: &Vault,
+) -> BTreeMap<String, pbjson_types::Timestamp> {
+    let secret = ingress.certificate().and_then(|name| state.secret_named(v1::SecretKind::Secret, name));
+    let Some(Ok(bundle)) = secret.and_then(|secret| read(vault, secret)) else { return BTreeMap::new() };
+    let expiry = |host: String| {
+        let seconds = bundle.for_host(&host)?.not_after;
+        Some((host, pbjson_types::Timestamp { seconds, nanos: 0 }))
+    };
+    ingress.hosts().into_iter().filter_map(expiry).collect()
+}
+
+/// Returns the request for the certificate that an ingress uses: a shared one, or its own.
+pub(super) fn certification<'a>(ingress: &'a Ingress, state: &'a State) -> &'a Certification {
+    let shared = ingress.certificate().and_then(|name| state.certificate_named(name));
+    shared.map_or(&ingress.certification, |certificate| &certificate.certification)
+}
+
+/// Says why the last request for the certificate in a secret failed, and when it is repeated.
+fn failure(request: &Certification, secret: &str, now: Timestamp) -> Option<String> {
+    let (at, problem) = (request.next_attempt()?, &request.problem);
+    if at <= now {
+        return Some(format!("{problem}; retrying now"));
+    }
+    let at = OffsetDateTime::from(at.to_system());
+    let at = format!("{} {:02}:{:02} UTC", at.date(), at.hour(), at.minute());
+    Some(format!("{problem}; next attempt at {at}, or run `warren certificate renew {secret}`"))
 }
 
 /// Checks that a secret is a certificate for the hosts of an ingress, and valid at `now`. Returns whether it expires
@@ -65,12 +89,14 @@ pub(super) fn certificate(
     spec: &v1::IngressSpec,
     now: Timestamp,
 ) -> Result<bool, String> {
-    let Some(certificate) = read(vault, secret) else { return Ok(false) };
-    let certificate = certificate.map_err(|error| error.to_string())?;
-    if let Some(host) = uncovered_host(&certificate, spec) {
-        return Err(format!("its certificate is not for {host}"));
+    let Some(bundle) = read(vault, secret) else { return Ok(false) };
+    let bundle = bundle.map_err(|error| error.to_string())?;
+    let mut expires_soon = validity(&bundle.latest, now).map_err(|why| format!("its certificate {why}"))?;
+    for v1::IngressRule { host, .. } in &spec.rules {
+        let certificate = bundle.for_host(host).ok_or_else(|| format!("its certificate is not for {host}"))?;
+        expires_soon |= validity(certificate, now).map_err(|why| format!("its certificate for {host} {why}"))?;
     }
-    validity(&certificate, now).map_err(|why| format!("its certificate {why}"))
+    Ok(expires_soon)
 }
 
 /// Checks that a certificate is valid at `now`. Returns whether it expires soon.
@@ -96,14 +122,13 @@ pub(in crate::api) fn of_certificate(
 ) -> Vec<String> {
     let mut problems = Vec::new();
     let secret = state.secret(&certificate.secret());
-    let failed = &certificate.certification.problem;
-    if !failed.is_empty() {
+    if let Some(failed) = failure(&certificate.certification, &certificate.name, now) {
         let what = if secret.is_some() { "cannot be renewed" } else { "has not been issued" };
         problems.push(format!("it {what}: {failed}"));
     }
     match secret.and_then(|secret| read(vault, secret)) {
         Some(Err(error)) => problems.push(error.to_string()),
-        Some(Ok(current)) => match validity(&current, now) {
+        Some(Ok(current)) => match validity(&current.latest, now) {
             Err(why) => problems.push(format!("it {why}")),
             Ok(true) if !certificate.is_from_acme() => problems.push("it expires within a week".to_owned()),
             Ok(_) => {}
@@ -181,7 +206,7 @@ impl Periods {
         known.retain(|key, _| secrets.contains_key(key));
         for (key, secret) in secrets {
             let read = || {
-                let certificate = read(&self.context.vault, secret)?.ok()?;
+                let certificate = read(&self.context.vault, secret)?.ok()?.latest;
                 Some(certificate.not_before..certificate.not_after)
             };
             if let Some(period) = known.entry(key).or_insert_with(read) {
@@ -251,7 +276,7 @@ pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) ->
         let mut declared = service.spec.ports.iter().filter(|port| port.protocol() != v1::Protocol::Udp).peekable();
         if declared.peek().is_some() && !declared.any(|known| known.container_port == port) {
             problems.push(format!("service {name} does not declare port {port}"));
-        } else if convert::status(service, state, health).ready == 0 {
+        } else if matches!(convert::status(service, state, health), v1::ServiceStatus { ready: 0, unknown: 0, .. }) {
             problems.push(format!("service {name} has no ready container"));
         }
     }
@@ -269,8 +294,7 @@ pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) ->
     let secret = state.secret_named(v1::SecretKind::Secret, &tls.secret_name);
     let requested = state.certificate_named(&tls.secret_name).filter(|certificate| certificate.is_from_acme());
     let is_from_acme = tls.auto_issue || requested.is_some();
-    let failed = &requested.map_or(&ingress.certification, |certificate| &certificate.certification).problem;
-    if !failed.is_empty() {
+    if let Some(failed) = failure(certification(ingress, state), &tls.secret_name, now) {
         let what = if secret.is_some() { "cannot renew" } else { "has not obtained" };
         problems.push(format!("it {what} its certificate: {failed}"));
     }
