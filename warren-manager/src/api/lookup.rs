@@ -38,10 +38,14 @@ fn by_prefix<'a, T: 'a>(
 /// Finds an object of any kind whose name is unique in its table: `find::<Volume>(&state, "data")`.
 pub(super) fn find<R>(state: &State, name: &str) -> Result<Arc<R>, Error>
 where
-    R: Record<Id: AsRef<str>, Name: Borrow<str>>,
+    R: Record<Id: AsRef<str> + From<String>, Name: Borrow<str>>,
 {
     let table = R::table(state);
-    table.named(name).map_or_else(|| unique(R::KIND, name, table.values()), |record| Ok(Arc::clone(record)))
+    if let Some(record) = table.named(name) {
+        return Ok(Arc::clone(record));
+    }
+    let following = table.starting_at(name.to_owned().into());
+    unique(R::KIND, name, following.take_while(|record| record.id().as_ref().starts_with(name)))
 }
 
 pub(super) fn secret(state: &State, kind: v1::SecretKind, name: &str) -> Result<Arc<Secret>, Error> {

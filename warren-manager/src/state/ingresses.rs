@@ -7,7 +7,7 @@ use warren_proto::v1;
 
 use super::{
     BALANCING, Certification, Expected, INGRESS_CONDITIONS, INGRESS_LOCALITY, INGRESS_PAUSES, INGRESS_POLICIES,
-    INGRESS_TCP, INGRESSES, KEPT_CERTIFICATIONS, Record, Rejection, State, Table, events::EventDraft,
+    INGRESS_TCP, INGRESSES, KEPT_CERTIFICATIONS, Record, Rejection, SCHEMA_17, State, Table, events::EventDraft,
 };
 use crate::{clock::Timestamp, ids::IngressId};
 
@@ -47,6 +47,10 @@ impl Record for Ingress {
         Some(self.spec.name.clone())
     }
 
+    fn keys(&self) -> Vec<String> {
+        claims(&self.spec).collect()
+    }
+
     fn label(&self) -> String {
         format!("ingress {:?}", self.spec.name)
     }
@@ -58,6 +62,15 @@ impl Record for Ingress {
     fn set_version(&mut self, revision: u64) {
         self.version = revision;
     }
+}
+
+/// Returns what ingresses can be in conflict about: paths, hosts with TLS, and secrets for issued certificates.
+fn claims(spec: &v1::IngressSpec) -> impl Iterator<Item = String> {
+    let paths =
+        spec.rules.iter().flat_map(|rule| rule.paths.iter().map(|it| format!("path {} {}", rule.host, it.path)));
+    let hosts = spec.rules.iter().filter(|_| spec.tls.is_some()).map(|rule| format!("tls {}", rule.host));
+    let secret = spec.tls.iter().filter(|tls| tls.auto_issue).map(|tls| format!("secret {}", tls.secret_name));
+    paths.chain(hosts).chain(secret)
 }
 
 impl Ingress {
@@ -138,6 +151,7 @@ impl Ingress {
                 path_type,
                 backend: _,
                 replace_path,
+                rewrite_location,
                 redirect,
                 mirror,
                 methods,
@@ -150,6 +164,7 @@ impl Ingress {
             let is_pattern = *path_type == i32::from(v1::PathType::RegularExpression);
             let is_plain = !has_conditions && !is_pattern && backends.is_empty() && respond.is_none();
             match !replace_path.is_empty() || redirect.is_some() {
+                _ if *rewrite_location => SCHEMA_17,
                 _ if mirror.is_some() => INGRESS_PAUSES,
                 _ if !is_plain => INGRESS_CONDITIONS,
                 true => INGRESS_POLICIES,
@@ -238,6 +253,14 @@ impl State {
     /// All ingresses, by id.
     pub fn ingresses(&self) -> impl Iterator<Item = &Arc<Ingress>> {
         self.ingresses.values()
+    }
+
+    /// The only ingresses with which the rules and TLS settings of a spec can be in conflict, by id.
+    pub(crate) fn ingresses_overlapping(&self, spec: &v1::IngressSpec) -> Vec<&Arc<Ingress>> {
+        let mut found: Vec<_> = claims(spec).flat_map(|claim| self.ingresses.with_key(&claim)).collect();
+        found.sort_by(|a, b| a.id.cmp(&b.id));
+        found.dedup_by(|a, b| a.id == b.id);
+        found
     }
 
     /// An ingress by name.
@@ -337,6 +360,30 @@ mod tests {
         let replies = apply(&mut state, changes);
         assert!(replies.iter().all(Result::is_ok), "{replies:?}");
         state.ingress_named("site").expect("it exists").certification.failures
+    }
+
+    #[test]
+    fn a_spec_is_compared_only_with_ingresses_that_it_overlaps() {
+        let spec = |name: &str, path: &str| {
+            let paths = vec![v1::IngressPath { path: path.to_owned(), ..Default::default() }];
+            let rules = vec![v1::IngressRule { host: "a.example".to_owned(), paths }];
+            v1::IngressSpec { name: name.to_owned(), rules, ..Default::default() }
+        };
+        let put = |name: &str, path: &str| {
+            let (spec, at, certification) = (spec(name, path), Timestamp(1), Certification::default());
+            let ingress = Ingress { id: name.into(), version: 0, created_at: at, updated_at: at, spec, certification };
+            Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Any }
+        };
+        let overlapping = |state: &State| -> Vec<_> {
+            state.ingresses_overlapping(&spec("new", "/7")).iter().map(|it| it.spec.name.clone()).collect()
+        };
+        let mut state = founded();
+        apply(&mut state, (0..300).map(|i| put(&format!("i{i}"), &format!("/{i}"))));
+        assert_eq!(overlapping(&state), ["i7"]);
+        let deleted = Change::DeleteIngress { id: "i9".into() };
+        apply(&mut state, [put("i8", "/7"), put("i9", "/7"), put("i7", "/moved"), deleted]);
+        assert_eq!(overlapping(&state), ["i8"]);
+        assert_eq!(overlapping(&State::from_bytes(&state.to_bytes().expect("bytes")).expect("a state")), ["i8"]);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::{borrow::Borrow, fmt, sync::Arc};
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Rejection, State};
@@ -24,6 +24,11 @@ pub trait Record: Clone {
 
     /// Its name; `None` if it has only an id.
     fn name(&self) -> Option<Self::Name>;
+
+    /// Further keys by which its table finds it. Unlike its name, other objects may have them too.
+    fn keys(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Kind and name for errors, like `volume "data"`.
     fn label(&self) -> String;
@@ -69,11 +74,12 @@ impl Expected {
 pub struct Table<R: Record> {
     records: OrdMap<R::Id, Arc<R>>,
     names: OrdMap<R::Name, R::Id>,
+    keys: OrdMap<String, OrdSet<R::Id>>,
 }
 
 impl<R: Record> Default for Table<R> {
     fn default() -> Self {
-        Self { records: OrdMap::new(), names: OrdMap::new() }
+        Self { records: OrdMap::new(), names: OrdMap::new(), keys: OrdMap::new() }
     }
 }
 
@@ -81,6 +87,16 @@ impl<R: Record> Table<R> {
     /// All objects, by id.
     pub(crate) fn values(&self) -> impl Iterator<Item = &Arc<R>> {
         self.records.values()
+    }
+
+    /// The objects from this id on, by id.
+    pub(crate) fn starting_at(&self, id: R::Id) -> impl Iterator<Item = &Arc<R>> {
+        self.records.range(id..).map(|(_, record)| record)
+    }
+
+    /// The objects that have one of [`Record::keys`], by id.
+    pub(super) fn with_key<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a Arc<R>> + use<'a, R> {
+        self.keys.get(key).into_iter().flatten().filter_map(|id| self.get(id))
     }
 
     pub(super) fn get(&self, id: &R::Id) -> Option<&Arc<R>> {
@@ -151,8 +167,11 @@ impl<R: Record> Table<R> {
 
     /// Writes an object without changing its version.
     pub(super) fn insert(&mut self, record: Arc<R>) {
-        if let Some(before) = self.get(record.id()).and_then(|known| known.name()) {
-            self.names.remove(&before);
+        if let Some(before) = self.get(record.id()).cloned() {
+            self.unindex(&before);
+        }
+        for key in record.keys() {
+            self.keys.entry(key).or_default().insert(record.id().clone());
         }
         if let Some(name) = record.name() {
             self.names.insert(name, record.id().clone());
@@ -168,10 +187,20 @@ impl<R: Record> Table<R> {
     pub(super) fn remove(&mut self, id: &R::Id) -> Result<Arc<R>, Rejection> {
         let record = Arc::clone(self.find(id)?);
         self.records.remove(id);
+        self.unindex(&record);
+        Ok(record)
+    }
+
+    fn unindex(&mut self, record: &R) {
         if let Some(name) = record.name() {
             self.names.remove(&name);
         }
-        Ok(record)
+        for key in record.keys() {
+            let others = self.keys.remove(&key).unwrap_or_default().without(record.id());
+            if !others.is_empty() {
+                self.keys.insert(key, others);
+            }
+        }
     }
 
     pub(super) fn retain(&mut self, keep: impl Fn(&R) -> bool) {
