@@ -179,18 +179,13 @@ impl Ingress {
     pub(crate) async fn run(self, shutdown: CancellationToken) {
         let mut tables = self.directory.tables();
         let mut sent = None;
-        if !self.options.is_enabled {
-            // An earlier agent may have run with the ingress enabled: drain the processes that it left.
-            for socket in others(&self.options.directory, Path::new("")) {
-                drain(&socket, false).await;
-                let _ = fs::remove_file(socket);
-            }
-        }
         loop {
             let current = tables.borrow_and_update().clone();
-            let is_needed = !current.ingresses.is_empty() || sent.is_some() || self.control().exists();
-            let is_needed = is_needed && self.options.is_enabled;
-            let outcome = if is_needed { self.apply(&mut sent, &current).await } else { Ok(()) };
+            let was_running = sent.is_some();
+            let outcome = self.reconcile(&mut sent, &current).await;
+            // A process closes its sockets a moment after it is told to.
+            let ports = [self.options.http.port(), self.options.https.port()];
+            self.directory.set_ingress_ports(if was_running || sent.is_some() { &ports[..] } else { &[] });
             if let Err(problem) = &outcome
                 && self.known().problem.as_ref() != Some(problem)
             {
@@ -212,6 +207,20 @@ impl Ingress {
                 return;
             }
         }
+    }
+
+    /// Runs the process while there are ingresses to serve, and otherwise frees its ports.
+    async fn reconcile(&self, sent: &mut Option<v1::IngressConfig>, tables: &Tables) -> Result<(), String> {
+        if self.options.is_enabled && !tables.ingresses.is_empty() {
+            return self.apply(sent, tables).await;
+        }
+        // Until a manager has answered, the tables may be empty only because their copy on disk is lost.
+        if !self.options.is_enabled || tables.version.session > 0 {
+            self.drain_all_but(Path::new("")).await;
+            *sent = None;
+            *self.known() = LastReport::default();
+        }
+        Ok(())
     }
 
     /// Sends the configuration to the process if it has changed, and fetches the metrics. Starts the process if it does
@@ -248,7 +257,9 @@ impl Ingress {
         }
         // Open the ports before the ingress processes of other versions are drained and close their sockets.
         let closed_ports = self.open_ports(&report.missing_ports, tables).await;
-        self.drain_others().await;
+        // After every response, not only after the start: an agent may have exited before it drained them, and their
+        // connections would keep a stale configuration.
+        self.drain_all_but(&self.control()).await;
         let mut known = self.known();
         known.series = report.series.into_iter().filter_map(Series::from_proto).collect();
         known.containers = report.containers;
@@ -370,11 +381,9 @@ impl Ingress {
         answered.map_err(|_| format!("{} does not answer", program.display()))
     }
 
-    /// Drains processes of other versions. Must be called after every response of this version's process, not only
-    /// after its start: the agent may have exited before it drained them, and their connections would keep a stale
-    /// configuration.
-    async fn drain_others(&self) {
-        for other in others(&self.options.directory, &self.control()) {
+    /// Drains the processes of all versions, except the one with this socket.
+    async fn drain_all_but(&self, kept: &Path) {
+        for other in others(&self.options.directory, kept) {
             // An older kernel has no such setting.
             let _ = fs::write(MIGRATE_CONNECTIONS, "1");
             let spans = drain(&other, self.relay.is_some()).await;

@@ -94,7 +94,7 @@ impl Assigned {
             wanted.values().filter(|container| has_changed(container)).map(|c| convert::assignment(c, state)).collect();
         let removed: Vec<_> = known.keys().filter(|id| !wanted.contains_key(*id)).map(ToString::to_string).collect();
         let kind = if self.sent.is_none() { AssignmentKind::Complete } else { AssignmentKind::Incremental };
-        let needed = needed(state, wanted.values());
+        let needed = needed(state, node, wanted.values());
         let updated = needed.values().filter(|secret| self.secrets.get(&secret.id) != Some(&secret.sequence));
         let secrets: Vec<_> = updated.filter_map(|secret| open(secret)).collect();
         let removed_secrets: Vec<_> =
@@ -128,12 +128,16 @@ impl Assigned {
 }
 
 /// Returns the secrets and configs that a node needs: for its containers, except those that are to be removed, and for
-/// ingresses.
-fn needed<'a>(state: &State, containers: impl Iterator<Item = &'a Arc<Container>>) -> BTreeMap<SecretId, Arc<Secret>> {
+/// ingresses if it serves them.
+fn needed<'a>(
+    state: &State,
+    node: &NodeId,
+    containers: impl Iterator<Item = &'a Arc<Container>>,
+) -> BTreeMap<SecretId, Arc<Secret>> {
     let running = containers.filter(|container| container.desired != Desired::Removed);
     let names = running.flat_map(|container| needed_secrets(&container.revision.spec));
-    // Every node gets the secrets of all ingresses, even if its agent runs with `--no-ingress`.
-    let served = state.ingresses().flat_map(|ingress| ingress.secrets());
+    let serves = state.node(node).is_some_and(|node| warren_spec::serves_ingresses(&node.description.labels));
+    let served = state.ingresses().filter(|_| serves).flat_map(|ingress| ingress.secrets());
     let names = names.chain(served.map(|name| (v1::SecretKind::Secret, name)));
     let found = names.filter_map(|(kind, name)| state.secret_named(kind, name));
     found.map(|secret| (secret.id.clone(), Arc::clone(secret))).collect()

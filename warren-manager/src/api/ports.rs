@@ -46,8 +46,14 @@ pub(super) fn check(
         return Err(format!("{shown} is already used by ingress {:?}", ingress.name));
     }
     let nodes = || state.nodes().filter(|node| context.liveness.health(&node.id).is_reachable());
-    let listens = |node: &Arc<Node>| context.liveness.listens(&node.id, port, protocol);
+    let is_ingress = |node: &Node| !is_udp && context.liveness.ingress_listens(&node.id, port);
+    // A node's ingress ends with the last ingress, seconds before the node reports that.
+    let is_released = |node: &Node| is_ingress(node) && state.ingresses().next().is_none();
+    let listens = |node: &Arc<Node>| context.liveness.listens(&node.id, port, protocol) && !is_released(node);
     match nodes().find(|node| listens(node)).filter(|_| free == FreeOn::AllNodes || nodes().all(listens)) {
+        Some(node) if is_ingress(node) => {
+            Err(format!("node {} listens on {shown} as long as there are ingresses", node.description.hostname))
+        }
         Some(node) => Err(format!("a process of node {} listens on {shown}", node.description.hostname)),
         None => Ok(()),
     }
