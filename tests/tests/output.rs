@@ -103,6 +103,7 @@ warren service wait big --timeout 1
 warren service scale web many
 warren service scale web 1 --wait
 warren service restart nothing
+warren service rebalance nothing
 warren service logs web --tail 1 | sort
 warren service logs nothing
 warren why web
@@ -163,6 +164,7 @@ warren events --type colour
 warren top --interval never
 warren up --port 1
 
+warren node drain node-1 --dry-run
 warren node drain node-1
 warren node drain node-1 --wait --timeout 60
 warren node ls
@@ -216,12 +218,15 @@ warren ingress inspect secure
 openssl req -x509 -newkey ed25519 -nodes -subj /CN=other.example -addext subjectAltName=DNS:other.example -keyout $DIRECTORY/other.key -out $DIRECTORY/other.pem 2>/dev/null
 warren certificate update shop --cert $DIRECTORY/other.pem --key $DIRECTORY/other.key
 warren ingress rm secure
+warren certificate renew shop
+warren certificate renew nothing
 warren certificate rm shop
 warren certificate rm nothing
 
 warren volume rm data
 warren volume rm nothing
 warren service rm web nothing
+warren service rebalance api
 warren service restart api
 warren service rm big job api --wait
 warren secret rm key
