@@ -466,8 +466,12 @@ async fn health(client: &ClientArguments, format: Format) -> Result<(), Error> {
     let request = v1::GetClusterHealthRequest {};
     let checks = client.cluster().await?.get_cluster_health(request).await?.into_inner().checks;
     if !output::print_structured(format, &checks)? {
-        let words = |ok| if ok { "ok" } else { "not ok" }.to_owned();
-        let rows = checks.iter().map(|check| [check.name.clone(), words(check.ok), check.message.clone()]);
+        let status = |check: &v1::ClusterCheck| match (check.ok, check.unknown) {
+            (true, _) => "ok",
+            (false, true) => "unknown",
+            (false, false) => "not ok",
+        };
+        let rows = checks.iter().map(|check| [check.name.clone(), status(check).to_owned(), check.message.clone()]);
         output::table(["CHECK", "STATUS", "MESSAGE"], rows);
     }
     if checks.iter().all(|check| check.ok) { Ok(()) } else { Err(Error::Unhealthy) }

@@ -321,6 +321,12 @@ impl Node {
         }
     }
 
+    /// Returns how long it may take from the failure of a leader until another one is elected, with one split vote.
+    #[must_use]
+    pub fn election_time(&self) -> Duration {
+        Duration::from_millis(self.raft.config().election_timeout_max) * 3
+    }
+
     /// Returns the current state of consensus.
     #[must_use]
     pub fn status(&self) -> Status {

@@ -22,6 +22,7 @@ use tonic::{
     body::Body,
     transport::{Channel, server::UdsConnectInfo},
 };
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use tower::{Layer, Service, ServiceExt as _};
 use warren_connections::Connections;
 use warren_pki::{Identity, Peer, Role};
@@ -39,7 +40,9 @@ use until::until_over;
 
 /// Header with the original caller's identity, set when a manager forwards a call to another.
 const CALLER: &str = "warren-caller";
-/// How long a call waits for a leader: longer than an election, except with the `Edge` profile.
+/// How long a follower waits for the leader's answer before it checks whether another one was elected.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a call waits for a leader, unless elections may take longer.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a follower waits to learn of a member that the leader has just admitted.
@@ -228,10 +231,10 @@ impl Front {
         })
     }
 
-    /// Returns a channel to the leader; `None` if this manager leads.
+    /// Returns a channel to a leader that answers; `None` if this manager leads. Waits for an election.
     async fn leader(&self) -> Result<Option<Channel>, Status> {
-        let deadline = tokio::time::Instant::now() + LEADER_TIMEOUT;
-        loop {
+        let deadline = tokio::time::Instant::now() + self.raft.election_time().max(LEADER_TIMEOUT);
+        while tokio::time::Instant::now() < deadline {
             let status = self.raft.status();
             if status.is_leader {
                 return Ok(None);
@@ -239,16 +242,27 @@ impl Front {
             let leader =
                 status.members.iter().find(|member| Some(member.id) == status.leader && member.id != status.id);
             if let Some(leader) = leader {
-                let channel = self.peers.channel(&leader.address);
-                return channel.map(Some).map_err(|error| Status::internal(error.to_string()));
-            }
-            if tokio::time::Instant::now() >= deadline {
-                return Err(Status::unavailable(
-                    "the cluster has no leader: no majority of the managers can be reached",
-                ));
+                let channel =
+                    self.peers.channel(&leader.address).map_err(|error| Status::internal(error.to_string()))?;
+                // A follower keeps a dead leader until the election, and a forwarded call cannot be repeated.
+                if answers(channel.clone()).await {
+                    return Ok(Some(channel));
+                }
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+        Err(Status::unavailable("the cluster has no leader: no majority of the managers can be reached"))
+    }
+}
+
+/// Whether a manager answers within `PING_TIMEOUT`, even if with a refusal.
+async fn answers(manager: Channel) -> bool {
+    let mut client = HealthClient::new(manager);
+    match tokio::time::timeout(PING_TIMEOUT, client.check(HealthCheckRequest::default())).await {
+        Ok(Ok(_)) => true,
+        // Only a status that stands for a broken connection has a source.
+        Ok(Err(status)) => std::error::Error::source(&status).is_none(),
+        Err(_) => false,
     }
 }
 
