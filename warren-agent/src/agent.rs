@@ -198,7 +198,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     })?;
     let resolver = Resolver::new(options.dns.clone())?;
     let registries = Registries::new(options.registries.clone()).map_err(runtime::Error::from)?;
-    let images = Images::new(containerd.clone(), registries);
+    let images = Images::new(containerd.clone(), registries).with_eviction(!options.keep_images.is_zero());
     let checks = health::Checks::new();
     let logs = Logs::new(options.logs.clone());
     let volumes = Volumes::new(options.data_dir.join("volumes"), options.node.policy.clone());
@@ -292,14 +292,12 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     let session = session::Options {
         managers,
         node_id,
-        hostname: options.hostname.clone(),
-        description: node::describe(
-            &options.hostname,
-            options.labels.clone(),
-            probing.report(),
-            network.address(),
-            network.public_key(),
-        ),
+        registration: session::Registration {
+            hostname: options.hostname.clone(),
+            address: options.network.address,
+            detected: warren_pki::OwnAddress::default(),
+            description: node::describe(options.labels.clone(), probing.report(), network.public_key()),
+        },
         telemetry_interval: options.telemetry_interval,
         sources,
         epoch: probing.epoch(),
@@ -309,6 +307,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
             &network,
             &resolver,
             &ingress,
+            &options.hostname,
             options.node.absent_controllers,
         ),
         directory,

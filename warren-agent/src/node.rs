@@ -3,13 +3,12 @@
 use std::{
     collections::BTreeMap,
     fs, io,
-    net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use warren_proto::v1;
 use warren_telemetry::build;
 
@@ -21,28 +20,46 @@ pub fn hostname() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// The node's name. `warren cluster join --hostname` sets it, also while the agent waits for its cluster. Cheap to
-/// clone.
+/// The node's name: the one that it asks for, and the one under which the cluster knows it. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Hostname {
+    source: NameSource,
     current: Arc<ArcSwap<String>>,
-    /// Data directory with the name that was set when the node joined; `None` if the name is fixed.
-    data_dir: Option<PathBuf>,
+    /// Why the two differ.
+    refusal: Arc<ArcSwapOption<String>>,
+}
+
+#[derive(Clone, Debug)]
+enum NameSource {
+    Fixed(String),
+    /// What `warren cluster join --hostname` has stored in this data directory, else the machine's name.
+    Machine(PathBuf),
+}
+
+impl NameSource {
+    fn read(&self) -> String {
+        match self {
+            Self::Fixed(name) => name.clone(),
+            Self::Machine(data_dir) => membership::stored_hostname(data_dir).unwrap_or_else(hostname),
+        }
+    }
 }
 
 impl Hostname {
-    /// Returns a name that does not change.
+    /// Returns a name that does not follow the machine's.
     #[must_use]
     pub fn fixed(name: String) -> Self {
-        Self { current: Arc::new(ArcSwap::from_pointee(name)), data_dir: None }
+        Self::of(NameSource::Fixed(name))
     }
 
     /// Returns the name that was set when the node of this data directory joined, else the machine's.
     #[must_use]
     pub fn of_node(data_dir: &Path) -> Self {
-        let name = Self { data_dir: Some(data_dir.to_owned()), ..Self::fixed(hostname()) };
-        name.refresh();
-        name
+        Self::of(NameSource::Machine(data_dir.to_owned()))
+    }
+
+    fn of(source: NameSource) -> Self {
+        Self { current: Arc::new(ArcSwap::from_pointee(source.read())), source, refusal: Arc::default() }
     }
 
     /// Returns the current name.
@@ -51,11 +68,23 @@ impl Hostname {
         String::clone(&self.current.load())
     }
 
-    /// Reads the name that was set when the node joined.
-    pub(crate) fn refresh(&self) {
-        if let Some(given) = self.data_dir.as_deref().and_then(membership::stored_hostname) {
-            self.current.store(Arc::new(given));
-        }
+    /// Returns the name to ask for.
+    pub(crate) fn wanted(&self) -> String {
+        self.source.read()
+    }
+
+    /// Takes the name that a manager has registered in answer to a request for `wanted`.
+    pub(crate) fn registered(&self, wanted: &str, answer: &v1::RegisterNodeResponse) {
+        let description = answer.node.as_ref().and_then(|node| node.description.as_ref());
+        let name = description.map_or(wanted, |description| &description.hostname);
+        let refusal = || Arc::new(format!("it is not renamed to {wanted}: {}", answer.hostname_refusal));
+        self.refusal.store((name != wanted).then(refusal));
+        self.current.store(Arc::new(name.to_owned()));
+    }
+
+    /// Checks that the node has the name that it has asked for.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        self.refusal.load().as_deref().cloned().map_or(Ok(()), Err)
     }
 
     /// Returns a shared reference that follows changes of the name.
@@ -64,27 +93,25 @@ impl Hostname {
     }
 }
 
-/// Describes this node for its registration. `address` is where other nodes reach it. With a WireGuard key, traffic
+/// Describes this node for its registration, but for hostname and address, which change. With a WireGuard key, traffic
 /// between nodes is encrypted. Memory is what the kernel manages; cores are those that this process may use.
 #[must_use]
 pub fn describe(
-    hostname: &Hostname,
     labels: BTreeMap<String, String>,
     probes: v1::ProbeReport,
-    address: Option<IpAddr>,
     wireguard_public_key: Option<String>,
 ) -> v1::NodeDescription {
     let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let uname = rustix::system::uname();
     v1::NodeDescription {
-        hostname: hostname.get(),
+        hostname: String::new(),
         labels,
         resources: Some(v1::ResourceAmounts { cpu_millis: cores as i64 * 1000, memory_bytes: memory_bytes() }),
         agent_version: build::LONG_VERSION.to_owned(),
         architecture: std::env::consts::ARCH.to_owned(),
         kernel: uname.release().to_string_lossy().into_owned(),
         probes: Some(probes),
-        address: address.map(|address| address.to_string()).unwrap_or_default(),
+        address: String::new(),
         wireguard_public_key: wireguard_public_key.unwrap_or_default(),
     }
 }

@@ -4,6 +4,7 @@
 
 mod link;
 mod liveness;
+mod registration;
 mod requests;
 mod sent;
 
@@ -17,27 +18,26 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Code, Status, Streaming, transport::Channel};
-use warren_pki::Dialer;
 use warren_proto::v1::{
     self, agent_message, cluster_client::ClusterClient, dispatcher_client::DispatcherClient, manager_message,
-    nodes_client::NodesClient,
 };
 use warren_telemetry::{Series, Source};
 
 use crate::{
     conditions::Conditions,
-    directory::{Addressing, Directory, Parts},
+    directory::{Directory, Parts},
     exec::Execs,
     lease::Leases,
     logs::Logs,
-    membership::Managers,
+    membership::{Managers, Route},
     network::Network,
-    node::Hostname,
     runtime::{self, Containerd},
     tasks::{self, Board, Supervisor},
 };
 pub use link::SessionStatus;
 use liveness::{heartbeats, renew_leases};
+pub(crate) use registration::Registration;
+use registration::Whereabouts;
 use requests::Requests;
 use sent::{MAX_PART, SentTelemetry};
 
@@ -47,10 +47,8 @@ pub struct Options {
     pub(crate) managers: Managers,
     /// The node's id.
     pub node_id: String,
-    /// The node's name.
-    pub hostname: Hostname,
-    /// Description of the node, for its registration.
-    pub description: v1::NodeDescription,
+    /// What the node says about itself.
+    pub(crate) registration: Registration,
     /// Interval between telemetry snapshots; at least the heartbeat period.
     pub telemetry_interval: Duration,
     /// Sources of telemetry.
@@ -88,6 +86,8 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 const LEARN: u32 = 15;
 /// Timeout of requests that hold up the session.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout of a question to this machine's manager during a session with another one.
+const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for further status changes before they are reported together.
 const QUIET: Duration = Duration::from_millis(2);
 /// Maximum size of a message from a manager, in bytes. A complete set of assignments is one message.
@@ -110,6 +110,10 @@ enum Ended {
     Closed,
     #[error("the leader has changed; connecting to it directly")]
     Moves,
+    #[error("this machine has another address or hostname; registering again")]
+    Changed,
+    #[error("this machine's manager belongs to another cluster; following it")]
+    Left,
     #[error("timed out waiting for the manager to accept the connection")]
     NoWelcome,
     #[error(transparent)]
@@ -188,9 +192,7 @@ pub async fn run(
         supervisor.disconnected();
         let why = crate::probes::describe(&ended);
         match link.check() {
-            Ok(()) if matches!(ended, Ended::Moves) => {
-                tracing::info!("the leader has changed; connecting to it directly")
-            }
+            Ok(()) if matches!(ended, Ended::Moves | Ended::Changed) => tracing::info!("{ended}"),
             Ok(()) => tracing::warn!(why, "disconnected from the manager; containers keep running"),
             // Each reason is logged once, because retries never end.
             Err(known) if known == why => tracing::debug!(why, "no session with a manager"),
@@ -211,7 +213,7 @@ struct Session<'a> {
     /// Counts the sessions of this agent's run, from 1.
     number: u64,
     options: &'a Options,
-    manager: &'a Dialer,
+    manager: &'a Route,
     board: &'a Board,
     link: &'a SessionStatus,
 }
@@ -220,7 +222,8 @@ struct Session<'a> {
 struct Opened {
     sender: mpsc::Sender<v1::AgentMessage>,
     incoming: Streaming<v1::ManagerMessage>,
-    cluster: ClusterClient<Channel>,
+    channel: Channel,
+    whereabouts: Whereabouts,
     dispatcher: DispatcherClient<Channel>,
     period: Duration,
     /// Whether telemetry snapshots may be incremental.
@@ -237,18 +240,13 @@ impl Session<'_> {
 
     /// Registers the node and opens a session with the manager.
     async fn open(&self) -> Result<Opened, Ended> {
-        let channel = self.manager.connect().await;
-        let channel = channel.map_err(|why| match self.options.managers.has_joined() {
-            true => Ended::Connect { manager: self.manager.to_string(), why },
-            false => Ended::Alone(why),
+        let channel = self.manager.dialer.connect().await.map_err(|why| match self.manager.is_local {
+            true => Ended::Alone(why),
+            false => Ended::Connect { manager: self.manager.dialer.to_string(), why },
         })?;
-        // The node may have joined its cluster, with another name, since the agent was started.
-        self.options.hostname.refresh();
-        let description =
-            v1::NodeDescription { hostname: self.options.hostname.get(), ..self.options.description.clone() };
-        let request = v1::RegisterNodeRequest { node_id: self.options.node_id.clone(), description: Some(description) };
-        let registered = NodesClient::new(channel.clone()).register_node(request).await?;
-        self.options.directory.set_addressing(addressing(registered.into_inner()));
+        let whereabouts = self.options.registration.whereabouts();
+        let addressing = self.options.registration.send(channel.clone(), &self.options.node_id, &whereabouts).await?;
+        self.options.directory.set_addressing(addressing);
 
         let (sender, outgoing) = mpsc::channel(16);
         let hello = v1::Hello {
@@ -259,13 +257,12 @@ impl Session<'_> {
             conditions: Some(self.conditions()),
         };
         send(&sender, agent_message::Message::Hello(hello)).await?;
-        let cluster = ClusterClient::new(channel.clone());
-        let mut dispatcher = DispatcherClient::new(channel).max_decoding_message_size(MAX_MESSAGE);
+        let mut dispatcher = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
         let incoming = dispatcher.session(ReceiverStream::new(outgoing)).await?;
         let mut incoming = incoming.into_inner();
         let (period, takes_increments) =
             tokio::time::timeout(WELCOME_TIMEOUT, welcome(&mut incoming)).await.unwrap_or(Err(Ended::NoWelcome))?;
-        Ok(Opened { sender, incoming, cluster, dispatcher, period, takes_increments })
+        Ok(Opened { sender, incoming, channel, whereabouts, dispatcher, period, takes_increments })
     }
 
     async fn try_run(
@@ -274,13 +271,13 @@ impl Session<'_> {
         supervisor: &mut Supervisor,
         backoff: &mut Duration,
     ) -> Result<std::convert::Infallible, Ended> {
-        let Opened { sender, mut incoming, mut cluster, dispatcher, mut period, takes_increments } = opened;
+        let Opened { sender, mut incoming, channel, whereabouts, dispatcher, mut period, takes_increments } = opened;
         let mut sent_conditions = self.conditions();
         send(&sender, agent_message::Message::Conditions(sent_conditions.clone())).await?;
         self.link.up();
         *backoff = FIRST_BACKOFF;
-        self.options.managers.registered();
-        tracing::info!(manager = %self.manager, "connected to the manager");
+        tracing::info!(manager = %self.manager.dialer, "connected to the manager");
+        self.options.directory.catch_up(self.number);
         self.board.resend();
         let (set_period, periods) = watch::channel(period);
         let message_sent = Arc::new(Notify::new());
@@ -294,10 +291,11 @@ impl Session<'_> {
         let (mut next_snapshot, mut next_question) = (Instant::now(), Instant::now());
         let mut reap = tokio::time::interval(Duration::from_secs(1));
         let mut repair = tokio::time::interval(RESYNC_INTERVAL);
-        let requests = Requests::new(self.manager.clone(), self.options, self.board.clone());
+        let requests = Requests::new(self.manager.dialer.clone(), self.options, self.board.clone());
         let mut parts = Parts::default();
         let mut applied = self.options.directory.applied();
         let mut confirmed = None;
+        let mut must_enroll = self.manager.is_local;
         let (hints, mut started) = mpsc::channel(1);
         // When a container that is not the agent's own starts, the agent lists all containers. That is expensive, so
         // starts of its own containers are ignored.
@@ -324,6 +322,7 @@ impl Session<'_> {
                         Some(manager_message::Message::Authorities(wanted)) => {
                             self.options.managers.follow_trust_bundle(wanted.digest, wanted.confirm);
                         }
+                        Some(manager_message::Message::Managers(list)) => self.set_managers(list.managers),
                         Some(manager_message::Message::Welcome(_)) | None => {}
                     }
                 }
@@ -352,6 +351,9 @@ impl Session<'_> {
                     message_sent.notify_one();
                 }
                 _ = reap.tick() => {
+                    if self.options.registration.whereabouts() != whereabouts {
+                        return Err(Ended::Changed);
+                    }
                     supervisor.reap();
                     supervisor.stop_expired();
                     supervisor.note_conflicts();
@@ -365,18 +367,52 @@ impl Session<'_> {
                 Some(()) = started.recv() => remove_unassigned(supervisor).await,
                 _ = repair.tick() => remove_unassigned(supervisor).await,
                 () = sleep_until(next_question) => {
-                    next_question = Instant::now() + period * LEARN;
-                    let asked = cluster.get_cluster_info(v1::GetClusterInfoRequest {});
-                    if let Ok(Ok(info)) = tokio::time::timeout(REQUEST_TIMEOUT, asked).await {
-                        // Looking up the managers' host names may be slow, which must not hold up the session.
-                        tokio::spawn(self.options.directory.clone().set_managers(info.get_ref().managers.clone()));
-                        if self.options.managers.learn(info.get_ref()) {
-                            return Err(Ended::Moves);
-                        }
-                    }
+                    must_enroll = must_enroll && !self.enroll(&channel).await;
+                    next_question = Instant::now() + if must_enroll { period } else { period * LEARN };
+                    self.ask_for_managers(&channel).await?;
+                    self.ask_for_hostname(&channel, &whereabouts).await?;
                 }
             }
         }
+    }
+
+    /// Gets a certificate for the other managers from the local one. Returns whether it has.
+    async fn enroll(&self, channel: &Channel) -> bool {
+        let enrolled = self.options.managers.enroll(ClusterClient::new(channel.clone()));
+        let Ok(enrolled) = tokio::time::timeout(REQUEST_TIMEOUT, enrolled).await else { return false };
+        enrolled.inspect_err(|why| tracing::debug!(why, "no certificate for the other managers yet")).is_ok()
+    }
+
+    /// Updates the managers' addresses. Ends the session if the leader should be tried instead.
+    async fn ask_for_managers(&self, channel: &Channel) -> Result<(), Ended> {
+        let mut cluster = ClusterClient::new(channel.clone());
+        let asked = cluster.get_cluster_info(v1::GetClusterInfoRequest {});
+        let Ok(Ok(info)) = tokio::time::timeout(REQUEST_TIMEOUT, asked).await else { return Ok(()) };
+        let has_left = self.options.managers.has_local_left(self.manager, &info.get_ref().cluster_id);
+        if tokio::time::timeout(LOCAL_TIMEOUT, has_left).await == Ok(true) {
+            return Err(Ended::Left);
+        }
+        let moves = self.options.managers.learn(self.manager, info.get_ref());
+        self.set_managers(info.into_inner().managers);
+        self.options.managers.registered();
+        if moves { Err(Ended::Moves) } else { Ok(()) }
+    }
+
+    fn set_managers(&self, managers: Vec<v1::Manager>) {
+        self.options.managers.keep(&managers);
+        // Looking up the managers' host names may be slow, which must not hold up the session.
+        tokio::spawn(self.options.directory.clone().set_managers(managers));
+    }
+
+    /// Asks again for a hostname that was refused. Ends the session if it is granted: a session has one name.
+    async fn ask_for_hostname(&self, channel: &Channel, whereabouts: &Whereabouts) -> Result<(), Ended> {
+        let Options { registration, node_id, .. } = self.options;
+        if registration.hostname.check().is_ok() {
+            return Ok(());
+        }
+        // After a failure, the name stays refused.
+        let _ = tokio::time::timeout(REQUEST_TIMEOUT, registration.send(channel.clone(), node_id, whereabouts)).await;
+        if registration.hostname.check().is_ok() { Err(Ended::Changed) } else { Ok(()) }
     }
 
     fn conditions(&self) -> v1::NodeConditions {
@@ -444,13 +480,6 @@ async fn welcome(from: &mut Streaming<v1::ManagerMessage>) -> Result<(Duration, 
         }
         _ => Err(Ended::NoWelcome),
     }
-}
-
-/// Returns the node's subnets and the cluster's networks. Invalid prefixes are left out.
-fn addressing(registered: v1::RegisterNodeResponse) -> Addressing {
-    let prefixes = |list: &[String]| list.iter().filter_map(|prefix| prefix.parse().ok()).collect();
-    let node = registered.node.unwrap_or_default();
-    Addressing { node_id: node.id, subnets: prefixes(&node.subnets), cluster: prefixes(&registered.cluster_networks) }
 }
 
 /// Converts a period. Returns `otherwise` if it is missing, invalid or zero.

@@ -64,6 +64,7 @@ pub(crate) struct Dispatcher {
     metrics: Arc<ManagerMetrics>,
     reports: Reports,
     directory: watch::Receiver<Directory>,
+    managers: watch::Receiver<v1::ManagerList>,
     vault: Vault,
     relay: Relay,
     leads: watch::Receiver<bool>,
@@ -88,6 +89,7 @@ impl Dispatcher {
         let confirmations = Confirmations::new(liveness.clone(), followed);
         tokio::spawn(draining::run(store.clone(), directory.clone(), confirmations.clone(), leads.clone()));
         Self {
+            managers: follow_managers(store.raft().clone()),
             store,
             liveness,
             collected,
@@ -145,6 +147,9 @@ impl Dispatcher {
         let mut state = self.store.watch();
         let mut period = self.liveness.period();
         let mut directory = self.directory.clone();
+        let mut managers = self.managers.clone();
+        // The agent asks for the managers when its session begins.
+        managers.mark_unchanged();
         let mut position = None;
         let mut leads = self.leads.clone();
         let (mut sent_authorities, mut sent_revision) = (None, None);
@@ -194,6 +199,12 @@ impl Dispatcher {
                 changed = directory.changed() => if changed.is_err() { return },
                 changed = leads.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(until_next.unwrap_or_default()), if until_next.is_some() => {}
+                Ok(()) = managers.changed() => {
+                    let message = manager_message::Message::Managers(managers.borrow_and_update().clone());
+                    if to.send(Ok(wrap(message))).await.is_err() {
+                        return;
+                    }
+                }
                 () = to.closed() => return,
             }
             if !*leads.borrow_and_update() {
@@ -288,6 +299,24 @@ impl Dispatcher {
         self.collected.closed(&node);
         tracing::info!(node = hostname, "agent disconnected");
     }
+}
+
+/// Watches the ids and addresses of the managers.
+fn follow_managers(raft: warren_raft::Node) -> watch::Receiver<v1::ManagerList> {
+    let (sender, receiver) = watch::channel(v1::ManagerList::default());
+    tokio::spawn(async move {
+        let update = |status: warren_raft::Status| {
+            let listed = |member: warren_raft::Member| v1::Manager {
+                id: member.id,
+                address: member.address,
+                ..Default::default()
+            };
+            let managers = status.members.into_iter().map(listed).collect();
+            sender.send_if_modified(|known| std::mem::replace(&mut known.managers, managers) != known.managers);
+        };
+        raft.watch(update).await;
+    });
+    receiver
 }
 
 /// Returns the digest of the trust bundle; `None` if the cluster has no certificate authority.

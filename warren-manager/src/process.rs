@@ -1,5 +1,7 @@
 //! The manager process: runs the core on the machine's clock and disk, and serves its sockets.
 
+mod membership;
+
 use std::{
     fs, future, io,
     net::SocketAddr,
@@ -18,7 +20,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::transport::Server;
 use warren_pki::{Asked, Credentials, Role, incoming};
 use warren_proto::v1::{self, cluster_client::ClusterClient};
-use warren_raft::{Files, Member, Node, Profile};
+use warren_raft::{Files, Node, Profile};
 use warren_registry::Registries;
 use warren_telemetry::{
     Checks, Identity, Meters, ProcessSource,
@@ -46,6 +48,7 @@ use crate::{
         vault::{self, Vault},
     },
 };
+use membership::{Advertised, Membership};
 
 /// Configuration of a manager process.
 #[derive(Clone, Debug)]
@@ -91,8 +94,6 @@ pub struct Options {
 
 /// Polling interval, for example until the data directory belongs to a manager.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval between attempts to join the Raft group.
-const ENTER_AGAIN: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent calls on a connection. A manager may briefly forward those of thousands of agents.
 const STREAMS: u32 = 10_000;
 /// Number of streams reset because of a client's protocol errors after which its connection is closed. Streams that the
@@ -217,7 +218,7 @@ pub fn identity(data_dir: &Path) -> Identity {
 pub async fn run(options: Options, asked_to_stop: CancellationToken, started: impl FnOnce()) -> Result<(), Error> {
     warren_connections::raise_open_files();
     warren_telemetry::keep_memory_private();
-    let address = advertised(&options)?;
+    let advertised = Advertised::of(&options)?;
     let shutdown = CancellationToken::new();
     let Some(data_dir::Identity { id, has_log, .. }) = wait_for_identity(&options, &asked_to_stop).await? else {
         return Ok(());
@@ -234,10 +235,14 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
     let credentials = credentials.ok_or_else(|| Error::NoIdentity(options.data_dir.clone()))?;
     data_dir::check_owner(&options.data_dir, id, &credentials)?;
     let (peers, own) = (Peers::new(credentials.clone()), credentials.clone());
+    let last_hostname = formation::hostname(&options.data_dir)?;
+    // Read again when needed, but a damaged file is reported at the start.
+    formation::managers(&options.data_dir)?;
     let founding = formation::founding(&options.data_dir, options.networks)?;
     if let (Some(founding), Some(own)) = (&founding, warren_pki::own_address()) {
         founding.networks.check_machine(own)?;
     }
+    let address = advertised.current(None);
     let settings = core::Settings {
         id,
         address: address.clone(),
@@ -310,9 +315,14 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
         let noting = record_log_created(core.raft().clone(), options.data_dir.clone());
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(noting));
     }
-    let known = formation::managers(&options.data_dir)?;
-    let noticing = detect_removal(core.raft().clone(), peers.clone(), known.clone(), options.data_dir.clone(), removed);
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(noticing));
+    let membership = Membership {
+        raft: core.raft().clone(),
+        state: core.watch(),
+        peers: peers.clone(),
+        advertised,
+        directory: options.data_dir.clone(),
+    };
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(membership.clone().run(last_hostname, removed)));
     let (told, wanted) = watch::channel(None);
     let (keeping, believing) = (core.watch(), core.watch());
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(keep_key(
@@ -321,12 +331,10 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
         vault.clone(),
         options.data_dir.clone(),
     )));
-    let believing = follow_trust_bundle(believing, id, own.clone(), told, peers.clone(), address.clone());
+    let believing = follow_trust_bundle(believing, id, own.clone(), told, membership);
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(believing));
     let renewing = renew(own, options.data_dir.join(data_dir::IDENTITY), wanted, core.watch(), vault);
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(renewing));
-    let entering = enter(core.raft().clone(), core.watch(), peers, address.clone(), known);
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(entering));
     tracing::info!(api = %options.listen_addr, reached_at = address, metrics = %options.metrics_addr, "the manager has started");
     started();
 
@@ -377,21 +385,6 @@ fn inode(path: &Path) -> Option<(u64, u64)> {
     use std::os::unix::fs::MetadataExt as _;
 
     fs::symlink_metadata(path).ok().map(|metadata| (metadata.dev(), metadata.ino()))
-}
-
-/// Returns the address at which others reach this manager.
-fn advertised(options: &Options) -> Result<String, Error> {
-    if let Some(address) = &options.advertise_addr {
-        warren_pki::check_address(address).map_err(|_| Error::Advertised(address.clone()))?;
-        return Ok(address.clone());
-    }
-    let mut address = options.listen_addr;
-    if address.ip().is_unspecified()
-        && let Some(own) = warren_pki::own_address()
-    {
-        address.set_ip(own);
-    }
-    Ok(address.to_string())
 }
 
 /// Waits until the data directory belongs to a manager, and returns which; `None` if shutdown begins before.
@@ -507,7 +500,7 @@ async fn open_vault(options: &Options) -> Result<Vault, Error> {
 async fn keep_key(raft: Node, mut state: watch::Receiver<State>, vault: Vault, directory: PathBuf) {
     // Wait for the log's replay: a state from before autolock was turned on would put the KEK on disk in plain text.
     while raft.recovered().await.is_err() {
-        tokio::time::sleep(ENTER_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let mut kept = None;
     loop {
@@ -537,53 +530,6 @@ async fn record_log_created(raft: Node, directory: PathBuf) {
     }
 }
 
-/// Interval between checks whether this manager was removed, and the timeout of each request.
-const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
-
-/// Number of rejections after which a manager that has never joined the Raft group counts as removed. The managers that
-/// it asks may not have received its admission yet.
-const REFUSALS: u32 = 3;
-
-/// Detects the removal of this manager. Removed managers are not notified, so it asks the others while it hears from no
-/// leader. Before it has joined the Raft group, it asks the managers that the join response named.
-async fn detect_removal(
-    raft: Node,
-    peers: Peers,
-    known: Vec<String>,
-    directory: PathBuf,
-    removed: watch::Sender<bool>,
-) {
-    let mut refusals = 0;
-    loop {
-        tokio::time::sleep(REMOVAL_CHECK_INTERVAL).await;
-        let status = raft.status();
-        if status.is_leader || status.leader_silent_for.is_some_and(|silent| silent < REMOVAL_CHECK_INTERVAL) {
-            continue;
-        }
-        let others = status.members.iter().filter(|member| member.id != status.id).map(|member| &member.address);
-        let others: Vec<_> = if status.members.is_empty() { known.iter().collect() } else { others.collect() };
-        for other in others {
-            let Ok(channel) = peers.channel(other) else { continue };
-            let mut cluster = ClusterClient::new(channel);
-            let asked = cluster.get_cluster_info(v1::GetClusterInfoRequest {});
-            if let Ok(Err(refused)) = tokio::time::timeout(REMOVAL_CHECK_INTERVAL, asked).await
-                && refused.code() == tonic::Code::PermissionDenied
-            {
-                refusals += 1;
-                if status.members.is_empty() && refusals < REFUSALS {
-                    break;
-                }
-                let directory = directory.display();
-                tracing::error!(
-                    "this manager was removed from the cluster: stop it; to join again, move {directory} away first"
-                );
-                removed.send_replace(true);
-                return;
-            }
-        }
-    }
-}
-
 /// Passes the digest of the desired trust bundle to the certificate renewal and, during a CA rotation, confirms to the
 /// cluster that this manager has that bundle.
 async fn follow_trust_bundle(
@@ -591,8 +537,7 @@ async fn follow_trust_bundle(
     id: u64,
     own: Credentials,
     told: watch::Sender<Option<String>>,
-    peers: Peers,
-    address: String,
+    membership: Membership,
 ) {
     loop {
         let view = state.borrow_and_update().clone();
@@ -614,9 +559,10 @@ async fn follow_trust_bundle(
                 && view.unconfirmed_members(digest).any(|member| member == format!("manager {id}"))
         });
         if let Some(digest) = waited_for
-            && let Ok(channel) = peers.channel(&address)
-            && let Err(error) =
-                ClusterClient::new(channel).confirm_authorities(v1::ConfirmAuthoritiesRequest { digest }).await
+            && let Ok(channel) = membership.own_channel()
+            && let Err(error) = ClusterClient::new(channel)
+                .confirm_authorities(v1::ConfirmAuthoritiesRequest { digest, node_id: String::new() })
+                .await
         {
             tracing::warn!(error = error.message(), "could not confirm the new CA certificate to the leader; retrying");
         }
@@ -645,44 +591,4 @@ async fn renew(
         Box::pin(future::ready(signed.map_err(|error| error.to_string())))
     };
     warren_pki::keep_valid(own, &directory, wanted, ask).await;
-}
-
-/// Adds this manager with its current address to the Raft group, as a voter unless it was demoted. Retries until done.
-async fn enter(raft: Node, state: watch::Receiver<State>, peers: Peers, address: String, known: Vec<String>) {
-    // Logs each reason only once.
-    let mut told = None;
-    loop {
-        let status = raft.status();
-        let votes = state.borrow().manager(status.id).is_none_or(|manager| manager.voter);
-        let is_own = |member: &&Member| (member.id, &member.address) == (status.id, &address);
-        if status.members.iter().find(is_own).is_some_and(|own| own.voter || !votes) {
-            return;
-        }
-        if status.is_leader {
-            // This manager's address has changed.
-            if let Err(error) = raft.add_voter(status.id, &address).await {
-                tracing::warn!(%error, address, "the other managers do not have the new address of this manager yet");
-            }
-        } else {
-            let others =
-                status.members.into_iter().filter(|member| member.id != status.id).map(|member| member.address);
-            for other in others.chain(known.iter().cloned()) {
-                let Ok(channel) = peers.channel(&other) else { continue };
-                let request = v1::EnterManagerRequest { address: address.clone() };
-                match ClusterClient::new(channel).enter_manager(request).await {
-                    Ok(_) => break,
-                    Err(error) if told.as_deref() == Some(error.message()) => {}
-                    Err(error) => {
-                        tracing::warn!(
-                            manager = other,
-                            error = error.message(),
-                            "could not join the Raft group; retrying"
-                        );
-                        told = Some(error.message().to_owned());
-                    }
-                }
-            }
-        }
-        tokio::time::sleep(ENTER_AGAIN).await;
-    }
 }

@@ -501,16 +501,17 @@ async fn implausible_node_descriptions_are_rejected() {
         request_id: String::new(),
     };
     manager.services().create_service(request).await.expect("created");
-    let renamed = register("node1", described("safe")).await.expect_err("refused");
-    assert_eq!(renamed.code(), Code::FailedPrecondition);
-    assert!(renamed.message().contains("service vault is constrained to this hostname"), "{}", renamed.message());
+    let kept_name = |answer: v1::RegisterNodeResponse| {
+        assert!(answer.hostname_refusal.contains("service vault has a constraint"), "{answer:?}");
+        answer.node.and_then(|node| node.description).expect("described").hostname
+    };
+    assert_ne!(kept_name(register("node1", described("safe")).await.expect("in service").into_inner()), "safe");
     register("node1", described("other")).await.expect("any other will do");
     let safe = register("node2", described("safe")).await.expect("the one that it is").into_inner();
     until_down(&manager, "node2").await;
     let taken = register("node3", described("safe")).await.expect_err("refused, though the other is down");
     assert_eq!(taken.code(), Code::FailedPrecondition);
-    let left = register("node2", described("left")).await.expect_err("nor is it left");
-    assert_eq!(left.code(), Code::FailedPrecondition);
+    assert_eq!(kept_name(register("node2", described("left")).await.expect("in service").into_inner()), "safe");
     drop((own, safe));
     // Every new description adds a log entry, so they are rate-limited.
     let mut outcomes = Vec::new();

@@ -348,7 +348,7 @@ async fn a_node_acts_only_for_itself_until_removed() {
 
     // The new certificate has another key and the same identity.
     let request = CertificateRequest::new().expect("a request");
-    let asked = v1::RequestCertificateRequest { certificate_request: request.pem().to_owned() };
+    let asked = v1::RequestCertificateRequest { certificate_request: request.pem().to_owned(), ..Default::default() };
     let renewed = ClusterClient::new(channel.clone()).request_certificate(asked).await.expect("renewed").into_inner();
     let renewed = Credentials::new(&request.key_pem(), &renewed.certificate, &renewed.authorities);
     let renewed = renewed.expect("credentials");
@@ -419,7 +419,7 @@ async fn an_operator_has_remote_access_until_removed() {
 
     // The new certificate has another key and the same identity.
     let request = CertificateRequest::new().expect("a request");
-    let asked = v1::RequestCertificateRequest { certificate_request: request.pem().to_owned() };
+    let asked = v1::RequestCertificateRequest { certificate_request: request.pem().to_owned(), ..Default::default() };
     let renewed = ClusterClient::new(channel.clone()).request_certificate(asked).await.expect("renewed").into_inner();
     let renewed = Credentials::new(&request.key_pem(), &renewed.certificate, &renewed.authorities);
     let renewed = renewed.expect("credentials");

@@ -1,16 +1,16 @@
 //! `warren cluster ...`
 
+mod join;
+
 use std::{
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use clap::{Args, Subcommand, ValueEnum};
-use warren_agent::membership;
 use warren_manager::data::{backup, formation};
 use warren_manifest::parse;
-use warren_pki::{Dialer, Request, Token};
-use warren_proto::v1::{self, cluster_client::ClusterClient};
+use warren_proto::v1;
 
 use crate::{
     client::{ClientArguments, all_pages},
@@ -36,10 +36,13 @@ pub(crate) enum Command {
     ///
     /// If the manager or agent is running, it joins at once; otherwise it joins when started. For a running manager the
     /// command returns once it is ready.
+    ///
+    /// On a machine that is a member already, it tells manager and agent where the managers are after these have got
+    /// other addresses. The machine keeps its identity, containers and volumes.
     Join {
-        /// Join token from `warren cluster init` or `warren cluster token create`.
+        /// Join token from `warren cluster init` or `warren cluster token create`; a member needs none.
         #[arg(long, env = "WARREN_JOIN_TOKEN", hide_env_values = true)]
-        token: String,
+        token: Option<String>,
         /// Address of any manager of the cluster, as HOST:PORT.
         address: String,
         #[command(flatten)]
@@ -78,7 +81,7 @@ pub(crate) enum Command {
     /// Restore a cluster from a backup, with this machine as its first manager.
     ///
     /// The previous managers are no longer members and must not run again. Nodes remain members; they reconnect if this
-    /// manager has the address of one of the previous managers.
+    /// manager has the address of one of the previous managers, else after `warren cluster join HOST:PORT` on each.
     Restore {
         /// Backup file from `warren cluster backup`.
         file: PathBuf,
@@ -226,7 +229,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     match command {
         Command::Init { directories, settling } => init(client, &directories, &settling).await,
         Command::Join { token, address, directories, settling } => {
-            join(client, &token, &address, &directories, &settling).await
+            join::run(client, token.as_deref(), &address, &directories, &settling).await
         }
         Command::Info { format } => info(client, format.format).await,
         Command::Health { format } => health(client, format.format).await,
@@ -336,80 +339,6 @@ async fn init(client: &ClientArguments, directories: &DataDirectories, settling:
     say!("The tokens expire in 24 hours.");
     // The tokens cannot be shown again, so they are printed before anything else can fail.
     wait_for_manager(client, directories, &founded.cluster_id, waits, settling).await
-}
-
-async fn join(
-    client: &ClientArguments,
-    token: &str,
-    manager: &str,
-    directories: &DataDirectories,
-    settling: &SettleOptions,
-) -> Result<(), Error> {
-    let token: Token = token.parse()?;
-    warren_pki::check_address(manager)?;
-    // The cluster determines the token's role. It must not admit this machine in a role that is already taken here.
-    let (manager_free, agent_free) =
-        (formation::check_free(&directories.manager()), membership::check_free(&directories.agent()));
-    let mut taken: Vec<i32> = manager_free.is_err().then_some(v1::Role::Manager.into()).into_iter().collect();
-    taken.extend(agent_free.is_err().then_some(i32::from(v1::Role::Worker)));
-    if taken.len() == 2 {
-        return agent_free.map_err(Error::from);
-    }
-    taken.push(v1::Role::Admin.into());
-    let request = Request::new()?;
-    let channel = Dialer::newcomer(manager, &token)?.connect().await;
-    let channel =
-        channel.map_err(|error| Error::NotJoined { manager: manager.to_owned(), why: warren_pki::reason(&error) })?;
-    let asked = v1::JoinClusterRequest {
-        secret: token.secret(),
-        certificate_request: request.pem().to_owned(),
-        node_id: membership::node_id(&directories.agent())?,
-        hostname: settling.hostname(),
-        taken,
-        schema: warren_manager::state::SCHEMA,
-    };
-    let joined = match ClusterClient::new(channel).join_cluster(asked).await {
-        Err(refused) if refused.code() == tonic::Code::FailedPrecondition => {
-            // If the role is already taken here, the local check's error is preferred: it names the directory.
-            manager_free?;
-            agent_free?;
-            let hint = if refused.message().ends_with("for an operator") { ": use `warren login`" } else { "" };
-            return Err(Error::Usage(format!("{}{hint}", refused.message())));
-        }
-        joined => joined?.into_inner(),
-    };
-    let describe = |what: &str, directory: &Path| {
-        say!(
-            "this machine is {what} {} of cluster {}, with its data in {}",
-            joined.id,
-            joined.cluster_id,
-            directory.display()
-        );
-    };
-    if joined.role() == v1::Role::Manager {
-        let waits = is_manager_unjoined(client, directories).await;
-        formation::set_up_joined(&directories.manager(), &joined, &request.key_pem())?;
-        describe("manager", &directories.manager());
-        return wait_for_manager(client, directories, &joined.cluster_id, waits, settling).await;
-    }
-    membership::set_up_joined(&directories.agent(), &joined, &request.key_pem())?;
-    if let Some(hostname) = &settling.hostname {
-        membership::store_hostname(&directories.agent(), hostname)?;
-    }
-    describe("node", &directories.agent());
-    if settling.wait { agent_is_in_session(&directories.agent(), settling.timeout).await } else { Ok(()) }
-}
-
-async fn agent_is_in_session(agent: &Path, timeout: Duration) -> Result<(), Error> {
-    let end = Instant::now() + timeout;
-    while !membership::has_registered(agent) {
-        if Instant::now() >= end {
-            let why = "check that it is running, and read its log".to_owned();
-            return Err(Error::NotSettled { what: "the agent", timeout, why });
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
 }
 
 async fn info(client: &ClientArguments, format: Format) -> Result<(), Error> {
@@ -619,11 +548,7 @@ async fn unlock_key(client: &ClientArguments, rotate: bool) -> Result<(), Error>
 async fn unlock(client: &ClientArguments) -> Result<(), Error> {
     let unlock_key = match std::env::var("WARREN_UNLOCK_KEY") {
         Ok(key) => key,
-        Err(_) => {
-            let mut line = String::new();
-            std::io::stdin().read_line(&mut line)?;
-            line
-        }
+        Err(_) => warren_input::read_token(std::io::stdin().lock())?,
     };
     client.lock().await?.unlock(v1::UnlockRequest { unlock_key: unlock_key.trim().to_owned() }).await?;
     say!("the manager is unlocked");

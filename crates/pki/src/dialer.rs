@@ -1,12 +1,6 @@
 //! Connections to managers.
 
-use std::{
-    fmt, io,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket},
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
 use rustix::net::sockopt::set_tcp_user_timeout;
@@ -203,20 +197,6 @@ pub fn reason(error: &(dyn std::error::Error + 'static)) -> String {
         "deadline has elapsed" => "it does not answer in time".to_owned(),
         why => why.to_owned(),
     }
-}
-
-/// Returns the address from which this machine reaches others, unless it has only loopback addresses.
-#[must_use]
-pub fn own_address() -> Option<IpAddr> {
-    // Connecting a UDP socket sends nothing; the destinations are from the address ranges reserved for examples (RFC
-    // 5737, RFC 3849).
-    let towards = |from: IpAddr, to: IpAddr| {
-        let socket = UdpSocket::bind((from, 0)).ok()?;
-        socket.connect((to, 9)).ok()?;
-        Some(socket.local_addr().ok()?.ip()).filter(|address| !address.is_loopback())
-    };
-    towards(Ipv4Addr::UNSPECIFIED.into(), Ipv4Addr::new(192, 0, 2, 1).into())
-        .or_else(|| towards(Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()))
 }
 
 /// Checks that an address has the form `HOST:PORT`.

@@ -6,6 +6,7 @@
 //! connections use TLS 1.3 and, except that of a machine that joins with a token, authenticate both sides ([`Dialer`],
 //! [`incoming()`]).
 
+mod address;
 mod authority;
 mod credentials;
 mod dialer;
@@ -17,9 +18,10 @@ mod token;
 
 use std::{fmt, io, str::FromStr};
 
+pub use address::{OwnAddress, own_address};
 pub use authority::Authority;
 pub use credentials::{Credentials, authorities_digest};
-pub use dialer::{Dialer, check_address, own_address, reason};
+pub use dialer::{Dialer, check_address, reason};
 pub use incoming::{Incoming, Peer, incoming};
 pub use renewal::{Asked, keep_valid};
 pub use request::Request;

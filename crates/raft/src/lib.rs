@@ -5,6 +5,7 @@
 //! types. The state machine, storage, transport and observer are traits ([`StateMachine`], [`Storage`], [`Transport`],
 //! [`Observer`]), so that a simulation can provide its own.
 
+mod addresses;
 mod config;
 mod files;
 mod log_store;

@@ -15,6 +15,7 @@ use openraft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
+    addresses::{Addresses, Location},
     snapshot::SnapshotBytes,
     transfer::{self, Taken},
     types::{Config, Vote},
@@ -32,8 +33,12 @@ pub struct TransportError(pub String);
 /// once.
 pub trait Transport: Send + Sync + 'static {
     /// Delivers `message` to the manager at `address` and returns its answer. `time_limit` is the timeout.
+    ///
+    /// With a `recipient`, the call must fail if another manager has that address: its answers would count twice
+    /// towards a quorum.
     fn call<'a>(
         &'a self,
+        recipient: Option<u64>,
         address: &'a str,
         message: Vec<u8>,
         time_limit: Duration,
@@ -47,6 +52,7 @@ pub struct Disconnected;
 impl Transport for Disconnected {
     fn call<'a>(
         &'a self,
+        _recipient: Option<u64>,
         address: &'a str,
         _message: Vec<u8>,
         _time_limit: Duration,
@@ -65,23 +71,28 @@ pub(crate) enum Message {
     /// Requests the newest version of commands that a member's state machine can read. A member that does not support
     /// this message is too old: it can only read the commands that every manager can (version 0).
     Reads,
+    /// Says where the sender is, and asks where the recipient and the other members are.
+    Announce(Location),
 }
 
 pub(crate) struct Network {
     pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) addresses: Addresses,
 }
 
 impl RaftNetworkFactory<Config> for Network {
     type Network = Connection;
 
-    async fn new_client(&mut self, _target: u64, node: &BasicNode) -> Self::Network {
-        Connection { transport: Arc::clone(&self.transport), address: node.addr.clone() }
+    async fn new_client(&mut self, target: u64, node: &BasicNode) -> Self::Network {
+        self.addresses.record(target, &node.addr);
+        Connection { transport: Arc::clone(&self.transport), addresses: self.addresses.clone(), target }
     }
 }
 
 pub(crate) struct Connection {
     transport: Arc<dyn Transport>,
-    address: String,
+    addresses: Addresses,
+    target: u64,
 }
 
 impl Connection {
@@ -97,7 +108,9 @@ impl Connection {
         time_limit: Duration,
     ) -> Result<A, RPCError<Config>> {
         let unreachable = |why: String| RPCError::Unreachable(Unreachable::new(&TransportError(why)));
-        let answer = self.transport.call(&self.address, payload, time_limit).await;
+        // Looked up each time: openraft keeps a connection when its member's address changes.
+        let address = self.addresses.of(self.target);
+        let answer = self.transport.call(Some(self.target), &address, payload, time_limit).await;
         let answer = answer.map_err(|error| unreachable(error.0))?;
         // The other manager returns its errors as text.
         let answer: Result<A, String> =

@@ -1,5 +1,7 @@
 //! A member of the Raft cluster: proposes commands, waits for linearizable reads, and changes the membership.
 
+mod locate;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -21,6 +23,7 @@ use tokio::sync::Notify;
 
 use crate::{
     Error, Observer, Options, StateMachine, Storage, Transport,
+    addresses::{Addresses, Location},
     log_store::{FirstFailure, LogStore},
     machine::{self, LogLimit, Machine},
     network::{Message, Network},
@@ -40,6 +43,7 @@ pub struct Node {
     /// The snapshot that is being received from another manager.
     incoming: Arc<Incoming>,
     transport: Arc<dyn Transport>,
+    addresses: Addresses,
     /// The newest version of commands that the local state machine can read.
     reads: u32,
     /// Serializes membership changes and the first commands of newer versions.
@@ -181,7 +185,8 @@ impl Node {
         let limit = LogLimit::new(options.snapshot_after_bytes, Arc::clone(&full));
         let reads = machine.reads();
         let machine = Machine::new(machine, snapshots, blocks, limit, observer, failure.clone());
-        let network = Network { transport: Arc::clone(&transport) };
+        let addresses = Addresses::new(Location { id: options.id, address: options.address.clone() });
+        let network = Network { transport: Arc::clone(&transport), addresses: addresses.clone() };
         let raft = Raft::new(options.id, config, network, log, machine).await;
         let why = |error: &dyn std::error::Error| failure.get().map_or_else(|| error.to_string(), str::to_owned);
         let raft = raft.map_err(|error| storage_error(io::Error::other(why(&error))))?;
@@ -191,6 +196,7 @@ impl Node {
             failure,
             incoming: Arc::default(),
             transport,
+            addresses,
             reads,
             changes: Arc::default(),
             led: Arc::default(),
@@ -212,6 +218,12 @@ impl Node {
             self.raft.wait(Some(RECOVERY_TIMEOUT)).metrics(told, "members").await.map_err(|error| stopped(&error))?;
         }
         Ok(())
+    }
+
+    /// Returns this manager's id.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        *self.raft.node_id()
     }
 
     /// Whether this manager is the only voter.
@@ -418,6 +430,7 @@ impl Node {
             Message::PreVote(rpc) => answer(self.raft.pre_vote(rpc).await),
             Message::TransferLeader(rpc) => answer(self.raft.handle_transfer_leader(rpc).await),
             Message::Reads => answer::<u32, String>(Ok(self.reads)),
+            Message::Announce(location) => serde_json::to_vec(&self.announced(location)),
         }
     }
 
@@ -494,7 +507,7 @@ impl Node {
             Some(_) => ChangeMembers::SetNodes(nodes),
             None => ChangeMembers::AddNodes(nodes),
         };
-        let supported = if id == status.id { Some(self.reads) } else { self.supported_version_at(address).await };
+        let supported = if id == status.id { Some(self.reads) } else { self.supported_version_at(id, address).await };
         // Also checked before the blank entry below is written: a refused manager keeps retrying, and each attempt
         // would add an entry to the log.
         self.check_supported(supported).await?;
@@ -572,19 +585,19 @@ impl Node {
     pub async fn min_supported_schema(&self) -> Option<u32> {
         let own = self.status().id;
         // The status may lack a member that was just added.
-        let others = move |state: &RaftState<Config>| -> Vec<String> {
+        let others = move |state: &RaftState<Config>| -> Vec<(u64, String)> {
             let members = state.membership_state.effective().nodes();
-            members.filter(|(id, _)| **id != own).map(|(_, node)| node.addr.clone()).collect()
+            members.filter(|(id, _)| **id != own).map(|(id, node)| (*id, node.addr.clone())).collect()
         };
         let others = self.raft.with_raft_state(others).await.ok()?;
-        let answers = join_all(others.iter().map(|address| self.supported_version_at(address))).await;
+        let answers = join_all(others.iter().map(|(id, address)| self.supported_version_at(*id, address))).await;
         answers.into_iter().try_fold(self.reads, |all, reads| Some(all.min(reads?)))
     }
 
     /// Returns the newest version of commands that the member at `address` can read; `None` if it does not answer.
-    pub async fn supported_version_at(&self, address: &str) -> Option<u32> {
+    async fn supported_version_at(&self, id: u64, address: &str) -> Option<u32> {
         let question = serde_json::to_vec(&Message::Reads).ok()?;
-        let answer = self.transport.call(address, question, READS_TIMEOUT).await.ok()?;
+        let answer = self.transport.call(Some(id), address, question, READS_TIMEOUT).await.ok()?;
         serde_json::from_slice::<Result<u32, String>>(&answer).ok()?.ok()
     }
 

@@ -90,6 +90,7 @@ const ENTRIES: usize = 4096;
 impl Transport for Channels {
     fn call<'a>(
         &'a self,
+        _recipient: Option<u64>,
         address: &'a str,
         message: Vec<u8>,
         time_limit: Duration,

@@ -242,8 +242,10 @@ impl Front {
             let leader =
                 status.members.iter().find(|member| Some(member.id) == status.leader && member.id != status.id);
             if let Some(leader) = leader {
-                let channel =
-                    self.peers.channel(&leader.address).map_err(|error| Status::internal(error.to_string()))?;
+                let channel = self
+                    .peers
+                    .channel(&self.raft.address_of(leader))
+                    .map_err(|error| Status::internal(error.to_string()))?;
                 // A follower keeps a dead leader until the election, and a forwarded call cannot be repeated.
                 if answers(channel.clone()).await {
                     return Ok(Some(channel));

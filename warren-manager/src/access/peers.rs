@@ -49,6 +49,7 @@ impl Peers {
 impl Transport for Peers {
     fn call<'a>(
         &'a self,
+        recipient: Option<u64>,
         address: &'a str,
         message: Vec<u8>,
         time_limit: Duration,
@@ -58,7 +59,7 @@ impl Transport for Peers {
             let channel = self.channel(address).map_err(|error| failed(error.to_string()))?;
             let mut client =
                 RaftClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE);
-            let exchanged = client.exchange(RaftMessage { payload: message });
+            let exchanged = client.exchange(RaftMessage { payload: message, recipient: recipient.unwrap_or(0) });
             match tokio::time::timeout(time_limit, exchanged).await {
                 Ok(Ok(answer)) => Ok(answer.into_inner().payload),
                 Ok(Err(status)) => Err(failed(status.message().to_owned())),

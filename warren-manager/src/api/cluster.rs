@@ -198,11 +198,7 @@ impl cluster_server::Cluster for ClusterApi {
         request: Request<v1::RequestCertificateRequest>,
     ) -> Result<Response<v1::RequestCertificateResponse>, Status> {
         let caller = caller(&request)?;
-        let role = caller.role.filter(|_| !caller.is_root());
-        let role = role.ok_or_else(|| Status::permission_denied("Unix socket callers have no certificate to renew"))?;
-        let state = self.0.store.read().await.map_err(super::status)?;
-        let request = request.into_inner();
-        let Signed { certificate, authorities } = self.sign(&state, &request.certificate_request, role, &caller.id)?;
+        let Signed { certificate, authorities } = self.certify(&caller, request.into_inner()).await?;
         Ok(Response::new(v1::RequestCertificateResponse { certificate, authorities }))
     }
 
@@ -211,7 +207,7 @@ impl cluster_server::Cluster for ClusterApi {
         request: Request<v1::EnterManagerRequest>,
     ) -> Result<Response<v1::EnterManagerResponse>, Status> {
         let caller = caller(&request)?;
-        self.enter(&caller, &request.into_inner().address).await?;
+        self.enter(&caller, request.into_inner()).await?;
         Ok(Response::new(v1::EnterManagerResponse {}))
     }
 
@@ -237,7 +233,7 @@ impl cluster_server::Cluster for ClusterApi {
         request: Request<v1::ConfirmAuthoritiesRequest>,
     ) -> Result<Response<v1::ConfirmAuthoritiesResponse>, Status> {
         let caller = caller(&request)?;
-        self.confirm(&caller, request.into_inner().digest).await?;
+        self.confirm(&caller, request.into_inner()).await?;
         Ok(Response::new(v1::ConfirmAuthoritiesResponse {}))
     }
 

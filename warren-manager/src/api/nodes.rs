@@ -46,7 +46,35 @@ impl Nodes {
         convert::node(node, state, self.context.liveness.standing(&node.id), &conditions)
     }
 
-    async fn register(&self, request: v1::RegisterNodeRequest, caller: &Caller) -> Result<v1::Node, Error> {
+    /// Checks that a node, which has been called `before` so far, may have this hostname.
+    fn check_hostname(&self, state: &State, id: &NodeId, hostname: &str, before: Option<&str>) -> Result<(), String> {
+        let namesakes = || state.nodes().filter(|node| node.id != *id && node.description.hostname == hostname);
+        // Metrics, constraints and people identify nodes by hostname.
+        if let Some(other) = namesakes().find(|node| self.context.liveness.health(&node.id).is_reachable()) {
+            return Err(format!(
+                "node {}, which is running, has the same hostname {hostname}: start one of them with another --hostname",
+                other.id
+            ));
+        }
+        // Otherwise a node could take the hostname that a service is constrained to, and receive its secrets.
+        let Some(service) = names_either(state, hostname, before) else { return Ok(()) };
+        match before {
+            Some(before) if before != hostname => Err(format!(
+                "service {service} has a constraint on {before} or {hostname}: replace it with one on a node label"
+            )),
+            _ if namesakes().next().is_some() => Err(format!(
+                "service {service} is constrained to this hostname: first remove the node that has it (`warren node rm`), or \
+                 use another --hostname"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    async fn register(
+        &self,
+        request: v1::RegisterNodeRequest,
+        caller: &Caller,
+    ) -> Result<v1::RegisterNodeResponse, Error> {
         let id = NodeId::from(request.node_id);
         if !is_id(&id) {
             let why = format!("is not 1 to {MAX_ID} of a-z and 0-9");
@@ -56,18 +84,16 @@ impl Nodes {
         if description.encoded_len() > MAX_DESCRIPTION {
             return Err(Invalid::new("description", format!("is larger than {MAX_DESCRIPTION} bytes")).into());
         }
-        let description = convert::description(description);
+        let mut description = convert::description(description);
         let state = self.context.store.read().await?;
         validate::description(&description, state.cluster().map(|cluster| &cluster.network))?;
-        let is_other = |node: &&Arc<Node>| node.id != id && node.description.hostname == description.hostname;
-        if let Some(other) =
-            state.nodes().find(|node| is_other(node) && self.context.liveness.health(&node.id).is_reachable())
-        {
-            // Metrics, constraints and people identify nodes by hostname.
-            let (hostname, other) = (&description.hostname, &other.id);
-            return Err(Error::Precondition(format!(
-                "node {other}, which is running, has the same hostname {hostname}: start one of them with another --hostname"
-            )));
+        let known = state.node(&id);
+        let before = known.map(|known| known.description.hostname.as_str());
+        let refusal = self.check_hostname(&state, &id, &description.hostname, before).err();
+        if let Some(why) = &refusal {
+            // A node whose machine was renamed stays in service under the name that it has.
+            let kept = before.filter(|before| self.check_hostname(&state, &id, before, Some(before)).is_ok());
+            description.hostname = kept.ok_or_else(|| Error::Precondition(why.clone()))?.to_owned();
         }
         let key = &description.wireguard_public_key;
         let has_its_key = |node: &&Arc<Node>| node.id != id && node.description.wireguard_public_key == *key;
@@ -78,23 +104,10 @@ impl Nodes {
             )
             .into());
         }
-        let known = state.node(&id);
-        let others = || state.nodes().filter(|node| node.id != id);
-        let before = known.map(|known| known.description.hostname.as_str());
-        let is_renamed = before.is_some_and(|before| before != description.hostname);
-        if (is_renamed || others().any(|other| other.description.hostname == description.hostname))
-            && let Some(service) = names_either(&state, &description.hostname, before)
-        {
-            // Otherwise a node could take the hostname that such a service is constrained to, and receive the service's
-            // secrets.
-            return Err(Error::Precondition(format!(
-                "service {service} is constrained to this hostname: first remove the node that has it (`warren node rm`), or \
-                 join as a new one"
-            )));
-        }
         if let Some(address) = description.address
             && !caller.may_be_at(address)
-            && let Some(other) = others().find(|other| other.description.address == Some(address))
+            && let Some(other) =
+                state.nodes().find(|other| other.id != id && other.description.address == Some(address))
         {
             let why = format!(
                 "{address} is the address of node {}, and this node connects from another one: check --advertise-addr",
@@ -119,7 +132,12 @@ impl Nodes {
         }
         let state = self.context.store.view();
         let node = state.node(&id).ok_or(Error::NotFound { kind: "node", name: id.to_string() })?;
-        Ok(self.shown(node, &state))
+        let networks = state.cluster().map(|cluster| cluster.network.prefixes()).unwrap_or_default();
+        Ok(v1::RegisterNodeResponse {
+            node: Some(self.shown(node, &state)),
+            cluster_networks: networks.iter().map(ToString::to_string).collect(),
+            hostname_refusal: refusal.unwrap_or_default(),
+        })
     }
 
     async fn update(&self, request: v1::UpdateNodeRequest) -> Result<v1::Node, Error> {
@@ -227,11 +245,7 @@ impl nodes_server::Nodes for Nodes {
     ) -> Result<Response<v1::RegisterNodeResponse>, Status> {
         let caller = Caller::of(&request)?.clone();
         caller.check_node(&NodeId::from(request.get_ref().node_id.as_str()))?;
-        let node = self.register(request.into_inner(), &caller).await?;
-        let state = self.context.store.view();
-        let networks = state.cluster().map(|cluster| cluster.network.prefixes()).unwrap_or_default();
-        let cluster_networks = networks.iter().map(ToString::to_string).collect();
-        Ok(Response::new(v1::RegisterNodeResponse { node: Some(node), cluster_networks }))
+        Ok(Response::new(self.register(request.into_inner(), &caller).await?))
     }
 
     async fn list_nodes(

@@ -168,7 +168,7 @@ fn now() -> Timestamp {
 }
 
 /// Restores a backup into a directory, for a manager that is the only one of the cluster. The previous managers are
-/// removed. Nodes remain members, and reconnect if the manager has the address of a previous one.
+/// removed. Nodes remain members.
 ///
 /// # Errors
 ///

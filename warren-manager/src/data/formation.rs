@@ -24,8 +24,11 @@ use crate::{
 
 /// File with the cluster to create, until it has been written to the state.
 const FOUNDING: &str = "founding.json";
-/// File with the addresses of the other managers when this one joined.
+/// File with the addresses of the other managers from `warren cluster join`.
 const MANAGERS: &str = "managers.json";
+/// File with the hostname that the machine had when the cluster last heard of it.
+const HOSTNAME: &str = "hostname";
+const HOSTNAME_KIND: &[u8; 8] = b"WRNHOST1";
 
 /// The id of a cluster's first manager.
 const FIRST_MANAGER: u64 = 1;
@@ -90,10 +93,14 @@ fn write(directory: &Path, file: &str, content: &impl Serialize) -> Result<(), E
 }
 
 fn read<T: for<'a> Deserialize<'a>>(directory: &Path, file: &str) -> Result<Option<T>, Error> {
+    read_with(directory, file, |bytes| Ok(serde_json::from_slice(bytes)?))
+}
+
+fn read_with<T>(directory: &Path, file: &str, decode: fn(&[u8]) -> io::Result<T>) -> Result<Option<T>, Error> {
     let path = directory.join(file);
     let failed = |source| Error::File { path: path.display().to_string(), source };
     match fs::read(&path) {
-        Ok(bytes) => serde_json::from_slice(&bytes).map(Some).map_err(|error| failed(error.into())),
+        Ok(bytes) => decode(&bytes).map(Some).map_err(failed),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(failed(error)),
     }
@@ -193,11 +200,45 @@ pub(crate) fn remove_founding(directory: &Path) -> Result<(), Error> {
     }
 }
 
-/// Returns the addresses of the managers that existed when this one joined.
+/// Returns the addresses of the managers that `warren cluster join` has stored.
 ///
 /// # Errors
 ///
 /// When the directory cannot be read.
-pub(crate) fn managers(directory: &Path) -> Result<Vec<String>, Error> {
+pub fn managers(directory: &Path) -> Result<Vec<String>, Error> {
     Ok(read(directory, MANAGERS)?.unwrap_or_default())
+}
+
+/// Stores addresses at which the manager looks for the others while it has no leader.
+///
+/// # Errors
+///
+/// When the directory cannot be written.
+pub fn store_managers(directory: &Path, addresses: &[String]) -> Result<(), Error> {
+    write(directory, MANAGERS, &addresses)
+}
+
+/// Returns the certificate of the directory's manager, if there is one.
+///
+/// # Errors
+///
+/// When it cannot be read.
+pub fn credentials(directory: &Path) -> Result<Option<Credentials>, Error> {
+    Ok(Credentials::load(&directory.join(IDENTITY))?)
+}
+
+/// Returns what [`store_hostname`] has stored.
+pub(crate) fn hostname(directory: &Path) -> Result<Option<String>, Error> {
+    read_with(directory, HOSTNAME, |bytes| {
+        let (name, _) = warren_durable::unpack(HOSTNAME_KIND, bytes)
+            .map_err(|damage| io::Error::other(format!("{damage}; delete it")))?;
+        Ok(String::from_utf8_lossy(name).into_owned())
+    })
+}
+
+/// Stores the machine's hostname, so that a change is noticed after a restart too.
+pub(crate) fn store_hostname(directory: &Path, hostname: &str) -> Result<(), Error> {
+    let path = directory.join(HOSTNAME);
+    warren_durable::replace(&path, &warren_durable::pack(HOSTNAME_KIND, hostname.as_bytes(), &[]))
+        .map_err(|source| Error::File { path: path.display().to_string(), source })
 }

@@ -151,6 +151,14 @@ impl State {
         Ok(draft)
     }
 
+    pub(super) fn rename_manager(&mut self, id: u64, hostname: &str) -> Result<EventDraft, Rejection> {
+        let known = self.managers.find(&id)?;
+        let draft = EventDraft::new("manager.renamed", id, hostname, format!("from {}", known.hostname));
+        let manager = Manager { hostname: hostname.to_owned(), ..Manager::clone(known) };
+        self.managers.put(manager, self.revision);
+        Ok(draft)
+    }
+
     pub(super) fn remove_manager(&mut self, id: u64) -> Result<EventDraft, Rejection> {
         let manager = self.managers.remove(&id)?;
         Ok(EventDraft::new("manager.removed", id, &manager.hostname, ""))

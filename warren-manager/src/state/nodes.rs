@@ -160,7 +160,7 @@ impl State {
         self.nodes.get(id)
     }
 
-    /// Whether a node was admitted with a join token and has not been removed since.
+    /// Whether a node has a certificate, by a join token or by enrollment, and has not been removed since.
     #[must_use]
     pub fn is_admitted(&self, node: &NodeId) -> bool {
         self.admitted.contains(node)
@@ -282,6 +282,13 @@ impl State {
             self.delete_container(&container);
         }
         Ok(EventDraft::new("node.removed", id, name.ok().or(awaited).unwrap_or_default(), ""))
+    }
+
+    pub(super) fn enroll_node(&mut self, id: &NodeId) -> Result<(), Rejection> {
+        self.nodes.find(id)?;
+        self.departed.remove(id);
+        self.admitted.insert(id.clone());
+        Ok(())
     }
 
     pub(super) fn admit_node(&mut self, id: &NodeId, hostname: &str) -> Result<EventDraft, Rejection> {

@@ -9,11 +9,42 @@ use crate::{
     api::Error,
     caller::Caller,
     data::backup,
-    state::{Change, SealedAuthority, State},
+    ids::NodeId,
+    state::{Change, SCHEMA_17, SealedAuthority, State},
     trust::vault::UnlockKey,
 };
 
+/// Returns the role and id of the member that a call is made for. An agent at the socket is root, and names its node.
+fn member<'a>(caller: &'a Caller, node_id: &'a str) -> Option<(Role, &'a str)> {
+    if caller.is_root() {
+        (!node_id.is_empty()).then_some((Role::Worker, node_id))
+    } else {
+        Some((caller.role?, &caller.id))
+    }
+}
+
 impl ClusterApi {
+    /// Issues a certificate to a member. A node that has registered at a socket becomes one with its first certificate.
+    pub(super) async fn certify(
+        &self,
+        caller: &Caller,
+        request: v1::RequestCertificateRequest,
+    ) -> Result<Signed, Error> {
+        let (role, id) = member(caller, &request.node_id)
+            .ok_or_else(|| Error::Refused("Unix socket callers have no certificate to renew".to_owned()))?;
+        let mut state = self.0.store.read().await?;
+        let node = NodeId::from(id);
+        if caller.is_root() && !state.is_admitted(&node) {
+            if state.schema() < SCHEMA_17 {
+                return Err(Error::Precondition("not all managers have been upgraded".to_owned()));
+            }
+            self.change(vec![Change::EnrollNode { id: node }]).await?;
+            // A CA rotation has not waited for this node so far, and may have advanced.
+            state = self.0.store.view();
+        }
+        self.sign(&state, &request.certificate_request, role, id)
+    }
+
     pub(super) fn sign(&self, state: &State, request: &str, role: Role, id: &str) -> Result<Signed, Error> {
         signing::sign(state, &self.0.vault, self.0.environment.now(), request, role, id)
     }
@@ -32,16 +63,17 @@ impl ClusterApi {
         Ok(self.change(vec![Change::BeginRotation(new)]).await?)
     }
 
-    pub(super) async fn confirm(&self, caller: &Caller, digest: String) -> Result<(), Error> {
+    pub(super) async fn confirm(&self, caller: &Caller, request: v1::ConfirmAuthoritiesRequest) -> Result<(), Error> {
+        let v1::ConfirmAuthoritiesRequest { digest, node_id } = request;
         let state = self.0.store.read().await?;
         let Some(cluster) = state.cluster().filter(|cluster| cluster.rotation.is_some()) else { return Ok(()) };
-        // A confirmation of the previous phase does not count for this one.
-        let kind = match caller.role {
-            Some(Role::Manager) => "manager",
-            Some(Role::Worker) => "node",
-            _ => "operator",
+        let member = match member(caller, &node_id) {
+            Some((Role::Manager, id)) => format!("manager {id}"),
+            Some((Role::Worker, id)) => format!("node {id}"),
+            Some((Role::Admin, id)) => format!("operator {id}"),
+            None => return Ok(()),
         };
-        let member = format!("{kind} {}", caller.id);
+        // A confirmation of the previous phase does not count for this one.
         if warren_pki::authorities_digest(&cluster.authorities()) == digest
             && state.unconfirmed_members(&digest).any(|other| other == member)
         {

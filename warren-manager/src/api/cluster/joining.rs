@@ -31,6 +31,14 @@ pub(super) fn too_old(who: &str, reads: u32, schema: u32) -> Error {
     Error::Precondition(format!("{who} {why}: it supports schemas up to {reads}, and the cluster uses schema {schema}"))
 }
 
+pub(super) fn check_hostname(hostname: &str) -> Result<(), Invalid> {
+    if hostname.len() > MAX_NAME || !validate::is_printable(hostname) {
+        let why = format!("is longer than {MAX_NAME} bytes, or contains characters other than printable ASCII");
+        return Err(Invalid::new("hostname", why));
+    }
+    Ok(())
+}
+
 fn refused() -> Error {
     Error::Refused("the token is invalid, expired or revoked: create a new one".to_owned())
 }
@@ -100,10 +108,7 @@ impl ClusterApi {
         {
             return Err(refused());
         }
-        if request.hostname.len() > MAX_NAME || !validate::is_printable(&request.hostname) {
-            let why = format!("is longer than {MAX_NAME} bytes, or contains characters other than printable ASCII");
-            return Err(Invalid::new("hostname", why).into());
-        }
+        check_hostname(&request.hostname)?;
         // An invalid certificate request must not lead to an admission.
         self.sign(&state, &request.certificate_request, Role::Worker, "nobody")?;
         let (role, id) = self.admit(&request).await?;

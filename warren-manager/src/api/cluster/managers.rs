@@ -2,12 +2,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{ClusterApi, joining::too_old};
+use warren_proto::v1;
+
+use super::{
+    ClusterApi,
+    joining::{check_hostname, too_old},
+};
 use crate::{
     api::Error,
     caller::Caller,
     messages::validate::Invalid,
-    state::{Change, Manager, State},
+    state::{Change, Manager, SCHEMA_17, State},
     store,
 };
 
@@ -23,7 +28,8 @@ fn left_without(status: &warren_raft::Status, id: u64) -> (usize, usize) {
 }
 
 impl ClusterApi {
-    pub(super) async fn enter(&self, caller: &Caller, address: &str) -> Result<(), Error> {
+    pub(super) async fn enter(&self, caller: &Caller, request: v1::EnterManagerRequest) -> Result<(), Error> {
+        let (address, hostname) = (request.address.as_str(), request.hostname);
         let id: u64 = caller.id.parse().map_err(|_| Error::Refused("a manager's id is a number".to_owned()))?;
         let state = self.0.store.read().await?;
         let Some(manager) = state.manager(id) else {
@@ -44,7 +50,12 @@ impl ClusterApi {
             }
             error => store::Error::from(error).into(),
         })?;
-        tracing::info!(manager = id, address, "a manager was added to the Raft group");
+        if hostname.is_empty() {
+            tracing::info!(manager = id, address, "a manager was added to the Raft group");
+        } else if hostname != manager.hostname && state.schema() >= SCHEMA_17 {
+            check_hostname(&hostname)?;
+            self.change(vec![Change::RenameManager { id, hostname }]).await?;
+        }
         Ok(())
     }
 

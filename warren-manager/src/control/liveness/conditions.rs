@@ -28,12 +28,13 @@ const REPORTS_REFUSED: &str = "reports_refused";
 const REFUSED_FOR: Duration = Duration::from_secs(600);
 
 /// The types of conditions that this version supports; see `NodeCondition` in the API.
-pub const CONDITIONS: [&str; 12] = [
+pub const CONDITIONS: [&str; 13] = [
     "clock_skewed",
     "containerd_unavailable",
     Controller::Cpu.condition(),
     "disk_full",
     "dns_failed",
+    "hostname_kept",
     "ingress_failed",
     Controller::Memory.condition(),
     "network_failed",
@@ -68,6 +69,8 @@ pub(crate) struct Conditions {
     shift: i64,
     /// Ports on which processes of the node listen. These are not conditions, but reported with them.
     listeners: BTreeSet<(u32, i32)>,
+    /// The TCP ports among them that belong to the node's ingress.
+    ingress_ports: BTreeSet<u32>,
 }
 
 fn millis(time: Timestamp) -> i64 {
@@ -133,6 +136,11 @@ impl Conditions {
     pub(super) fn set_listeners(&mut self, listeners: &[v1::NodeListener]) {
         let ports = listeners.iter().take(MAX_LISTENERS).map(|listener| (listener.port, listener.protocol));
         self.listeners = ports.collect();
+        self.ingress_ports = listeners.iter().take(MAX_LISTENERS).filter(|it| it.ingress).map(|it| it.port).collect();
+    }
+
+    pub(super) fn ingress_listens(&self, port: u32) -> bool {
+        self.ingress_ports.contains(&port)
     }
 
     pub(super) fn listens(&self, port: u32, protocol: v1::Protocol) -> bool {
