@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use warren_proto::v1;
 
 use super::{
-    DRAINING, HISTORY, NODE_FAILURES, OLDEST_WRITTEN_SCHEMA, Record as _, Rejection, Revision, Service, State, Volume,
+    DRAINING, HISTORY, NODE_FAILURES, OLDEST_WRITTEN_SCHEMA, Record as _, Rejection, Revision, SCHEMA_17, Service,
+    State, Volume,
 };
 use crate::{
     clock::Timestamp,
@@ -260,6 +261,9 @@ pub struct Status {
     /// Consecutive failures before the latest of these restarts, as its node has counted them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failures: Option<u32>,
+    /// Digest of the image that its node created it from; empty if unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub image_digest: String,
 }
 
 impl Status {
@@ -284,11 +288,15 @@ impl Status {
             readiness: None,
             restarts: 0,
             failures: None,
+            image_digest: String::new(),
         }
     }
 
     /// Removes the fields that a state of this schema does not have.
     pub(crate) fn limit_to(&mut self, schema: u32) {
+        if schema < SCHEMA_17 {
+            self.image_digest.clear();
+        }
         if schema < NODE_FAILURES {
             self.failures = None;
         }
@@ -347,7 +355,11 @@ impl Status {
             readiness: _,
             restarts: _,
             failures,
+            image_digest,
         } = self;
+        if !image_digest.is_empty() {
+            return SCHEMA_17;
+        }
         if failures.is_some() {
             return NODE_FAILURES;
         }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::{
     ADMITTED_HOSTNAMES, Availability, CERTIFICATES, Certification, Cluster, Container, DRAINING, Expected, INGRESSES,
     Ingress, JoinToken, Manager, NODES_DOWN, NewContainer, Node, OLDEST_WRITTEN_SCHEMA, Operator, Origin, REQUESTS,
-    Rejection, RotationPhase, Sealed, SealedAuthority, Secret, Service, State, Status, TRACES, TlsCertificate,
-    TokenRole, Volume, events::EventDraft,
+    Rejection, RotationPhase, SCHEMA_17, Sealed, SealedAuthority, Secret, Service, State, Status, TRACES,
+    TlsCertificate, TokenRole, Volume, events::EventDraft,
 };
 use crate::{
     clock::Timestamp,
@@ -250,7 +250,7 @@ impl Change {
         const _: fn(Ingress) =
             |Ingress { id: _, version: _, created_at: _, updated_at: _, spec: _, certification: _ }| {};
         const _: fn(Certification) =
-            |Certification { challenges: _, dns_records: _, failures: _, retry_at: _, problem: _ }| {};
+            |Certification { challenges: _, dns_records: _, failures: _, retry_at: _, problem: _, is_forced: _ }| {};
         const _: fn(NewContainer) =
             |NewContainer { id: _, service: _, generation: _, slot: _, pinned: _, failures: _, beside: _, at: _ }| {};
         const _: fn(TlsCertificate) = |certificate| {
@@ -286,6 +286,11 @@ impl Change {
             Self::Drain { id: _ } => DRAINING,
             Self::SetNodeDown { id: _, is_down: _ } => NODES_DOWN,
             Self::PutIngress { ingress, expected: _ } => Ingress::since(&ingress.spec),
+            Self::SetIngressCertification { certification, .. } | Self::SetCertification { certification, .. }
+                if certification.is_forced =>
+            {
+                SCHEMA_17
+            }
             Self::SetIngressCertification { certification, .. } if !certification.dns_records.is_empty() => {
                 CERTIFICATES
             }
