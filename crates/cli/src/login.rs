@@ -25,7 +25,7 @@ const SOON: Duration = Duration::from_secs(14 * 24 * 3600);
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
     /// Login token from `warren operator create`. Other users of this machine can see it in the process list: use
-    /// WARREN_LOGIN_TOKEN or standard input instead [default: read from standard input]
+    /// WARREN_LOGIN_TOKEN or standard input instead [default: WARREN_JOIN_TOKEN, or read from standard input]
     #[arg(long, env = "WARREN_LOGIN_TOKEN", hide_env_values = true)]
     token: Option<String>,
     /// Address of any manager of the cluster, as HOST:PORT.
@@ -131,7 +131,12 @@ impl Login {
                 self.renew(&mut cluster).await?;
             }
             if self.credentials.digest() == rotation.digest {
-                cluster.confirm_authorities(v1::ConfirmAuthoritiesRequest { digest: rotation.digest }).await?;
+                cluster
+                    .confirm_authorities(v1::ConfirmAuthoritiesRequest {
+                        digest: rotation.digest,
+                        ..Default::default()
+                    })
+                    .await?;
             }
             return Ok(());
         }
@@ -144,7 +149,8 @@ impl Login {
 
     async fn renew(&self, cluster: &mut ClusterClient<Channel>) -> Result<(), Error> {
         let request = Request::new()?;
-        let asked = v1::RequestCertificateRequest { certificate_request: request.pem().to_owned() };
+        let asked =
+            v1::RequestCertificateRequest { certificate_request: request.pem().to_owned(), ..Default::default() };
         let signed = cluster.request_certificate(asked).await?.into_inner();
         self.credentials.replace(&self.directory, &request.key_pem(), &signed.certificate, &signed.authorities)?;
         Ok(())
@@ -159,14 +165,16 @@ fn addresses_to_save(managers: impl Iterator<Item = String>, address: &str) -> V
     all
 }
 
-/// Reads a token from standard input, where other users of this machine cannot see it.
+/// Reads a token from `WARREN_JOIN_TOKEN`, which scripts for the first release set, or else from standard input.
 fn read_token() -> Result<String, Error> {
+    if let Some(token) = std::env::var("WARREN_JOIN_TOKEN").ok().filter(|token| !token.is_empty()) {
+        return Ok(token);
+    }
     if terminal::is_input() {
         eprint!("login token: ");
     }
-    let mut line = String::new();
-    io::stdin().read_line(&mut line)?;
-    if line.trim().is_empty() {
+    let line = warren_input::read_token(io::stdin().lock())?;
+    if line.is_empty() {
         let why = "the login token is missing: set WARREN_LOGIN_TOKEN, or pass it on standard input";
         return Err(Error::Usage(why.to_owned()));
     }
@@ -183,7 +191,8 @@ pub(crate) async fn login(arguments: &Arguments, directory: &Path) -> Result<(),
         let cluster = known.credentials.identity().cluster;
         return Err(Error::LoggedIn { cluster, directory: directory.to_owned() });
     }
-    let token: Token = arguments.token.clone().map_or_else(read_token, Ok)?.parse()?;
+    let token: Token =
+        arguments.token.clone().filter(|token| !token.is_empty()).map_or_else(read_token, Ok)?.parse()?;
     let request = Request::new()?;
     let channel = Dialer::newcomer(manager, &token)?.connect().await;
     let channel =
