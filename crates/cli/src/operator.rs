@@ -35,6 +35,8 @@ pub(crate) enum Command {
         list: ListArguments,
     },
     /// Remove operators and revoke their certificates.
+    ///
+    /// The join tokens and unused login tokens that they created are revoked too.
     Rm {
         /// Names, IDs or unique ID prefixes.
         #[arg(required = true)]
@@ -73,9 +75,16 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         }
         Command::Rm { operators } => {
             let mut outcome = Ok(());
+            let mut revoked = Vec::<v1::Operator>::new();
             for operator in operators {
+                let is_revoked = revoked.iter().any(|gone| gone.name == operator || gone.id.starts_with(&operator));
                 match api.delete_operator(v1::DeleteOperatorRequest { operator: operator.clone() }).await {
-                    Ok(_) => say!("{operator} removed"),
+                    Ok(removed) => {
+                        let removed = removed.into_inner();
+                        report_removal(&operator, &removed);
+                        revoked.extend(removed.invited.into_iter().filter(|invited| invited.invited_until.is_some()));
+                    }
+                    Err(status) if is_revoked && status.code() == tonic::Code::NotFound => say!("{operator} removed"),
                     Err(status) => outcome = outcome.and(Err(status.into())),
                 }
             }
@@ -83,6 +92,19 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         }
     }
     Ok(())
+}
+
+fn report_removal(operator: &str, removed: &v1::DeleteOperatorResponse) {
+    say!("{operator} removed");
+    if removed.revoked_join_tokens > 0 {
+        eprintln!("join tokens revoked: {}", removed.revoked_join_tokens);
+    }
+    for v1::Operator { name, invited_until, .. } in &removed.invited {
+        match invited_until {
+            Some(_) => eprintln!("login token of {name} revoked"),
+            None => eprintln!("warning: {name} was created by {operator}, has logged in, and keeps access"),
+        }
+    }
 }
 
 fn status(operator: &v1::Operator) -> String {

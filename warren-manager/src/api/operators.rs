@@ -50,9 +50,14 @@ impl Operators {
         Ok(v1::CreateOperatorResponse { operator: Some(answer), token, managers })
     }
 
-    async fn delete(&self, name: &str) -> Result<(), Error> {
-        let id = lookup::find::<Operator>(&self.0.store.read().await?, name)?.id.clone();
-        self.change(vec![Change::DeleteOperator { id }]).await
+    async fn delete(&self, name: &str) -> Result<v1::DeleteOperatorResponse, Error> {
+        let (state, now) = (self.0.store.read().await?, self.0.environment.now());
+        let id = lookup::find::<Operator>(&state, name)?.id.clone();
+        let tokens = state.tokens_issued_by(&id).filter(|token| token.expires_at > now).count();
+        let mut invited: Vec<_> = state.operators_invited_by(&id).map(|operator| shown(operator)).collect();
+        invited.sort_by(|a, b| a.name.cmp(&b.name));
+        self.change(vec![Change::DeleteOperator { id }]).await?;
+        Ok(v1::DeleteOperatorResponse { revoked_join_tokens: u32::try_from(tokens).unwrap_or(u32::MAX), invited })
     }
 
     async fn change(&self, changes: Vec<Change>) -> Result<(), Error> {
@@ -88,7 +93,6 @@ impl operators_server::Operators for Operators {
         &self,
         request: Request<v1::DeleteOperatorRequest>,
     ) -> Result<Response<v1::DeleteOperatorResponse>, Status> {
-        self.delete(&request.into_inner().operator).await?;
-        Ok(Response::new(v1::DeleteOperatorResponse {}))
+        Ok(Response::new(self.delete(&request.into_inner().operator).await?))
     }
 }

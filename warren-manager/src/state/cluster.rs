@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterNetwork, Rejection, Schema, State, Table, events::EventDraft};
+use super::{ClusterNetwork, Rejection, SCHEMA_17, Schema, State, Table, events::EventDraft};
 use crate::clock::Timestamp;
 
 /// The cluster's id and settings.
@@ -121,6 +121,9 @@ impl State {
 
     /// Raises the schema; never lowers it. Returns no event for a new cluster, which has had no other schema.
     pub(super) fn raise_schema(&mut self, schema: u32) -> Option<EventDraft> {
+        if self.schema() < SCHEMA_17 && schema >= SCHEMA_17 {
+            self.recover_issuers();
+        }
         self.schema = Schema(self.schema().max(schema));
         self.cluster.is_some().then(|| EventDraft::new("cluster.schema_raised", "", "", format!("to {schema}")))
     }

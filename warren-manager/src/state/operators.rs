@@ -96,6 +96,10 @@ impl State {
 
     pub(super) fn delete_operator(&mut self, id: &OperatorId) -> Result<EventDraft, Rejection> {
         let operator = self.operators.remove(id)?;
-        Ok(EventDraft::new("operator.removed", id, &operator.name, ""))
+        let words = match self.revoke_issued_by(id) {
+            0 => String::new(),
+            revoked => format!("join and login tokens revoked: {revoked}"),
+        };
+        Ok(EventDraft::new("operator.removed", id, &operator.name, words))
     }
 }

@@ -1,0 +1,68 @@
+//! Which operator issued each join token and invitation, so that they are revoked with that operator.
+//!
+//! Issuers are taken from events, which every schema has: this also covers what was issued before an upgrade.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use warren_pki::Role;
+
+use super::{Event, JoinToken, Operator, Rejection, SCHEMA_17, State};
+use crate::ids::OperatorId;
+
+/// Returns the id of a join token in events and lists.
+fn token_id(token: &JoinToken) -> &str {
+    token.hash.get(..12).unwrap_or(&token.hash)
+}
+
+/// Returns the name of the operator who issued a join token or an invitation in this event.
+fn issuer_name(event: &Event) -> Option<&str> {
+    let actor = &event.origin.actor;
+    let is_issue = matches!(event.kind.as_str(), "token.created" | "operator.invited");
+    (is_issue && actor.role == Role::Admin.name() && actor.id != "root").then_some(actor.id.as_str())
+}
+
+impl State {
+    /// Returns the join tokens that an operator created.
+    pub(crate) fn tokens_issued_by(&self, issuer: &OperatorId) -> impl Iterator<Item = &Arc<JoinToken>> {
+        self.tokens().filter(move |token| self.issuers.get(token_id(token)) == Some(issuer))
+    }
+
+    /// Returns the operators that an operator created, whether or not they have logged in.
+    pub(crate) fn operators_invited_by(&self, issuer: &OperatorId) -> impl Iterator<Item = &Arc<Operator>> {
+        self.operators().filter(move |operator| self.issuers.get(operator.id.as_str()) == Some(issuer))
+    }
+
+    /// Records the issuer, if the event has one. Rejected if that operator was removed during the call.
+    pub(super) fn record_issuer(&mut self, event: &Event) -> Result<(), Rejection> {
+        let Some(name) = issuer_name(event).filter(|_| self.schema() >= SCHEMA_17) else { return Ok(()) };
+        let issuer = self.operator_named(name).ok_or_else(|| Rejection::NotFound(format!("operator {name:?}")))?;
+        self.issuers.insert(event.id.clone(), issuer.id.clone());
+        self.prune_issuers();
+        Ok(())
+    }
+
+    /// Records the issuers in all events that are still kept.
+    pub(super) fn recover_issuers(&mut self) {
+        let issuer = |event: &Event| Some(self.operator_named(issuer_name(event)?)?.id.clone());
+        self.issuers = self.events().filter_map(|event| Some((event.id.clone(), issuer(event)?))).collect();
+        self.prune_issuers();
+    }
+
+    /// Revokes the join tokens and unused invitations that an operator created. Returns their number.
+    pub(super) fn revoke_issued_by(&mut self, issuer: &OperatorId) -> usize {
+        let count = |state: &Self| state.tokens().count() + state.operators().count();
+        let before = count(self);
+        let is_issued = |id: &str| self.issuers.get(id) == Some(issuer);
+        self.tokens.retain(|token| !is_issued(token_id(token)));
+        self.operators.retain(|operator| operator.invitation.is_none() || !is_issued(operator.id.as_str()));
+        self.prune_issuers();
+        before - count(self)
+    }
+
+    /// Forgets the issuers of tokens and operators that are gone.
+    fn prune_issuers(&mut self) {
+        let operators = self.operators.values().map(|operator| operator.id.as_str());
+        let known: BTreeSet<_> = self.tokens.values().map(|token| token_id(token)).chain(operators).collect();
+        self.issuers = self.issuers.clone().into_iter().filter(|(id, _)| known.contains(id.as_str())).collect();
+    }
+}
