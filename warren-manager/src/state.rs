@@ -10,11 +10,13 @@ mod constraints;
 mod containers;
 mod events;
 mod ingresses;
+mod issuers;
 mod machine;
 mod managers;
 mod network;
 mod nodes;
 mod operators;
+mod queues;
 mod rejection;
 mod resources;
 mod revise;
@@ -44,6 +46,7 @@ use network::Numbers;
 pub use network::{ClusterNetwork, InvalidNetwork, NetworkV6};
 pub use nodes::{AGENT_LABELS, Availability, Description, Node, Probes};
 pub use operators::{Invitation, Operator};
+use queues::QueueKey;
 pub use rejection::Rejection;
 pub use resources::{Amounts, Resources};
 pub use revisions::Revision;
@@ -62,7 +65,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{ContainerId, NodeId, ServiceId, VolumeId};
+use crate::ids::{ContainerId, NodeId, OperatorId, ServiceId, VolumeId};
 
 /// Container changes kept for watchers. A watcher that is further behind must list all containers again.
 const HISTORY: usize = 10_000;
@@ -100,6 +103,9 @@ pub struct State {
     tokens: Table<JoinToken>,
     #[serde(default)]
     operators: Table<Operator>,
+    /// The operator who created each join token and each other operator, by the id that events use for it.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    issuers: OrdMap<String, OperatorId>,
     #[serde(default)]
     ingresses: Table<Ingress>,
     #[serde(default)]
@@ -131,7 +137,7 @@ pub struct State {
     virtual_addresses: Numbers,
     // The fields below are not in snapshots: they are derived, or start empty after a restart.
     #[serde(skip)]
-    by_service: OrdSet<(ServiceId, ContainerId)>,
+    by_service: OrdMap<(ServiceId, ContainerId), Arc<Container>>,
     #[serde(skip)]
     by_node: OrdSet<(NodeId, ContainerId)>,
     /// Number of containers that use each revision.
@@ -143,6 +149,9 @@ pub struct State {
     /// Containers that should run and are not assigned to a node yet.
     #[serde(skip)]
     waiting: OrdSet<ContainerId>,
+    /// The same containers, grouped so that the scheduler can judge each group by one of them.
+    #[serde(skip)]
+    queues: OrdMap<QueueKey, OrdSet<ContainerId>>,
     /// Revision at which the assignments of each node last changed.
     #[serde(skip)]
     node_revisions: OrdMap<NodeId, u64>,

@@ -9,6 +9,7 @@ use std::{
 
 use opentelemetry::KeyValue;
 use tokio_util::sync::CancellationToken;
+use warren_spec::Controllers;
 use warren_telemetry::signals;
 
 use crate::{
@@ -31,6 +32,40 @@ const DEBOUNCE: Duration = Duration::from_millis(1);
 
 /// Interval at which all services are reconciled, even without a change.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
+/// Each multiple of this many pending containers adds [`RESYNC_INTERVAL`] to the interval once more. Unlike running
+/// containers, they are not limited by the size of the cluster.
+const PENDING_PER_RESYNC: usize = 1000;
+/// Minimum interval between updates of a refusal in which only numbers of nodes have changed.
+const REFUSAL_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Everything that the scheduler's plan depends on.
+#[derive(Debug, PartialEq, Eq)]
+struct SchedulerInputs {
+    revision: u64,
+    nodes: Vec<(Health, Controllers)>,
+    /// For each node and each host port that a pending container needs, whether a process listens on it.
+    listeners: Vec<bool>,
+}
+
+impl SchedulerInputs {
+    fn read(state: &State, liveness: &Liveness) -> Self {
+        let ports = state.queue_heads().flat_map(|container| container.revision.node_ports());
+        let ports: BTreeSet<_> = ports.map(|port| (port.host_port, scheduler::protocol(port))).collect();
+        let mut inputs = Self { revision: state.revision(), nodes: Vec::new(), listeners: Vec::new() };
+        for node in state.nodes() {
+            let standing = liveness.standing(&node.id);
+            inputs.nodes.push((standing.health, standing.absent_controllers));
+            inputs.listeners.extend(ports.iter().map(|&(port, protocol)| liveness.listens(&node.id, port, protocol)));
+        }
+        inputs
+    }
+}
+
+/// Whether `at` was less than `interval` ago. A time in the future is not: if the clock was set back, nothing must be
+/// delayed indefinitely.
+fn is_within(interval: Duration, at: Timestamp, now: Timestamp) -> bool {
+    at <= now && now.since(at) < interval
+}
 
 /// The services that must be reconciled.
 #[derive(Debug, PartialEq, Eq)]
@@ -50,6 +85,8 @@ struct LastRound {
     nodes: LastSeen<(u64, Health)>,
     /// When services must be reconciled again, even without a change.
     due: BTreeMap<ServiceId, Timestamp>,
+    /// When the scheduler last ran to its end, and with what.
+    scheduled: Option<(Timestamp, SchedulerInputs)>,
     /// When this manager became the leader.
     leads_since: Timestamp,
 }
@@ -77,8 +114,8 @@ impl LastRound {
                 stale.insert(service.id.clone());
             }
         }
-        // If the clock was set back, this must not be delayed indefinitely.
-        let is_recent = |at: Timestamp| at <= now && now.since(at) < RESYNC_INTERVAL;
+        let intervals = u32::try_from(1 + state.waiting().len() / PENDING_PER_RESYNC).unwrap_or(u32::MAX);
+        let is_recent = |at| is_within(RESYNC_INTERVAL * intervals, at, now);
         let changes = state.changes_since(since).filter(|_| !nodes_changed && self.all_at.is_some_and(is_recent));
         let Some(changes) = changes else {
             self.all_at = Some(now);
@@ -155,7 +192,7 @@ impl Controller {
     async fn cycle(&self, last: &mut LastRound) -> Duration {
         let began = Instant::now();
         // Scheduling comes first: a pending container that fits somewhere by now needs no other one to be stopped.
-        let outcome = match self.schedule().await {
+        let outcome = match self.schedule(last).await {
             Ok(()) => self.reconcile(last).await,
             Err(error) => Err(error),
         };
@@ -166,7 +203,7 @@ impl Controller {
         self.metrics.reconciliations.add(1);
         self.metrics.reconciliation_duration.record(began.elapsed().as_secs_f64());
         let scheduled = match outcome {
-            Ok(pause) => self.schedule().await.map(|()| pause),
+            Ok(pause) => self.schedule(last).await.map(|()| pause),
             Err(error) => Err(error),
         };
         scheduled.unwrap_or_else(|error| {
@@ -204,8 +241,22 @@ impl Controller {
         Ok(until_due.min(MAX_PAUSE))
     }
 
-    async fn schedule(&self) -> Result<(), Error> {
-        let state = self.store.view();
+    /// Runs the scheduler, unless it would come to the same result as last time.
+    async fn schedule(&self, last: &mut LastRound) -> Result<(), Error> {
+        let (state, now) = (self.store.view(), self.environment.now());
+        if state.waiting().len() == 0 {
+            return Ok(());
+        }
+        let inputs = SchedulerInputs::read(&state, &self.liveness);
+        // It also runs at intervals, for the refusals whose update was put off.
+        if !last.scheduled.as_ref().is_some_and(|(at, seen)| *seen == inputs && is_within(REFUSAL_INTERVAL, *at, now)) {
+            self.place(state).await?;
+            last.scheduled = Some((now, inputs));
+        }
+        Ok(())
+    }
+
+    async fn place(&self, state: State) -> Result<(), Error> {
         let listens = |node: &NodeId, port, protocol| self.liveness.listens(node, port, protocol);
         let plan = scheduler::plan_beside(&state, |node| self.liveness.standing(node), listens);
         let batch = plan.assignments.len() + plan.refusals.len();
@@ -263,13 +314,12 @@ fn changed_nodes(state: &State, health: impl Fn(&NodeId) -> Health) -> impl Iter
 
 /// Whether a refusal must be written to the container's status. Refusals contain numbers of nodes, which change with
 /// every node, and each update adds a log entry per pending container. If only the numbers differ, the status is
-/// therefore updated at most every 30 s.
+/// therefore updated at most every [`REFUSAL_INTERVAL`].
 fn should_record_refusal(state: &State, id: &ContainerId, message: &str, now: Timestamp) -> bool {
-    const NUMBERS: Duration = Duration::from_secs(30);
     let words = |text: &str| text.chars().filter(|c| !c.is_ascii_digit()).collect::<String>();
     state.container(id).is_some_and(|container| {
         let known = &container.status;
-        let is_recent = known.changed_at <= now && now.since(known.changed_at) < NUMBERS;
+        let is_recent = is_within(REFUSAL_INTERVAL, known.changed_at, now);
         known.state != ContainerState::Pending
             || (known.message != message && !(is_recent && words(&known.message) == words(message)))
     })

@@ -13,7 +13,6 @@ use std::{
     time::Duration,
 };
 
-use warren_proto::v1;
 use warren_spec::{HEALTHY_AFTER, backoff};
 
 use crate::{
@@ -25,7 +24,7 @@ use crate::{
     ids::{ContainerId, NodeId, ServiceId},
     state::{
         Availability, Change, Constraint, Container, ContainerState, DRAINING, Desired, Mode, NewContainer, Node,
-        RestartCondition, Service, State, Status, UpdateOrder, Volume,
+        RestartCondition, Service, State, Status, Volume,
     },
 };
 
@@ -249,21 +248,20 @@ impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
             && container.node.as_ref().is_some_and(|node| self.is_reachable(node))
     }
 
-    /// Whether a new container can run beside the one that it replaces. If both write to the same files, the service
-    /// must explicitly allow this.
-    fn starts_first(&self) -> bool {
+    /// Returns the position of the outdated container to replace next.
+    ///
+    /// A container whose node has no room for a second one comes first. Its successor starts on another node, and a
+    /// later one takes its place; if it came last, its node would be left with too few.
+    fn next_to_replace<'c>(&self, mut outdated: impl Iterator<Item = &'c Container>) -> usize {
         let spec = &self.service.spec;
-        let writes = |mount: &v1::Mount| mount.r#type() != v1::MountType::Tmpfs && !mount.read_only;
-        self.state.schema() >= DRAINING
-            && spec.container.network() != v1::NetworkMode::Host
-            && spec.node_ports().next().is_none()
-            && spec.container.lease.is_none()
-            && !self.state.volumes_of(&spec.container).any(|volume| volume.exclusive)
-            && match spec.update_order {
-                UpdateOrder::StartFirst => true,
-                UpdateOrder::StopFirst => false,
-                UpdateOrder::Default => !spec.container.mounts.iter().any(writes),
-            }
+        if !self.state.starts_first(spec) {
+            return 0;
+        }
+        let mut seen = BTreeSet::new();
+        let mut is_full = |node: &'c NodeId| {
+            seen.insert(node) && !scheduler::can_reserve(self.state, node, spec.resources.reservations)
+        };
+        outdated.position(|container| container.node.as_ref().is_some_and(&mut is_full)).unwrap_or(0)
     }
 
     /// Returns when a container that serves counts as stable. Old containers are kept until then, in case the new one
@@ -470,23 +468,7 @@ fn service_slots(
         }
         tidy(plan, slot, KEPT_PER_SLOT);
     }
-    let next = match &stranded {
-        _ if !all_up => None,
-        // Only a container that makes room for the stranded one, or must leave its node, is stopped.
-        Some(successor) => outdated.into_iter().find(|(_, container)| view.must_stop_first(container, successor)),
-        None => outdated.into_iter().next(),
-    };
-    if let Some((key, container)) = next {
-        // A container that only moves to another node is replaced by one of the same revision, so there is no new
-        // revision to wait for.
-        if all_stable_at > now && container.revision.number != view.service.generation {
-            plan.wake(&view.service.id, all_stable_at);
-        } else if stranded.is_none() && view.starts_first() {
-            plan.create.push(view.creation(key, None, Some(&container)));
-        } else {
-            view.release(plan, &container);
-        }
-    }
+    let planned = plan.changes.len();
     let wanted: BTreeSet<_> = wanted.iter().collect();
     for slot in slots.iter().filter(|(key, _)| !wanted.contains(key)).map(|(_, slot)| slot) {
         for container in slot {
@@ -496,6 +478,25 @@ fn service_slots(
             }
         }
         tidy(plan, slot, 0);
+    }
+    // Surplus containers leave first: a replacement may need their room.
+    all_up &= plan.changes.len() == planned;
+    let next = match &stranded {
+        _ if !all_up => None,
+        // Only a container that makes room for the stranded one, or must leave its node, is stopped.
+        Some(successor) => outdated.into_iter().find(|(_, container)| view.must_stop_first(container, successor)),
+        None => outdated.get(view.next_to_replace(outdated.iter().map(|(_, container)| &**container))).cloned(),
+    };
+    if let Some((key, container)) = next {
+        // A container that only moves to another node is replaced by one of the same revision, so there is no new
+        // revision to wait for.
+        if all_stable_at > now && container.revision.number != view.service.generation {
+            plan.wake(&view.service.id, all_stable_at);
+        } else if stranded.is_none() && view.state.starts_first(&view.service.spec) {
+            plan.create.push(view.creation(key, None, Some(&container)));
+        } else {
+            view.release(plan, &container);
+        }
     }
 }
 

@@ -6,6 +6,8 @@
 //! smallest share of reserved resources, and the fewest containers. Ties are broken by node id, so that the same state
 //! always results in the same plan.
 //!
+//! Whether a container fits is judged by all containers of a node; how the node ranks, only by those that will remain.
+//!
 //! Checking every node for every container would have the same result, but cost O(nodes * containers). Instead, nodes
 //! are kept sorted by load. A single pending container of a service takes the first suitable node without containers of
 //! that service; several pending containers take nodes from a heap that is built for their service. A test compares
@@ -25,9 +27,10 @@ use crate::{
     clock::Timestamp,
     control::liveness::{Health, Standing},
     ids::{ContainerId, NodeId, ServiceId, VolumeId},
-    state::{Amounts, Availability, Container, Node, Revision, State, Volume, protocol_name},
+    state::{Amounts, Availability, Container, ContainerState, Node, Revision, State, Volume, protocol_name},
 };
 
+pub(crate) mod rebalance;
 #[cfg(test)]
 mod tests;
 
@@ -135,7 +138,7 @@ pub struct Placements {
     /// Containers and the nodes that they are placed on.
     pub assignments: Vec<(ContainerId, NodeId)>,
     /// Containers that no node can take, with an explanation and the most common reason. The reason is `None` if there
-    /// are no nodes.
+    /// are no nodes. Containers whose status has the explanation already are left out, and cost no time.
     pub refusals: Vec<(ContainerId, String, Option<Refusal>)>,
     /// Why the placed containers of each revision are not on other nodes, like `1 drained; 2 also suitable`.
     pub elsewhere: BTreeMap<(ServiceId, u64), String>,
@@ -166,6 +169,40 @@ impl Explanations {
     }
 }
 
+/// What becomes of a container that has a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outlook {
+    /// It has its service's current revision.
+    Current,
+    /// A rolling update will replace it when it is its turn.
+    Outdated,
+    /// It is being stopped or replaced, or its slot is gone.
+    Leaving,
+}
+
+impl Outlook {
+    fn of(state: &State, container: &Container) -> Self {
+        let Some(service) = state.service(&container.service) else { return Self::Leaving };
+        if !container.is_live() || !service.spec.mode.has_slot(container.slot) {
+            Self::Leaving
+        } else if container.revision.number == service.generation {
+            Self::Current
+        } else if state.has_successor(container) {
+            Self::Leaving
+        } else {
+            Self::Outdated
+        }
+    }
+}
+
+/// The number of a service's containers on a node. Outdated ones only break ties, which keeps the service spread while
+/// it is being updated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct ReplicaCount {
+    current: u32,
+    outdated: u32,
+}
+
 /// A node during a scheduling round.
 #[derive(Debug)]
 struct Candidate {
@@ -173,7 +210,11 @@ struct Candidate {
     /// Why the node accepts no containers at all.
     closed: Option<Refusal>,
     absent_controllers: Controllers,
+    /// Reservations of all its containers.
     reserved: Amounts,
+    /// Reservations of the containers that are not leaving.
+    remaining: Amounts,
+    /// Number of containers that are not leaving.
     containers: u32,
     /// Containers with an address of their own.
     addresses: u32,
@@ -227,13 +268,14 @@ impl Candidate {
             closed,
             absent_controllers: standing.absent_controllers,
             reserved: Amounts::default(),
+            remaining: Amounts::default(),
             containers: 0,
             addresses: 0,
             ports: BTreeSet::new(),
         }
     }
 
-    /// Adds a container that the node already has.
+    /// Takes the resources of a container that the node already has.
     fn add(&mut self, container: &Container) {
         self.take(container.revision.resources.reservations, has_address(container), &host_ports(container));
     }
@@ -251,13 +293,8 @@ impl Candidate {
         if let Some(absent) = wanted.controllers.first_shared(self.absent_controllers) {
             return Some(Refusal::Controller(absent));
         }
-        let capacity = self.node.description.resources;
-        // A container that reserves nothing also fits on an overcommitted node.
-        let exceeds = |reserved: u64, wanted: u64, capacity: u64| wanted > 0 && reserved + wanted > capacity;
-        if exceeds(self.reserved.memory_bytes, wanted.reservations.memory_bytes, capacity.memory_bytes) {
-            Some(Refusal::Memory)
-        } else if exceeds(self.reserved.cpu_millis, wanted.reservations.cpu_millis, capacity.cpu_millis) {
-            Some(Refusal::Cpu)
+        if let Some(lacking) = self.lacks(wanted.reservations) {
+            Some(lacking)
         } else if wanted.has_address && self.addresses >= ADDRESSES {
             Some(Refusal::Addresses)
         } else if wanted.ports.iter().any(|port| self.ports.contains(port)) {
@@ -271,13 +308,25 @@ impl Candidate {
         }
     }
 
+    /// Returns the resource of which the node has too little left for these reservations.
+    fn lacks(&self, wanted: Amounts) -> Option<Refusal> {
+        let capacity = self.node.description.resources;
+        // A container that reserves nothing also fits on an overcommitted node.
+        let exceeds = |reserved: u64, wanted: u64, capacity: u64| wanted > 0 && reserved + wanted > capacity;
+        if exceeds(self.reserved.memory_bytes, wanted.memory_bytes, capacity.memory_bytes) {
+            Some(Refusal::Memory)
+        } else {
+            exceeds(self.reserved.cpu_millis, wanted.cpu_millis, capacity.cpu_millis).then_some(Refusal::Cpu)
+        }
+    }
+
     /// Returns the node's load for comparison: the larger of the reserved shares of CPU and memory, in thousandths,
     /// then the number of containers.
     fn load(&self) -> (u64, u32) {
         let share = |used: u64, of: u64| used.saturating_mul(1000).checked_div(of).unwrap_or(0);
         let capacity = self.node.description.resources;
-        let load = share(self.reserved.cpu_millis, capacity.cpu_millis)
-            .max(share(self.reserved.memory_bytes, capacity.memory_bytes));
+        let load = share(self.remaining.cpu_millis, capacity.cpu_millis)
+            .max(share(self.remaining.memory_bytes, capacity.memory_bytes));
         (load, self.containers)
     }
 
@@ -286,6 +335,12 @@ impl Candidate {
         self.addresses += u32::from(has_address);
         self.reserved.cpu_millis += reservations.cpu_millis;
         self.reserved.memory_bytes += reservations.memory_bytes;
+    }
+
+    /// Adds a container that will remain to the node's load.
+    fn add_load(&mut self, reservations: Amounts) {
+        self.remaining.cpu_millis += reservations.cpu_millis;
+        self.remaining.memory_bytes += reservations.memory_bytes;
         self.containers += 1;
     }
 }
@@ -316,6 +371,11 @@ fn has_address(container: &Container) -> bool {
     matches!(container.revision.spec.network(), v1::NetworkMode::Cluster | v1::NetworkMode::Unspecified)
 }
 
+/// Returns a port's protocol, which is TCP by default.
+pub(crate) fn protocol(port: &v1::Port) -> v1::Protocol {
+    if port.protocol() == v1::Protocol::Udp { v1::Protocol::Udp } else { v1::Protocol::Tcp }
+}
+
 /// Returns the host ports that a container needs for itself.
 fn host_ports(container: &Container) -> Vec<(u32, &'static str)> {
     container.revision.node_ports().map(|port| (port.host_port, protocol_name(port))).collect()
@@ -330,7 +390,7 @@ struct Round {
     /// Indices of nodes on which no container could be started lately.
     broken: Vec<usize>,
     /// The number of containers on each node, for services with pending containers.
-    of_service: HashMap<ServiceId, BTreeMap<usize, u32>>,
+    of_service: HashMap<ServiceId, BTreeMap<usize, ReplicaCount>>,
     claims: Claims,
     plan: Placements,
 }
@@ -348,27 +408,28 @@ pub fn plan_beside(
     standing: impl Fn(&NodeId) -> Standing,
     listens: impl Fn(&NodeId, u32, v1::Protocol) -> bool,
 ) -> Placements {
-    let mut waiting: Vec<_> = state.waiting().collect();
-    if waiting.is_empty() {
+    let heads: Vec<_> = state.queue_heads().collect();
+    if heads.is_empty() {
         return Placements::default();
     }
-    waiting.sort_by(|a, b| (a.created_at, &a.service, a.slot, &a.id).cmp(&(b.created_at, &b.service, b.slot, &b.id)));
-    let mut round = Round::begin(state, &waiting, standing);
-    round.avoid_processes(&waiting, listens);
-    round.avoid_failures(state, &waiting);
-    let is_alike = |a: &&Arc<Container>, b: &&Arc<Container>| {
-        (&a.revision, a.pinned.is_some()) == (&b.revision, b.pinned.is_some())
-    };
-    for batch in waiting.chunk_by(is_alike) {
-        let wanted = Wanted::new(state, batch[0]);
-        round.explain_others(batch[0], &wanted);
-        match batch {
-            [only] if only.pinned.is_none() => round.place_one(only, &wanted),
-            several if several[0].pinned.is_none() => round.place_several(several, &wanted),
-            pinned => pinned.iter().for_each(|container| round.place_pinned(container, &wanted)),
-        }
-    }
-    round.plan
+    let mut round = Round::begin(state, &heads, standing);
+    round.avoid_processes(&heads, listens);
+    let undecided = heads.into_iter().filter(|head| !round.is_still_refused(state, head));
+    let waiting = undecided.flat_map(|head| state.queue_of(head)).collect();
+    round.place_all(state, waiting)
+}
+
+/// Whether a node has enough CPU and memory left for these reservations.
+pub(crate) fn can_reserve(state: &State, node: &NodeId, reservations: Amounts) -> bool {
+    reservations == Amounts::default()
+        || state.node(node).is_some_and(|node| {
+            let mut candidate = Candidate::new(node, Health::Ready.into());
+            state
+                .containers_on(&node.id)
+                .filter(|other| other.holds_resources())
+                .for_each(|other| candidate.add(other));
+            candidate.lacks(reservations).is_none()
+        })
 }
 
 /// Whether a pending container would fit on the node of another container if that one were gone.
@@ -389,7 +450,7 @@ pub fn has_room_without(
 
 impl Round {
     fn begin(state: &State, waiting: &[&Arc<Container>], standing: impl Fn(&NodeId) -> Standing) -> Self {
-        let mut of_service: HashMap<ServiceId, BTreeMap<usize, u32>> =
+        let mut of_service: HashMap<ServiceId, BTreeMap<usize, ReplicaCount>> =
             waiting.iter().map(|container| (container.service.clone(), BTreeMap::new())).collect();
         let (mut candidates, mut starts) = (Vec::new(), Vec::new());
         for (at, node) in state.nodes().enumerate() {
@@ -401,8 +462,15 @@ impl Round {
                     continue;
                 }
                 candidate.add(container);
+                let outlook = Outlook::of(state, container);
+                if outlook == Outlook::Leaving {
+                    continue;
+                }
+                candidate.add_load(container.revision.resources.reservations);
                 if let Some(counts) = of_service.get_mut(&container.service) {
-                    *counts.entry(at).or_default() += 1;
+                    let count = counts.entry(at).or_default();
+                    count.current += u32::from(outlook == Outlook::Current);
+                    count.outdated += u32::from(outlook == Outlook::Outdated);
                 }
             }
             candidates.push(candidate);
@@ -411,7 +479,8 @@ impl Round {
         let now = waiting.iter().map(|container| container.created_at).max().unwrap_or_default();
         let mut claims = Claims::default();
         if state.volumes().any(|volume| volume.exclusive) {
-            let holders = state.containers().filter(|container| container.holds_resources());
+            let placed = state.nodes().flat_map(|node| state.containers_on(&node.id));
+            let holders = placed.filter(|container| container.holds_resources());
             let held = holders.flat_map(|container| state.volumes_of(&container.revision.spec));
             claims.held.extend(held.filter(|volume| volume.exclusive).map(|volume| volume.id.clone()));
         }
@@ -426,12 +495,51 @@ impl Round {
         }
     }
 
+    /// Places or refuses these containers, oldest first.
+    fn place_all(mut self, state: &State, mut waiting: Vec<&Arc<Container>>) -> Placements {
+        waiting
+            .sort_by(|a, b| (a.created_at, &a.service, a.slot, &a.id).cmp(&(b.created_at, &b.service, b.slot, &b.id)));
+        self.avoid_failures(state, &waiting);
+        let is_alike = |a: &&Arc<Container>, b: &&Arc<Container>| {
+            (&a.revision, a.pinned.is_some()) == (&b.revision, b.pinned.is_some())
+        };
+        for batch in waiting.chunk_by(is_alike) {
+            let wanted = Wanted::new(state, batch[0]);
+            self.explain_others(batch[0], &wanted);
+            match batch {
+                [only] if only.pinned.is_none() => self.place_one(only, &wanted),
+                several if several[0].pinned.is_none() => self.place_several(several, &wanted),
+                pinned => pinned.iter().for_each(|container| self.place_pinned(container, &wanted)),
+            }
+        }
+        self.plan
+    }
+
+    /// Whether all nodes refuse a container, for the reasons that its status gives.
+    fn is_still_refused(&self, state: &State, container: &Container) -> bool {
+        if container.status.state != ContainerState::Pending {
+            return false;
+        }
+        let nodes = self.candidates.len();
+        let refusals = self.refusals(container.pinned.as_ref(), &Wanted::new(state, container));
+        refusals.values().sum::<u32>() as usize == nodes
+            && explain(nodes, &refusals, &container.revision).0 == container.status.message
+    }
+
+    /// Returns the number of nodes that refuse a container, by reason.
+    fn refusals(&self, pinned: Option<&NodeId>, wanted: &Wanted) -> BTreeMap<Refusal, u32> {
+        count(self.candidates.iter().filter_map(|candidate| match pinned {
+            Some(pinned) if *pinned != candidate.node.id => Some(Refusal::Pinned),
+            _ => candidate.refuses(wanted, &self.claims),
+        }))
+    }
+
     /// Records why containers like this one, which are about to be placed, will not be on other nodes.
     fn explain_others(&mut self, container: &Container, wanted: &Wanted) {
         if container.pinned.is_some() || self.plan.elsewhere.len() >= EXPLAINED {
             return;
         }
-        let refusals = count(self.candidates.iter().filter_map(|candidate| candidate.refuses(wanted, &self.claims)));
+        let refusals = self.refusals(None, wanted);
         let suitable = self.candidates.len() - refusals.values().sum::<u32>() as usize;
         let others = suitable.checked_sub(1).filter(|others| *others > 0);
         let mut words = words(&refusals, &wanted.revision);
@@ -446,9 +554,8 @@ impl Round {
         let mut revisions: Vec<_> = waiting.iter().map(|container| &container.revision).collect();
         revisions.dedup();
         for port in revisions.into_iter().flat_map(|revision| revision.node_ports()) {
-            let protocol = if protocol_name(port) == "udp" { v1::Protocol::Udp } else { v1::Protocol::Tcp };
             for candidate in &mut self.candidates {
-                if listens(&candidate.node.id, port.host_port, protocol) {
+                if listens(&candidate.node.id, port.host_port, protocol(port)) {
                     candidate.ports.insert((port.host_port, protocol_name(port)));
                 }
             }
@@ -469,22 +576,23 @@ impl Round {
             let nodes: BTreeSet<_> = failed.filter_map(|container| self.by_id.get(container.node.as_ref()?)).collect();
             let counts = self.of_service.entry(service.clone()).or_default();
             for at in nodes {
-                *counts.entry(*at).or_default() += FAILED;
+                counts.entry(*at).or_default().current += FAILED;
             }
             for at in &self.broken {
-                *counts.entry(*at).or_default() += BROKEN_NODE_PENALTY;
+                counts.entry(*at).or_default().current += BROKEN_NODE_PENALTY;
             }
         }
     }
 
-    fn count(&self, service: &ServiceId, at: usize) -> u32 {
-        self.of_service.get(service).and_then(|counts| counts.get(&at)).copied().unwrap_or(0)
+    fn count(&self, service: &ServiceId, at: usize) -> ReplicaCount {
+        self.of_service.get(service).and_then(|counts| counts.get(&at)).copied().unwrap_or_default()
     }
 
     /// Places a container on a node. The caller must update the sort orders.
     fn fill(&mut self, container: &Container, wanted: &Wanted, at: usize) {
         let candidate = &mut self.candidates[at];
         candidate.take(wanted.reservations, wanted.has_address, &wanted.ports);
+        candidate.add_load(wanted.reservations);
         self.claims.take(&wanted.volumes, &candidate.node.id);
         self.plan.assignments.push((container.id.clone(), candidate.node.id.clone()));
     }
@@ -493,7 +601,7 @@ impl Round {
     fn reorder(&mut self, service: &ServiceId, at: usize, load: (u64, u32), more: u32) {
         self.order.remove(&(load, at));
         self.order.insert((self.candidates[at].load(), at));
-        *self.of_service.entry(service.clone()).or_default().entry(at).or_default() += more;
+        self.of_service.entry(service.clone()).or_default().entry(at).or_default().current += more;
     }
 
     fn give(&mut self, container: &Container, wanted: &Wanted, at: usize) {
@@ -510,7 +618,7 @@ impl Round {
             let rank = (count, *load, *at);
             if best.is_none_or(|known| rank < known) && self.candidates[*at].refuses(wanted, &self.claims).is_none() {
                 best = Some(rank);
-                if count == 0 {
+                if count == ReplicaCount::default() {
                     break;
                 }
             }
@@ -539,7 +647,7 @@ impl Round {
             let Reverse((count, load, at)) = *top;
             filled.entry(at).or_insert((load, 0)).1 += 1;
             self.fill(container, wanted, at);
-            *top = Reverse((count + 1, self.candidates[at].load(), at));
+            *top = Reverse((ReplicaCount { current: count.current + 1, ..count }, self.candidates[at].load(), at));
             rest = others;
         }
         for (at, (load, more)) in filled {
@@ -564,10 +672,7 @@ impl Round {
 
     fn refuse(&mut self, containers: &[&Container], wanted: &Wanted) {
         let pinned = containers.first().and_then(|container| container.pinned.as_ref());
-        let refusals = count(self.candidates.iter().map(|candidate| match pinned {
-            Some(pinned) if *pinned != candidate.node.id => Refusal::Pinned,
-            _ => candidate.refuses(wanted, &self.claims).unwrap_or(Refusal::Pinned),
-        }));
+        let refusals = self.refusals(pinned, wanted);
         let (message, reason) = explain(self.candidates.len(), &refusals, &wanted.revision);
         let refused = containers.iter().map(|container| (container.id.clone(), message.clone(), reason));
         self.plan.refusals.extend(refused);

@@ -49,6 +49,12 @@ pub struct Container {
 }
 
 impl Container {
+    /// Whether it should run and has not ended.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.desired == Desired::Running && !self.status.state.is_terminal()
+    }
+
     /// Whether it holds its resource reservations: it is assigned to a node and has not ended.
     #[must_use]
     pub fn holds_resources(&self) -> bool {
@@ -425,14 +431,6 @@ fn slot_key(container: &Container) -> SlotKey {
     (container.service.clone(), container.slot, container.pinned.clone())
 }
 
-fn is_live(container: &Container) -> bool {
-    container.desired == Desired::Running && !container.status.state.is_terminal()
-}
-
-fn waits(container: &Container) -> bool {
-    container.status.state < ContainerState::Assigned && container.desired == Desired::Running
-}
-
 impl State {
     /// All containers, by id.
     pub fn containers(&self) -> impl Iterator<Item = &Arc<Container>> {
@@ -445,16 +443,11 @@ impl State {
         self.containers.get(id)
     }
 
-    /// Returns the containers that should run and are not assigned to a node yet.
-    pub fn waiting(&self) -> impl ExactSizeIterator<Item = &Arc<Container>> {
-        self.waiting.iter().map(|id| &self.containers[id])
-    }
-
     /// A service's containers.
     pub fn containers_of<'a>(&'a self, service: &'a ServiceId) -> impl Iterator<Item = &'a Arc<Container>> {
         let first = (service.clone(), ContainerId::from(""));
-        let ids = self.by_service.range(first..).take_while(move |(owner, _)| owner == service);
-        ids.filter_map(|(_, id)| self.containers.get(id))
+        let containers = self.by_service.range(first..).map(|(_, container)| container);
+        containers.take_while(move |container| container.service == *service)
     }
 
     /// A node's containers.
@@ -469,6 +462,11 @@ impl State {
         let key = slot_key(container);
         let first = (key.clone(), ContainerId::from(""));
         self.live.range(first..).take_while(move |(slot, _)| *slot == key).map(|(_, id)| id)
+    }
+
+    /// Whether a container's slot has a live container of a later revision.
+    pub(crate) fn has_successor(&self, container: &Container) -> bool {
+        self.live_in_slot(container).any(|id| self.containers[id].revision.number > container.revision.number)
     }
 
     /// Returns the `traceparent` of the call that caused a container's start: the call that created or updated the
@@ -641,20 +639,18 @@ impl State {
             self.by_node.insert((node.clone(), id.clone()));
             self.node_revisions.insert(node.clone(), self.revision);
         }
-        self.by_service.insert((container.service.clone(), id.clone()));
         let key = (slot_key(&container), id.clone());
-        if is_live(&container) {
+        if container.is_live() {
             self.live.insert(key);
         } else {
             self.live.remove(&key);
         }
-        if waits(&container) {
-            self.waiting.insert(id.clone());
-        } else {
-            self.waiting.remove(&id);
-        }
         let container = Arc::new(container);
-        self.containers.insert(id, Arc::clone(&container));
+        self.by_service.insert((container.service.clone(), id.clone()), Arc::clone(&container));
+        if let Some(old) = self.containers.insert(id, Arc::clone(&container)) {
+            self.dequeue(&old);
+        }
+        self.enqueue(&container);
         self.remember(ContainerChange::Changed(container));
     }
 
@@ -666,7 +662,7 @@ impl State {
         }
         self.by_service.remove(&(container.service.clone(), id.clone()));
         self.live.remove(&(slot_key(&container), id.clone()));
-        self.waiting.remove(id);
+        self.dequeue(&container);
         self.count_user(&container.revision, false);
         self.remember(ContainerChange::Deleted(id.clone(), container.service.clone()));
     }

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use warren_proto::v1::{self, health_check::Check};
 
 use super::{
-    Amounts, Constraint, DRAINING, Expected, INGRESSES, NodeAttribute, Record, Rejection, Resources, SECRET_OPTIONS,
-    SERVICE_LEASES, State, Table, events::EventDraft, kind_name, needed_secrets, needed_volumes,
+    Amounts, Constraint, DRAINING, Expected, INGRESSES, NodeAttribute, Record, Rejection, Resources, SCHEMA_17,
+    SECRET_OPTIONS, SERVICE_LEASES, State, Table, events::EventDraft, kind_name, needed_secrets, needed_volumes,
 };
 use crate::{clock::Timestamp, ids::ServiceId};
 
@@ -129,9 +129,9 @@ impl ServiceSpec {
     /// written schema does.
     pub(crate) fn since(&self) -> Option<(u32, &'static str)> {
         // Lists every field, so that a new one does not compile until its schema has been decided. Every written schema
-        // has all fields of these messages:
+        // has all fields of these messages, except `host_ip`:
         const _: fn(v1::Port) =
-            |v1::Port { name: _, container_port: _, host_port: _, protocol: _, publish_mode: _ }| {};
+            |v1::Port { name: _, container_port: _, host_port: _, host_ip: _, protocol: _, publish_mode: _ }| {};
         const _: fn(v1::Mount) =
             |v1::Mount { r#type: _, source: _, target: _, read_only: _, size_bytes: _, mode: _ }| {};
         const _: fn(v1::Device) = |v1::Device { source: _, target: _, permissions: _ }| {};
@@ -196,7 +196,7 @@ impl ServiceSpec {
             mode: Mode::Replicated(_) | Mode::Global,
             resources: Resources { reservations: Amounts { cpu_millis: _, memory_bytes: _ }, limits: _ },
             restart: RestartPolicy { condition: _, delay: _, max_attempts: _ },
-            ports: _,
+            ports,
             endpoint_mode: _,
             constraints: _,
             lost_after: _,
@@ -251,6 +251,7 @@ impl ServiceSpec {
         };
         // Newest schema first.
         let needed = [
+            (SCHEMA_17, "spec.ports", ports.iter().any(|port| !port.host_ip.is_empty())),
             (SERVICE_LEASES, "spec.container.lease", lease.is_some()),
             (DRAINING, "spec.container.readiness", *readiness != 0),
             (DRAINING, "spec.container.ready_timeout", ready_timeout.is_some()),
@@ -262,6 +263,11 @@ impl ServiceSpec {
             (SECRET_OPTIONS, "spec.container.no_new_privileges", no_new_privileges.is_some()),
         ];
         needed.into_iter().find_map(|(schema, field, is_needed)| is_needed.then_some((schema, field)))
+    }
+
+    /// Whether its containers can write to a volume or a directory of their node.
+    pub(crate) fn writes_files(&self) -> bool {
+        self.container.mounts.iter().any(|mount| mount.r#type() != v1::MountType::Tmpfs && !mount.read_only)
     }
 
     /// Returns the ports published in host mode: on each node, only one container can publish each of them.
@@ -277,6 +283,16 @@ pub enum Mode {
     Replicated(u32),
     /// One on every node.
     Global,
+}
+
+impl Mode {
+    /// Whether a service of this mode has a slot with this number.
+    pub(crate) fn has_slot(self, slot: u32) -> bool {
+        match self {
+            Self::Replicated(replicas) => (1..=replicas).contains(&slot),
+            Self::Global => slot == 0,
+        }
+    }
 }
 
 /// When an ended container is replaced.
@@ -377,6 +393,21 @@ impl State {
     #[must_use]
     pub fn virtual_addresses_of(&self, service: &Service) -> Vec<IpAddr> {
         self.cluster().map(|cluster| cluster.network.service_addresses(service.virtual_index)).unwrap_or_default()
+    }
+
+    /// Whether a new container can run beside the one that it replaces. If both write to the same files, the service
+    /// must explicitly allow this.
+    pub(crate) fn starts_first(&self, spec: &ServiceSpec) -> bool {
+        self.schema() >= DRAINING
+            && spec.container.network() != v1::NetworkMode::Host
+            && spec.node_ports().next().is_none()
+            && spec.container.lease.is_none()
+            && !self.volumes_of(&spec.container).any(|volume| volume.exclusive)
+            && match spec.update_order {
+                UpdateOrder::StartFirst => true,
+                UpdateOrder::StopFirst => false,
+                UpdateOrder::Default => !spec.writes_files(),
+            }
     }
 
     pub(super) fn put_service(&mut self, service: &Service, expected: Expected) -> Result<EventDraft, Rejection> {

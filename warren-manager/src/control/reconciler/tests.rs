@@ -1,6 +1,7 @@
 mod updates;
 
 use proptest::prelude::*;
+use warren_proto::v1;
 
 use super::*;
 use crate::{
