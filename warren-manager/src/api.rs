@@ -19,6 +19,7 @@ mod operators;
 mod pages;
 mod ports;
 mod raft;
+mod rebalance;
 mod secrets;
 mod services;
 mod stats;

@@ -43,6 +43,7 @@ async fn read_frame(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 impl Transport for Wires {
     fn call<'a>(
         &'a self,
+        _recipient: Option<u64>,
         address: &'a str,
         message: Vec<u8>,
         time_limit: Duration,

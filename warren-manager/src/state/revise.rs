@@ -1,11 +1,11 @@
 //! Changes of a service's revision: existing containers move to the new one if they need not be replaced.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use warren_proto::v1;
 
-use super::{Constraint, Container, DRAINING, Desired, Revision, Service, State};
-use crate::ids::ServiceId;
+use super::{Constraint, Container, DRAINING, Desired, Rejection, Revision, Service, State, events::EventDraft};
+use crate::ids::{ContainerId, ServiceId};
 
 impl State {
     /// Creates the revision of a service that is being written. If the change does not require new containers, like
@@ -30,13 +30,32 @@ impl State {
         // A rollback keeps containers that still run the earlier content. Writing the same content again is a restart,
         // which replaces all containers.
         let goes_back = self.schema() >= DRAINING && last.is_some_and(|last| !last.has_same_content(&revision));
-        let runs = |user: &&Arc<Container>| {
+        self.carry_over(&revision, |user| {
             before.as_ref().is_some_and(|before| user.revision == *before)
                 || (goes_back && user.desired == Desired::Running && user.revision.has_same_content(&revision))
-        };
-        let users: Vec<_> = self.containers_of(&service.id).filter(runs).cloned().collect();
+        });
+    }
+
+    /// Creates a revision with the same content, and leaves only the containers `moved` behind, so that a rolling
+    /// update replaces them.
+    pub(super) fn rebalance(&mut self, id: &ServiceId, moved: &BTreeSet<ContainerId>) -> Result<EventDraft, Rejection> {
+        let mut service = Service::clone(self.services.find(id)?);
+        let before = service.generation;
+        service.generation += 1;
+        let revision = self.insert_revision(&service, self.revision);
+        self.carry_over(&revision, |user| user.revision.number == before && !moved.contains(&user.id));
+        let words = format!("containers to move: {}", moved.len());
+        let draft = EventDraft::new("service.rebalanced", id, &service.spec.name, words);
+        self.services.put(service, self.revision);
+        self.prune_revisions(id);
+        Ok(draft)
+    }
+
+    /// Gives a new revision to those containers of its service that need not be replaced.
+    fn carry_over(&mut self, revision: &Arc<Revision>, is_kept: impl Fn(&Container) -> bool) {
+        let users: Vec<_> = self.containers_of(&revision.service).filter(|user| is_kept(user)).cloned().collect();
         for user in users {
-            let (version, revision) = (self.revision, Arc::clone(&revision));
+            let (version, revision) = (self.revision, Arc::clone(revision));
             self.put_container(Container { revision, version, ..Arc::unwrap_or_clone(user) });
         }
     }

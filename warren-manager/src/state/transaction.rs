@@ -1,6 +1,6 @@
 //! Transactions: lists of changes that are applied completely or not at all.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -51,6 +51,13 @@ pub enum Change {
         /// Whether it should be a voter.
         voter: bool,
     },
+    /// Changes the hostname of a manager.
+    RenameManager {
+        /// The manager.
+        id: u64,
+        /// Its new hostname.
+        hostname: String,
+    },
     /// Removes a manager.
     RemoveManager {
         /// The manager.
@@ -63,6 +70,11 @@ pub enum Change {
         /// The machine's name; empty if unknown.
         #[serde(default, skip_serializing_if = "String::is_empty")]
         hostname: String,
+    },
+    /// Lets a node that has registered at a manager's socket use a certificate.
+    EnrollNode {
+        /// The node.
+        id: NodeId,
     },
     /// Creates a join token.
     PutToken(JoinToken),
@@ -80,7 +92,7 @@ pub enum Change {
         /// Hash of the invitation's secret.
         hash: String,
     },
-    /// Removes an operator.
+    /// Removes an operator, and revokes the join tokens and unused invitations that the operator created.
     DeleteOperator {
         /// The operator.
         id: OperatorId,
@@ -91,6 +103,13 @@ pub enum Change {
         service: Box<Service>,
         /// The expected state of the stored service.
         expected: Expected,
+    },
+    /// Starts a rolling update of some containers of a service, whose replacements are placed on other nodes.
+    RebalanceService {
+        /// The service.
+        id: ServiceId,
+        /// The containers to replace.
+        moved: BTreeSet<ContainerId>,
     },
     /// Deletes a service's record; the reconciler then removes its containers.
     DeleteService {
@@ -283,7 +302,9 @@ impl Change {
             Self::PutService { service, expected: _ } => {
                 service.spec.since().map_or(OLDEST_WRITTEN_SCHEMA, |(schema, _)| schema)
             }
+            Self::RebalanceService { id: _, moved: _ } => SCHEMA_17,
             Self::Drain { id: _ } => DRAINING,
+            Self::RenameManager { id: _, hostname: _ } | Self::EnrollNode { id: _ } => SCHEMA_17,
             Self::SetNodeDown { id: _, is_down: _ } => NODES_DOWN,
             Self::PutIngress { ingress, expected: _ } => Ingress::since(&ingress.spec),
             Self::SetIngressCertification { certification, .. } | Self::SetCertification { certification, .. }
@@ -401,7 +422,9 @@ impl State {
         next.revision = index;
         let reply = transaction.changes.iter().try_for_each(|change| {
             if let (Some(draft), Some(origin)) = (next.change(change)?, &transaction.origin) {
-                next.record(draft.event(index, origin.clone()));
+                let event = draft.event(index, origin.clone());
+                next.record_issuer(&event)?;
+                next.record(event);
             }
             Ok(())
         });
@@ -449,6 +472,8 @@ impl State {
             Change::AdvanceRotation { from } => self.advance_rotation(*from)?,
             Change::AdmitManager(manager) => self.admit_manager(manager)?,
             Change::SetManager { id, voter } => self.set_manager(*id, *voter)?,
+            Change::RenameManager { id, hostname } => self.rename_manager(*id, hostname)?,
+            Change::EnrollNode { id } => return self.enroll_node(id).map(|()| None),
             Change::RemoveManager { id } => self.remove_manager(*id)?,
             Change::AdmitNode { id, hostname } => self.admit_node(id, hostname)?,
             Change::PutToken(token) => self.put_token(token),
@@ -458,6 +483,7 @@ impl State {
             Change::DeleteOperator { id } => self.delete_operator(id)?,
             Change::PutService { service, expected } => self.put_service(service, *expected)?,
             Change::DeleteService { id, expected, ports_stay } => self.delete_service(id, *expected, *ports_stay)?,
+            Change::RebalanceService { id, moved } => self.rebalance(id, moved)?,
             Change::PutSecret { secret, expected } => self.put_secret(secret, *expected)?,
             Change::DeleteSecret { id } => self.delete_secret(id)?,
             Change::CreateVolume(volume) => self.create_volume(volume)?,

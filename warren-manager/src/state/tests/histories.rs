@@ -135,6 +135,10 @@ fn object_change() -> impl Strategy<Value = Change> {
             expected: Expected::Any,
             ports_stay: true
         }),
+        1 => (id("s", 3), id("c", 6)).prop_map(|(id, moved)| Change::RebalanceService {
+            id: id.as_str().into(),
+            moved: BTreeSet::from([moved.as_str().into()]),
+        }),
         2 => secret.prop_map(|secret| Change::PutSecret { secret: Box::new(secret), expected: Expected::Any }),
         1 => id("x", 2).prop_map(|id| Change::DeleteSecret { id: id.as_str().into() }),
         2 => volume.prop_map(|volume| Change::CreateVolume(Box::new(volume))),
@@ -192,6 +196,8 @@ fn cluster_change() -> impl Strategy<Value = Change> {
             voter: true
         })),
         (1u64..4, any::<bool>()).prop_map(|(id, voter)| Change::SetManager { id, voter }),
+        (1u64..4, id("m", 3)).prop_map(|(id, hostname)| Change::RenameManager { id, hostname }),
+        id("n", 3).prop_map(|id| Change::EnrollNode { id: id.as_str().into() }),
         (1u64..4).prop_map(|id| Change::RemoveManager { id }),
         id("n", 3).prop_map(|id| Change::AdmitNode { id: id.as_str().into(), hostname: id }),
         (id("token", 3), any::<bool>(), 2u64..6).prop_map(token).prop_map(Change::PutToken),
@@ -261,6 +267,9 @@ fn kind_of(change: &Change) -> usize {
         Change::PutCertificate { .. } => 36,
         Change::SetCertification { .. } => 37,
         Change::DeleteCertificate { .. } => 38,
+        Change::RebalanceService { .. } => 39,
+        Change::RenameManager { .. } => 40,
+        Change::EnrollNode { .. } => 41,
     }
 }
 
@@ -269,7 +278,7 @@ fn generated_histories_contain_every_kind_of_change() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let made = (0..3000).map(|_| change().new_tree(&mut runner).expect("a change").current());
     let kinds: BTreeSet<_> = made.map(|change| kind_of(&change)).collect();
-    assert_eq!(kinds, (0..39).collect());
+    assert_eq!(kinds, (0..42).collect());
 }
 
 proptest! {
@@ -298,6 +307,11 @@ proptest! {
             prop_assert_eq!(subnets.len(), state.nodes().count(), "two nodes have one subnet");
             let addresses: BTreeSet<_> = state.services().map(|service| service.virtual_index).collect();
             prop_assert_eq!(addresses.len(), state.services().count(), "two services have one address");
+            let mut queued: Vec<_> = state.queue_heads().flat_map(|head| state.queue_of(head)).collect();
+            queued.sort_by_key(|container| container.id.clone());
+            let waiting: Vec<_> = state.containers().filter(|c| c.is_live() && c.node.is_none()).collect();
+            prop_assert_eq!(&queued, &waiting);
+            prop_assert_eq!(state.waiting().collect::<Vec<_>>(), waiting);
             for node in state.nodes() {
                 let indexed = state.containers_on(&node.id).count();
                 prop_assert_eq!(indexed, state.containers().filter(|c| c.node.as_ref() == Some(&node.id)).count());

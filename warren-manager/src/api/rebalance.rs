@@ -1,0 +1,67 @@
+//! Moves of containers that spread a service evenly: on request, and when it is scaled down.
+
+use warren_proto::v1;
+
+use super::{Context, Error, lookup};
+use crate::{
+    control::scheduler::rebalance::{self, RebalancePlan},
+    ids::NodeId,
+    messages::{convert, validate},
+    state::{Change, Mode, Record as _, SCHEMA_17, Service, Transaction},
+};
+
+/// Handles `RebalanceService`.
+pub(super) async fn run(
+    context: &Context,
+    request: v1::RebalanceServiceRequest,
+) -> Result<v1::RebalanceServiceResponse, Error> {
+    let Context { store, liveness, .. } = context;
+    let v1::RebalanceServiceRequest { service, request_id } = request;
+    validate::request_id(&request_id)?;
+    let state = store.read().await?;
+    let service = lookup::find::<Service>(&state, &service)?;
+    if state.schema() < SCHEMA_17 {
+        return Err(validate::Invalid::unsupported("rebalance").into());
+    }
+    let RebalancePlan { moved, unsuitable_nodes } = if state.is_applied(&request_id) {
+        // The request was repeated because the response was lost.
+        let live = state.containers_of(&service.id).filter(|container| container.is_live());
+        let moving = live.filter(|container| container.revision.number != service.generation);
+        RebalancePlan { moved: moving.map(|container| container.id.clone()).collect(), ..RebalancePlan::default() }
+    } else {
+        let listens = |node: &NodeId, port, protocol| liveness.listens(node, port, protocol);
+        rebalance::plan(&state, &service, |node| liveness.standing(node), listens)
+            .map_err(|why| Error::Precondition(format!("{} cannot be rebalanced: {why}", service.label())))?
+    };
+    let mut slots: Vec<_> = moved.iter().filter_map(|id| Some(state.container(id)?.slot)).collect();
+    slots.sort_unstable();
+    if !moved.is_empty() {
+        let changes = vec![Change::RebalanceService { id: service.id.clone(), moved }];
+        store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
+    }
+    let state = store.view();
+    let service = lookup::find::<Service>(&state, service.id.as_str())?;
+    let service = Some(convert::service(&service, &state, |node| liveness.health(node)));
+    Ok(v1::RebalanceServiceResponse { service, slots, unsuitable_nodes })
+}
+
+/// Appends the moves that keep services spread if these changes scale them down.
+pub(super) fn with_moves(context: &Context, mut changes: Vec<Change>) -> Vec<Change> {
+    let moves: Vec<_> = changes.iter().filter_map(|change| moves_after(context, change)).collect();
+    changes.extend(moves);
+    changes
+}
+
+fn moves_after(context: &Context, change: &Change) -> Option<Change> {
+    let Change::PutService { service, .. } = change else { return None };
+    let mut state = context.store.view();
+    let modes = (state.service(&service.id)?.spec.mode, service.spec.mode);
+    let shrinks = matches!(modes, (Mode::Replicated(before), Mode::Replicated(after)) if after < before);
+    if !shrinks || state.schema() < SCHEMA_17 {
+        return None;
+    }
+    state.preview(change).ok()?;
+    let moved =
+        rebalance::after_scale_down(&state, state.service(&service.id)?, |node| context.liveness.standing(node));
+    (!moved.is_empty()).then(|| Change::RebalanceService { id: service.id.clone(), moved })
+}

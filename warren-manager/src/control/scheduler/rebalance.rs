@@ -1,0 +1,155 @@
+//! Chooses the fewest containers that must move for a service to be spread evenly. Their replacements are placed like
+//! any other container.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    sync::Arc,
+};
+
+use warren_proto::v1;
+
+use super::{Outlook, Round, Wanted, words};
+use crate::{
+    control::liveness::Standing,
+    ids::{ContainerId, NodeId},
+    state::{Container, Mode, RestartCondition, Service, State},
+};
+
+/// The result of planning a rebalance.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct RebalancePlan {
+    /// The containers to replace.
+    pub(crate) moved: BTreeSet<ContainerId>,
+    /// Why nodes can take no more of the service's containers, like `1 cordoned`.
+    pub(crate) unsuitable_nodes: String,
+}
+
+/// Why a service cannot be rebalanced.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Immovable {
+    #[error("it is a global service, with one container on every node")]
+    Global,
+    #[error("its restart policy is never, and a moved container would run a second time")]
+    RunsOnce,
+    #[error("its containers are being replaced; try again when the update has finished")]
+    Updating,
+}
+
+/// Plans moves until no node has two containers more than a node that could take one.
+///
+/// # Errors
+///
+/// When the service's containers must not be moved.
+pub(crate) fn plan(
+    state: &State,
+    service: &Service,
+    standing: impl Fn(&NodeId) -> Standing,
+    listens: impl Fn(&NodeId, u32, v1::Protocol) -> bool,
+) -> Result<RebalancePlan, Immovable> {
+    let movable = movable(state, service, &standing)?;
+    let Some(&(_, sample)) = movable.first() else { return Ok(RebalancePlan::default()) };
+    let wanted = Wanted::new(state, sample);
+    let mut round = Round::begin(state, &[sample], standing);
+    round.avoid_processes(&[sample], listens);
+    round.avoid_failures(state, &[sample]);
+    let moved = level(&movable, counts(&round, service), |at| {
+        let fits = round.candidates[at].refuses(&wanted, &round.claims).is_none();
+        if fits {
+            round.fill(sample, &wanted, at);
+        }
+        fits
+    });
+    Ok(RebalancePlan { moved, unsuitable_nodes: words(&round.refusals(None, &wanted), &wanted.revision).join("; ") })
+}
+
+/// Plans moves for a service that has just been scaled down. The highest slots are removed wherever they run, so
+/// containers move to the places that those vacate, as if the fullest nodes had lost theirs.
+///
+/// Nobody asked for these moves, so there are none if they could lose requests, files or the progress of a job.
+pub(crate) fn after_scale_down(
+    state: &State,
+    service: &Service,
+    standing: impl Fn(&NodeId) -> Standing,
+) -> BTreeSet<ContainerId> {
+    let spec = &service.spec;
+    if !state.starts_first(spec) || spec.writes_files() || spec.restart.condition != RestartCondition::Any {
+        return BTreeSet::new();
+    }
+    let movable = movable(state, service, &standing).unwrap_or_default();
+    let Some(&(_, sample)) = movable.first() else { return BTreeSet::new() };
+    let mut round = Round::begin(state, &[sample], standing);
+    round.avoid_failures(state, &[sample]);
+    let mut vacated = vec![0_u32; round.candidates.len()];
+    let surplus = state.containers_of(&service.id).filter(|it| it.is_live() && !spec.mode.has_slot(it.slot));
+    for &at in surplus.filter_map(|container| round.by_id.get(container.node.as_ref()?)) {
+        let candidate = &round.candidates[at];
+        let is_eligible = spec.constraints.iter().all(|constraint| constraint.allows(&candidate.node));
+        vacated[at] += u32::from(is_eligible && candidate.closed.is_none());
+    }
+    level(&movable, counts(&round, service), |at| {
+        let is_vacated = vacated[at] > 0;
+        vacated[at] -= u32::from(is_vacated);
+        is_vacated
+    })
+}
+
+/// Returns the containers in the order in which they would move, each with the number of the service's containers that
+/// its node has until then.
+fn movable<'a>(
+    state: &'a State,
+    service: &'a Service,
+    standing: impl Fn(&NodeId) -> Standing,
+) -> Result<Vec<(u32, &'a Arc<Container>)>, Immovable> {
+    if service.spec.mode == Mode::Global {
+        return Err(Immovable::Global);
+    }
+    if service.spec.restart.condition == RestartCondition::Never {
+        return Err(Immovable::RunsOnce);
+    }
+    let mut by_node = BTreeMap::<&NodeId, Vec<_>>::new();
+    for container in state.containers_of(&service.id).filter(|container| container.is_live()) {
+        if container.revision.number != service.generation {
+            return Err(Immovable::Updating);
+        }
+        if let Some(node) = &container.node
+            && standing(node).health.is_reachable()
+            && Outlook::of(state, container) == Outlook::Current
+        {
+            by_node.entry(node).or_default().push(container);
+        }
+    }
+    let mut movable = Vec::new();
+    for mut containers in by_node.into_values() {
+        containers.sort_by_key(|container| container.slot);
+        movable.extend((1_u32..).zip(containers));
+    }
+    movable.sort_by_key(|(count, container)| Reverse((*count, container.slot)));
+    Ok(movable)
+}
+
+/// Returns the number of a service's containers on each node, with the penalties for failed starts.
+fn counts(round: &Round, service: &Service) -> Vec<u32> {
+    (0..round.candidates.len()).map(|at| round.count(&service.id, at).current).collect()
+}
+
+/// Moves containers to the emptiest nodes while that improves the spread. `reserve` takes the room for one on a node,
+/// and returns whether there was any.
+fn level(
+    movable: &[(u32, &Arc<Container>)],
+    counts: Vec<u32>,
+    mut reserve: impl FnMut(usize) -> bool,
+) -> BTreeSet<ContainerId> {
+    let mut targets: BinaryHeap<_> = counts.into_iter().zip(0_usize..).map(Reverse).collect();
+    let mut moved = BTreeSet::new();
+    while let Some(&(at_source, container)) = movable.get(moved.len())
+        && let Some(Reverse((at_target, target))) = targets.pop()
+        && at_target + 1 < at_source
+    {
+        if reserve(target) {
+            moved.insert(container.id.clone());
+            targets.push(Reverse((at_target + 1, target)));
+        }
+    }
+    moved
+}
