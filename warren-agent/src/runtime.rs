@@ -6,10 +6,12 @@
 mod archive;
 mod client;
 mod content;
+mod defaults;
 mod events;
 mod exec;
 mod image;
 mod images;
+mod json;
 mod keyed;
 mod layers;
 mod manifest;

@@ -113,11 +113,11 @@ impl Containerd {
         }
         Ok(LocalImage {
             name,
-            config: configuration.config.unwrap_or_default(),
+            config: configuration.config.into(),
             manifest_digest: path.last().map_or_else(|| target_digest.clone(), |last| last.entry.digest.clone()),
             target_digest,
             config_digest: manifest.config.digest,
-            layers: manifest.layers.iter().map(Entry::descriptor).collect(),
+            layers: manifest.layers.iter().map(Entry::layer).collect(),
             diff_ids,
             labels,
         })

@@ -6,12 +6,9 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use containerd_client::types::Descriptor;
-use oci_spec::image as oci;
 use serde::{Deserialize, de::DeserializeOwned};
 
-use warren_registry::not_json;
-
-use super::Error;
+use super::{Error, defaults::ImageDefaults, json};
 
 /// Maximum number of documents that are read to find an image, and maximum depth of nested indexes. Builders nest once.
 const MAX_DOCUMENTS: usize = 64;
@@ -26,11 +23,13 @@ const MAX_LAYERS: usize = 500;
 const CONFIGURATIONS: [&str; 2] =
     ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
 
+/// Media type of layers whose compression containerd detects from their content.
+pub(super) const ANY_LAYER: &str = "application/vnd.docker.image.rootfs.diff.tar";
+
 /// A reference to a blob. Sizes are bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "camelCase")]
 pub(super) struct Entry {
-    #[serde(default)]
+    #[serde(default, rename = "mediatype")]
     pub(super) media_type: String,
     pub(super) digest: String,
     pub(super) size: u64,
@@ -59,6 +58,16 @@ impl Entry {
             digest: self.digest.clone(),
             size: i64::try_from(self.size).unwrap_or(i64::MAX),
             ..Default::default()
+        }
+    }
+
+    /// Returns the descriptor with which a layer is unpacked. As with Docker, it may be compressed without saying so.
+    pub(super) fn layer(&self) -> Descriptor {
+        match self.media_type.as_str() {
+            "" | "application/vnd.oci.image.layer.v1.tar" => {
+                Descriptor { media_type: ANY_LAYER.to_owned(), ..self.descriptor() }
+            }
+            _ => self.descriptor(),
         }
     }
 }
@@ -110,15 +119,14 @@ impl Document {
     /// A description of the problem, if it is neither an index nor a manifest or is invalid.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
         #[derive(Deserialize)]
-        #[serde(rename_all = "camelCase")]
         struct Raw {
+            #[serde(rename = "schemaversion")]
             schema_version: Option<u32>,
             manifests: Option<Vec<Entry>>,
             config: Option<Entry>,
             layers: Option<Vec<Entry>>,
         }
-        let raw: Raw = serde_json::from_slice(bytes)
-            .map_err(|error| format!("its manifest cannot be read: {}", not_json(&error)))?;
+        let raw: Raw = json::parse(bytes).map_err(|why| format!("its manifest cannot be read: {why}"))?;
         let checked = |entries: Vec<Entry>| match entries.iter().find(|entry| !warren_spec::is_digest(&entry.digest)) {
             Some(bad) => Err(format!("its manifest refers to {:?}, which is not a supported digest", bad.digest)),
             None => Ok(entries),
@@ -151,7 +159,7 @@ pub(super) struct Configuration {
     #[serde(default)]
     os: Option<String>,
     #[serde(default)]
-    pub(super) config: Option<oci::Config>,
+    pub(super) config: ImageDefaults,
     #[serde(default)]
     rootfs: Option<Rootfs>,
 }
@@ -169,7 +177,7 @@ impl Configuration {
 
     /// Checks that the image is for this machine's platform. A missing value matches every platform.
     fn check(&self) -> Result<(), String> {
-        let non_empty = |word: &Option<String>| word.clone().filter(|word| !word.is_empty());
+        let non_empty = |word: &Option<String>| word.as_deref().map(str::to_lowercase).filter(|word| !word.is_empty());
         let (os, architecture) = (non_empty(&self.os), non_empty(&self.architecture));
         let machine = machine();
         let runs = |own: &String| [Some(machine), fallback(machine)].contains(&Some(warren_spec::architecture(own)));
@@ -199,7 +207,8 @@ fn fallback(machine: &str) -> Option<&'static str> {
 /// Returns how well an entry of an index matches this machine: lower is better, `None` is no match.
 fn fit(entry: &Entry, machine: &str) -> Option<u32> {
     let Some(platform) = &entry.platform else { return Some(100) };
-    let (os, architecture) = (platform.os.as_str(), warren_spec::architecture(&platform.architecture));
+    let (os, architecture) = (platform.os.to_lowercase(), platform.architecture.to_lowercase());
+    let (os, architecture) = (os.as_str(), warren_spec::architecture(&architecture));
     if !["", "linux"].contains(&os) {
         return None;
     }
@@ -326,7 +335,7 @@ async fn image_of(source: &impl Source, manifest: &Manifest) -> Result<Result<Co
 }
 
 fn parse_json<T: DeserializeOwned>(digest: &str, bytes: &[u8]) -> Result<T, String> {
-    serde_json::from_slice(bytes).map_err(|error| format!("{digest}: {}", not_json(&error)))
+    json::parse(bytes).map_err(|why| format!("{digest}: {why}"))
 }
 
 #[cfg(test)]
