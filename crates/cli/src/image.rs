@@ -96,7 +96,7 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
             let credentials = match credentials {
                 Some(path) => {
                     let bytes = std::fs::read(&path).map_err(|error| Error::File { path, source: error })?;
-                    Credentials::parse(&bytes, name.registry()).map_err(runtime::Error::from)?
+                    Credentials::parse(&bytes, &name).map_err(runtime::Error::from)?
                 }
                 None => Credentials::Anonymous,
             };

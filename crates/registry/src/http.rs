@@ -2,60 +2,58 @@
 //! limited, and redirects and token servers are not followed to this machine, to link-local addresses (such as cloud
 //! metadata services), or from HTTPS to HTTP.
 
+mod auth;
+
 use std::{
-    collections::HashMap,
+    collections::BTreeSet,
     io,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant},
+    sync::Arc,
+    time::{Duration, SystemTime},
 };
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, stream::BoxStream};
-use http_auth::ParamValue;
 use reqwest::{
-    Certificate, Response, StatusCode, Url,
+    Certificate, Method, Response, StatusCode, Url,
     dns::{Addrs, Name, Resolve, Resolving},
-    header::{self, HeaderValue},
+    header,
 };
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256, Sha512};
 
-use crate::Credentials;
+use crate::{Credentials, retry};
+use auth::{Grant, Grants};
 
 /// Timeouts for connecting to a registry, and for each read. A pull-through cache sends nothing until it has the whole
 /// blob.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
-/// Timeout of a token request.
-const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Default validity of a token without `expires_in`.
-const TOKEN_LIFE: Duration = Duration::from_secs(60);
-/// Tokens that expire within this time are replaced.
-const TOKEN_EXPIRY_MARGIN: Duration = Duration::from_secs(10);
 /// Maximum size of a manifest; the distribution specification asks registries to support at least 4 MiB.
 pub(crate) const MAX_MANIFEST: usize = 4 << 20;
-const MAX_TOKEN: usize = 1 << 20;
 const MAX_ERROR: usize = 64 << 10;
-/// Registries redirect blob requests to their storage.
-const MAX_REDIRECTS: usize = 5;
-/// Maximum number of cached tokens per registry, one for each repository.
-const MAX_TOKENS: usize = 256;
+/// Registries redirect blob requests to their storage. The limit is containerd's.
+const MAX_REDIRECTS: usize = 10;
 
 /// Why a request failed.
 #[derive(Debug)]
 pub(crate) enum Failure {
     NotFound,
     Unauthorized,
-    /// A retry may succeed.
+    /// The server cannot be reached, or does not answer in time.
     Unavailable(String),
+    /// A retry may succeed, no sooner than after this delay.
+    Busy(String, Duration),
+    /// Any other status that is an error.
+    Status(StatusCode),
     /// The response is invalid.
     Unusable(String),
 }
 
 impl From<reqwest::Error> for Failure {
     fn from(error: reqwest::Error) -> Self {
-        Self::Unavailable(crate::root_cause(&error))
+        let why = crate::root_cause(&error);
+        if error.is_connect() || error.is_timeout() { Self::Unavailable(why) } else { Self::Busy(why, Duration::ZERO) }
     }
 }
 
@@ -64,26 +62,50 @@ impl From<reqwest::Error> for Failure {
 #[error("its content does not match its digest")]
 pub(crate) struct Mismatch;
 
-/// Client for one registry with one set of credentials. Keeps connections and tokens.
+/// Where and as which user a registry or mirror is reached.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Account {
+    /// Host, with the port if one is given.
+    pub(crate) host: String,
+    /// Whether it is reached over HTTP.
+    pub(crate) plain: bool,
+    /// The path below which repositories are, usually `v2`.
+    pub(crate) root: String,
+    /// The registry of which this is a mirror.
+    pub(crate) mirror_of: Option<String>,
+    pub(crate) credentials: Credentials,
+}
+
+impl Account {
+    /// Returns the account of a registry itself.
+    pub(crate) fn new(host: &str, plain: bool, credentials: Credentials) -> Self {
+        Self { host: host.to_owned(), plain, root: "v2".to_owned(), mirror_of: None, credentials }
+    }
+
+    fn url(&self, wanted: &Wanted<'_>) -> Result<Url, Failure> {
+        let scheme = if self.plain { "http" } else { "https" };
+        let host = if self.host == "docker.io" { "registry-1.docker.io" } else { &self.host };
+        // A mirror of several registries tells them apart by this parameter.
+        let query = self.mirror_of.as_ref().map(|registry| format!("?ns={registry}")).unwrap_or_default();
+        let url = format!("{scheme}://{host}/{}/{}/{}{query}", self.root, wanted.repository, wanted.path);
+        url.parse().map_err(|error| Failure::Unusable(format!("{url} is not a valid URL: {error}")))
+    }
+}
+
+/// Client for one account. Keeps connections and tokens.
 #[derive(Debug)]
 pub(crate) struct Client {
     http: reqwest::Client,
-    /// Host, with the port if one is given.
-    host: String,
-    plain: bool,
-    credentials: Credentials,
-    /// `Authorization` headers that the registry accepted, by repository.
-    authorization: Mutex<HashMap<String, Granted>>,
-}
-
-#[derive(Clone, Debug)]
-struct Granted {
-    header: HeaderValue,
-    until: Option<Instant>,
+    /// Without proxies, if the registry is on this machine.
+    direct: Option<reqwest::Client>,
+    resolver: Arc<Resolver>,
+    account: Account,
+    grants: Grants,
 }
 
 /// A request for a manifest or blob.
 struct Wanted<'a> {
+    method: Method,
     repository: &'a str,
     /// Path below the repository.
     path: String,
@@ -91,43 +113,49 @@ struct Wanted<'a> {
     from: u64,
 }
 
+impl<'a> Wanted<'a> {
+    fn manifest(method: Method, repository: &'a str, reference: &str) -> Self {
+        let accept = Some(crate::ACCEPTED.join(", "));
+        Self { method, repository, path: format!("manifests/{reference}"), accept, from: 0 }
+    }
+}
+
 impl Client {
-    /// Creates a client that trusts these CA certificates; with `plain` it uses HTTP.
-    pub(crate) fn new(
-        host: &str,
-        plain: bool,
-        credentials: Credentials,
-        authorities: &[Certificate],
-    ) -> Result<Self, Failure> {
-        let own = hostname(host).to_owned();
-        let http = reqwest::Client::builder()
-            .tls_certs_only(authorities.iter().cloned())
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
-            .redirect(reqwest::redirect::Policy::none())
-            .user_agent(concat!("warren/", env!("CARGO_PKG_VERSION")))
-            .dns_resolver(Arc::new(Resolver { own }))
-            .build()?;
-        Ok(Self { http, host: host.to_owned(), plain, credentials, authorization: Mutex::default() })
+    /// Creates a client that trusts these CA certificates.
+    pub(crate) fn new(account: Account, authorities: &[Certificate]) -> Result<Self, Failure> {
+        let resolver = Arc::new(Resolver { own: hostname(&account.host).to_owned(), proxies: proxies() });
+        let builder = || {
+            reqwest::Client::builder()
+                .tls_certs_only(authorities.iter().cloned())
+                .connect_timeout(CONNECT_TIMEOUT)
+                .read_timeout(READ_TIMEOUT)
+                .redirect(reqwest::redirect::Policy::none())
+                .user_agent(concat!("warren/", env!("CARGO_PKG_VERSION")))
+                .dns_resolver(Arc::clone(&resolver))
+        };
+        let direct = crate::is_local(&account.host).then(|| builder().no_proxy().build()).transpose()?;
+        Ok(Self { http: builder().build()?, direct, resolver, account, grants: Grants::default() })
+    }
+
+    /// Asks for the digest of a manifest with `HEAD`, which Docker Hub does not count as a pull. Returns `None` if only
+    /// `GET` can tell: some registries omit the digest, or refuse the method with any status.
+    pub(crate) async fn digest(&self, repository: &str, reference: &str) -> Result<Option<String>, Failure> {
+        match self.fetch(&Wanted::manifest(Method::HEAD, repository, reference)).await {
+            Ok(response) => Ok(announced_digest(&response)),
+            Err(Failure::NotFound | Failure::Unauthorized | Failure::Status(_)) => Ok(None),
+            Err(failure) => Err(failure),
+        }
     }
 
     /// Fetches a manifest; returns its bytes and its digest.
-    pub(crate) async fn manifest(
-        &self,
-        repository: &str,
-        reference: &str,
-        accept: &[&str],
-    ) -> Result<(Bytes, String), Failure> {
-        let path = format!("manifests/{reference}");
-        let wanted = Wanted { repository, path, accept: Some(accept.join(", ")), from: 0 };
-        let response = self.get(&wanted).await?;
-        let announced = response.headers().get("docker-content-digest").and_then(|value| value.to_str().ok());
-        let announced = announced.map(str::to_owned);
+    pub(crate) async fn manifest(&self, repository: &str, reference: &str) -> Result<(Bytes, String), Failure> {
+        let response = self.fetch(&Wanted::manifest(Method::GET, repository, reference)).await?;
+        let announced = announced_digest(&response);
         let bytes = read_at_most(response, MAX_MANIFEST, "its manifest").await?;
         let expected = if warren_spec::is_digest(reference) { Some(reference.to_owned()) } else { announced };
         let own = format!("sha256:{}", hex(&Sha256::digest(&bytes)));
         match expected {
-            Some(expected) if warren_spec::is_digest(&expected) => {
+            Some(expected) => {
                 let mut digest = Verifier::new(&expected);
                 digest.update(&bytes);
                 if !digest.matches() {
@@ -135,7 +163,7 @@ impl Client {
                 }
                 Ok((bytes, expected))
             }
-            _ => Ok((bytes, own)),
+            None => Ok((bytes, own)),
         }
     }
 
@@ -147,8 +175,8 @@ impl Client {
         digest: &str,
         from: u64,
     ) -> Result<(BoxStream<'static, io::Result<Bytes>>, u64), Failure> {
-        let wanted = Wanted { repository, path: format!("blobs/{digest}"), accept: None, from };
-        let response = self.get(&wanted).await?;
+        let wanted = Wanted { method: Method::GET, repository, path: format!("blobs/{digest}"), accept: None, from };
+        let response = self.fetch(&wanted).await?;
         let range = response.headers().get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok());
         let is_part = response.status() == StatusCode::PARTIAL_CONTENT
             && range.is_some_and(|range| range.starts_with(&format!("bytes {from}-")));
@@ -179,164 +207,113 @@ impl Client {
         Ok((checked.boxed(), 0))
     }
 
-    /// Sends a request, and authenticates if the registry asks for it.
-    async fn get(&self, wanted: &Wanted<'_>) -> Result<Response, Failure> {
-        let scheme = if self.plain { "http" } else { "https" };
-        let host = if self.host == "docker.io" { "registry-1.docker.io" } else { &self.host };
-        let url = format!("{scheme}://{host}/v2/{}/{}", wanted.repository, wanted.path);
-        let url: Url = url.parse().map_err(|error| Failure::Unusable(format!("{url} is not a valid URL: {error}")))?;
-        let known = self.granted(wanted.repository);
-        let response = self.follow(url.clone(), wanted, known.as_ref()).await?;
-        if response.status() != StatusCode::UNAUTHORIZED {
-            return checked(response).await;
-        }
-        let challenges = response.headers().get_all(header::WWW_AUTHENTICATE).iter();
-        let challenges: Vec<_> = challenges.filter_map(|value| value.to_str().ok().map(str::to_owned)).collect();
-        let Some(granted) = self.authorize(&challenges, wanted.repository).await? else {
-            return Err(Failure::Unauthorized);
-        };
-        let response = self.follow(url, wanted, Some(&granted.header)).await?;
-        if response.status() != StatusCode::UNAUTHORIZED {
-            self.grant(wanted.repository, granted);
-        }
-        checked(response).await
-    }
-
-    /// Sends a request and follows redirects. Only the registry itself gets the `Authorization` header.
-    async fn follow(
-        &self,
-        mut url: Url,
-        wanted: &Wanted<'_>,
-        authorization: Option<&HeaderValue>,
-    ) -> Result<Response, Failure> {
-        let own = (url.host_str().map(str::to_owned), url.port_or_known_default());
+    /// Sends a request, follows redirects, and authenticates to each server that asks for it. The credentials are only
+    /// for the first of these: for the registry behind a gateway, but not for the storage behind a registry.
+    async fn fetch(&self, wanted: &Wanted<'_>) -> Result<Response, Failure> {
+        let mut url = self.account.url(wanted)?;
+        let mut credentials = Some(&self.account.credentials);
         for _ in 0..=MAX_REDIRECTS {
-            let mut request = self.http.get(url.clone());
-            if let Some(header) = authorization
-                && (url.host_str().map(str::to_owned), url.port_or_known_default()) == own
-            {
-                request = request.header(header::AUTHORIZATION, header.clone());
+            let mut grant = self.grants.get(&url, wanted.repository);
+            let mut response = self.send(&url, wanted, grant.as_ref()).await?;
+            if response.status() == StatusCode::UNAUTHORIZED {
+                let granted = self.authorize(response.headers(), wanted.repository, credentials).await?;
+                response = self.send(&url, wanted, Some(&granted)).await?;
+                if !response.status().is_client_error() {
+                    self.grants.insert(&url, wanted.repository, granted.clone());
+                }
+                grant = Some(granted);
             }
-            if let Some(accept) = &wanted.accept {
-                request = request.header(header::ACCEPT, accept);
+            let Some(next) = self.redirection(&response)? else { return checked(response).await };
+            if grant.is_some() && next.origin() != url.origin() {
+                credentials = None;
             }
-            if wanted.from > 0 {
-                request = request.header(header::RANGE, format!("bytes={}-", wanted.from));
-            }
-            let response = request.send().await?;
-            if !response.status().is_redirection() {
-                return Ok(response);
-            }
-            let location = response.headers().get(header::LOCATION).and_then(|location| location.to_str().ok());
-            let Some(location) = location else { return Ok(response) };
-            url = url.join(location).map_err(|_| Failure::Unusable("it redirects to an invalid URL".to_owned()))?;
-            self.check(&url)?;
+            url = next;
         }
         Err(Failure::Unusable(format!("it redirects more than {MAX_REDIRECTS} times")))
     }
 
+    async fn send(&self, url: &Url, wanted: &Wanted<'_>, grant: Option<&Grant>) -> Result<Response, Failure> {
+        let mut request = self.http_for(url).await?.request(wanted.method.clone(), url.clone());
+        if let Some(grant) = grant {
+            request = request.header(header::AUTHORIZATION, grant.header.clone());
+        }
+        if let Some(accept) = &wanted.accept {
+            request = request.header(header::ACCEPT, accept);
+        }
+        if wanted.from > 0 {
+            request = request.header(header::RANGE, format!("bytes={}-", wanted.from));
+        }
+        Ok(request.send().await?)
+    }
+
+    /// Returns the HTTP client for a URL. As in Docker and containerd, no proxy is asked for this machine.
+    async fn http_for(&self, url: &Url) -> Result<&reqwest::Client, Failure> {
+        let host = url.host_str().unwrap_or_default();
+        // The resolver lets a proxy's name lead to this machine, which a URL with that name must not.
+        if self.resolver.proxies.contains(host) && !self.resolver.is_registry(host) {
+            let mut found = tokio::net::lookup_host((host, 0)).await.into_iter().flatten();
+            if found.any(|found| is_local_address(found.ip())) {
+                return Err(not_followed(url, LOCAL));
+            }
+        }
+        Ok(self.direct.as_ref().filter(|_| crate::is_local(host)).unwrap_or(&self.http))
+    }
+
+    /// Returns where a response redirects to, if it does.
+    fn redirection(&self, response: &Response) -> Result<Option<Url>, Failure> {
+        let location = header_text(response, "location").filter(|_| response.status().is_redirection());
+        let Some(location) = location else { return Ok(None) };
+        let url = response.url().join(location);
+        let url = url.map_err(|_| Failure::Unusable("it redirects to an invalid URL".to_owned()))?;
+        self.check(&url)?;
+        Ok(Some(url))
+    }
+
     /// Checks whether a URL from a registry, of a redirect or a token server, may be followed.
     fn check(&self, url: &Url) -> Result<(), Failure> {
-        let refused = |why: &str| {
-            let to = url.host_str().unwrap_or("nowhere");
-            Err(Failure::Unusable(format!("it refers to {to}, which is not followed: {why}")))
-        };
+        let refused = |why: &str| Err(not_followed(url, why));
         match url.scheme() {
             "https" => {}
-            "http" if self.plain => {}
+            "http" if self.account.plain => {}
             _ => return refused("its URL is not HTTPS"),
         }
         if !url.username().is_empty() || url.password().is_some() {
             return refused("its URL has a user name or password");
         }
         let Some(host) = url.host_str() else { return refused("its URL has no host") };
-        let own = hostname(&self.host);
+        let own = hostname(&self.account.host);
         if host != own && !crate::is_local(own) && (host == "localhost" || literal(host).is_some_and(is_local_address))
         {
-            return refused("it is a loopback or link-local address");
+            return refused(LOCAL);
         }
         Ok(())
     }
-
-    /// Returns the `Authorization` header for the registry's challenges; `None` if there are no credentials for them.
-    async fn authorize(&self, challenges: &[String], repository: &str) -> Result<Option<Granted>, Failure> {
-        let challenges = challenges.iter().flat_map(|text| http_auth::ChallengeParser::new(text).flatten());
-        let challenges: Vec<_> = challenges.collect();
-        let find = |scheme: &str| challenges.iter().find(|found| found.scheme.eq_ignore_ascii_case(scheme));
-        if let Some(bearer) = find("bearer") {
-            let parameter = |name: &str| {
-                let found = bearer.params.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
-                found.map(|(_, value): &(_, ParamValue<'_>)| value.to_unescaped())
-            };
-            let realm = parameter("realm").ok_or_else(|| Failure::Unusable("it names no token server".to_owned()))?;
-            return self.token(&realm, parameter("service"), repository).await.map(Some);
-        }
-        match (find("basic"), &self.credentials) {
-            (Some(_), Credentials::Basic { user, password }) => {
-                use base64::Engine as _;
-
-                let pair = base64::engine::general_purpose::STANDARD.encode(format!("{user}:{password}"));
-                Ok(Some(Granted { header: secret(&format!("Basic {pair}"))?, until: None }))
-            }
-            _ => Ok(None),
-        }
-    }
-
-    /// Requests a token from a token server.
-    async fn token(&self, realm: &str, service: Option<String>, repository: &str) -> Result<Granted, Failure> {
-        #[derive(Deserialize)]
-        struct Token {
-            token: Option<String>,
-            access_token: Option<String>,
-            expires_in: Option<u64>,
-        }
-
-        let no_server = |_| Failure::Unusable("the URL of its token server is invalid".to_owned());
-        let mut url: Url = realm.parse().map_err(no_server)?;
-        self.check(&url)?;
-        if let Some(service) = service {
-            url.query_pairs_mut().append_pair("service", &service);
-        }
-        url.query_pairs_mut().append_pair("scope", &format!("repository:{repository}:pull"));
-        let mut request = self.http.get(url).timeout(TOKEN_TIMEOUT);
-        if let Credentials::Basic { user, password } = &self.credentials {
-            request = request.basic_auth(user, Some(password));
-        }
-        let response = request.send().await?;
-        if response.status().is_redirection() {
-            return Err(Failure::Unusable("its token server answers with a redirect".to_owned()));
-        }
-        let bytes = read_at_most(checked(response).await?, MAX_TOKEN, "its token").await?;
-        let unusable = || Failure::Unusable("its token server returned no token".to_owned());
-        let token: Token = serde_json::from_slice(&bytes).map_err(|_| unusable())?;
-        let life = token.expires_in.map_or(TOKEN_LIFE, |seconds| Duration::from_secs(seconds.min(24 * 3600)));
-        let text = token.token.or(token.access_token).ok_or_else(unusable)?;
-        Ok(Granted { header: secret(&format!("Bearer {text}"))?, until: Some(Instant::now() + life) })
-    }
-
-    fn granted(&self, repository: &str) -> Option<HeaderValue> {
-        let known = self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
-        let granted = known.get(repository)?;
-        let is_valid = granted.until.is_none_or(|until| Instant::now() + TOKEN_EXPIRY_MARGIN < until);
-        is_valid.then(|| granted.header.clone())
-    }
-
-    fn grant(&self, repository: &str, granted: Granted) {
-        let mut known = self.authorization.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= MAX_TOKENS {
-            known.clear();
-        }
-        known.insert(repository.to_owned(), granted);
-    }
 }
 
-/// Creates a header value that `Debug` does not show.
-fn secret(text: &str) -> Result<HeaderValue, Failure> {
-    let value = HeaderValue::from_str(text);
-    let mut value =
-        value.map_err(|_| Failure::Unusable("its token has characters that an HTTP header cannot have".to_owned()))?;
-    value.set_sensitive(true);
-    Ok(value)
+const LOCAL: &str = "it is a loopback or link-local address";
+
+fn not_followed(url: &Url, why: &str) -> Failure {
+    Failure::Unusable(format!("it refers to {}, which is not followed: {why}", url.host_str().unwrap_or("nowhere")))
+}
+
+fn header_text<'a>(response: &'a Response, name: &str) -> Option<&'a str> {
+    response.headers().get(name)?.to_str().ok()
+}
+
+fn announced_digest(response: &Response) -> Option<String> {
+    header_text(response, "docker-content-digest").filter(|digest| warren_spec::is_digest(digest)).map(str::to_owned)
+}
+
+/// Describes a response with a temporary error.
+fn busy(response: &Response) -> Failure {
+    let why = match response.status() {
+        StatusCode::TOO_MANY_REQUESTS => "too many requests, rate limit reached (HTTP 429)".to_owned(),
+        status => format!("HTTP status {}", status.as_u16()),
+    };
+    match header_text(response, "retry-after").and_then(|value| retry::requested_delay(value, SystemTime::now())) {
+        Some(delay) => Failure::Busy(format!("{why}; retry after {} s", delay.as_secs()), delay),
+        None => Failure::Busy(why, Duration::ZERO),
+    }
 }
 
 /// Returns a successful response, and converts others to a [`Failure`].
@@ -357,12 +334,7 @@ async fn checked(response: Response) -> Result<Response, Failure> {
     match status {
         StatusCode::NOT_FOUND => return Err(Failure::NotFound),
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Err(Failure::Unauthorized),
-        StatusCode::TOO_MANY_REQUESTS => {
-            let after = response.headers().get(header::RETRY_AFTER).and_then(|after| after.to_str().ok());
-            let after = after.and_then(|after| after.trim().parse::<u64>().ok());
-            let after = after.map(|seconds| format!("; retry after {seconds} s")).unwrap_or_default();
-            return Err(Failure::Unavailable(format!("too many requests, rate limit reached (HTTP 429){after}")));
-        }
+        _ if retry::is_temporary(status) => return Err(busy(&response)),
         _ => {}
     }
     let body = read_at_most(response, MAX_ERROR, "its error").await.unwrap_or_default();
@@ -373,7 +345,7 @@ async fn checked(response: Response) -> Result<Response, Failure> {
     } else if has(&["UNAUTHORIZED", "DENIED"]) {
         Failure::Unauthorized
     } else {
-        Failure::Unavailable(format!("HTTP status {}", status.as_u16()))
+        Failure::Status(status)
     })
 }
 
@@ -456,17 +428,34 @@ fn is_local_address(address: IpAddr) -> bool {
     }
 }
 
-/// DNS resolver that returns addresses of this machine and its link only for the configured registry.
+/// Returns the hosts of the proxies that the environment sets.
+fn proxies() -> BTreeSet<String> {
+    let variables = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"];
+    let host = |proxy: String| {
+        let address = proxy.split_once("://").map_or(proxy.as_str(), |(_, address)| address);
+        Url::parse(&format!("http://{address}")).ok()?.host_str().map(str::to_owned)
+    };
+    variables.into_iter().filter_map(|name| host(std::env::var(name).ok()?)).collect()
+}
+
+/// DNS resolver that returns addresses of this machine and its link only for the configured registry and proxies.
 #[derive(Debug)]
 struct Resolver {
     own: String,
+    proxies: BTreeSet<String>,
+}
+
+impl Resolver {
+    /// Whether a host is the registry, or as close as it is.
+    fn is_registry(&self, host: &str) -> bool {
+        host == self.own || crate::is_local(&self.own) || self.own == "docker.io" && host == "registry-1.docker.io"
+    }
 }
 
 impl Resolve for Resolver {
     fn resolve(&self, name: Name) -> Resolving {
         let host = name.as_str().to_owned();
-        let is_own =
-            host == self.own || crate::is_local(&self.own) || self.own == "docker.io" && host == "registry-1.docker.io";
+        let is_own = self.is_registry(&host) || self.proxies.contains(&host);
         Box::pin(async move {
             let found = tokio::net::lookup_host((host.as_str(), 0)).await?;
             let found: Vec<SocketAddr> = found.filter(|found| is_own || !is_local_address(found.ip())).collect();
@@ -485,7 +474,8 @@ mod tests {
     #[test]
     fn arbitrary_input_is_parsed_or_rejected() {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = Client::new("registry.example", false, Credentials::Anonymous, &[]).expect("a client");
+        let client =
+            Client::new(Account::new("registry.example", false, Credentials::Anonymous), &[]).expect("a client");
         let good: [&[u8]; 3] = [
             br#"Bearer realm="https://auth.example/token",service="registry.example",scope="repository:a:pull""#,
             br#"Basic realm="x", Bearer realm=https://a.example, error="invalid_token""#,
@@ -509,7 +499,8 @@ mod tests {
 
     #[test]
     fn remote_registries_cannot_redirect_to_local_addresses() {
-        let client = |host: &str, plain| Client::new(host, plain, Credentials::Anonymous, &[]).expect("a client");
+        let client =
+            |host: &str, plain| Client::new(Account::new(host, plain, Credentials::Anonymous), &[]).expect("a client");
         let follows = |client: &Client, url: &str| client.check(&url.parse().expect("a URL")).is_ok();
         let _ = rustls::crypto::ring::default_provider().install_default();
         let far = client("registry.example:5000", false);
@@ -541,7 +532,9 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_local_registry_may_resolve_to_loopback() {
-        let resolve = |own: &str, name: &str| Resolver { own: own.to_owned() }.resolve(name.parse().expect("a name"));
+        let resolve = |own: &str, name: &str| {
+            Resolver { own: own.to_owned(), proxies: BTreeSet::new() }.resolve(name.parse().expect("a name"))
+        };
         assert!(resolve("registry.example", "localhost").await.is_err());
         assert!(resolve("localhost", "localhost").await.is_ok_and(|mut found| found.next().is_some()));
     }

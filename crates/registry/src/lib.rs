@@ -4,12 +4,15 @@
 pub mod cli;
 mod credentials;
 mod http;
+mod mirror;
+mod retry;
 
 pub use credentials::Credentials;
+pub use mirror::Mirror;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     num::NonZeroUsize,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -18,12 +21,15 @@ use std::{
 
 use bytes::Bytes;
 use futures::stream::BoxStream;
-use http::{Client, Failure, Mismatch};
+use http::{Account, Client, Failure, Mismatch};
 use lru::LruCache;
+use retry::Retries;
 use warren_spec::{ImageName, Reference};
 
 /// Total timeout of fetching a manifest.
 const MANIFEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout of asking a mirror for a digest, which leaves the caller time to ask the registry.
+const MIRROR_DIGEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Accepted media types of manifests: those of OCI and Docker, for one platform or several.
 const ACCEPTED: [&str; 4] = [
@@ -36,9 +42,8 @@ const ACCEPTED: [&str; 4] = [
 /// How registries are reached.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Mirrors, by the registry's name, that are tried in order before the registry: hosts, optionally with `http://`
-    /// or `https://` in front.
-    pub mirrors: BTreeMap<String, Vec<String>>,
+    /// Mirrors, by the registry's name, that are tried in order before the registry.
+    pub mirrors: BTreeMap<String, Vec<Mirror>>,
     /// Hosts that are reached over plain HTTP.
     pub plain: BTreeSet<String>,
     /// PEM files with CA certificates that are trusted in addition to the system's.
@@ -67,6 +72,14 @@ pub enum Error {
     /// The registry does not answer, or is temporarily unavailable.
     #[error("request to {registry} failed: {why}")]
     Unavailable {
+        /// Host of the registry or mirror.
+        registry: String,
+        /// The reason.
+        why: String,
+    },
+    /// The registry is overloaded or failing, and the request has been retried as far as it allows.
+    #[error("request to {registry} failed: {why}")]
+    Busy {
         /// Host of the registry or mirror.
         registry: String,
         /// The reason.
@@ -106,7 +119,7 @@ impl Error {
     /// Returns whether a retry may succeed.
     #[must_use]
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Unavailable { .. } | Self::NoAuthorities { .. })
+        matches!(self, Self::Unavailable { .. } | Self::Busy { .. } | Self::NoAuthorities { .. })
     }
 
     fn of(failure: Failure, registry: &str, image: &str) -> Self {
@@ -115,6 +128,8 @@ impl Error {
             Failure::NotFound => Self::NotFound { registry, image },
             Failure::Unauthorized => Self::Unauthorized { registry, image },
             Failure::Unavailable(why) => Self::Unavailable { registry, why },
+            Failure::Busy(why, _) => Self::Busy { registry, why },
+            Failure::Status(status) => Self::Unavailable { registry, why: format!("HTTP status {}", status.as_u16()) },
             Failure::Unusable(why) => Self::Unusable { registry, image, why },
         }
     }
@@ -181,13 +196,6 @@ pub struct Registries {
 #[derive(Clone)]
 struct Clients(Arc<Mutex<LruCache<Account, Arc<Client>>>>);
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Account {
-    host: String,
-    plain: bool,
-    credentials: Credentials,
-}
-
 const CLIENTS: NonZeroUsize = NonZeroUsize::new(32).unwrap();
 
 impl Default for Clients {
@@ -242,7 +250,7 @@ impl Registries {
         // The process's default crypto provider; fails if one is already installed, which is fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let read = |path: &PathBuf| {
-            let certificates = fs::read(path)
+            let certificates = warren_input::read_pem(path)
                 .and_then(|bytes| reqwest::Certificate::from_pem_bundle(&bytes).map_err(io::Error::other));
             certificates.map_err(|source| Error::Certificates { path: path.clone(), source })
         };
@@ -251,12 +259,26 @@ impl Registries {
         Ok(Self { options, certificates, clients: Clients::default() })
     }
 
-    fn repository(&self, image: &ImageName, address: &str, credentials: &Credentials) -> Result<Repository, Error> {
-        let (host, plain) = match address.split_once("://") {
-            Some((scheme, host)) => (host, scheme == "http"),
-            None => (address, self.options.plain.contains(address) || is_local(address)),
-        };
-        let account = Account { host: host.to_owned(), plain, credentials: credentials.clone() };
+    fn is_plain(&self, host: &str) -> bool {
+        self.options.plain.contains(host) || is_local(host)
+    }
+
+    /// Returns the accounts of a registry's mirrors. They have their own credentials, never those for the registry.
+    fn mirrors(&self, registry: &str) -> Vec<Account> {
+        let mirrors = self.options.mirrors.get(registry).into_iter().flatten();
+        let accounts = mirrors.flat_map(|mirror| {
+            mirror.roots().into_iter().map(move |root| Account {
+                host: mirror.host.clone(),
+                plain: mirror.plain.unwrap_or_else(|| self.is_plain(&mirror.host)),
+                root,
+                mirror_of: Some(registry.to_owned()),
+                credentials: mirror.credentials.clone(),
+            })
+        });
+        accounts.collect()
+    }
+
+    fn repository(&self, image: &ImageName, account: Account) -> Result<Repository, Error> {
         let client = self.client(&account, image)?;
         Ok(Repository { client, account, image: image.clone() })
     }
@@ -272,7 +294,7 @@ impl Registries {
         if trusted.is_empty() && !account.plain {
             return Err(Error::NoAuthorities { registry: account.host.clone() });
         }
-        let client = Client::new(&account.host, account.plain, account.credentials.clone(), &trusted);
+        let client = Client::new(account.clone(), &trusted);
         let client = Arc::new(client.map_err(|failure| Error::of(failure, &account.host, &image.to_string()))?);
         self.clients.known().put(account.clone(), Arc::clone(&client));
         Ok(client)
@@ -284,7 +306,7 @@ impl Registries {
     ///
     /// When no CA certificates are installed.
     pub fn origin(&self, image: &ImageName, credentials: &Credentials) -> Result<Repository, Error> {
-        self.repository(image, image.registry(), credentials)
+        self.repository(image, Account::new(image.registry(), self.is_plain(image.registry()), credentials.clone()))
     }
 
     /// Fetches the manifest or index of an image from the first mirror that has it, else from the registry.
@@ -293,10 +315,33 @@ impl Registries {
     ///
     /// The registry's error, if neither a mirror nor the registry has the image.
     pub async fn find(&self, image: &ImageName, credentials: &Credentials) -> Result<(Repository, Manifest), Error> {
-        for mirror in self.options.mirrors.get(image.registry()).into_iter().flatten() {
-            // The credentials are only for the registry itself.
-            let found = match self.repository(image, mirror, &Credentials::Anonymous) {
-                Ok(repository) => repository.manifest().await.map(|manifest| (repository, manifest)),
+        self.ask_in_order(image, credentials, |repository| async move {
+            let manifest = repository.manifest_at(repository.reference()).await?;
+            Ok((repository, manifest))
+        })
+        .await
+    }
+
+    /// Resolves an image's name to a digest, without fetching its manifest if possible.
+    ///
+    /// # Errors
+    ///
+    /// The registry's error, if neither a mirror nor the registry has the image.
+    pub async fn resolve(&self, image: &ImageName, credentials: &Credentials) -> Result<String, Error> {
+        self.ask_in_order(image, credentials, Repository::digest).await
+    }
+
+    /// Returns the first answer of a mirror, else that of the registry.
+    async fn ask_in_order<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        image: &ImageName,
+        credentials: &Credentials,
+        ask: impl Fn(Repository) -> F,
+    ) -> Result<T, Error> {
+        for account in self.mirrors(image.registry()) {
+            let mirror = account.host.clone();
+            let found = match self.repository(image, account) {
+                Ok(repository) => ask(repository).await,
                 Err(error) => Err(error),
             };
             match found {
@@ -305,14 +350,20 @@ impl Registries {
             }
         }
         let repository = self.origin(image, credentials)?;
-        let manifest = repository.manifest().await.inspect_err(|error| {
+        let account = repository.account.clone();
+        ask(repository).await.inspect_err(|error| {
             // A cached token may be the reason: drops the client with its tokens.
             if matches!(error, Error::Unauthorized { .. }) {
-                self.clients.known().pop(&repository.account);
+                self.clients.known().pop(&account);
             }
-        })?;
-        Ok((repository, manifest))
+        })
     }
+}
+
+/// Limits the time of a request for a manifest.
+async fn within<T>(limit: Duration, request: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let answered = tokio::time::timeout(limit, request).await;
+    answered.unwrap_or_else(|_| Err(Failure::Unavailable(format!("no manifest in {} s", limit.as_secs()))))
 }
 
 impl Repository {
@@ -320,14 +371,50 @@ impl Repository {
         Error::of(failure, &self.account.host, &self.image.to_string())
     }
 
-    async fn manifest_of(&self, reference: &str) -> Result<Manifest, Error> {
-        let answered = tokio::time::timeout(MANIFEST_TIMEOUT, self.manifest_unhurried(reference)).await;
-        answered.unwrap_or_else(|_| Err(self.interrupted(format!("no manifest in {} s", MANIFEST_TIMEOUT.as_secs()))))
+    fn reference(&self) -> &str {
+        let (Reference::Tag(reference) | Reference::Digest(reference)) = self.image.reference();
+        reference
     }
 
-    async fn manifest_unhurried(&self, reference: &str) -> Result<Manifest, Error> {
-        let asked = self.client.manifest(self.image.repository(), reference, &ACCEPTED).await;
-        let (bytes, digest) = asked.map_err(|failure| self.failed(failure))?;
+    /// Whether this is a mirror's repository.
+    #[must_use]
+    pub fn is_mirror(&self) -> bool {
+        self.account.mirror_of.is_some()
+    }
+
+    /// Repeats a request while the server is busy.
+    async fn retrying<T, F: Future<Output = Result<T, Failure>>>(&self, request: impl Fn() -> F) -> Result<T, Failure> {
+        let retries = if self.is_mirror() { Retries::MIRROR } else { Retries::REGISTRY };
+        let mut attempt = 0;
+        loop {
+            attempt += 1;
+            let (why, requested) = match request().await {
+                Err(Failure::Busy(why, requested)) => (why, requested),
+                outcome => return outcome,
+            };
+            let Some(delay) = retries.delay(attempt, requested) else { return Err(Failure::Busy(why, requested)) };
+            tracing::debug!(registry = self.host(), why, ?delay, "request failed; retrying");
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    async fn digest(self) -> Result<String, Error> {
+        let limit = if self.is_mirror() { MIRROR_DIGEST_TIMEOUT } else { MANIFEST_TIMEOUT };
+        let request = || within(limit, self.client.digest(self.image.repository(), self.reference()));
+        match self.retrying(request).await.map_err(|failure| self.failed(failure))? {
+            Some(digest) => Ok(digest),
+            None => Ok(self.manifest_at(self.reference()).await?.digest),
+        }
+    }
+
+    /// Fetches a manifest by digest or tag.
+    ///
+    /// # Errors
+    ///
+    /// When the registry does not have it.
+    pub async fn manifest_at(&self, reference: &str) -> Result<Manifest, Error> {
+        let request = || within(MANIFEST_TIMEOUT, self.client.manifest(self.image.repository(), reference));
+        let (bytes, digest) = self.retrying(request).await.map_err(|failure| self.failed(failure))?;
         #[derive(serde::Deserialize)]
         #[serde(rename_all = "camelCase")]
         struct Typed {
@@ -339,21 +426,6 @@ impl Repository {
         let media_type =
             typed.media_type.unwrap_or_else(|| ACCEPTED[usize::from(typed.manifests.is_none())].to_owned());
         Ok(Manifest { digest, media_type, bytes })
-    }
-
-    async fn manifest(&self) -> Result<Manifest, Error> {
-        match self.image.reference() {
-            Reference::Tag(reference) | Reference::Digest(reference) => self.manifest_of(reference).await,
-        }
-    }
-
-    /// Fetches another manifest of the same repository, by digest.
-    ///
-    /// # Errors
-    ///
-    /// When the registry does not have it.
-    pub async fn manifest_at(&self, digest: &str) -> Result<Manifest, Error> {
-        self.manifest_of(digest).await
     }
 
     /// Host and port of the registry or mirror.
@@ -371,14 +443,14 @@ impl Repository {
     pub async fn blob(&self, digest: &str, offset: u64) -> Result<Blob, Error> {
         let repository = self.image.repository();
         if offset > 0 {
-            match self.client.blob(repository, digest, offset).await {
+            match self.retrying(|| self.client.blob(repository, digest, offset)).await {
                 Ok((stream, offset)) => return Ok(Blob { stream, offset }),
                 // The next attempt continues after the data received so far.
-                Err(why @ Failure::Unavailable(_)) => return Err(self.failed(why)),
+                Err(why @ (Failure::Unavailable(_) | Failure::Busy(..))) => return Err(self.failed(why)),
                 Err(why) => tracing::debug!(digest, ?why, "range request failed; downloading the whole blob"),
             }
         }
-        let whole = self.client.blob(repository, digest, 0).await;
+        let whole = self.retrying(|| self.client.blob(repository, digest, 0)).await;
         let (stream, offset) = whole.map_err(|failure| self.failed(failure))?;
         Ok(Blob { stream, offset })
     }

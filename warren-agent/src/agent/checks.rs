@@ -12,6 +12,7 @@ use crate::{
     dns::Resolver,
     ingress::Ingress,
     network::Network,
+    node::Hostname,
     probes::Reason,
     session::SessionStatus,
 };
@@ -23,6 +24,7 @@ pub(super) fn conditions(
     network: &Network,
     resolver: &Resolver,
     ingress: &Ingress,
+    hostname: &Hostname,
     absent_controllers: Controllers,
 ) -> Conditions {
     let mut conditions = Conditions::default();
@@ -36,6 +38,8 @@ pub(super) fn conditions(
     conditions.add("network_failed", true, SETUP_GRACE, move || network.check());
     let resolver = resolver.clone();
     conditions.add("dns_failed", false, SETUP_GRACE, move || resolver.check());
+    let hostname = hostname.clone();
+    conditions.add("hostname_kept", false, Duration::ZERO, move || hostname.check());
     let ingress = ingress.clone();
     conditions.add("ingress_failed", false, SETUP_GRACE, move || ingress.check());
     if let Probing::Absent(absence) = probing

@@ -115,7 +115,7 @@ impl Source for Puller<'_> {
         }
         let [first, origin] = self.repositories;
         let mut manifest = first.manifest_at(&entry.digest).await;
-        if manifest.is_err() && first.host() != origin.host() {
+        if manifest.is_err() && first.is_mirror() {
             manifest = origin.manifest_at(&entry.digest).await;
         }
         match manifest {
@@ -163,7 +163,7 @@ impl Puller<'_> {
     async fn pull_blob(&self, blob: &Entry, progress: &Progress) -> Result<(), Error> {
         let [first, origin] = self.repositories;
         match self.pull_blob_from(first, blob, progress).await {
-            Err(Error::Registry(error)) if first.host() != origin.host() => {
+            Err(Error::Registry(error)) if first.is_mirror() => {
                 tracing::warn!(mirror = first.host(), %error, "mirror failed; asking the registry");
                 self.pull_blob_from(origin, blob, progress).await
             }
@@ -229,6 +229,7 @@ impl Puller<'_> {
                     self.containerd.commit_ingest(ingest, HashMap::new()).await?;
                     return Ok(Attempt::Done);
                 }
+                Err(error @ Error::Registry(warren_registry::Error::Busy { .. })) => return Err(error),
                 Err(Error::Registry(error)) if error.is_transient() => {
                     interruptions = if ingest.offset() > before { 1 } else { interruptions + 1 };
                     if interruptions >= INTERRUPTIONS {

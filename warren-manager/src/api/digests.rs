@@ -13,6 +13,8 @@ use warren_spec::{ImageName, Reference};
 
 /// Timeout of a registry, after which nodes resolve the tag themselves.
 const MAX_WAIT: Duration = Duration::from_secs(5);
+/// Timeout of a registry whose answer a change cannot do without.
+const MAX_WAIT_REQUIRED: Duration = Duration::from_secs(20);
 
 /// Resolves an image's tag to a digest. This is a trait because simulations have no registries.
 #[tonic::async_trait]
@@ -23,6 +25,13 @@ pub trait DigestResolver: Send + Sync + fmt::Debug + 'static {
     ///
     /// If the registry answers that the image does not exist, or that these credentials give no access to it.
     async fn digest(&self, image: &ImageName, credentials: &Credentials) -> Result<Option<String>, Error>;
+
+    /// Returns the digest, and waits longer for it.
+    ///
+    /// # Errors
+    ///
+    /// Also if no registry could be reached.
+    async fn required_digest(&self, image: &ImageName, credentials: &Credentials) -> Result<String, Error>;
 }
 
 /// A resolver that leaves all tags to the nodes.
@@ -33,6 +42,10 @@ pub struct NoRegistries;
 impl DigestResolver for NoRegistries {
     async fn digest(&self, _: &ImageName, _: &Credentials) -> Result<Option<String>, Error> {
         Ok(None)
+    }
+
+    async fn required_digest(&self, image: &ImageName, _: &Credentials) -> Result<String, Error> {
+        Err(Error::Unavailable { registry: image.registry().to_owned(), why: "registries are disabled".to_owned() })
     }
 }
 
@@ -77,8 +90,8 @@ impl DigestResolver for RegistryResolver {
         if self.is_slow(image.registry()) {
             return Ok(None);
         }
-        match tokio::time::timeout(MAX_WAIT, self.registries.find(image, credentials)).await {
-            Ok(Ok((_, manifest))) => Ok(Some(manifest.digest)),
+        match tokio::time::timeout(MAX_WAIT, self.registries.resolve(image, credentials)).await {
+            Ok(Ok(digest)) => Ok(Some(digest)),
             // Imported images have `localhost` as their registry. Whatever answers there is not a registry, but a
             // service that is published on port 80.
             Ok(Err(error)) if image.registry() == "localhost" => {
@@ -96,6 +109,17 @@ impl DigestResolver for RegistryResolver {
                 Ok(None)
             }
         }
+    }
+
+    async fn required_digest(&self, image: &ImageName, credentials: &Credentials) -> Result<String, Error> {
+        if let Reference::Digest(digest) = image.reference() {
+            return Ok(digest.clone());
+        }
+        let resolved = tokio::time::timeout(MAX_WAIT_REQUIRED, self.registries.resolve(image, credentials)).await;
+        resolved.unwrap_or_else(|_| {
+            let why = format!("no digest in {} s", MAX_WAIT_REQUIRED.as_secs());
+            Err(Error::Unavailable { registry: image.registry().to_owned(), why })
+        })
     }
 }
 

@@ -20,6 +20,7 @@ use super::{
     lookup,
     pages::page,
     ports::{self, FreeOn},
+    rebalance,
     secrets::{Secrets, check_variable},
     volumes::Volumes,
 };
@@ -39,7 +40,8 @@ pub(super) struct Services(pub(super) Context, pub(super) Confirmations);
 impl Services {
     async fn write(&self, request_id: String, change: Change) -> Result<(), Error> {
         validate::request_id(&request_id)?;
-        self.0.store.transact(&Transaction { request_id, changes: vec![change], ..Transaction::default() }).await?;
+        let changes = rebalance::with_moves(&self.0, vec![change]);
+        self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
         Ok(())
     }
 
@@ -53,40 +55,55 @@ impl Services {
         let missing = || validate::Invalid::new(FIELD, format!("there is no secret {:?}", container.registry_secret));
         let secret = state.secret_named(v1::SecretKind::Secret, &container.registry_secret).ok_or_else(missing)?;
         let value = self.0.vault.open_sealed(&secret.id, secret.sequence, &secret.sealed)?;
-        let parsed = Credentials::parse(&value, image.registry());
+        let parsed = Credentials::parse(&value, image);
         Ok(parsed.map_err(|error| validate::Invalid::new(FIELD, error.to_string()))?)
     }
 
-    /// Returns the spec with its image's digest: that of `before` if the image is the same, otherwise the registry's.
-    /// If the registry does not respond, this uses the digest that another service has for the image, because nodes
-    /// may have pulled it already. If there is none either, the digest stays empty, and the nodes resolve the tag
-    /// themselves.
-    async fn pinned(&self, mut spec: ServiceSpec, before: Option<&ServiceSpec>) -> Result<ServiceSpec, Error> {
-        const FIELD: &str = "spec.container.image";
-        let container = Arc::make_mut(&mut spec.container);
-        container.image_digest = match before.filter(|before| before.container.image == container.image) {
-            Some(before) => before.container.image_digest.clone(),
-            None if container.pull_policy() == v1::PullPolicy::Never => String::new(),
-            None => {
-                let image = container.image.parse::<ImageName>();
-                let image =
-                    image.map_err(|error: InvalidImageName| validate::Invalid::new(FIELD, error.to_string()))?;
-                let credentials = self.credentials(container, &image)?;
-                let digest = self.0.registries.digest(&image, &credentials).await;
-                let digest = digest.map_err(|error| validate::Invalid::new(FIELD, error.to_string()))?;
-                digest.unwrap_or_else(|| {
-                    let state = self.0.store.view();
-                    // Not this service's own digest: a restart is meant to resolve a new one.
-                    let others = state.services().filter(|other| other.spec.name != spec.name);
-                    let same = others.filter(|other| {
-                        other.spec.container.image == container.image && !other.spec.container.image_digest.is_empty()
-                    });
-                    let latest = same.max_by_key(|other| other.updated_at);
-                    latest.map(|other| other.spec.container.image_digest.clone()).unwrap_or_default()
-                })
-            }
-        };
+    /// Returns the spec with its image's digest. That of `before` is kept for the same image, except by a restart and,
+    /// with the pull policy `Always`, by a change that replaces the containers.
+    async fn pinned(
+        &self,
+        mut spec: ServiceSpec,
+        before: Option<&ServiceSpec>,
+        restart: bool,
+    ) -> Result<ServiceSpec, Error> {
+        let image = |spec: &ServiceSpec| spec.container.image.parse::<ImageName>();
+        let before = before.filter(|before| image(before) == image(&spec));
+        let current = before.map(|before| before.container.image_digest.clone());
+        Arc::make_mut(&mut spec.container).image_digest = current.unwrap_or_default();
+        let always = spec.container.pull_policy() == v1::PullPolicy::Always;
+        if before.is_none_or(|before| restart || (always && must_replace_containers(before, &spec))) {
+            let digest = self.resolve(&spec).await?;
+            Arc::make_mut(&mut spec.container).image_digest = digest.unwrap_or_default();
+        }
         Ok(spec)
+    }
+
+    /// Resolves the tag of a service's image; `None` leaves that to the nodes. A failed look-up does not take away the
+    /// digest that the service has: nodes may know an older build under its tag.
+    async fn resolve(&self, spec: &ServiceSpec) -> Result<Option<String>, Error> {
+        let invalid = |why: String| Error::from(validate::Invalid::new("spec.container.image", why));
+        let container = &spec.container;
+        if container.pull_policy() == v1::PullPolicy::Never {
+            return Ok(None);
+        }
+        let image: ImageName = container.image.parse().map_err(|error: InvalidImageName| invalid(error.to_string()))?;
+        let credentials = self.credentials(container, &image)?;
+        let resolved = if container.image_digest.is_empty() {
+            self.0.registries.digest(&image, &credentials).await
+        } else {
+            self.0.registries.required_digest(&image, &credentials).await.map(Some)
+        };
+        resolved.map_err(|error| {
+            if error.is_transient() {
+                Error::Precondition(format!(
+                    "{image} cannot be resolved, so service {} is unchanged: {error}",
+                    spec.name
+                ))
+            } else {
+                invalid(error.to_string())
+            }
+        })
     }
 
     /// Checks whether this state and its nodes allow a validated spec. `before` is the service's current spec.
@@ -231,7 +248,7 @@ impl Services {
     }
 
     async fn create(&self, request: v1::CreateServiceRequest) -> Result<v1::Service, Error> {
-        let spec = self.pinned(validate::service_spec(request.spec, &self.0.policy)?, None).await?;
+        let spec = self.pinned(validate::service_spec(request.spec, &self.0.policy)?, None, false).await?;
         // If a client repeats a request because the response was lost, it receives the service that the first request
         // created.
         let known = self.0.store.read().await?;
@@ -253,8 +270,7 @@ impl Services {
         }
         let known = lookup::find::<Service>(&state, &request.service)?;
         self.check(&state, &spec, Some(&known.spec))?;
-        // A restart resolves the tag again.
-        let spec = self.pinned(spec, Some(&known.spec).filter(|_| !request.restart)).await?;
+        let spec = self.pinned(spec, Some(&known.spec), request.restart).await?;
         let change = self.next(&known, spec, request.version, request.restart);
         self.write(request.request_id, change).await?;
         self.shown(known.id.as_str())
@@ -313,7 +329,7 @@ impl Services {
         // The registries are queried concurrently, so that delays do not add up.
         let pinned = specs.into_iter().map(|spec| {
             let before = now.service_named(&spec.name).map(|known| &known.spec);
-            self.pinned(spec, before)
+            self.pinned(spec, before, false)
         });
         let specs = futures::future::try_join_all(pinned).await?;
         let (mut state, mut changes, mut applied) = (now.clone(), Vec::new(), Vec::new());
@@ -342,7 +358,8 @@ impl Services {
         // Managers of earlier versions only support one service per transaction.
         let at_once = if now.schema() < DRAINING { 1 } else { changes.len().max(1) };
         for together in changes.chunks(at_once) {
-            let transaction = Transaction { changes: together.to_vec(), ..Transaction::default() };
+            let changes = rebalance::with_moves(&self.0, together.to_vec());
+            let transaction = Transaction { changes, ..Transaction::default() };
             self.0.store.transact(&transaction).await?;
         }
         Ok(v1::ApplyServicesResponse { services: applied, applied_at: Some(applied_at.to_proto()) })
@@ -408,7 +425,9 @@ impl Services {
                     let is_known =
                         now.secret_named(v1::SecretKind::Secret, secret).is_some() && !renewed.contains(secret);
                     if secret.is_empty() || is_known {
-                        images.spawn(async move { (index, services.pinned(spec, before.as_ref()).await.map(drop)) });
+                        images.spawn(
+                            async move { (index, services.pinned(spec, before.as_ref(), false).await.map(drop)) },
+                        );
                     }
                 }
                 state.preview(&change).map_err(store::Error::Rejected)?;
@@ -479,8 +498,7 @@ fn refusals(index: u32, error: &Error) -> Vec<v1::InvalidObject> {
 
 /// Collects the items of a client's stream.
 async fn all_of<M: prost::Message, T>(mut from: Streaming<M>, of: impl Fn(M) -> Option<T>) -> Result<Vec<T>, Status> {
-    /// Maximum number of objects; a manifest with more is probably a mistake.
-    const MOST: usize = 10_000;
+    const MOST: usize = warren_spec::MAX_OBJECTS;
     const MOST_BYTES: usize = 64 << 20;
     let (mut all, mut bytes) = (Vec::new(), 0);
     while let Some(message) = from.message().await? {
@@ -547,6 +565,13 @@ impl services_server::Services for Services {
     ) -> Result<Response<v1::ApplyServicesResponse>, Status> {
         let specs = all_of(request.into_inner(), |message| message.spec).await?;
         Ok(Response::new(self.apply(specs).await?))
+    }
+
+    async fn rebalance_service(
+        &self,
+        request: Request<v1::RebalanceServiceRequest>,
+    ) -> Result<Response<v1::RebalanceServiceResponse>, Status> {
+        Ok(Response::new(rebalance::run(&self.0, request.into_inner()).await?))
     }
 
     async fn validate_objects(

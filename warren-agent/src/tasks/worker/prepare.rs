@@ -104,7 +104,7 @@ impl Worker {
         }
         let value = self.shared.secrets.value(v1::SecretKind::Secret, &spec.registry_secret);
         let value = value.map_err(|error| Ending::Failed(error.to_string()))?;
-        Credentials::parse(&value, image.registry()).map_err(|error| Ending::Rejected(error.to_string()))
+        Credentials::parse(&value, image).map_err(|error| Ending::Rejected(error.to_string()))
     }
 
     /// Returns the image, which is pulled if necessary. Reports the progress of the pull.
