@@ -1,7 +1,9 @@
 //! Reads a server's certificate, chain and private key from PEM, and returns its host names and
 //! validity. Also reads the CA certificates for client certificates.
 
-use std::sync::Arc;
+mod bundle;
+
+use std::{collections::BTreeSet, sync::Arc};
 
 use rustls::{
     InconsistentKeys, RootCertStore,
@@ -10,8 +12,11 @@ use rustls::{
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::CertifiedKey,
 };
+use warren_input::normalize_pem;
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer as _};
 use zeroize::Zeroizing;
+
+pub use bundle::Bundle;
 
 /// Why a certificate cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -40,14 +45,11 @@ fn invalid(error: &dyn std::fmt::Display) -> Error {
     Error::Invalid(error.to_string())
 }
 
-/// Removes the byte order mark that editors on Windows put at the beginning.
-fn without_mark(pem: &[u8]) -> &[u8] {
-    pem.strip_prefix(b"\xef\xbb\xbf").unwrap_or(pem)
-}
-
-/// Reads all certificates, at least one.
+/// Reads all certificates, at least one. Each counts once: one file may have been given as both chain and key.
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().map_err(|it| invalid(&it))?;
+    let mut all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().map_err(|it| invalid(&it))?;
+    let mut seen = BTreeSet::new();
+    all.retain(|certificate| seen.insert(certificate.to_vec()));
     if all.is_empty() { Err(Error::NoCertificate) } else { Ok(all) }
 }
 
@@ -58,7 +60,7 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
 /// When there is no certificate, or one of them is damaged.
 pub fn client_verifier(pem: &[u8]) -> Result<Arc<dyn ClientCertVerifier>, Error> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(without_mark(pem))? {
+    for certificate in certificates(&normalize_pem(pem))? {
         roots.add(certificate).map_err(|it| invalid(&it))?;
     }
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -87,10 +89,10 @@ impl Certificate {
     ///
     /// When one of them is missing, damaged or does not belong to the others.
     pub fn read(pem: &[u8]) -> Result<Self, Error> {
-        let pem = without_mark(pem);
-        let mut chain = certificates(pem)?;
+        let pem = Zeroizing::new(normalize_pem(pem));
+        let mut chain = certificates(&pem)?;
         let is_encrypted = || pem.windows(9).any(|word| word == b"ENCRYPTED");
-        let key = PrivateKeyDer::from_pem_slice(pem).map(Zeroizing::new);
+        let key = PrivateKeyDer::from_pem_slice(&pem).map(Zeroizing::new);
         let key = key.map_err(|_| if is_encrypted() { Error::EncryptedKey } else { Error::NoKey })?;
         let key =
             any_supported_type(&key).map_err(|it| if is_encrypted() { Error::EncryptedKey } else { invalid(&it) })?;
@@ -156,6 +158,8 @@ mod tests {
             format!("{leaf}{root}{own}"),
             format!("{root}{leaf}{own}"),
             format!("{own}{root}{leaf}"),
+            format!("{own}{leaf}{root}").repeat(2),
+            format!("{}{root}\u{feff}{own}", leaf.trim_end()),
             format!("\u{feff}{leaf}{root}{own}"),
         ] {
             let read = Certificate::read(pem.as_bytes()).expect("it is whole");
