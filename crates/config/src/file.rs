@@ -89,7 +89,9 @@ impl Settings {
     pub fn parse(text: &str, path: &Path) -> Result<Self, Error> {
         let table: Table = text.parse().map_err(|error: toml::de::Error| {
             let line = error.span().map_or(1, |span| text[..span.start].matches('\n').count() + 1);
-            Error::Syntax { path: path.to_owned(), message: format!("line {line}: {}", error.message()) }
+            let invisible = text.lines().nth(line - 1).and_then(|line| line.chars().find_map(warren_input::invisible));
+            let hint = invisible.map(|name| format!("; the line has {name}")).unwrap_or_default();
+            Error::Syntax { path: path.to_owned(), message: format!("line {line}: {}{hint}", error.message()) }
         })?;
         let mut settings = Self { path: path.to_owned(), values: BTreeMap::new() };
         settings.add("", table)?;

@@ -13,7 +13,7 @@ mod reference;
 use std::{
     env,
     ffi::OsString,
-    fs, io, iter,
+    io, iter,
     path::{Path, PathBuf},
     process,
 };
@@ -56,7 +56,7 @@ pub fn parse<T: Parser>(file: &str) -> T {
 /// invalid or request help.
 pub fn parse_from<T: Parser>(arguments: impl IntoIterator<Item = OsString>, path: &Path) -> Result<T, Error> {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let text = match fs::read_to_string(path) {
+    let text = match warren_input::read_text(path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         Err(source) => return Err(Error::Unreadable { path: path.to_owned(), source }),

@@ -78,7 +78,7 @@ fn read_token(path: &Path) -> Result<String, FileError> {
     if size > MAX_TOKEN {
         return Err(failed(io::Error::other(format!("a token is at most {MAX_TOKEN} bytes long"))));
     }
-    let token = fs::read_to_string(path).map_err(failed)?.trim().to_owned();
+    let token = warren_input::read_text(path).map_err(failed)?.trim().to_owned();
     if token.is_empty() { Err(failed(io::Error::other("there is no token in it"))) } else { Ok(token) }
 }
 
@@ -125,7 +125,7 @@ impl Tls {
             let path = path.to_owned();
             move |why: String| FileError { path, source: io::Error::other(why) }
         };
-        let read = |path: &Path| fs::read(path).map_err(|error| failed(path)(error.to_string()));
+        let read = |path: &Path| warren_input::read_pem(path).map_err(|error| failed(path)(error.to_string()));
         let chain = read(&self.certificate)?;
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&chain).collect();
         let chain = chain.map_err(|error| failed(&self.certificate)(error.to_string()))?;

@@ -122,7 +122,7 @@ fn unusable(setting: &'static str, path: &Path, why: String) -> InvalidEndpoint 
 }
 
 fn read(setting: &'static str, path: &Path) -> Result<Vec<u8>, InvalidEndpoint> {
-    fs::read(path).map_err(|error| unusable(setting, path, error.to_string()))
+    warren_input::read_pem(path).map_err(|error| unusable(setting, path, error.to_string()))
 }
 
 /// Reads CA certificates. The TLS libraries would take a file without any as "trust nothing".
