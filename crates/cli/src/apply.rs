@@ -1,22 +1,21 @@
 //! `warren apply`: creates and updates objects as manifests describe them. An unknown key is an error that names its
 //! path, so that misspelt keys are not silently ignored.
 
-use std::{
-    collections::BTreeSet,
-    io::Read as _,
-    path::{Path, PathBuf},
-};
+mod sources;
+
+use std::{collections::BTreeSet, path::PathBuf};
 
 use clap::Args;
 use tonic::Code;
-use warren_manifest::{Invalid, Object, Source, documents, kind_word, object, path_in_manifest};
+use warren_manifest::{Invalid, Object, Source, kind_word, object, path_in_manifest, path_of_port, warnings};
 use warren_proto::v1;
 
 use crate::{
     client::ClientArguments,
     error::Error,
+    loopback,
     objects::{certificate, ingress, request_id, service},
-    output::say,
+    output::{self, say},
     wait::{self, WaitArguments},
 };
 
@@ -25,39 +24,11 @@ pub(crate) struct Arguments {
     /// Manifest file, directory of .yaml, .yml and .json files, or - for stdin; may be repeated.
     #[arg(long, short, required = true, value_name = "FILE|DIR|-")]
     file: Vec<PathBuf>,
+    /// Include the subdirectories of directories.
+    #[arg(long, short = 'R')]
+    recursive: bool,
     #[command(flatten)]
     wait: WaitArguments,
-}
-
-/// Lists the manifest files in order; of a directory only .yaml, .yml and .json files that are not hidden, which skips
-/// editors' temporary files.
-fn files(paths: &[PathBuf]) -> Result<Vec<PathBuf>, Error> {
-    let mut files = Vec::new();
-    for path in paths {
-        let failed = |source| Error::File { path: path.clone(), source };
-        if path.as_os_str() != "-" && std::fs::metadata(path).map_err(failed)?.is_dir() {
-            let entries = std::fs::read_dir(path).map_err(failed)?.flatten().map(|entry| entry.path());
-            let is_manifest = |path: &PathBuf| {
-                let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-                !is_hidden && path.extension().is_some_and(|e| e == "yaml" || e == "yml" || e == "json")
-            };
-            let mut found: Vec<_> = entries.filter(is_manifest).collect();
-            found.sort();
-            files.extend(found);
-        } else {
-            files.push(path.clone());
-        }
-    }
-    Ok(files)
-}
-
-fn read(path: &Path) -> Result<String, Error> {
-    let mut text = String::new();
-    if path.as_os_str() == "-" {
-        std::io::stdin().read_to_string(&mut text)?;
-        return Ok(text);
-    }
-    std::fs::read_to_string(path).map_err(|source| Error::File { path: path.to_owned(), source })
 }
 
 /// Combines the errors of all documents into one.
@@ -114,6 +85,7 @@ async fn validate(client: &ClientArguments, objects: &[(Source, Object)]) -> Res
     let shown = invalid.into_iter().filter_map(|invalid| {
         let (source, object) = objects.get(invalid.index as usize)?;
         let path = path_in_manifest(&invalid.field, &invalid.why, object);
+        let path = path_of_port(&path, source).unwrap_or(path);
         let shown = Invalid::new(path, invalid.why.clone()).shown(source, &object.name());
         Some((shown, invalid.why))
     });
@@ -124,21 +96,15 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let (mut objects, mut errors) = (Vec::new(), Vec::new());
     let (mut names, mut unread) = (BTreeSet::new(), Vec::new());
     // All is read before anything is done: an error in the last document leaves the cluster as it was.
-    for path in files(&arguments.file)? {
-        for (lines_before, text) in documents(&read(&path)?) {
-            let source = Source { file: path.clone(), lines_before, text };
-            match object(&source) {
-                (_, Ok(object)) if names.insert(object.name()) => objects.push((source, object)),
-                (which, Ok(_)) => errors.push(Invalid::new("metadata.name", "is given twice").shown(&source, &which)),
-                (which, Err(invalid)) => {
-                    errors.extend(invalid.iter().map(|invalid| invalid.shown(&source, &which)));
-                    unread.extend(which.split_once(' ').map(|(_, name)| format!("{name:?}")));
-                }
+    for source in sources::read(&arguments.file, arguments.recursive)? {
+        match object(&source) {
+            (_, Ok(object)) if names.insert(object.name()) => objects.push((source, object)),
+            (which, Ok(_)) => errors.push(Invalid::new("metadata.name", "is given twice").shown(&source, &which)),
+            (which, Err(invalid)) => {
+                errors.extend(invalid.iter().map(|invalid| invalid.shown(&source, &which)));
+                unread.extend(which.split_once(' ').map(|(_, name)| format!("{name:?}")));
             }
         }
-    }
-    if errors.is_empty() && objects.is_empty() {
-        return Err(Error::Usage("nothing to apply: the files given with -f contain no YAML document".to_owned()));
     }
     // Services follow the objects that they refer to; ingresses come last.
     let order = |(_, object): &(Source, Object)| match object {
@@ -162,6 +128,14 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         Err(_) => {}
     }
     refuse(&errors)?;
+    for (source, object) in &objects {
+        for warning in warnings(source, object) {
+            output::warn(&warning.shown(source, &object.name()));
+        }
+        if let Object::Service(spec) = object {
+            loopback::check_supported(client, spec).await?;
+        }
+    }
     let (mut specs, mut ingresses) = (Vec::new(), Vec::new());
     for (_, object) in objects {
         let which = object.name();

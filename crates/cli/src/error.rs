@@ -74,8 +74,8 @@ pub(crate) enum Error {
     NoRule(String),
     #[error("no ingress forwards this TCP port")]
     NoTcpIngress,
-    #[error("service {service} is not ready after {} s ({ready} of {desired} containers ready): {why}", after.as_secs())]
-    NotReady { service: String, ready: usize, desired: usize, after: Duration, why: String },
+    #[error("service {service} is not ready after {} s ({counts}): {why}", after.as_secs())]
+    NotReady { service: String, counts: String, after: Duration, why: String },
     #[error("service {service} exited with code {code}")]
     ServiceExited { service: String, code: i32 },
     #[error("service {service}: {why}")]
@@ -183,7 +183,10 @@ impl Error {
             Self::LoggedIn { .. } => 5,
             Self::NoHomeDirectory => 2,
             Self::BadAddress(_) | Self::Usage(_) | Self::Pki(_) => 2,
-            Self::Formation(formation::Error::Taken(_)) | Self::Membership(membership::Error::Taken(_)) => 5,
+            Self::Formation(formation::Error::Taken(_))
+            | Self::Membership(
+                membership::Error::Taken(_) | membership::Error::Joined(_) | membership::Error::Disowned { .. },
+            ) => 5,
             Self::Formation(_) | Self::Membership(_) => 8,
             Self::Refused(status) | Self::Object { status, .. } => match status.code() {
                 Code::InvalidArgument => 2,

@@ -2,19 +2,21 @@
 //! stdin, never from the command line, where everybody on the machine could read it.
 
 use std::{
-    io::{Read as _, Write as _},
+    io::{self, Write as _},
     path::PathBuf,
 };
 
 use clap::Subcommand;
 use warren_manifest::parse;
 use warren_proto::v1::{self, SecretKind};
+use warren_spec::MAX_SECRET;
 
 use crate::{
     client::ClientArguments,
     complete,
     error::Error,
     filter::ListArguments,
+    input,
     objects::{request_id, secret::list},
     output::{self, FormatArguments, say},
 };
@@ -61,13 +63,20 @@ pub(crate) enum Command {
     },
 }
 
-fn read(file: PathBuf) -> Result<Vec<u8>, Error> {
-    if file.as_os_str() == "-" {
-        let mut bytes = Vec::new();
-        std::io::stdin().read_to_end(&mut bytes)?;
-        return Ok(bytes);
+/// Reads a value. Also returns a warning about stray bytes, to be shown once the value is stored.
+fn read(kind: SecretKind, file: PathBuf) -> Result<(Vec<u8>, Option<String>), Error> {
+    /// For a value that is barely too large, the manager says by how much.
+    const MARGIN: usize = 4096;
+    match input::read(&file, MAX_SECRET + MARGIN) {
+        Ok(value) => {
+            let warning = warren_manifest::stray_bytes(kind, &value);
+            Ok((value, warning))
+        }
+        Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+            Err(Error::Usage(format!("data: is longer than the limit of {MAX_SECRET} bytes")))
+        }
+        Err(source) => Err(Error::File { path: file, source }),
     }
-    std::fs::read(&file).map_err(|source| Error::File { path: file, source })
 }
 
 pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArguments) -> Result<(), Error> {
@@ -75,10 +84,14 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
     let kind = i32::from(which);
     match command {
         Command::Create { name, file, label } => {
-            let (data, labels) = (read(file)?, label.into_iter().collect());
+            let (data, warning) = read(which, file)?;
+            let labels = label.into_iter().collect();
             let request = v1::CreateSecretRequest { kind, name, labels, data, request_id: request_id() };
             let made = api.create_secret(request).await?.into_inner().secret.unwrap_or_default();
             say!("{}", made.id);
+            if let Some(warning) = warning {
+                output::warn(&warning);
+            }
         }
         Command::Ls { list: wanted } => {
             let secrets = wanted.apply(list(client, which).await?)?;
@@ -112,17 +125,20 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
             ]);
             if !secret.data.is_empty() {
                 say!("");
-                std::io::stdout().lock().write_all(&secret.data)?;
+                io::stdout().lock().write_all(&secret.data)?;
             }
         }
         Command::Update { name, file } => {
-            let data = read(file)?;
+            let (data, warning) = read(which, file)?;
             let known = api.get_secret_by_name(v1::GetSecretByNameRequest { kind, secret: name }).await?;
             let known = known.into_inner().secret.unwrap_or_default();
             let request = v1::UpdateSecretRequest { kind, secret: known.id, data, request_id: request_id() };
             let secret = api.update_secret(request).await?.into_inner().secret.unwrap_or_default();
             let outcome = if secret.sequence == known.sequence { "unchanged" } else { "updated" };
             say!("{} {outcome} (sequence {})", secret.name, secret.sequence);
+            if let Some(warning) = warning {
+                output::warn(&warning);
+            }
         }
         Command::Rm { names } => {
             let mut outcome = Ok(());

@@ -1,4 +1,4 @@
-use std::path::PathBuf;
+use std::{fs, path::PathBuf};
 
 use clap::{Args, Subcommand};
 
@@ -34,7 +34,7 @@ struct Run {
     once: bool,
 }
 
-fn with(file: &str, arguments: &[&str]) -> Result<Arguments, Error> {
+fn with(file: impl AsRef<[u8]>, arguments: &[&str]) -> Result<Arguments, Error> {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("test.toml");
     fs::write(&path, file).expect("writable");
@@ -126,4 +126,14 @@ fn the_reference_names_key_flag_and_variable() {
     let text = markdown(&Arguments::command(), "/etc/warren/test.toml");
     assert!(text.contains("| `metrics_addr` | `--metrics-addr` | `WARREN_CONFIG_TEST_METRICS_ADDR` | `0.0.0.0:1` |"));
     assert!(!text.contains("--once"), "{text}");
+}
+
+#[test]
+fn files_from_windows_are_read_or_their_fault_is_named() {
+    let utf16: Vec<_> = "\u{feff}log = 'débug'\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(with(utf16, &["run"]).expect("valid").log, "débug");
+    for (file, cause) in [(&b"\n# caf\xe9"[..], "Windows-1252"), (b"\nlog =\xc2\xa0'debug'", "no-break space")] {
+        let message = with(file, &["run"]).expect_err(cause).to_string();
+        assert!(message.contains("line 2") && message.contains(cause), "{message}");
+    }
 }

@@ -6,7 +6,10 @@ use serde::de::DeserializeOwned;
 use serde_saphyr::UserMessageFormatter;
 use warren_proto::v1;
 
-use crate::{Object, places::Places};
+use crate::{
+    Object,
+    places::{Places, options},
+};
 
 /// A YAML document of a file.
 #[derive(Clone, Debug)]
@@ -19,7 +22,7 @@ pub struct Source {
     pub text: String,
 }
 
-/// An error in a document.
+/// An error in a document, or a warning about it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Invalid {
     /// Path of the field, like `spec.ports[0]`; empty if unknown.
@@ -33,6 +36,16 @@ impl Invalid {
     /// Creates an error about the field at a path.
     pub fn new(path: impl Into<String>, why: impl Into<String>) -> Self {
         Self { path: path.into(), why: why.into(), line: None }
+    }
+
+    /// Creates an error about a line of the document.
+    pub(crate) fn in_line(line: u64, why: impl Into<String>) -> Self {
+        Self { path: String::new(), why: why.into(), line: Some(line) }
+    }
+
+    /// Creates an error about a top-level field that is missing.
+    pub(crate) fn missing(source: &Source, field: &str) -> Self {
+        Self { line: Places::of(&source.text).first_line(), ..Self::new(field, MISSING) }
     }
 
     /// Formats the error for users; `which` is the kind and name of the document's object.
@@ -129,7 +142,7 @@ fn example(path: &str) -> Option<&'static str> {
 /// Deserializes a document. Errors do not quote the text around them: it may be a secret's.
 pub(crate) fn parse<T: DeserializeOwned>(source: &Source) -> Result<T, Invalid> {
     let text = source.text.as_str();
-    serde_saphyr::from_str(text).map_err(|error| {
+    serde_saphyr::from_str_with_options(text, options()).map_err(|error| {
         let error = error.without_snippet();
         let description = error.render_with_formatter(&UserMessageFormatter);
         let description = description.lines().next().unwrap_or_default().trim_start_matches("error: ");
@@ -249,7 +262,7 @@ pub fn path_in_manifest(field: &str, why: &str, object: &Object) -> String {
             format!("spec.tmpfs[{}]{rest}", i - volumes)
         };
     }
-    let path = path.replace("].user", "].uid").replace("].group", "].gid");
+    let path = path.replace("].user", "].uid").replace("].group", "].gid").replace("].host_ip", "].hostIP");
     format!("spec.{}", camel_case(&path))
 }
 

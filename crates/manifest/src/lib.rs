@@ -2,45 +2,26 @@
 //!
 //! An unknown key is an error that names its path, so that misspelt keys are not silently ignored.
 
+mod head;
 mod ingress;
 mod invalid;
 pub mod parse;
 mod places;
+mod scan;
 mod shapes;
+mod warnings;
 mod write;
 
 pub use invalid::{Invalid, Source, camel_case, path_in_manifest};
+pub use warnings::{stray_bytes, warnings};
 pub use write::{manifest_of, manifest_of_ingress, time};
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, de::IgnoredAny};
+use serde::{Deserialize, de::DeserializeOwned};
 use warren_proto::v1::{self, SecretKind};
 
+use head::Head;
 use ingress::IngressSpec;
-use invalid::parse as read;
 use shapes::{CertificateSpec, SecretSpec, ServiceSpec, VolumeSpec};
-
-/// Fields of every document.
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Document<T> {
-    api_version: String,
-    kind: String,
-    metadata: Metadata,
-    spec: T,
-    /// Observed state in the output of `inspect`; ignored.
-    #[serde(default, rename = "status")]
-    _status: Option<IgnoredAny>,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Metadata {
-    name: String,
-    #[serde(default, deserialize_with = "shapes::or_default")]
-    labels: BTreeMap<String, String>,
-}
 
 /// An object to apply.
 #[derive(Clone, Debug)]
@@ -78,34 +59,28 @@ pub fn kind_word(kind: i32) -> &'static str {
 }
 
 /// Splits a file into its documents, each with the number of lines before it. Empty documents are left out.
-#[must_use]
-pub fn documents(text: &str) -> Vec<(u64, String)> {
+pub fn documents(text: &str) -> impl Iterator<Item = (u64, String)> {
     // Some editors write a byte order mark.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let mut documents = vec![(0, String::new())];
-    for (i, line) in (0..).zip(text.lines()) {
-        // Text after the dashes belongs to the document that they begin.
-        let begins = if line.trim_end() == "---" {
-            Some("")
-        } else {
-            line.strip_prefix("---").filter(|rest| rest.starts_with([' ', '\t']))
-        };
-        match (begins, documents.last_mut()) {
-            (None, Some((_, document))) => {
-                // `...` ends a document and does not begin another.
-                if line.trim_end() != "..." {
-                    document.push_str(line);
-                }
-                document.push('\n');
-            }
-            (rest, _) => documents.push((i, format!("{}\n", rest.unwrap_or_default()))),
+    let mut lines = (0..).zip(text.lines()).peekable();
+    let all = std::iter::from_fn(move || {
+        let (lines_before, first) = lines.next()?;
+        let mut document = format!("{}\n", after_marker(first).unwrap_or(first));
+        while let Some((_, line)) = lines.next_if(|(_, line)| after_marker(line).is_none()) {
+            document.extend([line, "\n"]);
         }
-    }
+        Some((lines_before, document))
+    });
     // Comments and directives alone are not a document: a directive applies to the next one.
     let says_nothing =
         |line: &str| line.trim().is_empty() || line.trim_start().starts_with('#') || line.starts_with('%');
-    documents.retain(|(_, document)| !document.lines().all(says_nothing));
-    documents
+    all.filter(move |(_, document)| !document.lines().all(says_nothing))
+}
+
+/// If a line separates documents, returns the text after its marker, which belongs to the next one.
+fn after_marker(line: &str) -> Option<&str> {
+    let rest = line.strip_prefix("---").or_else(|| line.strip_prefix("..."))?.trim_end();
+    (rest.is_empty() || rest.starts_with([' ', '\t'])).then_some(rest)
 }
 
 /// Parses a document. Returns its kind and name, like `service web`, and the object or its errors.
@@ -116,11 +91,20 @@ pub fn documents(text: &str) -> Vec<(u64, String)> {
 pub fn object(source: &Source) -> (String, Result<Object, Vec<Invalid>>) {
     /// Maximum number of reported errors.
     const MOST: usize = 20;
+    if let Err(invalid) = scan::check(&source.text) {
+        return (String::new(), Err(vec![invalid]));
+    }
     let (which, object) = parse_object(source);
     let mut next = match object {
         Ok(object) => return (which, Ok(object)),
         Err(first) => first,
     };
+    // An invisible character is the cause if the error goes away without it.
+    for (cause, text) in scan::respaced(&source.text) {
+        if parse_object(&Source { text, ..source.clone() }).1.err().as_ref() != Some(&next) {
+            return (which, Err(vec![cause]));
+        }
+    }
     let (mut invalid, mut rest) = (Vec::new(), source.clone());
     loop {
         // To find more errors, the invalid field is removed and the rest is parsed again. For a missing field, the map
@@ -128,7 +112,7 @@ pub fn object(source: &Source) -> (String, Result<Object, Vec<Invalid>>) {
         let is_all = next.why == invalid::MISSING && next.path.matches('.').count() < 2;
         let shorter = invalid::without(&rest, &next).filter(|_| !is_all);
         invalid.push(next);
-        let is_left = |rest: &Source| !documents(&rest.text).is_empty();
+        let is_left = |rest: &Source| documents(&rest.text).next().is_some();
         let Some(shorter) = shorter.filter(|rest| invalid.len() < MOST && is_left(rest)) else { break };
         let Err(another) = parse_object(&shorter).1 else { break };
         // A field that was removed above is not reported as missing, nor what contained it as empty.
@@ -147,34 +131,32 @@ pub fn object(source: &Source) -> (String, Result<Object, Vec<Invalid>>) {
 
 /// Parses a document. Returns its kind and name, and the object or the first error.
 fn parse_object(source: &Source) -> (String, Result<Object, Invalid>) {
-    let document = match read::<Document<IgnoredAny>>(source) {
-        Ok(document) => document,
+    let Head { api_version, kind, metadata } = match Head::of(source) {
+        Ok(head) => head,
         Err(invalid) => return (String::new(), Err(invalid)),
     };
-    let Document { api_version, kind, metadata, .. } = document;
     let which = format!("{} {}", kind.to_lowercase(), metadata.name);
     if !matches!(api_version.as_str(), "warren.io/v1" | "v1") {
         let why = format!("{api_version:?} is not warren.io/v1");
         return (which, Err(Invalid::new("apiVersion", why)));
     }
     let (name, labels) = (metadata.name, metadata.labels);
-    let object = match kind.as_str() {
-        "Service" => read::<Document<ServiceSpec>>(source)
-            .and_then(|document| Ok(Object::Service(Box::new(document.spec.into_proto(name, labels)?)))),
-        "Secret" | "Config" => read::<Document<SecretSpec>>(source).and_then(|document| {
-            let kind = if kind == "Secret" { SecretKind::Secret } else { SecretKind::Config };
-            let (data, request_id) = (document.spec.value()?, String::new());
+    let object = match kind.to_ascii_lowercase().as_str() {
+        "service" => {
+            spec::<ServiceSpec>(source).and_then(|spec| Ok(Object::Service(Box::new(spec.into_proto(name, labels)?))))
+        }
+        word @ ("secret" | "config") => spec::<SecretSpec>(source).and_then(|spec| {
+            let kind = if word == "secret" { SecretKind::Secret } else { SecretKind::Config };
+            let (data, request_id) = (spec.value()?, String::new());
             Ok(Object::Secret(v1::CreateSecretRequest { kind: kind.into(), name, labels, data, request_id }))
         }),
-        "Volume" => {
-            read::<Document<VolumeSpec>>(source).map(|document| Object::Volume(document.spec.into_proto(name, labels)))
-        }
-        "Ingress" => read::<Document<IngressSpec>>(source).and_then(|mut document| {
-            document.spec.flatten_backends()?;
-            Ok(Object::Ingress(Box::new(document.spec.into_proto(name, labels))))
+        "volume" => spec::<Option<VolumeSpec>>(source)
+            .map(|spec| Object::Volume(spec.unwrap_or_default().into_proto(name, labels))),
+        "ingress" => spec::<IngressSpec>(source).and_then(|mut spec| {
+            spec.flatten_backends()?;
+            Ok(Object::Ingress(Box::new(spec.into_proto(name, labels))))
         }),
-        "Certificate" => read::<Document<CertificateSpec>>(source)
-            .map(|document| Object::Certificate(document.spec.into_proto(name, labels))),
+        "certificate" => spec::<CertificateSpec>(source).map(|spec| Object::Certificate(spec.into_proto(name, labels))),
         _ => {
             let why = format!("{kind:?} is not a kind: use Service, Secret, Config, Volume, Ingress or Certificate");
             Err(Invalid::new("kind", why))
@@ -183,13 +165,23 @@ fn parse_object(source: &Source) -> (String, Result<Object, Invalid>) {
     (which, object)
 }
 
+/// Parses the spec of a document.
+fn spec<T: DeserializeOwned>(source: &Source) -> Result<T, Invalid> {
+    #[derive(Deserialize)]
+    struct Document<T> {
+        spec: T,
+    }
+
+    invalid::parse(source).map(|document: Document<T>| document.spec)
+}
+
 #[cfg(test)]
 mod tests {
     use super::{Object, Source, documents, object, path_in_manifest};
 
     #[test]
     fn every_yaml_document_of_a_file_is_read() {
-        let texts = |text: &str| documents(text).iter().map(|(_, text)| text.trim().to_owned()).collect::<Vec<_>>();
+        let texts = |text: &str| documents(text).map(|(_, text)| text.trim().to_owned()).collect::<Vec<_>>();
         assert_eq!(texts("a: 1\n---\nb: 2\n"), ["a: 1", "b: 2"]);
         assert_eq!(texts("--- {a: 1}\n--- {b: 2}\n---\nc: 3"), ["{a: 1}", "{b: 2}", "c: 3"]);
         assert_eq!(texts("---\ta: 1\n...\n--- # only words\nb: 2"), ["a: 1", "# only words\nb: 2"]);
@@ -197,8 +189,9 @@ mod tests {
         assert_eq!(texts("# nothing\n---\n\n--- \n"), Vec::<String>::new());
         assert_eq!(texts("\u{feff}# words\n---\na: 1"), ["a: 1"]);
         assert_eq!(texts("%YAML 1.1\n---\na: 1"), ["a: 1"]);
+        assert_eq!(texts("a: 1\n...\nb: 2"), ["a: 1", "b: 2"]);
         // Each document has the number of lines before it.
-        assert_eq!(documents("a: 1\n--- {b: 2}\n")[1].0, 1);
+        assert_eq!(documents("a: 1\n--- {b: 2}\n").nth(1).expect("a second document").0, 1);
     }
 
     /// Without its only field, the document is empty, which is no error of its own.

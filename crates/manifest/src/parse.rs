@@ -1,6 +1,11 @@
 //! Parsers for the values of flags and manifests: amounts, pairs, mounts.
 
+mod ports;
+
 use warren_proto::v1;
+
+pub(crate) use ports::host_ip;
+pub use ports::{Ports, ports};
 
 /// Parses `name=value`.
 pub fn pair(text: &str) -> Result<(String, String), String> {
@@ -8,9 +13,10 @@ pub fn pair(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-/// Parses a number of CPU cores; returns thousandths of a core.
+/// Parses a number of CPU cores, like `0.5` or `500m`; returns thousandths of a core.
 pub fn millis(text: &str) -> Result<i64, String> {
-    let cores: f64 = text.parse().map_err(|_| format!("{text:?} is not a number of cores"))?;
+    let (number, per_core) = text.strip_suffix('m').map_or((text, 1.0), |millis| (millis, 1000.0));
+    let cores = number.parse::<f64>().map_err(|_| format!("{text:?} is not a number of cores"))? / per_core;
     if !cores.is_finite() || cores < 0.0 {
         return Err(format!("{text:?} is not a number of cores"));
     }
@@ -59,14 +65,14 @@ pub fn device(text: &str) -> Result<v1::Device, String> {
 }
 
 /// Parses a restart policy: `any`, `on-failure`, `on-failure:3` or `never`. Docker's `always` and `unless-stopped` are
-/// the same as `any`, `no` is the same as `never`. Also returns the maximum number of consecutive failures; 0 is
-/// unlimited.
+/// the same as `any`, `no` is the same as `never`; Kubernetes' names work too. Also returns the maximum number of
+/// consecutive failures; 0 is unlimited.
 pub fn restart(text: &str) -> Result<(v1::RestartCondition, u32), String> {
     let (condition, attempts) = text.split_once(':').unwrap_or((text, "0"));
     let wrong = || format!("{text:?} is not any, on-failure, on-failure:ATTEMPTS or never");
-    let condition = match condition {
+    let condition = match condition.to_ascii_lowercase().as_str() {
         "any" | "always" | "unless-stopped" => v1::RestartCondition::Any,
-        "on-failure" => v1::RestartCondition::OnFailure,
+        "on-failure" | "onfailure" => v1::RestartCondition::OnFailure,
         "never" | "none" | "no" => v1::RestartCondition::Never,
         _ => return Err(wrong()),
     };
@@ -133,41 +139,6 @@ fn short_mount(text: &str) -> Result<v1::Mount, String> {
     let r#type = if source.starts_with('/') { v1::MountType::Bind } else { v1::MountType::Volume };
     let (source, target) = (source.to_owned(), target.to_owned());
     Ok(v1::Mount { r#type: r#type.into(), source, target, read_only, ..Default::default() })
-}
-
-/// Parses a port: `8080:80` or `8080:80/udp`, optionally followed by options, like `8080:80,mode=host`, or Docker's
-/// long form.
-pub fn port(text: &str) -> Result<v1::Port, String> {
-    let wrong = || format!("{text:?} is not PUBLISHED:TARGET[/PROTOCOL], nor options like published=8080,target=80");
-    let number = |text: &str| text.parse::<u16>().map(u32::from).map_err(|_| wrong());
-    let protocol = |text: &str| match text.to_ascii_lowercase().as_str() {
-        "tcp" => Ok(v1::Protocol::Tcp.into()),
-        "udp" => Ok(v1::Protocol::Udp.into()),
-        _ => Err(format!("{text:?} is not a protocol: tcp or udp")),
-    };
-    let mut port = v1::Port::default();
-    let mut options = text.split(',').peekable();
-    if let Some(short) = options.next_if(|first| !first.contains('=')) {
-        let (ports, name) = short.split_once('/').unwrap_or((short, "tcp"));
-        let (published, target) = ports.split_once(':').ok_or_else(wrong)?;
-        (port.host_port, port.container_port) = (number(published)?, number(target)?);
-        port.protocol = protocol(name)?;
-    }
-    for option in options {
-        match option.split_once('=').ok_or_else(wrong)? {
-            ("published", value) => port.host_port = number(value)?,
-            ("target", value) => port.container_port = number(value)?,
-            ("name", value) => port.name = value.to_owned(),
-            ("protocol", value) => port.protocol = protocol(value)?,
-            ("mode", mode) if mode.eq_ignore_ascii_case("host") => port.publish_mode = v1::PublishMode::Host.into(),
-            ("mode", mode) if mode.eq_ignore_ascii_case("ingress") => {
-                port.publish_mode = v1::PublishMode::Ingress.into();
-            }
-            ("mode", _) => return Err(format!("{option:?}: a port's mode is ingress or host")),
-            _ => return Err(format!("{option:?} is not an option of a port")),
-        }
-    }
-    Ok(port)
 }
 
 /// Parses a secret or config: `name`,
@@ -329,19 +300,6 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_parsed() {
-        let tcp =
-            v1::Port { container_port: 80, host_port: 8080, protocol: v1::Protocol::Tcp.into(), ..Default::default() };
-        assert_eq!(port("8080:80"), Ok(tcp.clone()));
-        assert_eq!(port("8080:80/udp"), Ok(v1::Port { protocol: v1::Protocol::Udp.into(), ..tcp.clone() }));
-        let host = v1::Port { name: "http".to_owned(), publish_mode: v1::PublishMode::Host.into(), ..tcp };
-        assert_eq!(port("published=8080,target=80,protocol=tcp,mode=host,name=http"), Ok(host));
-        for wrong in ["", "80", "80:x", "70000:80", "80:80/sctp", "target=80,mode=mesh", "target=80,colour=red"] {
-            assert!(port(wrong).is_err(), "{wrong:?}");
-        }
-    }
-
-    #[test]
     fn mounts_devices_and_limits_are_parsed() {
         let tmpfs = v1::Mount {
             r#type: v1::MountType::Tmpfs.into(),
@@ -367,7 +325,7 @@ mod tests {
         };
         assert_eq!(mount("source=keep,target=/data"), Ok(kept));
         assert_eq!(
-            port("published=80,target=80,mode=foo"),
+            ports("published=80,target=80,mode=foo"),
             Err("\"mode=foo\": a port's mode is ingress or host".to_owned())
         );
         for wrong in ["", "type=nfs,target=/a", "type=bind", "target", "target=/a,mode=9", "target=/a,colour=red"] {

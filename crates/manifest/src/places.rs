@@ -8,6 +8,11 @@ use serde::{
 };
 use serde_saphyr::Spanned;
 
+/// Returns the parser's options. An anchor may have any number of aliases: what they expand to is limited instead.
+pub(super) fn options() -> serde_saphyr::Options {
+    serde_saphyr::options! { budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false } }
+}
+
 /// Structure of a document, without its scalar values.
 enum Tree {
     Map(Vec<(Spanned<String>, Self)>),
@@ -96,7 +101,7 @@ impl Places {
     /// Finds the positions in a document; there are none if it is not valid YAML.
     pub(super) fn of(text: &str) -> Self {
         let mut places = Self(Vec::new());
-        if let Ok(tree) = serde_saphyr::from_str::<Tree>(text) {
+        if let Ok(tree) = serde_saphyr::from_str_with_options::<Tree>(text, options()) {
             places.add(&tree, "");
         }
         places

@@ -1,7 +1,12 @@
 //! Types of the documented fields of manifests, and their conversion to API messages.
 
+mod file_mode;
+mod ports;
 mod values;
 
+use file_mode::FileMode;
+use ports::AnyPort;
+pub use ports::path_of_port;
 pub(crate) use values::{Bytes, Duration, FromWords, OrWords, or_default};
 use values::{Env, Text};
 
@@ -70,6 +75,7 @@ pub(super) struct ServiceSpec {
     configs: Vec<Secret>,
     #[serde(deserialize_with = "or_default")]
     registry_secret: String,
+    #[serde(alias = "imagePullPolicy")]
     pull_policy: Option<PullPolicy>,
     #[serde(deserialize_with = "or_default")]
     volumes: Vec<OrWords<Volume>>,
@@ -161,37 +167,6 @@ impl FromWords for Ulimit {
     }
 }
 
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
-struct Port {
-    #[serde(deserialize_with = "or_default")]
-    name: String,
-    #[serde(deserialize_with = "or_default")]
-    container_port: u32,
-    #[serde(deserialize_with = "or_default")]
-    host_port: u32,
-    protocol: Option<Protocol>,
-    publish_mode: Option<PublishMode>,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Protocol {
-    #[serde(alias = "TCP")]
-    Tcp,
-    #[serde(alias = "UDP")]
-    Udp,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum PublishMode {
-    #[serde(alias = "HOST")]
-    Host,
-    #[serde(alias = "INGRESS")]
-    Ingress,
-}
-
 /// A secret in the syntax of `--secret`, or as a map.
 #[derive(Clone, Debug)]
 enum Secret {
@@ -233,8 +208,7 @@ struct SecretMount {
     source: String,
     #[serde(default, deserialize_with = "or_default")]
     target: String,
-    /// Octal, quoted or not.
-    mode: Option<Text>,
+    mode: Option<FileMode>,
     /// Name or ID, like `gid`.
     #[serde(default, deserialize_with = "or_default", alias = "user")]
     uid: Text,
@@ -269,7 +243,7 @@ struct Volume {
 struct Tmpfs {
     target: String,
     size: Option<Bytes>,
-    mode: Option<Text>,
+    mode: Option<FileMode>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -305,7 +279,7 @@ enum CheckType {
 struct Resources {
     #[serde(deserialize_with = "or_default")]
     limits: Amounts,
-    #[serde(deserialize_with = "or_default")]
+    #[serde(deserialize_with = "or_default", alias = "requests")]
     reservations: Amounts,
     #[serde(deserialize_with = "or_default")]
     pids: i64,
@@ -318,6 +292,7 @@ struct Amounts {
     #[serde(deserialize_with = "or_default")]
     cpu_shares: i64,
     /// Cores.
+    #[serde(alias = "cpu")]
     cpus: Option<Text>,
     memory_bytes: Option<Bytes>,
     memory: Option<Bytes>,
@@ -337,16 +312,12 @@ struct RestartPolicy {
 #[serde(rename_all = "kebab-case")]
 enum Condition {
     #[default]
-    #[serde(alias = "always", alias = "unless-stopped")]
+    #[serde(alias = "always", alias = "Always", alias = "unless-stopped")]
     Any,
+    #[serde(alias = "OnFailure")]
     OnFailure,
-    #[serde(alias = "none", alias = "no")]
+    #[serde(alias = "none", alias = "no", alias = "Never")]
     Never,
-}
-
-fn octal(text: &Text) -> Result<u32, String> {
-    let digits = text.0.trim_start_matches("0o");
-    u32::from_str_radix(digits, 8).map_err(|_| format!("{:?} is not an octal number; quote it", text.0))
 }
 
 /// Returns a function that adds a path to an error message.
@@ -384,30 +355,11 @@ impl FromWords for Tmpfs {
         for option in options.split(',').filter(|option| !option.is_empty()) {
             match option.split_once('=') {
                 Some(("size", size)) => tmpfs.size = Some(Bytes(parse::memory(size)?)),
-                Some(("mode", mode)) => tmpfs.mode = Some(Text(mode.to_owned())),
+                Some(("mode", mode)) => tmpfs.mode = Some(FileMode::octal(mode)?),
                 _ => return Err(format!("{option:?} is not an option of a tmpfs: use size or mode")),
             }
         }
         Ok(tmpfs)
-    }
-}
-
-/// A port, as a map or in the syntax of `--publish`.
-#[derive(Clone, Debug)]
-struct AnyPort(v1::Port);
-
-impl<'de> Deserialize<'de> for AnyPort {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Port::deserialize(deserializer).map(|port| Self(port.into_proto()))
-    }
-}
-
-impl FromWords for AnyPort {
-    const EXPECTED: &'static str =
-        "a map with containerPort, hostPort, protocol, publishMode and name, or PUBLISHED:TARGET[/PROTOCOL]";
-
-    fn from_words(words: &str) -> Result<Self, String> {
-        parse::port(words).map(Self)
     }
 }
 
@@ -481,7 +433,7 @@ impl Secret {
         Ok(v1::SecretMount {
             source: mount.source,
             target: mount.target,
-            mode: mount.mode.as_ref().map(octal).transpose().map_err(at(format!("{path}.mode")))?.unwrap_or(0),
+            mode: mount.mode.map_or(0, |mode| mode.0),
             on_update: on_update.into(),
             signal: mount.signal,
             user: mount.uid.0,
@@ -534,26 +486,6 @@ impl HealthCheck {
     }
 }
 
-impl Port {
-    fn into_proto(self) -> v1::Port {
-        v1::Port {
-            name: self.name,
-            container_port: self.container_port,
-            host_port: self.host_port,
-            protocol: match self.protocol {
-                Some(Protocol::Udp) => v1::Protocol::Udp,
-                Some(Protocol::Tcp) | None => v1::Protocol::Tcp,
-            }
-            .into(),
-            publish_mode: match self.publish_mode {
-                Some(PublishMode::Host) => v1::PublishMode::Host,
-                Some(PublishMode::Ingress) | None => v1::PublishMode::Ingress,
-            }
-            .into(),
-        }
-    }
-}
-
 impl ServiceSpec {
     pub(super) fn into_proto(self, name: String, labels: BTreeMap<String, String>) -> Result<v1::ServiceSpec, Invalid> {
         let mode = match (self.mode, self.replicas) {
@@ -574,13 +506,12 @@ impl ServiceSpec {
                 ..Default::default()
             });
         }
-        for (i, OrWords(tmpfs)) in self.tmpfs.into_iter().enumerate() {
-            let mode = tmpfs.mode.as_ref().map(octal).transpose().map_err(at(format!("spec.tmpfs[{i}].mode")))?;
+        for OrWords(tmpfs) in self.tmpfs {
             mounts.push(v1::Mount {
                 r#type: v1::MountType::Tmpfs.into(),
                 target: tmpfs.target,
                 size_bytes: tmpfs.size.map_or(0, |size| size.0),
-                mode: mode.unwrap_or(0),
+                mode: tmpfs.mode.map_or(0, |mode| mode.0),
                 ..Default::default()
             });
         }
@@ -659,7 +590,7 @@ impl ServiceSpec {
                 limits: Some(self.resources.limits.into_proto("spec.resources.limits")?),
             }),
             restart,
-            ports: self.ports.into_iter().map(|OrWords(AnyPort(port))| port).collect(),
+            ports: self.ports.into_iter().flat_map(|OrWords(AnyPort(ports))| ports).collect(),
             endpoint_mode: match self.endpoint_mode {
                 Some(EndpointMode::Vip) | None => v1::EndpointMode::Vip,
                 Some(EndpointMode::Dnsrr) => v1::EndpointMode::Dnsrr,
@@ -732,7 +663,7 @@ impl CertificateSpec {
     }
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct VolumeSpec {
     #[serde(default, deserialize_with = "or_default")]

@@ -13,7 +13,7 @@ pub fn time(time: &pbjson_types::Timestamp) -> String {
 
 /// Converts a service to a manifest, without default values. `status`, which `apply` ignores, has the observed state.
 pub fn manifest_of(service: &v1::Service) -> Value {
-    let v1::Service { id, version, created_at, updated_at, spec, status, virtual_addresses, revision } =
+    let v1::Service { id, version, created_at, updated_at, spec, status, virtual_addresses, revision, silent_nodes: _ } =
         service.clone();
     let spec = spec.unwrap_or_default();
     let metadata = Keys::default().text("name", spec.name.clone()).pairs("labels", spec.labels.clone());
@@ -41,7 +41,17 @@ pub fn manifest_of(service: &v1::Service) -> Value {
 
 /// Converts an ingress to a manifest, without default values. `status`, which `apply` ignores, has the observed state.
 pub fn manifest_of_ingress(ingress: &v1::Ingress) -> Value {
-    let v1::Ingress { id, version, created_at, updated_at, spec, problems, certificate_not_after } = ingress.clone();
+    let v1::Ingress {
+        id,
+        version,
+        created_at,
+        updated_at,
+        spec,
+        problems,
+        certificate_not_after,
+        host_certificates_not_after: _,
+        certificate_retry_at,
+    } = ingress.clone();
     let spec = spec.unwrap_or_default();
     let balancing = match spec.balancing() {
         v1::Balancing::Unspecified | v1::Balancing::RoundRobin => "",
@@ -104,7 +114,7 @@ pub fn manifest_of_ingress(ingress: &v1::Ingress) -> Value {
         let keys = keys.list("backends", path.backends.into_iter().map(backend));
         let keys = keys.any("mirror", mirror.map(Value::Object));
         let keys = keys.text("replacePath", path.replace_path).any("redirect", redirect.map(Value::Object));
-        keys.any("respond", respond.map(Value::Object)).0
+        keys.yes("rewriteLocation", path.rewrite_location).any("respond", respond.map(Value::Object)).0
     };
     let rule = |rule: v1::IngressRule| {
         Keys::default().text("host", rule.host).list("paths", rule.paths.into_iter().map(path)).0
@@ -180,6 +190,9 @@ pub fn manifest_of_ingress(ingress: &v1::Ingress) -> Value {
         "updatedAt": updated_at.as_ref().map(time),
         "problems": problems,
     });
+    if let Some(at) = &certificate_retry_at {
+        status["certificateRetryAt"] = json!(time(at));
+    }
     if let Some(end) = &certificate_not_after {
         status["certificateNotAfter"] = json!(time(end));
     }
@@ -483,11 +496,12 @@ fn restart_of(policy: v1::RestartPolicy) -> Value {
 
 fn port_of(port: v1::Port) -> Map<String, Value> {
     let (protocol, mode) = (port.protocol(), port.publish_mode());
-    let v1::Port { name, container_port, host_port, protocol: _, publish_mode: _ } = port;
+    let v1::Port { name, container_port, host_port, host_ip, protocol: _, publish_mode: _ } = port;
     Keys::default()
         .text("name", name)
         .number("containerPort", container_port)
         .number("hostPort", host_port)
+        .text("hostIP", host_ip)
         .any("protocol", (protocol == v1::Protocol::Udp).then(|| "udp".into()))
         .any("publishMode", (mode == v1::PublishMode::Host).then(|| "host".into()))
         .0

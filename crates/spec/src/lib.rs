@@ -46,3 +46,13 @@ pub fn serves_ingresses(labels: &std::collections::BTreeMap<String, String>) -> 
 /// Maximum size of one argument or environment variable (`NAME=VALUE`) of a process, in bytes without the trailing NUL
 /// (MAX_ARG_STRLEN in the kernel's binfmts.h).
 pub const MAX_STRING: usize = (128 << 10) - 1;
+
+/// Maximum size in bytes of the value of a secret or config, the same as Docker's. Larger data belongs in images or
+/// volumes.
+pub const MAX_SECRET: usize = 500 << 10;
+
+/// Maximum number of objects that are applied together; a manifest with more is probably a mistake.
+pub const MAX_OBJECTS: usize = 10_000;
+
+/// Maximum number of ports of a service.
+pub const MAX_PORTS: usize = 256;

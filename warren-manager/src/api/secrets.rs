@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use warren_certificate::Certificate;
 use warren_proto::v1::{self, SecretKind, secrets_server};
+use warren_spec::MAX_SECRET;
 
 use super::{Context, Error, ingresses::problems, lookup, pages::page};
 use crate::{
@@ -16,8 +17,6 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(super) struct Secrets(pub(super) Context);
 
-/// Maximum size of a value in bytes, the same as Docker's. Larger data belongs in images or volumes.
-const MAX_SIZE: usize = 500 << 10;
 const MAX_LABELS: usize = 64 << 10;
 
 fn kind_of(wire: i32) -> Result<SecretKind, Error> {
@@ -29,8 +28,8 @@ fn kind_of(wire: i32) -> Result<SecretKind, Error> {
 }
 
 fn checked(data: &[u8]) -> Result<(), Error> {
-    if data.is_empty() || data.len() > MAX_SIZE {
-        let why = format!("is {} bytes long, not 1 to {MAX_SIZE}", data.len());
+    if data.is_empty() || data.len() > MAX_SECRET {
+        let why = format!("is {} bytes long, not 1 to {MAX_SECRET}", data.len());
         return Err(Invalid::new("data", why).into());
     }
     Ok(())

@@ -8,14 +8,14 @@ use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     fmt,
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     sync::Arc,
     time::Duration,
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use warren_proto::v1;
-use warren_spec::LEASES;
+use warren_spec::{LEASES, MAX_PORTS};
 
 pub(crate) use self::{
     certificate::certificate_spec,
@@ -401,8 +401,6 @@ fn is_host_address(address: IpAddr) -> bool {
     }
 }
 
-const MAX_PORTS: usize = 256;
-
 fn ports(ports: Vec<v1::Port>) -> Result<Vec<v1::Port>, Invalid> {
     if ports.len() > MAX_PORTS {
         return invalid("spec.ports", format!("are more than {MAX_PORTS}"));
@@ -427,6 +425,7 @@ fn ports(ports: Vec<v1::Port>) -> Result<Vec<v1::Port>, Invalid> {
         if port.host_port > 65535 {
             return invalid(field("host_port"), format!("{} is not between 1 and 65535", port.host_port));
         }
+        host_ip(port).map_err(|why| Invalid::new(field("host_ip"), why))?;
         if v1::Protocol::try_from(port.protocol).is_err() {
             return invalid(field("protocol"), format!("{} is not known", port.protocol));
         }
@@ -438,6 +437,18 @@ fn ports(ports: Vec<v1::Port>) -> Result<Vec<v1::Port>, Invalid> {
         }
     }
     Ok(ports)
+}
+
+/// Validates the address on which a port is published. Only loopback addresses are the same on all nodes.
+fn host_ip(port: &v1::Port) -> Result<(), String> {
+    match port.host_ip.as_str() {
+        "" => Ok(()),
+        _ if port.host_port == 0 => Err("needs a published port".to_owned()),
+        address if address.parse().is_ok_and(|address: Ipv4Addr| address.is_loopback()) => Ok(()),
+        address => Err(format!(
+            "{address:?} is not an IPv4 loopback address: use 127.0.0.1, or omit it to publish on all addresses"
+        )),
+    }
 }
 
 /// Validates the name of a service, which must also be resolvable in DNS.
@@ -576,6 +587,8 @@ mod tests {
             (v1::Port { container_port: 0, ..port.clone() }, "container_port"),
             (v1::Port { container_port: 65536, ..port.clone() }, "container_port"),
             (v1::Port { host_port: 65536, ..port.clone() }, "host_port"),
+            (v1::Port { host_ip: "192.0.2.1".to_owned(), ..port.clone() }, "host_ip"),
+            (v1::Port { host_ip: "127.0.0.1".to_owned(), host_port: 0, ..port.clone() }, "host_ip"),
             (v1::Port { protocol: 9, ..port.clone() }, "protocol"),
             (v1::Port { publish_mode: 9, ..port.clone() }, "publish_mode"),
         ] {

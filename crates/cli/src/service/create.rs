@@ -7,7 +7,7 @@ use warren_proto::v1::{self, service_spec::Mode};
 use crate::{
     client::ClientArguments,
     error::Error,
-    flags,
+    flags, loopback,
     objects::request_id,
     output::say,
     wait::{self, WaitArguments},
@@ -28,8 +28,8 @@ enum Pull {
     /// Pull the image if it is not on the node.
     #[value(alias = "IfNotPresent")]
     IfNotPresent,
-    /// Like if-not-present, unless the manager could not resolve the tag to a digest: then pull the tag for each new
-    /// container. To roll out an image that was pushed under the same tag, use `warren service restart`.
+    /// Resolve the tag again with each change that replaces the containers. To roll out an image that was pushed under
+    /// the same tag without a change, use `warren service restart`.
     Always,
     /// Do not pull; fail if the image is not on the node.
     Never,
@@ -187,9 +187,10 @@ pub(crate) struct Arguments {
     /// be repeated. Containers get no requests before they listen on all of these TCP ports (see --readiness). In
     /// mode ingress (default) every node listens; in mode host only nodes that run a container. Omit published= to
     /// declare a port without publishing it. Declared ports are used for readiness and, with name=, for SRV records.
-    /// Also declare the port to which `warren ingress` forwards requests.
-    #[arg(long, short, value_name = "PORT", value_parser = parse::port, help_heading = "Network")]
-    publish: Vec<v1::Port>,
+    /// Also declare the port to which `warren ingress` forwards requests. 8000-8002:8000-8002 publishes a range, and
+    /// 127.0.0.1:8080:80 only on the loopback address of the nodes.
+    #[arg(long, short, value_name = "PORT", value_parser = parse::ports, help_heading = "Network")]
+    publish: Vec<parse::Ports>,
     /// DNS answers for the service's name: its virtual address (vip) or container addresses (dnsrr).
     #[arg(long, value_enum, ignore_case = true, default_value = "vip", help_heading = "Network")]
     endpoint_mode: EndpointMode,
@@ -348,7 +349,7 @@ fn spec(arguments: &Arguments) -> v1::ServiceSpec {
             delay,
             max_attempts: arguments.restart_max_attempts.max(attempts),
         }),
-        ports: arguments.publish.clone(),
+        ports: arguments.publish.concat(),
         endpoint_mode: endpoint_mode.into(),
         constraints: arguments.constraint.clone(),
         lost_after: arguments.lost_after,
@@ -366,7 +367,9 @@ fn spec(arguments: &Arguments) -> v1::ServiceSpec {
 }
 
 pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
-    let request = v1::CreateServiceRequest { spec: Some(spec(&arguments)), request_id: request_id() };
+    let spec = spec(&arguments);
+    loopback::check_supported(client, &spec).await?;
+    let request = v1::CreateServiceRequest { spec: Some(spec), request_id: request_id() };
     let service = client
         .services()
         .await?
