@@ -327,8 +327,33 @@ fn should_record_refusal(state: &State, id: &ContainerId, message: &str, now: Ti
 
 #[cfg(test)]
 mod tests {
+    use warren_proto::v1;
+
     use super::*;
-    use crate::state::tests::{apply, container, founded, node, observe, put, service};
+    use crate::{
+        control::liveness::HeartbeatOptions,
+        state::tests::{apply, container, founded, node, observe, put, service},
+    };
+
+    #[test]
+    fn the_scheduler_runs_again_when_a_node_answers_or_frees_a_port() {
+        let (mut state, mut web) = (founded(), service("w", "web", 1));
+        web.spec.ports =
+            vec![v1::Port { host_port: 80, publish_mode: v1::PublishMode::Host.into(), ..Default::default() }];
+        let pending = Change::CreateContainer(Box::new(container("c", &web, 1, 1)));
+        apply(&mut state, [Change::PutNode(Box::new(node("n", 1, 1))), put(web), pending]);
+        let (liveness, id) = (Liveness::new(HeartbeatOptions::default()), NodeId::from("n"));
+        let with_listener = |port| {
+            liveness
+                .set_listeners(&id, &[v1::NodeListener { port, protocol: v1::Protocol::Tcp.into(), ingress: false }]);
+            SchedulerInputs::read(&state, &liveness)
+        };
+        assert_eq!(with_listener(22), with_listener(25));
+        let taken = with_listener(80);
+        assert_ne!(with_listener(22), taken);
+        liveness.heard(&id);
+        assert_ne!(with_listener(80), taken);
+    }
 
     #[test]
     fn only_changed_services_are_reconciled() {

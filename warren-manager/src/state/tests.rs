@@ -1,4 +1,5 @@
 mod histories;
+mod issuers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

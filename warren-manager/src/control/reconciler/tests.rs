@@ -1,3 +1,4 @@
+mod spread;
 mod updates;
 
 use proptest::prelude::*;

@@ -201,6 +201,20 @@ fn a_node_gets_no_more_containers_than_addresses() {
     assert_eq!(plan.refusals[0].1, "no suitable node (1 node: 1 no container address left)");
 }
 
+#[test]
+fn refused_containers_are_planned_again_only_for_another_result() {
+    let mut state = cluster(&[("a", 1000, 1000)]);
+    add(&mut state, "big", 3, Amounts { cpu_millis: 2000, memory_bytes: 0 });
+    let refusals = plan(&state, ready).refusals.into_iter();
+    apply(&mut state, refusals.map(|(id, message, _)| Change::Refuse { id, message, at: Timestamp(2) }));
+    assert_eq!(plan(&state, ready), Placements::default());
+    assert_eq!(plan(&state, |_| Health::Down).refusals.len(), 3, "for another reason");
+    add(&mut state, "small", 1, NOTHING);
+    assert_eq!(decided(&plan(&state, ready)), [("small-001".into(), Some("a".into()))]);
+    apply(&mut state, [Change::PutNode(Box::new(node("a", 4000, 1000)))]);
+    assert_eq!(plan(&state, ready).assignments.len(), 3, "two big ones fit");
+}
+
 /// Places containers one by one, checking every node for each of them. This is slow, but exactly what the module's
 /// documentation describes.
 fn slow_plan(state: &State, health: impl Fn(&NodeId) -> Health) -> Vec<(ContainerId, Option<NodeId>)> {
