@@ -9,10 +9,13 @@ pub mod parse;
 mod places;
 mod scan;
 mod shapes;
+#[cfg(test)]
+mod spellings;
 mod warnings;
 mod write;
 
 pub use invalid::{Invalid, Source, camel_case, path_in_manifest};
+pub use shapes::path_of_port;
 pub use warnings::{stray_bytes, warnings};
 pub use write::{manifest_of, manifest_of_ingress, time};
 
