@@ -31,7 +31,7 @@ fn invalid_requests_are_rejected_with_a_reason() {
         (world.warren(&["node", "inspect", "nope"]), 3, "there is no node \"nope\""),
         (world.warren(&["--manager", "unix:///nowhere.sock", "node", "ls"]), 4, "no manager answers"),
         (world.warren_image_import(&world.path("no-such-file.tar")), 1, "no-such-file.tar"),
-        (world.warren_image_import(&world.path("containerd.toml")), 1, "not an uncompressed tar archive"),
+        (world.warren_image_import(&world.path("containerd.toml")), 1, "not a tar archive"),
         (world.warren_image_import(std::path::Path::new("/dev/zero")), 1, "not a regular file"),
     ] {
         let line = output.failed(code);

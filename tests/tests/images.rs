@@ -519,7 +519,7 @@ fn image_archives_are_imported_or_rejected_with_a_reason() {
     let refused = import(&all(index(&[named(&attestation, "localhost/x:1")])), None).failed(1);
     assert!(refused.contains("an artifact with a config of type application/vnd.in-toto+json"), "{refused}");
     let refused = import(&[("manifest.json".to_owned(), b"[]".to_vec())], None).failed(1);
-    assert!(refused.contains("Docker's old format") && refused.contains("skopeo"), "{refused}");
+    assert!(refused.contains("it holds no image"), "{refused}");
     // An image whose content was deleted reports this, instead of that no registry has it.
     let (absent, _) = document(&json!({ "absent": true }));
     let partial = index(&[with("oci.image.manifest.v1+json", &named(&absent, "localhost/absent:1"), None)]);

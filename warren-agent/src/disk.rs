@@ -50,10 +50,23 @@ pub(crate) fn has_room(directory: &Path) -> bool {
     rustix::fs::statvfs(directory).map_or(true, |found| space(&found).2)
 }
 
+/// Whether a directory's file system would be close to full after `bytes` more, or is short of inodes.
+pub(crate) fn is_tight(directory: &Path, bytes: u64) -> bool {
+    rustix::fs::statvfs(directory).is_ok_and(|found| {
+        let (free, all, _) = space(&found);
+        free.saturating_sub(bytes) < 2 * reserve(all) || found.f_favail < found.f_files / 100
+    })
+}
+
+/// Free space that a file system of this size needs.
+fn reserve(all: u64) -> u64 {
+    ROOM.min(all / 20)
+}
+
 /// Free bytes, all bytes, and whether the free ones suffice.
 fn space(found: &rustix::fs::StatVfs) -> (u64, u64, bool) {
     let (free, all) = (found.f_bavail.saturating_mul(found.f_frsize), found.f_blocks.saturating_mul(found.f_frsize));
-    (free, all, free >= ROOM.min(all / 20))
+    (free, all, free >= reserve(all))
 }
 
 fn trouble(directory: &Path) -> Option<String> {
