@@ -24,6 +24,7 @@ use crate::{
     ingress, logs, network,
     node::{self, Hostname},
     observe, probes,
+    runtime::AppArmor,
     tasks::NodeSettings,
 };
 
@@ -166,6 +167,10 @@ pub struct NodeArguments {
     /// Default limit of processes and threads of a container; 0 is no limit.
     #[arg(long, env = "WARREN_LIMIT_PIDS", default_value_t = 4096, value_parser = clap::value_parser!(i64).range(0..))]
     pub limit_pids: i64,
+    /// AppArmor profile of containers that are not privileged: the built-in one, which applies if the host has
+    /// AppArmor, one that you have loaded, or `unconfined`.
+    #[arg(long, env = "WARREN_APPARMOR_PROFILE", value_name = "NAME", default_value = AppArmor::DEFAULT)]
+    pub apparmor_profile: String,
     /// Init program for containers with --init: a statically linked program, run as `PROGRAM -- COMMAND` [default: tini
     /// or catatonit at their usual install paths]
     #[arg(long, env = "WARREN_INIT_PATH")]
@@ -235,7 +240,7 @@ pub struct NodeArguments {
     /// always have a span. Needs an OTLP collector.
     #[arg(long, env = "WARREN_INGRESS_TRACE_SHARE", value_name = "SHARE", default_value_t = 0.0, value_parser = share)]
     pub ingress_trace_share: f64,
-    /// Hours after which an unused pulled image is removed; 0 keeps images forever.
+    /// Hours after which an unused pulled image is removed, or sooner if disk space is short; 0 keeps images forever.
     #[arg(long, env = "WARREN_KEEP_IMAGES_H", default_value_t = 168.0, value_parser = hours)]
     pub keep_images_h: f64,
     /// Maximum size of an image in GB; applies separately to its compressed and its unpacked size.
@@ -341,6 +346,7 @@ impl AgentArguments {
                 policy: node.policy.clone(),
                 pids_limit: node.limit_pids,
                 absent_controllers: cgroup::absent_controllers(),
+                apparmor: AppArmor::new(&node.apparmor_profile),
             },
             network: network::Options {
                 run_dir: node.run_dir.clone(),

@@ -3,6 +3,7 @@
 //! Uses only basic services, in the form that containerd 1.6, 1.7 and 2.1 share, so not the Transfer service. Every
 //! request carries the namespace; requests that create garbage-collected resources carry a lease.
 
+mod apparmor;
 mod archive;
 mod client;
 mod content;
@@ -22,6 +23,7 @@ mod task;
 mod transfer;
 mod users;
 
+pub use apparmor::AppArmor;
 pub use archive::import;
 pub use client::{Containerd, Record, all_records, connect};
 pub use events::watch_starts;
@@ -125,6 +127,15 @@ impl Error {
             Self::Call { status, .. } => {
                 matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::Internal)
             }
+            _ => false,
+        }
+    }
+
+    /// Whether free disk space was lacking. containerd has no status code for that.
+    fn is_no_room(&self) -> bool {
+        match self {
+            Self::NoRoom(_) => true,
+            Self::Call { status, .. } => status.message().contains("no space left on device"),
             _ => false,
         }
     }

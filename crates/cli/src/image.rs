@@ -36,9 +36,9 @@ impl Daemon {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Import images from an OCI archive (an image layout in a tar file).
+    /// Import images from an OCI or Docker archive.
     Import {
-        /// OCI archive.
+        /// Tar file, optionally compressed with gzip or zstd; - is standard input.
         file: PathBuf,
         /// Name of the image, if the archive has only one [default: the name in the archive]
         #[arg(long)]
@@ -85,7 +85,9 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
         Command::Import { file, name, daemon } => {
             let name = name.as_deref().map(parse).transpose()?;
             // Checked before connecting to containerd: a misspelt path is the more likely error.
-            std::fs::metadata(&file).map_err(|error| Error::File { path: file.clone(), source: error })?;
+            if file.as_os_str() != "-" {
+                std::fs::metadata(&file).map_err(|error| Error::File { path: file.clone(), source: error })?;
+            }
             for image in runtime::import(&daemon.connect().await?, &file, name.as_ref()).await? {
                 say!("{image}");
             }
@@ -95,13 +97,15 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
             let name = parse(&image)?;
             let credentials = match credentials {
                 Some(path) => {
-                    let bytes = std::fs::read(&path).map_err(|error| Error::File { path, source: error })?;
+                    let bytes = crate::input::read(&path, warren_input::MAX_FILE)
+                        .map_err(|error| Error::File { path, source: error })?;
                     Credentials::parse(&bytes, &name).map_err(runtime::Error::from)?
                 }
                 None => Credentials::Anonymous,
             };
             let images = daemon.images(&registries).await?;
-            let wanted = ImageRequest { name, digest: None, policy: PullPolicy::Always, credentials };
+            let wanted =
+                ImageRequest { name, digest: None, policy: PullPolicy::Always, credentials, is_restart: false };
             let shown = std::io::stderr().is_terminal();
             let pulled = images
                 .ensure(&wanted, |come, all| {

@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     path::PathBuf,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -19,6 +20,7 @@ use warren_spec::ImageName;
 use super::{
     Containerd, Error,
     client::SNAPSHOTTER,
+    keyed::KeyLock,
     manifest::{self, Chosen, Entry, Source},
 };
 use crate::disk;
@@ -42,6 +44,13 @@ impl Room {
     pub(super) async fn check(&self) -> Result<(), Error> {
         disk::disk_trouble(self.0.clone()).await.map_or(Ok(()), |why| Err(Error::NoRoom(why)))
     }
+
+    /// Whether one of their file systems would be close to full after `bytes` more.
+    pub(super) async fn is_tight(&self, bytes: u64) -> bool {
+        let directories = self.0.clone();
+        let check = move || directories.iter().any(|directory| disk::is_tight(directory, bytes));
+        tokio::task::spawn_blocking(check).await.unwrap_or(false)
+    }
 }
 
 /// An image on this node, for this machine's platform.
@@ -58,6 +67,8 @@ pub struct LocalImage {
     diff_ids: Vec<String>,
     /// Labels of its name in containerd.
     pub(super) labels: HashMap<String, String>,
+    /// Keep it from being removed as unused.
+    pub(super) holds: Vec<Arc<KeyLock<()>>>,
 }
 
 impl LocalImage {
@@ -120,10 +131,11 @@ impl Containerd {
             layers: manifest.layers.iter().map(Entry::layer).collect(),
             diff_ids,
             labels,
+            holds: Vec::new(),
         })
     }
 
-    /// Creates an image's name. An existing name is changed to refer to `target`.
+    /// Creates an image's name. An existing name is changed to refer to `target`, and loses its labels.
     pub(super) async fn put_image(&self, name: &str, target: Descriptor) -> Result<(), Error> {
         let image = api::Image { name: name.to_owned(), target: Some(target), ..Default::default() };
         let create = self.request(api::CreateImageRequest { image: Some(image.clone()), ..Default::default() });
@@ -132,7 +144,7 @@ impl Containerd {
             Err(status) if status.code() == Code::AlreadyExists => {
                 let update = self.request(api::UpdateImageRequest {
                     image: Some(image),
-                    update_mask: Some(prost_types::FieldMask { paths: vec!["target".to_owned()] }),
+                    update_mask: Some(prost_types::FieldMask { paths: vec!["target".to_owned(), "labels".to_owned()] }),
                     ..Default::default()
                 });
                 self.client().images().update(update).await.map_err(Error::call("renaming an image"))?;

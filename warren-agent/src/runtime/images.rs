@@ -1,6 +1,8 @@
 //! The node's images. Missing images are pulled, once for all containers that wait for them, and unused images are
 //! removed after a while.
 
+mod unused;
+
 use std::{
     collections::{BTreeSet, HashMap},
     sync::{Arc, Mutex, PoisonError, Weak},
@@ -12,11 +14,12 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use warren_proto::v1::PullPolicy;
 use warren_registry::{Credentials, Registries};
-use warren_spec::ImageName;
+use warren_spec::{ImageName, Reference};
 
 use super::{
     Containerd, Error, LocalImage,
     client::MAX_MESSAGE,
+    keyed::Keyed,
     pull::{Progress, pull},
 };
 
@@ -27,8 +30,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Label of pulled images: when they were last used, in seconds since the epoch. Imported images have no such label and
 /// are not removed.
 const LAST_USED: &str = "warren.last-used";
-/// Maximum interval between searches for unused images.
-const COLLECT: Duration = Duration::from_secs(600);
+/// Label of a tag that has since been resolved to another digest: that digest.
+const SUPERSEDED_BY: &str = "warren.superseded-by";
+/// Disk space that layers usually take, as blobs and unpacked, for each byte that is transferred.
+const EXPANSION: u64 = 4;
 
 /// The image that a container needs.
 #[derive(Clone, Debug)]
@@ -41,6 +46,9 @@ pub struct ImageRequest {
     pub policy: PullPolicy,
     /// Credentials for the registry.
     pub credentials: Credentials,
+    /// Whether the node restarts a container by itself. While no manager can be reached, the registry often cannot be
+    /// either, so it is not asked whether a tag has moved.
+    pub is_restart: bool,
 }
 
 /// A running pull. It is cancelled when all clones are dropped.
@@ -76,6 +84,10 @@ pub struct Images {
     registries: Arc<Registries>,
     pulls: Arc<Mutex<Pulls>>,
     gates: Arc<Mutex<HashMap<String, Arc<Semaphore>>>>,
+    /// Names of images from which containers are being created.
+    held: Keyed<()>,
+    /// Whether unused images are removed when disk space is short.
+    evicts: bool,
 }
 
 fn now() -> u64 {
@@ -86,7 +98,14 @@ impl Images {
     /// Manages the images of a containerd, and pulls missing images from `registries`.
     #[must_use]
     pub fn new(containerd: Containerd, registries: Registries) -> Self {
-        Self { containerd, registries: Arc::new(registries), pulls: Arc::default(), gates: Arc::default() }
+        Self {
+            containerd,
+            registries: Arc::new(registries),
+            pulls: Arc::default(),
+            gates: Arc::default(),
+            held: Keyed::default(),
+            evicts: false,
+        }
     }
 
     /// Finds an image on this node or pulls it, depending on the pull policy. During a pull, calls `watch` regularly
@@ -96,20 +115,36 @@ impl Images {
     /// # Errors
     ///
     /// If the image is not on this node and cannot be pulled, or is not for this machine's platform.
-    pub async fn ensure(&self, wanted: &ImageRequest, mut watch: impl FnMut(u64, u64)) -> Result<LocalImage, Error> {
+    pub async fn ensure(&self, wanted: &ImageRequest, watch: impl FnMut(u64, u64)) -> Result<LocalImage, Error> {
         let name = wanted.digest.as_deref().map_or_else(|| wanted.name.clone(), |digest| wanted.name.at(digest));
-        // The content of a digest does not change, so there is no need to ask a registry.
-        let may_be_here = wanted.digest.is_some() || wanted.policy != PullPolicy::Always;
+        let holds = [self.hold(&name).await, self.hold(&wanted.name).await];
+        let mut image = self.find_or_pull(wanted, name, watch).await?;
+        image.holds.extend(holds);
+        Ok(image)
+    }
+
+    async fn find_or_pull(
+        &self,
+        wanted: &ImageRequest,
+        name: ImageName,
+        mut watch: impl FnMut(u64, u64),
+    ) -> Result<LocalImage, Error> {
         let mut unusable = None;
-        if may_be_here {
-            match self.here(wanted, &name).await? {
-                Here::Usable(image) => return Ok(*image),
-                Here::Unusable(why) => unusable = Some(why),
-                Here::Absent => {}
+        match self.here(wanted, &name).await? {
+            Here::Usable(image) => {
+                // The content of a digest does not change, so there is no need to ask a registry.
+                if matches!(name.reference(), Reference::Digest(_)) || self.is_current(wanted, &image).await? {
+                    return Ok(*image);
+                }
             }
+            Here::Unusable(why) => unusable = Some(why),
+            Here::Absent => {}
         }
         if wanted.policy == PullPolicy::Never {
             return Err(unusable.unwrap_or_else(|| Error::NoSuchImage(wanted.name.to_string())));
+        }
+        if let Some(digest) = &wanted.digest {
+            self.note_digest(&wanted.name, digest).await?;
         }
         let mut pulling = self.begin(&name, &wanted.credentials);
         loop {
@@ -141,11 +176,49 @@ impl Images {
         if self.containerd.is_unpacked(image).await? {
             return Ok(());
         }
-        let leased = self.containerd.with_lease().await?;
-        let unpacked = cancelled.run_until_cancelled(leased.unpack(image)).await;
-        // Without the lease, a partly unpacked layer is garbage collected.
-        leased.end_lease().await;
-        unpacked.unwrap_or(Err(Error::Cancelled)).map(drop)
+        self.with_room(|| async {
+            let leased = self.containerd.with_lease().await?;
+            let unpacked = cancelled.run_until_cancelled(leased.unpack(image)).await;
+            // Without the lease, a partly unpacked layer is garbage collected.
+            leased.end_lease().await;
+            unpacked.unwrap_or(Err(Error::Cancelled)).map(drop)
+        })
+        .await
+    }
+
+    /// Whether the image that this node has under a tag may be used for it. A tag from a registry may have moved, so
+    /// the registry is asked. Without its answer, the image is used unless this node knows that the tag has moved.
+    async fn is_current(&self, wanted: &ImageRequest, image: &LocalImage) -> Result<bool, Error> {
+        if wanted.policy == PullPolicy::Never || wanted.is_restart {
+            return Ok(true);
+        }
+        if image.labels.contains_key(SUPERSEDED_BY) {
+            return Ok(false);
+        }
+        let (always, is_imported) = (wanted.policy == PullPolicy::Always, !image.labels.contains_key(LAST_USED));
+        if is_imported && !always {
+            return Ok(true);
+        }
+        match self.registries.resolve(&wanted.name, &wanted.credentials).await {
+            Ok(digest) => {
+                self.note_digest(&wanted.name, &digest).await?;
+                Ok(digest == image.target())
+            }
+            Err(error) if always => Err(error.into()),
+            Err(error) => {
+                tracing::warn!(image = image.name, %error, "could not resolve a tag; using the image last pulled for it");
+                Ok(true)
+            }
+        }
+    }
+
+    /// Marks this node's image under a tag as superseded, if the registry has another digest for the tag.
+    async fn note_digest(&self, tag: &ImageName, digest: &str) -> Result<(), Error> {
+        match self.containerd.image(tag).await {
+            Ok(local) if local.target() != digest => self.label(&local.name, SUPERSEDED_BY, digest.to_owned()).await,
+            Err(error) if error.is_transient() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Finds a complete image on this node, by its digest or by a name that refers to that digest.
@@ -200,7 +273,11 @@ impl Images {
             let turn = cancelled.run_until_cancelled(gate.acquire()).await;
             let pulled = match turn {
                 Some(_) => {
-                    pull(&images.containerd, &images.registries, (&name, &credentials), &progress, &cancelled).await
+                    let Self { containerd, registries, .. } = &images;
+                    let make_room = |missing: u64| images.make_room(missing.saturating_mul(EXPANSION));
+                    let attempt =
+                        || pull(containerd, registries, (&name, &credentials), &progress, make_room, &cancelled);
+                    images.with_room(attempt).await
                 }
                 None => Err(Error::Cancelled),
             };
@@ -273,50 +350,23 @@ impl Images {
     }
 
     async fn note_use(&self, name: &str) -> Result<(), Error> {
+        self.label(name, LAST_USED, now().to_string()).await
+    }
+
+    async fn label(&self, name: &str, label: &str, value: String) -> Result<(), Error> {
         let image = api::Image {
             name: name.to_owned(),
-            labels: HashMap::from([(LAST_USED.to_owned(), now().to_string())]),
+            labels: HashMap::from([(label.to_owned(), value)]),
             // containerd 1.7 and later crash without this field. The mask below keeps them from storing it.
             target: Some(containerd_client::types::Descriptor::default()),
             ..Default::default()
         };
         let update = self.containerd.request(api::UpdateImageRequest {
             image: Some(image),
-            update_mask: Some(prost_types::FieldMask { paths: vec![format!("labels.{LAST_USED}")] }),
+            update_mask: Some(prost_types::FieldMask { paths: vec![format!("labels.{label}")] }),
             ..Default::default()
         });
         self.containerd.client().images().update(update).await.map_err(Error::call("labelling an image"))?;
-        Ok(())
-    }
-
-    /// Removes pulled images that no container has used for `unused`, until `shutdown`. Zero disables this.
-    pub async fn collect(self, unused: Duration, shutdown: CancellationToken) {
-        if unused.is_zero() {
-            return;
-        }
-        let mut tick = tokio::time::interval(COLLECT.min(unused / 2).max(POLL_INTERVAL));
-        while shutdown.run_until_cancelled(tick.tick()).await.is_some() {
-            if let Err(error) = self.collect_once(unused).await {
-                tracing::debug!(%error, "image garbage collection failed");
-            }
-        }
-    }
-
-    async fn collect_once(&self, unused: Duration) -> Result<(), Error> {
-        let images = self.list().await?;
-        // Listed after the images, so that an image from which a container was just created is in use.
-        let used = self.containerd.images_in_use().await?;
-        for image in images {
-            let Some(last) = image.labels.get(LAST_USED).and_then(|seconds| seconds.parse::<u64>().ok()) else {
-                continue;
-            };
-            if used.contains(&image.name) {
-                self.note_use(&image.name).await?;
-            } else if Duration::from_secs(now().saturating_sub(last)) >= unused {
-                tracing::info!(image = image.name, "removing an unused image");
-                self.remove(&image.name).await?;
-            }
-        }
         Ok(())
     }
 }

@@ -49,7 +49,8 @@ impl Progress {
     }
 
     fn expect(&self, bytes: u64) {
-        self.0[1].fetch_add(bytes, Ordering::Relaxed);
+        self.0[0].store(0, Ordering::Relaxed);
+        self.0[1].store(bytes, Ordering::Relaxed);
     }
 }
 
@@ -71,17 +72,19 @@ impl Part<'_> {
     }
 }
 
-/// Pulls an image for this machine's platform and creates its name in containerd.
+/// Pulls an image for this machine's platform and creates its name in containerd. `make_room` is called with the size
+/// of the missing layers before they are transferred.
 ///
 /// # Errors
 ///
 /// If no registry has the image for this platform, or content does not match its digest. [`Error::Cancelled`] if
 /// `cancelled` is triggered.
-pub(super) async fn pull(
+pub(super) async fn pull<F: Future<Output = ()>>(
     containerd: &Containerd,
     registries: &Registries,
     (name, credentials): (&ImageName, &Credentials),
     progress: &Progress,
+    make_room: impl FnOnce(u64) -> F,
     cancelled: &CancellationToken,
 ) -> Result<(), Error> {
     let found = cancelled.run_until_cancelled(registries.find(name, credentials)).await;
@@ -93,7 +96,7 @@ pub(super) async fn pull(
     let room = Room::of(&leased).await;
     let repositories = [&repository, &origin];
     let puller = Puller { containerd: &leased, room, repositories, name, progress, target: &target };
-    let pulled = cancelled.run_until_cancelled(puller.pull()).await.unwrap_or(Err(Error::Cancelled));
+    let pulled = cancelled.run_until_cancelled(puller.pull(make_room)).await.unwrap_or(Err(Error::Cancelled));
     leased.end_lease().await;
     pulled
 }
@@ -139,7 +142,7 @@ enum Attempt {
 }
 
 impl Puller<'_> {
-    async fn pull(&self) -> Result<(), Error> {
+    async fn pull<F: Future<Output = ()>>(&self, make_room: impl FnOnce(u64) -> F) -> Result<(), Error> {
         let Manifest { digest, media_type, bytes } = self.target.clone();
         let target = Entry::new(media_type, digest, bytes.len() as u64);
         let name = self.name.to_string();
@@ -149,6 +152,13 @@ impl Puller<'_> {
         if size > self.containerd.max_image() {
             return Err(Error::image_too_large(&name, self.containerd.max_image()));
         }
+        let mut missing = size;
+        for layer in &chosen.manifest.layers {
+            if self.containerd.is_whole(&layer.digest, layer.size).await? {
+                missing = missing.saturating_sub(layer.size);
+            }
+        }
+        make_room(missing).await;
         self.progress.expect(size);
         let pull_layer = |layer: Entry| async move { self.pull_blob(&layer, self.progress).await };
         let layers = chosen.manifest.layers.into_iter().map(pull_layer);

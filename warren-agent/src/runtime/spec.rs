@@ -24,7 +24,7 @@ use warren_spec::{Controller, Controllers, NotAllowed, Policy};
 
 use super::{Error, VolumePath, users::Identity};
 use crate::cgroup;
-pub(super) use process::{last_of_each_name, with_same_env};
+pub(super) use process::{capabilities, last_of_each_name, with_same_env};
 
 /// Length of a CPU period, in microseconds: the kernel's default.
 const CPU_PERIOD: u64 = 100_000;
@@ -67,6 +67,8 @@ pub struct ContainerOptions {
     pub pids_limit: i64,
     /// The cgroup controllers that the node lacks.
     pub absent_controllers: Controllers,
+    /// Its AppArmor profile; `None` is unconfined.
+    pub apparmor_profile: Option<String>,
 }
 
 /// Which network namespace a container is in.
@@ -105,7 +107,8 @@ pub(super) fn build(image: &ImageConfig, options: &ContainerOptions, identity: &
     let spec = &options.spec;
     allowed(spec, &options.policy)?;
     enforceable(options)?;
-    let process = process::build(image, options, identity)?;
+    let mut process = process::build(image, options, identity)?;
+    process.set_apparmor_profile(options.apparmor_profile.clone());
     let mounts = mounts(options)?;
     let (devices, rules) = if spec.privileged { devices::all()? } else { devices::named(&spec.devices)? };
     let assembled = || -> Result<Spec, OciSpecError> {

@@ -27,7 +27,7 @@ use crate::{
     lease::{self, Leases},
     logs::Logs,
     network::Network,
-    runtime::{Containerd, Images},
+    runtime::{AppArmor, Containerd, Images},
     secrets::Secrets,
     volumes::Volumes,
 };
@@ -98,6 +98,8 @@ pub struct NodeSettings {
     pub pids_limit: i64,
     /// The cgroup controllers that the node lacks.
     pub absent_controllers: warren_spec::Controllers,
+    /// The containers' AppArmor profile.
+    pub apparmor: AppArmor,
 }
 
 /// What all workers share.

@@ -166,7 +166,7 @@ fn ambient(spec: &v1::ContainerSpec) -> BTreeSet<&'static str> {
 }
 
 /// Returns a container's capabilities as root. `ALL` stands for those that the agent itself has.
-pub(super) fn capabilities(spec: &v1::ContainerSpec) -> BTreeSet<&'static str> {
+pub(in super::super) fn capabilities(spec: &v1::ContainerSpec) -> BTreeSet<&'static str> {
     if spec.privileged {
         return own().collect();
     }

@@ -51,6 +51,7 @@ impl Worker {
         let removing = self.removing.clone();
         // Pulling and unpacking do not change the container yet, and are cancelled when it is removed.
         let image = removing.run_until_cancelled(self.image(&spec)).await.unwrap_or(Err(Ending::Cancelled))?;
+        self.note_in_memory(|status| status.image_digest = image.target().to_owned());
         self.unpack(&image).await?;
         if spec.stop_signal.is_empty()
             && let Some(signal) = image.config.stop_signal().as_deref().and_then(warren_spec::signal)
@@ -82,6 +83,7 @@ impl Worker {
             secrets,
             env: env.map(|values| (self.shared.node.env_helper.clone(), values)),
             volumes,
+            apparmor_profile: self.shared.node.apparmor.profile(&spec).await,
             spec,
             resources: assignment.resources.unwrap_or_default(),
             cgroup_parent: self.shared.node.cgroup_parent.clone(),
@@ -112,16 +114,12 @@ impl Worker {
         let began = Instant::now();
         let name: ImageName =
             spec.image.parse().map_err(|error: InvalidImageName| Ending::Rejected(error.to_string()))?;
-        // While no manager can be reached, the registry often cannot be either.
-        let is_restarted = self.shared.board.get(&self.id).is_some_and(|status| status.restarts > 0);
         let wanted = ImageRequest {
             credentials: self.credentials(spec, &name)?,
             name,
             digest: Some(spec.image_digest.clone()).filter(|digest| !digest.is_empty()),
-            policy: match spec.pull_policy() {
-                v1::PullPolicy::Always if is_restarted => v1::PullPolicy::IfNotPresent,
-                policy => policy,
-            },
+            policy: spec.pull_policy(),
+            is_restart: self.shared.board.get(&self.id).is_some_and(|status| status.restarts > 0),
         };
         let mut last_report = Instant::now();
         let watch = |come: u64, all: u64| {
