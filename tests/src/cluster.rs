@@ -17,7 +17,10 @@ pub struct Manager {
     /// Directory that holds its data and its socket.
     pub directory: PathBuf,
     address: String,
-    network: Option<String>,
+    /// Options of `nsenter` that enter its machine.
+    namespaces: Vec<String>,
+    /// Whether it listens on the default addresses, and finds out itself which one to advertise.
+    has_default_addresses: bool,
     metrics_port: u16,
     more: Vec<String>,
     /// Whether it is initialized and started with the programs of the previous release; see [`of_previous_release`].
@@ -42,12 +45,33 @@ impl Manager {
             name: name.to_owned(),
             directory,
             address: format!("{address}:{}", free_port()),
-            network: network.map(str::to_owned),
+            namespaces: network.iter().map(|network| format!("--net=/run/netns/{network}")).collect(),
+            has_default_addresses: false,
             metrics_port: free_port(),
             more: Vec::new(),
             is_previous: false,
             process: None,
         }
+    }
+
+    /// Creates a manager without data that has a machine to itself, and shares the directory of `world` with its agent.
+    pub(crate) fn beside_agent(world: &World, name: String, namespaces: Vec<String>) -> Self {
+        Self {
+            name,
+            directory: world.directory.path().to_owned(),
+            address: String::new(),
+            namespaces,
+            has_default_addresses: true,
+            metrics_port: world.manager_port,
+            more: Vec::new(),
+            is_previous: false,
+            process: None,
+        }
+    }
+
+    /// Records the IP address of the machine of a manager with default addresses.
+    pub(crate) fn set_host(&mut self, host: &str) {
+        self.address = format!("{host}:7443");
     }
 
     /// Adds command-line arguments for its start.
@@ -83,7 +107,7 @@ impl Manager {
     /// Builds the command for a program on its machine.
     fn program(&self, name: &str) -> Command {
         let command = World::binary(name);
-        in_network(self.network.as_deref(), if self.is_previous { of_previous_release(command) } else { command })
+        in_namespaces(&self.namespaces, if self.is_previous { of_previous_release(command) } else { command })
     }
 
     /// Builds the command that starts it.
@@ -95,9 +119,16 @@ impl Manager {
             .arg(self.directory.join("manager"))
             .arg("--socket")
             .arg(self.socket())
-            .args(["--listen-addr", &self.address, "--snapshot-after", "100"])
-            .args(["--metrics-addr", &format!("127.0.0.1:{}", self.metrics_port)])
-            .args(&self.more);
+            .args(["--snapshot-after", "100"]);
+        if !self.has_default_addresses {
+            command.args([
+                "--listen-addr",
+                &self.address,
+                "--metrics-addr",
+                &format!("127.0.0.1:{}", self.metrics_port),
+            ]);
+        }
+        command.args(&self.more);
         command
     }
 
@@ -207,11 +238,13 @@ impl Manager {
     }
 }
 
-/// Wraps a command so that it runs in a network namespace.
-fn in_network(network: Option<&str>, command: Command) -> Command {
-    let Some(network) = network else { return command };
+/// Wraps a command so that it runs in the namespaces that these options of `nsenter` select.
+fn in_namespaces(namespaces: &[String], command: Command) -> Command {
+    if namespaces.is_empty() {
+        return command;
+    }
     let mut inside = Command::new("nsenter");
-    inside.arg(format!("--net=/run/netns/{network}")).arg(command.get_program());
+    inside.args(namespaces).arg(command.get_program());
     copy_environment(&command, &mut inside);
     inside
 }

@@ -16,6 +16,9 @@ const NETWORK: &str = "together";
 const ELSEWHERE: &str = "elsewhere";
 
 impl Hosts {
+    /// Address at which the machines of a site reach the test.
+    pub const ROUTER: &str = "198.51.100.254";
+
     /// Creates `count` machines that reach each other.
     #[must_use]
     pub fn new(world: &World, count: usize) -> Self {
@@ -25,16 +28,43 @@ impl Hosts {
         }
         let mut hosts = Self { names: Vec::new() };
         for at in 0..count {
-            let name = format!("{}-{at}", world.cgroup_parent().trim_start_matches('/'));
-            ip(&format!("netns add {name}"));
-            hosts.names.push(name.clone());
-            ip(&format!("link add wire{at} type veth peer name wire netns {name}"));
-            ip(&format!("link set wire{at} master {NETWORK} up"));
-            ip(&format!("-n {name} addr add {}/24 dev wire", Self::address(at)));
-            ip(&format!("-n {name} link set wire up"));
-            ip(&format!("-n {name} link set lo up"));
+            hosts.names.push(format!("{}-{at}", world.cgroup_parent().trim_start_matches('/')));
+            hosts.create(at);
+            ip(&format!("-n {} addr add {}/24 dev wire", hosts.name(at), Self::address(at)));
         }
         hosts
+    }
+
+    /// Creates a machine's namespace and its link, which always has the same hardware address.
+    fn create(&self, at: usize) {
+        let name = self.name(at);
+        ip(&format!("netns add {name}"));
+        ip(&format!("link add wire{at} type veth peer name wire address 02:00:00:00:00:{at:02x} netns {name}"));
+        ip(&format!("link set wire{at} master {NETWORK} up"));
+        ip(&format!("-n {name} link set wire up"));
+        ip(&format!("-n {name} link set lo up"));
+    }
+
+    /// Connects the test's own network namespace to the machines, as [`Self::ROUTER`].
+    pub(crate) fn add_router(&self) {
+        // Without a hardware address of its own, a bridge changes it as links come and go.
+        ip(&format!("link set {NETWORK} address 02:00:00:00:00:fe"));
+        ip(&format!("addr add {}/24 dev {NETWORK}", Self::ROUTER));
+    }
+
+    /// Replaces a machine's address and default route, as a DHCP client does.
+    pub(crate) fn configure(&self, at: usize, address: &str) {
+        let name = self.name(at);
+        ip(&format!("-n {name} -4 addr flush dev wire"));
+        ip(&format!("-n {name} addr add {address}/24 dev wire"));
+        ip(&format!("-n {name} route replace default via {}", Self::ROUTER));
+    }
+
+    /// Replaces a machine's namespace with a connected one without addresses, rules and connections, as after a boot.
+    pub(crate) fn reset(&self, at: usize) {
+        ip(&format!("link del wire{at}"));
+        ip(&format!("netns del {}", self.name(at)));
+        self.create(at);
     }
 
     /// IP address of a machine.
@@ -54,10 +84,15 @@ impl Hosts {
         ip(&format!("link set wire{at} master {ELSEWHERE}"));
     }
 
+    /// Pulls a machine's cable: its link has no carrier, and it reaches nothing.
+    pub fn unplug(&self, at: usize) {
+        ip(&format!("link set wire{at} down"));
+    }
+
     /// Reconnects all machines.
     pub fn heal(&self) {
         for at in 0..self.names.len() {
-            ip(&format!("link set wire{at} master {NETWORK}"));
+            ip(&format!("link set wire{at} master {NETWORK} up"));
         }
     }
 }

@@ -17,6 +17,7 @@ mod process;
 mod registry;
 mod requests;
 mod service;
+mod site;
 mod terminal;
 mod tokens;
 mod watch;
@@ -40,6 +41,7 @@ pub use process::{Process, find, find_program, tool, until, until_within, withou
 pub use registry::{Registry, RegistryOptions};
 pub use requests::{Outcome, Requests, Target};
 pub use service::{Server, ServiceClients};
+pub use site::{Daemon, Site};
 pub use terminal::Terminal;
 pub use tokens::TokenServer;
 pub use watch::Watch;

@@ -1,3 +1,5 @@
+mod crash;
+
 use std::{
     fs,
     path::{Path, PathBuf},
@@ -159,7 +161,7 @@ pub struct World {
 }
 
 /// Access to the node that most tests grant to containers: everything except privileged mode.
-const ALLOWED: [&str; 7] =
+pub(crate) const ALLOWED: [&str; 7] =
     ["--allow-host-network", "--allow-host-path", "/", "--allow-capability", "ALL", "--allow-device", "/dev"];
 
 impl World {
@@ -371,6 +373,17 @@ impl World {
     /// Builds the agent's command.
     #[must_use]
     pub fn agent_command(&self) -> Command {
+        let mut command = self.plain_agent_command();
+        command
+            .args(["--hostname", "node-1"])
+            .args(["--metrics-addr", &format!("127.0.0.1:{}", self.agent_port)])
+            .args(["--telemetry-interval-s", "1"])
+            .args(["--dns-ports", &self.dns_port.to_string(), "--dns-timeout-s", "2"]);
+        command
+    }
+
+    /// Builds the command of an agent with this world's paths, and the default name, addresses and intervals.
+    pub(crate) fn plain_agent_command(&self) -> Command {
         let mut command = Self::binary("warren-agent");
         command
             .arg("run")
@@ -378,8 +391,6 @@ impl World {
             .arg(self.path("agent"))
             .arg("--socket")
             .arg(self.path("w.sock"))
-            .args(["--hostname", "node-1"])
-            .args(["--metrics-addr", &format!("127.0.0.1:{}", self.agent_port)])
             .arg("--containerd-socket")
             .arg(self.containerd_socket())
             .args(["--cgroup-parent", &self.cgroup_parent()])
@@ -387,8 +398,6 @@ impl World {
             .arg(self.path("netns"))
             .arg("--secrets-dir")
             .arg(self.path("secrets"))
-            .args(["--telemetry-interval-s", "1"])
-            .args(["--dns-ports", &self.dns_port.to_string(), "--dns-timeout-s", "2"])
             .args(ALLOWED)
             .arg("--bpf-pin-dir")
             .arg(self.pins());
