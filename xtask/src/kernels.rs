@@ -74,6 +74,7 @@ const SHORT: Boot = Boot {
     suites: &[
         PACKETS,
         RESOLVER,
+        APPARMOR,
         Suite { name: "machines", tests: Tests::Only(&["a_container_and_its_dns_query", "a_small_board"]) },
         Suite {
             name: "probes",
@@ -145,9 +146,11 @@ enum Tests {
 
 const PACKETS: Suite = Suite { name: "packets", tests: Tests::Except(&["embedded_ebpf_object"]) };
 const RESOLVER: Suite = Suite { name: "dns", tests: Tests::Only(&["to_a_real_resolver"]) };
-const SUITES: [Suite; 7] = [
+const APPARMOR: Suite = Suite { name: "registries", tests: Tests::Only(&["apparmor_confines"]) };
+const SUITES: [Suite; 8] = [
     PACKETS,
     RESOLVER,
+    APPARMOR,
     Suite {
         name: "probes",
         tests: Tests::Except(&[

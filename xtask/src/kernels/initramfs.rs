@@ -18,7 +18,8 @@ use crate::{
 };
 
 /// Programs from Debian that a node and the tests need, with their packages.
-const PROGRAMS: [(&str, &str); 15] = [
+const PROGRAMS: [(&str, &str); 16] = [
+    ("apparmor_parser", "apparmor"),
     ("busybox", "busybox-static"),
     ("dnsmasq", "dnsmasq-base"),
     ("setpriv", "util-linux"),
@@ -212,6 +213,7 @@ const SECOND: &str = "#!/bin/sh
 export PATH=/bin RUST_BACKTRACE=0 EMULATED=1
 mount -t proc proc /proc
 mount -t sysfs sys /sys
+mount -t securityfs security /sys/kernel/security
 mount -t devtmpfs dev /dev
 mount -t cgroup2 cgroup /sys/fs/cgroup
 mount -t bpf bpf /sys/fs/bpf
