@@ -1,5 +1,7 @@
 //! HTTP requests reach services through the nodes' ingress.
 
+mod renewal;
+
 use std::{fs, net::SocketAddr, os::unix::fs::MetadataExt as _, path::Path, process::Command, time::Duration};
 
 use rustix::process::Signal;
@@ -16,7 +18,7 @@ pub(crate) fn curl(arguments: &[&str]) -> Output {
     run("curl", &[&["--silent", "--max-time", "5"][..], &names, arguments].concat())
 }
 
-fn page(world: &World, name: &str) {
+pub(crate) fn page(world: &World, name: &str) {
     let script = format!(
         "mkdir -p /tmp/sub; echo {name} | tee /tmp/index.html > /tmp/sub/index.html; exec httpd -f -p 80 -h /tmp"
     );
@@ -139,8 +141,8 @@ fn ingresses_route_hosts_and_paths_to_services() {
     let health = format!("{health}{}", world.warren(&["cluster", "health"]).stdout);
     assert!(health.contains("ingress other: service two does not exist"), "{health}");
 
-    let _ = world.warren(&["ingress", "rm", "site", "other"]).succeeded();
-    until("no rule is left", || {
+    let _ = world.warren(&["ingress", "rm", "other"]).succeeded();
+    until("its rule is gone", || {
         curl(&["--write-out", "%{http_code}", "http://b.example/"]).stdout.ends_with("404").then_some(())
     });
     let directory = world.directory.path().to_owned();
@@ -281,6 +283,8 @@ struct Acme {
     names: u16,
     certificate: rcgen::CertifiedKey<rcgen::KeyPair>,
     authority: String,
+    /// Share of the validated hosts that a later order need not validate again, in percent.
+    reused: u8,
 }
 
 impl Acme {
@@ -289,7 +293,7 @@ impl Acme {
         let authority = world.path("acme.pem").display().to_string();
         fs::write(&authority, certificate.cert.pem()).expect("writable");
         let [api, management, dns, names] = std::array::from_fn(|_| free_port());
-        Self { api, management, dns, names, certificate, authority }
+        Self { api, management, dns, names, certificate, authority, reused: 50 }
     }
 
     /// Builds the command of a manager that reaches the ACME server at `port`.
@@ -319,7 +323,7 @@ impl Acme {
         fs::write(&config, serde_json::json!({"pebble": settings}).to_string()).expect("writable");
         let mut server = Command::new("pebble");
         server.env("PEBBLE_VA_NOSLEEP", "1").arg("-config").arg(&config);
-        server.args(["-dnsserver", &dns]);
+        server.env("PEBBLE_AUTHZREUSE", self.reused.to_string()).args(["-dnsserver", &dns]);
         let servers = [("names", names), ("acme", server)]
             .map(|(name, mut command)| Process::start(name, &mut command, world.directory.path()));
         let roots = world.path("roots.pem").display().to_string();

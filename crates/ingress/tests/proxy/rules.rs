@@ -156,3 +156,35 @@ async fn redirects_lead_to_the_right_port() {
     world.forward_as(&[server], |spec| spec.rules[0].paths[0].redirect = Some(redirect)).await;
     assert_eq!(location("a.example:8080").await, "http://a.example:8080/x", "the scheme does not change");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn containers_are_told_the_stripped_prefix() {
+    let (mut world, (server, _)) = (start().await, echo("127.0.0.1:0", 9).await);
+    for (trusted, added, expected) in
+        [(None, None, "/app"), (Some("127.0.0.1"), None, "/outer/app"), (None, Some("/own"), "/own")]
+    {
+        world.settings.trusted_proxies = trusted.into_iter().map(str::to_owned).collect();
+        let mut spec = ingress("a.example", "/app", server);
+        spec.rules[0].paths[0].replace_path = "/".to_owned();
+        let added = added.map(|value| ("X-Forwarded-Prefix".to_owned(), value.to_owned()));
+        spec.request_headers.get_or_insert_default().add.extend(added);
+        world.apply(vec![spec], vec![service("web", &[server])]).await;
+        let answer = world.send(&GET.replace("/ HTTP/1.1", "/app/docs HTTP/1.1\r\nx-forwarded-prefix: /outer/")).await;
+        let prefixes: Vec<_> = answer.lines().filter_map(|line| line.strip_prefix("x-forwarded-prefix: ")).collect();
+        assert_eq!(prefixes, [expected], "{answer}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_that_awaits_its_certificate_is_served_over_http_unless_it_has_a_login() {
+    let (mut world, (server, _)) = (start().await, echo("127.0.0.1:0", 9).await);
+    let made = rcgen::generate_simple_self_signed(vec!["a.example".to_owned()]).expect("a certificate");
+    world.settings.secrets.insert("site".to_owned(), (made.cert.pem() + &made.signing_key.serialize_pem()).into());
+    for (host, users, status) in [("a.example", "", 308), ("b.example", "", 200), ("b.example", "users", 308)] {
+        let tls = Some(v1::IngressTls { secret_name: "site".to_owned(), auto_issue: true, ..Default::default() });
+        let spec = v1::IngressSpec { tls, basic_auth_secret: users.to_owned(), ..ingress(host, "/", server) };
+        world.apply(vec![spec], vec![service("web", &[server])]).await;
+        let answer = world.send(&GET.replace("a.example", host)).await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{host} {users}: {answer}");
+    }
+}

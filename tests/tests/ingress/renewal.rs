@@ -1,0 +1,130 @@
+//! Certificates are issued and renewed although some hosts fail, or the ACME server is behind a proxy.
+
+use std::{
+    fs,
+    io::{self, BufRead as _, BufReader, Write as _},
+    net::{TcpListener, TcpStream},
+    thread,
+    time::Duration,
+};
+
+use serde_json::{Value, json};
+use warren_tests::{World, free_port, until, until_within};
+
+use super::{Acme, curl};
+
+/// Timeout for an attempt, which may take several orders.
+const ATTEMPT: Duration = Duration::from_secs(120);
+
+/// Applies the ingress `site`, whose certificate is requested.
+fn apply(world: &World, hosts: &[&str]) {
+    let rule = |host| json!({"host": host, "paths": [{"respond": {"body": "up"}}]});
+    let spec = json!({"rules": Vec::from_iter(hosts.iter().map(rule)), "tls": {"autoIssue": true}});
+    let manifest = json!({"apiVersion": "warren.io/v1", "kind": "Ingress", "metadata": {"name": "site"}, "spec": spec});
+    let file = world.path("site.json").display().to_string();
+    fs::write(&file, manifest.to_string()).expect("writable");
+    let _ = world.warren(&["apply", "-f", &file]).succeeded();
+}
+
+/// Waits until a failed attempt has been recorded for a host. Returns the ingress `site`.
+fn failed(world: &World, host: &str) -> Value {
+    until_within(ATTEMPT, "the failure is shown", || failure(world, host))
+}
+
+fn failure(world: &World, host: &str) -> Option<Value> {
+    let listed = world.warren(&["ingress", "ls", "--format", "json"]).succeeded();
+    let site = serde_json::from_str::<Value>(&listed).expect("JSON")[0].take();
+    let problems = site["problems"].to_string();
+    (problems.contains(&format!(" {host}: ")) && !problems.contains("retrying now")).then_some(site)
+}
+
+#[test]
+fn a_failing_host_does_not_harm_the_others() {
+    let mut world = World::with_containerd("ingress-hosts");
+    let acme = Acme { reused: 0, ..Acme::new(&world) };
+    let (_servers, roots) = acme.start(&world, json!({"domainBlocklist": ["forbidden.example"]}));
+    world.start_manager_as(acme.manager_command(&world, acme.api));
+    world.start_agent(&[]);
+    world.wait_ready();
+    let dns_of_b = |action: &str| {
+        let url = format!("http://127.0.0.1:{}/{action}", acme.names);
+        let _ = curl(&["--fail", "--data", r#"{"host": "b.example."}"#, &url]).succeeded();
+    };
+    let certificate = |host: &str| {
+        let answer = curl(&["--cacert", &roots, "--write-out", "%{certs}", &format!("https://{host}/")]);
+        (answer.code == 0).then_some(answer.stdout)
+    };
+    let over_http =
+        |host: &str| curl(&["--output", "/dev/null", "--write-out", "%{http_code}", &format!("http://{host}/")]).stdout;
+    let renew = |name: &str| world.warren(&["certificate", "renew", name]).succeeded();
+    let issued = || world.manager_metrics().sum("warren_acme_operations_total", &["result=\"success\""]);
+
+    // The server refuses to take one host, and cannot validate another.
+    dns_of_b("set-servfail");
+    apply(&world, &["a.example", "b.example", "forbidden.example"]);
+    let site = failed(&world, "forbidden.example");
+    assert!(site["hostCertificatesNotAfter"]["a.example"].is_string(), "{site}");
+    assert!(site["certificateRetryAt"].is_string() && site.to_string().contains("next attempt at 20"), "{site}");
+    until("the good host has HTTPS", || certificate("a.example").filter(|_| over_http("a.example") == "308"));
+    assert_eq!(over_http("b.example"), "200");
+
+    // Further attempts cost the good host none of the server's certificates.
+    apply(&world, &["a.example", "b.example"]);
+    failed(&world, "b.example");
+    assert_eq!(renew("site"), "renewal requested; `warren ingress inspect site` shows the result\n");
+    failed(&world, "b.example");
+    assert_eq!(issued(), 1.0);
+
+    dns_of_b("clear-servfail");
+    renew("site-certificate");
+    let common = until_within(ATTEMPT, "the corrected host has HTTPS", || certificate("b.example"));
+    assert_eq!((over_http("b.example").as_str(), certificate("a.example")), ("308", Some(common)));
+    until("no problem is left", || (world.warren(&["cluster", "health"]).code == 0).then_some(()));
+
+    // A host stops pointing here. Now and then, the server reuses a validation whatever its settings.
+    dns_of_b("set-servfail");
+    let mut renewed_at = 0.0;
+    until_within(ATTEMPT, "the host fails", || {
+        let count = issued();
+        let failure = failure(&world, "b.example");
+        if failure.is_none() && count > renewed_at {
+            renewed_at = count;
+            renew("site");
+        }
+        failure
+    });
+    until("the good host has a new certificate", || certificate("a.example").filter(|it| !it.contains("b.example")));
+    assert!(certificate("b.example").is_some(), "the other one keeps its certificate");
+}
+
+/// Starts a proxy that connects every tunnel to this local port. Returns its URL.
+fn proxy_to(port: u16) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://{}", listener.local_addr().expect("an address"));
+    thread::spawn(move || -> io::Result<()> {
+        loop {
+            let (mut client, server) = (listener.accept()?.0, TcpStream::connect(("127.0.0.1", port))?);
+            BufReader::new(&client).lines().map_while(Result::ok).find(String::is_empty);
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n")?;
+            for (mut from, mut to) in [(client.try_clone()?, server.try_clone()?), (server, client)] {
+                thread::spawn(move || io::copy(&mut from, &mut to));
+            }
+        }
+    });
+    url
+}
+
+#[test]
+fn the_acme_server_is_reached_through_a_proxy() {
+    let mut world = World::empty("ingress-proxy");
+    let acme = Acme::new(&world);
+    let _servers = acme.start(&world, json!({}));
+    // Nothing listens on the port in the server's URL.
+    let mut manager = acme.manager_command(&world, free_port());
+    manager.env("HTTPS_PROXY", proxy_to(acme.api)).env_remove("NO_PROXY").env_remove("no_proxy");
+    world.start_manager_as(manager);
+    apply(&world, &["a.example"]);
+    until("the cluster has an account", || {
+        world.warren(&["secret", "ls"]).succeeded().contains("acme-account").then_some(())
+    });
+}
