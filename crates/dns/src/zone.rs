@@ -394,6 +394,7 @@ mod tests {
             name: "web".to_owned(),
             virtual_addresses: vec!["10.127.0.1".to_owned(), "fd00::1:1".to_owned()],
             ports: vec![port("http", 80, v1::Protocol::Tcp), port("", 81, v1::Protocol::Tcp)],
+            loopback_ports: Vec::new(),
             endpoints: vec![
                 endpoint(1, &["10.128.0.2", "fd00::2"], true),
                 endpoint(2, &["10.128.0.3"], true),

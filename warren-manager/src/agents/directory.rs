@@ -24,6 +24,10 @@ use crate::{
 
 /// Debounce time: changes within it are processed together.
 const QUIET: Duration = Duration::from_millis(10);
+/// Pause after a change of ingresses, for each that exists, and its maximum. Nodes rebuild all their routes for an
+/// update, so a series of changes takes linear time only if its batches grow with the number of ingresses.
+const PAUSE_PER_INGRESS: Duration = Duration::from_millis(1);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Maximum number of removed objects to keep, for sessions that have not received the removal yet.
 const TOMBSTONES: usize = 10_000;
 
@@ -85,7 +89,6 @@ impl Directory {
         let changed = |service: &&Arc<Service>| self.versions.get(&service.id) != Some(&service.version);
         stale.extend(new.services().filter(changed).map(|service| service.id.clone()));
         stale.extend(self.services.keys().filter(|id| new.service(id).is_none()).cloned());
-        self.renew(new, stale);
         let gone: Vec<_> = self.nodes.keys().filter(|id| new.node(id).is_none()).cloned().collect();
         for id in gone {
             self.nodes.remove(&id);
@@ -99,8 +102,11 @@ impl Directory {
             if self.nodes.get(&node.id).is_none_or(|known| **known != entry) {
                 self.nodes.insert(node.id.clone(), Arc::new(entry));
                 self.touch(ObjectKey::Node(node.id.clone()));
+                // Containers in the host network have the node's address.
+                stale.extend(new.containers_on(&node.id).map(|container| container.service.clone()));
             }
         }
+        self.renew(new, stale);
         if !new.has_ingresses_of(old) {
             self.renew_ingresses(new);
         }
@@ -270,12 +276,18 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
             .map(|container| Reverse(container.created_at))
     };
     endpoints.sort_by_cached_key(|it| (it.slot, !it.healthy, age(it), it.container_id.clone()));
+    let (mut ports, mut loopback_ports) = (service.spec.ports.clone(), Vec::new());
+    for port in ports.iter_mut().filter(|port| !port.host_ip.is_empty()) {
+        loopback_ports.push(port.clone());
+        (port.host_port, port.host_ip) = (0, String::new());
+    }
     v1::ServiceEntry {
         id: service.id.to_string(),
         name: service.spec.name.clone(),
         virtual_addresses: text(state.virtual_addresses_of(service)),
         endpoint_mode: service.spec.endpoint_mode.into(),
-        ports: service.spec.ports.clone(),
+        ports,
+        loopback_ports,
         endpoints,
     }
 }
@@ -386,6 +398,7 @@ pub(super) fn keep(
             heard.borrow_and_update();
             // A draining container may never have been an endpoint; then only `draining` has changed.
             let before = (directory.sequence, directory.draining.clone());
+            let ingresses = directory.ingresses.clone();
             directory.update(&known, &state);
             known = state;
             let nodes = known.nodes().count();
@@ -404,6 +417,10 @@ pub(super) fn keep(
             follows.send_replace((known.revision(), directory.sequence));
             if sender.is_closed() {
                 return;
+            }
+            if !directory.ingresses.ptr_eq(&ingresses) {
+                let count = u32::try_from(ingresses.len()).unwrap_or(u32::MAX);
+                tokio::time::sleep(PAUSE_PER_INGRESS.saturating_mul(count).min(MAX_PAUSE)).await;
             }
         }
     });
