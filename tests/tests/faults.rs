@@ -4,9 +4,9 @@
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use warren_tests::{
-    EXIT_ON_SIGTERM, Hosts, Load, Process, World,
+    Daemon, EXIT_ON_SIGTERM, Hosts, Load, Site, World,
     cluster::{self, Manager, leader, wait_all_vote, wait_caught_up},
-    image_name, run, until_within,
+    run, until, until_within,
 };
 
 const CLIENTS: usize = 4;
@@ -14,85 +14,56 @@ const CLIENTS: usize = 4;
 const BETWEEN: usize = 40;
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// Three managers and two nodes, each on its own simulated machine.
+/// Three machines, each with a manager, an agent, and one container of each of two services.
 struct Cluster {
-    managers: Vec<Manager>,
-    agents: Vec<Process>,
-    hosts: Hosts,
-    world: World,
+    site: Site,
 }
 
-/// Indices of the nodes' machines.
-const NODES: [usize; 2] = [3, 4];
+const MACHINES: [usize; 3] = [0, 1, 2];
 
 impl Cluster {
     fn new(name: &str) -> Self {
-        let world = World::empty(name);
-        let hosts = Hosts::new(&world, 5);
-        let world = world.and_containerd();
-        let manager = |at: usize| Manager::at(&world, &format!("m{at}"), &Hosts::address(at), Some(hosts.name(at)));
-        let mut managers: Vec<_> = (0..3).map(manager).collect();
-        let token = cluster::found(&mut managers);
-        for at in NODES {
-            let place = world.path(&node(at)).display().to_string();
-            let mut join = World::binary("warren");
-            join.args(["cluster", "join", "--token", &token, &managers[0].address(), "--data-dir", &place]);
-            let mut inside = std::process::Command::new("nsenter");
-            inside.arg(format!("--net=/run/netns/{}", hosts.name(at))).arg(join.get_program()).args(join.get_args());
-            let _ = World::run(&mut inside).succeeded();
-        }
-        let agents = NODES.map(|at| start_agent(&world, &hosts, at)).into();
-        let cluster = Self { managers, agents, hosts, world };
-        cluster.nodes_are("ready", NODES.len());
-        for (name, more) in [("web", &[][..]), ("kept", &["--lost-after", "10m"])] {
-            let create = ["service", "create", name, "--image", image_name(), "--replicas", "4", "--wait"];
-            let create = [&create[..], more, &["--", "sh", "-c", EXIT_ON_SIGTERM]].concat();
-            let _ = cluster.managers[0].warren(&create).succeeded();
-        }
-        // Both nodes run containers that could move to the other.
-        for at in NODES {
-            assert_eq!(cluster.tasks_of(at).len(), 4, "{:?}", cluster.tasks());
-        }
+        let cluster = Self { site: Site::of_three(name) };
+        cluster.site.world.create("web", 3, &[], EXIT_ON_SIGTERM);
+        cluster.site.world.create("kept", 3, &["--lost-after", "10m"], EXIT_ON_SIGTERM);
+        assert_eq!(cluster.tasks().map(|tasks| tasks.len()), [2; 3]);
         cluster
     }
 
     fn load(&self) -> Load {
-        Load::start(CLIENTS, &self.managers.iter().map(Manager::socket).collect::<Vec<_>>())
+        Load::start(CLIENTS, &self.site.managers.iter().map(Manager::socket).collect::<Vec<_>>())
     }
 
-    fn nodes_are(&self, status: &str, count: usize) {
-        until_within(MAX_WAIT, &format!("{count} nodes are {status}"), || {
-            let nodes = self.managers[0].warren(&["node", "ls"]).stdout;
-            (nodes.matches(status).count() == count).then_some(())
-        });
+    /// Each machine's containers as containerd lists them, with their process ids.
+    fn tasks(&self) -> [Vec<(String, u32)>; 3] {
+        MACHINES.map(|at| self.site.machines[at].tasks())
     }
 
-    /// A node's containers as containerd lists them, with their process ids.
-    fn tasks_of(&self, at: usize) -> Vec<String> {
-        let listed = self.world.ctr_of(&node(at), &["tasks", "ls"]).succeeded();
-        // The width of a column depends on the other lines.
-        let unpadded = |line: &str| line.split_whitespace().collect::<Vec<_>>().join(" ");
-        let mut tasks: Vec<_> = listed.lines().skip(1).map(unpadded).collect();
-        tasks.sort();
-        tasks
-    }
-
-    /// Containers of all nodes.
-    fn tasks(&self) -> [Vec<String>; 2] {
-        NODES.map(|at| self.tasks_of(at))
+    /// Reconnects the machine `lost`, checks that the others still run the containers that they had `before`, and waits
+    /// until each machine has two again.
+    fn reconnect(&self, lost: usize, before: &[Vec<(String, u32)>; 3]) {
+        self.site.hosts.heal();
+        wait_caught_up(&self.site.managers, lost);
+        self.site.wait_for_nodes(lost, "READY", 3);
+        let now = until("what was replaced has ended", || Some(self.tasks()).filter(|now| now.concat().len() == 6));
+        for at in MACHINES.into_iter().filter(|at| *at != lost) {
+            assert!(before[at].iter().all(|task| now[at].contains(task)), "{before:?} {now:?}");
+        }
+        let _ = self.site.world.warren(&["service", "rebalance", "web", "--wait"]).succeeded();
+        until("the containers are spread", || (self.tasks().map(|tasks| tasks.len()) == [2; 3]).then_some(()));
     }
 
     /// Replication lag of the manager `behind` in log entries, as the manager `exporter` reports it.
     fn lag(&self, exporter: usize, behind: usize) -> Option<f64> {
-        let line = format!("warren_raft_replication_lag_entries{{peer=\"{}\"}} ", self.managers[behind].id());
+        let line = format!("warren_raft_replication_lag_entries{{peer=\"{}\"}} ", self.site.managers[behind].id());
         let metrics = self.metrics(exporter);
         metrics.lines().find_map(|shown| shown.strip_prefix(&line)?.parse().ok())
     }
 
     /// Metrics that a manager exports.
     fn metrics(&self, at: usize) -> String {
-        let url = format!("http://127.0.0.1:{}/metrics", self.managers[at].metrics_port());
-        let inside = format!("--net=/run/netns/{}", self.hosts.name(at));
+        let url = format!("http://127.0.0.1:{}/metrics", self.site.managers[at].metrics_port());
+        let inside = format!("--net=/run/netns/{}", self.site.hosts.name(at));
         run("nsenter", &[&inside, "busybox", "wget", "-q", "-O", "-", &url]).stdout
     }
 }
@@ -113,16 +84,6 @@ fn has_all(managers: &mut [Manager], acknowledged: &BTreeSet<String>) {
     }
 }
 
-fn node(at: usize) -> String {
-    format!("node-{at}")
-}
-
-fn start_agent(world: &World, hosts: &Hosts, at: usize) -> Process {
-    let place = world.path(&format!("{}/agent", node(at))).display().to_string();
-    let address = Hosts::address(at);
-    world.start_other_agent(&node(at), hosts.name(at), &["--data-dir", &place, "--advertise-addr", &address])
-}
-
 /// Waits until [`BETWEEN`] more writes were acknowledged.
 fn more(load: &Load) {
     let before = load.count();
@@ -136,33 +97,34 @@ fn acknowledged_writes_survive_repeated_leader_failures() {
     let load = cluster.load();
     for _ in 0..4 {
         more(&load);
-        let led = leader(&cluster.managers);
-        cluster.managers[led].kill();
+        let led = leader(&cluster.site.managers);
+        cluster.site.managers[led].kill();
         more(&load);
-        cluster.managers[led].start();
-        wait_caught_up(&cluster.managers, led);
+        cluster.site.managers[led].start();
+        wait_caught_up(&cluster.site.managers, led);
     }
     let (acknowledged, longest) = load.stop();
     eprintln!("{} writes; the longest time without one was {longest:?}", acknowledged.len());
     assert_eq!(cluster.tasks(), before);
-    has_all(&mut cluster.managers, &acknowledged);
+    has_all(&mut cluster.site.managers, &acknowledged);
     assert_eq!(cluster.tasks(), before);
 }
 
 #[test]
 fn managers_and_nodes_recover_from_network_partitions() {
     let mut cluster = Cluster::new("cut");
+    let kept = cluster.site.managers[0].running("kept");
     let before = cluster.tasks();
     let load = cluster.load();
     more(&load);
     // The leader is cut off: the others continue, and it neither acknowledges writes nor answers reads that may be
     // stale.
-    let led = leader(&cluster.managers);
+    let led = leader(&cluster.site.managers);
     let metrics = cluster.metrics(led);
     assert!(metrics.contains("\nwarren_raft_is_leader 1\n") && !metrics.contains("\nwarren_services_total 0\n"));
-    cluster.hosts.cut_off(led);
+    cluster.site.hosts.cut_off(led);
     more(&load);
-    let refused = cluster.managers[led].warren(&["service", "ls"]);
+    let refused = cluster.site.managers[led].warren(&["service", "ls"]);
     assert_eq!(refused.code, 4, "{}{}", refused.stdout, refused.stderr);
     // The old leader no longer reports that it leads, nor the cluster's metrics, which the new leader exports.
     until_within(MAX_WAIT, "it knows that it does not lead", || {
@@ -171,61 +133,43 @@ fn managers_and_nodes_recover_from_network_partitions() {
         is_over.iter().all(|line| metrics.contains(line)).then_some(())
     });
     assert!(!cluster.metrics(led).contains("\nwarren_telemetry_age_seconds{"), "they would grow, and cause an alert");
-    cluster.hosts.heal();
-    wait_caught_up(&cluster.managers, led);
+    cluster.reconnect(led, &before);
     // A follower is cut off.
-    let led = leader(&cluster.managers);
+    let before = cluster.tasks();
+    let led = leader(&cluster.site.managers);
     let follower = (led + 1) % 3;
     assert!(cluster.metrics(led).contains("\nwarren_raft_quorum_ok 1\n"));
-    cluster.hosts.cut_off(follower);
+    cluster.site.hosts.cut_off(follower);
     more(&load);
-    assert_eq!(cluster.managers[follower].warren(&["service", "ls"]).code, 4);
+    assert_eq!(cluster.site.managers[follower].warren(&["service", "ls"]).code, 4);
     // The leader reports the lag of each follower, and the other one's is smaller.
     let lag = cluster.lag(led, follower).expect("of a follower");
     assert!(lag >= BETWEEN as f64, "{lag}");
     assert!(cluster.lag(led, (led + 2) % 3).is_some_and(|other| other < lag));
-    cluster.hosts.heal();
-    wait_caught_up(&cluster.managers, follower);
-    until_within(MAX_WAIT, "it is as near as the other", || {
-        cluster.lag(leader(&cluster.managers), follower).filter(|lag| *lag < BETWEEN as f64)
-    });
-    // Leader elections did not affect any container.
-    assert_eq!(cluster.tasks(), before);
-    // A node is disconnected for long enough to be down: its containers keep running.
-    // Those of `web` are replaced on the other node, and stopped when the node returns.
-    let (lost, other) = (NODES[0], NODES[1]);
-    let kept: BTreeSet<_> = cluster.managers[0].running("kept").into_iter().collect();
-    cluster.hosts.cut_off(lost);
-    cluster.nodes_are("down", 1);
-    until_within(MAX_WAIT, "web runs elsewhere", || (cluster.tasks_of(other).len() == 6).then_some(()));
+    // It is disconnected for long enough that its node is down: its containers keep running.
+    // That of `web` is replaced on another node, and stopped when the node returns.
+    cluster.site.wait_for_nodes(led, "DOWN", 1);
+    until_within(MAX_WAIT, "web runs elsewhere", || (cluster.tasks().concat().len() == 7).then_some(()));
     more(&load);
-    assert_eq!(cluster.tasks_of(lost), before[0]);
-    cluster.hosts.heal();
-    cluster.nodes_are("ready", 2);
-    until_within(MAX_WAIT, "what was replaced has ended", || (cluster.tasks_of(lost).len() == 2).then_some(()));
-    assert_eq!(cluster.managers[0].running("kept").into_iter().collect::<BTreeSet<_>>(), kept);
-    let before = cluster.tasks();
-    assert!(before[0].iter().all(|task| kept.iter().any(|(id, _)| task.starts_with(id))), "{before:?} {kept:?}");
-    // All machines are disconnected.
-    (0..5).for_each(|at| ip_down(&cluster.hosts, at));
-    until_within(MAX_WAIT, "nobody decides", || {
-        cluster.managers.iter().all(|manager| manager.warren(&["service", "ls"]).code == 4).then_some(())
+    assert_eq!(cluster.tasks()[follower], before[follower]);
+    cluster.reconnect(follower, &before);
+    until_within(MAX_WAIT, "it is as near as the other", || {
+        cluster.lag(leader(&cluster.site.managers), follower).filter(|lag| *lag < BETWEEN as f64)
     });
-    (0..5).for_each(|at| ip_up(&cluster.hosts, at));
+    assert_eq!(cluster.site.managers[0].running("kept"), kept);
+    let before = cluster.tasks();
+    // All machines are disconnected.
+    MACHINES.into_iter().for_each(|at| cluster.site.hosts.unplug(at));
+    until_within(MAX_WAIT, "nobody decides", || {
+        cluster.site.managers.iter().all(|manager| manager.warren(&["service", "ls"]).code == 4).then_some(())
+    });
+    cluster.site.hosts.heal();
     more(&load);
     let (acknowledged, longest) = load.stop();
     eprintln!("{} writes; the longest time without one was {longest:?}", acknowledged.len());
     assert_eq!(cluster.tasks(), before);
-    assert_eq!(cluster.managers[0].running("web").len(), 4);
-    has_all(&mut cluster.managers, &acknowledged);
-}
-
-fn ip_down(hosts: &Hosts, at: usize) {
-    let _ = run("ip", &["-n", hosts.name(at), "link", "set", "wire", "down"]).succeeded();
-}
-
-fn ip_up(hosts: &Hosts, at: usize) {
-    let _ = run("ip", &["-n", hosts.name(at), "link", "set", "wire", "up"]).succeeded();
+    assert_eq!(cluster.site.managers[0].running("web").len(), 3);
+    has_all(&mut cluster.site.managers, &acknowledged);
 }
 
 #[test]
@@ -265,26 +209,22 @@ fn a_rolling_restart_loses_no_acknowledged_write() {
     let load = cluster.load();
     for at in 0..3 {
         more(&load);
-        cluster.managers[at].stop();
+        cluster.site.managers[at].stop();
         more(&load);
-        cluster.managers[at].start();
-        wait_caught_up(&cluster.managers, at);
+        cluster.site.managers[at].start();
+        wait_caught_up(&cluster.site.managers, at);
     }
-    for at in NODES {
-        let _ = cluster.agents.remove(0).terminate();
-        let agent = start_agent(&cluster.world, &cluster.hosts, at);
-        until_within(MAX_WAIT, "the node is in session again", || {
-            let log = agent.log();
-            (log.matches("connected to the manager").count() >= 2).then_some(())
-        });
-        cluster.agents.push(agent);
+    for at in MACHINES {
+        let _ = cluster.site.machines[at].agent.take().expect("it runs").terminate();
+        cluster.site.start(at, Daemon::Agent);
+        cluster.site.inside(at, || cluster.site.machines[at].wait_ready());
         more(&load);
     }
     let (acknowledged, longest) = load.stop();
     eprintln!("{} writes; the longest time without one was {longest:?}", acknowledged.len());
-    wait_all_vote(&cluster.managers);
+    wait_all_vote(&cluster.site.managers);
     assert_eq!(cluster.tasks(), before);
-    has_all(&mut cluster.managers, &acknowledged);
+    has_all(&mut cluster.site.managers, &acknowledged);
     assert_eq!(cluster.tasks(), before);
 }
 
