@@ -7,6 +7,8 @@ use std::{
     time::Duration,
 };
 
+use rustix::process::Signal;
+
 use crate::{Process, TokenServer, World, find, free_port, until};
 
 /// A Docker registry (Debian's package `docker-registry`).
@@ -95,6 +97,16 @@ impl Registry {
         let registry = Self { process, root, authorization, tokens, scheme, ca, host };
         until("the registry answers", || registry.request("GET", "/v2/", &[]).map(drop));
         registry
+    }
+
+    /// Stalls it: connections are accepted, but not answered until [`Self::resume`].
+    pub fn pause(&self) {
+        self.process.signal(Signal::STOP);
+    }
+
+    /// Lets it answer again.
+    pub fn resume(&self) {
+        self.process.signal(Signal::CONT);
     }
 
     /// Path of the certificate that clients must trust.
