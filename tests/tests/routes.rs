@@ -1,7 +1,12 @@
 //! Paths behind an ingress, and the ports and keys that a node holds for ingresses.
 
-use std::fs;
+use std::{
+    fs,
+    io::{self, Write as _},
+    net::TcpStream,
+};
 
+use rustix::process::{Pid, Signal, kill_process};
 use warren_tests::{World, until};
 
 use crate::ingress::{curl, page};
@@ -57,6 +62,31 @@ fn the_ports_are_free_after_the_last_ingress() {
     world.create("two", 1, &["--publish", "80:80"], "echo two > /tmp/index.html; exec httpd -f -p 80 -h /tmp");
     until("the service has the port", || (curl(&["http://a.example/"]).stdout == "two\n").then_some(()));
     until("the process has ended", || world.ingress_processes().is_empty().then_some(()));
+}
+
+#[test]
+fn connections_wait_while_a_killed_ingress_is_replaced() {
+    let mut world = World::with_warren("routes-killed");
+    page(&world, "one");
+    let _ = world.warren(&["ingress", "create", "site", "--service", "one", "--port", "80"]).succeeded();
+    until("it answers", || (curl(&["http://a.example/"]).stdout == "one\n").then_some(()));
+    world.agent.take().expect("it runs").kill();
+    world.start_agent(&[]);
+    world.wait_ready();
+    until("the agent has found the process", || {
+        (world.agent_metrics().sum("warren_ingress_requests_total", &[]) >= 1.0).then_some(())
+    });
+
+    let agent = world.agent.as_ref().expect("it runs");
+    agent.signal(Signal::STOP);
+    let process = Pid::from_raw(world.ingress_processes()[0].cast_signed()).expect("an ID");
+    kill_process(process, Signal::KILL).expect("it runs");
+    until("it has ended", || world.ingress_processes().is_empty().then_some(()));
+    let client = TcpStream::connect("127.0.0.1:80");
+    agent.signal(Signal::CONT);
+    let mut client = client.expect("the port stays open");
+    client.write_all(b"GET / HTTP/1.0\r\n\r\n").expect("sent");
+    assert!(io::read_to_string(client).expect("a response").ends_with("one\n"));
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! The node's ingress: starts the process that forwards HTTP requests to services, and sends it its configuration. The
 //! process outlives the agent, and the next agent finds it by its socket. It runs only while there are ingresses.
 
+mod standby;
+
 use std::{
     collections::HashSet,
     fs, io,
@@ -12,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::OptionFuture;
 use ipnet::IpNet;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
@@ -23,6 +26,7 @@ use warren_ingress::control::{call, hand_over};
 use warren_proto::v1::{self, IngressControl, IngressReport, SecretKind};
 use warren_telemetry::{Measurement, Relay, Series, Source, build};
 
+use self::standby::Standby;
 use crate::{
     directory::{Consumer, Directory, Tables},
     disk,
@@ -100,6 +104,14 @@ struct LastReport {
     is_busy: bool,
 }
 
+/// The process that serves.
+#[derive(Debug, Default)]
+struct IngressProcess {
+    /// Its configuration; `None` if it does not run, or has not answered.
+    sent: Option<v1::IngressConfig>,
+    standby: Option<Standby>,
+}
+
 /// The node's ingress. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Ingress {
@@ -138,6 +150,11 @@ fn socket(address: SocketAddr, owner: Option<u32>) -> Result<OwnedFd, String> {
     Ok(opened.into())
 }
 
+/// Whether [`socket`] may give a socket the address `own` if it is asked for `wanted`.
+fn is_bound_as(own: SocketAddr, wanted: SocketAddr) -> bool {
+    own == wanted || wanted.ip().is_unspecified() && own == (Ipv4Addr::UNSPECIFIED, wanted.port()).into()
+}
+
 impl Ingress {
     pub(crate) fn new(
         options: Options,
@@ -147,7 +164,10 @@ impl Ingress {
         relay: Option<Relay>,
     ) -> Self {
         let relay = relay.map(Arc::new);
-        Self { options, node_id, directory, secrets, relay, known: Arc::default(), ended: Arc::default() }
+        let ingress =
+            Self { options, node_id, directory, secrets, relay, known: Arc::default(), ended: Arc::default() };
+        ingress.set_listening(ingress.control().exists());
+        ingress
     }
 
     fn known(&self) -> MutexGuard<'_, LastReport> {
@@ -178,14 +198,13 @@ impl Ingress {
     /// Keeps the process running and its configuration up to date until `shutdown`.
     pub(crate) async fn run(self, shutdown: CancellationToken) {
         let mut tables = self.directory.tables();
-        let mut sent = None;
+        let mut process = IngressProcess::default();
         loop {
             let current = tables.borrow_and_update().clone();
-            let was_running = sent.is_some();
-            let outcome = self.reconcile(&mut sent, &current).await;
+            let was_running = process.sent.is_some();
+            let outcome = self.reconcile(&mut process, &current).await;
             // A process closes its sockets a moment after it is told to.
-            let ports = [self.options.http.port(), self.options.https.port()];
-            self.directory.set_ingress_ports(if was_running || sent.is_some() { &ports[..] } else { &[] });
+            self.set_listening(was_running || process.sent.is_some());
             if let Err(problem) = &outcome
                 && self.known().problem.as_ref() != Some(problem)
             {
@@ -200,6 +219,7 @@ impl Ingress {
                 tokio::select! {
                     _ = tables.changed() => {}
                     () = self.ended.notified() => {}
+                    Some(()) = OptionFuture::from(process.standby.as_ref().map(Standby::ended)) => {}
                     () = tokio::time::sleep(POLL_INTERVAL) => {}
                 }
             };
@@ -209,15 +229,21 @@ impl Ingress {
         }
     }
 
+    /// Records whether the listeners on the ports for HTTP and HTTPS are the ingress's.
+    fn set_listening(&self, is_listening: bool) {
+        let ports = [self.options.http.port(), self.options.https.port()];
+        self.directory.set_ingress_ports(if is_listening { &ports[..] } else { &[] });
+    }
+
     /// Runs the process while there are ingresses to serve, and otherwise frees its ports.
-    async fn reconcile(&self, sent: &mut Option<v1::IngressConfig>, tables: &Tables) -> Result<(), String> {
+    async fn reconcile(&self, process: &mut IngressProcess, tables: &Tables) -> Result<(), String> {
         if self.options.is_enabled && !tables.ingresses.is_empty() {
-            return self.apply(sent, tables).await;
+            return self.apply(process, tables).await;
         }
         // Until a manager has answered, the tables may be empty only because their copy on disk is lost.
         if !self.options.is_enabled || tables.version.session > 0 {
             self.drain_all_but(Path::new("")).await;
-            *sent = None;
+            *process = IngressProcess::default();
             *self.known() = LastReport::default();
         }
         Ok(())
@@ -225,7 +251,11 @@ impl Ingress {
 
     /// Sends the configuration to the process if it has changed, and fetches the metrics. Starts the process if it does
     /// not run.
-    async fn apply(&self, sent: &mut Option<v1::IngressConfig>, tables: &Tables) -> Result<(), String> {
+    async fn apply(
+        &self,
+        IngressProcess { sent, standby }: &mut IngressProcess,
+        tables: &Tables,
+    ) -> Result<(), String> {
         let wanted = self.config(tables);
         let changed = (sent.as_ref() != Some(&wanted)).then(|| wanted.clone());
         let relay = self.relay.as_ref().filter(|relay| relay.is_idle());
@@ -248,10 +278,13 @@ impl Ingress {
                 self.known().containers.clear();
                 is_new = true;
                 let request = IngressControl { config: Some(wanted.clone()), ..Default::default() };
-                self.start(&request).await?
+                self.start(&request, standby.take()).await?
             }
         };
-        *sent = Some(wanted);
+        if sent.replace(wanted).is_none() {
+            let copied = Standby::of(&self.control()).await;
+            *standby = copied.inspect_err(|error| tracing::warn!(%error, "cannot copy the ingress's sockets")).ok();
+        }
         if let Some(relay) = relay.filter(|_| !report.spans.is_empty()) {
             relay.export(&report.spans);
         }
@@ -345,12 +378,20 @@ impl Ingress {
         }
     }
 
-    /// Starts the process, and sends it the first request.
-    async fn start(&self, request: &IngressControl) -> Result<IngressReport, String> {
+    /// Starts the process, with the sockets of the one that it follows, and sends it the first request.
+    async fn start(&self, request: &IngressControl, before: Option<Standby>) -> Result<IngressReport, String> {
         let Options { http, https, directory, program, .. } = &self.options;
         let control = self.control();
-        // Owned by root, like the sockets of earlier versions: `SO_REUSEPORT` requires the same owner.
-        let sockets = (socket(*http, None)?, socket(*https, None)?);
+        let mut kept = OptionFuture::from(before.map(Standby::into_listeners)).await.unwrap_or_default();
+        let mut open =
+            |address| match kept.iter().position(|it| it.local_addr().is_ok_and(|own| is_bound_as(own, address))) {
+                Some(at) => Ok(OwnedFd::from(kept.swap_remove(at))),
+                // Owned by root, like the sockets of earlier versions: `SO_REUSEPORT` requires the same owner.
+                None => socket(address, None),
+            };
+        let sockets = (open(*http)?, open(*https)?);
+        drop(kept);
+        self.set_listening(true);
         let spawn = || {
             fs::create_dir_all(directory)?;
             // It may be left from a process that was killed.
