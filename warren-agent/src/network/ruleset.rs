@@ -5,7 +5,7 @@
 //!
 //! - Connections to a service's virtual address go to one of its healthy endpoints, chosen at random.
 //! - So do connections to published ports: in `host` mode only to endpoints on the same node, in `ingress` mode on
-//!   every node to all endpoints.
+//!   every node to all endpoints. Ports on a loopback address apply only to the node's own connections.
 //! - Containers' connections to destinations outside the cluster get the node's address as their source.
 //! - DNS traffic with the node's resolver is excluded from connection tracking: it needs no translation, and would fill
 //!   the kernel's connection table.
@@ -16,19 +16,23 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::{self, Write as _},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
 };
 
 use ipnet::IpNet;
 use warren_proto::v1;
 
 use super::{CONTAINER_LINKS, RESOLVER, listeners::Listeners};
-use crate::directory::{Addressing, Tables, addresses};
+use crate::directory::{Addressing, Tables, addresses, published};
 
 /// Name of the table. Other tables are not changed.
 pub(super) const TABLE: &str = "warren";
 /// Connection mark for published ports: replies must leave through the node at which the connection came in.
 const PUBLISHED: &str = "0x57000000";
+/// DSCP of a container's SYN to a port that is closed to it on some machine, from the values for local use (RFC 2474,
+/// section 6). Only the sender's node knows that it comes from a container, and only the receiver knows all its own
+/// addresses.
+const FROM_CONTAINER: u8 = 3;
 
 /// A destination of a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +58,8 @@ pub(super) struct BlockedEndpoints {
     pub(super) here: BTreeSet<u16>,
     /// Endpoints on other machines.
     pub(super) elsewhere: BTreeSet<SocketAddr>,
+    /// Ports of this machine that other nodes may close to their containers, with [`FROM_CONTAINER`].
+    pub(super) served: BTreeSet<u16>,
 }
 
 /// A port that is not published, because another service publishes it too or a process of the node listens on it.
@@ -78,16 +84,19 @@ impl fmt::Display for Conflict {
 
 /// Name, kind and type of the sets and maps whose elements change with services, endpoints and nodes. Maps point to
 /// chains.
-const SETS: [(&str, &str, &str); 11] = [
+const SETS: [(&str, &str, &str); 14] = [
     ("virtual4", "map", "ipv4_addr : verdict"),
     ("virtual6", "map", "ipv6_addr : verdict"),
     ("hairpin4", "set", "ipv4_addr . ipv4_addr"),
     ("hairpin6", "set", "ipv6_addr . ipv6_addr"),
     ("published", "map", "inet_proto . inet_service : verdict"),
+    ("loopback", "map", "ipv4_addr . inet_proto . inet_service : verdict"),
     ("private", "set", "ipv4_addr . inet_proto . inet_service"),
     ("members4", "set", "ipv4_addr"),
     ("members6", "set", "ipv6_addr"),
     ("closed-here", "set", "inet_service"),
+    ("closed-elsewhere", "set", "inet_service"),
+    ("served", "set", "inet_service"),
     ("closed4", "set", "ipv4_addr . inet_service"),
     ("closed6", "set", "ipv6_addr . inet_service"),
 ];
@@ -196,7 +205,12 @@ pub(super) fn render(
             rules.add(if address.is_ipv4() { "virtual4" } else { "virtual6" }, address.to_string(), Some(&chain));
         }
         rules.chains.insert(chain, forward(None, &targets));
-        for (i, port) in service.ports.iter().enumerate().filter(|(_, port)| port.host_port != 0) {
+        for (i, port) in published(service).enumerate() {
+            let loopback = port.host_ip.parse().ok().filter(Ipv4Addr::is_loopback);
+            // A port that is restricted in a way that this version does not know stays closed.
+            if loopback.is_none() && !port.host_ip.is_empty() {
+                continue;
+            }
             let here = |endpoint: &&&v1::Endpoint| {
                 port.publish_mode() != v1::PublishMode::Host || endpoint.node_id == addressing.node_id
             };
@@ -209,7 +223,9 @@ pub(super) fn render(
                 .collect();
             let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
             let conflict = |other| Conflict { port: port.host_port, protocol, service: service.name.clone(), other };
-            if !targets.is_empty() && listeners.contains(port.host_port, protocol) {
+            let is_taken = listeners.contains(port.host_port, protocol)
+                || listeners.on_loopback((port.host_port, protocol)).any(|address| Some(address) == loopback);
+            if !targets.is_empty() && is_taken {
                 conflicts.push(conflict(None));
             } else if let Some(other) = owners.get(&(port.host_port, protocol)).filter(|_| !targets.is_empty()) {
                 conflicts.push(conflict(Some((*other).to_owned())));
@@ -219,7 +235,11 @@ pub(super) fn render(
                     rules.add("private", format!("{address} . {protocol} . {}", port.host_port), None);
                 }
                 let chain = format!("publish-{}-{i}", service.id);
-                rules.add("published", format!("{protocol} . {}", port.host_port), Some(&chain));
+                let matched = format!("{protocol} . {}", port.host_port);
+                match loopback {
+                    Some(address) => rules.add("loopback", format!("{address} . {matched}"), Some(&chain)),
+                    None => rules.add("published", matched, Some(&chain)),
+                }
                 let mark = format!("ct mark set ct mark or {PUBLISHED}");
                 rules.chains.insert(chain, std::iter::once(mark).chain(forward(Some(protocol), &targets)).collect());
             }
@@ -246,6 +266,7 @@ pub(super) fn render(
   }}
   chain output {{
     type nat hook output priority -100; policy accept;
+    ip daddr . meta l4proto . th dport vmap @loopback
     jump services
   }}
 "
@@ -257,7 +278,11 @@ pub(super) fn render(
     for port in &closed.here {
         rules.add("closed-here", port.to_string(), None);
     }
+    for port in &closed.served {
+        rules.add("served", port.to_string(), None);
+    }
     for at in &closed.elsewhere {
+        rules.add("closed-elsewhere", at.port().to_string(), None);
         rules.add(if at.is_ipv4() { "closed4" } else { "closed6" }, format!("{} . {}", at.ip(), at.port()), None);
     }
     guards(&mut out, addressing, &rules, overlay);
@@ -407,10 +432,18 @@ fn containers_guard(out: &mut String, overlay: Option<&str>) {
     }
     let new = format!("iifname \"{containers}\" ct direction original");
     let _ = writeln!(out, "    {new} tcp dport @closed-here reject with tcp reset");
+    let syn = "tcp flags & (syn | ack) == syn";
+    for word in ["ip", "ip6"] {
+        let _ = writeln!(out, "    {word} dscp {FROM_CONTAINER} {syn} tcp dport @served reject with tcp reset");
+    }
     out.push_str("  }\n  chain guard-forward {\n    type filter hook forward priority filter; policy accept;\n");
     invalid(out);
     for (word, set) in [("ip", "closed4"), ("ip6", "closed6")] {
         let _ = writeln!(out, "    {new} {word} daddr . tcp dport @{set} reject with tcp reset");
+        let _ = writeln!(
+            out,
+            "    iifname \"{containers}\" {syn} tcp dport @closed-elsewhere {word} dscp set {FROM_CONTAINER}"
+        );
     }
     out.push_str("  }\n");
 }
@@ -437,8 +470,6 @@ pub(super) fn virtual_networks(addressing: &Addressing) -> impl Iterator<Item = 
 
 #[cfg(test)]
 mod tests {
-    use std::net::Ipv4Addr;
-
     use super::*;
 
     fn addressing() -> Addressing {
@@ -485,6 +516,7 @@ mod tests {
     fn rules_forward_only_to_healthy_endpoints() {
         let closed = BlockedEndpoints {
             here: [7443].into(),
+            served: [7443, 9464].into(),
             elsewhere: ["192.0.2.1:7443", "[2001:db8::1]:7443"].map(|at| at.parse().expect("an address")).into(),
         };
         let node = ["10.128.0.1", "fd00::1"].map(|address| address.parse().expect("an address"));
@@ -553,6 +585,25 @@ mod tests {
         assert!(back.contains("add element inet warren hairpin4 { 10.128.0.2 . 10.128.0.2"), "{back}");
         let node = ["10.128.0.1".parse().expect("an address")];
         assert_eq!(none.diff(&of(&tables, &node)), None, "the frame is another");
+    }
+
+    #[test]
+    fn a_port_with_an_address_is_published_on_no_other() {
+        let mut tables = tables();
+        let port = |host_ip: &str, host_port| v1::Port {
+            container_port: 80,
+            host_port,
+            host_ip: host_ip.to_owned(),
+            ..Default::default()
+        };
+        tables.services.get_mut("s").expect("there").loopback_ports =
+            vec![port("127.0.0.2", 7001), port("127.0.0.1", 7002), port("::1", 7003), port("192.0.2.1", 7003)];
+        let taken = [7001, 7002].map(|port| (Ipv4Addr::LOCALHOST, (port, "tcp")));
+        let listeners = Listeners::default().and_on_loopback(&taken);
+        let (rules, conflicts) = render(&addressing(), &[], &tables, None, &listeners, &BlockedEndpoints::default());
+        assert_eq!(Vec::from_iter(rules.elements["loopback"].keys()), ["127.0.0.2 . tcp . 7001"]);
+        assert_eq!(Vec::from_iter(rules.elements["published"].keys()), ["tcp . 8080", "tcp . 9090"]);
+        assert_eq!(Vec::from_iter(conflicts.iter().map(|conflict| conflict.port)), [7002]);
     }
 
     #[test]

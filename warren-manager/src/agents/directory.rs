@@ -79,9 +79,10 @@ impl Directory {
     fn update(&mut self, old: &State, new: &State) {
         let mut stale: BTreeSet<ServiceId> = match new.changes_since(old.revision()) {
             Some(changes) => changes
-                .map(|(_, change)| match change {
-                    ContainerChange::Changed(container) => container.service.clone(),
-                    ContainerChange::Deleted(_, service) => service.clone(),
+                .filter_map(|(_, change)| match change {
+                    // A container without a node has never been an endpoint.
+                    ContainerChange::Changed(container) => container.node.is_some().then(|| container.service.clone()),
+                    ContainerChange::Deleted(_, service) => Some(service.clone()),
                 })
                 .collect(),
             None => self.services.keys().cloned().collect(),
@@ -516,6 +517,39 @@ mod tests {
         world.apply(vec![Change::DeleteService { id: "web".into(), expected: Expected::Any, ports_stay: true }]);
         assert!(!world.heard.contains_key("web"));
         assert_eq!(world.apply(vec![Change::DeleteNode { id: "n".into() }]), 1);
+    }
+
+    #[test]
+    fn older_agents_see_a_loopback_port_as_not_published() {
+        let unpublished = v1::Port { name: "http".to_owned(), container_port: 80, ..Default::default() };
+        let mut web = service("web", "web", 1);
+        web.spec.ports = vec![v1::Port { host_ip: "127.0.0.1".to_owned(), host_port: 8081, ..unpublished.clone() }];
+        let entry = service_entry(&founded(), &web, &BTreeSet::new());
+        assert_eq!((entry.ports, entry.loopback_ports), (vec![unpublished], web.spec.ports));
+    }
+
+    #[test]
+    fn endpoints_in_the_host_network_follow_their_nodes_address() {
+        let mut world =
+            World { state: founded(), directory: Directory::default(), position: None, heard: BTreeMap::new() };
+        let mut web = service("web", "web", 1);
+        Arc::make_mut(&mut web.spec.container).set_network(v1::NetworkMode::Host);
+        let node_at = |address: &str| {
+            let mut node = node("n", 1, 1);
+            node.description.address = address.parse().ok();
+            Change::PutNode(Box::new(node))
+        };
+        let status = Box::new(Status::new(ContainerState::Running, "", Timestamp(3)));
+        world.apply(vec![
+            put(web.clone()),
+            node_at("192.0.2.1"),
+            Change::CreateContainer(Box::new(container("c", &web, 1, 1))),
+            Change::Assign { id: "c".into(), node: "n".into(), at: Timestamp(2) },
+            Change::Observe { id: "c".into(), node: "n".into(), status },
+        ]);
+        assert_eq!(world.heard["web"], ["192.0.2.1"]);
+        world.apply(vec![node_at("192.0.2.2")]);
+        assert_eq!(world.heard["web"], ["192.0.2.2"]);
     }
 
     #[test]
