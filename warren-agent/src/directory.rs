@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use warren_proto::v1;
 
 pub use tables::{Addressing, Parts, Tables, Version};
-pub(crate) use tables::{Serving, addresses};
+pub(crate) use tables::{Serving, addresses, published};
 
 /// The file with the copy, in the directory of the network's data.
 const FILE: &str = "tables.json";
@@ -47,6 +47,8 @@ struct Own {
     serving: HashMap<String, Serving>,
     /// Whether IPv6 addresses are left out.
     is_ipv4_only: bool,
+    /// Ports on which the node's ingress serves HTTP and HTTPS; empty while it does not run.
+    ingress_ports: Vec<u16>,
 }
 
 #[derive(Debug)]
@@ -145,8 +147,10 @@ impl Directory {
         self.0.tables.send_if_modified(|tables| {
             let before = tables.clone();
             tables.version = Version { session, number: update.version };
-            tables.apply(update);
-            tables.set_serving(&own.serving);
+            tables.change(|tables| {
+                tables.apply(update);
+                tables.set_serving(&own.serving);
+            });
             if own.is_ipv4_only {
                 tables.without_ipv6();
             }
@@ -160,13 +164,41 @@ impl Directory {
         let mut own = self.own();
         if own.serving.insert(container.to_owned(), serves) != Some(serves) {
             let changed = HashMap::from([(container.to_owned(), serves)]);
-            self.0.tables.send_if_modified(|tables| tables.set_serving(&changed));
+            self.0.tables.send_if_modified(|tables| tables.change(|tables| tables.set_serving(&changed)));
         }
+    }
+
+    /// Records which nodes have stopped answering, and ejects their endpoints.
+    pub(crate) fn set_silent(&self, silent: BTreeSet<String>) {
+        self.0.tables.send_if_modified(|tables| {
+            if tables.silent == silent {
+                return false;
+            }
+            for node in silent.symmetric_difference(&tables.silent).filter_map(|id| tables.nodes.get(id)) {
+                if silent.contains(&node.id) {
+                    tracing::warn!(node = node.hostname, "peer does not answer; avoiding its containers");
+                } else {
+                    tracing::info!(node = node.hostname, "peer answers again");
+                }
+            }
+            tables.change(|tables| tables.silent = silent);
+            true
+        });
     }
 
     /// Removes a container that no longer exists.
     pub(crate) fn forget(&self, container: &str) {
         self.own().serving.remove(container);
+    }
+
+    /// Records on which ports the node's ingress serves HTTP and HTTPS.
+    pub(crate) fn set_ingress_ports(&self, ports: &[u16]) {
+        self.own().ingress_ports = ports.to_vec();
+    }
+
+    /// Returns the ports on which the node's ingress serves HTTP and HTTPS.
+    pub(crate) fn ingress_ports(&self) -> Vec<u16> {
+        self.own().ingress_ports.clone()
     }
 
     /// Watches which versions are applied.
@@ -206,6 +238,40 @@ mod tests {
         directory.confirm(Consumer::Ingress, version);
         assert_eq!(applied.borrow().of_session(2), Some(7));
         assert_eq!(applied.borrow().of_session(3), None);
+    }
+
+    #[test]
+    fn endpoints_on_silent_nodes_are_ejected_except_the_last() {
+        let directory = Directory::open(Path::new("/nonexistent"));
+        // Each node has one container, of the same name.
+        let set_ready = |ready: &str| {
+            let mut update = update(1, true);
+            let endpoint = |id: char| v1::Endpoint {
+                container_id: id.into(),
+                node_id: id.into(),
+                healthy: ready.contains(id),
+                ..Default::default()
+            };
+            update.services[0].endpoints = "abc".chars().map(endpoint).collect();
+            directory.update(update, 1);
+        };
+        let set_silent = |nodes: &str| directory.set_silent(nodes.chars().map(String::from).collect());
+        let used = || {
+            let endpoints = directory.tables().borrow().services["1"].endpoints.clone();
+            endpoints.into_iter().filter(|it| it.healthy).map(|it| it.container_id).collect::<String>()
+        };
+        set_ready("abc");
+        set_silent("bc");
+        assert_eq!(used(), "a");
+        set_ready("abc");
+        assert_eq!(used(), "a", "the managers have not noticed yet");
+        directory.set_serving("a", Serving { ipv4: false, ipv6: false });
+        assert_eq!(used(), "bc", "they are the last");
+        set_silent("c");
+        assert_eq!(used(), "b");
+        set_ready("b");
+        set_silent("");
+        assert_eq!(used(), "b", "the other one has failed meanwhile");
     }
 
     #[test]

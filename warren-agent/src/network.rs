@@ -17,11 +17,13 @@ mod namespace;
 mod netlink;
 mod overlay;
 mod peer;
+mod ping;
 mod pool;
 mod reconcile;
 mod remove;
 mod resets;
 mod ruleset;
+mod silence;
 mod sockets;
 pub(crate) mod wireguard;
 
@@ -48,9 +50,8 @@ use warren_telemetry::{Measurement, Series, Source};
 
 use crate::directory::Directory;
 pub(crate) use files::{EtcFiles, EtcMount};
-use listeners::Listeners;
 use netlink::Netlink;
-use overlay::{Overlay, VXLAN_OVERHEAD};
+use overlay::{Overlay, VXLAN_LINK, VXLAN_OVERHEAD};
 use pool::Pool;
 use ruleset::Conflict;
 
@@ -111,14 +112,6 @@ pub enum Error {
         /// The machine's link to its network.
         link: String,
     },
-    /// This machine has another address than when the agent started.
-    #[error("this node's address changed from {from} to {to}: restart the agent; containers keep running")]
-    Moved {
-        /// The address that was reported to other nodes.
-        from: IpAddr,
-        /// The current address.
-        to: IpAddr,
-    },
     /// A WireGuard operation failed.
     #[error("WireGuard: {0}")]
     WireGuard(String),
@@ -167,6 +160,14 @@ pub enum OverlayKind {
 }
 
 impl OverlayKind {
+    /// Returns the name of the overlay's link on a node.
+    fn link(self, node_id: &str) -> String {
+        match self {
+            Self::Vxlan => VXLAN_LINK.to_owned(),
+            Self::Wireguard => wireguard::link_name(node_id),
+        }
+    }
+
     fn overhead(self) -> u32 {
         match self {
             Self::Vxlan => VXLAN_OVERHEAD,
@@ -193,7 +194,7 @@ struct NetworkState {
     /// Ports that cannot be published, with the reason.
     conflicts: Vec<Conflict>,
     /// Ports on which the node's own processes listen.
-    listeners: Listeners,
+    listeners: Vec<v1::NodeListener>,
     /// How often each of [`PARTS`] was restored after another program had changed it.
     repairs: BTreeMap<&'static str, u64>,
 }
@@ -204,8 +205,8 @@ const PARTS: [&str; 5] = ["addresses", "links", "routes", "overlay", "rules"];
 struct SharedNetwork {
     options: Options,
     netlink: Netlink,
-    /// Address at which other nodes reach this one.
-    address: Option<IpAddr>,
+    /// The node's address when the agent started. Used until the directory lists one.
+    first_address: Option<IpAddr>,
     /// WireGuard private key, if that overlay is used.
     key: Option<Key>,
     /// Whether containers on this node have IPv6.
@@ -221,7 +222,7 @@ pub struct Network(Arc<SharedNetwork>);
 
 impl fmt::Debug for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Network").field("address", &self.0.address).finish_non_exhaustive()
+        f.debug_struct("Network").field("options", &self.0.options).finish_non_exhaustive()
     }
 }
 
@@ -260,7 +261,7 @@ impl Network {
         let network = Self(Arc::new(SharedNetwork {
             netlink,
             v6: AtomicBool::new(v6),
-            address,
+            first_address: address,
             key,
             changing: Mutex::default(),
             directory,
@@ -283,12 +284,6 @@ impl Network {
 
     fn has_v6(&self) -> bool {
         self.0.v6.load(Ordering::Relaxed)
-    }
-
-    /// Returns the address at which other nodes reach this one.
-    #[must_use]
-    pub fn address(&self) -> Option<IpAddr> {
-        self.0.address
     }
 
     /// Returns this node's WireGuard public key, if that overlay is used.
@@ -337,7 +332,7 @@ impl Network {
     /// Returns the ports on which the node's own processes listen, as reported to the manager.
     #[must_use]
     pub(crate) fn listeners(&self) -> Vec<v1::NodeListener> {
-        self.changing().listeners.to_proto()
+        self.changing().listeners.clone()
     }
 
     /// Returns the file that stores the position of the next container address. It is beside `run_dir`, so that it does
@@ -372,12 +367,14 @@ impl Network {
 
 impl Source for Network {
     fn collect(&self) -> Vec<Series> {
+        let silent = self.0.directory.tables().borrow().silent.len();
+        let silent = Series::new("warren_network_silent_peers", &[], Measurement::Gauge(silent as f64));
         let changing = self.changing();
         let repaired = PARTS.map(|part| {
             let count = changing.repairs.get(part).copied().unwrap_or(0);
             Series::new("warren_network_repairs_total", &[("part", part)], Measurement::Counter(count as f64))
         });
-        repaired.into()
+        repaired.into_iter().chain([silent]).collect()
     }
 }
 

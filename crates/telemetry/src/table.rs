@@ -117,7 +117,7 @@ metrics! {
     warren_nodes_total Gauge Manager "{node}" ["role" "status"] &[]; "Nodes (role worker) and managers (role manager), by status; a machine that is both counts twice"
     warren_node_condition Gauge Manager "1" ["node" "condition"] &[]; "1 while the node has this condition: see `warren node inspect`"
     warren_services_total Gauge Manager "{service}" [] &[]; "Services"
-    warren_service_containers Gauge Manager "{container}" ["service" "state"] &[]; "Containers of a service, by state: desired; running (on nodes that are not down); ready (by default: listening on their declared ports, and healthy); completed (and not to be restarted)"
+    warren_service_containers Gauge Manager "{container}" ["service" "state"] &[]; "Containers of a service, by state: desired; running (on nodes that send heartbeats); ready (by default: listening on their declared ports, and healthy); completed (and not to be restarted); unknown (last seen ready, on nodes that have not been heard from yet)"
     warren_secrets_total Gauge Manager "{secret}" [] &[]; "Secrets"
     warren_volumes_total Gauge Manager "{volume}" [] &[]; "Volumes"
     warren_containers_total Gauge Manager "{container}" ["state"] &[]; "Containers, by observed state"
@@ -204,6 +204,7 @@ metrics! {
     warren_dns_server_upstream_failures_total Counter Node "{request}" ["reason"] &[]; "DNS requests that upstream DNS servers did not answer"
     // Network
     warren_network_repairs_total Counter Node "{repair}" ["part"] &[]; "Repairs of the node's network after another program had changed it, by part: addresses, links, routes, overlay or rules"
+    warren_network_silent_peers Gauge Node "{node}" [] &[]; "Other nodes that have stopped answering this node's pings, and whose containers it avoids"
     // Health checks
     warren_health_checks_total Counter Node "{check}" ["type" "result"] &[]; "Health checks, by kind and result: success or failure"
     warren_health_check_duration_seconds Histogram Node "s" ["type"] KERNEL_FAST; "Time of one health check"

@@ -54,6 +54,12 @@ pub struct Tables {
     /// Addresses of the managers' API.
     #[serde(default)]
     pub managers: BTreeSet<SocketAddr>,
+    /// Ids of the nodes that have stopped answering this one.
+    #[serde(default)]
+    pub silent: BTreeSet<String>,
+    /// Ids of the containers that are ready, but not listed as healthy because their node is silent.
+    #[serde(default)]
+    pub ejected: BTreeSet<String>,
     /// The latest update that was applied.
     #[serde(skip)]
     pub version: Version,
@@ -142,6 +148,32 @@ impl Tables {
         has_changed
     }
 
+    /// Makes a change to the tables as they are without ejections. Then ejects the endpoints on silent nodes, except
+    /// from services that have no others: the fault may be in the pings, or over in a moment.
+    pub(super) fn change<T>(&mut self, change: impl FnOnce(&mut Self) -> T) -> T {
+        let ejected = std::mem::take(&mut self.ejected);
+        for endpoint in self.services.values_mut().flat_map(|service| &mut service.endpoints) {
+            endpoint.healthy |= ejected.contains(&endpoint.container_id);
+        }
+        let outcome = change(self);
+        let is_silent = |endpoint: &v1::Endpoint| self.silent.contains(&endpoint.node_id);
+        for service in self.services.values_mut() {
+            if service.endpoints.iter().any(|endpoint| endpoint.healthy && !is_silent(endpoint)) {
+                for endpoint in service.endpoints.iter_mut().filter(|endpoint| endpoint.healthy && is_silent(endpoint))
+                {
+                    endpoint.healthy = false;
+                    self.ejected.insert(endpoint.container_id.clone());
+                }
+            }
+        }
+        outcome
+    }
+
+    /// Returns the address at which other nodes reach this one.
+    pub(crate) fn own_address(&self) -> Option<IpAddr> {
+        self.nodes.get(&self.addressing.as_ref()?.node_id)?.address.parse().ok()
+    }
+
     /// Removes all IPv6 addresses and networks, on a node without IPv6.
     pub(super) fn without_ipv6(&mut self) {
         let is_v4 = |address: &String| !address.contains(':');
@@ -186,6 +218,11 @@ fn is_host_address(address: IpAddr) -> bool {
         }
         IpAddr::V6(v6) => !(v6.is_loopback() || v6.is_unspecified() || v6.is_multicast() || v6.is_unicast_link_local()),
     }
+}
+
+/// Returns the published ports of a service, on all addresses or on a loopback address.
+pub(crate) fn published(service: &v1::ServiceEntry) -> impl Iterator<Item = &v1::Port> {
+    service.ports.iter().chain(&service.loopback_ports).filter(|port| port.host_port != 0)
 }
 
 /// Returns the valid addresses of an endpoint.

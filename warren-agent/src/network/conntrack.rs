@@ -1,5 +1,8 @@
-//! Removes stale UDP flows from the kernel's connection tracking table. A flow whose sender never pauses does not
-//! expire: its packets would still be sent to a container that is gone, or not be translated at all.
+//! Removes stale flows from the kernel's connection tracking table.
+//!
+//! A UDP flow whose sender never pauses does not expire: its packets would still be sent to a container that is gone, or
+//! not be translated at all. A TCP connection to a lost machine is never closed: its entry would lead retransmissions,
+//! and new connections from the same port, to that machine for minutes.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -20,20 +23,32 @@ use rtnetlink::{
 use warren_proto::v1;
 
 use super::exchange;
-use crate::directory::{Addressing, Tables, addresses};
+use crate::directory::{Addressing, Tables, addresses, published};
 
 /// Expected targets of UDP flows to services.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Expected {
     /// Targets by published port.
     published: HashMap<u16, BTreeSet<IpAddr>>,
+    /// Targets by loopback address and the port that is published on it.
+    loopback: HashMap<(IpAddr, u16), BTreeSet<IpAddr>>,
     /// Targets by virtual address.
     virtuals: HashMap<IpAddr, BTreeSet<IpAddr>>,
     /// Networks of all containers' and virtual addresses.
     cluster: Vec<IpNet>,
 }
 
-/// A UDP flow as the kernel tracks it.
+/// Targets that TCP connections cannot reach, because their nodes are silent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Unreachable {
+    /// The nodes' subnets, which cover endpoints that the managers have removed, and the addresses of ejected endpoints,
+    /// which may be in the host network.
+    networks: BTreeSet<IpNet>,
+    /// Endpoints on these nodes that are the last of their services. Their connections may survive.
+    spared: BTreeSet<IpAddr>,
+}
+
+/// A flow as the kernel tracks it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Flow {
     /// Destination address of its first packet.
@@ -52,15 +67,17 @@ impl Expected {
             for address in service.virtual_addresses.iter().filter_map(|address| address.parse().ok()) {
                 expected.virtuals.insert(address, all.clone());
             }
-            let udp = service.ports.iter().filter(|port| port.protocol() == v1::Protocol::Udp && port.host_port != 0);
-            for port in udp {
+            for port in published(service).filter(|port| port.protocol() == v1::Protocol::Udp) {
                 let here = |endpoint: &&&v1::Endpoint| {
                     port.publish_mode() != v1::PublishMode::Host || endpoint.node_id == addressing.node_id
                 };
                 let here = healthy.iter().filter(here).filter(|endpoint| endpoint.port(port).is_some());
                 let targets = here.flat_map(|endpoint| addresses(endpoint));
                 let number = u16::try_from(port.host_port).unwrap_or_default();
-                expected.published.entry(number).or_default().extend(targets);
+                match port.host_ip.parse() {
+                    Ok(address) => expected.loopback.entry((address, number)).or_default().extend(targets),
+                    Err(_) => expected.published.entry(number).or_default().extend(targets),
+                }
             }
         }
         expected
@@ -70,6 +87,7 @@ impl Expected {
     pub(super) fn extends(&self, earlier: &Self) -> bool {
         self.cluster == earlier.cluster
             && only_adds_targets(&earlier.published, &self.published)
+            && only_adds_targets(&earlier.loopback, &self.loopback)
             && only_adds_targets(&earlier.virtuals, &self.virtuals)
     }
 
@@ -81,7 +99,8 @@ impl Expected {
             // A flow that is not translated is only wrong if there is a target to translate it to.
             if flow.target == flow.destination { of_family(targets) } else { !targets.contains(&flow.target) }
         };
-        if let Some(targets) = self.virtuals.get(&flow.destination) {
+        let on_loopback = self.loopback.get(&(flow.destination, flow.port));
+        if let Some(targets) = self.virtuals.get(&flow.destination).or(on_loopback) {
             return is_wrong(targets);
         }
         let is_ours = |address: &IpAddr| self.cluster.iter().any(|network| network.contains(address));
@@ -92,6 +111,37 @@ impl Expected {
             // The service of a virtual address is gone, and another one may get the address.
             _ => flow.target != flow.destination && is_ours(&flow.destination),
         }
+    }
+}
+
+impl Unreachable {
+    pub(super) fn new(tables: &Tables) -> Self {
+        let subnets = tables.silent.iter().filter_map(|id| tables.nodes.get(id)).flat_map(|node| &node.subnets);
+        let mut found =
+            Self { networks: subnets.filter_map(|subnet| subnet.parse().ok()).collect(), ..Self::default() };
+        for endpoint in tables.services.values().flat_map(|service| &service.endpoints) {
+            if tables.ejected.contains(&endpoint.container_id) {
+                found.networks.extend(addresses(endpoint).map(IpNet::from));
+            } else if endpoint.healthy && tables.silent.contains(&endpoint.node_id) {
+                found.spared.extend(addresses(endpoint));
+            }
+        }
+        found
+    }
+
+    /// Whether this may have targets that `earlier` does not have.
+    pub(super) fn exceeds(&self, earlier: &Self) -> bool {
+        !self.networks.is_subset(&earlier.networks) || earlier.spared.iter().any(|target| self.contains(target))
+    }
+
+    fn contains(&self, target: &IpAddr) -> bool {
+        !self.spared.contains(target) && self.networks.iter().any(|network| network.contains(target))
+    }
+
+    /// Deletes the TCP connections that were translated to these targets. The next packet of each goes to another
+    /// endpoint, which accepts a SYN and resets anything else. Returns their number.
+    pub(super) fn delete_connections(&self) -> io::Result<usize> {
+        delete_flows(Protocol::Tcp, |flow| flow.target != flow.destination && self.contains(&flow.target))
     }
 }
 
@@ -109,26 +159,26 @@ fn request(family: NetfilterProtoFamily, message: ConntrackMessage) -> Netfilter
     NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), message)
 }
 
-/// A request for all UDP flows. A busy node also tracks hundreds of thousands of TCP connections, and an update waits
-/// until the flows are listed. Kernels before 5.8 ignore the filter.
-struct UdpFlows {
+/// A request for all flows of a protocol. A busy node tracks hundreds of thousands of TCP connections, and an update
+/// waits until the UDP flows are listed. Kernels before 5.8 ignore the filter.
+struct FlowDump {
     message: NetfilterMessage,
     /// Which parts of the tuple in `message` must match. `ConntrackAttribute` cannot encode it.
     filter: DefaultNla,
 }
 
-impl UdpFlows {
-    fn new(family: NetfilterProtoFamily) -> Self {
+impl FlowDump {
+    fn new(family: NetfilterProtoFamily, protocol: Protocol) -> Self {
         // From the kernel's nfnetlink_conntrack.h and nf_internals.h.
         const CTA_FILTER: u16 = 25;
         const CTA_FILTER_ORIG_FLAGS: u16 = 1;
         const FLAG_PROTO_NUM: u32 = 1 << 3;
-        let udp = ConntrackAttribute::CtaTupleOrig(vec![Tuple::Proto(vec![ProtoTuple::Protocol(Protocol::Udp)])]);
+        let tuple = ConntrackAttribute::CtaTupleOrig(vec![Tuple::Proto(vec![ProtoTuple::Protocol(protocol)])]);
         let flags = DefaultNla::new(CTA_FILTER_ORIG_FLAGS, FLAG_PROTO_NUM.to_ne_bytes().into());
         let mut nested = vec![0; flags.buffer_len()];
         flags.emit(&mut nested);
         let filter = DefaultNla::new(CTA_FILTER | NLA_F_NESTED, nested);
-        Self { message: request(family, ConntrackMessage::Get(vec![udp])), filter }
+        Self { message: request(family, ConntrackMessage::Get(vec![tuple])), filter }
     }
 
     /// Calls `each` with the attributes of every flow.
@@ -141,7 +191,7 @@ impl UdpFlows {
     }
 }
 
-impl NetlinkSerializable for UdpFlows {
+impl NetlinkSerializable for FlowDump {
     fn message_type(&self) -> u16 {
         NetlinkSerializable::message_type(&self.message)
     }
@@ -157,10 +207,10 @@ impl NetlinkSerializable for UdpFlows {
     }
 }
 
-/// Returns the source address, destination address and destination port of one direction of a UDP flow; `None` for
-/// other protocols.
-fn direction(tuples: &[Tuple]) -> Option<(IpAddr, IpAddr, u16)> {
-    let (mut source, mut destination, mut port, mut is_udp) = (None, None, None, false);
+/// Returns the source address, destination address and destination port of one direction of a flow; `None` if it has
+/// another protocol.
+fn direction(tuples: &[Tuple], wanted: Protocol) -> Option<(IpAddr, IpAddr, u16)> {
+    let (mut source, mut destination, mut port, mut is_wanted) = (None, None, None, false);
     for tuple in tuples {
         match tuple {
             Tuple::Ip(parts) => {
@@ -175,7 +225,7 @@ fn direction(tuples: &[Tuple]) -> Option<(IpAddr, IpAddr, u16)> {
             Tuple::Proto(parts) => {
                 for part in parts {
                     match part {
-                        ProtoTuple::Protocol(protocol) => is_udp = *protocol == Protocol::Udp,
+                        ProtoTuple::Protocol(protocol) => is_wanted = *protocol == wanted,
                         ProtoTuple::DestinationPort(number) => port = Some(*number),
                         _ => {}
                     }
@@ -184,7 +234,7 @@ fn direction(tuples: &[Tuple]) -> Option<(IpAddr, IpAddr, u16)> {
             _ => {}
         }
     }
-    is_udp.then_some((source?, destination?, port?))
+    is_wanted.then_some((source?, destination?, port?))
 }
 
 /// Deletes stale UDP flows from the kernel's table, so that their next packet is translated again. Returns their
@@ -194,21 +244,27 @@ fn direction(tuples: &[Tuple]) -> Option<(IpAddr, IpAddr, u16)> {
 ///
 /// When the kernel's table cannot be read.
 pub(super) fn delete_stale_flows(expected: &Expected, own: &BTreeSet<IpAddr>) -> io::Result<usize> {
+    delete_flows(Protocol::Udp, |flow| expected.is_stale(flow, own))
+}
+
+fn delete_flows(protocol: Protocol, is_stale: impl Fn(&Flow) -> bool) -> io::Result<usize> {
     let socket = exchange::open(NETLINK_NETFILTER)?;
     let mut forgotten = 0;
     for family in [NetfilterProtoFamily::IPv4, NetfilterProtoFamily::IPv6] {
         let mut stale = Vec::new();
-        UdpFlows::new(family).list(&socket, |attributes| {
+        FlowDump::new(family, protocol).list(&socket, |attributes| {
             let (mut sent, mut answer) = (None, None);
             for attribute in &attributes {
                 match attribute {
-                    ConntrackAttribute::CtaTupleOrig(tuples) => sent = direction(tuples).map(|found| (found, tuples)),
-                    ConntrackAttribute::CtaTupleReply(tuples) => answer = direction(tuples),
+                    ConntrackAttribute::CtaTupleOrig(tuples) => {
+                        sent = direction(tuples, protocol).map(|found| (found, tuples))
+                    }
+                    ConntrackAttribute::CtaTupleReply(tuples) => answer = direction(tuples, protocol),
                     _ => {}
                 }
             }
             if let (Some(((_, destination, port), tuples)), Some((target, ..))) = (sent, answer)
-                && expected.is_stale(&Flow { destination, port, target }, own)
+                && is_stale(&Flow { destination, port, target })
             {
                 stale.push(tuples.clone());
             }
@@ -253,9 +309,9 @@ mod tests {
                 exchange::ask(&socket, flags, request(family, new), |_: NetfilterMessage| {})?;
             }
             let mut listed = Vec::new();
-            UdpFlows::new(family).list(&socket, |attributes| {
+            FlowDump::new(family, Protocol::Udp).list(&socket, |attributes| {
                 listed.extend(attributes.iter().filter_map(|attribute| match attribute {
-                    ConntrackAttribute::CtaTupleOrig(tuples) => Some(direction(tuples)),
+                    ConntrackAttribute::CtaTupleOrig(tuples) => Some(direction(tuples, Protocol::Udp)),
                     _ => None,
                 }));
             })?;
@@ -288,10 +344,31 @@ mod tests {
     }
 
     #[test]
+    fn connections_to_a_last_endpoint_are_spared_until_it_is_removed() {
+        let (id, last) = ("lost".to_owned(), address("10.128.1.2"));
+        let node = v1::NodeEntry { subnets: vec!["10.128.1.0/24".to_owned()], ..Default::default() };
+        let endpoint = v1::Endpoint {
+            node_id: id.clone(),
+            addresses: vec![last.to_string()],
+            healthy: true,
+            ..Default::default()
+        };
+        let mut tables = Tables { nodes: [(id.clone(), node)].into(), silent: [id].into(), ..Tables::default() };
+        let removed = Unreachable::new(&tables);
+        tables.services.insert("db".to_owned(), v1::ServiceEntry { endpoints: vec![endpoint], ..Default::default() });
+        let (none, spared) = (Unreachable::default(), Unreachable::new(&tables));
+        assert!(spared.contains(&address("10.128.1.3")) && !spared.contains(&address("10.128.2.3")));
+        assert!(!spared.contains(&last) && removed.contains(&last));
+        assert!(spared.exceeds(&none) && removed.exceeds(&spared));
+        assert!(!spared.exceeds(&spared) && !none.exceeds(&spared));
+    }
+
+    #[test]
     fn flows_to_removed_endpoints_are_stale() {
         let set = |list: &[&str]| list.iter().map(|text| address(text)).collect::<BTreeSet<_>>();
         let expected = Expected {
             published: HashMap::from([(5300, set(&["10.128.0.2", "10.128.1.2"])), (5301, BTreeSet::new())]),
+            loopback: HashMap::from([((address("127.0.0.1"), 5302), set(&["10.128.0.2"]))]),
             virtuals: HashMap::from([(address("10.127.0.1"), set(&["10.128.0.2"]))]),
             cluster: ["10.128.0.0/10", "10.127.0.0/16"].map(|net| net.parse().expect("a network")).into(),
         };
@@ -306,6 +383,8 @@ mod tests {
             (flow("192.0.2.1", 5301, "10.128.0.9"), true, "it leads to what is gone"),
             (flow("192.0.2.1", 53, "192.0.2.1"), false, "it is the node's own"),
             (flow("192.0.2.1", 53, "10.128.0.9"), true, "the port is published no more"),
+            (flow("127.0.0.1", 5302, "10.128.0.2"), false, "it leads to a container"),
+            (flow("192.0.2.1", 5302, "10.128.0.2"), true, "the port has moved to a loopback address"),
             (flow("198.51.100.1", 5300, "198.51.100.1"), false, "it is for another machine"),
             (flow("10.127.0.1", 7000, "10.128.0.2"), false, "it leads to a container"),
             (flow("10.127.0.1", 7000, "10.128.0.3"), true, "the container is gone"),

@@ -53,10 +53,14 @@ impl Listeners {
         }
     }
 
-    /// Returns the listeners to report to the manager.
-    pub(super) fn to_proto(&self) -> Vec<v1::NodeListener> {
-        let protocol = |word: &str| if word == "udp" { v1::Protocol::Udp } else { v1::Protocol::Tcp };
-        self.open.iter().map(|(port, word)| v1::NodeListener { port: *port, protocol: protocol(word).into() }).collect()
+    /// Returns the listeners to report to the manager. The node's ingress has the TCP ports `of_ingress`.
+    pub(super) fn to_proto(&self, of_ingress: &[u16]) -> Vec<v1::NodeListener> {
+        let listener = |&(port, word): &Port| v1::NodeListener {
+            port,
+            protocol: if word == "udp" { v1::Protocol::Udp } else { v1::Protocol::Tcp }.into(),
+            ingress: word == "tcp" && of_ingress.iter().any(|own| u32::from(*own) == port),
+        };
+        self.open.iter().map(listener).collect()
     }
 
     #[cfg(test)]

@@ -8,7 +8,7 @@ use std::{
 use ipnet::IpNet;
 use rtnetlink::LinkVxlan;
 
-use super::{Error, netlink::Netlink, peer::Peer, wireguard::WireGuard};
+use super::{Error, netlink::Netlink, peer::Peer, pool::node_address, wireguard::WireGuard};
 
 /// An overlay implementation.
 #[derive(Debug)]
@@ -185,6 +185,10 @@ impl Vxlan {
         for subnet in &peer.subnets {
             netlink.remove_route(*subnet, self.link).await?;
             netlink.remove_neighbour(self.link, subnet.network()).await?;
+            if let IpNet::V4(subnet) = subnet {
+                // A ping that was sent before the route existed has left an unresolved entry.
+                netlink.remove_neighbour(self.link, node_address(*subnet).into()).await?;
+            }
         }
         netlink.remove_forwarding(self.link, mac(peer.address), peer.address).await
     }

@@ -16,6 +16,11 @@ const CONTAINERS: std::ops::RangeInclusive<u8> = 2..=254;
 /// How long a released address is not reused: longer than the TTL of DNS answers that contain it (five seconds).
 const REUSE_DELAY: Duration = Duration::from_secs(10);
 
+/// Returns the own address of the node that has this subnet.
+pub(super) fn node_address(subnet: Ipv4Net) -> Ipv4Addr {
+    Ipv4Addr::from(u32::from(subnet.network()) | u32::from(NODE))
+}
+
 /// Why no address is available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NoAddress {

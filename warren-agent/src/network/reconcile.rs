@@ -22,6 +22,7 @@ use super::{
     overlay::{Overlay, OverlayBackend, Vxlan},
     overlay_mtu,
     peer::Peer,
+    ping,
     pool::Pool,
     resets,
     ruleset::{self, BlockedEndpoints, Rules},
@@ -47,6 +48,8 @@ const RETRY: Duration = Duration::from_secs(2);
 struct AppliedState {
     /// The subnets and networks that the node was prepared for.
     addressing: Option<Addressing>,
+    /// The node's address that the overlay was set up for.
+    address: Option<IpAddr>,
     rules: Option<LoadedRules>,
     /// The rules for connections that are reset, as they were rendered.
     resets: Option<String>,
@@ -56,6 +59,8 @@ struct AppliedState {
     flows_compared: Option<Instant>,
     /// Whether it was logged that the kernel's UDP flows cannot be read.
     flows_unknown: bool,
+    /// The targets whose TCP connections were deleted.
+    unreachable: conntrack::Unreachable,
 }
 
 /// nftables rules that were loaded.
@@ -92,6 +97,9 @@ impl Network {
         let mut tables = self.0.directory.tables();
         let drifted = Arc::new(Notify::new());
         tokio::spawn(drift::watch(Arc::clone(&drifted), shutdown.clone()));
+        let overlay = self.0.options.overlay;
+        let pings = ping::watch(self.0.directory.clone(), move |node_id| overlay.link(node_id));
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(pings));
         let mut applied = AppliedState::default();
         let mut stored = None;
         let mut storing: Option<JoinHandle<()>> = None;
@@ -122,7 +130,6 @@ impl Network {
                 // Listed only after the version is confirmed, because the leader waits for that to stop drained
                 // containers.
                 problems.extend(self.list_loaded_rules(&mut applied).await.err());
-                problems.extend(self.check_address().err());
                 let problem = problems.first().map(ToString::to_string);
                 if let Some(problem) = &problem {
                     tracing::warn!(problem, others = problems.len() - 1, "network reconcile failed; retrying");
@@ -187,6 +194,10 @@ impl Network {
             return vec![error];
         }
         let mut problems = Vec::new();
+        let address = self.address(tables);
+        if std::mem::replace(&mut applied.address, address) != address {
+            applied.addressing = None;
+        }
         if check_kernel && applied.addressing.as_ref() == Some(addressing) && !self.has_overlay().await {
             self.drifted("overlay", "the link to other nodes");
             applied.addressing = None;
@@ -196,7 +207,7 @@ impl Network {
                 problems.extend(self.repair(addressing).await.err());
             }
         } else {
-            match self.prepare_node(addressing).await {
+            match self.prepare_node(addressing, address).await {
                 Ok(()) => applied.addressing = Some(addressing.clone()),
                 Err(error) => problems.push(error),
             }
@@ -209,6 +220,7 @@ impl Network {
             // Only after the rules are loaded: they drop packets from links to loopback addresses.
             Ok(()) => {
                 problems.extend(self.enable_loopback_routing().err());
+                delete_unreachable(applied, tables).await;
                 self.remove_stale_flows(applied, addressing, tables).await;
             }
             Err(error) => problems.push(error),
@@ -238,16 +250,9 @@ impl Network {
         Ok(())
     }
 
-    /// Checks that this machine still has the address that other nodes use. Having no address at all is not an error:
-    /// the machine may be connected again soon.
-    fn check_address(&self) -> Result<(), Error> {
-        let is_given = self.0.options.address.is_some();
-        match (self.0.address, warren_pki::own_address()) {
-            (Some(from), Some(to)) if from != to && !is_given && !host::addresses().contains(&from) => {
-                Err(Error::Moved { from, to })
-            }
-            _ => Ok(()),
-        }
+    /// Returns the address at which other nodes reach this one.
+    fn address(&self, tables: &Tables) -> Option<IpAddr> {
+        tables.own_address().or(self.0.first_address)
     }
 
     /// Whether the overlay's link still exists. True if there is no overlay.
@@ -260,16 +265,18 @@ impl Network {
         }
     }
 
-    /// Sets up what the node needs once: forwarding, its own addresses, and the overlay's link.
-    async fn prepare_node(&self, addressing: &Addressing) -> Result<(), Error> {
+    /// Sets up what the node needs at this address: forwarding, its addresses in the cluster, and the overlay's link.
+    async fn prepare_node(&self, addressing: &Addressing, address: Option<IpAddr>) -> Result<(), Error> {
         let netlink = &self.0.netlink;
         let own = self.changing().pool.as_ref().map(Pool::node).unwrap_or_default();
         let loopback = self.set_own_addresses(addressing, &own).await?;
         // Addresses in earlier subnets may belong to another node by now.
         let kept: Vec<IpAddr> = own.iter().copied().chain([RESOLVER.into()]).collect();
         netlink.keep_addresses(loopback, &kept).await?;
-        let mtu = overlay_mtu(netlink, self.0.address, self.0.options.overlay).await?;
-        let overlay = match (self.0.address, &self.0.key) {
+        // The cached directory may list an address that the machine had before a reboot.
+        let present = address.filter(|address| host::addresses().contains(address)).or(self.0.first_address);
+        let mtu = overlay_mtu(netlink, present, self.0.options.overlay).await?;
+        let overlay = match (address, &self.0.key) {
             (Some(_), Some(key)) => {
                 Some(OverlayBackend::WireGuard(WireGuard::create(netlink, &addressing.node_id, key, mtu, own).await?))
             }
@@ -384,7 +391,8 @@ impl Network {
         let others = others.filter(|node| node.wireguard_public_key.is_empty() == self.0.key.is_none());
         // A reinstalled machine may be listed twice with the same address: its peer gets the subnets of both.
         let mut peers = BTreeMap::<_, Peer>::new();
-        for found in others.filter_map(peer).filter(|peer| Some(peer.address) != self.0.address) {
+        let own = self.address(tables);
+        for found in others.filter_map(peer).filter(|peer| Some(peer.address) != own) {
             let peer = peers.entry(found.identity()).or_insert(Peer { subnets: Vec::new(), ..found });
             peer.subnets.extend(found.subnets);
         }
@@ -405,12 +413,15 @@ impl Network {
     /// Returns the endpoints to which containers cannot connect.
     fn closed(&self, tables: &Tables) -> BlockedEndpoints {
         let Options { reach, metrics_port, managers_metrics_port, .. } = &self.0.options;
-        let mut closed = BlockedEndpoints::default();
-        let own = host::addresses();
+        let mut own = host::addresses();
+        own.extend(self.address(tables));
         let managers = tables.managers.iter();
+        let api = managers.clone().filter(|at| own.contains(&at.ip())).map(SocketAddr::port);
+        let served = api.clone().chain([*managers_metrics_port, *metrics_port]).collect();
+        let mut closed = BlockedEndpoints { served, ..BlockedEndpoints::default() };
         if !reach.contains(&Reach::Managers) {
             closed.elsewhere.extend(managers.clone());
-            closed.here.extend(managers.clone().filter(|at| own.contains(&at.ip())).map(SocketAddr::port));
+            closed.here.extend(api);
         }
         if !reach.contains(&Reach::Metrics) {
             let nodes = tables.nodes.values().filter_map(|node| node.address.parse::<IpAddr>().ok());
@@ -435,7 +446,7 @@ impl Network {
         let stable = listeners.stable(&applied.listeners);
         if check_kernel {
             applied.listeners = listeners;
-            self.changing().listeners = stable.clone();
+            self.changing().listeners = stable.to_proto(&self.0.directory.ingress_ports());
         }
         let closed = self.closed(tables);
         let (rules, conflicts) = ruleset::render(addressing, &own, tables, link.as_deref(), &stable, &closed);
@@ -552,6 +563,20 @@ impl Network {
             }
             Err(_) => {}
         }
+    }
+}
+
+/// Deletes the conntrack entries of TCP connections to silent nodes. The rules must avoid these nodes already.
+async fn delete_unreachable(applied: &mut AppliedState, tables: &Tables) {
+    let unreachable = conntrack::Unreachable::new(tables);
+    let earlier = std::mem::replace(&mut applied.unreachable, unreachable.clone());
+    if !unreachable.exceeds(&earlier) {
+        return;
+    }
+    let deleted = tokio::task::spawn_blocking(move || unreachable.delete_connections()).await;
+    match deleted.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())) {
+        Ok(connections) => tracing::debug!(connections, "deleted conntrack entries of silent peers"),
+        Err(error) => tracing::warn!(%error, "cannot delete conntrack entries of silent peers"),
     }
 }
 

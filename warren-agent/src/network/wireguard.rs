@@ -65,7 +65,7 @@ fn socket(name: &str) -> PathBuf {
 }
 
 /// Returns the name of a node's link.
-fn link_name(node_id: &str) -> String {
+pub(super) fn link_name(node_id: &str) -> String {
     format!("{LINKS}{node_id:.NODE_ID$}")
 }
 

@@ -199,6 +199,7 @@ struct Here(Arc<Mutex<HashMap<String, Node>>>);
 impl Transport for Here {
     fn call<'a>(
         &'a self,
+        _recipient: Option<u64>,
         address: &'a str,
         message: Vec<u8>,
         time_limit: Duration,

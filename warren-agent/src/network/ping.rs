@@ -1,0 +1,137 @@
+//! Pings other nodes through the overlay, and tells the directory which are silent. Their kernels answer, whatever their
+//! agents do.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{Ipv4Addr, SocketAddr, UdpSocket},
+};
+
+use libc::{BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET, BPF_W};
+use rustix::net::sockopt;
+use socket2::{Domain, Protocol, SockFilter, SockRef, Socket, Type};
+
+use super::silence::{Detector, ROUND};
+use crate::directory::Directory;
+
+/// Type and code of ICMP messages (RFC 792).
+const ECHO: u16 = 0x0800;
+const ECHO_REPLY: u16 = 0;
+/// Size limit of the socket's buffers, in bytes. Pings to lost machines stay in one for seconds, until ARP gives up.
+const BUFFER: usize = 2 << 20;
+
+/// Keeps the directory's silent nodes up to date. `link` returns the name of the overlay's link for this node's id.
+pub(super) async fn watch(directory: Directory, link: impl Fn(&str) -> String) {
+    let pinger = match Pinger::open(rand::random()) {
+        Ok(pinger) => pinger,
+        Err(error) => {
+            tracing::warn!(%error, "cannot ping other nodes: a lost one gets connections until it is marked down");
+            return directory.set_silent(BTreeSet::new());
+        }
+    };
+    let (mut tables, mut detector) = (directory.tables(), Detector::default());
+    loop {
+        detector.follow(&tables.borrow_and_update());
+        directory.set_silent(detector.silent());
+        let Some(addressing) = directory.addressing().filter(|_| !detector.is_idle()) else {
+            // It cannot fail: `directory` holds the sender.
+            let _ = tables.changed().await;
+            continue;
+        };
+        let link = link(&addressing.node_id);
+        loop {
+            let pinged = pinger.ping(&link, detector.next_round());
+            tokio::time::sleep(ROUND).await;
+            detector.record(&pinged, &pinger.answers());
+            directory.set_silent(detector.silent());
+            if tables.has_changed().unwrap_or(false) {
+                break;
+            }
+        }
+    }
+}
+
+/// Sends ICMP echo requests, without ever blocking.
+#[derive(Debug)]
+struct Pinger {
+    /// A raw socket; the type only provides the calls for datagrams.
+    socket: UdpSocket,
+    request: Vec<u8>,
+}
+
+impl Pinger {
+    /// `token` is the identifier and sequence number of all requests.
+    fn open(token: u32) -> io::Result<Self> {
+        let socket = Socket::new(Domain::IPV4, Type::RAW.nonblocking(), Some(Protocol::ICMPV4))?;
+        socket.attach_filter(&only_replies(token))?;
+        // Not permitted in a user namespace. The default sizes are enough for a small cluster.
+        let _ = sockopt::set_socket_send_buffer_size_force(&socket, BUFFER);
+        let _ = sockopt::set_socket_recv_buffer_size_force(&socket, BUFFER);
+        Ok(Self { socket: socket.into(), request: request(token) })
+    }
+
+    /// Pings these addresses over a link. Returns those to which a ping was sent.
+    fn ping(&self, link: &str, mut addresses: BTreeSet<Ipv4Addr>) -> BTreeSet<Ipv4Addr> {
+        // Every time, because the link may have been replaced.
+        let has_link = SockRef::from(&self.socket).bind_device(Some(link.as_bytes())).is_ok();
+        addresses.retain(|address| has_link && self.socket.send_to(&self.request, (*address, 0)).is_ok());
+        addresses
+    }
+
+    /// Returns the addresses that have answered since the last call.
+    fn answers(&self) -> BTreeSet<Ipv4Addr> {
+        let mut answered = BTreeSet::new();
+        while let Ok((_, SocketAddr::V4(from))) = self.socket.recv_from(&mut [0]) {
+            answered.insert(*from.ip());
+        }
+        answered
+    }
+}
+
+/// Encodes an echo request, with the checksum of RFC 1071.
+fn request(token: u32) -> Vec<u8> {
+    let (identifier, sequence) = ((token >> 16) as u16, token as u16);
+    let sum = [identifier, sequence].into_iter().fold(ECHO, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(word);
+        sum + u16::from(carry)
+    });
+    [ECHO, !sum, identifier, sequence].map(u16::to_be_bytes).concat()
+}
+
+/// Returns a socket filter for echo replies with this token. A raw socket would also get all other ICMP messages, with
+/// which a container could crowd out the replies.
+fn only_replies(token: u32) -> [SockFilter; 7] {
+    let step = |code: u32, operand| SockFilter::new(code as u16, 0, 0, operand);
+    let skip_unless = |value, steps| SockFilter::new((BPF_JMP | BPF_JEQ) as u16, 0, steps, value);
+    [
+        // Offsets count from the end of the IP header.
+        step(BPF_LDX | BPF_B | BPF_MSH, 0),
+        step(BPF_LD | BPF_H | BPF_IND, 0),
+        skip_unless(u32::from(ECHO_REPLY), 3),
+        step(BPF_LD | BPF_W | BPF_IND, 4),
+        skip_unless(token, 1),
+        step(BPF_RET, u32::MAX),
+        step(BPF_RET, 0),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use super::*;
+
+    /// Requires root.
+    #[test]
+    fn only_replies_to_own_pings_are_received() {
+        let [own, other] = [u32::MAX, 7].map(|token| Pinger::open(token).expect("a socket"));
+        let target = BTreeSet::from([Ipv4Addr::new(127, 0, 0, 2)]);
+        assert!(own.ping("absent", target.clone()).is_empty());
+        assert_eq!(own.ping("lo", target.clone()), target);
+        let deadline = Instant::now() + Duration::from_secs(30);
+        while own.answers() != target {
+            assert!(Instant::now() < deadline, "no reply");
+        }
+        assert!(!other.answers().is_superset(&target));
+    }
+}
