@@ -15,6 +15,7 @@ mod platforms;
 mod run;
 mod setup;
 mod sim;
+mod soak;
 mod system;
 mod test;
 mod up;
@@ -37,6 +38,8 @@ enum Command {
     Test(test::Arguments),
     /// Simulate managers, agents and operators with random faults. A seed determines each run.
     Sim(sim::Arguments),
+    /// Test a cluster of real processes under load with random faults, for an hour.
+    Soak(soak::Arguments),
     /// Test each parser of untrusted data with a million malformed inputs.
     Fuzz(fuzz::Arguments),
     /// Test in QEMU with other kernels: the eBPF programs, cgroup v2, WireGuard and NFS.
@@ -62,6 +65,7 @@ fn main() -> ExitCode {
         Command::Up(arguments) => up::run(arguments),
         Command::Test(arguments) => test::run(arguments),
         Command::Sim(arguments) => sim::run(arguments),
+        Command::Soak(arguments) => soak::run(arguments),
         Command::Fuzz(arguments) => fuzz::run(arguments),
         Command::Kernels(arguments) => kernels::run(arguments),
         Command::Platforms => platforms::run(),

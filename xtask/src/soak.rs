@@ -1,0 +1,29 @@
+//! Runs the soak test for longer than `cargo xtask test` does, or with another seed.
+
+use anyhow::Result;
+
+use crate::{
+    build_ebpf,
+    run::{build_tests, nextest, step},
+    setup,
+};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Arguments {
+    /// Duration of the run.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    minutes: u32,
+    /// Seed that determines the faults and their order.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
+pub(crate) fn run(Arguments { minutes, seed }: Arguments) -> Result<()> {
+    setup::run(setup::Arguments { tests: true, bench: false })?;
+    build_ebpf::run()?;
+    build_tests()?;
+    let mut test = nextest("soak");
+    test.args(["--no-capture", "soak::"]);
+    test.env("WARREN_SOAK_MINUTES", minutes.to_string()).env("WARREN_SOAK_SEED", seed.to_string());
+    step(&format!("soak test with seed {seed}"), &mut test)
+}
