@@ -1,5 +1,6 @@
 //! All end-to-end tests, as one program, because separate programs would each link Warren's libraries again.
 
+mod addresses;
 mod alone;
 mod application;
 mod apply;
@@ -15,6 +16,7 @@ mod dns;
 mod drift;
 mod exec;
 mod faults;
+mod files;
 mod framing;
 mod habits;
 mod health;
@@ -30,16 +32,22 @@ mod otlp;
 mod output;
 mod packages;
 mod packets;
+mod peers;
 mod pipelines;
+mod placement;
 mod platforms;
 mod probes;
 mod readme;
 mod reboot;
+mod registries;
 mod restarts;
+mod routes;
 mod secrets;
 mod services;
+mod soak;
 mod spec;
 mod stats;
+mod status;
 mod suites;
 mod traffic;
 mod up;
