@@ -21,6 +21,7 @@ const ROUNDS_OF_DOCKER: usize = 10;
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
 pub(crate) fn measure() {
+    crate::peers::measure();
     let (mut own, mut gaps): (Vec<f64>, Vec<f64>) = warren().into_iter().unzip();
     let mut other = docker();
     println!("from kill -9 of the leader of three to the next acknowledged write");

@@ -8,6 +8,7 @@ mod ingress;
 mod names;
 mod network;
 mod observe;
+mod peers;
 mod scale;
 mod updates;
 
@@ -47,7 +48,7 @@ fn main() {
         ("scale", scale::measure, &[]),
         ("scrapes", scale::scrapes, &[]),
         ("agents", scale::idle_agents, &[]),
-        ("failover", failover::measure, &["dockerd"]),
+        ("failover", failover::measure, &["containerd", "dockerd"]),
         ("updates", updates::measure, &["containerd", "dockerd", "docker-compose"]),
         ("memory", memory, &["containerd"]),
     ];
