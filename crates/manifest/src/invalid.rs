@@ -146,7 +146,8 @@ pub(crate) fn parse<T: DeserializeOwned>(source: &Source) -> Result<T, Invalid> 
         let error = error.without_snippet();
         let description = error.render_with_formatter(&UserMessageFormatter);
         let description = description.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        let mut why = description.split(" at line ").next().unwrap_or_default().to_owned();
+        let mut why =
+            description.split(" at line ").next().unwrap_or_default().trim_end_matches(" (defined").to_owned();
         if let Some(rest) = why.strip_prefix("line ") {
             // "line 3 column 5: ..."
             why = rest.split_once(": ").map_or(rest, |(_, rest)| rest).to_owned();
@@ -162,6 +163,12 @@ pub(crate) fn parse<T: DeserializeOwned>(source: &Source) -> Result<T, Invalid> 
             return Invalid { path, why: MISSING.to_owned(), line };
         }
         let path = places.path_at(at.line(), at.column()).unwrap_or_default().to_owned();
+        if path.is_empty() && why == "expected mapping start" {
+            return Invalid::in_line(
+                at.line(),
+                "must be a map with apiVersion, kind, metadata and spec; comments begin with #",
+            );
+        }
         Invalid { path, why: plain(&why), line: Some(at.line()) }
     })
 }
@@ -170,6 +177,9 @@ pub(crate) fn parse<T: DeserializeOwned>(source: &Source) -> Result<T, Invalid> 
 fn plain(why: &str) -> String {
     match why {
         "expected mapping start" => "must be a map".to_owned(),
+        "did not find expected <document start>" => {
+            "text follows the end of the object: put a line with --- between objects".to_owned()
+        }
         "expected sequence start" => "must be a list".to_owned(),
         "expected string scalar" => "must be a string".to_owned(),
         "invalid i64" | "invalid u32" | "invalid u64" => "must be a whole number".to_owned(),

@@ -8,9 +8,14 @@ use serde::{
 };
 use serde_saphyr::Spanned;
 
-/// Returns the parser's options. An anchor may have any number of aliases: what they expand to is limited instead.
+/// Returns the parser's options.
 pub(super) fn options() -> serde_saphyr::Options {
-    serde_saphyr::options! { budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false } }
+    serde_saphyr::options! {
+        // An anchor may have any number of aliases: what they expand to is limited instead.
+        budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
+        // A commit like 12e45678 is text, not a number that overflows.
+        non_finite_float_policy: serde_saphyr::NonFiniteFloatPolicy::AsString,
+    }
 }
 
 /// Structure of a document, without its scalar values.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle};
+use serde_saphyr::granit_parser::{Event, Parser, ScalarStyle, Tag};
 
 use crate::Invalid;
 
@@ -16,14 +16,23 @@ fn events(text: &str) -> impl Iterator<Item = (Event<'_>, u64)> {
     Parser::new_from_str(text).map_while(Result::ok).map(|(event, span)| (event, span.start.line() as u64))
 }
 
-/// Refuses a document that is too large, or has a value of which the parser would drop a part.
+/// Whether a tag is like `!name`. The parser ignores these.
+fn is_local(tag: &Tag) -> bool {
+    tag.handle() == "!" && !tag.suffix().is_empty()
+}
+
+fn is_empty(plain: &str) -> bool {
+    matches!(plain, "" | "~")
+}
+
+/// Refuses a document that is too large, or has a value that the parser would drop.
 pub(crate) fn check(text: &str) -> Result<(), Invalid> {
     // A size counts one for each node and for each byte of a scalar. Nodes without an anchor have the anchor 0.
     let (mut nodes, mut size) = (0, 0);
     let (mut open, mut anchored) = (Vec::new(), HashMap::<usize, usize>::new());
     for (event, line) in events(text) {
         size += match event {
-            Event::Scalar(.., Some(tag)) if tag.handle() == "!" && !tag.suffix().is_empty() => {
+            Event::Scalar(value, ScalarStyle::Plain, _, Some(tag)) if is_local(&tag) && is_empty(&value) => {
                 return Err(Invalid::in_line(line, "a value that begins with ! is a YAML tag: put it in quotes"));
             }
             Event::Scalar(value, _, anchor, _) => {
@@ -53,13 +62,22 @@ pub(crate) fn check(text: &str) -> Result<(), Invalid> {
     Ok(())
 }
 
-/// Finds unquoted text with characters that look like YAML's syntax, but are part of the value.
+/// Finds unquoted text that looks like YAML's syntax but is part of the value, or the reverse.
 pub(crate) fn lookalikes(text: &str) -> Vec<Invalid> {
-    if text.is_ascii() {
+    if text.is_ascii() && !text.contains(['&', '!']) {
         return Vec::new();
     }
     let found = events(text).filter_map(|(event, line)| {
-        let Event::Scalar(value, ScalarStyle::Plain, ..) = event else { return None };
+        if matches!(&event, Event::Scalar(.., Some(tag)) if is_local(tag)) {
+            return Some(Invalid::in_line(line, "the word after ! is a YAML tag, not a part of the value"));
+        }
+        let Event::Scalar(value, ScalarStyle::Plain, anchor, _) = event else { return None };
+        if anchor != 0 && is_empty(&value) {
+            return Some(Invalid::in_line(
+                line,
+                "the value is empty, because & begins a YAML anchor: put it in quotes",
+            ));
+        }
         let name = match value.chars().next()? {
             '“' | '”' | '„' | '‘' | '’' => "a typographic quote".to_owned(),
             '–' | '—' => "a typographic dash".to_owned(),

@@ -2,7 +2,7 @@
 
 use warren_proto::v1;
 
-use crate::{Invalid, Object, Source, manifest_of, object, warnings};
+use crate::{Invalid, Object, Source, manifest_of, object, path_of_port, warnings};
 
 /// Parses a document whose fourth line begins `rest`. Returns the object with its warnings, or the errors.
 fn parsed(kind: &str, rest: &str) -> Result<(Object, String), String> {
@@ -55,6 +55,8 @@ fn spellings_of_kubernetes_and_docker_keep_their_meaning() {
         ("restartPolicy: Always", "restartPolicy: any"),
         ("restartPolicy: OnFailure", "restartPolicy: on-failure"),
         ("restartPolicy: {condition: Never}", "restartPolicy: never"),
+        ("env: {COMMIT: 12e45678}", "env: {COMMIT: '12e45678'}"),
+        ("ports: [{containerPort: 80, hostPort: 81, hostIP: ''}]", "ports: ['81:80']"),
         ("imagePullPolicy: Never", "pullPolicy: Never"),
         ("ports: [80, 53/udp]", "ports: [{containerPort: 80}, {containerPort: 53, protocol: udp}]"),
         ("ports: [8000-8001:80-81, 22:22]", "ports: ['8000:80', '8001:81', '22:22']"),
@@ -87,7 +89,8 @@ fn causes_that_cannot_be_seen_are_named_with_their_line() {
         ("# a\u{a0}comment\nspec:\n\u{a0}\u{a0}image: a", "m:6: the line has a no-break space"),
         ("spec:\n  image\u{200b}: a", "m:5: the line has an invisible character (U+200B)"),
         ("spec:\n  user: 'a\u{a0}b'\n  imgae: a", "m:6: spec.imgae: unknown field"),
-        ("spec:\n  env:\n    PASSWORD: !abc def", "m:6: a value that begins with ! is a YAML tag"),
+        ("spec:\n  env:\n    PASSWORD: !abc", "m:6: a value that begins with ! is a YAML tag"),
+        ("x-a: &a b\nspec:\n  replicas: *a", "m:6: spec.replicas: must be a whole number"),
         ("sepc: {}", "m:4: sepc: unknown field"),
     ] {
         let message = parsed("Service", rest).expect_err(rest);
@@ -99,6 +102,7 @@ fn causes_that_cannot_be_seen_are_named_with_their_line() {
 fn values_that_are_probably_not_meant_get_a_warning() {
     for (spec, expected) in [
         ("{data: changeme}", "spec.data: is base64 for 6 bytes that are not text"),
+        ("{stringData: !p w}", "is a YAML tag"),
         ("{data: cHcK}", "ends with a newline"),
         ("\n  stringData: |\n    pw", "ends with a newline"),
         ("{stringData: “pw”}", "m:4: a typographic quote"),
@@ -107,7 +111,18 @@ fn values_that_are_probably_not_meant_get_a_warning() {
         let (_, warnings) = parsed("Secret", &format!("spec: {spec}")).expect(spec);
         assert!(warnings.contains(expected), "{spec}: {warnings}");
     }
+    let (_, warnings) = parsed("Service", "spec:\n  env:\n    PASSWORD: &abc\n    USER: a").expect("valid");
+    assert!(warnings.starts_with("m:6: the value is empty"), "{warnings}");
     for spec in ["{data: cHdk}", "{data: gIGCgw==}", "{stringData: '“pw”'}"] {
         assert_eq!(parsed("Secret", &format!("spec: {spec}")).expect(spec).1, "");
+    }
+}
+
+#[test]
+fn a_port_is_traced_to_its_entry() {
+    let source = Source { file: "m".into(), lines_before: 0, text: "spec: {ports: [1-3:1-3, 80]}".to_owned() };
+    for (port, entry) in [(0, 0), (2, 0), (3, 1)] {
+        let path = |i: usize| format!("spec.ports[{i}].hostPort");
+        assert_eq!(path_of_port(&path(port), &source), Some(path(entry)));
     }
 }
