@@ -83,10 +83,11 @@ fn a_failed_look_up_never_brings_back_an_older_build() {
     let _ = shell(&world, &format!("$WARREN image pull {image}")).succeeded();
     set(Some(Fault::Outage));
     let _ = create("web").succeeded();
-    for (build, fault) in [(2, None), (3, Some(Fault::Pause))] {
-        push_build(&world, &registry, build, 1);
+    for (build, fault) in [(2, Some(Fault::Pause)), (3, None)] {
+        let digest = push_build(&world, &registry, build, 1);
         set(fault);
         let _ = warren(&world, "service restart web --wait").succeeded();
+        assert!(warren(&world, "service inspect web --format json").succeeded().contains(&digest));
         assert_eq!(builds(&world, "web"), [build]);
     }
 
@@ -139,6 +140,11 @@ fn tags_are_resolved_with_head_and_with_get_where_that_fails() {
         let shown = warren(&world, &format!("service inspect s{i}")).succeeded();
         assert!(shown.contains(&digest), "{shown}");
     }
+    let gateway = Gateway::start(&registry.host, |head| {
+        if head.starts_with("HEAD") { Action::Respond("502 Bad Gateway".to_owned()) } else { Action::Forward(head) }
+    });
+    let pulled = shell(&world, &format!("for _ in 1 2; do $WARREN image pull {}/app; done", gateway.host)).succeeded();
+    assert_eq!((pulled.matches(&digest).count(), gateway.count("HEAD /")), (2, 5));
 }
 
 #[test]

@@ -129,6 +129,9 @@ impl Client {
                 .tls_certs_only(authorities.iter().cloned())
                 .connect_timeout(CONNECT_TIMEOUT)
                 .read_timeout(READ_TIMEOUT)
+                // An idle connection dies unnoticed when this machine gets another address.
+                .pool_idle_timeout(Duration::from_secs(2))
+                .tcp_user_timeout(Duration::from_secs(10))
                 .redirect(reqwest::redirect::Policy::none())
                 .user_agent(concat!("warren/", env!("CARGO_PKG_VERSION")))
                 .dns_resolver(Arc::clone(&resolver))

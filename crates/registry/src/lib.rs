@@ -401,9 +401,11 @@ impl Repository {
     async fn digest(self) -> Result<String, Error> {
         let limit = if self.is_mirror() { MIRROR_DIGEST_TIMEOUT } else { MANIFEST_TIMEOUT };
         let request = || within(limit, self.client.digest(self.image.repository(), self.reference()));
-        match self.retrying(request).await.map_err(|failure| self.failed(failure))? {
-            Some(digest) => Ok(digest),
-            None => Ok(self.manifest_at(self.reference()).await?.digest),
+        match self.retrying(request).await {
+            Ok(Some(digest)) => Ok(digest),
+            // A server that keeps failing without asking for a pause may be failing on the method.
+            Ok(None) | Err(Failure::Busy(_, Duration::ZERO)) => Ok(self.manifest_at(self.reference()).await?.digest),
+            Err(failure) => Err(self.failed(failure)),
         }
     }
 

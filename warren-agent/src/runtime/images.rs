@@ -27,6 +27,8 @@ use super::{
 const PARALLEL: usize = 4;
 /// Interval between progress reports of a pull.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout of asking whether the tag of an image on this node has moved.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Label of pulled images: when they were last used, in seconds since the epoch. Imported images have no such label and
 /// are not removed.
 const LAST_USED: &str = "warren.last-used";
@@ -199,7 +201,12 @@ impl Images {
         if is_imported && !always {
             return Ok(true);
         }
-        match self.registries.resolve(&wanted.name, &wanted.credentials).await {
+        let resolve = self.registries.resolve(&wanted.name, &wanted.credentials);
+        let Ok(resolved) = tokio::time::timeout(RESOLVE_TIMEOUT, resolve).await else {
+            tracing::warn!(image = image.name, "could not resolve a tag in time");
+            return Ok(!always);
+        };
+        match resolved {
             Ok(digest) => {
                 self.note_digest(&wanted.name, &digest).await?;
                 Ok(digest == image.target())
@@ -212,10 +219,12 @@ impl Images {
         }
     }
 
-    /// Marks this node's image under a tag as superseded, if the registry has another digest for the tag.
+    /// Marks the image pulled under a tag as superseded, if the registry has another digest for the tag.
     async fn note_digest(&self, tag: &ImageName, digest: &str) -> Result<(), Error> {
         match self.containerd.image(tag).await {
-            Ok(local) if local.target() != digest => self.label(&local.name, SUPERSEDED_BY, digest.to_owned()).await,
+            Ok(local) if local.target() != digest && local.labels.contains_key(LAST_USED) => {
+                self.label(&local.name, SUPERSEDED_BY, digest.to_owned()).await
+            }
             Err(error) if error.is_transient() => Err(error),
             _ => Ok(()),
         }

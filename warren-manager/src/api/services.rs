@@ -73,7 +73,7 @@ impl Services {
         Arc::make_mut(&mut spec.container).image_digest = current.unwrap_or_default();
         let always = spec.container.pull_policy() == v1::PullPolicy::Always;
         if before.is_none_or(|before| restart || (always && must_replace_containers(before, &spec))) {
-            let digest = self.resolve(&spec).await?;
+            let digest = self.resolve(&spec, before.is_some()).await?;
             Arc::make_mut(&mut spec.container).image_digest = digest.unwrap_or_default();
         }
         Ok(spec)
@@ -81,7 +81,7 @@ impl Services {
 
     /// Resolves the tag of a service's image; `None` leaves that to the nodes. A failed look-up does not take away the
     /// digest that the service has: nodes may know an older build under its tag.
-    async fn resolve(&self, spec: &ServiceSpec) -> Result<Option<String>, Error> {
+    async fn resolve(&self, spec: &ServiceSpec, is_redeployed: bool) -> Result<Option<String>, Error> {
         let invalid = |why: String| Error::from(validate::Invalid::new("spec.container.image", why));
         let container = &spec.container;
         if container.pull_policy() == v1::PullPolicy::Never {
@@ -89,21 +89,25 @@ impl Services {
         }
         let image: ImageName = container.image.parse().map_err(|error: InvalidImageName| invalid(error.to_string()))?;
         let credentials = self.credentials(container, &image)?;
-        let resolved = if container.image_digest.is_empty() {
-            self.0.registries.digest(&image, &credentials).await
-        } else {
+        let has_digest = !container.image_digest.is_empty();
+        // Imported images have `localhost` as their registry.
+        let resolved = if has_digest || (is_redeployed && image.registry() != "localhost") {
             self.0.registries.required_digest(&image, &credentials).await.map(Some)
+        } else {
+            self.0.registries.digest(&image, &credentials).await
         };
-        resolved.map_err(|error| {
-            if error.is_transient() {
-                Error::Precondition(format!(
-                    "{image} cannot be resolved, so service {} is unchanged: {error}",
-                    spec.name
-                ))
-            } else {
-                invalid(error.to_string())
+        match resolved {
+            Ok(digest) => Ok(digest),
+            Err(error) if !error.is_transient() => Err(invalid(error.to_string())),
+            Err(error) if has_digest => {
+                let name = &spec.name;
+                Err(Error::Precondition(format!("{image} cannot be resolved, so service {name} is unchanged: {error}")))
             }
-        })
+            Err(error) => {
+                tracing::warn!(%image, %error, "could not resolve a tag to a digest; nodes resolve it");
+                Ok(None)
+            }
+        }
     }
 
     /// Checks whether this state and its nodes allow a validated spec. `before` is the service's current spec.

@@ -15,6 +15,8 @@ use crate::runtime::{Error, image::Room, keyed::KeyLock};
 const COLLECT: Duration = Duration::from_secs(600);
 /// Interval between checks of free disk space.
 const ROOM_INTERVAL: Duration = Duration::from_secs(2);
+/// An image that was pulled or used within this time gives way only to a pull or on a full disk.
+const RECENT: Duration = Duration::from_secs(600);
 
 impl Images {
     /// Sets whether unused pulled images are removed when disk space is short. Only the process that creates
@@ -79,8 +81,10 @@ impl Images {
         }
         let evicted = async {
             let used = self.containerd.images_in_use().await?;
-            for (_, name) in self.pulled().await? {
-                if !used.contains(&name) && room.is_tight(bytes).await {
+            let is_urgent = bytes > 0 || room.check().await.is_err();
+            for (last, name) in self.pulled().await? {
+                let may_go = is_urgent || now().saturating_sub(last) >= RECENT.as_secs();
+                if may_go && !used.contains(&name) && room.is_tight(bytes).await {
                     self.remove_unless_used(&name, "disk space is short").await?;
                 }
             }
