@@ -13,6 +13,9 @@ use crate::{
     output::{self, FormatArguments, say},
 };
 
+/// First schema in which tokens are revoked with the operator who created them.
+const REVOKING_SCHEMA: u32 = 17;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Create an operator, and print the command to log in with.
@@ -74,6 +77,13 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             output::table(["ID", "NAME", "STATUS", "CREATED"], rows);
         }
         Command::Rm { operators } => {
+            let info = client.cluster().await?.get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner();
+            if info.schema < REVOKING_SCHEMA {
+                eprintln!(
+                    "warning: until all managers are upgraded, the tokens that an operator created stay valid: run \
+                     `warren cluster token rotate`, and remove the operators that they invited"
+                );
+            }
             let mut outcome = Ok(());
             let mut revoked = Vec::<v1::Operator>::new();
             for operator in operators {

@@ -2,7 +2,10 @@
 //!
 //! Issuers are taken from events, which every schema has: this also covers what was issued before an upgrade.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use warren_pki::Role;
 
@@ -41,10 +44,24 @@ impl State {
         Ok(())
     }
 
-    /// Records the issuers in all events that are still kept.
+    /// Records the issuers in all events that are still kept, and revokes what removed operators have left behind.
     pub(super) fn recover_issuers(&mut self) {
-        let issuer = |event: &Event| Some(self.operator_named(issuer_name(event)?)?.id.clone());
-        self.issuers = self.events().filter_map(|event| Some((event.id.clone(), issuer(event)?))).collect();
+        // Names can be reused. Going back in time, a name belongs to the operator whose removal was seen last.
+        let mut ids: BTreeMap<_, _> =
+            self.operators().map(|operator| (operator.name.clone(), operator.id.clone())).collect();
+        let mut removed = Vec::new();
+        for event in self.events.iter().rev() {
+            if event.kind == "operator.removed" {
+                let id = OperatorId::from(event.id.as_str());
+                ids.insert(event.name.clone(), id.clone());
+                removed.push(id);
+            } else if let Some(issuer) = issuer_name(event).and_then(|name| ids.get(name)) {
+                self.issuers.insert(event.id.clone(), issuer.clone());
+            }
+        }
+        for issuer in &removed {
+            self.revoke_issued_by(issuer);
+        }
         self.prune_issuers();
     }
 

@@ -42,6 +42,21 @@ fn tokens_and_unused_invitations_are_revoked_with_their_issuer() {
 }
 
 #[test]
+fn an_upgrade_revokes_the_tokens_of_removed_operators_but_not_of_their_namesakes() {
+    let mut state = founded();
+    for (actor, changes) in [
+        ("root", vec![invite("ada")]),
+        ("ada", vec![token("o", TokenRole::Manager)]),
+        ("root", vec![Change::DeleteOperator { id: "ada".into() }, Change::CreateOperator(invited("new", "ada"))]),
+        ("ada", vec![token("n", TokenRole::Manager)]),
+    ] {
+        apply_as(&mut state, actor, changes).expect("accepted");
+    }
+    apply(&mut state, [Change::RaiseSchema(SCHEMA)]);
+    assert_eq!(state.tokens().map(|token| &token.hash[..1]).collect::<Vec<_>>(), ["n"]);
+}
+
+#[test]
 fn an_operator_who_was_removed_during_the_call_issues_nothing() {
     let mut state = founded();
     apply(&mut state, [Change::RaiseSchema(SCHEMA)]);
