@@ -289,7 +289,8 @@ struct Acme {
 
 impl Acme {
     fn new(world: &World) -> Self {
-        let certificate = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).expect("a certificate");
+        let certificate = rcgen::generate_simple_self_signed(["localhost", "acme.example"].map(str::to_owned))
+            .expect("a certificate");
         let authority = world.path("acme.pem").display().to_string();
         fs::write(&authority, certificate.cert.pem()).expect("writable");
         let [api, management, dns, names] = std::array::from_fn(|_| free_port());

@@ -9,7 +9,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use warren_tests::{World, free_port, until, until_within};
+use warren_tests::{World, run, until, until_within};
 
 use super::{Acme, curl};
 
@@ -95,6 +95,10 @@ fn a_failing_host_does_not_harm_the_others() {
     });
     until("the good host has a new certificate", || certificate("a.example").filter(|it| !it.contains("b.example")));
     assert!(certificate("b.example").is_some(), "the other one keeps its certificate");
+    let expiries = &failed(&world, "b.example")["hostCertificatesNotAfter"];
+    let first = run("date", &["+%s", "--date", expiries["b.example"].as_str().expect("a time")]).succeeded();
+    let exported = world.manager_metrics().sum("warren_certificate_expiry_timestamp_seconds", &[]);
+    assert_eq!(exported.to_string(), first.trim(), "alerts see the certificate that expires first: {expiries}");
 }
 
 /// Starts a proxy that connects every tunnel to this local port. Returns its URL.
@@ -119,8 +123,9 @@ fn the_acme_server_is_reached_through_a_proxy() {
     let mut world = World::empty("ingress-proxy");
     let acme = Acme::new(&world);
     let _servers = acme.start(&world, json!({}));
-    // Nothing listens on the port in the server's URL.
-    let mut manager = acme.manager_command(&world, free_port());
+    // Only the proxy knows this name.
+    let mut manager = world.manager_command();
+    manager.args(["--acme-directory", "https://acme.example/dir", "--acme-ca", &acme.authority]);
     manager.env("HTTPS_PROXY", proxy_to(acme.api)).env_remove("NO_PROXY").env_remove("no_proxy");
     world.start_manager_as(manager);
     apply(&world, &["a.example"]);

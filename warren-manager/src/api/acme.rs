@@ -177,7 +177,8 @@ impl Issuer {
                 checked = Some((state, Instant::now()));
                 self.ask_when_to_renew(&options, &managed, &mut suggestions).await;
                 let now = self.context.environment.now();
-                managed.retain(|managed| managed.is_due(&suggestions, now));
+                // A failure may have been resolved by another owner of the same secret.
+                managed.retain(|it| it.is_due(&suggestions, now) || !it.owner.certification().problem.is_empty());
                 for due in &managed {
                     self.renew(&options, due, &suggestions).await;
                 }
@@ -283,7 +284,8 @@ impl Issuer {
         let mut dns_records = before.dns_records.clone();
         let Attempt { problems, has_certificate } = self.attempt(options, managed, suggestions, &mut dns_records).await;
         let (state, now) = (self.context.store.view(), self.context.environment.now());
-        let current = self.with_certificate(options, &state, owner.clone()).certificate;
+        let bundle = self.open(owner.secret_name()).ok().flatten().and_then(|pem| Bundle::read(&pem).ok());
+        let current = bundle.as_ref().map(|bundle| &bundle.latest);
         let meanwhile = owner.certification_in(&state);
         let mut outcome = Certification { dns_records, ..Certification::default() };
         if !owner.is_current(&state) {
@@ -291,15 +293,17 @@ impl Issuer {
         } else if problems.is_empty() {
             // Wait before the next request after a success too, in case the secret is overwritten: servers limit the
             // number of certificates.
-            outcome.retry_at = renewal::until_due(now.after(FIRST_RETRY), current.as_ref(), now);
+            outcome.retry_at = renewal::until_due(now.after(FIRST_RETRY), current, now);
         } else {
             outcome.problem = problems.join("; ");
             outcome.failures = meanwhile.failures + 1;
             outcome.is_forced = before.is_forced && !has_certificate;
-            let delay = renewal::delay(outcome.failures, current.as_ref(), now);
+            let served = |host: &String| bundle.as_ref()?.for_host(host);
+            let delay = owner.hosts().iter().map(|host| renewal::delay(outcome.failures, served(host), now)).min();
+            let delay = delay.unwrap_or(FIRST_RETRY);
             let requested = self.retry_after.take().max(client::retry_time(&outcome.problem));
             outcome.retry_at = if meanwhile.retry_at == before.retry_at {
-                renewal::until_due(renewal::retry_at(delay, requested, now), current.as_ref(), now)
+                renewal::until_due(renewal::retry_at(delay, requested, now), current, now)
             } else {
                 // An operator has asked for another attempt since this one began.
                 now
@@ -385,7 +389,7 @@ impl Issuer {
     /// Connects to the server.
     fn client(&self, options: &Options) -> Result<AccountBuilder, String> {
         let environment = Arc::clone(&self.context.environment);
-        let client = Client::new(options.root.as_deref(), environment, self.retry_after.clone());
+        let client = Client::new(&options.directory, options.root.as_deref(), environment, self.retry_after.clone());
         client.map(|client| Account::builder_with_http(Box::new(client))).map_err(|error| options.failure(&error))
     }
 

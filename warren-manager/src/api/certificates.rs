@@ -210,11 +210,16 @@ impl Certificates {
         validate::request_id(&request_id)?;
         let state = self.0.store.read().await?;
         let owner = owner(&state, &certificate)?;
-        let renewed = owner.certification().renewed(self.0.environment.now());
+        let now = self.0.environment.now();
+        let renewed = owner.certification().renewed(now);
         if renewed.is_forced && state.schema() < SCHEMA_17 {
             return Err(Invalid::unsupported("certificate").into());
         }
-        let changes = vec![owner.certified(renewed)];
+        // Other ingresses with the same hosts have failed for the same reason.
+        let failed =
+            Owner::all(&state).filter(|it| !it.certification().problem.is_empty() && it.hosts() == owner.hosts());
+        let retried = failed.map(|it| it.certified(it.certification().renewed(now)));
+        let changes = retried.chain([owner.certified(renewed)]).collect();
         self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
         Ok(owner)
     }

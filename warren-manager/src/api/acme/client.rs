@@ -2,6 +2,7 @@
 
 use std::{
     error,
+    net::IpAddr,
     path::Path,
     pin::Pin,
     sync::{Arc, Mutex, PoisonError},
@@ -11,7 +12,7 @@ use std::{
 use bytes::Bytes;
 use http::{Request, Response, header::RETRY_AFTER};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use reqwest::{Body, Certificate, ClientBuilder, redirect};
+use reqwest::{Body, Certificate, ClientBuilder, Url, redirect};
 use time::{
     OffsetDateTime,
     format_description::well_known::{Rfc2822, Rfc3339},
@@ -49,11 +50,18 @@ fn other(error: impl error::Error + Send + Sync + 'static) -> Error {
     Error::Other(Box::new(error))
 }
 
-/// Begins a client that uses the proxy in `HTTPS_PROXY`, except for the hosts in `NO_PROXY`.
-pub(super) fn builder() -> ClientBuilder {
+/// Begins a client for a URL. It uses the proxy in `HTTPS_PROXY`, except for loopback and the hosts in `NO_PROXY`.
+pub(super) fn builder(url: &str) -> ClientBuilder {
     // Fails only if a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    ClientBuilder::new().redirect(redirect::Policy::none())
+    let builder = ClientBuilder::new().redirect(redirect::Policy::none());
+    if is_loopback(url) { builder.no_proxy() } else { builder }
+}
+
+fn is_loopback(url: &str) -> bool {
+    let Ok(url) = Url::parse(url) else { return false };
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
 impl Client {
@@ -63,11 +71,12 @@ impl Client {
     ///
     /// If the certificates cannot be read.
     pub(super) fn new(
+        directory: &str,
         root: Option<&Path>,
         environment: Arc<dyn Environment>,
         retry_after: RetryAfter,
     ) -> Result<Self, Error> {
-        let mut http = builder().https_only(true);
+        let mut http = builder(directory).https_only(true);
         if let Some(root) = root {
             let unusable = |why: String| Error::Other(format!("--acme-ca: {}: {why}", root.display()).into());
             let pem = warren_input::read_pem(root).map_err(|error| unusable(error.to_string()))?;
@@ -126,6 +135,12 @@ pub(super) fn retry_time(problem: &str) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn servers_on_this_machine_are_recognized() {
+        let urls = ["https://LOCALHOST/dir", "https://127.0.0.2:14000", "https://[::1]/", "https://localhost.example"];
+        assert_eq!(urls.map(is_loopback), [true, true, true, false]);
+    }
 
     #[test]
     fn servers_say_in_three_ways_how_long_to_wait() {

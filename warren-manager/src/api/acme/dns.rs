@@ -92,7 +92,7 @@ impl DnsHook {
     async fn call(&self, action: &str, name: &str, value: &str) -> Result<(), String> {
         let url = format!("{}/{action}", self.url.trim_end_matches('/'));
         let failure = |why: String| format!("--acme-dns-hook: {url}: {why}");
-        let mut client = client::builder();
+        let mut client = client::builder(&url);
         if !url.starts_with("https:") {
             // A proxy could read the credentials. No CA certificates are needed, and this machine may have none.
             client = client.no_proxy().tls_certs_only([]);

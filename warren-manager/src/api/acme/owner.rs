@@ -38,7 +38,7 @@ impl Owner {
     }
 
     /// Returns the hosts that the certificate must be for.
-    pub(super) fn hosts(&self) -> BTreeSet<String> {
+    pub(in crate::api) fn hosts(&self) -> BTreeSet<String> {
         match self {
             Self::Ingress(ingress) => ingress.hosts(),
             Self::Certificate(certificate) => certificate.hosts.clone(),

@@ -39,6 +39,11 @@ pub(in crate::api) fn read(vault: &Vault, secret: &Secret) -> Option<Result<Bund
     Some(Bundle::read(&pem))
 }
 
+/// Returns the certificate that expires first of those that these hosts are served.
+pub(in crate::api) fn first_to_expire<'a>(bundle: &'a Bundle, hosts: &BTreeSet<String>) -> &'a Certificate {
+    hosts.iter().filter_map(|host| bundle.for_host(host)).min_by_key(|it| it.not_after).unwrap_or(&bundle.latest)
+}
+
 /// Returns a host of an ingress for which a certificate is not valid.
 pub(in crate::api) fn uncovered_host<'a>(certificate: &Certificate, spec: &'a v1::IngressSpec) -> Option<&'a str> {
     let mut hosts = spec.rules.iter().map(|rule| rule.host.as_str());
@@ -128,7 +133,7 @@ pub(in crate::api) fn of_certificate(
     }
     match secret.and_then(|secret| read(vault, secret)) {
         Some(Err(error)) => problems.push(error.to_string()),
-        Some(Ok(current)) => match validity(&current.latest, now) {
+        Some(Ok(current)) => match validity(first_to_expire(&current, &certificate.hosts), now) {
             Err(why) => problems.push(format!("it {why}")),
             Ok(true) if !certificate.is_from_acme() => problems.push("it expires within a week".to_owned()),
             Ok(_) => {}
@@ -155,7 +160,7 @@ pub(in crate::api) fn users(text: &[u8]) -> Result<(), String> {
         let is_user = line.split_once(':').is_some_and(|(name, hash)| !name.is_empty() && is_hash(hash));
         line.is_empty() || line.starts_with('#') || is_user
     };
-    let wrong = text.lines().position(|line| !is_valid(line.trim()));
+    let wrong = text.trim_start_matches('\u{feff}').lines().position(|line| !is_valid(line.trim()));
     wrong.map_or(Ok(()), |at| {
         Err(format!("line {} is not USER:HASH with a bcrypt hash: create it with `htpasswd -nB USER`", at + 1))
     })
@@ -185,12 +190,14 @@ pub(super) fn client_ca_in(vault: &Vault, secret: &Secret) -> Result<(), String>
 
 /// Period of validity of a certificate, in seconds since 1970.
 type Period = Range<i64>;
+/// A secret, the sequence number of its value, and the hosts that it serves.
+type ServedSecret = (SecretId, u32, BTreeSet<String>);
 
 /// Periods of validity of the certificates for HTTPS.
 struct Periods {
     context: Context,
     /// Cached, because decrypting and parsing thousands of certificates would slow down every scrape.
-    known: Mutex<HashMap<(SecretId, u32), Option<Period>>>,
+    known: Mutex<HashMap<ServedSecret, Option<Period>>>,
 }
 
 impl Periods {
@@ -198,18 +205,24 @@ impl Periods {
     fn for_each(&self, observe: impl Fn(&str, &Period)) {
         let Some(state) = telemetry::led(&self.context.store) else { return };
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let of_ingresses = state.ingresses().filter_map(|ingress| ingress.certificate());
-        let names: BTreeSet<_> =
-            of_ingresses.chain(state.certificates().map(|certificate| certificate.name.as_str())).collect();
-        let secrets = names.into_iter().filter_map(|name| state.secret_named(v1::SecretKind::Secret, name));
-        let secrets: BTreeMap<_, _> = secrets.map(|secret| ((secret.id.clone(), secret.sequence), secret)).collect();
+        let of_ingresses = state.ingresses().filter_map(|ingress| Some((ingress.certificate()?, ingress.hosts())));
+        let mut hosts = BTreeMap::<_, BTreeSet<_>>::new();
+        for (name, own) in of_ingresses.chain(state.certificates().map(|it| (it.name.as_str(), it.hosts.clone()))) {
+            hosts.entry(name).or_default().extend(own);
+        }
+        let secrets = hosts.into_iter().filter_map(|(name, hosts)| {
+            let secret = state.secret_named(v1::SecretKind::Secret, name)?;
+            Some(((secret.id.clone(), secret.sequence, hosts), secret))
+        });
+        let secrets: BTreeMap<_, _> = secrets.collect();
         known.retain(|key, _| secrets.contains_key(key));
         for (key, secret) in secrets {
-            let read = || {
-                let certificate = read(&self.context.vault, secret)?.ok()?.latest;
+            let read = |(.., hosts): &ServedSecret| {
+                let bundle = read(&self.context.vault, secret)?.ok()?;
+                let certificate = first_to_expire(&bundle, hosts);
                 Some(certificate.not_before..certificate.not_after)
             };
-            if let Some(period) = known.entry(key).or_insert_with(read) {
+            if let Some(period) = known.entry(key).or_insert_with_key(read) {
                 observe(&secret.name, period);
             }
         }
