@@ -21,6 +21,11 @@ pub(crate) use tables::{Serving, addresses, published};
 /// The file with the copy, in the directory of the network's data.
 const FILE: &str = "tables.json";
 
+/// How long stops of containers wait for the tables of a new session to be applied.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for requests in flight to finish after that.
+const IN_FLIGHT: Duration = Duration::from_secs(1);
+
 /// Consumers of the directory: nftables rules, DNS names and the ingress.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Consumer {
@@ -56,6 +61,8 @@ struct DirectoryState {
     path: PathBuf,
     tables: watch::Sender<Tables>,
     applied: watch::Sender<Applied>,
+    /// Number of new sessions whose tables are not in effect yet.
+    catching_up: watch::Sender<usize>,
     own: Mutex<Own>,
 }
 
@@ -71,6 +78,7 @@ impl Directory {
         Self(Arc::new(DirectoryState {
             tables: watch::channel(Tables::load(&path)).0,
             applied: watch::channel(Applied::default()).0,
+            catching_up: watch::channel(0).0,
             own: Mutex::default(),
             path,
         }))
@@ -201,6 +209,26 @@ impl Directory {
         self.own().ingress_ports.clone()
     }
 
+    /// Notes the start of a session, before which the node may have missed updates.
+    pub(crate) fn catch_up(&self, session: u64) {
+        self.0.catching_up.send_modify(|sessions| *sessions += 1);
+        let (state, mut applied) = (Arc::clone(&self.0), self.applied());
+        tokio::spawn(async move {
+            let is_applied = |applied: &Applied| applied.0.iter().all(|version| version.session >= session);
+            let _ = tokio::time::timeout(CATCH_UP_TIMEOUT, applied.wait_for(is_applied)).await;
+            tokio::time::sleep(IN_FLIGHT).await;
+            state.catching_up.send_modify(|sessions| *sessions -= 1);
+        });
+    }
+
+    /// Waits until no request follows the tables of an earlier session. The leader drains containers without waiting
+    /// for a node that is down, so one that returns still sends requests to those that it is told to stop.
+    pub(crate) async fn caught_up(&self) {
+        let mut catching_up = self.0.catching_up.subscribe();
+        let _ =
+            tokio::time::timeout(CATCH_UP_TIMEOUT + IN_FLIGHT, catching_up.wait_for(|sessions| *sessions == 0)).await;
+    }
+
     /// Watches which versions are applied.
     pub(crate) fn applied(&self) -> watch::Receiver<Applied> {
         self.0.applied.subscribe()
@@ -223,6 +251,24 @@ mod tests {
         let endpoint = v1::Endpoint { container_id: "a".to_owned(), addresses, healthy, ..Default::default() };
         let service = v1::ServiceEntry { id: "1".to_owned(), endpoints: vec![endpoint], ..Default::default() };
         v1::NetworkUpdate { complete: true, services: vec![service], version, ..Default::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stops_wait_for_the_tables_of_a_new_session() {
+        let directory = Directory::open(Path::new("/nonexistent"));
+        let wait = async || {
+            let began = tokio::time::Instant::now();
+            directory.caught_up().await;
+            began.elapsed()
+        };
+        directory.catch_up(1);
+        for consumer in [Consumer::Rules, Consumer::Names, Consumer::Ingress] {
+            directory.confirm(consumer, Version { session: 1, number: 1 });
+        }
+        assert_eq!(wait().await, IN_FLIGHT);
+        assert_eq!(wait().await, Duration::ZERO);
+        directory.catch_up(2);
+        assert_eq!(wait().await, CATCH_UP_TIMEOUT + IN_FLIGHT, "they are never applied");
     }
 
     #[test]
