@@ -454,6 +454,10 @@ impl Worker {
             }
             Action::Stop => {
                 self.ended.cancel();
+                // A container that must never run twice cannot wait.
+                if self.assignment.as_ref().is_some_and(|assignment| !lease::can_move(assignment)) {
+                    self.shared.directory.caught_up().await;
+                }
                 self.stop_began = Some(Instant::now());
                 self.signal(self.stop.signal, false).await;
                 self.kill_later(self.stop.timeout);
