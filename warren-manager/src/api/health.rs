@@ -176,6 +176,15 @@ fn services(
     check("services", well, unknown, &troubles)
 }
 
+/// Whether the latest failure in a container's slot is that of one that ran and left no exit code, as when its machine
+/// restarts. That is no reason to doubt the application.
+fn follows_reboot(container: &Container, state: &State) -> bool {
+    let slot =
+        state.containers_of(&container.service).filter(|it| it.slot == container.slot && it.pinned == container.pinned);
+    let failed = slot.filter(|it| it.status.state.is_failure()).max_by_key(|it| it.created_at);
+    failed.is_some_and(|it| it.status.started_at.is_some() && it.status.exit_code.is_none())
+}
+
 /// Describes what is known to be wrong with a service.
 fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State, now: Timestamp) -> Option<String> {
     let name = &service.spec.name;
@@ -193,7 +202,8 @@ fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State,
     if well + status.unknown < status.desired {
         return Some(format!("{name} has {well} of {} containers ready{why}", status.desired));
     }
-    if let Some(new) = serving.iter().find(|it| it.failures > 0 && now < it.status.serves_since().after(PROVEN)) {
+    let mut restarted = serving.iter().filter(|it| it.failures > 0 && now < it.status.serves_since().after(PROVEN));
+    if let Some(new) = restarted.find(|it| !follows_reboot(it, state)) {
         let (failures, plural) = (new.failures, if new.failures == 1 { "" } else { "s" });
         return Some(format!("{name}: a container restarted after {failures} failure{plural} and is not stable yet"));
     }
@@ -344,6 +354,18 @@ mod tests {
         ] {
             let found = services(&slot(restart, &history), Timestamp(9), |_| Health::Ready, |_| vec![]);
             assert_eq!(found.ok, ok, "{restart:?} {history:?}: {}", found.message);
+        }
+    }
+
+    #[test]
+    fn a_replacement_must_prove_itself_after_a_crash_but_not_after_a_reboot() {
+        for (exit_code, ok) in [(Some(1), false), (None, true)] {
+            let mut state = slot(RestartCondition::Any, &[(ContainerState::Running, 0), (ContainerState::Running, 1)]);
+            let mut status = crate::state::Status::new(ContainerState::Failed, "", Timestamp(3));
+            (status.started_at, status.exit_code) = (Some(Timestamp(1)), exit_code);
+            apply(&mut state, [Change::Observe { id: "c1".into(), node: "a".into(), status: Box::new(status) }]);
+            let found = services(&state, Timestamp(9), |_| Health::Ready, |_| vec![]);
+            assert_eq!(found.ok, ok, "{}", found.message);
         }
     }
 
