@@ -57,6 +57,8 @@ impl Compiler {
             .current_dir(workspace)
             .args(["build", "--quiet", "--locked", "--profile", "ebpf", "--package", "warren-agent-ebpf"])
             .args(["--bin", BINARY, "--features", "programs", "--target", TARGET, "-Z", "build-std=core"])
+            // An incremental build is optimised differently, and the verifier of Linux 6.1 rejects it.
+            .env("CARGO_INCREMENTAL", "0")
             .env("CARGO_TARGET_DIR", directory)
             .env("CARGO_BUILD_BUILD_DIR", directory)
             .env("CARGO_TARGET_BPFEL_UNKNOWN_NONE_LINKER", linker);
