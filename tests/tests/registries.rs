@@ -380,7 +380,8 @@ fn apparmor_confines_containers_if_its_parser_is_installed() {
     assert_eq!(exec(&confined, usual).succeeded().trim(), "warren-default (enforce)");
     // The runtime has masked this file with /dev/null, so that only the profile refuses it.
     let _ = exec(&without, "cat /proc/kcore").succeeded();
-    assert!(exec(&confined, "cat /proc/kcore").failed(1).contains("Permission denied"));
+    let denied = exec(&confined, "cat /proc/kcore");
+    assert!(denied.code == 1 && denied.stderr.contains("Permission denied"), "{}", denied.stderr);
     let _ = warren(&world, "service rm confined --wait").succeeded();
 
     let admin = Inside::of(&world, "admin", &["--cap-add", "SYS_ADMIN"]);
