@@ -19,7 +19,8 @@ const IDLE: Duration = Duration::from_secs(20);
 
 pub(crate) fn measure() {
     let site = Site::of_three("bench-peers");
-    let server = Server::new(3);
+    // The outages of several rounds may add up until the node is down. Its replica must stay.
+    let server = Server { more: "  lostAfter: 10m\n", ..Server::new(3) };
     let _ = server.apply(&site.world, &["--wait"]).succeeded();
     println!("from the loss of one machine of three to the last failed connection to a published port");
     for (whose, offset) in [("a follower's machine", 1), ("the leader's machine", 0)] {
@@ -51,6 +52,7 @@ fn lose(site: &Site, lost: usize, port: u16) -> Duration {
     let last = attempts.into_iter().filter_map(|attempt| attempt.join().expect("no panic")).max();
     site.hosts.heal();
     for (at, machine) in site.machines.iter().enumerate() {
+        site.inside(at, || machine.wait_ready());
         let silent = || machine.agent_metrics().sum("warren_network_silent_peers", &[]);
         site.inside(at, || until("all peers answer", || (silent() == 0.0).then_some(())));
     }
