@@ -76,7 +76,7 @@ impl Manager {
             profile: warren_raft::Profile::Lan,
             newest_schema: SCHEMA,
             liveness: liveness::HeartbeatOptions {
-                heartbeat: Duration::from_millis(20),
+                heartbeat: Duration::from_secs(1),
                 tolerated: 3,
                 ..liveness::HeartbeatOptions::default()
             },
