@@ -4,7 +4,6 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    io,
     net::{IpAddr, Ipv4Addr},
     os::fd::{AsFd as _, BorrowedFd},
     sync::{Mutex, MutexGuard, PoisonError},
@@ -21,7 +20,7 @@ use warren_histogram::Histogram;
 
 use super::{
     Error, Maps, describe, monotonic_now,
-    pinned::{Hash, pinned_maps},
+    pinned::{Hash, or_absent, pinned_maps},
     probe::{Hook, Probe, Program},
 };
 
@@ -183,14 +182,6 @@ impl AnswerMaps {
     fn remove(&mut self, name: &Name) -> Result<(), MapError> {
         or_absent(self.multiple.remove(name))?;
         or_absent(self.single.remove(name))
-    }
-}
-
-/// Accepts the failure to remove an entry that does not exist.
-fn or_absent(removed: Result<(), MapError>) -> Result<(), MapError> {
-    match removed {
-        Err(MapError::SyscallError(error)) if error.io_error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
     }
 }
 

@@ -4,7 +4,7 @@ mod carry;
 
 use std::{
     collections::BTreeSet,
-    fmt, io,
+    fmt,
     os::fd::OwnedFd,
     path::{Path, PathBuf},
     sync::{
@@ -26,7 +26,7 @@ use warren_histogram::Histogram;
 pub(super) use super::pinned::insert_new;
 use super::{
     Error, Options,
-    pinned::{Hash, Pin, open, pinned_maps},
+    pinned::{Hash, Pin, open, or_absent, pinned_maps},
 };
 
 /// Handles of the pinned maps.
@@ -325,10 +325,7 @@ impl Maps {
     ///
     /// When the kernel refuses it.
     pub fn set_group(&self, cgroup: u64, group: u32) -> Result<(), Error> {
-        match self.written().groups.insert(cgroup, group, BPF_EXIST) {
-            Err(MapError::SyscallError(error)) if error.io_error.kind() == io::ErrorKind::NotFound => Ok(()),
-            other => other.map_err(|source| Error::Map { map: "GROUPS", source }),
-        }
+        or_absent(self.written().groups.insert(cgroup, group, BPF_EXIST)).map_err(Error::map("GROUPS"))
     }
 
     /// Removes a container that was added by [`Maps::seed`] and has ended unnoticed.

@@ -2,7 +2,7 @@
 
 mod merge;
 
-use std::{collections::BTreeSet, marker::PhantomData, path::Path};
+use std::{collections::BTreeSet, io, marker::PhantomData, path::Path, ptr, slice};
 
 use aya::{
     Pod,
@@ -173,4 +173,18 @@ pub(super) fn insert_new<K: Pod, V: Pod>(map: &mut Hash<K, V>, key: K, value: V)
     const BPF_NOEXIST: u64 = 1;
     // A full map may refuse the insertion before it looks for the key.
     map.insert(key, value, BPF_NOEXIST).or_else(|error| map.get(&key, 0).map(drop).map_err(|_| error))
+}
+
+/// Accepts the failure to change or remove an entry that does not exist.
+pub(super) fn or_absent(result: Result<(), MapError>) -> Result<(), MapError> {
+    match result {
+        Err(MapError::SyscallError(error)) if error.io_error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+/// Returns a value as the kernel stores it.
+pub(super) fn bytes<T: Pod>(value: &T) -> &[u8] {
+    // SAFETY: all bytes of plain old data are initialised.
+    unsafe { slice::from_raw_parts(ptr::from_ref(value).cast(), size_of::<T>()) }
 }

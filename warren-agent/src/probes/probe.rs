@@ -5,7 +5,11 @@ use std::path::Path;
 use aya::{Pod, programs::CgroupSkbAttachType};
 use warren_telemetry::{Measurement, Series};
 
-use super::{Error, GroupLabels, Groups, Maps, Options, btf::Btf, pinned::Pin};
+use super::{
+    Error, GroupLabels, Groups, Maps, Options,
+    btf::Btf,
+    pinned::{Pin, bytes},
+};
 
 /// Programs that work only together, with their maps and metrics.
 #[derive(Debug)]
@@ -82,9 +86,7 @@ pub(super) struct Constant {
 
 impl Constant {
     pub(super) fn new<T: Pod>(name: &'static str, value: &T) -> Self {
-        // SAFETY: all bytes of plain old data are initialised.
-        let bytes = unsafe { std::slice::from_raw_parts(std::ptr::from_ref(value).cast::<u8>(), size_of::<T>()) };
-        Self { name, bytes: bytes.to_vec() }
+        Self { name, bytes: bytes(value).to_vec() }
     }
 }
 

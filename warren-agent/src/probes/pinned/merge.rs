@@ -14,7 +14,7 @@ use warren_agent_ebpf::abi::{
     provisional::{self, Provisional, stage},
 };
 
-use super::Hash;
+use super::{Hash, bytes};
 
 /// Adds the entries of provisional groups to those of their workloads.
 pub(crate) struct Merger<'a> {
@@ -65,11 +65,6 @@ impl Merger<'_> {
             Err(_) => provisional::merged(group::UNASSIGNED),
         }
     }
-}
-
-fn bytes<T: Pod>(value: &T) -> &[u8] {
-    // SAFETY: all bytes of plain old data are initialised.
-    unsafe { slice::from_raw_parts(ptr::from_ref(value).cast(), size_of::<T>()) }
 }
 
 fn fingerprint(map: &str, key: &impl Pod, value: &impl Pod) -> u64 {
