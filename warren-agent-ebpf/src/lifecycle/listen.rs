@@ -13,16 +13,18 @@ use crate::{
     maps::{CONTAINERS, LISTENERS, count, record_duration},
 };
 
+const TCP_CLOSE: i32 = 7;
 const TCP_LISTEN: i32 = 10;
 const AF_INET6: u16 = 10;
 
 /// Called for every state change of every TCP socket, so it must cost next to nothing for those that do not listen.
+/// Each accepted socket begins as a copy of its listener, and so leaves the state `TCP_LISTEN` too.
 #[btf_tracepoint(function = "inet_sock_set_state")]
 pub(crate) fn on_socket_state(ctx: BtfTracePointContext) -> i32 {
     let (before, now) = (int_argument(&ctx, 1), int_argument(&ctx, 2));
     if now == TCP_LISTEN && !is_off_duty() {
         began(Socket(pointer_argument(&ctx, 0)));
-    } else if before == TCP_LISTEN && !is_off_duty() {
+    } else if before == TCP_LISTEN && now == TCP_CLOSE && !is_off_duty() {
         ended(Socket(pointer_argument(&ctx, 0)));
     }
     0
