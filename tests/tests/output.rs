@@ -359,7 +359,7 @@ fn shell(world: &World, line: &str) -> Command {
 fn command_output_matches_the_reviewed_snapshots() {
     let mut world = World::with_warren("output");
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let helps = fs::read_dir(root.join("../crates/cli/help")).expect("the pages of help");
+    let helps = fs::read_dir(root.join("../warren-cli/help")).expect("the pages of help");
     let names =
         helps.map(|page| page.expect("readable").path().file_stem().expect("a name").to_string_lossy().into_owned());
     // The other programs are daemons, whose output is their log.

@@ -13,7 +13,7 @@ use warren_telemetry::table::METRICS;
 
 use crate::{Program, complete, manager_command};
 
-const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/released-names.txt");
+const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released-names.txt");
 
 /// Flags whose defaults are meant to change between releases.
 const MOVING_DEFAULTS: [&str; 1] = ["max-schema"];

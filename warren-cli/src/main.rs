@@ -349,7 +349,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
             warren_config::markdown(&Arguments::command(), FILE),
         ];
         let text = INTRODUCTION.to_owned() + &sections.join("\n");
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
         if std::env::var_os("WARREN_BLESS").is_some() {
             std::fs::write(path, &text).expect("docs/ is writable");
         }
@@ -381,7 +381,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
     #[test]
     fn exit_codes_match_the_docs() {
         let readme =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/cli.md")).expect("readable");
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md")).expect("readable");
         let codes: Vec<_> =
             EXIT_CODES.lines().skip(1).map(|line| line.trim().split_once("  ").expect("a code")).collect();
         assert_eq!(codes.len(), 9);
@@ -428,7 +428,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
                 std::fs::write(directory.join(file), help).expect("writable");
             }
         }
-        let kept = std::fs::read_dir(&directory).expect("crates/cli/help exists");
+        let kept = std::fs::read_dir(&directory).expect("warren-cli/help exists");
         let mut kept: Vec<_> =
             kept.map(|entry| entry.expect("readable").file_name().into_string().expect("a name")).collect();
         kept.sort();
@@ -437,7 +437,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
             let reviewed = std::fs::read_to_string(directory.join(&file)).expect("readable");
             assert!(
                 reviewed == help,
-                "crates/cli/help/{file} is out of date: run `WARREN_BLESS=1 cargo test -p warren-cli` and read what changed"
+                "warren-cli/help/{file} is out of date: run `WARREN_BLESS=1 cargo test -p warren-cli` and read what changed"
             );
         }
     }
