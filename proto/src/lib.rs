@@ -1,6 +1,9 @@
 //! The gRPC API `warren.v1`: messages with their canonical JSON encoding, clients and servers. The `.proto` files of
 //! this crate contain the documentation.
 
+pub mod details;
+mod objects;
+
 /// Version 1 of the API.
 pub mod v1 {
     #![expect(missing_docs, reason = "generated; the .proto files hold the documentation")]
