@@ -18,6 +18,7 @@ use std::{
 
 use rustix::mount::{MountFlags, mount};
 use warren_proto::v1::{self, OnUpdate, SecretKind, SecretValue};
+use warren_spec::Stack;
 
 use crate::{runtime, volumes::is_mount_point};
 use sealed::Sealed;
@@ -107,7 +108,7 @@ impl fmt::Debug for Secrets {
     }
 }
 
-/// Returns the key of a value: whether it is a config, and its name.
+/// Returns the key of a value: whether it is a config, and its qualified name.
 fn key_of(value: &SecretValue) -> (bool, String) {
     (value.kind() == SecretKind::Config, value.name.clone())
 }
@@ -232,7 +233,7 @@ impl Secrets {
         });
     }
 
-    /// Returns a value, for the agent's own use.
+    /// Returns a value by its qualified name.
     pub(crate) fn value(&self, kind: SecretKind, name: &str) -> Result<Vec<u8>, Error> {
         let key = (kind == SecretKind::Config, name.to_owned());
         let missing = || Error::Missing { kind: kind_name(kind), name: name.to_owned() };
@@ -267,12 +268,13 @@ impl Secrets {
     pub(crate) fn write_env(
         &self,
         container: &str,
+        stack: &Stack,
         spec: &v1::ContainerSpec,
         (uid, gid): (u32, u32),
     ) -> Result<Option<PathBuf>, Error> {
         let mut entries = Vec::new();
         for (kind, _, mount) in Self::all(spec).filter(|(_, _, mount)| !mount.env.is_empty()) {
-            let value = self.value(kind, &mount.source)?;
+            let value = self.value(kind, &stack.qualify(&mount.source))?;
             let problem = match &value {
                 value if value.contains(&0) => Some("it has a NUL byte"),
                 value if mount.env.len() + 1 + value.len() > warren_spec::MAX_STRING => {
@@ -303,6 +305,7 @@ impl Secrets {
     pub(crate) fn write(
         &self,
         container: &str,
+        stack: &Stack,
         spec: &v1::ContainerSpec,
         owner: impl Fn(&v1::SecretMount) -> Result<(u32, u32), runtime::Error>,
     ) -> Result<Vec<SecretBind>, Error> {
@@ -314,7 +317,7 @@ impl Secrets {
                 name: mount.source.clone(),
                 why: error.to_string(),
             })?;
-            self.write_file(&place.file, kind, mount, owner)?;
+            self.write_file(&place.file, stack, kind, mount, owner)?;
             if !mounted.contains(&place.mounted) {
                 mounted.push(place.mounted);
             }
@@ -325,11 +328,12 @@ impl Secrets {
     fn write_file(
         &self,
         file: &Path,
+        stack: &Stack,
         kind: SecretKind,
         mounted: &v1::SecretMount,
         (uid, gid): (u32, u32),
     ) -> Result<(), Error> {
-        let value = self.value(kind, &mounted.source)?;
+        let value = self.value(kind, &stack.qualify(&mounted.source))?;
         let action = || format!("writing {} {:?}", kind_name(kind), mounted.source);
         let write = || {
             if let Some(directory) = file.parent() {
@@ -357,24 +361,25 @@ impl Secrets {
     pub(crate) fn renew(
         &self,
         container: &str,
+        stack: &Stack,
         spec: &v1::ContainerSpec,
         changed: &[(SecretKind, String)],
     ) -> (Option<u32>, Vec<Error>) {
         const SIGHUP: u32 = 1;
         let (mut signal, mut errors) = (None, Vec::new());
         for (kind, i, mount) in Self::mounts(spec) {
-            let has_changed = changed.iter().any(|(of, name)| *of == kind && *name == mount.source);
+            let source = stack.qualify(&mount.source);
+            let has_changed = changed.iter().any(|(of, name)| *of == kind && *name == source);
             if has_changed && mount.on_update() == OnUpdate::Signal {
                 let file = self.place(container, kind, i, mount).file;
                 // After the agent's restart all values count as changed, even if the container has them already.
-                if fs::read(&file).is_ok_and(|known| self.value(kind, &mount.source).is_ok_and(|value| known == value))
-                {
+                if fs::read(&file).is_ok_and(|known| self.value(kind, &source).is_ok_and(|value| known == value)) {
                     continue;
                 }
                 // Keep the owner from when the container was created.
                 let owner = fs::metadata(&file).map(|found| (found.uid(), found.gid()));
                 let owner = owner.map_err(io(format!("looking at {} {:?}", kind_name(kind), mount.source)));
-                match owner.and_then(|owner| self.write_file(&file, kind, mount, owner)) {
+                match owner.and_then(|owner| self.write_file(&file, stack, kind, mount, owner)) {
                     Ok(()) => signal = Some(warren_spec::signal(&mount.signal).unwrap_or(SIGHUP)),
                     Err(error) => errors.push(error),
                 }

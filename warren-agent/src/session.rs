@@ -256,6 +256,7 @@ impl Session<'_> {
             node_id: self.options.node_id.clone(),
             boot_id: self.options.epoch.clone(),
             confirms_network: true,
+            supports_stacks: true,
             ended: self.board.ended(),
             conditions: Some(self.conditions()),
         };
