@@ -11,7 +11,7 @@ use aya_ebpf::{
     maps::{Array, HashMap, PerCpuArray, ProgramArray},
     programs::TcContext,
 };
-use warren_agent_ebpf::abi::answers::{Addresses, Client, MAX_NAMES, Multiple, Name, Single, Template};
+use warren_agent_ebpf::abi::answers::{Addresses, Client, Key, MAX_NAMES, Multiple, Single, Template};
 use warren_histogram::Histogram;
 
 use crate::maps::observe;
@@ -24,12 +24,12 @@ use query::Query;
 static ANSWER_PROGRAM: ProgramArray = ProgramArray::with_max_entries(1, 0);
 #[map]
 static ANSWER_TEMPLATE: Array<Template> = Array::with_max_entries(1, 0);
-/// Names with at most one address of each family, without the domain.
+/// Names with at most one address of each family.
 #[map]
-static ANSWER_SINGLE: HashMap<Name, Single> = HashMap::with_max_entries(MAX_NAMES, BPF_F_NO_PREALLOC);
+static ANSWER_SINGLE: HashMap<Key, Single> = HashMap::with_max_entries(MAX_NAMES, BPF_F_NO_PREALLOC);
 /// The other names, whose entries are much larger.
 #[map]
-static ANSWER_MULTIPLE: HashMap<Name, Multiple> = HashMap::with_max_entries(1024, BPF_F_NO_PREALLOC);
+static ANSWER_MULTIPLE: HashMap<Key, Multiple> = HashMap::with_max_entries(1024, BPF_F_NO_PREALLOC);
 /// The latest container that had each address of the node's subnet.
 #[map]
 static ANSWER_CLIENTS: Array<Client> = Array::with_max_entries(256, 0);
@@ -71,15 +71,15 @@ fn look_up(datagram: Datagram) -> Option<i32> {
     }
     let template = ANSWER_TEMPLATE.get(0)?;
     let query = Query::read(datagram)?;
-    let name = &mut query::empty_name();
-    query.read_name(template, name)?;
-    let name = &*name;
-    let exchange = Exchange { query, name, template, client, began_ns };
+    let key = &mut Key { host: query::empty_name(), stack: query::empty_name() };
+    query.read_key(template, &client.stack, key)?;
+    let key = &*key;
+    let exchange = Exchange { query, key, template, client, began_ns };
     // SAFETY: map values, which stay readable if the agent replaces them meanwhile.
     unsafe {
-        match ANSWER_SINGLE.get(name) {
+        match ANSWER_SINGLE.get(key) {
             Some(addresses) => exchange.answer(addresses),
-            None => exchange.answer(ANSWER_MULTIPLE.get(name)?),
+            None => exchange.answer(ANSWER_MULTIPLE.get(key)?),
         }
     }
 }
@@ -87,7 +87,7 @@ fn look_up(datagram: Datagram) -> Option<i32> {
 /// A query for a known name.
 struct Exchange<'a> {
     query: Query,
-    name: &'a Name,
+    key: &'a Key,
     template: &'a Template,
     client: &'a mut Client,
     began_ns: u64,
@@ -102,7 +102,7 @@ impl Exchange<'_> {
 
     #[inline(always)]
     fn answer_with<A, const N: usize>(self, kind: usize, entry: &Addresses<N>, addresses: &[A; N]) -> Option<i32> {
-        let Self { query, name, template, client, began_ns } = self;
+        let Self { query, key, template, client, began_ns } = self;
         let (datagram, count, header) = (query.datagram, entry.counts[kind], &template.record_headers[kind]);
         if count as usize > N {
             return None;
@@ -118,7 +118,8 @@ impl Exchange<'_> {
             _ => write_records(datagram, query.end, header, addresses, count),
         };
         // The memory of an entry that the agent has just replaced may hold another name's addresses by now.
-        let written = written.filter(|()| query::is_same(name, &entry.name));
+        let is_current = query::is_same(&key.host, &entry.key.host) && query::is_same(&key.stack, &entry.key.stack);
+        let written = written.filter(|()| is_current);
         if written.is_none() || query.finish_answer(count, records_len).is_none() || datagram.reverse().is_none() {
             return Some(TC_ACT_SHOT);
         }

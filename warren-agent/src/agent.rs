@@ -6,7 +6,7 @@ mod probing;
 use std::{
     collections::{BTreeMap, HashMap},
     io,
-    net::{IpAddr, SocketAddr},
+    net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -33,7 +33,7 @@ use crate::{
     lease::Leases,
     logs::{self, Logs},
     membership::{self, Managers},
-    network::{self, Network},
+    network::{self, KeptContainer, Network},
     node::{self, Hostname},
     probes::{self, Labelled, MAX_DNS_PORTS, ProbeSource, start_sweep},
     runtime::{self, Containerd, Images},
@@ -274,7 +274,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     tasks.spawn(network.clone().run(shutdown.clone()));
     tasks.spawn(ingress.clone().run(shutdown.clone()));
     tasks.spawn(images.collect(options.keep_images, shutdown.clone()));
-    tasks.spawn(resolver.clone().run(directory.clone(), shutdown.clone()));
+    tasks.spawn(resolver.clone().run(directory.clone(), network.clone(), shutdown.clone()));
     let link = SessionStatus::new();
     let (daemon, disk) = (Finding::default(), Finding::default());
     tasks.spawn(watch_containerd(daemon.clone(), containerd.clone(), shutdown.clone()));
@@ -339,13 +339,17 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     Ok(())
 }
 
-/// Returns the existing containers with their addresses.
-async fn connected(cache: &Cache, containerd: &Containerd) -> Result<HashMap<String, Vec<IpAddr>>, runtime::Error> {
-    let found = containerd.containers().await?.into_iter().map(|found| (found.id, Vec::new()));
+/// Returns the existing containers with their services and addresses.
+async fn connected(cache: &Cache, containerd: &Containerd) -> Result<HashMap<String, KeptContainer>, runtime::Error> {
+    let found = containerd.containers().await?.into_iter().map(|mut found| {
+        let service = found.labels.remove(runtime::SERVICE_LABEL).unwrap_or_default();
+        (found.id, KeptContainer { service, addresses: Vec::new() })
+    });
     let mut connected: HashMap<_, _> = found.collect();
     for cached in cache.load() {
         let addresses = cached.status.addresses.iter().filter_map(|address| address.parse().ok()).collect();
-        connected.insert(cached.assignment.container_id, addresses);
+        let service = cached.assignment.service_name;
+        connected.insert(cached.assignment.container_id, KeptContainer { service, addresses });
     }
     Ok(connected)
 }

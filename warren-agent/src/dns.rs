@@ -15,13 +15,14 @@ use std::{
 use arc_swap::ArcSwap;
 use hickory_proto::{ProtoError, op::ResponseCode, rr::RecordType};
 use tokio_util::sync::CancellationToken;
-use warren_dns::{Forwarder, Limits, Observer, Origin, SharedLimiter, Sockets, Upstreams, Zone, serve};
+use warren_dns::{Clients, Forwarder, Limits, Observer, Origin, Sockets, Upstreams, Zone, serve};
 use warren_histogram::Histogram;
+use warren_spec::Stack;
 use warren_telemetry::{Measurement, Meters, Observation, Series, Source};
 
 use crate::{
     directory::{Consumer, Directory, Tables},
-    network::RESOLVER,
+    network::{Network, RESOLVER},
     probes::{Answers, Maps, describe, exponential},
 };
 
@@ -139,11 +140,12 @@ impl Resolver {
     }
 
     /// Answers queries until `shutdown` is cancelled. Follows changes of the directory and of the upstream servers.
-    pub async fn run(self, directory: Directory, shutdown: CancellationToken) {
+    pub async fn run(self, directory: Directory, network: Network, shutdown: CancellationToken) {
         let follow = self.clone().follow(directory);
         let forwarder = Arc::new(Forwarder::new(&self.upstreams()));
         let upstreams = self.clone().follow_upstreams(Arc::clone(&forwarder));
-        let answer = self.answer(forwarder, shutdown.clone());
+        let clients = Arc::new(NodeClients { network, kernel: self.kernel() });
+        let answer = self.answer(forwarder, clients, shutdown.clone());
         let all = async { tokio::join!(follow, upstreams, answer) };
         shutdown.run_until_cancelled(all).await;
     }
@@ -217,7 +219,7 @@ impl Resolver {
         }
     }
 
-    async fn answer(&self, forwarder: Arc<Forwarder>, shutdown: CancellationToken) {
+    async fn answer(&self, forwarder: Arc<Forwarder>, clients: Arc<dyn Clients>, shutdown: CancellationToken) {
         let address = SocketAddr::new(RESOLVER.into(), PORT);
         while !shutdown.is_cancelled() {
             let problem = match Sockets::bind(address) {
@@ -225,8 +227,8 @@ impl Resolver {
                     self.set_problem(None);
                     let observer = Arc::clone(&self.counts) as Arc<dyn Observer>;
                     let zone = Arc::clone(&self.zone);
-                    let shared = self.kernel().map(|kernel| kernel as Arc<dyn SharedLimiter>);
-                    serve(sockets, zone, Arc::clone(&forwarder), self.limits(), shared, observer, shutdown.clone())
+                    let clients = Arc::clone(&clients);
+                    serve(sockets, zone, Arc::clone(&forwarder), self.limits(), clients, observer, shutdown.clone())
                         .await;
                     if shutdown.is_cancelled() {
                         return;
@@ -244,6 +246,22 @@ impl Resolver {
             self.set_problem(Some(problem));
             tokio::time::sleep(RETRY).await;
         }
+    }
+}
+
+/// The node's containers, and its own processes, which are in the stack `default`.
+struct NodeClients {
+    network: Network,
+    kernel: Option<Arc<Answers>>,
+}
+
+impl Clients for NodeClients {
+    fn stack(&self, client: IpAddr) -> Stack {
+        self.network.stack_at(client).unwrap_or_default()
+    }
+
+    fn allows(&self, client: IpAddr) -> Option<bool> {
+        self.kernel.as_ref()?.allows(client)
     }
 }
 

@@ -5,11 +5,15 @@ use std::net::IpAddr;
 
 use hickory_server::proto::rr::RecordType;
 use rand::seq::SliceRandom as _;
+use warren_spec::Stack;
 
 use crate::zone::{TTL, Zone};
 
 const HEADER: usize = 12;
 const MAX_LABEL: usize = 63;
+const MAX_NAME: usize = 255;
+/// Most labels that a name with addresses has before the domain: `vip.SERVICE.STACK`.
+const MAX_HOST_LABELS: usize = 3;
 /// Header flags that rule out a plain query: response (QR), an opcode other than QUERY, truncated (TC).
 const NOT_PLAIN: u16 = 0b1111_1010_0000_0000;
 const RESPONSE: u16 = 1 << 15;
@@ -75,7 +79,7 @@ impl<'a> Question<'a> {
             }
         }
         end += 1;
-        if end - HEADER > 255 {
+        if end - HEADER > MAX_NAME {
             return None;
         }
         let kind = match word(bytes, end)? {
@@ -105,35 +109,38 @@ impl<'a> Question<'a> {
     }
 
     /// Writes the answer to `out`. Returns false if the general path must answer. `scratch` is a reusable buffer.
-    pub(crate) fn answer(&self, zone: &Zone, max_payload: u16, scratch: &mut Vec<IpAddr>, out: &mut Vec<u8>) -> bool {
-        let Some((label, is_virtual)) = self.host(zone.domain_bytes()) else { return false };
-        let mut lower = [0; MAX_LABEL];
-        let lower = &mut lower[..label.len()];
-        lower.copy_from_slice(label);
-        lower.make_ascii_lowercase();
+    pub(crate) fn answer(
+        &self,
+        zone: &Zone,
+        client: &Stack,
+        max_payload: u16,
+        scratch: &mut Vec<IpAddr>,
+        out: &mut Vec<u8>,
+    ) -> bool {
         scratch.clear();
-        let Ok(label) = std::str::from_utf8(lower) else { return false };
-        let known = if is_virtual { zone.virtual_addresses(label, scratch) } else { zone.addresses(label, scratch) };
-        scratch.retain(|address| address.is_ipv4() == (self.kind == RecordType::A));
-        if !known {
+        if self.look_up(zone, client, scratch).is_none() {
             return false;
         }
+        scratch.retain(|address| address.is_ipv4() == (self.kind == RecordType::A));
         scratch.shuffle(&mut rand::rng());
         self.write(zone, scratch, max_payload, out)
     }
 
-    /// Returns the only label before the domain, which may be left out, and whether `vip.` precedes it.
-    fn host(&self, domain: &[u8]) -> Option<(&[u8], bool)> {
-        let is_end = |rest: &[u8]| rest == [0] || rest.eq_ignore_ascii_case(domain);
-        if is_end(self.name) {
-            return None;
+    /// Appends the name's addresses to `into`. Returns `None` if no service or container has that name.
+    fn look_up(&self, zone: &Zone, client: &Stack, into: &mut Vec<IpAddr>) -> Option<()> {
+        let mut lower = [0; MAX_NAME];
+        let lower = &mut lower[..self.name.len()];
+        lower.copy_from_slice(self.name);
+        lower.make_ascii_lowercase();
+        let (mut labels, mut count, mut rest) = ([""; MAX_HOST_LABELS], 0, &*lower);
+        let is_domain = |rest: &[u8]| rest.eq_ignore_ascii_case(zone.domain_bytes());
+        while rest != [0] && !is_domain(rest) {
+            let (label, after) = split_label(rest)?;
+            *labels.get_mut(count)? = std::str::from_utf8(label).ok()?;
+            (count, rest) = (count + 1, after);
         }
-        let (first, rest) = split_label(self.name)?;
-        if is_end(rest) {
-            return Some((first, false));
-        }
-        let (second, rest) = split_label(rest)?;
-        (first.eq_ignore_ascii_case(b"vip") && is_end(rest)).then_some((second, true))
+        let (stack, host) = zone.locate(client, &labels[..count], is_domain(rest))?;
+        zone.addresses(stack, host, into).then_some(())
     }
 
     fn write(&self, zone: &Zone, addresses: &[IpAddr], max_payload: u16, out: &mut Vec<u8>) -> bool {
@@ -220,7 +227,7 @@ mod tests {
 
     fn answered(zone: &Zone, request: &[u8]) -> Option<Message> {
         let mut out = Vec::new();
-        let answered = Question::read(request)?.answer(zone, MAX, &mut Vec::new(), &mut out);
+        let answered = Question::read(request)?.answer(zone, &Stack::DEFAULT, MAX, &mut Vec::new(), &mut out);
         answered.then(|| DnsResponse::from_buffer(out).expect("a message").into_message())
     }
 
@@ -237,7 +244,7 @@ mod tests {
         warren_fuzz::fuzz(&good, |bytes| {
             out.clear();
             if let Some(question) = Question::read(bytes) {
-                let _ = question.answer(&zone, MAX, &mut scratch, &mut out);
+                let _ = question.answer(&zone, &Stack::DEFAULT, MAX, &mut scratch, &mut out);
                 assert!(out.len() <= usize::from(MAX), "{} bytes", out.len());
             }
         });
@@ -271,12 +278,14 @@ mod tests {
         assert_eq!(of("web-2.", RecordType::AAAA).as_deref(), Some("fd00::2"));
         assert_eq!(of("db.warren.example.", RecordType::A).as_deref(), Some("10.127.0.1"));
         assert_eq!(of("VIP.web.", RecordType::A).as_deref(), Some("10.127.0.1"));
+        assert_eq!(of("vip.web.Default.warren.example.", RecordType::A).as_deref(), Some("10.127.0.1"));
         let no_data = answered(&zone, &request("db.", RecordType::AAAA, Some(4096))).expect("an answer");
         assert_eq!((no_data.answers, no_data.authorities), (Vec::new(), vec![zone.soa().clone()]));
         // NXDOMAIN, and queries for the general path.
         for (name, kind) in [
             ("none.", RecordType::A),
             ("web.example.", RecordType::A),
+            ("web.default.", RecordType::A),
             ("www.web.", RecordType::A),
             ("web.", RecordType::SRV),
             (".", RecordType::A),
@@ -345,7 +354,8 @@ mod tests {
                 let request = Request::from_bytes(bytes, ([127, 0, 0, 1], 1).into(), Protocol::Udp).expect("it is one");
                 let info = request.request_info().expect("a question");
                 let name: &LowerName = info.query.name();
-                let Some(Answer::Found { mut records, .. }) = zone.answer(name, info.query.query_type()) else {
+                let general = zone.answer(&Stack::DEFAULT, name, info.query.query_type());
+                let Some(Answer::Found { mut records, .. }) = general else {
                     panic!("answered {name}");
                 };
                 let mut answers = answer.answers.clone();

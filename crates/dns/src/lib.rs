@@ -10,6 +10,9 @@
 //! | `web-2` | addresses of the container in slot 2 |
 //! | `vip.web` | virtual addresses of the service |
 //! | `_http._tcp.web` | SRV records: the port named `http` of each ready container |
+//!
+//! These names are those of the client's own stack. Followed by a stack and the domain, as in `web.prod.warren`, they
+//! are that stack's.
 
 mod exchange;
 mod fast;
@@ -19,5 +22,5 @@ mod zone;
 
 pub use fast::record_header;
 pub use forward::{Forwarder, Upstreams};
-pub use server::{BindError, Limits, Observer, Origin, SharedLimiter, Sockets, serve};
-pub use zone::{Answer, Zone};
+pub use server::{BindError, Clients, Limits, Observer, Origin, Sockets, serve};
+pub use zone::{Answer, Zone, search_domain};

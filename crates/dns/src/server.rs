@@ -39,6 +39,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use warren_connections::{Connections, at_most};
+use warren_spec::Stack;
 
 use crate::{
     fast::Question,
@@ -75,9 +76,12 @@ pub struct Limits {
     pub burst: NonZeroU32,
 }
 
-/// Keeps the rate limits of clients that are also answered elsewhere.
-pub trait SharedLimiter: Send + Sync + 'static {
-    /// Charges one request, and returns whether the client is within its limit; `None` if it is no such client.
+/// What the node knows of the server's clients. Called for every request.
+pub trait Clients: Send + Sync + 'static {
+    /// Returns the stack in which the client's names are looked up.
+    fn stack(&self, client: IpAddr) -> Stack;
+    /// Charges one request to a client that is also answered elsewhere, and returns whether it is within its rate
+    /// limit; `None` if it is no such client.
     fn allows(&self, client: IpAddr) -> Option<bool>;
 }
 
@@ -111,13 +115,13 @@ pub async fn serve(
     zone: Arc<ArcSwap<Zone>>,
     forwarder: Arc<Forwarder>,
     limits: Limits,
-    shared: Option<Arc<dyn SharedLimiter>>,
+    clients: Arc<dyn Clients>,
     observer: Arc<dyn Observer>,
     shutdown: CancellationToken,
 ) {
     let limiter = Arc::new(RateLimiter::keyed(Quota::per_second(limits.rate).allow_burst(limits.burst)));
     let handler =
-        Handler { zone, forwarder, limiter: Arc::clone(&limiter), shared, answering: Answering::default(), observer };
+        Handler { zone, forwarder, limiter: Arc::clone(&limiter), clients, answering: Answering::default(), observer };
     // UDP is served by dedicated blocking threads, so that other tasks of the runtime do not delay answers.
     let stop = CancellationToken::new();
     let _stopped = stop.clone().drop_guard();
@@ -153,7 +157,7 @@ struct Handler {
     zone: Arc<ArcSwap<Zone>>,
     forwarder: Arc<Forwarder>,
     limiter: Arc<DefaultKeyedRateLimiter<IpAddr>>,
-    shared: Option<Arc<dyn SharedLimiter>>,
+    clients: Arc<dyn Clients>,
     answering: Answering,
     observer: Arc<dyn Observer>,
 }
@@ -214,7 +218,7 @@ impl Handler {
                 };
                 let request = &request[..length];
                 let allowed = self.allows(from.ip());
-                if allowed && self.answer_plain(request, &mut scratch, &mut answers[to.len()]) {
+                if allowed && self.answer_plain(request, from.ip(), &mut scratch, &mut answers[to.len()]) {
                     to.push(Some(address));
                 } else if let Some(turn) = self.answering.turn(from.ip()) {
                     let (handler, request, socket) = (self.clone(), request.to_vec(), Arc::clone(&socket));
@@ -240,15 +244,14 @@ impl Handler {
 
     /// Whether the client is within its rate limit. Consumes one request: call it once per request.
     fn allows(&self, from: IpAddr) -> bool {
-        let shared = self.shared.as_ref().and_then(|shared| shared.allows(from));
-        shared.unwrap_or_else(|| self.limiter.check_key(&from).is_ok())
+        self.clients.allows(from).unwrap_or_else(|| self.limiter.check_key(&from).is_ok())
     }
 
     /// Answers a plain address query from the zone. Returns false if the request needs the general path.
-    fn answer_plain(&self, request: &[u8], scratch: &mut Vec<IpAddr>, answer: &mut Vec<u8>) -> bool {
+    fn answer_plain(&self, request: &[u8], from: IpAddr, scratch: &mut Vec<IpAddr>, answer: &mut Vec<u8>) -> bool {
         let began = Instant::now();
         let Some(question) = Question::read(request) else { return false };
-        let answered = question.answer(&self.zone.load(), MAX_UDP, scratch, answer);
+        let answered = question.answer(&self.zone.load(), &self.clients.stack(from), MAX_UDP, scratch, answer);
         if answered {
             self.observer.answered(question.kind, ResponseCode::NoError, Origin::Local, began.elapsed());
         }
@@ -302,7 +305,7 @@ impl Handler {
             return (kind, Reply::refusal(ResponseCode::Refused));
         }
         let zone = self.zone.load();
-        if let Some(answer) = zone.answer(name, kind) {
+        if let Some(answer) = zone.answer(&self.clients.stack(info.src.ip()), name, kind) {
             let mut reply = Reply { authoritative: true, ..Reply::refusal(ResponseCode::NoError) };
             match answer {
                 Answer::Found { records, additional } => (reply.records, reply.additional) = (records, additional),

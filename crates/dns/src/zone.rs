@@ -18,13 +18,29 @@ use imbl::{HashMap, OrdMap};
 use ipnet::IpNet;
 use rand::seq::SliceRandom as _;
 use warren_proto::v1;
+use warren_spec::Stack;
 
 /// TTL of all records, in seconds. Short, because containers come and go.
 pub(crate) const TTL: u32 = 5;
 
+/// Returns the only search domain of a stack's containers.
+#[must_use]
+pub fn search_domain(stack: &Stack, domain: &str) -> String {
+    if stack.is_default() { domain.to_owned() } else { format!("{stack}.{domain}") }
+}
+
+/// The names within one stack.
+#[derive(Clone, Debug, Default)]
+struct StackNames {
+    services: HashMap<String, Arc<Service>>,
+    /// Addresses of containers by their default hostname.
+    hostnames: HashMap<String, Vec<IpAddr>>,
+}
+
 /// A service of the zone.
 #[derive(Debug)]
 struct Service {
+    stack: Stack,
     name: String,
     entry: v1::ServiceEntry,
     virtuals: Vec<IpAddr>,
@@ -75,13 +91,12 @@ pub struct Zone {
     domain_bytes: Vec<u8>,
     /// The cluster's networks. The zone is authoritative for their reverse names.
     networks: Vec<IpNet>,
-    services: HashMap<String, Arc<Service>>,
-    /// Service names by service id, to find the former name of a renamed service.
-    names: OrdMap<String, String>,
+    /// The stacks that have services, by name.
+    stacks: HashMap<String, StackNames>,
+    /// Services by id, to find the former name of a renamed service.
+    services: OrdMap<String, Arc<Service>>,
     /// Names by address.
-    reverse: HashMap<IpAddr, String>,
-    /// Addresses of containers by their default hostname.
-    hostnames: HashMap<String, Vec<IpAddr>>,
+    reverse: HashMap<IpAddr, (Stack, String)>,
     soa: Record,
     /// That record in DNS wire format.
     soa_bytes: Vec<u8>,
@@ -107,10 +122,9 @@ impl Zone {
             domain_bytes,
             domain: LowerName::new(&domain),
             networks: networks.to_vec(),
-            services: HashMap::new(),
-            names: OrdMap::new(),
+            stacks: HashMap::new(),
+            services: OrdMap::new(),
             reverse: HashMap::new(),
-            hostnames: HashMap::new(),
             soa,
             soa_bytes,
         })
@@ -120,15 +134,13 @@ impl Zone {
     pub fn update<'a>(&mut self, networks: &[IpNet], services: impl Iterator<Item = &'a v1::ServiceEntry> + Clone) {
         self.networks = networks.to_vec();
         let ids: std::collections::BTreeSet<&str> = services.clone().map(|entry| entry.id.as_str()).collect();
-        let gone: Vec<_> = self.names.keys().filter(|id| !ids.contains(id.as_str())).cloned().collect();
+        let gone: Vec<_> = self.services.keys().filter(|id| !ids.contains(id.as_str())).cloned().collect();
         for id in gone {
             self.remove(&id);
         }
-        let has_changed = |zone: &Self, entry: &v1::ServiceEntry| {
-            let known = zone.names.get(&entry.id).and_then(|name| zone.services.get(name));
-            known.is_none_or(|known| known.entry != *entry)
-        };
-        let updated: Vec<_> = services.filter(|entry| has_changed(self, entry)).collect();
+        let has_changed =
+            |entry: &v1::ServiceEntry| self.services.get(&entry.id).is_none_or(|known| known.entry != *entry);
+        let updated: Vec<_> = services.filter(|entry| has_changed(entry)).collect();
         // Remove all changed services before inserting any: a name or an address may move from one service to another.
         for entry in &updated {
             self.remove(&entry.id);
@@ -144,13 +156,18 @@ impl Zone {
     }
 
     fn remove(&mut self, id: &str) {
-        let Some(service) = self.names.remove(id).and_then(|name| self.services.remove(&name)) else { return };
+        let Some(service) = self.services.remove(id) else { return };
         let endpoints = service.endpoints.iter().flat_map(|endpoint| &endpoint.addresses);
         for address in endpoints.chain(&service.virtuals) {
             self.reverse.remove(address);
         }
+        let Some(names) = self.stacks.get_mut(service.stack.as_str()) else { return };
         for endpoint in &service.endpoints {
-            self.hostnames.remove(&endpoint.hostname);
+            names.hostnames.remove(&endpoint.hostname);
+        }
+        names.services.remove(&service.name);
+        if names.services.is_empty() {
+            self.stacks.remove(service.stack.as_str());
         }
     }
 
@@ -164,20 +181,21 @@ impl Zone {
             wire: e.own_ports.is_some().then(|| Box::new(e.clone())),
         };
         let endpoints = entry.endpoints.iter().map(endpoint).collect();
-        let name = entry.name.to_ascii_lowercase();
-        let service =
-            Service { name: name.clone(), entry: entry.clone(), virtuals: parse(&entry.virtual_addresses), endpoints };
+        let (stack, name) = Stack::split(&entry.name);
+        let names = self.stacks.entry(stack.to_string()).or_default();
+        let (name, virtuals) = (name.to_ascii_lowercase(), parse(&entry.virtual_addresses));
+        let service = Arc::new(Service { stack, name, entry: entry.clone(), virtuals, endpoints });
         for endpoint in &service.endpoints {
             for address in &endpoint.addresses {
-                self.reverse.insert(*address, service.instance(endpoint));
+                self.reverse.insert(*address, (service.stack.clone(), service.instance(endpoint)));
             }
-            self.hostnames.insert(endpoint.hostname.clone(), endpoint.addresses.clone());
+            names.hostnames.insert(endpoint.hostname.clone(), endpoint.addresses.clone());
         }
         for address in &service.virtuals {
-            self.reverse.insert(*address, name.clone());
+            self.reverse.insert(*address, (service.stack.clone(), service.name.clone()));
         }
-        self.names.insert(entry.id.clone(), name.clone());
-        self.services.insert(name, Arc::new(service));
+        names.services.insert(service.name.clone(), Arc::clone(&service));
+        self.services.insert(entry.id.clone(), service);
     }
 
     /// The SOA record, which is part of negative answers.
@@ -186,51 +204,78 @@ impl Zone {
         &self.soa
     }
 
-    /// Answers a question. Returns `None` if the name does not belong to the cluster, and the question must be
-    /// forwarded.
+    /// Answers a question from the stack `client`. Returns `None` if the name does not belong to the cluster, and the
+    /// question must be forwarded.
     #[must_use]
-    pub fn answer(&self, name: &LowerName, kind: RecordType) -> Option<Answer> {
+    pub fn answer(&self, client: &Stack, name: &LowerName, kind: RecordType) -> Option<Answer> {
         let own = Name::from(name);
         if name.num_labels() > 2
             && let Ok(network) = own.parse_arpa_name()
         {
-            return self.answer_reverse(&own, network, kind);
+            return self.answer_reverse(client, &own, network, kind);
         }
         let below = self.domain.zone_of(name);
         let labels: Vec<String> = own.iter().map(|label| String::from_utf8_lossy(label).into_owned()).collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-        let labels = match labels.as_slice() {
-            [] => return None,
-            all if below => &all[..all.len() - usize::from(self.domain.num_labels())],
-            // Names without the domain belong to the cluster, too: every single-label name, and SRV and `vip.` names of
-            // an existing service. Others, like `_dmarc.example.app`, are public, even if there is a service `app`.
-            all @ [_] => all,
-            all @ ([.., "_tcp" | "_udp", service] | ["vip", service])
-                if all.len() <= 3 && self.services.contains_key(*service) =>
-            {
-                all
-            }
-            _ => return None,
-        };
-        Some(match labels {
+        let labels = if below { &labels[..labels.len() - usize::from(self.domain.num_labels())] } else { &labels[..] };
+        let (stack, host) = self.locate(client, labels, below)?;
+        let mut addresses = Vec::new();
+        if self.addresses(stack, host, &mut addresses) {
+            return Some(answer_addresses(&own, kind, addresses));
+        }
+        Some(match host {
             [] if kind == RecordType::SOA => Answer::Found { records: vec![self.soa.clone()], additional: Vec::new() },
             [] => Answer::NoData,
-            [service] => {
-                let mut addresses = Vec::new();
-                let known = self.addresses(service, &mut addresses);
-                self.answer_addresses(&own, kind, known.then_some(addresses))
+            // NXDOMAIN would deny the names below a stack's domain, too (RFC 8020).
+            [name] if below && labels.len() == 1 && self.stacks.contains_key(*name) => Answer::NoData,
+            [protocol, service] if self.service(stack, service).is_some_and(|it| it.has_protocol(protocol)) => {
+                Answer::NoData
             }
-            ["vip", service] => {
-                let virtuals = self.services.get(*service).map(|service| service.answered_virtuals().collect());
-                self.answer_addresses(&own, kind, virtuals)
-            }
-            [protocol, service] if protocol.starts_with('_') => {
-                let known = self.services.get(*service).is_some_and(|service| service.has_protocol(protocol));
-                if known { Answer::NoData } else { Answer::NoSuchName }
-            }
-            [port, protocol, service] => self.answer_port(&own, kind, port, protocol, service),
+            [port, protocol, service] => match self.service(stack, service) {
+                Some(service) => self.answer_port(client, &own, kind, port, protocol, service),
+                None => Answer::NoSuchName,
+            },
             _ => Answer::NoSuchName,
         })
+    }
+
+    /// Returns the stack that a name is in and its labels within that stack; `None` for a public name. `has_domain` is
+    /// whether the cluster's domain follows the labels.
+    pub(crate) fn locate<'a>(
+        &self,
+        client: &'a Stack,
+        labels: &'a [&'a str],
+        has_domain: bool,
+    ) -> Option<(&'a str, &'a [&'a str])> {
+        let own = client.as_str();
+        let is_own = match labels {
+            [] => has_domain,
+            [_] => true,
+            ["vip", service] if has_domain => self.service(own, service).is_some_and(|it| !self.is_vip_shadowed(it)),
+            [.., "_tcp" | "_udp", _] if has_domain => true,
+            // Without the domain, only SRV and `vip.` names of an existing service belong to the cluster. Others, like
+            // `_dmarc.example.app`, are public, even if there is a service or a stack `app`.
+            [.., "_tcp" | "_udp", service] | ["vip", service] => {
+                labels.len() <= 3 && self.service(own, service).is_some()
+            }
+            _ => false,
+        };
+        match labels {
+            _ if is_own => Some((own, labels)),
+            [host @ .., stack] if has_domain => Some((*stack, host)),
+            _ => None,
+        }
+    }
+
+    /// Whether `vip.SERVICE.DOMAIN` is also what the search domain of this service's stack makes of the name of its
+    /// service `vip`, which then takes precedence.
+    fn is_vip_shadowed(&self, service: &Service) -> bool {
+        let stack = service.stack.as_str();
+        !service.stack.is_default() && service.name == stack && self.service(stack, "vip").is_some()
+    }
+
+    fn service(&self, stack: &str, name: &str) -> Option<&Service> {
+        self.stacks.get(stack)?.services.get(name).map(Arc::as_ref)
     }
 
     /// The domain in DNS wire format. It may contain upper-case letters.
@@ -245,24 +290,96 @@ impl Zone {
         &self.soa_bytes
     }
 
-    /// Lists the names of services and containers, without the domain, and their addresses. The kinds of names that
-    /// are used most come first. A name may be repeated.
-    pub fn hosts(&self) -> impl Iterator<Item = (String, Vec<IpAddr>)> {
-        let resolve = |name: String| {
-            let mut addresses = Vec::new();
-            self.addresses(&name, &mut addresses).then_some((name, addresses))
-        };
+    /// Lists the names of services and containers: each one's stack, its name within that, and its addresses. The kinds
+    /// of names that are used most come first. A name may be repeated.
+    pub fn hosts(&self) -> impl Iterator<Item = (&Stack, String, Vec<IpAddr>)> {
         let services = || self.services.values();
-        let virtuals =
-            services().map(|service| (format!("vip.{}", service.name), service.answered_virtuals().collect()));
-        let instances = services().flat_map(|service| service.endpoints.iter().map(move |it| service.instance(it)));
-        let containers = instances.chain(self.hostnames.keys().cloned()).filter_map(resolve);
-        self.services.keys().cloned().filter_map(resolve).chain(virtuals).chain(containers)
+        let endpoints = || services().flat_map(|service| service.endpoints.iter().map(move |it| (service, it)));
+        let names = services()
+            .map(|service| (service, service.name.clone()))
+            .chain(services().filter(|it| !self.is_vip_shadowed(it)).map(|it| (it, format!("vip.{}", it.name))))
+            .chain(endpoints().map(|(service, endpoint)| (service, service.instance(endpoint))))
+            .chain(endpoints().map(|(service, endpoint)| (service, endpoint.hostname.clone())));
+        names.filter_map(|(service, name)| {
+            let mut addresses = Vec::new();
+            let exists = self.addresses(service.stack.as_str(), &name.split('.').collect::<Vec<_>>(), &mut addresses);
+            exists.then_some((&service.stack, name, addresses))
+        })
     }
 
+    /// Appends the addresses of a name within a stack to `into`. Returns false if no service or container has it.
+    pub(crate) fn addresses(&self, stack: &str, host: &[&str], into: &mut Vec<IpAddr>) -> bool {
+        self.stacks.get(stack).is_some_and(|names| match host {
+            [name] => names.addresses(name, into),
+            ["vip", service] => names.virtual_addresses(service, into),
+            _ => false,
+        })
+    }
+
+    fn answer_port(
+        &self,
+        client: &Stack,
+        own: &Name,
+        kind: RecordType,
+        port: &str,
+        protocol: &str,
+        service: &Service,
+    ) -> Answer {
+        let is_it = |known: &&v1::Port| {
+            !known.name.is_empty()
+                && port.strip_prefix('_') == Some(known.name.as_str())
+                && protocol == protocol_label(known)
+        };
+        let Some(port) = service.entry.ports.iter().find(is_it) else { return Answer::NoSuchName };
+        if kind != RecordType::SRV || service.healthy().next().is_none() {
+            return Answer::NoData;
+        }
+        let (mut records, mut additional) = (Vec::new(), Vec::new());
+        let mut order: Vec<_> = service.healthy().collect();
+        order.shuffle(&mut rand::rng());
+        for endpoint in order {
+            let Ok(target) = self.name_of(client, &service.stack, &service.instance(endpoint)) else { continue };
+            let Some(number) = endpoint.port(port) else { continue };
+            let srv = SRV::new(0, 10, number, target.clone());
+            records.push(Record::from_rdata(own.clone(), TTL, RData::SRV(srv)));
+            additional.extend(endpoint.addresses.iter().map(|address| record(&target, *address)));
+        }
+        Answer::Found { records, additional }
+    }
+
+    fn answer_reverse(&self, client: &Stack, own: &Name, network: IpNet, kind: RecordType) -> Option<Answer> {
+        let ours = self.networks.iter().any(|known| known.contains(&network));
+        if !ours {
+            return None;
+        }
+        let full = network.prefix_len() == network.max_prefix_len();
+        let found = full.then(|| self.reverse.get(&network.addr())).flatten();
+        Some(match found.and_then(|(stack, name)| self.name_of(client, stack, name).ok()) {
+            Some(target) if kind == RecordType::PTR => {
+                let records = vec![Record::from_rdata(own.clone(), TTL, RData::PTR(PTR(target)))];
+                Answer::Found { records, additional: Vec::new() }
+            }
+            Some(_) => Answer::NoData,
+            // A partial reverse name may have names below it, so it is not NXDOMAIN.
+            None if !full => Answer::NoData,
+            None => Answer::NoSuchName,
+        })
+    }
+
+    /// Returns the full name of a stack's service or container. Only within the stack `default` does it name no stack.
+    fn name_of(&self, client: &Stack, stack: &Stack, label: &str) -> Result<Name, ProtoError> {
+        let mut name = Name::from_ascii(label)?;
+        if !(client.is_default() && stack.is_default()) {
+            name = name.append_label(stack.as_str().as_bytes())?;
+        }
+        name.append_domain(&Name::from(&self.domain))
+    }
+}
+
+impl StackNames {
     /// Appends the addresses of a single-label name (`web`, `web-2` or a container's short id) to `into`. Returns false
     /// if the name does not exist.
-    pub(crate) fn addresses(&self, name: &str, into: &mut Vec<IpAddr>) -> bool {
+    fn addresses(&self, name: &str, into: &mut Vec<IpAddr>) -> bool {
         if let Some(service) = self.services.get(name) {
             match service.entry.endpoint_mode() {
                 v1::EndpointMode::Dnsrr => into.extend(service.healthy().flat_map(|endpoint| &endpoint.addresses)),
@@ -285,69 +402,10 @@ impl Zone {
     }
 
     /// Appends the addresses of `vip.` and a service's name to `into`. Returns false if there is no such service.
-    pub(crate) fn virtual_addresses(&self, service: &str, into: &mut Vec<IpAddr>) -> bool {
+    fn virtual_addresses(&self, service: &str, into: &mut Vec<IpAddr>) -> bool {
         let Some(service) = self.services.get(service) else { return false };
         into.extend(service.answered_virtuals());
         true
-    }
-
-    fn answer_addresses(&self, name: &Name, kind: RecordType, addresses: Option<Vec<IpAddr>>) -> Answer {
-        let Some(mut addresses) = addresses else { return Answer::NoSuchName };
-        addresses.retain(|address| kind == RecordType::ANY || is_of(*address, kind));
-        if addresses.is_empty() {
-            return Answer::NoData;
-        }
-        addresses.shuffle(&mut rand::rng());
-        let records = addresses.into_iter().map(|address| record(name, address)).collect();
-        Answer::Found { records, additional: Vec::new() }
-    }
-
-    fn answer_port(&self, own: &Name, kind: RecordType, port: &str, protocol: &str, service: &str) -> Answer {
-        let Some(service) = self.services.get(service) else { return Answer::NoSuchName };
-        let is_it = |known: &&v1::Port| {
-            !known.name.is_empty()
-                && port.strip_prefix('_') == Some(known.name.as_str())
-                && protocol == protocol_label(known)
-        };
-        let Some(port) = service.entry.ports.iter().find(is_it) else { return Answer::NoSuchName };
-        if kind != RecordType::SRV || service.healthy().next().is_none() {
-            return Answer::NoData;
-        }
-        let (mut records, mut additional) = (Vec::new(), Vec::new());
-        let mut order: Vec<_> = service.healthy().collect();
-        order.shuffle(&mut rand::rng());
-        for endpoint in order {
-            let Ok(target) = self.name_of(&service.instance(endpoint)) else { continue };
-            let Some(number) = endpoint.port(port) else { continue };
-            let srv = SRV::new(0, 10, number, target.clone());
-            records.push(Record::from_rdata(own.clone(), TTL, RData::SRV(srv)));
-            additional.extend(endpoint.addresses.iter().map(|address| record(&target, *address)));
-        }
-        Answer::Found { records, additional }
-    }
-
-    fn answer_reverse(&self, own: &Name, network: IpNet, kind: RecordType) -> Option<Answer> {
-        let ours = self.networks.iter().any(|known| known.contains(&network));
-        if !ours {
-            return None;
-        }
-        let full = network.prefix_len() == network.max_prefix_len();
-        let found = full.then(|| self.reverse.get(&network.addr())).flatten();
-        Some(match found.and_then(|name| self.name_of(name).ok()) {
-            Some(target) if kind == RecordType::PTR => {
-                let records = vec![Record::from_rdata(own.clone(), TTL, RData::PTR(PTR(target)))];
-                Answer::Found { records, additional: Vec::new() }
-            }
-            Some(_) => Answer::NoData,
-            // A partial reverse name may have names below it, so it is not NXDOMAIN.
-            None if !full => Answer::NoData,
-            None => Answer::NoSuchName,
-        })
-    }
-
-    /// Returns the label as a name below the domain.
-    fn name_of(&self, label: &str) -> Result<Name, ProtoError> {
-        Name::from_ascii(label)?.append_domain(&Name::from(&self.domain))
     }
 }
 
@@ -381,6 +439,16 @@ impl Service {
     }
 }
 
+fn answer_addresses(name: &Name, kind: RecordType, mut addresses: Vec<IpAddr>) -> Answer {
+    addresses.retain(|address| kind == RecordType::ANY || is_of(*address, kind));
+    if addresses.is_empty() {
+        return Answer::NoData;
+    }
+    addresses.shuffle(&mut rand::rng());
+    let records = addresses.into_iter().map(|address| record(name, address)).collect();
+    Answer::Found { records, additional: Vec::new() }
+}
+
 fn protocol_label(port: &v1::Port) -> &'static str {
     if port.protocol() == v1::Protocol::Udp { "_udp" } else { "_tcp" }
 }
@@ -411,180 +479,4 @@ fn soa(domain: &Name, serial: u32) -> Result<(Record, Vec<u8>), ProtoError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn endpoint(slot: u32, addresses: &[&str], healthy: bool) -> v1::Endpoint {
-        let container_id = format!("{}longerid", addresses[0].replace('.', "x"));
-        let addresses = addresses.iter().map(|address| (*address).to_owned()).collect();
-        v1::Endpoint { container_id, slot, addresses, healthy, ..Default::default() }
-    }
-
-    fn web() -> v1::ServiceEntry {
-        let port = |name: &str, container_port, protocol: v1::Protocol| v1::Port {
-            name: name.to_owned(),
-            container_port,
-            protocol: protocol.into(),
-            ..Default::default()
-        };
-        v1::ServiceEntry {
-            id: "1".to_owned(),
-            name: "web".to_owned(),
-            virtual_addresses: vec!["10.127.0.1".to_owned(), "fd00::1:1".to_owned()],
-            ports: vec![port("http", 80, v1::Protocol::Tcp), port("", 81, v1::Protocol::Tcp)],
-            loopback_ports: Vec::new(),
-            endpoints: vec![
-                endpoint(1, &["10.128.0.2", "fd00::2"], true),
-                endpoint(2, &["10.128.0.3"], true),
-                endpoint(2, &["10.128.0.5"], false),
-                endpoint(3, &["10.128.0.4"], false),
-            ],
-            endpoint_mode: v1::EndpointMode::Dnsrr.into(),
-        }
-    }
-
-    fn zone(services: &[v1::ServiceEntry]) -> Zone {
-        let networks = ["10.128.0.0/10", "10.127.0.0/16", "fd00::/48"].map(|text| text.parse().expect("a network"));
-        let mut zone = Zone::new("warren", &networks).expect("a zone");
-        zone.update(&networks, services.iter());
-        zone
-    }
-
-    /// Returns the answer as text: sorted records, NODATA, NXDOMAIN, or FORWARD for a name outside the zone.
-    fn ask(zone: &Zone, name: &str, kind: RecordType) -> String {
-        let mut name = Name::from_ascii(name).expect("a name");
-        name.set_fqdn(true);
-        match zone.answer(&LowerName::new(&name), kind) {
-            None => "FORWARD".to_owned(),
-            Some(Answer::NoData) => "NODATA".to_owned(),
-            Some(Answer::NoSuchName) => "NXDOMAIN".to_owned(),
-            Some(Answer::Found { records, .. }) => {
-                let mut data: Vec<_> = records.iter().map(|record| record.data.to_string()).collect();
-                data.sort();
-                data.join(" ")
-            }
-        }
-    }
-
-    #[test]
-    fn each_kind_of_name_resolves_to_its_records() {
-        use RecordType as T;
-        let vip = v1::ServiceEntry {
-            id: "2".to_owned(),
-            name: "db".to_owned(),
-            virtual_addresses: vec!["10.127.0.2".to_owned(), "fd00::1:2".to_owned()],
-            endpoints: vec![endpoint(1, &["10.128.0.9"], true)],
-            ..Default::default()
-        };
-        let empty = v1::ServiceEntry { id: "3".to_owned(), name: "empty".to_owned(), ..Default::default() };
-        let global = v1::ServiceEntry {
-            id: "4".to_owned(),
-            name: "every".to_owned(),
-            endpoints: vec![endpoint(0, &["10.128.0.20"], true), endpoint(0, &["10.128.1.20"], true)],
-            ports: web().ports,
-            ..Default::default()
-        };
-        let zone = zone(&[web(), vip, empty, global]);
-        for (name, kind, answer) in [
-            ("web", T::A, "10.128.0.2 10.128.0.3"),
-            ("web.warren", T::A, "10.128.0.2 10.128.0.3"),
-            ("WeB.WARREN", T::A, "10.128.0.2 10.128.0.3"),
-            ("web", T::AAAA, "fd00::2"),
-            ("web", T::TXT, "NODATA"),
-            ("web-2", T::A, "10.128.0.3"),
-            ("web-2.warren", T::AAAA, "NODATA"),
-            ("web-3", T::A, "10.128.0.4"),
-            ("web-9", T::A, "NXDOMAIN"),
-            ("10x128x0x2lo", T::A, "10.128.0.2"),
-            ("10X128x0x2lo.warren", T::AAAA, "fd00::2"),
-            ("10x128x0x2", T::A, "NXDOMAIN"),
-            ("vip.web", T::A, "10.127.0.1"),
-            ("vip.web.warren", T::AAAA, "fd00::1:1"),
-            ("db", T::A, "10.127.0.2"),
-            ("db", T::AAAA, "NODATA"),
-            ("vip.db", T::AAAA, "NODATA"),
-            ("db-1", T::A, "10.128.0.9"),
-            ("empty", T::A, "NODATA"),
-            ("empty-1", T::A, "NXDOMAIN"),
-            ("_http._tcp.web", T::SRV, "0 10 80 web-1.warren. 0 10 80 web-2.warren."),
-            ("_http._tcp.web.warren", T::SRV, "0 10 80 web-1.warren. 0 10 80 web-2.warren."),
-            ("_http._tcp.every", T::SRV, "0 10 80 10x128x0x20l.warren. 0 10 80 10x128x1x20l.warren."),
-            ("20.1.128.10.in-addr.arpa", T::PTR, "10x128x1x20l.warren."),
-            ("_http._tcp.web", T::A, "NODATA"),
-            ("_tcp.web.warren", T::A, "NODATA"),
-            ("_udp.web.warren", T::A, "NXDOMAIN"),
-            ("_http._udp.web", T::SRV, "NXDOMAIN"),
-            ("_._tcp.web", T::SRV, "NXDOMAIN"),
-            ("nobody", T::A, "NXDOMAIN"),
-            ("nobody.warren", T::AAAA, "NXDOMAIN"),
-            ("a.b.web.warren", T::A, "NXDOMAIN"),
-            ("warren", T::A, "NODATA"),
-            ("2.0.128.10.in-addr.arpa", T::PTR, "web-1.warren."),
-            ("1.0.127.10.in-addr.arpa", T::PTR, "web.warren."),
-            ("4.0.128.10.in-addr.arpa", T::PTR, "web-3.warren."),
-            ("77.0.128.10.in-addr.arpa", T::PTR, "NXDOMAIN"),
-            ("0.128.10.in-addr.arpa", T::PTR, "NODATA"),
-            ("2.0.128.10.in-addr.arpa", T::A, "NODATA"),
-            ("2.0.0.192.in-addr.arpa", T::PTR, "FORWARD"),
-            ("web.example.com", T::A, "FORWARD"),
-            ("_http._tcp.example.com", T::SRV, "FORWARD"),
-            ("vip.example", T::A, "FORWARD"),
-            ("_dmarc.shop.web", T::TXT, "FORWARD"),
-            ("_acme-challenge.web", T::TXT, "FORWARD"),
-            ("_sip._tcp.shop.web", T::SRV, "FORWARD"),
-        ] {
-            assert_eq!(ask(&zone, name, kind), answer, "{name} {kind}");
-        }
-        assert_eq!(ask(&zone, "web", T::ANY), "10.128.0.2 10.128.0.3 fd00::2");
-        assert!(ask(&zone, "warren", T::SOA).starts_with("ns.warren. hostmaster.warren. "));
-    }
-
-    #[test]
-    fn zone_updates_add_rename_and_remove_services() {
-        let mut zone = zone(&[web()]);
-        let networks = zone.networks.clone();
-        let renamed =
-            v1::ServiceEntry { name: "site".to_owned(), endpoints: vec![endpoint(1, &["10.128.0.7"], true)], ..web() };
-        zone.update(&networks, std::iter::once(&renamed));
-        assert_eq!(ask(&zone, "web", RecordType::A), "NXDOMAIN");
-        assert_eq!(ask(&zone, "site", RecordType::A), "10.128.0.7");
-        assert_eq!(ask(&zone, "2.0.128.10.in-addr.arpa", RecordType::PTR), "NXDOMAIN");
-        // Names and addresses can move between services in one update.
-        let [mut one, mut two] = [renamed.clone(), v1::ServiceEntry { id: "0".to_owned(), ..web() }];
-        (two.endpoints, two.virtual_addresses) = (Vec::new(), Vec::new());
-        zone.update(&networks, [&one, &two].into_iter());
-        std::mem::swap(&mut one.name, &mut two.name);
-        std::mem::swap(&mut one.endpoints, &mut two.endpoints);
-        zone.update(&networks, [&one, &two].into_iter());
-        assert_eq!(ask(&zone, "site", RecordType::A), "10.128.0.7");
-        assert_eq!(ask(&zone, "7.0.128.10.in-addr.arpa", RecordType::PTR), "site-1.warren.");
-        zone.update(&networks, std::iter::empty());
-        assert_eq!(ask(&zone, "site", RecordType::A), "NXDOMAIN");
-        assert!(zone.reverse.is_empty() && zone.hostnames.is_empty());
-    }
-
-    #[test]
-    fn addresses_are_returned_in_varying_order() {
-        let zone = zone(&[web()]);
-        let first = || match zone.answer(&LowerName::new(&Name::from_ascii("web.").expect("a name")), RecordType::A) {
-            Some(Answer::Found { records, .. }) => records[0].data.to_string(),
-            other => panic!("{other:?}"),
-        };
-        let seen: std::collections::BTreeSet<_> = (0..100).map(|_| first()).collect();
-        assert_eq!(seen.len(), 2, "a hundred answers began alike: {seen:?}");
-    }
-
-    #[test]
-    fn virtual_addresses_match_the_endpoints_address_families() {
-        for (endpoints, v4, v6) in [
-            (vec![endpoint(1, &["10.128.0.2", "fd00::2"], true)], "10.127.0.1", "fd00::1:1"),
-            (vec![endpoint(1, &["10.128.0.2"], true)], "10.127.0.1", "NODATA"),
-            (vec![endpoint(1, &["fd00::2"], true)], "NODATA", "fd00::1:1"),
-            (vec![endpoint(1, &["fd00::2"], false)], "10.127.0.1", "NODATA"),
-        ] {
-            let zone = zone(&[v1::ServiceEntry { endpoints, endpoint_mode: 0, ..web() }]);
-            let answers = [RecordType::A, RecordType::AAAA].map(|kind| ask(&zone, "web.warren", kind));
-            assert_eq!(answers, [v4, v6]);
-        }
-    }
-}
+mod tests;

@@ -19,13 +19,14 @@ use super::{
 /// Few names, so that each is often changed, removed and asked for afterwards. The last is as long as a label can be.
 const NAMES: [&str; 6] =
     ["web", "web-1", "vip", "warren", "a-z", "abcdefghijklmnopqrstuvwxyz-0123456789-abcdefghijklmnopqrstuvwxy"];
+const OF_STACKS: [&str; 3] = ["prod/web", "prod/warren", "example/a-z"];
 
 fn services() -> impl Strategy<Value = Vec<v1::ServiceEntry>> {
     // Around the numbers of addresses that fit into 512 and 1232 bytes.
     let replicas = prop_oneof![4 => 0..4_u32, 1 => 14..19_u32, 1 => 26..44_u32, 1 => 70..78_u32];
     let shape = option::weighted(0.8, (0..3_u8, replicas, any::<[bool; 3]>()));
-    vec(shape, NAMES.len()).prop_map(|shapes| {
-        let entries = NAMES.into_iter().zip(shapes).filter_map(|(name, shape)| {
+    vec(shape, NAMES.len() + OF_STACKS.len()).prop_map(|shapes| {
+        let entries = NAMES.into_iter().chain(OF_STACKS).zip(shapes).filter_map(|(name, shape)| {
             let (network, replicas, [is_virtual, has_v6, is_healthy]) = shape?;
             let mut entry = service(name, network, replicas);
             if is_virtual {
@@ -43,7 +44,7 @@ fn services() -> impl Strategy<Value = Vec<v1::ServiceEntry>> {
 
 fn name() -> impl Strategy<Value = String> {
     let form = select(vec!["*", "*", "*", "*", "*-1", "*-3", "vip.*", "1of*", "x.*"]);
-    let domain = select(vec!["", "", ".*", ".*", ".*", ".*.*", ".example", ".x*"]);
+    let domain = select(vec!["", "", ".*", ".*", ".*", ".*.*", ".example", ".x*", ".prod", ".prod.*", ".example.*"]);
     (select(NAMES.to_vec()), form, domain, any::<u128>()).prop_map(|(service, form, domain, upper)| {
         let name = (form.replace('*', service) + &domain.replace('*', DOMAIN)).to_ascii_lowercase();
         let cased = name.char_indices().map(|(i, c)| if (upper >> i) & 1 == 1 { c.to_ascii_uppercase() } else { c });

@@ -83,8 +83,8 @@ impl Node {
         let runtime = Runtime::new().expect("a runtime");
         let network = runtime.block_on(Network::start(network, directory.clone(), &HashMap::new())).expect("a network");
         runtime.block_on(network.set_answers(resolver.kernel()));
-        let containers = CONTAINERS.map(|id| runtime.block_on(network.attach(id)).expect("a namespace"));
-        runtime.spawn(resolver.clone().run(directory.clone(), CancellationToken::new()));
+        let containers = CONTAINERS.map(|id| runtime.block_on(network.attach(id, "client")).expect("a namespace"));
+        runtime.spawn(resolver.clone().run(directory.clone(), network.clone(), CancellationToken::new()));
         until("the resolver listens", || resolver.check().ok());
         Self { containers, maps, directory, network, runtime, _world: world }
     }

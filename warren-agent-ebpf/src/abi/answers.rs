@@ -30,6 +30,16 @@ impl Name {
     }
 }
 
+/// Identifies a name in the cluster.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Key {
+    /// The name within its stack: one label, or `vip` and one label.
+    pub host: Name,
+    /// The label of its stack.
+    pub stack: Name,
+}
+
 /// Converts eight bytes to ASCII lower case, without a branch for the verifier to follow.
 #[inline(always)]
 #[must_use]
@@ -46,7 +56,7 @@ pub fn lower_case(bytes: u64) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub struct Addresses<const N: usize> {
     /// The key of this entry.
-    pub name: Name,
+    pub key: Key,
     /// How many the name has. If that is more than `N`, the resolver answers.
     pub counts: [u32; 2],
     /// IPv4 addresses.
@@ -63,14 +73,14 @@ pub type Multiple = Addresses<MAX_ADDRESSES>;
 impl<const N: usize> Addresses<N> {
     /// Counts all addresses, and stores those that there is room for.
     #[must_use]
-    pub fn new(name: Name, addresses: &[IpAddr]) -> Self {
+    pub fn new(key: Key, addresses: &[IpAddr]) -> Self {
         fn push<T>(list: &mut [T], count: &mut u32, address: T) {
             if let Some(free) = list.get_mut(*count as usize) {
                 *free = address;
             }
             *count += 1;
         }
-        let mut all = Self { name, counts: [0; 2], v4: [[0; 4]; N], v6: [[0; 16]; N] };
+        let mut all = Self { key, counts: [0; 2], v4: [[0; 4]; N], v6: [[0; 16]; N] };
         for address in addresses {
             match address {
                 IpAddr::V4(address) => push(&mut all.v4, &mut all.counts[0], address.octets()),
@@ -118,6 +128,8 @@ pub struct Client {
     pub burst_ns: u64,
     /// When its queries so far are paid off.
     pub paid_ns: u64,
+    /// The label of its stack.
+    pub stack: Name,
 }
 
 impl Client {
@@ -137,7 +149,7 @@ impl Client {
     }
 }
 
-super::shared!(Name, Single, Multiple, Template, Client);
+super::shared!(Key, Single, Multiple, Template, Client);
 
 #[cfg(test)]
 mod tests {
@@ -154,7 +166,8 @@ mod tests {
 
     #[test]
     fn a_client_gets_its_burst_and_then_its_rate() {
-        let mut client = Client { address: [0; 4], link: 0, interval_ns: 10, burst_ns: 50, paid_ns: 0 };
+        let mut client =
+            Client { address: [0; 4], link: 0, interval_ns: 10, burst_ns: 50, paid_ns: 0, stack: Name([0; _]) };
         let admitted =
             |now_ns| (0..100).filter_map(|_| client.charge(now_ns).map(|paid| client.paid_ns = paid)).count();
         assert_eq!([1000, 1009, 1010, 1030, 9000].map(admitted), [5, 0, 1, 2, 5]);

@@ -2,7 +2,7 @@
 
 use core::ptr::read_volatile;
 
-use warren_agent_ebpf::abi::answers::{Name, Template, lower_case};
+use warren_agent_ebpf::abi::answers::{Key, Name, Template, lower_case};
 
 use super::datagram::{Datagram, opaque};
 
@@ -27,6 +27,9 @@ const AAAA: u16 = 28;
 const OPT: u16 = 41;
 const CLASS_IN: u16 = 1;
 const ROOT: u8 = 0;
+/// The label `vip`, and its length.
+const VIP: u32 = u32::from_ne_bytes(*b"\x03vip");
+const VIP_LEN: u32 = 4;
 
 /// Bounds of the size of an answer that a client may ask for, in bytes.
 const MIN_PAYLOAD: u16 = 512;
@@ -61,15 +64,32 @@ impl Query {
         Some(Self { datagram, end, is_aaaa: kind == AAAA, flags, has_edns: additional == 1, payload })
     }
 
-    /// Reads the name, without the cluster's domain if it ends with that, into one that is all zeros.
+    /// Reads `HOST`, `HOST.DOMAIN` or `HOST.STACK.DOMAIN` into a key that is all zeros. The first two are in the stack
+    /// `own`.
     #[inline(always)]
-    pub(super) fn read_name(&self, template: &Template, name: &mut Name) -> Option<()> {
+    pub(super) fn read_key(&self, template: &Template, own: &Name, key: &mut Key) -> Option<()> {
         let len = self.end - TYPE_LEN - HEADER_LEN;
-        let len = match len.checked_sub(template.domain_len) {
-            Some(rest) if self.has_domain_at(HEADER_LEN + rest, template)? => rest,
-            _ => len - 1,
+        let (len, host_len) = match len.checked_sub(template.domain_len) {
+            Some(rest) if self.has_domain_at(HEADER_LEN + rest, template)? => (rest, self.host_len()?.min(rest)),
+            _ => (len - 1, len - 1),
         };
-        self.read_labels(HEADER_LEN, name, len)
+        self.read_labels(HEADER_LEN, &mut key.host, host_len)?;
+        if host_len < len {
+            return self.read_labels(HEADER_LEN + host_len, &mut key.stack, len - host_len);
+        }
+        for (to, word) in key.stack.0.iter_mut().zip(&own.0) {
+            // SAFETY: a valid reference. An assignment of the whole may call memcpy, which copies a byte at a time.
+            *to = unsafe { read_volatile(word) };
+        }
+        Some(())
+    }
+
+    /// Returns the length of the name's first label, or of two if the first is `vip`.
+    #[inline(always)]
+    fn host_len(&self) -> Option<u32> {
+        let first = lower_case(self.datagram.read::<u32>(HEADER_LEN)?.into());
+        let at = if first == u64::from(VIP) { VIP_LEN } else { 0 };
+        Some(at + 1 + u32::from(self.datagram.read::<u8>(HEADER_LEN + at)?))
     }
 
     #[inline(always)]

@@ -28,7 +28,8 @@ impl Network {
     pub(super) async fn answer_on(&self, link: u32, addresses: &[IpAddr]) -> bool {
         let answers = self.changing().answers.clone();
         let (Some(answers), Some(IpAddr::V4(address))) = (answers, addresses.first()) else { return false };
-        if let Err(error) = answers.add_client(*address, link) {
+        let Some(stack) = self.stack_at((*address).into()) else { return false };
+        if let Err(error) = answers.add_client(*address, link, &stack) {
             tracing::warn!(%address, error = describe(&error), "the kernel cannot answer a container's DNS queries");
             return false;
         }

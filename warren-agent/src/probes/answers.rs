@@ -14,9 +14,10 @@ use aya::{
     programs::{ProgramError, ProgramFd, SchedClassifier},
 };
 use hickory_proto::rr::RecordType;
-use warren_agent_ebpf::abi::answers::{Client, MAX_NAMES, Multiple, Name, SOA_LEN, Single, Template};
-use warren_dns::{Limits, SharedLimiter, Zone, record_header};
+use warren_agent_ebpf::abi::answers::{Client, Key, MAX_NAMES, Multiple, Name, SOA_LEN, Single, Template};
+use warren_dns::{Limits, Zone, record_header};
 use warren_histogram::Histogram;
+use warren_spec::Stack;
 
 use super::{
     Error, Maps, describe, monotonic_now,
@@ -41,8 +42,8 @@ pinned_maps! {
     struct AnswerMaps {
         program: ProgramArray<MapData> = "ANSWER_PROGRAM",
         template: Array<MapData, Template> = "ANSWER_TEMPLATE",
-        single: Hash<Name, Single> = "ANSWER_SINGLE",
-        multiple: Hash<Name, Multiple> = "ANSWER_MULTIPLE",
+        single: Hash<Key, Single> = "ANSWER_SINGLE",
+        multiple: Hash<Key, Multiple> = "ANSWER_MULTIPLE",
         clients: Array<MapData, Client> = "ANSWER_CLIENTS",
         durations: PerCpuArray<MapData, Histogram> = "ANSWER_DURATIONS".copied(),
         reported: Array<MapData, Histogram> = "ANSWER_REPORTED".copied(),
@@ -61,7 +62,7 @@ pub struct Answers {
     written: Mutex<Option<Hosts>>,
 }
 
-type Hosts = HashMap<Name, Vec<IpAddr>>;
+type Hosts = HashMap<Key, Vec<IpAddr>>;
 
 impl Answers {
     /// Opens the programs and their maps. Returns `None` if they are not loaded.
@@ -86,10 +87,12 @@ impl Answers {
     }
 
     /// Has the kernel answer the queries from an address, if they arrive on this link.
-    pub(crate) fn add_client(&self, address: Ipv4Addr, link: u32) -> Result<(), Error> {
+    pub(crate) fn add_client(&self, address: Ipv4Addr, link: u32, stack: &Stack) -> Result<(), Error> {
         let interval_ns = 1_000_000_000 / u64::from(self.limits.rate.get());
         let burst_ns = interval_ns * u64::from(self.limits.burst.get());
-        let client = Client { address: address.octets(), link, interval_ns, burst_ns, paid_ns: 0 };
+        // A stack's name is a label. Were it not, no key would match.
+        let stack = encode(stack.as_str()).unwrap_or(Name([0; _]));
+        let client = Client { address: address.octets(), link, interval_ns, burst_ns, paid_ns: 0, stack };
         self.maps().clients.set(Client::index(client.address), client, 0).map_err(Error::map("ANSWER_CLIENTS"))
     }
 
@@ -150,10 +153,10 @@ impl Answers {
         }
         Ok(())
     }
-}
 
-impl SharedLimiter for Answers {
-    fn allows(&self, client: IpAddr) -> Option<bool> {
+    /// Charges a query that the resolver answers, and returns whether the client is within its rate limit; `None` if
+    /// the kernel does not know the client.
+    pub(crate) fn allows(&self, client: IpAddr) -> Option<bool> {
         let IpAddr::V4(address) = client else { return None };
         let (index, mut maps) = (Client::index(address.octets()), self.maps());
         let client = maps.clients.get(&index, 0).ok().filter(|client| client.address == address.octets())?;
@@ -164,11 +167,11 @@ impl SharedLimiter for Answers {
 }
 
 impl AnswerMaps {
-    fn names(&self) -> Result<Vec<Name>, MapError> {
+    fn names(&self) -> Result<Vec<Key>, MapError> {
         self.single.keys().chain(self.multiple.keys()).collect()
     }
 
-    fn insert(&mut self, name: Name, addresses: &[IpAddr]) -> Result<(), MapError> {
+    fn insert(&mut self, name: Key, addresses: &[IpAddr]) -> Result<(), MapError> {
         let single = Single::new(name, addresses);
         if single.is_complete() {
             self.single.insert(name, single, 0)?;
@@ -179,7 +182,7 @@ impl AnswerMaps {
         }
     }
 
-    fn remove(&mut self, name: &Name) -> Result<(), MapError> {
+    fn remove(&mut self, name: &Key) -> Result<(), MapError> {
         or_absent(self.multiple.remove(name))?;
         or_absent(self.single.remove(name))
     }
@@ -193,17 +196,21 @@ fn program(maps: &Maps, program: &'static str) -> Result<Option<ProgramFd>, Erro
 /// Returns the first names of a zone, and the number of all.
 fn select(zone: &Zone, at_most: usize) -> (Hosts, usize) {
     let (mut hosts, mut omitted) = (Hosts::new(), HashSet::new());
-    for (name, addresses) in zone.hosts() {
-        match key(&name) {
+    for (stack, name, addresses) in zone.hosts() {
+        match key(stack, &name) {
             Some(key) if hosts.len() < at_most || hosts.contains_key(&key) => _ = hosts.insert(key, addresses),
-            _ => _ = omitted.insert(name),
+            _ => _ = omitted.insert((stack, name)),
         }
     }
     let total = hosts.len() + omitted.len();
     (hosts, total)
 }
 
-fn key(name: &str) -> Option<Name> {
+fn key(stack: &Stack, name: &str) -> Option<Key> {
+    Some(Key { host: encode(name)?, stack: encode(stack.as_str())? })
+}
+
+fn encode(name: &str) -> Option<Name> {
     let mut labels = Vec::with_capacity(name.len() + 1);
     for label in name.split('.') {
         labels.push(u8::try_from(label.len()).ok().filter(|len| (1..64).contains(len))?);
@@ -245,7 +252,8 @@ mod tests {
         let mut zone = Zone::new("warren", &[]).expect("a zone");
         zone.update(&[], std::iter::once(&web));
         let (hosts, total) = select(&zone, 3);
-        let expected: HashSet<_> = ["web", "vip.web", "web-1"].into_iter().filter_map(key).collect();
+        let expected: HashSet<_> =
+            ["web", "vip.web", "web-1"].into_iter().filter_map(|name| key(&Stack::DEFAULT, name)).collect();
         assert_eq!((hosts.into_keys().collect::<HashSet<_>>(), total), (expected, 6));
     }
 
