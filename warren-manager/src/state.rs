@@ -24,6 +24,9 @@ mod revisions;
 mod secrets;
 mod services;
 mod snapshot;
+mod spec;
+mod stacks;
+mod stored_spec;
 mod table;
 mod transaction;
 mod usage;
@@ -52,9 +55,11 @@ pub use resources::{Amounts, Resources};
 pub use revisions::Revision;
 pub use secrets::Secret;
 pub(crate) use secrets::{kind_name, needed_secrets};
-use services::node_ports;
-pub(crate) use services::protocol_name;
-pub use services::{Mode, RestartCondition, RestartPolicy, Service, ServiceSpec, UpdateOrder};
+pub use services::Service;
+use spec::node_ports;
+pub use spec::{Mode, ServiceSpec};
+pub(crate) use spec::{duration, protocol_name, tcp_ports, with_defaults};
+pub use stacks::Object;
 pub use table::{Expected, Record, Table};
 pub use transaction::{Change, Reply, Transaction};
 pub use volumes::Volume;
@@ -64,6 +69,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
+use warren_spec::Stack;
 
 use crate::ids::{ContainerId, NodeId, OperatorId, ServiceId, VolumeId};
 
@@ -110,6 +116,9 @@ pub struct State {
     ingresses: Table<Ingress>,
     #[serde(default)]
     certificates: Table<TlsCertificate>,
+    /// Ids of the objects that an `Apply` has had, which a later one may prune.
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    applied: OrdSet<String>,
     /// During a CA rotation: digest of the trust bundle that each member has confirmed.
     #[serde(default)]
     certified: OrdMap<String, String>,
@@ -179,9 +188,6 @@ impl Default for Schema {
 pub const SCHEMA: u32 = SCHEMA_17;
 /// Schema of all state that the latest release does not know.
 pub(crate) const SCHEMA_17: u32 = 17;
-/// First schema in which a secret can be an environment variable, and the first whose managers all support named owners
-/// of a secret's file and `no_new_privileges`.
-const SECRET_OPTIONS: u32 = 7;
 /// First schema in which containers store the number of their revision instead of its content, and in which every
 /// change of a service's container spec, resources, ports or constraints creates a revision.
 pub(crate) const REVISIONS: u32 = 7;
@@ -192,19 +198,6 @@ pub(crate) const DRAINING: u32 = 8;
 pub(crate) const INGRESSES: u32 = 9;
 /// First schema in which nodes are admitted with their hostname.
 pub(crate) const ADMITTED_HOSTNAMES: u32 = 10;
-/// First schema in which ingresses change, limit and redirect requests.
-pub(crate) const INGRESS_POLICIES: u32 = 10;
-/// First schema in which ingresses can choose containers in another way than in turn.
-pub(crate) const BALANCING: u32 = 12;
-/// First schema in which ingresses have conditions, weights, client certificates, TLS passthrough, CORS and the other
-/// settings that `Ingress` lists.
-pub(crate) const INGRESS_CONDITIONS: u32 = 13;
-/// First schema in which ingresses mirror requests, choose containers by hash, have error pages and can be paused.
-pub(crate) const INGRESS_PAUSES: u32 = 14;
-/// First schema in which ingresses prefer their node's containers, use HTTP/2 to containers, and limit rates by a key.
-const INGRESS_LOCALITY: u32 = 15;
-/// First schema in which ingresses forward TCP ports.
-const INGRESS_TCP: u32 = 16;
 /// First schema in which a change of an ingress restarts the request for its certificate only if it concerns the hosts
 /// or TLS.
 const KEPT_CERTIFICATIONS: u32 = 14;
@@ -216,8 +209,6 @@ const SHARED_SPECS: u32 = 13;
 pub(crate) const NODE_FAILURES: u32 = 11;
 /// First schema in which secrets and volumes cannot be deleted while a container of an earlier revision uses them.
 const EARLIER_REVISIONS_USE: u32 = 11;
-/// First schema in which services can have a lease.
-const SERVICE_LEASES: u32 = 12;
 /// First schema that records which nodes are down.
 pub(crate) const NODES_DOWN: u32 = 12;
 /// First schema in which services have the trace of the call that wrote them.
@@ -226,6 +217,11 @@ pub(crate) const TRACES: u32 = 12;
 pub const OLDEST_WRITTEN_SCHEMA: u32 = 5;
 /// Oldest schema that is read. Features of later schemas are treated as unused.
 pub(crate) const OLDEST_SCHEMA: u32 = 3;
+
+/// Returns the first schema that can have objects in this stack.
+fn schema_of(stack: &Stack) -> u32 {
+    if stack.is_default() { OLDEST_WRITTEN_SCHEMA } else { SCHEMA_17 }
+}
 
 impl State {
     /// Returns the schema of the cluster's log and snapshots. Features of a later schema must not be written, and must

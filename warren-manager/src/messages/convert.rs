@@ -8,6 +8,7 @@ use std::{
 
 use warren_proto::v1;
 
+pub(crate) use crate::state::duration;
 use crate::{
     clock::Timestamp,
     control::{
@@ -16,18 +17,10 @@ use crate::{
     },
     ids::NodeId,
     state::{
-        Amounts, Availability, Container, ContainerState, Description, Desired, Mode, Node, Probes, Readiness,
-        Resources, RestartCondition, RestartPolicy, Service, ServiceSpec, State, Status, Timing, UpdateOrder, Volume,
-        protocol_name,
+        Amounts, Availability, Container, ContainerState, Description, Desired, Mode, Node, Probes, Readiness, Service,
+        State, Status, Timing, Volume, tcp_ports,
     },
 };
-
-/// Converts a duration. Negative ones become zero.
-#[must_use]
-pub(crate) fn duration(wire: &pbjson_types::Duration) -> Duration {
-    let seconds = u64::try_from(wire.seconds).unwrap_or(0);
-    Duration::new(seconds, u32::try_from(wire.nanos).unwrap_or(0).min(999_999_999))
-}
 
 pub(crate) fn wire_duration(duration: Duration) -> pbjson_types::Duration {
     pbjson_types::Duration {
@@ -36,74 +29,9 @@ pub(crate) fn wire_duration(duration: Duration) -> pbjson_types::Duration {
     }
 }
 
-fn wire_amounts(amounts: Amounts) -> v1::ResourceAmounts {
-    v1::ResourceAmounts {
-        cpu_millis: i64::try_from(amounts.cpu_millis).unwrap_or(i64::MAX),
-        memory_bytes: i64::try_from(amounts.memory_bytes).unwrap_or(i64::MAX),
-    }
-}
-
-fn amounts(wire: &v1::ResourceAmounts) -> Amounts {
-    Amounts {
-        cpu_millis: u64::try_from(wire.cpu_millis).unwrap_or(0),
-        memory_bytes: u64::try_from(wire.memory_bytes).unwrap_or(0),
-    }
-}
-
-fn wire_resources(resources: &Resources) -> v1::Resources {
-    v1::Resources {
-        reservations: Some(wire_amounts(resources.reservations)),
-        limits: Some(wire_amounts(resources.limits)),
-    }
-}
-
 /// Converts each item to text.
 pub(crate) fn text(list: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
     list.into_iter().map(|item| item.to_string()).collect()
-}
-
-fn wire_restart(policy: RestartPolicy) -> v1::RestartPolicy {
-    let condition = match policy.condition {
-        RestartCondition::Any => v1::RestartCondition::Any,
-        RestartCondition::OnFailure => v1::RestartCondition::OnFailure,
-        RestartCondition::Never => v1::RestartCondition::Never,
-    };
-    v1::RestartPolicy {
-        condition: condition.into(),
-        delay: Some(wire_duration(policy.delay)),
-        max_attempts: policy.max_attempts,
-    }
-}
-
-fn wire_spec(spec: &ServiceSpec) -> v1::ServiceSpec {
-    v1::ServiceSpec {
-        name: spec.name.clone(),
-        labels: spec.labels.clone(),
-        mode: Some(match spec.mode {
-            Mode::Replicated(replicas) => {
-                v1::service_spec::Mode::Replicated(v1::Replicated { replicas: replicas.into() })
-            }
-            Mode::Global => v1::service_spec::Mode::Global(v1::Global {}),
-        }),
-        container: Some(v1::ContainerSpec::clone(&spec.container)),
-        resources: Some(wire_resources(&spec.resources)),
-        restart: Some(wire_restart(spec.restart)),
-        ports: spec.ports.clone(),
-        endpoint_mode: spec.endpoint_mode.into(),
-        constraints: text(&spec.constraints),
-        lost_after: Some(spec.lost_after).filter(|after| !after.is_zero()).map(wire_duration),
-        drain_delay: spec.drain_delay.map(wire_duration),
-        update_config: Some(v1::UpdateConfig {
-            order: match spec.update_order {
-                UpdateOrder::Default => v1::UpdateOrder::Unspecified,
-                UpdateOrder::StartFirst => v1::UpdateOrder::StartFirst,
-                UpdateOrder::StopFirst => v1::UpdateOrder::StopFirst,
-            }
-            .into(),
-            monitor: spec.update_monitor.map(wire_duration),
-        })
-        .filter(|update| *update != v1::UpdateConfig::default()),
-    }
 }
 
 /// Returns how many containers a service should have.
@@ -160,7 +88,7 @@ pub(crate) fn newest<'a>(
 
 /// Counts the service's slots whose newest container has completed and is not restarted.
 fn completed(service: &Service, state: &State) -> u32 {
-    if service.spec.restart.condition == RestartCondition::Any {
+    if service.spec.restart.condition() == v1::RestartCondition::Any {
         return 0;
     }
     let has_completed = |container: &&Arc<Container>| {
@@ -235,7 +163,7 @@ pub(crate) fn service(service: &Service, state: &State, health: impl Fn(&NodeId)
         version: service.version,
         created_at: Some(service.created_at.to_proto()),
         updated_at: Some(service.updated_at.to_proto()),
-        spec: Some(wire_spec(&service.spec)),
+        spec: Some(service.spec.to_proto()),
         status: Some(count(service, state, &placed, &health)),
         silent_nodes: nodes.into_iter().filter_map(|node| silent_node(node, state, health(node))).collect(),
         virtual_addresses: text(state.virtual_addresses_of(service)),
@@ -392,7 +320,7 @@ pub(crate) fn container(container: &Container) -> v1::Container {
         desired_state: wire_desired(container.desired).into(),
         status: Some(wire_status(&container.status)),
         spec: Some(v1::ContainerSpec::clone(&container.revision.spec)),
-        resources: Some(wire_resources(&container.revision.resources)),
+        resources: Some(container.revision.resources.into()),
         revision: container.revision.number,
         failures: container.failures,
         // Callers that know the current time and the health of nodes set these.
@@ -405,8 +333,6 @@ pub(crate) fn container(container: &Container) -> v1::Container {
 #[must_use]
 pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment {
     let runs = container.desired != Desired::Removed;
-    let tcp_ports = container.revision.ports.iter().filter(|port| protocol_name(port) == "tcp");
-    let tcp_ports: BTreeSet<u32> = tcp_ports.map(|port| port.container_port).collect();
     v1::Assignment {
         container_id: container.id.to_string(),
         service_id: container.service.to_string(),
@@ -414,13 +340,13 @@ pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment
         slot: container.slot,
         // The agent needs no spec to stop the container.
         spec: runs.then(|| v1::ContainerSpec::clone(&container.revision.spec)),
-        resources: Some(wire_resources(&container.revision.resources)),
+        resources: Some(container.revision.resources.into()),
         // A draining container keeps running: draining only affects connections to it, which is not the agent's
         // concern.
         desired_state: if runs { v1::ContainerState::Running } else { v1::ContainerState::Removed }.into(),
         volumes: state.volumes_of(&container.revision.spec).map(|volume| self::volume(volume, &[])).collect(),
-        tcp_ports: tcp_ports.into_iter().collect(),
-        restart: state.service(&container.service).map(|service| wire_restart(service.spec.restart)),
+        tcp_ports: tcp_ports(&container.revision.ports).into_iter().collect(),
+        restart: state.service(&container.service).map(|service| service.spec.restart),
         failures: container.failures,
         traceparent: state.trace_of(container).to_owned(),
     }
@@ -450,7 +376,7 @@ pub(crate) fn description(wire: v1::NodeDescription) -> Description {
     Description {
         hostname: wire.hostname,
         labels: wire.labels,
-        resources: wire.resources.as_ref().map(amounts).unwrap_or_default(),
+        resources: wire.resources.unwrap_or_default().into(),
         agent_version: wire.agent_version,
         architecture: wire.architecture,
         kernel: wire.kernel,
@@ -489,7 +415,7 @@ pub(crate) fn node(node: &Node, state: &State, standing: Standing, conditions: &
         description: Some(v1::NodeDescription {
             hostname: description.hostname.clone(),
             labels: description.labels.clone(),
-            resources: Some(wire_amounts(description.resources)),
+            resources: Some(description.resources.into()),
             agent_version: description.agent_version.clone(),
             architecture: description.architecture.clone(),
             kernel: description.kernel.clone(),
@@ -503,7 +429,7 @@ pub(crate) fn node(node: &Node, state: &State, standing: Standing, conditions: &
         }),
         status: status.into(),
         status_message,
-        reserved: Some(wire_amounts(reserved)),
+        reserved: Some(reserved.into()),
         containers,
         subnets: text(state.subnets_of(node)),
         availability: match node.availability {
@@ -534,10 +460,6 @@ pub(crate) fn described<'a>(conditions: impl IntoIterator<Item = &'a Condition>)
     });
     words.collect::<Vec<_>>().join("; ")
 }
-
-/// The default restart policy of services.
-pub(crate) const DEFAULT_RESTART: RestartPolicy =
-    RestartPolicy { condition: RestartCondition::Any, delay: Duration::from_secs(1), max_attempts: 0 };
 
 #[cfg(test)]
 mod tests {

@@ -9,7 +9,6 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     net::{IpAddr, Ipv4Addr},
-    sync::Arc,
     time::Duration,
 };
 
@@ -21,12 +20,9 @@ pub(crate) use self::{
     certificate::certificate_spec,
     ingress::{backends, ingress_spec},
 };
-use crate::{
-    messages::convert::{self, DEFAULT_RESTART},
-    state::{
-        AGENT_LABELS, Amounts, ClusterNetwork, Constraint, Description, Mode, NodeAttribute, Resources,
-        RestartCondition, RestartPolicy, ServiceSpec, UpdateOrder, protocol_name,
-    },
+use crate::state::{
+    AGENT_LABELS, Amounts, ClusterNetwork, Constraint, Description, NodeAttribute, ServiceSpec, duration,
+    protocol_name, with_defaults,
 };
 
 /// Whether a name can be displayed and sent in a header.
@@ -59,7 +55,7 @@ impl Invalid {
     }
 
     /// Creates an error about a field that needs a later schema than the cluster's.
-    pub(crate) fn unsupported(field: &'static str) -> Self {
+    pub(crate) fn unsupported(field: impl Into<Cow<'static, str>>) -> Self {
         let why = "cannot be used until all managers run this version, without an older --max-schema: upgrade the others, and start those that are stopped";
         Self::new(field, why)
     }
@@ -75,16 +71,9 @@ impl Invalid {
 struct Faults(Vec<Invalid>);
 
 impl Faults {
-    /// Returns a field's value. If it is invalid, records the error and returns `otherwise`.
-    fn or<T>(&mut self, checked: Result<T, Invalid>, otherwise: T) -> T {
-        checked.unwrap_or_else(|invalid| {
-            self.0.push(invalid);
-            otherwise
-        })
-    }
-
+    /// Returns a field's value. If it is invalid, records the error and returns the default.
     fn take<T: Default>(&mut self, checked: Result<T, Invalid>) -> T {
-        self.or(checked, T::default())
+        checked.map_err(|invalid| self.0.push(invalid)).unwrap_or_default()
     }
 
     fn end(self) -> Result<(), Invalid> {
@@ -161,90 +150,68 @@ fn email(field: &'static str, address: &str) -> Result<(), Invalid> {
 ///
 /// If fields are missing or invalid. The error contains all of them.
 pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Result<ServiceSpec, Invalid> {
-    let Some(spec) = spec else { return invalid("spec", "is missing") };
+    let Some(mut spec) = spec else { return invalid("spec", "is missing") };
     let mut faults = Faults::default();
     faults.take(service_name(&spec.name));
-    let mode = faults.or(mode(spec.mode), Mode::Replicated(1));
+    if let Some(v1::service_spec::Mode::Replicated(v1::Replicated { replicas })) = spec.mode
+        && !(0..=MAX_REPLICAS).contains(&replicas)
+    {
+        faults.take(invalid("spec.replicated.replicas", format!("{replicas} is not between 0 and {MAX_REPLICAS}")))
+    }
     if text(&spec.labels) > MAX_TEXT {
         faults.take(invalid("spec.labels", format!("are longer than {MAX_TEXT} bytes together")))
     }
-    let mut container = container::check(spec.container, &policy.containers);
-    let mut ports = ports(spec.ports);
-    if let (Ok(container), Ok(ports)) = (&mut container, &mut ports) {
-        fill_in_defaults(container);
-        for port in &mut *ports {
-            port.protocol = or_default(port.protocol(), v1::Protocol::Unspecified, v1::Protocol::Tcp).into();
-            port.publish_mode =
-                or_default(port.publish_mode(), v1::PublishMode::Unspecified, v1::PublishMode::Ingress).into();
-        }
-        if container.network() != v1::NetworkMode::Cluster
-            && let Some(i) = ports.iter().position(|port| port.host_port != 0)
+    let mut container = container::check(spec.container.take(), &policy.containers);
+    let ports = ports(&spec.ports);
+    if let (Ok(container), Ok(())) = (&mut container, &ports) {
+        if matches!(container.network(), v1::NetworkMode::Host | v1::NetworkMode::None)
+            && let Some(i) = spec.ports.iter().position(|port| port.host_port != 0)
         {
             let why = "cannot be published: its containers have no network of their own";
             faults.take(invalid(format!("spec.ports[{i}].host_port"), why))
         }
-        faults.take(readiness(container, ports));
-        faults.take(container.lease.as_ref().map_or(Ok(()), |wire| lease(wire, mode)));
+        faults.take(readiness(container, &spec.ports));
+        faults.take(container.lease.as_ref().map_or(Ok(()), |wire| lease(wire, &spec)));
     }
-    let update = spec.update_config.unwrap_or_default();
-    let mut duration =
-        |field, wire: Option<pbjson_types::Duration>| faults.take(wire.map(|wire| limited(field, &wire)).transpose());
-    let lost_after = duration("spec.lost_after", spec.lost_after).unwrap_or_default();
-    let drain_delay = duration("spec.drain_delay", spec.drain_delay);
-    let update_monitor = duration("spec.update_config.monitor", update.monitor);
-    let checked = ServiceSpec {
-        name: spec.name,
-        labels: spec.labels,
-        mode,
-        container: Arc::new(faults.take(container)),
-        resources: faults.take(resources(spec.resources.unwrap_or_default())),
-        restart: faults.or(restart(spec.restart), DEFAULT_RESTART),
-        ports: faults.take(ports),
-        endpoint_mode: match v1::EndpointMode::try_from(spec.endpoint_mode) {
-            Ok(mode) => or_default(mode, v1::EndpointMode::Unspecified, v1::EndpointMode::Vip),
-            Err(_) => {
-                let unknown = invalid("spec.endpoint_mode", format!("{} is not known", spec.endpoint_mode));
-                faults.or(unknown, v1::EndpointMode::Vip)
-            }
-        },
-        constraints: faults.take(constraints(&spec.constraints)),
-        lost_after,
-        drain_delay,
-        update_monitor,
-        update_order: match v1::UpdateOrder::try_from(update.order) {
-            Ok(v1::UpdateOrder::Unspecified) => UpdateOrder::Default,
-            Ok(v1::UpdateOrder::StartFirst) => UpdateOrder::StartFirst,
-            Ok(v1::UpdateOrder::StopFirst) => UpdateOrder::StopFirst,
-            Err(_) => faults.take(invalid("spec.update_config.order", "is not known")),
-        },
-    };
-    faults.end().map(|()| checked)
+    let (restart, update) = (spec.restart.get_or_insert_default(), spec.update_config.get_or_insert_default());
+    faults.take(timeout("spec.lost_after", &mut spec.lost_after));
+    faults.take(timeout("spec.drain_delay", &mut spec.drain_delay));
+    faults.take(timeout("spec.update_config.monitor", &mut update.monitor));
+    spec.container = Some(faults.take(container));
+    faults.take(resources(spec.resources.unwrap_or_default()));
+    faults.take(known::<v1::RestartCondition>("spec.restart.condition", restart.condition));
+    faults.take(timeout("spec.restart.delay", &mut restart.delay));
+    faults.take(ports);
+    faults.take(known::<v1::EndpointMode>("spec.endpoint_mode", spec.endpoint_mode));
+    faults.take(constraints(&spec.constraints));
+    faults.take(known::<v1::UpdateOrder>("spec.update_config.order", update.order));
+    faults.end()?;
+    with_defaults(spec).try_into().map_err(|why: &str| Invalid::new("spec.constraints", why))
 }
 
-fn mode(wire: Option<v1::service_spec::Mode>) -> Result<Mode, Invalid> {
-    match wire {
-        None => Ok(Mode::Replicated(1)),
-        Some(v1::service_spec::Mode::Global(_)) => Ok(Mode::Global),
-        Some(v1::service_spec::Mode::Replicated(v1::Replicated { replicas })) => match u32::try_from(replicas) {
-            Ok(count) if replicas <= MAX_REPLICAS => Ok(Mode::Replicated(count)),
-            _ => invalid("spec.replicated.replicas", format!("{replicas} is not between 0 and {MAX_REPLICAS}")),
-        },
-    }
+/// Validates that a number is a value of the enum `E`.
+fn known<E: TryFrom<i32>>(field: impl Into<Cow<'static, str>>, number: i32) -> Result<(), Invalid> {
+    E::try_from(number).map(drop).or_else(|_| invalid(field, format!("{number} is not known")))
 }
 
 /// Converts a duration that users set, which must be between 0 and 24 h.
 fn limited(field: &'static str, wire: &pbjson_types::Duration) -> Result<Duration, Invalid> {
-    let duration = convert::duration(wire);
+    let duration = duration(wire);
     if wire.seconds < 0 || wire.nanos < 0 || duration > MAX_TIMEOUT {
         return invalid(field, "is not between 0 and 24 h");
     }
     Ok(duration)
 }
 
+/// Validates an optional duration like [`limited`], and leaves it as it will be read back from the log.
+fn timeout(field: &'static str, wire: &mut Option<pbjson_types::Duration>) -> Result<(), Invalid> {
+    wire.iter_mut().try_for_each(|wire| limited(field, wire).map(|duration| *wire = duration.into()))
+}
+
 /// Validates a service's lease, which must be a whole number of seconds, like that of a volume.
-fn lease(wire: &pbjson_types::Duration, mode: Mode) -> Result<(), Invalid> {
+fn lease(wire: &pbjson_types::Duration, spec: &v1::ServiceSpec) -> Result<(), Invalid> {
     const FIELD: &str = "spec.container.lease";
-    if mode == Mode::Global {
+    if matches!(spec.mode, Some(v1::service_spec::Mode::Global(_))) {
         return invalid(FIELD, "has no use for a global service: its containers never move to other nodes");
     }
     let is_valid = wire.nanos == 0 && u64::try_from(wire.seconds).is_ok_and(|seconds| LEASES.contains(&seconds));
@@ -259,7 +226,7 @@ pub(crate) fn request_id(id: &str) -> Result<(), Invalid> {
 }
 
 /// Validates the condition on which a container becomes ready.
-fn readiness(container: &v1::ContainerSpec, ports: &[v1::Port]) -> Result<(), Invalid> {
+fn readiness(container: &mut v1::ContainerSpec, ports: &[v1::Port]) -> Result<(), Invalid> {
     const FIELD: &str = "spec.container.readiness";
     match v1::ReadinessCondition::try_from(container.readiness) {
         Err(_) => invalid(FIELD, format!("{} is not known", container.readiness)),
@@ -269,43 +236,23 @@ fn readiness(container: &v1::ContainerSpec, ports: &[v1::Port]) -> Result<(), In
         Ok(v1::ReadinessCondition::Listening) if ports.iter().all(|port| protocol_name(port) != "tcp") => {
             invalid(FIELD, "listening needs a declared TCP port")
         }
-        Ok(_) => {
-            let timeout = container.ready_timeout.as_ref();
-            timeout.map_or(Ok(()), |wire| limited("spec.container.ready_timeout", wire).map(drop))
-        }
-    }
-}
-
-/// Returns the value, or the default if it is unspecified.
-fn or_default<T: PartialEq>(value: T, unspecified: T, default: T) -> T {
-    if value == unspecified { default } else { value }
-}
-
-/// Fills in the defaults, so that equivalent specs from flags, a manifest or another client are equal. A difference
-/// would cause containers to be replaced.
-pub(crate) fn fill_in_defaults(container: &mut v1::ContainerSpec) {
-    container.network = or_default(container.network(), v1::NetworkMode::Unspecified, v1::NetworkMode::Cluster).into();
-    let pull = or_default(container.pull_policy(), v1::PullPolicy::Unspecified, v1::PullPolicy::IfNotPresent);
-    container.pull_policy = pull.into();
-    for mount in container.secrets.iter_mut().chain(&mut container.configs) {
-        mount.on_update = or_default(mount.on_update(), v1::OnUpdate::Unspecified, v1::OnUpdate::Restart).into();
+        Ok(_) => timeout("spec.container.ready_timeout", &mut container.ready_timeout),
     }
 }
 
 const MAX_CONSTRAINTS: usize = 32;
 
-fn constraints(texts: &[String]) -> Result<Vec<Constraint>, Invalid> {
+fn constraints(texts: &[String]) -> Result<(), Invalid> {
     if texts.len() > MAX_CONSTRAINTS {
         return invalid("spec.constraints", format!("are more than {MAX_CONSTRAINTS}"));
     }
-    let read = |(i, text): (usize, &String)| {
-        let constraint = text.parse().map_err(|why: &str| Invalid::new(format!("spec.constraints[{i}]"), why));
-        constraint.and_then(|constraint: Constraint| match &constraint.of {
-            NodeAttribute::Label(name) => label_name(format!("spec.constraints[{i}]"), name).map(|()| constraint),
-            _ => Ok(constraint),
-        })
-    };
-    texts.iter().enumerate().map(read).collect()
+    for (i, text) in texts.iter().enumerate() {
+        let field = || format!("spec.constraints[{i}]");
+        if let NodeAttribute::Label(name) = text.parse::<Constraint>().map_err(|why| Invalid::new(field(), why))?.of {
+            label_name(field(), &name)?;
+        }
+    }
+    Ok(())
 }
 
 const MAX_LABEL: usize = 128;
@@ -401,7 +348,7 @@ fn is_host_address(address: IpAddr) -> bool {
     }
 }
 
-fn ports(ports: Vec<v1::Port>) -> Result<Vec<v1::Port>, Invalid> {
+fn ports(ports: &[v1::Port]) -> Result<(), Invalid> {
     if ports.len() > MAX_PORTS {
         return invalid("spec.ports", format!("are more than {MAX_PORTS}"));
     }
@@ -426,17 +373,13 @@ fn ports(ports: Vec<v1::Port>) -> Result<Vec<v1::Port>, Invalid> {
             return invalid(field("host_port"), format!("{} is not between 1 and 65535", port.host_port));
         }
         host_ip(port).map_err(|why| Invalid::new(field("host_ip"), why))?;
-        if v1::Protocol::try_from(port.protocol).is_err() {
-            return invalid(field("protocol"), format!("{} is not known", port.protocol));
-        }
-        if v1::PublishMode::try_from(port.publish_mode).is_err() {
-            return invalid(field("publish_mode"), format!("{} is not known", port.publish_mode));
-        }
+        known::<v1::Protocol>(field("protocol"), port.protocol)?;
+        known::<v1::PublishMode>(field("publish_mode"), port.publish_mode)?;
         if port.host_port != 0 && !published.insert((port.host_port, protocol_name(port))) {
             return invalid(field("host_port"), format!("{}/{} is given twice", port.host_port, protocol_name(port)));
         }
     }
-    Ok(ports)
+    Ok(())
 }
 
 /// Validates the address on which a port is published. Only loopback addresses are the same on all nodes.
@@ -470,13 +413,7 @@ pub(crate) fn name(name: &str) -> Result<(), Invalid> {
 }
 
 fn label(field: impl Into<Cow<'static, str>>, name: &str) -> Result<(), Invalid> {
-    let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    if name.is_empty()
-        || name.len() > MAX_NAME
-        || !name.bytes().all(allowed)
-        || name.starts_with('-')
-        || name.ends_with('-')
-    {
+    if !warren_spec::is_dns_label(name) {
         return invalid(
             field,
             format!(
@@ -491,7 +428,7 @@ fn text(map: &BTreeMap<String, String>) -> usize {
     map.iter().map(|(key, value)| key.len() + value.len()).sum()
 }
 
-fn resources(wire: v1::Resources) -> Result<Resources, Invalid> {
+fn resources(wire: v1::Resources) -> Result<(), Invalid> {
     let reservations = wire.reservations.unwrap_or_default();
     let limits = wire.limits.unwrap_or_default();
     for (field, amount) in [
@@ -519,30 +456,13 @@ fn resources(wire: v1::Resources) -> Result<Resources, Invalid> {
     if limits.cpu_millis != 0 && reservations.cpu_millis > limits.cpu_millis {
         return invalid("spec.resources.reservations.cpu_millis", "is more than the limit");
     }
-    let amounts = |wire: v1::ResourceAmounts| Amounts {
-        cpu_millis: wire.cpu_millis.unsigned_abs(),
-        memory_bytes: wire.memory_bytes.unsigned_abs(),
-    };
-    Ok(Resources { reservations: amounts(reservations), limits: amounts(limits) })
-}
-
-fn restart(wire: Option<v1::RestartPolicy>) -> Result<RestartPolicy, Invalid> {
-    let Some(wire) = wire else { return Ok(DEFAULT_RESTART) };
-    let Ok(condition) = v1::RestartCondition::try_from(wire.condition) else {
-        return invalid("spec.restart.condition", format!("{} is not known", wire.condition));
-    };
-    let condition = match condition {
-        v1::RestartCondition::Unspecified | v1::RestartCondition::Any => RestartCondition::Any,
-        v1::RestartCondition::OnFailure => RestartCondition::OnFailure,
-        v1::RestartCondition::Never => RestartCondition::Never,
-    };
-    let delay = wire.delay.as_ref().map_or(Ok(DEFAULT_RESTART.delay), |delay| limited("spec.restart.delay", delay))?;
-    Ok(RestartPolicy { condition, delay, max_attempts: wire.max_attempts })
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::Mode;
 
     fn spec() -> v1::ServiceSpec {
         v1::ServiceSpec {
@@ -556,7 +476,8 @@ mod tests {
     fn omitted_fields_have_defaults() {
         let spec = service_spec(Some(spec()), &Policy::default()).expect("valid");
         assert_eq!(spec.mode, Mode::Replicated(1));
-        assert_eq!(spec.restart, DEFAULT_RESTART);
+        assert_eq!(spec.restart.condition(), v1::RestartCondition::Any);
+        assert_eq!((spec.restart.delay, spec.restart.max_attempts), (Some(Duration::from_secs(1).into()), 0));
     }
 
     #[test]

@@ -3,11 +3,10 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use warren_proto::v1;
+use warren_proto::{fields, v1};
 
 use super::{
-    BALANCING, Certification, Expected, INGRESS_CONDITIONS, INGRESS_LOCALITY, INGRESS_PAUSES, INGRESS_POLICIES,
-    INGRESS_TCP, INGRESSES, KEPT_CERTIFICATIONS, Record, Rejection, SCHEMA_17, State, Table, events::EventDraft,
+    Certification, Expected, INGRESSES, KEPT_CERTIFICATIONS, Record, Rejection, State, Table, events::EventDraft,
 };
 use crate::{clock::Timestamp, ids::IngressId};
 
@@ -76,150 +75,7 @@ fn claims(spec: &v1::IngressSpec) -> impl Iterator<Item = String> {
 impl Ingress {
     /// Returns the first schema that supports everything in a spec.
     pub(crate) fn since(spec: &v1::IngressSpec) -> u32 {
-        // A new value of these enums does not compile until its schema has been decided below.
-        const _: fn(v1::PathType) = |kind| match kind {
-            v1::PathType::Unspecified
-            | v1::PathType::Prefix
-            | v1::PathType::Exact
-            | v1::PathType::RegularExpression => {}
-        };
-        const _: fn(v1::Balancing) = |balancing| match balancing {
-            v1::Balancing::Unspecified
-            | v1::Balancing::RoundRobin
-            | v1::Balancing::LeastRequests
-            | v1::Balancing::Cookie
-            | v1::Balancing::TwoChoices
-            | v1::Balancing::Hash => {}
-        };
-        const _: fn(v1::BackendProtocol) = |protocol| match protocol {
-            v1::BackendProtocol::Unspecified | v1::BackendProtocol::H2c => {}
-        };
-        // Lists every field, so that a new one does not compile until its schema has been decided. No field of these
-        // messages needs a later schema than the field that contains the message:
-        const _: fn(v1::IngressRule) = |v1::IngressRule { host: _, paths: _ }| {};
-        const _: fn(v1::IngressBackend) = |v1::IngressBackend { service_name: _, port: _, weight: _ }| {};
-        const _: fn(v1::IngressMirror) = |v1::IngressMirror { service_name: _, port: _, percent: _ }| {};
-        const _: fn(v1::IngressRedirect) = |v1::IngressRedirect { scheme: _, host: _, status: _ }| {};
-        const _: fn(v1::FixedResponse) = |v1::FixedResponse { status: _, body: _, content_type: _ }| {};
-        const _: fn(v1::RateLimit) = |v1::RateLimit { requests_per_second: _, burst: _, key: _ }| {};
-        const _: fn(v1::ForwardAuth) = |v1::ForwardAuth { service_name: _, port: _, path: _, response_headers: _ }| {};
-        const _: fn(v1::HashKey) = |v1::HashKey { header: _, cookie: _, path: _ }| {};
-        const _: fn(v1::ErrorPage) = |v1::ErrorPage { codes: _, body: _, content_type: _, for_containers: _ }| {};
-        const _: fn(v1::Retry) = |v1::Retry { codes: _, attempts: _, backoff: _ }| {};
-        const _: fn(v1::IngressTcp) =
-            |v1::IngressTcp { port: _, backends: _, proxy_protocol: _, accept_proxy_protocol: _ }| {};
-        const _: fn(v1::Cors) = |cors| {
-            let v1::Cors {
-                allow_origins: _,
-                allow_methods: _,
-                allow_headers: _,
-                expose_headers: _,
-                allow_credentials: _,
-                max_age: _,
-            } = cors;
-        };
-        let v1::IngressSpec {
-            name: _,
-            labels: _,
-            rules,
-            tls,
-            request_headers,
-            response_headers,
-            allowed_clients,
-            rate_limit,
-            basic_auth_secret,
-            max_body_bytes,
-            response_timeout,
-            balancing,
-            hash_key,
-            forward_auth,
-            compress,
-            request_timeout,
-            max_concurrent_requests,
-            cors,
-            denied_clients,
-            retry,
-            error_pages,
-            pause,
-            prefer_same_node,
-            backend_protocol,
-            tcp,
-        } = spec;
-        let of_path = |path: &v1::IngressPath| {
-            let v1::IngressPath {
-                path: _,
-                path_type,
-                backend: _,
-                replace_path,
-                rewrite_location,
-                redirect,
-                mirror,
-                methods,
-                headers,
-                query,
-                backends,
-                respond,
-            } = path;
-            let has_conditions = !methods.is_empty() || !headers.is_empty() || !query.is_empty();
-            let is_pattern = *path_type == i32::from(v1::PathType::RegularExpression);
-            let is_plain = !has_conditions && !is_pattern && backends.is_empty() && respond.is_none();
-            match !replace_path.is_empty() || redirect.is_some() {
-                _ if *rewrite_location => SCHEMA_17,
-                _ if mirror.is_some() => INGRESS_PAUSES,
-                _ if !is_plain => INGRESS_CONDITIONS,
-                true => INGRESS_POLICIES,
-                false => INGRESSES,
-            }
-        };
-        let of_paths = rules.iter().flat_map(|rule| &rule.paths).map(of_path).max().unwrap_or(INGRESSES);
-        let has_policy = request_headers.is_some()
-            || response_headers.is_some()
-            || !allowed_clients.is_empty()
-            || rate_limit.is_some()
-            || !basic_auth_secret.is_empty()
-            || *max_body_bytes > 0
-            || response_timeout.is_some();
-        let adds_headers = |changes: &v1::HeaderChanges| {
-            let v1::HeaderChanges { set: _, remove: _, add } = changes;
-            !add.is_empty()
-        };
-        let needs_conditions = forward_auth.is_some()
-            || *compress
-            || request_timeout.is_some()
-            || *max_concurrent_requests > 0
-            || cors.is_some()
-            || retry.is_some()
-            || !denied_clients.is_empty()
-            || request_headers.iter().chain(response_headers).any(adds_headers);
-        let needs_pauses = matches!(spec.balancing(), v1::Balancing::TwoChoices | v1::Balancing::Hash)
-            || hash_key.is_some()
-            || !error_pages.is_empty()
-            || pause.is_some();
-        let needs_locality =
-            *prefer_same_node || *backend_protocol != 0 || rate_limit.as_ref().is_some_and(|rate| rate.key.is_some());
-        let of_policy = match has_policy {
-            _ if tcp.is_some() => INGRESS_TCP,
-            _ if needs_locality => INGRESS_LOCALITY,
-            _ if needs_pauses => INGRESS_PAUSES,
-            _ if needs_conditions => INGRESS_CONDITIONS,
-            _ if *balancing != 0 => BALANCING,
-            true => INGRESS_POLICIES,
-            false => INGRESSES,
-        };
-        let of_tls = |tls: &v1::IngressTls| {
-            let v1::IngressTls {
-                secret_name: _,
-                allow_http: _,
-                auto_issue: _,
-                email: _,
-                client_ca_secret,
-                passthrough,
-                proxy_protocol,
-            } = tls;
-            let is_plain = client_ca_secret.is_empty() && !passthrough && !proxy_protocol;
-            if is_plain { INGRESSES } else { INGRESS_CONDITIONS }
-        };
-        of_paths.max(of_policy).max(tls.as_ref().map_or(INGRESSES, of_tls))
+        fields::since(spec).0.max(INGRESSES)
     }
 
     /// Returns the name of the secret with its certificate, if it has one.
