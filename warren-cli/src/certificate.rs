@@ -7,7 +7,7 @@ use warren_manifest::parse;
 use warren_proto::v1::{self, renew_tls_certificate_response::Owner};
 
 use crate::{
-    client::ClientArguments,
+    client::{AllStacks, ClientArguments, qualified},
     complete,
     error::Error,
     filter::ListArguments,
@@ -60,6 +60,8 @@ pub(crate) enum Command {
     Ls {
         #[command(flatten)]
         list: ListArguments,
+        #[command(flatten)]
+        stacks: AllStacks,
     },
     /// Show a certificate. Its private key is never shown.
     Inspect {
@@ -156,12 +158,13 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                 hosts: host,
                 email,
             };
-            let request = v1::CreateTlsCertificateRequest { spec: Some(spec), request_id: request_id() };
+            let stack = client.stack().to_proto();
+            let request = v1::CreateTlsCertificateRequest { stack, spec: Some(spec), request_id: request_id() };
             let created = api.create_tls_certificate(request).await.map_err(flags::named)?.into_inner().certificate;
             say!("{}", created.unwrap_or_default().id);
         }
-        Command::Ls { list: wanted } => {
-            let certificates = wanted.apply(list(client).await?)?;
+        Command::Ls { list: wanted, stacks } => {
+            let certificates = wanted.apply(list(&client.across(stacks)).await?)?;
             if output::print_structured(wanted.format(), &certificates)? {
                 return Ok(());
             }
@@ -177,7 +180,8 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                 ]
             };
             let header = ["ID", "NAME", "HOSTS", "VALID UNTIL", "ISSUER", "USED BY", "PROBLEMS"];
-            output::table(header, certificates.iter().map(row));
+            let rows = certificates.iter().map(|certificate| (certificate.stack.as_str(), row(certificate)));
+            output::table_by_stack(stacks.all_stacks, header, rows);
         }
         Command::Inspect { certificate, format } => {
             let certificate = get(client, certificate).await?;
@@ -187,7 +191,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             let spec = certificate.spec.clone().unwrap_or_default();
             output::fields(&[
                 ("id", certificate.id.clone()),
-                ("name", spec.name),
+                ("name", qualified(&certificate.stack, &spec.name)),
                 ("hosts", hosts(&certificate)),
                 ("valid from", certificate.not_before.as_ref().map_or_else(|| "-".to_owned(), output::time)),
                 ("valid until", valid_until(&certificate)),
@@ -222,19 +226,24 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             say!("{name} {outcome}");
         }
         Command::Renew { certificate } => {
-            let request = v1::RenewTlsCertificateRequest { certificate: certificate.clone(), request_id: request_id() };
+            let request =
+                v1::RenewTlsCertificateRequest { certificate: client.qualify(&certificate), request_id: request_id() };
+            let (stack, _) = client.stack().resolve(&certificate);
             let (kind, name) = match api.renew_tls_certificate(request).await?.into_inner().owner {
                 Some(Owner::Ingress(name)) => ("ingress", name),
                 Some(Owner::Certificate(name)) => ("certificate", name),
                 None => ("certificate", certificate),
             };
+            let name = client.in_stack(stack).qualify(&name);
             say!("renewal requested; `warren {kind} inspect {name}` shows the result");
         }
         Command::Rm { certificates } => {
             let mut outcome = Ok(());
             for certificate in certificates {
-                let request =
-                    v1::DeleteTlsCertificateRequest { certificate: certificate.clone(), request_id: request_id() };
+                let request = v1::DeleteTlsCertificateRequest {
+                    certificate: client.qualify(&certificate),
+                    request_id: request_id(),
+                };
                 match api.delete_tls_certificate(request).await {
                     Ok(_) => say!("{certificate} removed"),
                     Err(status) => outcome = outcome.and(Err(status.into())),

@@ -1,24 +1,23 @@
 //! Connections to managers.
 
-use std::{
-    env,
-    path::{Path, PathBuf},
-};
+use std::{env, path::PathBuf, sync::Arc};
 
 use clap::Args;
+use tokio::sync::OnceCell;
 use tonic::transport::Channel;
 use warren_pki::Dialer;
 use warren_proto::v1::{
-    certificates_client::CertificatesClient, cluster_client::ClusterClient, containers_client::ContainersClient,
+    self, certificates_client::CertificatesClient, cluster_client::ClusterClient, containers_client::ContainersClient,
     events_client::EventsClient, exec_client::ExecClient, ingresses_client::IngressesClient, lock_client::LockClient,
     logs_client::LogsClient, nodes_client::NodesClient, operators_client::OperatorsClient,
-    secrets_client::SecretsClient, services_client::ServicesClient, stats_client::StatsClient,
-    volumes_client::VolumesClient,
+    secrets_client::SecretsClient, services_client::ServicesClient, stacks_client::StacksClient,
+    stats_client::StatsClient, volumes_client::VolumesClient,
 };
+use warren_spec::Stack;
 
 use crate::{error::Error, login::Login};
 
-/// Manager and certificate to use.
+/// Manager, certificate and stack to use.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClientArguments {
     /// Address of any manager, unix:///PATH or HOST:PORT [default: the managers stored by `warren login`, else
@@ -42,10 +41,30 @@ pub(crate) struct ClientArguments {
         hide_long_help = true
     )]
     identity: Option<PathBuf>,
+    /// Stack to work in [default: default]
+    #[arg(long, env = "WARREN_STACK", global = true, value_parser = stack_name, value_name = "NAME", hide_short_help = true, hide_long_help = true)]
+    stack: Option<Stack>,
+    /// Whether lists include all stacks.
+    #[arg(skip)]
+    all_stacks: bool,
+    /// Schema of the cluster, once it has been asked for.
+    #[arg(skip)]
+    schema: Arc<OnceCell<u32>>,
 }
 
+/// Option of the lists of objects that are in stacks.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct AllStacks {
+    /// Include all stacks.
+    #[arg(long, short = 'A')]
+    pub(crate) all_stacks: bool,
+}
+
+/// The first schema that has stacks.
+const STACKS_SCHEMA: u32 = 17;
+
 /// Default socket of this machine's manager.
-const SOCKET: &str = "unix:///run/warren/warren.sock";
+pub(crate) const SOCKET: &str = "unix:///run/warren/warren.sock";
 
 /// Maximum size of a response, in bytes: a page of a list with all specs.
 const MAX_MESSAGE: usize = 256 << 20;
@@ -66,6 +85,24 @@ pub(crate) async fn all_pages<T>(
     }
 }
 
+/// Parses the name of a stack. An empty one, as from a script's unset variable, does not mean `default`.
+pub(crate) fn stack_name(text: &str) -> Result<Stack, String> {
+    if text.is_empty() {
+        return Err("the stack's name is empty".to_owned());
+    }
+    text.parse::<Stack>().map_err(|invalid| invalid.to_string())
+}
+
+/// Returns the stack that the field `stack` of a response names.
+pub(crate) fn stack_of(field: &str) -> Stack {
+    field.parse().unwrap_or_default()
+}
+
+/// Returns the qualified name of an object in a response: `prod/db`, or `db` in the stack `default`.
+pub(crate) fn qualified(stack: &str, name: &str) -> String {
+    stack_of(stack).qualify(name)
+}
+
 /// Returns whether the error or one of its causes is `PermissionDenied`.
 fn is_refused_to_user(error: &(dyn std::error::Error + 'static)) -> bool {
     let io = error.downcast_ref::<std::io::Error>();
@@ -73,7 +110,7 @@ fn is_refused_to_user(error: &(dyn std::error::Error + 'static)) -> bool {
         || error.source().is_some_and(is_refused_to_user)
 }
 
-async fn socket(address: &str) -> Result<Channel, Error> {
+pub(crate) async fn socket(address: &str) -> Result<Channel, Error> {
     let path = address.strip_prefix("unix:").filter(|path| path.starts_with('/'));
     let path = path.ok_or_else(|| Error::BadAddress(address.to_owned()))?;
     let path = path.strip_prefix("//").unwrap_or(path);
@@ -97,7 +134,53 @@ impl ClientArguments {
         Self {
             manager: value_of("--manager", "WARREN_MANAGER"),
             identity: value_of("--identity", "WARREN_IDENTITY").map(PathBuf::from),
+            stack: value_of("--stack", "WARREN_STACK").and_then(|name| name.parse().ok()),
+            all_stacks: false,
+            schema: Arc::default(),
         }
+    }
+
+    /// Returns the stack to work in.
+    pub(crate) fn stack(&self) -> Stack {
+        self.stack.clone().unwrap_or_default()
+    }
+
+    /// Returns the stack, if the user has selected one.
+    pub(crate) fn given_stack(&self) -> Option<&Stack> {
+        self.stack.as_ref()
+    }
+
+    /// Returns whether lists include all stacks.
+    pub(crate) fn all_stacks(&self) -> bool {
+        self.all_stacks
+    }
+
+    /// Returns a client that works in another stack.
+    pub(crate) fn in_stack(&self, stack: Stack) -> Self {
+        Self { stack: Some(stack), all_stacks: false, ..self.clone() }
+    }
+
+    /// Returns a client whose lists include all stacks, if that is asked for.
+    pub(crate) fn across(&self, AllStacks { all_stacks }: AllStacks) -> Self {
+        Self { all_stacks, ..self.clone() }
+    }
+
+    /// Returns a client for the whole cluster, whichever stack is selected.
+    pub(crate) fn cluster_wide(&self) -> Self {
+        Self { stack: None, all_stacks: true, ..self.clone() }
+    }
+
+    /// Returns a name or ID as requests take it. `STACK/NAME` overrides the selected stack; nothing stays nothing.
+    pub(crate) fn qualify(&self, reference: &str) -> String {
+        match self.stack().resolve(reference) {
+            (_, "") => reference.to_owned(),
+            (stack, name) => stack.qualify(name),
+        }
+    }
+
+    /// Returns the socket that `--manager` names.
+    pub(crate) fn given_socket(&self) -> Option<&str> {
+        self.manager.as_deref().filter(|address| address.starts_with("unix:"))
     }
 
     /// Returns the directory of the certificate from `warren login`.
@@ -128,12 +211,32 @@ impl ClientArguments {
         }
     }
 
+    /// Returns the newest schema that all managers support.
+    pub(crate) async fn schema(&self) -> Result<u32, Error> {
+        let ask =
+            async || Ok(self.cluster().await?.get_cluster_info(v1::GetClusterInfoRequest {}).await?.get_ref().schema);
+        self.schema.get_or_try_init(ask).await.copied()
+    }
+
+    /// Connects for requests that name a stack. Fails if a manager may ignore that field, and act on `default`.
+    async fn stack_channel(&self) -> Result<Channel, Error> {
+        let stack = self.stack();
+        if !stack.is_default() && self.schema().await? < STACKS_SCHEMA {
+            return Err(Error::Usage(format!("cannot use the stack {stack} until all managers run this version")));
+        }
+        self.channel().await
+    }
+
+    pub(crate) async fn stacks(&self) -> Result<StacksClient<Channel>, Error> {
+        Ok(StacksClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
     pub(crate) async fn services(&self) -> Result<ServicesClient<Channel>, Error> {
-        Ok(ServicesClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(ServicesClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn containers(&self) -> Result<ContainersClient<Channel>, Error> {
-        Ok(ContainersClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(ContainersClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn nodes(&self) -> Result<NodesClient<Channel>, Error> {
@@ -145,49 +248,40 @@ impl ClientArguments {
     }
 
     pub(crate) async fn secrets(&self) -> Result<SecretsClient<Channel>, Error> {
-        Ok(SecretsClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(SecretsClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn logs(&self) -> Result<LogsClient<Channel>, Error> {
-        Ok(LogsClient::new(self.channel().await?))
+        Ok(LogsClient::new(self.stack_channel().await?))
     }
 
     pub(crate) async fn exec(&self) -> Result<ExecClient<Channel>, Error> {
-        Ok(ExecClient::new(self.channel().await?))
+        Ok(ExecClient::new(self.stack_channel().await?))
     }
 
     pub(crate) async fn stats(&self) -> Result<StatsClient<Channel>, Error> {
-        Ok(StatsClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(StatsClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn volumes(&self) -> Result<VolumesClient<Channel>, Error> {
-        Ok(VolumesClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(VolumesClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn ingresses(&self) -> Result<IngressesClient<Channel>, Error> {
-        Ok(IngressesClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(IngressesClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn certificates(&self) -> Result<CertificatesClient<Channel>, Error> {
-        Ok(CertificatesClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(CertificatesClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn lock(&self) -> Result<LockClient<Channel>, Error> {
         // A locked manager only listens on its socket, and `unlock` is for the manager of this machine.
-        let address = self.manager.as_deref().filter(|address| address.starts_with("unix:"));
-        Ok(LockClient::new(socket(address.unwrap_or(SOCKET)).await?))
-    }
-
-    /// Connects to the socket of this machine's manager with the given data directory.
-    pub(crate) async fn own_cluster(&self, data_dir: &Path) -> Result<ClusterClient<Channel>, Error> {
-        let given = self.manager.clone().filter(|address| address.starts_with("unix:"));
-        let noted = || Some(format!("unix://{}", warren_manager::socket_of(data_dir)?.display()));
-        let address = given.or_else(noted).unwrap_or_else(|| SOCKET.to_owned());
-        Ok(ClusterClient::new(socket(&address).await?))
+        Ok(LockClient::new(socket(self.given_socket().unwrap_or(SOCKET)).await?))
     }
 
     pub(crate) async fn events(&self) -> Result<EventsClient<Channel>, Error> {
-        Ok(EventsClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+        Ok(EventsClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn cluster(&self) -> Result<ClusterClient<Channel>, Error> {

@@ -8,7 +8,7 @@ use warren_proto::v1;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{certificate, container, ingress, node, secret, service, volume},
+    objects::{certificate, container, ingress, node, secret, service, stack, volume},
 };
 
 /// Environment variable with which a shell requests completions.
@@ -25,6 +25,11 @@ enum Kind {
     Volumes,
     Ingresses,
     Certificates,
+    Stacks,
+}
+
+pub(crate) fn stacks() -> ArgValueCompleter {
+    of(Kind::Stacks)
 }
 
 pub(crate) fn services() -> ArgValueCompleter {
@@ -41,7 +46,7 @@ pub(crate) fn places() -> ArgValueCompleter {
         let mut candidates = PathCompleter::any().complete(current);
         let current = current.to_string_lossy();
         if !current.contains(['/', ':']) {
-            let names = names(Kind::Containers).unwrap_or_default().into_iter();
+            let names = names(Kind::Containers, &current).unwrap_or_default().into_iter();
             let names = names.filter(|name| name.starts_with(&*current)).map(|name| format!("{name}:"));
             candidates.extend(names.map(CompletionCandidate::new));
         }
@@ -74,19 +79,22 @@ pub(crate) fn secrets() -> ArgValueCompleter {
 fn of(kind: Kind) -> ArgValueCompleter {
     ArgValueCompleter::new(move |current: &OsStr| {
         let current = current.to_string_lossy();
-        let names = names(kind).unwrap_or_default();
+        let names = names(kind, &current).unwrap_or_default();
         names.into_iter().filter(|name| name.starts_with(&*current)).map(CompletionCandidate::new).collect::<Vec<_>>()
     })
 }
 
 /// Fetches names from the manager that the incomplete command line selects; `None` if it does not answer in time.
-fn names(kind: Kind) -> Option<Vec<String>> {
+/// They are those of the selected stack, or qualified ones if the `current` word begins with `STACK/`.
+fn names(kind: Kind, current: &str) -> Option<Vec<String>> {
     let words: Vec<_> = std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
     let client = ClientArguments::of_words(&words);
+    let (stack, name) = client.stack().resolve(current);
+    let (client, prefix) = (client.in_stack(stack), current.strip_suffix(name)?);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
     let names = runtime.block_on(async { tokio::time::timeout(MAX_WAIT, fetch(kind, &client)).await.ok()?.ok() });
     runtime.shutdown_background();
-    let mut names = names?;
+    let mut names: Vec<_> = names?.iter().map(|name| format!("{prefix}{name}")).collect();
     names.sort();
     names.dedup();
     Some(names)
@@ -124,6 +132,7 @@ async fn fetch(kind: Kind, client: &ClientArguments) -> Result<Vec<String>, Erro
             let certificates = certificate::list(client).await?;
             Ok(certificates.into_iter().filter_map(|certificate| Some(certificate.spec?.name)).collect())
         }
+        Kind::Stacks => Ok(stack::list(client).await?.into_iter().map(|stack| stack.name).collect()),
         Kind::Volumes => {
             let volumes = volume::list(client).await?;
             Ok(volumes.into_iter().map(|volume| volume.name).collect())

@@ -10,7 +10,7 @@ use warren_manifest::parse;
 use warren_proto::v1;
 
 use crate::{
-    client::ClientArguments,
+    client::{AllStacks, ClientArguments, qualified},
     complete, copy,
     error::Error,
     exec,
@@ -40,6 +40,8 @@ pub(crate) enum Command {
         all: bool,
         #[command(flatten)]
         list: ListArguments,
+        #[command(flatten)]
+        stacks: AllStacks,
     },
     /// Show logs of a container.
     Logs {
@@ -86,11 +88,12 @@ pub(crate) enum Command {
 
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     match command {
-        Command::Ls { service, node, all, list: wanted } => {
+        Command::Ls { service, node, all, list: wanted, stacks } => {
+            let client = &client.across(stacks);
             let leave_out_ended = |containers: &mut Vec<v1::Container>| containers.retain(|it| !has_ended(it));
             ls(client, (service.unwrap_or_default(), node.unwrap_or_default()), all, leave_out_ended, &wanted).await
         }
-        Command::Logs { container, logs } => logs::show(client, String::new(), container, logs).await,
+        Command::Logs { container, logs } => logs::show(client, logs::Of::Container(container), logs).await,
         Command::Exec(arguments) => exec::run(arguments, client).await,
         Command::Cp(arguments) => copy::run(arguments, client).await,
         Command::Kill { containers, signal } => {
@@ -116,7 +119,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
 /// Number of pending containers in a table, unless all are asked for.
 const PENDING_SHOWN: u32 = 1000;
 
-/// Lists the containers of a service, a node or the cluster: `all`, or those that `shorten` leaves.
+/// Lists the containers of a service, a node or a stack: `all`, or those that `shorten` leaves.
 pub(crate) async fn ls(
     client: &ClientArguments,
     (service, node): (String, String),
@@ -135,10 +138,14 @@ pub(crate) async fn ls(
     Ok(())
 }
 
-/// Removes containers from a service's list that have ended and have been replaced in their slot.
+/// Removes containers from a list that have ended and have been replaced in their slot.
 pub(crate) fn leave_out_replaced(containers: &mut Vec<v1::Container>) {
-    let slots = wait::slots(containers.iter());
-    let newest: HashSet<String> = slots.values().filter_map(|slot| slot.last()).map(|it| it.id.clone()).collect();
+    let mut services = HashMap::<_, Vec<_>>::new();
+    for container in containers.iter() {
+        services.entry(&container.service_id).or_default().push(container);
+    }
+    let slots = services.into_values().flat_map(|own| wait::slots(own.into_iter()).into_values());
+    let newest: HashSet<String> = slots.filter_map(|slot| Some(slot.last()?.id.clone())).collect();
     containers.retain(|it| !has_ended(it) || newest.contains(&it.id));
 }
 
@@ -216,7 +223,8 @@ async fn show(client: &ClientArguments, containers: &[v1::Container], format: Fo
         ]
     };
     let header = ["ID", "NAME", "IMAGE", "NODE", "STATE", "SINCE", "CREATE", "START", "STOP", "DIGEST", "MESSAGE"];
-    output::table(header, containers.iter().map(row));
+    let rows = containers.iter().map(|container| (container.stack.as_str(), row(container)));
+    output::table_by_stack(client.all_stacks(), header, rows);
     Ok(())
 }
 
@@ -245,7 +253,7 @@ fn inspect(container: &v1::Container) {
     let stale = container.silent_node.as_ref().map(|it| format!(" (last reported by {})", node::silent(it)));
     output::fields(&[
         ("id", container.id.clone()),
-        ("name", name_of(&container.service_name, container.slot)),
+        ("name", qualified(&container.stack, &name_of(&container.service_name, container.slot))),
         ("node", container.node_id.clone()),
         ("image", spec.image),
         ("digest", status.image_digest.clone()),

@@ -7,7 +7,7 @@ use tonic::Code;
 use warren_proto::v1;
 
 use crate::{
-    client::ClientArguments,
+    client::{AllStacks, ClientArguments, qualified},
     error::Error,
     output::{self, Format, FormatArguments, say},
 };
@@ -28,6 +28,8 @@ pub(crate) struct Arguments {
     tail: Option<u32>,
     #[command(flatten)]
     format: FormatArguments,
+    #[command(flatten)]
+    stacks: AllStacks,
 }
 
 /// How long `--follow` retries after a lost connection, until there is another leader or the manager has restarted.
@@ -35,11 +37,13 @@ const MAX_WAIT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(500);
 
 pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    let stack = client.given_stack().filter(|_| !arguments.stacks.all_stacks);
     let mut request = v1::StreamEventsRequest {
         event_types: arguments.types,
         follow: arguments.follow,
         since_revision: arguments.since,
         tail: arguments.tail,
+        stack: stack.map(ToString::to_string).unwrap_or_default(),
     };
     // Revision to resume from if the connection is lost before the first event.
     let mut first = 0;
@@ -105,7 +109,7 @@ fn line(event: &v1::Event) {
         // `cluster rm` takes a manager's number; a machine may have several managers.
         (name, id) if event.r#type.starts_with("manager.") => format!("{id} ({name})"),
         ("", id) => output::short(id),
-        (name, _) => name.to_owned(),
+        (name, _) => qualified(&event.stack, name),
     };
     let by = match &event.actor {
         None => String::new(),

@@ -144,6 +144,7 @@ pub(crate) async fn begin(
     client: &ClientArguments,
     start: v1::ExecStart,
 ) -> Result<(mpsc::Sender<v1::ExecRequest>, Streaming<v1::ExecResponse>), Error> {
+    let start = v1::ExecStart { container: client.qualify(&start.container), ..start };
     let (requests, receiver) = mpsc::channel(QUEUE_LENGTH);
     // Does not block: the queue is empty.
     let _ = requests.send(request(Request::Start(start))).await;

@@ -8,6 +8,7 @@ use prost_reflect::{
     Value, prost::Name,
 };
 use warren_proto::FILE_DESCRIPTOR_SET;
+use warren_spec::Stack;
 
 use crate::{
     error::Error,
@@ -128,6 +129,8 @@ impl Filter {
                 self.matches(&example, &field, rest)?;
                 values.iter().try_fold(false, |found, value| Ok(found || self.matches(value, &field, rest)?))
             }
+            // Responses leave out the stack `default`.
+            Value::String(stack) if path == "stack" => Ok(stack.parse::<Stack>() == self.value.parse()),
             value => self.matches(value, &field, rest),
         }
     }

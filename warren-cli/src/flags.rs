@@ -1,15 +1,17 @@
 //! Translates field names in errors of managers to the options of `create` and `update` commands.
 
 use tonic::{Code, Status};
+use warren_proto::details::{Details, Violation};
 
 use crate::error::Error;
 
 /// The beginnings of fields' names, with their options; a longer one precedes a shorter one.
-const OPTIONS: [(&str, &str); 71] = [
+const OPTIONS: [(&str, &str); 72] = [
     ("spec.name", "NAME"),
     ("spec.labels", "--label"),
     ("spec.replicated", "--replicas"),
     ("spec.ports", "--publish"),
+    ("spec.allow_from", "--allow-from"),
     ("spec.constraints", "--constraint"),
     ("spec.endpoint_mode", "--endpoint-mode"),
     ("spec.lost_after", "--lost-after"),
@@ -87,26 +89,23 @@ pub(crate) fn named(status: Status) -> Error {
     if status.code() != Code::InvalidArgument {
         return status.into();
     }
-    Error::Usage(translate(status.message()))
+    let Details { violations, omitted, .. } = Details::of(&status);
+    if violations.is_empty() {
+        return Error::Usage(status.message().to_owned());
+    }
+    let shown = violations.iter().map(|Violation { field, why, .. }| format!("{}: {why}", option(field)));
+    let more = (omitted > 0).then(|| format!("and {omitted} more"));
+    Error::Usage(shown.chain(more).collect::<Vec<_>>().join("; "))
 }
 
-/// Replaces the fields in `FIELD: why; FIELD: why`.
-fn translate(message: &str) -> String {
-    let translated = message.split("; ").map(|part| {
-        let Some((field, why)) = part.split_once(": ") else { return part.to_owned() };
-        match OPTIONS.iter().find(|(prefix, _)| field.starts_with(prefix)) {
-            Some((prefix, option)) => {
-                let key = field[prefix.len()..].rsplit_once('.').map(|(_, key)| key);
-                let key = key
-                    .filter(|_| KEYED.contains(option))
-                    .map(|key| format!(" {}", key.replace('_', "-")))
-                    .unwrap_or_default();
-                format!("{option}{key}: {why}")
-            }
-            None => part.to_owned(),
-        }
-    });
-    translated.collect::<Vec<_>>().join("; ")
+/// Returns the option that sets a field, or else the field.
+fn option(field: &str) -> String {
+    let known = OPTIONS.iter().find_map(|(prefix, option)| Some((*option, field.strip_prefix(prefix)?)));
+    let Some((option, rest)) = known else { return field.to_owned() };
+    match rest.rsplit_once('.') {
+        Some((_, key)) if KEYED.contains(&option) => format!("{option} {}", key.replace('_', "-")),
+        _ => option.to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -115,12 +114,20 @@ mod tests {
 
     #[test]
     fn errors_name_flags_instead_of_api_fields() {
-        let described =
-            "spec.container.stop_signal: \"NOPE\" is not a signal; spec.ports[1].host_port: 0 is wrong; see there";
-        assert_eq!(translate(described), "--stop-signal: \"NOPE\" is not a signal; --publish: 0 is wrong; see there");
-        assert_eq!(translate("spec.container.mounts[0].target: is the kernel's"), "--mount target: is the kernel's");
-        assert_eq!(translate("driver_options.type: \"x\" is wrong"), "--opt type: \"x\" is wrong");
-        assert_eq!(translate("something: else"), "something: else");
+        let violation = |field: &str, why: &str| Violation {
+            field: field.to_owned(),
+            why: why.to_owned(),
+            cause: Default::default(),
+        };
+        let violations = vec![
+            violation("spec.container.stop_signal", "\"a; name: b\" is not a signal"),
+            violation("spec.ports[1].host_port", "0 is wrong"),
+        ];
+        let status = Details { violations, ..Default::default() }.status(Code::InvalidArgument, "invalid");
+        assert_eq!(named(status).to_string(), "--stop-signal: \"a; name: b\" is not a signal; --publish: 0 is wrong");
+        assert_eq!(option("spec.container.mounts[0].target"), "--mount target");
+        assert_eq!(option("driver_options.type"), "--opt type");
+        assert_eq!(option("something"), "something");
         // The first one that fits is used.
         for (i, (field, _)) in OPTIONS.iter().enumerate() {
             assert!(!OPTIONS[..i].iter().any(|(earlier, _)| field.starts_with(earlier)), "{field} is never found");

@@ -12,7 +12,7 @@ use warren_manifest::{manifest_of_ingress, parse};
 use warren_proto::v1;
 
 use crate::{
-    client::ClientArguments,
+    client::{AllStacks, ClientArguments, qualified, stack_of},
     complete,
     error::Error,
     filter::ListArguments,
@@ -84,6 +84,8 @@ pub(crate) enum Command {
     Ls {
         #[command(flatten)]
         list: ListArguments,
+        #[command(flatten)]
+        stacks: AllStacks,
     },
     /// Show an ingress; --format yaml prints a manifest for `warren apply`.
     Inspect {
@@ -141,7 +143,12 @@ async fn secret_name(
     tls_secret: Option<String>,
 ) -> Result<Option<String>, Error> {
     let Some(certificate) = certificate else { return Ok(tls_secret) };
-    Ok(Some(certificate::get(client, certificate).await?.spec.unwrap_or_default().name))
+    let found = certificate::get(client, certificate).await?;
+    let (name, stack, own) = (found.spec.unwrap_or_default().name, stack_of(&found.stack), client.stack());
+    if stack != own {
+        return Err(Error::Usage(format!("--certificate: {name} is in the stack {stack}, and the ingress in {own}")));
+    }
+    Ok(Some(name))
 }
 
 /// Converts a manager's error. An error about the secret for HTTPS names --certificate instead of --tls-secret if that
@@ -253,12 +260,13 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                 tls,
                 ..Default::default()
             };
-            let request = v1::CreateIngressRequest { spec: Some(spec), request_id: request_id() };
+            let stack = client.stack().to_proto();
+            let request = v1::CreateIngressRequest { stack, spec: Some(spec), request_id: request_id() };
             let created = api.create_ingress(request).await.map_err(|status| named(status, has_certificate))?;
             say!("{}", created.into_inner().ingress.unwrap_or_default().id);
         }
-        Command::Ls { list: wanted } => {
-            let ingresses = wanted.apply(list(client).await?)?;
+        Command::Ls { list: wanted, stacks } => {
+            let ingresses = wanted.apply(list(&client.across(stacks)).await?)?;
             if output::print_structured(wanted.format(), &ingresses)? {
                 return Ok(());
             }
@@ -277,15 +285,16 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                     output::joined(&ingress.problems, "; "),
                 ]
             };
-            output::table(["ID", "NAME", "RULES", "TLS", "CREATED", "PROBLEMS"], ingresses.iter().map(row));
+            let rows = ingresses.iter().map(|ingress| (ingress.stack.as_str(), row(ingress)));
+            output::table_by_stack(stacks.all_stacks, ["ID", "NAME", "RULES", "TLS", "CREATED", "PROBLEMS"], rows);
         }
         Command::Inspect { ingress, format } => {
-            let request = v1::GetIngressRequest { ingress };
+            let request = v1::GetIngressRequest { ingress: client.qualify(&ingress) };
             let ingress = api.get_ingress(request).await?.into_inner().ingress.unwrap_or_default();
             if matches!(format.format, Format::Yaml) {
                 return output::print_structured(format.format, &manifest_of_ingress(&ingress)).map(drop);
             }
-            let hosts = hosts::status(client, &ingress).await?;
+            let hosts = hosts::status(&client.in_stack(stack_of(&ingress.stack)), &ingress).await?;
             if output::print_structured(format.format, &Inspected { ingress: &ingress, hosts: &hosts })? {
                 return Ok(());
             }
@@ -307,8 +316,12 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                     format!("certificate in secret {}{issued}{http}{clients}", tls.secret_name)
                 },
             );
-            let mut fields =
-                vec![("id", ingress.id), ("name", spec.name.clone()), ("rules", rules(&spec).join(", ")), ("tls", tls)];
+            let mut fields = vec![
+                ("id", ingress.id),
+                ("name", qualified(&ingress.stack, &spec.name)),
+                ("rules", rules(&spec).join(", ")),
+                ("tls", tls),
+            ];
             fields.extend(settings::describe(&spec));
             fields.extend([
                 ("problems", problems),
@@ -324,12 +337,12 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Pause { ingress, longest } => return pause::pause(client, ingress, longest).await,
         Command::Resume { ingress } => return pause::resume(client, ingress).await,
         Command::Test { url, method, header, format } => {
-            return test::run(client, &url, method, header, format.format).await;
+            return test::run(&client.cluster_wide(), &url, method, header, format.format).await;
         }
         Command::Rm { ingresses } => {
             let mut outcome = Ok(());
             for ingress in ingresses {
-                let request = v1::DeleteIngressRequest { ingress: ingress.clone(), request_id: request_id() };
+                let request = v1::DeleteIngressRequest { ingress: client.qualify(&ingress), request_id: request_id() };
                 match api.delete_ingress(request).await {
                     Ok(_) => say!("{ingress} removed"),
                     Err(status) => outcome = outcome.and(Err(status.into())),

@@ -1,6 +1,7 @@
-//! `warren service logs` and `warren container logs`.
+//! `warren stack logs`, `warren service logs` and `warren container logs`.
 
 use std::{
+    collections::BTreeSet,
     io::{self, IsTerminal as _, Write as _},
     time::{Duration, SystemTime},
 };
@@ -41,34 +42,35 @@ fn since(text: &str) -> Result<pbjson_types::Timestamp, String> {
     Ok(pbjson_types::Timestamp { seconds: time.seconds, nanos: time.nanos })
 }
 
-/// Writes the lines of a service's containers, or of one container. What a container wrote to stderr goes to stderr.
-pub(crate) async fn show(
-    client: &ClientArguments,
-    service: String,
-    container: String,
-    arguments: LogArguments,
-) -> Result<(), Error> {
-    let of_service = !service.is_empty();
-    if of_service && arguments.follow {
-        for node in &objects::service::get(client, &service).await?.silent_nodes {
-            output::warn(&format!("waiting for the logs on {}", objects::node::silent(node)));
-        }
+/// The containers whose logs are shown.
+pub(crate) enum Of {
+    Container(String),
+    Service(String),
+    /// Those of the client's stack.
+    Stack,
+}
+
+/// Writes the lines of containers. What a container wrote to stderr goes to stderr.
+pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArguments) -> Result<(), Error> {
+    let of_several = !matches!(of, Of::Container(_));
+    let LogArguments { follow, tail, since, .. } = arguments;
+    if follow {
+        warn_of_silent_nodes(client, &of).await?;
     }
-    let request = v1::StreamLogsRequest {
-        service,
-        container,
-        follow: arguments.follow,
-        tail: arguments.tail,
-        since: arguments.since,
-    };
+    let mut request = v1::StreamLogsRequest { follow, tail, since, ..Default::default() };
+    match of {
+        Of::Container(name) => request.container = client.qualify(&name),
+        Of::Service(name) => request.service = client.qualify(&name),
+        Of::Stack => request.stack = client.stack().to_string(),
+    }
     let mut lines = client.logs().await?.stream_logs(request).await?.into_inner();
     let mut failed = Ok(());
-    let mut written = Written { of_service, timestamps: arguments.timestamps, unfinished: [None, None] };
+    let mut written = Written { of_several, timestamps: arguments.timestamps, unfinished: [None, None] };
     // Without --follow, the lines of several containers are sorted by time.
     let mut held = Vec::new();
     loop {
         match lines.message().await {
-            Ok(Some(response)) if arguments.follow || !of_service => written.write(&response),
+            Ok(Some(response)) if arguments.follow || !of_several => written.write(&response),
             Ok(Some(response)) => held.push(response),
             Ok(None) => break,
             Err(status) => {
@@ -86,6 +88,19 @@ pub(crate) async fn show(
     }
     written.end();
     failed
+}
+
+async fn warn_of_silent_nodes(client: &ClientArguments, of: &Of) -> Result<(), Error> {
+    let services = match of {
+        Of::Container(_) => Vec::new(),
+        Of::Service(name) => vec![objects::service::get(client, name).await?],
+        Of::Stack => objects::service::list(client).await?,
+    };
+    let nodes = services.iter().flat_map(|service| &service.silent_nodes);
+    for node in nodes.map(objects::node::silent).collect::<BTreeSet<_>>() {
+        output::warn(&format!("waiting for the logs on {node}"));
+    }
+    Ok(())
 }
 
 /// Returns the last lines that a container wrote, to explain its failure; as many as its node delivers in time.
@@ -121,7 +136,7 @@ pub(crate) async fn last_lines(client: &ClientArguments, container: &v1::Contain
 
 /// State and options of the output.
 struct Written {
-    of_service: bool,
+    of_several: bool,
     timestamps: bool,
     /// The containers whose last lines on stdout and stderr are incomplete.
     unfinished: [Option<String>; 2],
@@ -144,7 +159,7 @@ impl Written {
                 let time = prost_types::Timestamp { seconds: time.seconds, nanos: time.nanos };
                 text.extend_from_slice(format!("{time} ").as_bytes());
             }
-            if self.of_service {
+            if self.of_several {
                 let name = &response.service_name;
                 let slot = if response.slot == 0 { String::new() } else { format!("-{}", response.slot) };
                 let prefix = format!("{name}{slot}@{} {} | ", response.hostname, output::short(&response.container_id));
@@ -163,7 +178,7 @@ impl Written {
     /// Ends incomplete lines, except in the log of a single container, which is printed unchanged.
     fn end(self) {
         for (to_stderr, unfinished) in [false, true].into_iter().zip(self.unfinished) {
-            if unfinished.is_some() && self.of_service {
+            if unfinished.is_some() && self.of_several {
                 print(to_stderr, b"\n");
             }
         }

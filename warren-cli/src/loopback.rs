@@ -1,21 +1,22 @@
-//! Keeps ports on loopback from managers of earlier versions, which would publish them on all addresses.
+//! Keeps fields of services from managers of earlier versions, which would ignore them: they would publish a port for
+//! loopback on all addresses, and forget `allowFrom`.
 
 use warren_proto::v1;
 
 use crate::{client::ClientArguments, error::Error};
 
-/// The first schema that has `Port.host_ip`.
+/// The first schema that has `Port.host_ip` and `ServiceSpec.allow_from`.
 const SCHEMA: u32 = 17;
 
-/// Fails if a service publishes a port on loopback, and a manager may not know that field.
+/// Fails if a service has one of these fields, and a manager may not know it.
 pub(crate) async fn check_supported(client: &ClientArguments, spec: &v1::ServiceSpec) -> Result<(), Error> {
-    let Some(port) = spec.ports.iter().find(|port| !port.host_ip.is_empty()) else { return Ok(()) };
-    let info = client.cluster().await?.get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner();
-    if info.schema < SCHEMA {
-        let (name, address) = (&spec.name, &port.host_ip);
-        return Err(Error::Usage(format!(
-            "service {name}: cannot publish a port on {address} until all managers run this version"
-        )));
+    let what = match spec.ports.iter().find(|port| !port.host_ip.is_empty()) {
+        Some(port) => format!("publish a port on {}", port.host_ip),
+        None if spec.allow_from.is_empty() => return Ok(()),
+        None => "allow clients from other stacks".to_owned(),
+    };
+    if client.schema().await? < SCHEMA {
+        return Err(Error::Usage(format!("service {}: cannot {what} until all managers run this version", spec.name)));
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ pub(crate) mod ingress;
 pub(crate) mod node;
 pub(crate) mod secret;
 pub(crate) mod service;
+pub(crate) mod stack;
 pub(crate) mod volume;
 
 /// Returns a new random ID for a request that changes something. A retry with the same ID, after a lost response, is

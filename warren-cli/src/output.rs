@@ -16,6 +16,7 @@ use tabled::{
     builder::Builder,
     settings::{Padding, Style},
 };
+use warren_spec::Stack;
 
 use crate::error::Error;
 
@@ -99,7 +100,7 @@ pub(crate) fn line(text: fmt::Arguments<'_>) {
 }
 
 /// Prints a JSON or YAML document. Control characters are only escaped on a terminal, because that changes values.
-fn document(text: &str) {
+pub(crate) fn document(text: &str) {
     if io::stdout().is_terminal() { write(&printable_lines(text)) } else { write(text) }
 }
 
@@ -137,10 +138,29 @@ pub(crate) fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<I
 
 /// Renders a table as lines.
 pub(crate) fn render<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> Vec<String> {
+    render_by_stack(false, header, rows.into_iter().map(|row| ("", row)))
+}
+
+/// Prints a table of objects, each with its field `stack`. That is the first column if the table has `all_stacks`.
+pub(crate) fn table_by_stack<'a, const N: usize>(
+    all_stacks: bool,
+    header: [&str; N],
+    rows: impl IntoIterator<Item = (&'a str, [String; N])>,
+) {
+    write(&render_by_stack(all_stacks, header, rows).join("\n"));
+}
+
+/// Renders the table of [`table_by_stack`] as lines.
+pub(crate) fn render_by_stack<'a, const N: usize>(
+    all_stacks: bool,
+    header: [&str; N],
+    rows: impl IntoIterator<Item = (&'a str, [String; N])>,
+) -> Vec<String> {
     let mut builder = Builder::default();
-    builder.push_record(header);
-    for row in rows {
-        builder.push_record(row.iter().map(|cell| printable(cell)));
+    builder.push_record(all_stacks.then_some("STACK").into_iter().chain(header));
+    for (stack, row) in rows {
+        let stack = all_stacks.then(|| stack.parse::<Stack>().unwrap_or_default().to_string());
+        builder.push_record(stack.iter().chain(&row).map(|cell| printable(cell)));
     }
     let mut table = builder.build();
     table.with(Style::empty()).with(Padding::new(0, 3, 0, 0));

@@ -12,7 +12,7 @@ use warren_proto::v1::{self, SecretKind};
 use warren_spec::MAX_SECRET;
 
 use crate::{
-    client::ClientArguments,
+    client::{AllStacks, ClientArguments, qualified},
     complete,
     error::Error,
     filter::ListArguments,
@@ -38,6 +38,8 @@ pub(crate) enum Command {
     Ls {
         #[command(flatten)]
         list: ListArguments,
+        #[command(flatten)]
+        stacks: AllStacks,
     },
     /// Show a secret or config, with or without its value.
     Inspect {
@@ -86,15 +88,16 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
         Command::Create { name, file, label } => {
             let (data, warning) = read(which, file)?;
             let labels = label.into_iter().collect();
-            let request = v1::CreateSecretRequest { kind, name, labels, data, request_id: request_id() };
+            let stack = client.stack().to_proto();
+            let request = v1::CreateSecretRequest { stack, kind, name, labels, data, request_id: request_id() };
             let made = api.create_secret(request).await?.into_inner().secret.unwrap_or_default();
             say!("{}", made.id);
             if let Some(warning) = warning {
                 output::warn(&warning);
             }
         }
-        Command::Ls { list: wanted } => {
-            let secrets = wanted.apply(list(client, which).await?)?;
+        Command::Ls { list: wanted, stacks } => {
+            let secrets = wanted.apply(list(&client.across(stacks), which).await?)?;
             if output::print_structured(wanted.format(), &secrets)? {
                 return Ok(());
             }
@@ -107,17 +110,18 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
                     output::ago(secret.updated_at.as_ref()),
                 ]
             };
-            output::table(["ID", "NAME", "SEQUENCE", "BYTES", "UPDATED"], secrets.iter().map(row));
+            let rows = secrets.iter().map(|secret| (secret.stack.as_str(), row(secret)));
+            output::table_by_stack(stacks.all_stacks, ["ID", "NAME", "SEQUENCE", "BYTES", "UPDATED"], rows);
         }
         Command::Inspect { name, format } => {
-            let request = v1::GetSecretByNameRequest { kind, secret: name };
+            let request = v1::GetSecretByNameRequest { kind, secret: client.qualify(&name) };
             let secret = api.get_secret_by_name(request).await?.into_inner().secret.unwrap_or_default();
             if output::print_structured(format.format, &secret)? {
                 return Ok(());
             }
             output::fields(&[
                 ("id", secret.id),
-                ("name", secret.name),
+                ("name", qualified(&secret.stack, &secret.name)),
                 ("labels", output::pairs(&secret.labels)),
                 ("value", format!("sequence {}, {} bytes", secret.sequence, secret.size_bytes)),
                 ("created", output::ago(secret.created_at.as_ref())),
@@ -130,12 +134,21 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
         }
         Command::Update { name, file } => {
             let (data, warning) = read(which, file)?;
-            let known = api.get_secret_by_name(v1::GetSecretByNameRequest { kind, secret: name }).await?;
-            let known = known.into_inner().secret.unwrap_or_default();
+            let request = v1::GetSecretByNameRequest { kind, secret: client.qualify(&name) };
+            let known = api.get_secret_by_name(request).await?.into_inner().secret.unwrap_or_default();
             let request = v1::UpdateSecretRequest { kind, secret: known.id, data, request_id: request_id() };
-            let secret = api.update_secret(request).await?.into_inner().secret.unwrap_or_default();
+            let updated = api.update_secret(request).await?.into_inner();
+            let secret = updated.secret.unwrap_or_default();
             let outcome = if secret.sequence == known.sequence { "unchanged" } else { "updated" };
             say!("{} {outcome} (sequence {})", secret.name, secret.sequence);
+            // Scripts read the one line on stdout.
+            for (effect, services) in
+                [("restarting", updated.restarted_services), ("signalling", updated.signalled_services)]
+            {
+                for service in services {
+                    eprintln!("{effect} service {}", output::printable(&service));
+                }
+            }
             if let Some(warning) = warning {
                 output::warn(&warning);
             }
@@ -143,7 +156,7 @@ pub(crate) async fn run(which: SecretKind, command: Command, client: &ClientArgu
         Command::Rm { names } => {
             let mut outcome = Ok(());
             for name in names {
-                let request = v1::DeleteSecretRequest { kind, secret: name.clone(), request_id: request_id() };
+                let request = v1::DeleteSecretRequest { kind, secret: client.qualify(&name), request_id: request_id() };
                 match api.delete_secret(request).await {
                     Ok(_) => say!("{name} removed"),
                     Err(status) => outcome = outcome.and(Err(status.into())),

@@ -8,7 +8,7 @@ use warren_manifest::manifest_of;
 use warren_proto::v1::{self, service_spec::Mode};
 
 use crate::{
-    client::ClientArguments,
+    client::{AllStacks, ClientArguments, qualified},
     complete, container,
     error::Error,
     filter::ListArguments,
@@ -32,6 +32,8 @@ pub(crate) enum Command {
     Ls {
         #[command(flatten)]
         list: ListArguments,
+        #[command(flatten)]
+        stacks: AllStacks,
     },
     /// Show a service; --format yaml prints a manifest for `warren apply`.
     Inspect {
@@ -106,12 +108,12 @@ pub(crate) enum Command {
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     match command {
         Command::Create(arguments) => create::run(*arguments, client).await,
-        Command::Ls { list } => ls(client, &list).await,
+        Command::Ls { list, stacks } => ls(&client.across(stacks), &list).await,
         Command::Inspect { service, format } => inspect(client, service, format.format).await,
         Command::Ps { service, all, list } => {
             container::ls(client, (service, String::new()), all, container::leave_out_replaced, &list).await
         }
-        Command::Logs { service, logs } => logs::show(client, service, String::new(), logs).await,
+        Command::Logs { service, logs } => logs::show(client, logs::Of::Service(service), logs).await,
         Command::Scale { service, replicas, wait } => scale(client, service, replicas, wait).await,
         Command::Restart { services, wait } => {
             let (mut outcomes, mut restarted) = (Vec::new(), Vec::new());
@@ -159,12 +161,17 @@ async fn ls(client: &ClientArguments, wanted: &ListArguments) -> Result<(), Erro
             output::ago(service.created_at.as_ref()),
         ]
     };
-    output::table(["ID", "NAME", "MODE", "READY", "UP-TO-DATE", "IMAGE", "CREATED"], services.iter().map(row));
+    let rows = services.iter().map(|service| (service.stack.as_str(), row(service)));
+    output::table_by_stack(
+        client.all_stacks(),
+        ["ID", "NAME", "MODE", "READY", "UP-TO-DATE", "IMAGE", "CREATED"],
+        rows,
+    );
     Ok(())
 }
 
 /// Accounts for the slots that are neither ready nor missing, like ` (2 completed)`.
-fn uncounted(status: &v1::ServiceStatus) -> String {
+pub(crate) fn uncounted(status: &v1::ServiceStatus) -> String {
     match (status.completed, status.unknown) {
         (0, 0) => String::new(),
         (completed, 0) => format!(" ({completed} completed)"),
@@ -219,9 +226,9 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
     let why = containers.iter().filter_map(objects::container::why_not_ready).min();
     let why = why.map_or(String::new(), |why| format!(" ({})", output::printable(&why)));
     let digest = if container.image_digest.is_empty() { running_digests(&containers) } else { container.image_digest };
-    output::fields(&[
+    let mut fields = vec![
         ("id", service.id),
-        ("name", spec.name),
+        ("name", qualified(&service.stack, &spec.name)),
         ("mode", mode(spec.mode.as_ref())),
         ("running", format!("{} of {}", status.running, status.desired)),
         ("ready", format!("{} of {}{}{why}", status.ready, status.desired, uncounted(&status))),
@@ -243,7 +250,9 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
         ("updated", output::ago(service.updated_at.as_ref())),
         ("object version", service.version.to_string()),
         ("revision", service.revision.to_string()),
-    ]);
+    ];
+    fields.extend((!spec.allow_from.is_empty()).then(|| ("allow from", spec.allow_from.join(", "))));
+    output::fields(&fields);
     Ok(())
 }
 

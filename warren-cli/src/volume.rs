@@ -5,7 +5,7 @@ use warren_manifest::parse;
 use warren_proto::v1;
 
 use crate::{
-    client::ClientArguments,
+    client::{AllStacks, ClientArguments, qualified},
     complete,
     error::Error,
     filter::ListArguments,
@@ -47,6 +47,8 @@ pub(crate) enum Command {
     Ls {
         #[command(flatten)]
         list: ListArguments,
+        #[command(flatten)]
+        stacks: AllStacks,
     },
     /// Show a volume.
     Inspect {
@@ -73,6 +75,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Create { name, options, exclusive, lease, node, label, driver } => {
             let lease = lease.map(|seconds| ("lease".to_owned(), seconds.to_string()));
             let request = v1::CreateVolumeRequest {
+                stack: client.stack().to_proto(),
                 name,
                 driver,
                 driver_options: options.into_iter().chain(lease).collect(),
@@ -84,8 +87,8 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             let made = api.create_volume(request).await.map_err(flags::named)?.into_inner().volume.unwrap_or_default();
             say!("{}", made.id);
         }
-        Command::Ls { list: wanted } => {
-            let volumes = wanted.apply(list(client).await?)?;
+        Command::Ls { list: wanted, stacks } => {
+            let volumes = wanted.apply(list(&client.across(stacks)).await?)?;
             if output::print_structured(wanted.format(), &volumes)? {
                 return Ok(());
             }
@@ -104,17 +107,18 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                     output::ago(volume.created_at.as_ref()),
                 ]
             };
-            output::table(["ID", "NAME", "TYPE", "NODE", "USED BY", "CREATED"], volumes.iter().map(row));
+            let rows = volumes.iter().map(|volume| (volume.stack.as_str(), row(volume)));
+            output::table_by_stack(stacks.all_stacks, ["ID", "NAME", "TYPE", "NODE", "USED BY", "CREATED"], rows);
         }
         Command::Inspect { volume, format } => {
-            let request = v1::GetVolumeByNameRequest { volume };
+            let request = v1::GetVolumeByNameRequest { volume: client.qualify(&volume) };
             let volume = api.get_volume_by_name(request).await?.into_inner().volume.unwrap_or_default();
             if output::print_structured(format.format, &volume)? {
                 return Ok(());
             }
             output::fields(&[
                 ("id", volume.id),
-                ("name", volume.name),
+                ("name", qualified(&volume.stack, &volume.name)),
                 ("driver", volume.driver),
                 ("options", output::pairs(&volume.driver_options)),
                 ("labels", output::pairs(&volume.labels)),
@@ -127,7 +131,8 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Rm { volumes, force } => {
             let mut outcome = Ok(());
             for volume in volumes {
-                let request = v1::DeleteVolumeRequest { volume: volume.clone(), force, request_id: request_id() };
+                let request =
+                    v1::DeleteVolumeRequest { volume: client.qualify(&volume), force, request_id: request_id() };
                 match api.delete_volume(request).await {
                     Ok(_) => say!("{volume} removed"),
                     Err(status) => outcome = outcome.and(Err(status.into())),

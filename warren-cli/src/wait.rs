@@ -60,16 +60,22 @@ impl WaitArguments {
     }
 }
 
-/// A service's containers, kept up to date by a watch.
+/// The containers of a service or stack, kept up to date by a watch.
 pub(crate) struct Follower {
     containers: BTreeMap<String, v1::Container>,
     changes: Streaming<WatchContainersResponse>,
 }
 
 impl Follower {
+    /// Follows a service or, if `service` is empty, the client's stack.
     pub(crate) async fn start(client: &ClientArguments, service: &str) -> Result<Self, Error> {
         let (containers, since_revision) = container::list(client, service.to_owned(), String::new()).await?;
-        let request = v1::WatchContainersRequest { service: service.to_owned(), since_revision };
+        let request = v1::WatchContainersRequest {
+            service: client.qualify(service),
+            since_revision,
+            stack: client.stack().to_proto(),
+            all_stacks: client.all_stacks(),
+        };
         let changes = client.containers().await?.watch_containers(request).await?.into_inner();
         let containers = containers.into_iter().map(|container| (container.id.clone(), container)).collect();
         Ok(Self { containers, changes })
@@ -564,13 +570,8 @@ async fn one_gone(
             Err(error) if error.is_transient() && Instant::now() < deadline => {
                 tokio::time::sleep(RETRY).await;
                 // The deleted service cannot be looked up, so all containers are listed and selected by ID.
-                let all = retry_while_unavailable(Some(deadline), async || {
-                    container::list(client, String::new(), String::new()).await
-                });
-                let (all, since_revision) = all.await?;
-                let request = v1::WatchContainersRequest { service: String::new(), since_revision };
-                follower.changes = client.containers().await?.watch_containers(request).await?.into_inner();
-                follower.containers = all.into_iter().map(|it| (it.id.clone(), it)).collect();
+                let all = client.cluster_wide();
+                follower = retry_while_unavailable(Some(deadline), async || Follower::start(&all, "").await).await?;
             }
             other => other?,
         }

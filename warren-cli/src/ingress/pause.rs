@@ -2,7 +2,13 @@
 
 use warren_proto::v1;
 
-use crate::{client::ClientArguments, error::Error, flags, objects::ingress, output::say};
+use crate::{
+    client::{ClientArguments, qualified},
+    error::Error,
+    flags,
+    objects::ingress,
+    output::say,
+};
 
 /// Pauses an ingress: its requests wait for up to `longest`.
 pub(super) async fn pause(
@@ -21,7 +27,7 @@ pub(super) async fn resume(client: &ClientArguments, ingress: String) -> Result<
     Ok(())
 }
 
-/// Changes only the pause of an ingress. Returns the ingress's name.
+/// Changes only the pause of an ingress. Returns the ingress's qualified name.
 async fn set(
     client: &ClientArguments,
     ingress: String,
@@ -40,7 +46,7 @@ async fn set(
     let stored = ingress::store(&mut client.ingresses().await?, known).await.map_err(flags::named)?;
     let spec = stored.spec.unwrap_or_default();
     check(&spec, is_paused)?;
-    Ok(spec.name)
+    Ok(qualified(&stored.stack, &spec.name))
 }
 
 /// Checks that the stored spec has the pause that was sent: managers of earlier versions ignore it without an error.

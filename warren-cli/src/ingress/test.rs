@@ -13,7 +13,7 @@ use warren_routing::{Match, Router};
 
 use super::{rule_name, settings, shares, target};
 use crate::{
-    client::ClientArguments,
+    client::{ClientArguments, qualified},
     error::Error,
     objects::{ingress, service},
     output::{self, Format},
@@ -99,7 +99,7 @@ fn outranked(ingresses: &[v1::Ingress], chosen: Rule<'_>, host: &str, request: &
         Some(format!(
             "{} of ingress {} (the chosen rule {why})",
             rule_name(rule_host, path),
-            ingress.spec.as_ref()?.name
+            qualified(&ingress.stack, &ingress.spec.as_ref()?.name)
         ))
     };
     others.filter_map(describe).collect()
@@ -130,7 +130,11 @@ pub(super) async fn run(
         let Some(spec) = &ingress.spec else { continue };
         if let Some(tcp) = spec.tcp.as_ref().filter(|tcp| Some(tcp.port) == url.port.map(u32::from)) {
             let rule = format!("{}/tcp", tcp.port);
-            let mut fields = vec![("ingress", spec.name.clone()), ("rule", rule), ("target", shares(&tcp.backends))];
+            let mut fields = vec![
+                ("ingress", qualified(&ingress.stack, &spec.name)),
+                ("rule", rule),
+                ("target", shares(&tcp.backends)),
+            ];
             fields.extend(settings::describe(spec));
             return show(client, format, ingress, fields, tcp.backends.iter().collect()).await;
         }
@@ -147,7 +151,7 @@ pub(super) async fn run(
         && super::hosts::certificate_expiry(ingress, host).is_none();
     let needs_tls = |tls: &v1::IngressTls| !tls.allow_http && (spec.has_login() || !is_pending);
     let redirects = spec.tls.as_ref().is_some_and(needs_tls) && !url.is_https;
-    let mut fields = vec![("ingress", spec.name.clone()), ("rule", rule_name(host, path))];
+    let mut fields = vec![("ingress", qualified(&ingress.stack, &spec.name)), ("rule", rule_name(host, path))];
     if !url.is_https || !spec.tls.as_ref().is_some_and(|tls| tls.passthrough) {
         let others = outranked(&ingresses, (ingress, host, path), &url.host, &request);
         fields.extend(others.into_iter().map(|other| (ALSO_MATCHES, other)));
@@ -200,7 +204,8 @@ async fn show(
     let mut document = document(&fields);
     let (mut ready, mut services) = (Vec::new(), Vec::new());
     for v1::IngressBackend { service_name: name, port, weight } in &backends {
-        let count = service::get(client, name).await.map(|service| service.status.unwrap_or_default().ready);
+        let service = service::get(client, &qualified(&ingress.stack, name)).await;
+        let count = service.map(|service| service.status.unwrap_or_default().ready);
         services
             .push(json!({"service": name, "port": port, "weight": weight.unwrap_or(1), "ready": count.as_ref().ok()}));
         let count = count.map_or_else(|error| error.to_string(), |count| count.to_string());

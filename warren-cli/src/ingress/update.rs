@@ -4,7 +4,14 @@ use clap::Args;
 use warren_proto::v1;
 
 use super::{NO_TLS, named, secret_name};
-use crate::{client::ClientArguments, complete, error::Error, labels, objects::ingress, output::say};
+use crate::{
+    client::{ClientArguments, stack_of},
+    complete,
+    error::Error,
+    labels,
+    objects::ingress,
+    output::say,
+};
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
@@ -164,6 +171,7 @@ impl Changes {
 pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
     let Arguments { ingress, mut changes } = arguments;
     let mut known = ingress::get(client, ingress).await?;
+    let client = &client.in_stack(stack_of(&known.stack));
     let has_certificate = changes.certificate.is_some();
     changes.tls_secret = secret_name(client, changes.certificate.take(), changes.tls_secret.take()).await?;
     let spec = known.spec.get_or_insert_default();

@@ -8,7 +8,7 @@ use warren_manifest::parse;
 use warren_proto::v1;
 
 use crate::{
-    client::ClientArguments,
+    client::{ClientArguments, qualified},
     complete,
     error::Error,
     objects::container,
@@ -37,6 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
     let Arguments { node, wait, timeout, dry_run } = arguments;
+    let client = &client.cluster_wide();
     let request = v1::ListUnmovableContainersRequest { node: node.clone() };
     let unmovable = match client.containers().await?.list_unmovable_containers(request).await {
         Err(status) if status.code() == Code::Unimplemented => {
@@ -45,8 +46,8 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         }
         response => response?.into_inner().containers,
     };
-    for v1::UnmovableContainer { service_name, slot, reason, .. } in &unmovable {
-        let name = container::name_of(service_name, *slot);
+    for v1::UnmovableContainer { stack, service_name, slot, reason, .. } in &unmovable {
+        let name = qualified(stack, &container::name_of(service_name, *slot));
         output::warn(&format!("the drain stops {name}, which cannot move: {reason}"));
     }
     if dry_run {
@@ -83,7 +84,7 @@ async fn until_empty(
             return Ok(());
         }
         if left.iter().all(is_left_behind) {
-            let names: Vec<_> = left.iter().map(container::name).collect();
+            let names: Vec<_> = left.iter().map(|it| qualified(&it.stack, &container::name(it))).collect();
             output::warn(&format!("{hostname} is down, and may still run {}", names.join(", ")));
             return Ok(());
         }

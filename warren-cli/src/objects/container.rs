@@ -9,7 +9,7 @@ use crate::{
 };
 
 pub(crate) async fn get(client: &ClientArguments, container: String) -> Result<v1::Container, Error> {
-    let request = v1::GetContainerRequest { container };
+    let request = v1::GetContainerRequest { container: client.qualify(&container) };
     Ok(client.containers().await?.get_container(request).await?.into_inner().container.unwrap_or_default())
 }
 
@@ -64,13 +64,22 @@ pub(crate) async fn list_some(
     node: String,
     max_pending: Option<u32>,
 ) -> Result<v1::ListContainersResponse, Error> {
-    let mut client = client.containers().await?;
+    let mut api = client.containers().await?;
     let mut first = None;
     let containers = all_pages(async |page_token| {
-        let (service, node) = (service.clone(), node.clone());
+        let (service, node) = (client.qualify(&service), node.clone());
+        let (stack, all_stacks) = (client.stack().to_proto(), client.all_stacks());
         // The manager looks at all containers for each page, so pages are as large as it allows.
-        let request = v1::ListContainersRequest { service, node, page_size: u32::MAX, page_token, max_pending };
-        let page = client.list_containers(request).await?.into_inner();
+        let request = v1::ListContainersRequest {
+            service,
+            node,
+            page_size: u32::MAX,
+            page_token,
+            max_pending,
+            stack,
+            all_stacks,
+        };
+        let page = api.list_containers(request).await?.into_inner();
         // The first page's revision: the watch then includes changes made while the other pages were read.
         first.get_or_insert((page.revision, page.omitted));
         Ok((page.containers, page.next_page_token))

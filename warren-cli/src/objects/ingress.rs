@@ -10,6 +10,7 @@ use crate::{
 };
 
 pub(crate) async fn get(client: &ClientArguments, ingress: String) -> Result<v1::Ingress, Error> {
+    let ingress = client.qualify(&ingress);
     let found = client.ingresses().await?.get_ingress(v1::GetIngressRequest { ingress }).await?.into_inner();
     Ok(found.ingress.unwrap_or_default())
 }
@@ -32,7 +33,9 @@ pub(crate) async fn update(api: &mut IngressesClient<Channel>, changed: v1::Ingr
 pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Ingress>, Error> {
     let mut api = client.ingresses().await?;
     all_pages(async |page_token| {
-        let page = api.list_ingresses(v1::ListIngressesRequest { page_size: 0, page_token }).await?.into_inner();
+        let (stack, all_stacks) = (client.stack().to_proto(), client.all_stacks());
+        let request = v1::ListIngressesRequest { page_size: 0, page_token, stack, all_stacks };
+        let page = api.list_ingresses(request).await?.into_inner();
         Ok((page.ingresses, page.next_page_token))
     })
     .await

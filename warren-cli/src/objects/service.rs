@@ -3,19 +3,19 @@
 use warren_proto::v1;
 
 use crate::{
-    client::{ClientArguments, all_pages},
+    client::{ClientArguments, all_pages, qualified},
     error::Error,
     output,
 };
 
 pub(crate) async fn get(client: &ClientArguments, service: &str) -> Result<v1::Service, Error> {
-    ask(client, v1::GetServiceRequest { service: service.to_owned(), applied: false }).await
+    ask(client, v1::GetServiceRequest { service: client.qualify(service), applied: false }).await
 }
 
 /// Fetches a service. The manager delays its response, by up to 3 s, until all nodes that are not down route traffic to
 /// the service's ready containers.
 pub(crate) async fn get_applied(client: &ClientArguments, service: &str) -> Result<v1::Service, Error> {
-    ask(client, v1::GetServiceRequest { service: service.to_owned(), applied: true }).await
+    ask(client, v1::GetServiceRequest { service: client.qualify(service), applied: true }).await
 }
 
 async fn ask(client: &ClientArguments, request: v1::GetServiceRequest) -> Result<v1::Service, Error> {
@@ -25,7 +25,9 @@ async fn ask(client: &ClientArguments, request: v1::GetServiceRequest) -> Result
 pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Service>, Error> {
     let mut api = client.services().await?;
     all_pages(async |page_token| {
-        let page = api.list_services(v1::ListServicesRequest { page_size: 0, page_token }).await?.into_inner();
+        let (stack, all_stacks) = (client.stack().to_proto(), client.all_stacks());
+        let request = v1::ListServicesRequest { page_size: 0, page_token, stack, all_stacks };
+        let page = api.list_services(request).await?.into_inner();
         Ok((page.services, page.next_page_token))
     })
     .await
@@ -36,6 +38,7 @@ pub(crate) fn warn_of_mixed_images(service: &v1::Service) {
     if let Some(v1::ServiceSpec { name, .. }) = &service.spec
         && service.status.unwrap_or_default().mixed_images
     {
+        let name = qualified(&service.stack, name);
         output::warn(&format!("{name} runs different images under one name (`warren service ps {name}`)"));
     }
 }

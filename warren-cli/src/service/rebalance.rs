@@ -23,7 +23,7 @@ pub(super) async fn run(client: &ClientArguments, services: Vec<String>, wait: W
 }
 
 async fn rebalance(client: &ClientArguments, service: String) -> Result<v1::Service, Error> {
-    let request = v1::RebalanceServiceRequest { service, request_id: request_id() };
+    let request = v1::RebalanceServiceRequest { service: client.qualify(&service), request_id: request_id() };
     let response = client.services().await?.rebalance_service(request).await?.into_inner();
     let service = response.service.unwrap_or_default();
     let name = service.spec.as_ref().map_or("", |spec| &spec.name);

@@ -1,0 +1,29 @@
+//! `warren export`: prints the objects of a stack as manifests. They name no stack, so that they apply to any.
+
+use std::io;
+
+use clap::Args;
+use warren_manifest::to_yaml;
+use warren_proto::v1;
+
+use crate::{client::ClientArguments, error::Error, objects, output, stack::StackArgument};
+
+#[derive(Args, Debug)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    stack: StackArgument,
+}
+
+pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    let client = arguments.stack.select(client);
+    let request = v1::ExportStackRequest { stack: client.stack().to_string() };
+    let exported = client.stacks().await?.export_stack(request).await.map_err(objects::stack::refused)?.into_inner();
+    let objects = exported.objects.iter().filter_map(|object| object.spec.as_ref());
+    // All or nothing: `apply --prune` of a part would remove the rest.
+    let documents: Vec<_> = objects.map(to_yaml).collect::<Result<_, _>>().map_err(io::Error::other)?;
+    // Further line breaks at the end belong to a value.
+    if let Some(text) = documents.join("---\n").strip_suffix('\n') {
+        output::document(text);
+    }
+    Ok(())
+}

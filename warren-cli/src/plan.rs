@@ -1,0 +1,62 @@
+//! Prints plans: what `apply`, `delete` and `stack rm` have changed, or would change.
+
+use clap::Args;
+use warren_proto::v1::{self, PlanAction};
+
+use crate::{
+    error::Error,
+    output::{self, FormatArguments, printable, say},
+};
+
+/// Options of the commands that the manager answers with a plan.
+#[derive(Args, Clone, Copy, Debug)]
+pub(crate) struct PlanArguments {
+    /// Print what would change and what follows from it, and change nothing.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    #[command(flatten)]
+    format: FormatArguments,
+}
+
+impl PlanArguments {
+    pub(crate) fn show(self, plan: &v1::Plan) -> Result<(), Error> {
+        if output::print_structured(self.format.format, plan)? {
+            return Ok(());
+        }
+        for line in plan.objects.iter().flat_map(|object| lines(object, self.dry_run)) {
+            say!("{}", printable(&line));
+        }
+        Ok(())
+    }
+}
+
+/// Describes what happens to an object: in one line, which a dry run follows with the changed fields and the effects.
+fn lines(object: &v1::PlannedObject, dry_run: bool) -> Vec<String> {
+    let name = v1::ObjectName::new(object.kind(), &object.name);
+    let tense = if dry_run { "would be " } else { "" };
+    let mut lines = vec![match object.action() {
+        PlanAction::Create => format!("{name} {tense}created"),
+        PlanAction::Update | PlanAction::Unspecified => format!("{name} {tense}updated"),
+        PlanAction::Delete => format!("{name} {tense}removed"),
+        PlanAction::Unchanged => format!("{name} unchanged"),
+        PlanAction::Keep => return vec![format!("{name} {tense}kept: {}", object.effects.join("; "))],
+        PlanAction::Absent => return Vec::new(),
+    }];
+    if dry_run {
+        let details = object.changes.iter().map(change).chain(object.effects.iter().cloned());
+        lines.extend(details.map(|line| format!("  {line}")));
+    }
+    lines
+}
+
+fn change(change: &v1::FieldChange) -> String {
+    let field = &change.field;
+    let quoted_if_empty = |value| if str::is_empty(value) { "\"\"" } else { value };
+    match [&change.before, &change.after].map(|value| value.as_deref().map(quoted_if_empty)) {
+        _ if change.confidential => format!("~ {field}: (not shown)"),
+        [Some(before), Some(after)] => format!("~ {field}: {before} -> {after}"),
+        [None, Some(after)] => format!("+ {field}: {after}"),
+        [Some(before), None] => format!("- {field}: {before}"),
+        [None, None] => format!("~ {field}"),
+    }
+}
