@@ -240,6 +240,12 @@ impl Directory {
         self.0.applied.borrow().0[Consumer::Names as usize]
     }
 
+    /// Returns the version that the nftables rules follow.
+    #[must_use]
+    pub fn version_of_rules(&self) -> Version {
+        self.0.applied.borrow().0[Consumer::Rules as usize]
+    }
+
     /// Records that this consumer has applied this version.
     pub(crate) fn confirm(&self, consumer: Consumer, version: Version) {
         self.0

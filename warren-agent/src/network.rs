@@ -13,6 +13,7 @@ mod drift;
 mod exchange;
 mod files;
 mod host;
+mod isolation;
 mod listeners;
 mod namespace;
 mod netlink;
@@ -26,9 +27,10 @@ mod resets;
 mod ruleset;
 mod silence;
 mod sockets;
+mod table;
 pub(crate) mod wireguard;
 
-pub use attach::Attachment;
+pub use attach::{Attachment, KeptContainer};
 pub(crate) use namespace::tcp_socket;
 pub(crate) use remove::remove;
 pub(crate) use sockets::{Listener, listeners};
@@ -46,11 +48,13 @@ use std::{
 
 use defguard_wireguard_rs::key::Key;
 use ipnet::IpNet;
+use tokio::sync::{Notify, watch};
 use warren_proto::v1;
 use warren_telemetry::Meters;
 
 use crate::{directory::Directory, probes::Answers};
 pub(crate) use files::{EtcFiles, EtcMount};
+use isolation::LocalServices;
 use netlink::Netlink;
 use overlay::{Overlay, VXLAN_LINK, VXLAN_OVERHEAD};
 use pool::Pool;
@@ -94,6 +98,9 @@ pub enum Error {
     /// `nft` rejected the nftables rules; contains the first line of its message.
     #[error("nft rejected the nftables rules: {0}")]
     Rules(String),
+    /// The nftables rules for a new container were not loaded in time; contains the network's problem.
+    #[error("the nftables rules that isolate stacks are not loaded: {0}")]
+    NotIsolated(String),
     /// No manager has assigned a subnet to this node yet.
     #[error("this node has no subnet yet")]
     NoSubnet,
@@ -184,6 +191,8 @@ struct NetworkState {
     pool: Option<Pool>,
     /// Addresses of existing containers by id, including addresses from earlier subnets.
     owners: HashMap<String, Vec<IpAddr>>,
+    /// The services of the containers that have a network namespace, or are getting one.
+    services: LocalServices,
     /// Ids of containers whose links and routes are complete.
     connected: BTreeSet<String>,
     overlay: Option<Overlay>,
@@ -207,6 +216,14 @@ struct NetworkState {
 /// State that other programs may change: values of the metric's `part` label.
 const PARTS: [&str; 5] = ["addresses", "links", "routes", "overlay", "rules"];
 
+/// What the loaded nftables rules know of stacks.
+#[derive(Debug, Default)]
+struct Isolated {
+    /// Whether they keep stacks apart. Then they refuse containers that are not in `services`.
+    is_enforced: bool,
+    services: LocalServices,
+}
+
 struct SharedNetwork {
     options: Options,
     netlink: Netlink,
@@ -217,6 +234,9 @@ struct SharedNetwork {
     /// Whether containers on this node have IPv6.
     v6: AtomicBool,
     changing: Mutex<NetworkState>,
+    /// Notified when a container waits for `isolated` to include it.
+    attaching: Notify,
+    isolated: watch::Sender<Isolated>,
     directory: Directory,
     files: EtcFiles,
 }
@@ -232,8 +252,8 @@ impl fmt::Debug for Network {
 }
 
 impl Network {
-    /// Starts the node's network. `kept` contains the addresses of existing containers by id; network state of all
-    /// other containers is removed.
+    /// Starts the node's network. `kept` contains the existing containers by id; network state of all other containers
+    /// is removed.
     ///
     /// # Errors
     ///
@@ -241,7 +261,7 @@ impl Network {
     pub async fn start(
         options: Options,
         directory: Directory,
-        kept: &HashMap<String, Vec<IpAddr>>,
+        kept: &HashMap<String, KeptContainer>,
     ) -> Result<Self, Error> {
         let io = |action: String| move |source| Error::Io { action, source };
         for directory in [&options.run_dir, &options.data_dir] {
@@ -269,14 +289,14 @@ impl Network {
             first_address: address,
             key,
             changing: Mutex::default(),
+            attaching: Notify::new(),
+            isolated: watch::Sender::default(),
             directory,
             files: EtcFiles::new(options.data_dir.join("files"), &options.domain),
             options,
         }));
         network.remove_others(kept).await?;
-        let kept = &network.with_routed(kept).await?;
-        network.changing().owners.clone_from(kept);
-        network.changing().connected.extend(kept.keys().cloned());
+        network.adopt(network.with_routed(kept).await?);
         network.follow_subnets();
         network.changing().problem = Some("the managers have not assigned a subnet to this node yet".to_owned());
         Ok(network)

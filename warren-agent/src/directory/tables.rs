@@ -182,6 +182,7 @@ impl Tables {
         }
         for service in self.services.values_mut() {
             service.virtual_addresses.retain(is_v4);
+            service.other_addresses.retain(is_v4);
             service.endpoints.iter_mut().for_each(|endpoint| endpoint.addresses.retain(is_v4));
         }
         for node in self.nodes.values_mut() {

@@ -10,9 +10,10 @@ use std::{
 
 use ipnet::IpNet;
 use rtnetlink::packet_route::address::AddressScope;
+use warren_spec::Stack;
 
 use super::{
-    CONTAINER_LINKS, DEFAULT_MTU, Error, Network, RESOLVER, host, namespace,
+    CONTAINER_LINKS, DEFAULT_MTU, Error, Isolated, Network, RESOLVER, host, isolation, namespace,
     netlink::{self, Netlink, Veth},
     pool::NoAddress,
 };
@@ -25,6 +26,8 @@ const INTERFACE: &str = "eth0";
 const GATEWAY_MAC: [u8; 6] = [0xee; 6];
 /// Containers' default IPv6 gateway.
 const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+/// How long a new container waits for its nftables rules.
+const RULES_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A container's network namespace and addresses.
 #[derive(Clone, Debug)]
@@ -32,6 +35,15 @@ pub struct Attachment {
     /// Path of the namespace that its processes join.
     pub namespace: PathBuf,
     /// Its addresses, one per address family.
+    pub addresses: Vec<IpAddr>,
+}
+
+/// A container that exists when the agent starts.
+#[derive(Clone, Debug)]
+pub struct KeptContainer {
+    /// The qualified name of its service.
+    pub service: String,
+    /// Its addresses; none if they are not known.
     pub addresses: Vec<IpAddr>,
 }
 
@@ -80,18 +92,37 @@ impl Network {
         self.changing().owners.get(container).cloned().unwrap_or_default()
     }
 
+    /// Returns the stack of the container on this node that has this address.
+    #[must_use]
+    pub fn stack_at(&self, address: IpAddr) -> Option<Stack> {
+        self.changing().services.get(&address).map(|service| Stack::split(service).0)
+    }
+
+    /// Takes over the containers of an earlier agent process.
+    pub(super) fn adopt(&self, kept: HashMap<String, KeptContainer>) {
+        let mut changing = self.changing();
+        for (container, KeptContainer { service, addresses }) in kept {
+            // A container that has ended is still cached with its addresses, which another one may have by now.
+            if host::exists(&self.namespace(&container)) {
+                changing.services.extend(addresses.iter().map(|address| (*address, service.clone())));
+            }
+            changing.connected.insert(container.clone());
+            changing.owners.insert(container, addresses);
+        }
+    }
+
     /// Adds addresses that are missing in `kept`, for example because a cached status could not be read. They are taken
     /// from the kernel's routes to the containers.
     pub(super) async fn with_routed(
         &self,
-        kept: &HashMap<String, Vec<IpAddr>>,
-    ) -> Result<HashMap<String, Vec<IpAddr>>, Error> {
+        kept: &HashMap<String, KeptContainer>,
+    ) -> Result<HashMap<String, KeptContainer>, Error> {
         let mut kept = kept.clone();
-        if kept.values().all(|addresses| !addresses.is_empty()) {
+        if kept.values().all(|kept| !kept.addresses.is_empty()) {
             return Ok(kept);
         }
         let (links, routes) = (self.0.netlink.links().await?, self.0.netlink.routes().await?);
-        for (container, addresses) in kept.iter_mut().filter(|(_, addresses)| addresses.is_empty()) {
+        for (container, KeptContainer { addresses, .. }) in kept.iter_mut().filter(|(_, it)| it.addresses.is_empty()) {
             let name = link_name(container);
             let Some((link, ..)) = links.iter().find(|(_, known, _)| *known == name) else { continue };
             let routed =
@@ -113,12 +144,12 @@ impl Network {
     }
 
     /// Creates a container's network namespace and allocates its addresses. Remains of an interrupted attempt are
-    /// replaced.
+    /// replaced. `service` is a qualified name. In a cluster with stacks, this waits for [`Self::run`] to load rules.
     ///
     /// # Errors
     ///
     /// If no address is available or the kernel refuses; nothing is left behind then.
-    pub async fn attach(&self, container: &str) -> Result<Attachment, Error> {
+    pub async fn attach(&self, container: &str, service: &str) -> Result<Attachment, Error> {
         let addresses = loop {
             match self.take_addresses(container)? {
                 Ok(addresses) => break addresses,
@@ -130,13 +161,30 @@ impl Network {
         if host::exists(&namespace) {
             self.disconnect(container).await?;
         }
-        let made = self.connect(container, &namespace, &addresses).await;
-        if let Err(error) = made {
+        self.changing().services.extend(addresses.iter().map(|address| (*address, service.to_owned())));
+        let (isolated, made) =
+            tokio::join!(self.isolate(service, &addresses), self.connect(container, &namespace, &addresses));
+        if let Err(error) = made.and(isolated) {
             self.detach(container).await?;
             return Err(error);
         }
         self.changing().connected.insert(container.to_owned());
         Ok(Attachment { namespace, addresses })
+    }
+
+    /// Waits until the nftables rules know the service of a new container, if they need to.
+    async fn isolate(&self, service: &str, addresses: &[IpAddr]) -> Result<(), Error> {
+        let (mut isolated, local) = (self.0.isolated.subscribe(), self.changing().services.clone());
+        let is_needed = isolation::is_needed(&self.0.directory.tables().borrow(), &local);
+        if !is_needed && !isolated.borrow().is_enforced {
+            return Ok(());
+        }
+        self.0.attaching.notify_one();
+        let is_known = |isolated: &Isolated| {
+            addresses.iter().all(|address| isolated.services.get(address).is_some_and(|known| known == service))
+        };
+        let waited = tokio::time::timeout(RULES_TIMEOUT, isolated.wait_for(is_known)).await.map(drop);
+        waited.map_err(|_| Error::NotIsolated(self.check().err().unwrap_or_else(|| "timed out".to_owned())))
     }
 
     pub(super) async fn connect(&self, container: &str, path: &Path, addresses: &[IpAddr]) -> Result<(), Error> {
@@ -191,7 +239,11 @@ impl Network {
         // A panic is logged.
         let _ = tokio::task::spawn_blocking(move || files.remove(&id)).await;
         let mut changing = self.changing();
-        changing.owners.remove(container);
+        for address in changing.owners.remove(container).unwrap_or_default() {
+            if !changing.owners.values().flatten().any(|other| *other == address) {
+                changing.services.remove(&address);
+            }
+        }
         if let Some(pool) = &mut changing.pool {
             pool.release_addresses(container, Instant::now());
         }
@@ -211,7 +263,7 @@ impl Network {
     }
 
     /// Removes namespaces, links and files of all containers that are not in `kept`.
-    pub(super) async fn remove_others(&self, kept: &HashMap<String, Vec<IpAddr>>) -> Result<(), Error> {
+    pub(super) async fn remove_others(&self, kept: &HashMap<String, KeptContainer>) -> Result<(), Error> {
         let entries = fs::read_dir(&self.0.options.run_dir).into_iter().flatten().flatten();
         let here: Vec<_> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
         for container in here.iter().filter(|container| !kept.contains_key(*container)) {

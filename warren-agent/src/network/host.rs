@@ -18,7 +18,7 @@ use rtnetlink::{
 };
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
-use super::{CONTAINER_LINKS, Error, exchange, ruleset::TABLE};
+use super::{CONTAINER_LINKS, Error, exchange, table::TABLE};
 
 fn write(path: &str, value: &str) -> Result<(), Error> {
     // Skip unchanged values: on a read-only `/proc/sys`, writing them would fail needlessly.

@@ -9,7 +9,7 @@ use std::{
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 
 /// Last octet of the node's own address in its subnet.
-const NODE: u8 = 1;
+pub(super) const NODE: u8 = 1;
 /// Last octets of containers' addresses: neither the network address, nor the node's, nor the broadcast address.
 const CONTAINERS: std::ops::RangeInclusive<u8> = 2..=254;
 

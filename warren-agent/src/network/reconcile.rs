@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 use warren_proto::v1;
 
 use super::{
-    Error, Network, Options, RESOLVER, Reach,
+    Error, Isolated, Network, Options, RESOLVER, Reach,
     attach::{container_mac, link_name},
-    conntrack, drift, host,
+    conntrack, drift, host, isolation,
     listeners::Listeners,
     netlink,
     overlay::{Overlay, OverlayBackend, Vxlan},
@@ -25,7 +25,8 @@ use super::{
     ping,
     pool::Pool,
     resets,
-    ruleset::{self, BlockedEndpoints, Rules},
+    ruleset::{self, BlockedEndpoints},
+    table::Rules,
     wireguard::WireGuard,
 };
 use crate::directory::{Addressing, Consumer, Tables};
@@ -151,6 +152,7 @@ impl Network {
                             tokio::time::sleep(QUIET.saturating_sub(began.elapsed()).max(DEBOUNCE)).await;
                             return noticed;
                         }
+                        () = self.0.attaching.notified() => return noticed,
                         () = finished(&mut storing), if is_behind => return false,
                         () = drifted.notified(), if !noticed => {
                             noticed = true;
@@ -216,9 +218,12 @@ impl Network {
         if check_kernel {
             set_resets(applied).await;
         }
-        match self.set_rules(applied, addressing, tables, check_kernel).await {
+        let services = self.changing().services.clone();
+        let isolated = Isolated { is_enforced: isolation::is_needed(tables, &services), services };
+        match self.set_rules(applied, addressing, tables, &isolated, check_kernel).await {
             // Only after the rules are loaded: they drop packets from links to loopback addresses.
             Ok(()) => {
+                self.0.isolated.send_replace(isolated);
                 problems.extend(self.enable_loopback_routing().err());
                 delete_unreachable(applied, tables).await;
                 self.remove_stale_flows(applied, addressing, tables).await;
@@ -438,6 +443,7 @@ impl Network {
         applied: &mut AppliedState,
         addressing: &Addressing,
         tables: &Tables,
+        isolated: &Isolated,
         check_kernel: bool,
     ) -> Result<(), Error> {
         let own = self.changing().pool.as_ref().map(Pool::node).unwrap_or_default();
@@ -449,7 +455,10 @@ impl Network {
             self.changing().listeners = stable.to_proto(&self.0.directory.ingress_ports());
         }
         let closed = self.closed(tables);
-        let (rules, conflicts) = ruleset::render(addressing, &own, tables, link.as_deref(), &stable, &closed);
+        let (mut rules, conflicts) = ruleset::render(addressing, &own, tables, link.as_deref(), &stable, &closed);
+        if isolated.is_enforced {
+            isolation::add(&mut rules, addressing, tables, &isolated.services);
+        }
         if conflicts != self.changing().conflicts {
             for conflict in &conflicts {
                 tracing::warn!(%conflict, "a port is not published");

@@ -1,8 +1,5 @@
 //! Renders the node's nftables rules as one nftables table, from the tables of services and nodes. Pure functions.
 //!
-//! A change of endpoints or nodes only updates their chains and sets ([`Rules::diff`]), because a connection that
-//! begins while the whole table is being replaced may not be translated.
-//!
 //! - Connections to a service's virtual address go to one of its healthy endpoints, chosen at random.
 //! - So do connections to published ports: in `host` mode only to endpoints on the same node, in `ingress` mode on
 //!   every node to all endpoints. Ports on a loopback address apply only to the node's own connections.
@@ -22,13 +19,13 @@ use std::{
 use ipnet::IpNet;
 use warren_proto::v1;
 
-use super::{CONTAINER_LINKS, RESOLVER, listeners::Listeners};
+use super::{CONTAINER_LINKS, RESOLVER, listeners::Listeners, table::Rules};
 use crate::directory::{Addressing, Tables, addresses, published};
 
-/// Name of the table. Other tables are not changed.
-pub(super) const TABLE: &str = "warren";
+/// The chain that keeps stacks apart. It is empty unless [`super::isolation`] fills it.
+pub(super) const ISOLATION: &str = "isolation";
 /// Connection mark for published ports: replies must leave through the node at which the connection came in.
-const PUBLISHED: &str = "0x57000000";
+pub(super) const PUBLISHED: &str = "0x57000000";
 /// DSCP of a container's SYN to a port that is closed to it on some machine, from the values for local use (RFC 2474,
 /// section 6). Only the sender's node knows that it comes from a container, and only the receiver knows all its own
 /// addresses.
@@ -82,102 +79,6 @@ impl fmt::Display for Conflict {
     }
 }
 
-/// Name, kind and type of the sets and maps whose elements change with services, endpoints and nodes. Maps point to
-/// chains.
-const SETS: [(&str, &str, &str); 14] = [
-    ("virtual4", "map", "ipv4_addr : verdict"),
-    ("virtual6", "map", "ipv6_addr : verdict"),
-    ("hairpin4", "set", "ipv4_addr . ipv4_addr"),
-    ("hairpin6", "set", "ipv6_addr . ipv6_addr"),
-    ("published", "map", "inet_proto . inet_service : verdict"),
-    ("loopback", "map", "ipv4_addr . inet_proto . inet_service : verdict"),
-    ("private", "set", "ipv4_addr . inet_proto . inet_service"),
-    ("members4", "set", "ipv4_addr"),
-    ("members6", "set", "ipv6_addr"),
-    ("closed-here", "set", "inet_service"),
-    ("closed-elsewhere", "set", "inet_service"),
-    ("served", "set", "inet_service"),
-    ("closed4", "set", "ipv4_addr . inet_service"),
-    ("closed6", "set", "ipv6_addr . inet_service"),
-];
-
-/// Content of the table.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Rules {
-    /// Rules of the chains that send connections to containers, by the chain's name.
-    chains: BTreeMap<String, Vec<String>>,
-    /// Elements of each of [`SETS`], by their key.
-    elements: BTreeMap<&'static str, BTreeMap<String, String>>,
-    /// All other chains, as text.
-    static_chains: String,
-}
-
-impl fmt::Display for Rules {
-    /// Formats the table as one transaction that replaces an existing table.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Declared first, so that deleting it cannot fail.
-        writeln!(f, "table inet {TABLE}\ndelete table inet {TABLE}\ntable inet {TABLE} {{")?;
-        for (chain, rules) in &self.chains {
-            writeln!(f, "  chain {chain} {{\n    {}\n  }}", rules.join("\n    "))?;
-        }
-        for (set, kind, r#type) in SETS {
-            writeln!(f, "  {kind} {set} {{\n    type {type}")?;
-            if let Some(elements) = self.elements.get(set).filter(|elements| !elements.is_empty()) {
-                writeln!(
-                    f,
-                    "    elements = {{ {} }}",
-                    elements.values().map(String::as_str).collect::<Vec<_>>().join(", ")
-                )?;
-            }
-            writeln!(f, "  }}")?;
-        }
-        writeln!(f, "{}}}", self.static_chains)
-    }
-}
-
-impl Rules {
-    fn add(&mut self, set: &'static str, matched: String, chain: Option<&str>) {
-        let element = chain.map_or_else(|| matched.clone(), |chain| format!("{matched} : goto {chain}"));
-        self.elements.entry(set).or_default().insert(matched, element);
-    }
-
-    /// Returns the transaction that changes a table with these rules to `next`, or `None` if the whole table must be
-    /// replaced.
-    pub(super) fn diff(&self, next: &Self) -> Option<String> {
-        if self.static_chains != next.static_chains {
-            return None;
-        }
-        let mut out = Vec::new();
-        for (chain, rules) in next.chains.iter().filter(|(chain, rules)| self.chains.get(*chain) != Some(rules)) {
-            out.push(format!("add chain inet {TABLE} {chain}\nflush chain inet {TABLE} {chain}"));
-            out.extend(rules.iter().map(|rule| format!("add rule inet {TABLE} {chain} {rule}")));
-        }
-        let none = BTreeMap::new();
-        for (set, ..) in SETS {
-            let [before, after] = [self, next].map(|rules| rules.elements.get(set).unwrap_or(&none));
-            let gone: Vec<_> = before
-                .iter()
-                .filter(|(key, element)| after.get(*key) != Some(element))
-                .map(|(key, _)| &**key)
-                .collect();
-            let new: Vec<_> = after
-                .iter()
-                .filter(|(key, element)| before.get(*key) != Some(element))
-                .map(|(_, element)| &**element)
-                .collect();
-            for (verb, elements) in [("delete", gone), ("add", new)] {
-                if !elements.is_empty() {
-                    out.push(format!("{verb} element inet {TABLE} {set} {{ {} }}", elements.join(", ")));
-                }
-            }
-        }
-        for chain in self.chains.keys().filter(|chain| !next.chains.contains_key(*chain)) {
-            out.push(format!("delete chain inet {TABLE} {chain}"));
-        }
-        Some(out.join("\n") + "\n")
-    }
-}
-
 /// Renders the table, and returns the ports that cannot be published. `node` are the node's own addresses in its
 /// subnets, `overlay` is the name of the overlay's link, and `listeners` are the ports of the node's own processes,
 /// which take precedence. A port that cannot be published does not affect others.
@@ -201,8 +102,9 @@ pub(super) fn render(
         }
         let everywhere: Vec<IpAddr> = healthy.iter().flat_map(|endpoint| addresses(endpoint)).collect();
         let targets: Vec<_> = everywhere.iter().map(|address| Target { address: *address, port: None }).collect();
+        let goto = format!("goto {chain}");
         for address in service.virtual_addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok()) {
-            rules.add(if address.is_ipv4() { "virtual4" } else { "virtual6" }, address.to_string(), Some(&chain));
+            rules.add(if address.is_ipv4() { "virtual4" } else { "virtual6" }, address.to_string(), Some(&goto));
         }
         rules.chains.insert(chain, forward(None, &targets));
         for (i, port) in published(service).enumerate() {
@@ -236,9 +138,10 @@ pub(super) fn render(
                 }
                 let chain = format!("publish-{}-{i}", service.id);
                 let matched = format!("{protocol} . {}", port.host_port);
+                let goto = format!("goto {chain}");
                 match loopback {
-                    Some(address) => rules.add("loopback", format!("{address} . {matched}"), Some(&chain)),
-                    None => rules.add("published", matched, Some(&chain)),
+                    Some(address) => rules.add("loopback", format!("{address} . {matched}"), Some(&goto)),
+                    None => rules.add("published", matched, Some(&goto)),
                 }
                 let mark = format!("ct mark set ct mark or {PUBLISHED}");
                 rules.chains.insert(chain, std::iter::once(mark).chain(forward(Some(protocol), &targets)).collect());
@@ -288,6 +191,7 @@ pub(super) fn render(
     guards(&mut out, addressing, &rules, overlay);
     containers_guard(&mut out, overlay);
     untracked(&mut out);
+    rules.chains.insert(ISOLATION.to_owned(), Vec::new());
     rules.static_chains = out;
     (rules, conflicts)
 }
@@ -445,7 +349,7 @@ fn containers_guard(out: &mut String, overlay: Option<&str>) {
             "    iifname \"{containers}\" {syn} tcp dport @closed-elsewhere {word} dscp set {FROM_CONTAINER}"
         );
     }
-    out.push_str("  }\n");
+    let _ = writeln!(out, "    jump {ISOLATION}\n  }}");
 }
 
 /// Adds the rules that exclude DNS traffic with the node's resolver from connection tracking.

@@ -8,12 +8,12 @@ use std::{
 use tokio::task::block_in_place;
 use warren_proto::v1;
 use warren_registry::Credentials;
-use warren_spec::{ImageName, InvalidImageName};
+use warren_spec::{ImageName, InvalidImageName, Stack};
 
 use super::{Ending, PULL_PROGRESS_INTERVAL, Phase, RETRY, RuntimePhase, Worker, label, now};
 use crate::{
     lease,
-    network::{EtcFiles, EtcMount},
+    network::EtcMount,
     runtime::{self, ContainerOptions, ImageRequest, LocalImage, NetworkNamespace, VolumePath},
 };
 
@@ -45,6 +45,10 @@ where
 }
 
 impl Worker {
+    fn stack(&self) -> Stack {
+        Stack::split(self.service()).0
+    }
+
     pub(super) async fn prepare(&mut self) -> Result<(), Ending> {
         let Some(assignment) = self.assignment.clone() else { return Err(Ending::Cancelled) };
         let spec = assignment.spec.clone().unwrap_or_default();
@@ -68,9 +72,9 @@ impl Worker {
             let rootfs = retry(|| self.shared.containerd.prepare_container(&image, &self.id, &spec)).await?;
             let failed = |error: runtime::Error| Ending::Failed(error.to_string());
             rootfs.fill(&spec, &volumes).await.map_err(failed)?;
-            let secrets = self.shared.secrets.write(&self.id, &spec, |mount| rootfs.owner(mount));
+            let secrets = self.shared.secrets.write(&self.id, &self.stack(), &spec, |mount| rootfs.owner(mount));
             let secrets = secrets.map_err(|error| Ending::Failed(error.to_string()))?;
-            let env = self.shared.secrets.write_env(&self.id, &spec, rootfs.user());
+            let env = self.shared.secrets.write_env(&self.id, &self.stack(), &spec, rootfs.user());
             let env = env.map_err(|error| Ending::Failed(error.to_string()))?;
             Ok((rootfs, secrets, env))
         };
@@ -104,7 +108,7 @@ impl Worker {
         if spec.registry_secret.is_empty() {
             return Ok(Credentials::Anonymous);
         }
-        let value = self.shared.secrets.value(v1::SecretKind::Secret, &spec.registry_secret);
+        let value = self.shared.secrets.value(v1::SecretKind::Secret, &self.stack().qualify(&spec.registry_secret));
         let value = value.map_err(|error| Ending::Failed(error.to_string()))?;
         Credentials::parse(&value, image).map_err(|error| Ending::Rejected(error.to_string()))
     }
@@ -191,17 +195,21 @@ impl Worker {
         let began = Instant::now();
         let files = self.shared.network.files();
         let hostname = runtime::hostname(&self.id, spec);
+        let unwritten = |error| Ending::Failed(format!("network: writing its files: {error}"));
         let (namespace, addresses) = match spec.network() {
-            v1::NetworkMode::Host => return Ok((NetworkNamespace::Node, EtcFiles::of_the_node())),
+            v1::NetworkMode::Host => {
+                let files = block_in_place(|| files.of_the_node(&self.id, &self.stack())).map_err(unwritten)?;
+                return Ok((NetworkNamespace::Node, files));
+            }
             v1::NetworkMode::None => (NetworkNamespace::Empty, Vec::new()),
             v1::NetworkMode::Cluster | v1::NetworkMode::Unspecified => {
-                let attached = self.shared.network.attach(&self.id).await;
+                let attached = self.shared.network.attach(&self.id, self.service()).await;
                 let attachment = attached.map_err(|error| Ending::Failed(format!("network: {error}")))?;
                 (NetworkNamespace::Path(attachment.namespace), attachment.addresses)
             }
         };
-        let written = block_in_place(|| files.write(&self.id, &hostname, &addresses));
-        let files = written.map_err(|error| Ending::Failed(format!("network: writing its files: {error}")))?;
+        let written = block_in_place(|| files.write(&self.id, &self.stack(), &hostname, &addresses));
+        let files = written.map_err(unwritten)?;
         self.note_in_memory(|status| status.addresses = addresses.iter().map(ToString::to_string).collect());
         self.took(RuntimePhase::Network, began.elapsed());
         Ok((namespace, files))
@@ -211,7 +219,7 @@ impl Worker {
     pub(super) async fn renew(&self, changed: &[(v1::SecretKind, String)]) {
         let spec = self.assignment.as_ref().and_then(|assignment| assignment.spec.as_ref());
         let Some(spec) = spec.filter(|_| self.lifecycle.phase() == Phase::Running) else { return };
-        let (signal, errors) = self.shared.secrets.renew(&self.id, spec, changed);
+        let (signal, errors) = self.shared.secrets.renew(&self.id, &self.stack(), spec, changed);
         for error in errors {
             tracing::warn!(container = self.id, %error, "the secrets of a container could not be updated");
         }

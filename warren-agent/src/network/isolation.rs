@@ -1,0 +1,183 @@
+//! Renders the nftables rules that keep stacks apart. Pure functions.
+//!
+//! The client's node and the server's node both check a connection. Each knows its own containers from before they
+//! start, and those of other nodes from the directory, which lags. So an unlisted server is refused, and an unlisted
+//! client is left to its own node, which has checked it (docs/adr/0038-stack-isolation.md).
+//!
+//! A map leads from the server's address to the chain of its stack, or of its service if that has an `allowFrom`. The
+//! chain looks for the client in sets of addresses: one for each stack, and for each service that an `allowFrom` names.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    net::IpAddr,
+};
+
+use ipnet::IpNet;
+use warren_proto::v1;
+use warren_spec::{AllowedClient, Stack};
+
+use super::{
+    pool::NODE,
+    ruleset::{ISOLATION, PUBLISHED},
+    table::Rules,
+};
+use crate::directory::{Addressing, Tables, addresses};
+
+/// The qualified name of the service of each container on this node, by the container's addresses.
+pub(super) type LocalServices = BTreeMap<IpAddr, String>;
+
+/// Renders the rules of one address family.
+struct Family<'a> {
+    rules: &'a mut Rules,
+    /// The node's subnet. Those of other nodes have the same size.
+    subnet: IpNet,
+    /// The family's keyword.
+    ip: &'static str,
+    /// The digit in the names of the family's sets and chains.
+    v: u8,
+}
+
+/// Whether there is a stack besides `default`. A container may exist before its service is listed, and after.
+pub(super) fn is_needed(tables: &Tables, local: &LocalServices) -> bool {
+    let mut names = local.values().chain(tables.services.values().map(|service| &service.name));
+    names.any(|name| !Stack::split(name).0.is_default())
+}
+
+/// Adds the rules to a table.
+pub(super) fn add(rules: &mut Rules, addressing: &Addressing, tables: &Tables, local: &LocalServices) {
+    let mut entry = vec![
+        // Flows of other protocols are checked for every packet: they outlive a container, whose address may pass to
+        // another stack.
+        "tcp flags & (syn | ack) != syn ct state established accept".to_owned(),
+        "ct state related accept".to_owned(),
+        format!("ct mark and {PUBLISHED} == {PUBLISHED} accept"),
+    ];
+    let services = tables.services.values().map(|service| (service.name.as_str(), service)).collect();
+    for subnet in addressing.subnets.iter().copied() {
+        let Some(network) = addressing.cluster.iter().find(|network| network.contains(&subnet)) else { continue };
+        let (ip, v) = if subnet.addr().is_ipv4() { ("ip", 4) } else { ("ip6", 6) };
+        entry.push(format!("{ip} saddr {network} {ip} daddr {network} goto between{v}"));
+        // The directory may still list the previous container at one of this node's addresses.
+        let remote = listed(tables).filter(|(address, _)| !subnet.contains(address));
+        let all = remote.chain(local.iter().map(|(address, service)| (*address, service.as_str())));
+        let containers = all.filter(|(address, _)| network.contains(address)).collect();
+        let mut family = Family { rules, subnet, ip, v };
+        family.add_checks();
+        family.add_old_nodes(tables, network);
+        family.add_containers(&containers, &services);
+    }
+    rules.chains.insert(ISOLATION.to_owned(), entry);
+}
+
+/// Returns the addresses in the directory, each with its service. Endpoints come last, to take precedence.
+fn listed(tables: &Tables) -> impl Iterator<Item = (IpAddr, &str)> {
+    let others = tables.services.values().map(|service| (&service.other_addresses, service));
+    let endpoints =
+        tables.services.values().flat_map(|service| service.endpoints.iter().map(move |it| (&it.addresses, service)));
+    others.chain(endpoints).flat_map(|(addresses, service)| {
+        addresses.iter().filter_map(|address| Some((address.parse().ok()?, service.name.as_str())))
+    })
+}
+
+impl Family<'_> {
+    /// Adds the chain for packets within the container network. It takes client and server from the tracked flow, so
+    /// that both directions get the same verdict.
+    fn add_checks(&mut self) {
+        let Self { subnet, ip, v, .. } = *self;
+        let (netmask, hostmask) = (subnet.netmask(), subnet.hostmask());
+        // Every node has the same position in its subnet.
+        let position = if v == 4 { format!("0.0.0.{NODE}") } else { format!("::{NODE:x}") };
+        let (client, server) = (format!("ct original {ip} saddr"), format!("ct reply {ip} saddr"));
+        let remote = format!("{client} != {subnet}");
+        let checks = vec![
+            format!("{ip} saddr & {hostmask} == {position} accept comment \"from a node\""),
+            format!("{ip} daddr & {hostmask} == {position} accept comment \"to a node\""),
+            format!("{server} vmap @servers{v}"),
+            format!("{remote} {client} != @listed{v} {client} & {netmask} != @old-nodes{v} accept"),
+            // Only the client's node knows whether it has connected to the published port.
+            format!("{remote} ct direction original {ip} daddr . meta l4proto . th dport @open{v} accept"),
+            format!("{remote} ct direction reply {ip} saddr . meta l4proto . th sport @open{v} accept"),
+            "meta l4proto tcp reject with tcp reset".to_owned(),
+            "reject".to_owned(),
+        ];
+        self.rules.chains.insert(format!("between{v}"), checks);
+    }
+
+    /// Adds the subnets of the nodes whose agents check nothing, and run only containers of `default`.
+    fn add_old_nodes(&mut self, tables: &Tables, network: &IpNet) {
+        let subnets = tables.nodes.values().filter(|node| !node.supports_stacks).flat_map(|node| &node.subnets);
+        for subnet in subnets.filter_map(|subnet| subnet.parse::<IpNet>().ok()) {
+            if network.contains(&subnet) && subnet != self.subnet {
+                self.rules.add(&format!("old-nodes{}", self.v), subnet.network().to_string(), None);
+            }
+        }
+    }
+
+    /// Adds each container as a server and as a client.
+    fn add_containers(&mut self, containers: &BTreeMap<IpAddr, &str>, services: &HashMap<&str, &v1::ServiceEntry>) {
+        let v = self.v;
+        for (address, name) in containers {
+            let service = services.get(name);
+            let chain = self.add_server_chain(name, service.map_or(&[], |service| &service.allow_from));
+            self.rules.add(&format!("servers{v}"), address.to_string(), Some(&format!("jump {chain}")));
+            if !self.subnet.contains(address) {
+                self.rules.add(&format!("listed{v}"), address.to_string(), None);
+            } else if let Some(service) = service {
+                self.add_open_ports(*address, service);
+            }
+        }
+        for (address, name) in containers {
+            let (stack, name) = Stack::split(name);
+            for set in [format!("from{v}-{stack}"), format!("from{v}-{stack}/{name}")] {
+                if self.rules.sets.contains_key(&set) {
+                    self.rules.add(&set, address.to_string(), None);
+                }
+            }
+        }
+    }
+
+    /// Adds the chain that accepts the clients of a service, unless it exists. Returns its name.
+    fn add_server_chain(&mut self, service: &str, allow_from: &[String]) -> String {
+        let (v, (stack, name)) = (self.v, Stack::split(service));
+        let chain = if allow_from.is_empty() { format!("to{v}-{stack}") } else { format!("to{v}-{stack}/{name}") };
+        if !self.rules.chains.contains_key(&chain) {
+            // An entry of a form that this version does not know allows nothing.
+            let allowed = allow_from.iter().filter_map(|entry| entry.parse().ok());
+            let allowed: BTreeSet<_> = allowed.chain([AllowedClient::Stack(stack)]).collect();
+            let accepts = allowed.iter().flat_map(|clients| self.accept(clients)).collect();
+            self.rules.chains.insert(chain.clone(), accepts);
+        }
+        chain
+    }
+
+    /// Returns the rules that accept these clients, and declares the set of their addresses.
+    fn accept(&mut self, clients: &AllowedClient) -> Vec<String> {
+        let Self { subnet, ip, v, .. } = *self;
+        let set = match clients {
+            AllowedClient::Any => return vec!["accept".to_owned()],
+            AllowedClient::Stack(stack) => format!("from{v}-{stack}"),
+            AllowedClient::Service(stack, name) => format!("from{v}-{stack}/{name}"),
+        };
+        let mut accepts = vec![format!("ct original {ip} saddr @{set} accept")];
+        if *clients == AllowedClient::Stack(Stack::DEFAULT) {
+            accepts.push(format!("ct original {ip} saddr & {} @old-nodes{v} accept", subnet.netmask()));
+        }
+        self.rules.sets.insert(set, format!("ipv{v}_addr"));
+        accepts
+    }
+
+    /// Adds the ports of a local container to which other nodes forward published ports.
+    fn add_open_ports(&mut self, address: IpAddr, service: &v1::ServiceEntry) {
+        let endpoint = service.endpoints.iter().find(|endpoint| addresses(endpoint).any(|own| own == address));
+        let is_forwarded = |port: &&v1::Port| port.host_port != 0 && port.publish_mode() != v1::PublishMode::Host;
+        let ports = service.ports.iter().filter(is_forwarded);
+        for port in ports.filter_map(|port| endpoint.map_or(Some(port), |endpoint| endpoint.port(port))) {
+            let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
+            let element = format!("{address} . {protocol} . {}", port.container_port);
+            self.rules.add(&format!("open{}", self.v), element, None);
+        }
+    }
+}
