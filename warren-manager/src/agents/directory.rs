@@ -13,6 +13,7 @@ use std::{
 use imbl::OrdMap;
 use tokio::sync::watch;
 use warren_proto::v1;
+use warren_spec::Stack;
 
 use crate::{
     control::liveness::Liveness,
@@ -54,6 +55,8 @@ pub(super) struct Directory {
     /// Nodes that are down, whose containers are not endpoints. Empty on followers: only the leader tracks the nodes'
     /// health.
     down: BTreeSet<NodeId>,
+    /// Whether a service is in another stack than `default`.
+    has_stacks: bool,
     /// A session at a position before this one must be sent the complete directory.
     forgotten: u64,
     /// Draining containers, each with the position as of which it is no longer an endpoint.
@@ -90,6 +93,10 @@ impl Directory {
         let changed = |service: &&Arc<Service>| self.versions.get(&service.id) != Some(&service.version);
         stale.extend(new.services().filter(changed).map(|service| service.id.clone()));
         stale.extend(self.services.keys().filter(|id| new.service(id).is_none()).cloned());
+        let has_stacks = new.services().any(|service| !service.stack.is_default());
+        if std::mem::replace(&mut self.has_stacks, has_stacks) != has_stacks {
+            stale.extend(self.services.keys().cloned());
+        }
         let gone: Vec<_> = self.nodes.keys().filter(|id| new.node(id).is_none()).cloned().collect();
         for id in gone {
             self.nodes.remove(&id);
@@ -182,7 +189,10 @@ impl Directory {
                 continue;
             };
             self.versions.insert(id.clone(), service.version);
-            let entry = service_entry(new, service, &self.down);
+            let mut entry = service_entry(new, service, &self.down);
+            if self.has_stacks {
+                entry.other_addresses = other_addresses(new, service, &entry.endpoints);
+            }
             if self.services.get(&id).is_none_or(|known| **known != entry) {
                 self.services.insert(id.clone(), Arc::new(entry));
                 self.touch(ObjectKey::Service(id));
@@ -284,13 +294,23 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
     }
     v1::ServiceEntry {
         id: service.id.to_string(),
-        name: service.spec.name.clone(),
+        name: service.qualified_name(),
         virtual_addresses: text(state.virtual_addresses_of(service)),
-        endpoint_mode: service.spec.endpoint_mode.into(),
+        endpoint_mode: service.spec.endpoint_mode,
         ports,
         loopback_ports,
         endpoints,
+        allow_from: service.spec.allow_from.clone(),
+        other_addresses: Vec::new(),
     }
+}
+
+/// Returns the addresses that a service's containers may be using besides those of its endpoints.
+fn other_addresses(state: &State, service: &Service, endpoints: &[v1::Endpoint]) -> Vec<String> {
+    let listed: BTreeSet<_> = endpoints.iter().flat_map(|endpoint| &endpoint.addresses).collect();
+    let containers = state.containers_of(&service.id).filter(|container| container.holds_resources());
+    let addresses = containers.flat_map(|container| &container.status.addresses).map(ToString::to_string);
+    addresses.filter(|address| !listed.contains(address)).collect()
 }
 
 /// Returns a container's endpoint; `None` if it must not or cannot receive connections.
@@ -322,8 +342,9 @@ fn served_ingresses(state: &State) -> BTreeMap<IngressId, Arc<Ingress>> {
     let ingresses = state.ingresses().map(|ingress| {
         let mut served = Arc::clone(ingress);
         if let Some(name) = ingress.certificate() {
-            let is_from_acme = state.certificate_named(name).is_some_and(|certificate| certificate.is_from_acme());
-            let is_missing = state.secret_named(v1::SecretKind::Secret, name).is_none();
+            let is_from_acme =
+                state.certificate_named(&ingress.stack, name).is_some_and(|certificate| certificate.is_from_acme());
+            let is_missing = state.secret_named(&ingress.stack, v1::SecretKind::Secret, name).is_none();
             if (is_from_acme || is_missing)
                 && let Some(tls) = &mut Arc::make_mut(&mut served).spec.tls
             {
@@ -341,10 +362,8 @@ fn served_ingresses(state: &State) -> BTreeMap<IngressId, Arc<Ingress>> {
         let id = IngressId::from(certificate.id.as_str());
         let (created_at, updated_at) = (certificate.created_at, certificate.updated_at);
         let (spec, certification) = (v1::IngressSpec::default(), certificate.certification.clone());
-        (
-            id.clone(),
-            Arc::new(Ingress { id, version: certificate.version, created_at, updated_at, spec, certification }),
-        )
+        let (stack, version) = (Stack::DEFAULT, certificate.version);
+        (id.clone(), Arc::new(Ingress { id, stack, version, created_at, updated_at, spec, certification }))
     });
     ingresses.chain(challenged).collect()
 }
@@ -353,7 +372,7 @@ fn ingress_entry(ingress: &Ingress) -> v1::IngressEntry {
     v1::IngressEntry {
         id: ingress.id.to_string(),
         created_at: Some(ingress.created_at.to_proto()),
-        spec: Some(ingress.spec.clone()),
+        spec: Some(ingress.qualified_spec()),
         challenges: ingress.certification.challenges.clone().into_iter().collect(),
     }
 }
@@ -365,6 +384,7 @@ fn node_entry(state: &State, node: &Node) -> v1::NodeEntry {
         address: node.description.address.map(|address| address.to_string()).unwrap_or_default(),
         subnets: text(state.subnets_of(node)),
         wireguard_public_key: node.description.wireguard_public_key.clone(),
+        supports_stacks: node.description.supports_stacks,
     }
 }
 
@@ -520,12 +540,37 @@ mod tests {
     }
 
     #[test]
+    fn with_stacks_a_container_is_listed_until_it_has_ended() {
+        let mut world =
+            World { state: founded(), directory: Directory::default(), position: None, heard: BTreeMap::new() };
+        let web = service("web", "web", 1);
+        let others = |world: &World| world.directory.services[&web.id].other_addresses.clone();
+        world.apply(vec![
+            put(web.clone()),
+            Change::PutNode(Box::new(node("n", 1, 1))),
+            Change::CreateContainer(Box::new(container("c", &web, 1, 1))),
+            Change::Assign { id: "c".into(), node: "n".into(), at: Timestamp(2) },
+            running("c", "10.128.0.2"),
+            Change::Remove { id: "c".into() },
+        ]);
+        assert!(others(&world).is_empty(), "no node needs them");
+        let db = Service { stack: "prod".parse().expect("valid"), ..service("db", "db", 1) };
+        world.apply(vec![put(db.clone())]);
+        assert_eq!(world.directory.services[&db.id].name, "prod/db");
+        assert_eq!(others(&world), ["10.128.0.2"]);
+        let addresses = vec![[10, 128, 0, 2].into()];
+        let status = Box::new(Status { addresses, ..Status::new(ContainerState::Shutdown, "", Timestamp(4)) });
+        world.apply(vec![Change::Observe { id: "c".into(), node: "n".into(), status }]);
+        assert!(others(&world).is_empty());
+    }
+
+    #[test]
     fn older_agents_see_a_loopback_port_as_not_published() {
         let unpublished = v1::Port { name: "http".to_owned(), container_port: 80, ..Default::default() };
         let mut web = service("web", "web", 1);
         web.spec.ports = vec![v1::Port { host_ip: "127.0.0.1".to_owned(), host_port: 8081, ..unpublished.clone() }];
         let entry = service_entry(&founded(), &web, &BTreeSet::new());
-        assert_eq!((entry.ports, entry.loopback_ports), (vec![unpublished], web.spec.ports));
+        assert_eq!((entry.ports, entry.loopback_ports), (vec![unpublished], web.spec.ports.clone()));
     }
 
     #[test]
@@ -565,6 +610,7 @@ mod tests {
         };
         let certificate = TlsCertificate {
             id: "c".into(),
+            stack: Stack::DEFAULT,
             version: 0,
             name: "shop".to_owned(),
             labels: BTreeMap::new(),
@@ -580,6 +626,7 @@ mod tests {
         let tls = v1::IngressTls { secret_name: "shop".to_owned(), ..Default::default() };
         let ingress = Ingress {
             id: "i".into(),
+            stack: Stack::DEFAULT,
             version: 0,
             created_at: Timestamp(1),
             updated_at: Timestamp(1),
@@ -617,12 +664,21 @@ mod tests {
             let (name, basic_auth_secret) = (id.to_owned(), basic_auth_secret.to_owned());
             let spec = v1::IngressSpec { name, tls: Some(tls), basic_auth_secret, ..Default::default() };
             let (created_at, updated_at, certification) = (Timestamp(1), Timestamp(1), Certification::default());
-            let ingress = Ingress { id: id.into(), version: 0, created_at, updated_at, spec, certification };
+            let ingress = Ingress {
+                id: id.into(),
+                stack: Stack::DEFAULT,
+                version: 0,
+                created_at,
+                updated_at,
+                spec,
+                certification,
+            };
             Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Absent }
         };
         let put_secret = |name: &str| {
             let secret = Secret {
                 id: name.into(),
+                stack: Stack::DEFAULT,
                 version: 0,
                 kind: v1::SecretKind::Secret,
                 name: name.to_owned(),
