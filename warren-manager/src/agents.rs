@@ -24,7 +24,7 @@ use crate::{
     control::{liveness::Liveness, reconciler::Moment},
     ids::NodeId,
     metrics::ManagerMetrics,
-    state::{ContainerState, Secret, State},
+    state::{Change, ContainerState, SCHEMA_17, Secret, State, Transaction},
     store::Store,
     telemetry::{Collected, NotAccepted, SessionNumber},
     trust::vault::Vault,
@@ -118,12 +118,12 @@ impl Dispatcher {
             Ok(data) => Some(v1::SecretValue {
                 id: secret.id.to_string(),
                 kind: secret.kind.into(),
-                name: secret.name.clone(),
+                name: secret.qualified_name(),
                 sequence: secret.sequence,
                 data: data.to_vec(),
             }),
             Err(error) => {
-                tracing::error!(secret = secret.name, %error, "cannot decrypt a secret for a node");
+                tracing::error!(secret = secret.qualified_name(), %error, "cannot decrypt a secret for a node");
                 None
             }
         }
@@ -135,6 +135,17 @@ impl Dispatcher {
         }
     }
 
+    /// Records in the state whether a node's agent isolates stacks, so that later leaders know it before they hear from
+    /// the agent.
+    async fn record_stack_support(&self, node: &NodeId, supports_stacks: bool) -> Result<(), Status> {
+        if self.store.view().node(node).is_some_and(|known| known.supports_stacks != supports_stacks) {
+            let changes = vec![Change::SetStackSupport { id: node.clone(), supports_stacks }];
+            let transaction = Transaction { changes, ..Transaction::default() };
+            self.store.transact(&transaction).await.map_err(crate::error::status)?;
+        }
+        Ok(())
+    }
+
     /// Returns `now` together with the time at which this manager became the leader.
     fn moment(&self, now: Timestamp) -> Moment {
         let led = i64::try_from(self.liveness.leads_for().as_millis()).unwrap_or(i64::MAX);
@@ -142,8 +153,15 @@ impl Dispatcher {
     }
 
     /// Sends assignments, authorities, the heartbeat period and the network directory as they change, until the agent
-    /// disconnects, its node is removed or this manager loses the leadership.
-    async fn send(self, node: NodeId, mut assigned: Assigned, to: mpsc::Sender<Result<v1::ManagerMessage, Status>>) {
+    /// disconnects, its node is removed or this manager loses the leadership. `unrecorded_support` is
+    /// `Hello.supports_stacks`, if it waits for a schema that can store it.
+    async fn send(
+        self,
+        node: NodeId,
+        mut assigned: Assigned,
+        mut unrecorded_support: Option<bool>,
+        to: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
+    ) {
         let mut state = self.store.watch();
         let mut period = self.liveness.period();
         let mut directory = self.directory.clone();
@@ -158,6 +176,12 @@ impl Dispatcher {
             if view.node(&node).is_none() {
                 // An agent that still runs registers again.
                 let _ = to.send(Err(Status::not_found("this node was removed from the cluster"))).await;
+                return;
+            }
+            if let Some(supports_stacks) = unrecorded_support.take_if(|_| view.schema() >= SCHEMA_17)
+                && let Err(status) = self.record_stack_support(&node, supports_stacks).await
+            {
+                let _ = to.send(Err(status)).await;
                 return;
             }
             let (revision, now) = (view.assignments_revision(&node), self.store.now());
@@ -285,11 +309,12 @@ impl Dispatcher {
         session: SessionNumber,
         (node, hostname): (NodeId, String),
         assigned: Assigned,
+        unrecorded_support: Option<bool>,
         to: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
         from: Streaming<v1::AgentMessage>,
     ) {
         let why = tokio::select! {
-            () = self.clone().send(node.clone(), assigned, to.clone()) => None,
+            () = self.clone().send(node.clone(), assigned, unrecorded_support, to.clone()) => None,
             why = self.clone().receive(session, &node, &hostname, from) => why,
         };
         self.relay.closed(&node, &to);
@@ -396,6 +421,10 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             return Err(Status::not_found(format!("node {node} is not registered")));
         };
         let hostname = known.description.hostname.clone();
+        let unrecorded_support = (state.schema() < SCHEMA_17).then_some(hello.supports_stacks);
+        if unrecorded_support.is_none() {
+            self.record_stack_support(&node, hello.supports_stacks).await?;
+        }
         if let Some(report) = hello.conditions {
             self.set_conditions(&node, report);
         }
@@ -421,7 +450,14 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             )));
             tracing::info!(node = hostname, "agent connected again; closing its previous connection");
         }
-        tokio::spawn(self.clone().keep(session, (node, hostname), Assigned::new(hello.ended), to, from));
+        tokio::spawn(self.clone().keep(
+            session,
+            (node, hostname),
+            Assigned::new(hello.ended),
+            unrecorded_support,
+            to,
+            from,
+        ));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 }

@@ -46,5 +46,5 @@ mod trust;
 
 pub use caller::as_root;
 pub use messages::validate::Policy;
-pub use process::{Error, NOT_IN_CLUSTER, Options, hostname, identity, run, socket_of};
+pub use process::{Error, Options, hostname, identity, run, socket_of};
 pub use trust::vault::{Error as VaultError, UnlockKey, Vault};

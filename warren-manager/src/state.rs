@@ -5,6 +5,8 @@
 //! transactions are applied.
 
 mod certificates;
+mod claims;
+mod clash;
 mod cluster;
 mod constraints;
 mod containers;
@@ -37,6 +39,7 @@ pub(crate) mod tests;
 
 pub(crate) use certificates::is_in_wildcard;
 pub use certificates::{Certification, TlsCertificate};
+pub use clash::Clash;
 pub use cluster::{Cluster, Rotation, RotationPhase, Sealed, SealedAuthority};
 pub use constraints::{Constraint, NodeAttribute};
 use containers::SlotKey;

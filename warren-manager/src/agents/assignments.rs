@@ -52,13 +52,16 @@ impl Assigned {
 
     /// Returns until when an ended container stays assigned: until it is replaced. If no manager can be reached by
     /// then, the agent restarts the container. `None` if no delayed replacement is pending, if another container has
-    /// its port, or if the agent does not know the container and would therefore start it as a new one.
+    /// its port, or if the agent does not know the container and would therefore start it as a new one, or cannot
+    /// isolate it.
     fn replaced_at(&self, state: &State, container: &Container, moment: Moment) -> Option<Timestamp> {
         let has_it = match &self.sent {
             Some(sent) => sent.contains_key(&container.id),
             None => self.ended.contains(&container.id),
         };
-        let service = state.service(&container.service).filter(|_| has_it && !has_lost_port(state, container))?;
+        let node = state.node(container.node.as_ref()?)?;
+        let may_restart = has_it && node.can_run(container.stack());
+        let service = state.service(&container.service).filter(|_| may_restart && !has_lost_port(state, container))?;
         reconciler::next_try(service, container, moment)
     }
 
@@ -135,12 +138,15 @@ fn needed<'a>(
     containers: impl Iterator<Item = &'a Arc<Container>>,
 ) -> BTreeMap<SecretId, Arc<Secret>> {
     let running = containers.filter(|container| container.desired != Desired::Removed);
-    let names = running.flat_map(|container| needed_secrets(&container.revision.spec));
+    let mounted = running.flat_map(|container| {
+        let names = needed_secrets(&container.revision.spec);
+        names.filter_map(|(kind, name)| state.secret_named(container.stack(), kind, name))
+    });
     let serves = state.node(node).is_some_and(|node| warren_spec::serves_ingresses(&node.description.labels));
-    let served = state.ingresses().filter(|_| serves).flat_map(|ingress| ingress.secrets());
-    let names = names.chain(served.map(|name| (v1::SecretKind::Secret, name)));
-    let found = names.filter_map(|(kind, name)| state.secret_named(kind, name));
-    found.map(|secret| (secret.id.clone(), Arc::clone(secret))).collect()
+    let served = state.ingresses().filter(|_| serves).flat_map(|ingress| {
+        ingress.secrets().filter_map(|name| state.secret_named(&ingress.stack, v1::SecretKind::Secret, name))
+    });
+    mounted.chain(served).map(|secret| (secret.id.clone(), Arc::clone(secret))).collect()
 }
 
 #[cfg(test)]
@@ -148,8 +154,21 @@ mod tests {
     use super::*;
     use crate::state::{
         Change, ContainerState,
-        tests::{apply, container, founded, node, observe, put, service},
+        tests::{apply, container, founded, node, observe, put, service, stacks},
     };
+
+    #[test]
+    fn a_node_gets_only_the_secrets_of_its_containers_and_of_ingresses() {
+        let mut state = stacks::cluster();
+        stacks::run(&mut state, "prod", "a");
+        let mut assigned = Assigned::default();
+        let open = |secret: &Secret| Some(v1::SecretValue { id: secret.id.to_string(), ..Default::default() });
+        let sent = assigned.next(&state, &"a".into(), Timestamp(11).into(), open).expect("is new");
+        let ids: Vec<_> = sent.secrets.iter().map(|secret| &secret.id).collect();
+        assert_eq!(ids, ["default-tls", "prod-key", "prod-tls"]);
+        let container = &sent.changed[0];
+        assert_eq!([&container.service_name, &container.volumes[0].id], ["prod/db", "prod-data"]);
+    }
 
     #[test]
     fn an_ended_container_is_not_restarted_if_another_one_has_its_port() {

@@ -14,7 +14,7 @@ use super::directory::{Directory, Followed, Position};
 use crate::{
     control::liveness::{Health, Liveness},
     ids::{ContainerId, NodeId},
-    state::{Change, Container, Node, State},
+    state::{Change, Container, Node, State, duration},
     store::Store,
     telemetry::SessionNumber,
 };
@@ -113,8 +113,8 @@ fn delay(state: &State, container: &Container) -> Duration {
     let is_reached =
         container.revision.spec.network() == v1::NetworkMode::Host || !container.status.addresses.is_empty();
     let has_named_ports = container.revision.ports.iter().any(|port| !port.name.is_empty());
-    match service.map(|service| (service.spec.drain_delay, service.spec.endpoint_mode)) {
-        Some((Some(delay), _)) => delay,
+    match service.map(|service| (service.spec.drain_delay, service.spec.endpoint_mode())) {
+        Some((Some(delay), _)) => duration(&delay),
         _ if !is_reached => Duration::ZERO,
         Some((None, v1::EndpointMode::Dnsrr)) => DNS_TTL + IN_FLIGHT,
         // Named ports have SRV records, which point to single containers and may be cached by clients.

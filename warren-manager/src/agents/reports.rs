@@ -67,7 +67,7 @@ impl Reports {
             if container.node.as_ref() != Some(node) {
                 refused = refused.and(Err(format!(
                     "it reported on a container of service {} that is not assigned to it",
-                    container.service_name
+                    container.qualified_service_name()
                 )));
                 continue;
             }
@@ -134,7 +134,7 @@ fn keep_own_addresses(state: &State, container: &Container, addresses: &mut Vec<
     match refused {
         None => Ok(()),
         Some(address) => {
-            let service = &container.service_name;
+            let service = container.qualified_service_name();
             Err(format!(
                 "it reported the address {address} for a container of service {service}, which is not in its subnet"
             ))

@@ -123,7 +123,7 @@ impl LastRound {
         };
         stale.extend(changes.map(|(_, change)| match change {
             ContainerChange::Changed(container) => container.service.clone(),
-            ContainerChange::Deleted(_, service) => service.clone(),
+            ContainerChange::Deleted(_, service, _) => service.clone(),
         }));
         stale.extend(self.due.iter().filter(|(_, at)| **at <= now).map(|(id, _)| id.clone()));
         Stale::Services(stale)
@@ -240,7 +240,7 @@ impl Controller {
         // Only what is stored counts: the rest is planned again.
         let stored = self.store.view();
         for container in restarts.iter().filter_map(|id| stored.container(id)) {
-            self.metrics.restarts.add(&container.service_name, 1);
+            self.metrics.restarts.add(&container.qualified_service_name(), 1);
         }
         written?;
         let until_due = last.due.values().min().map_or(MAX_PAUSE, |at| at.since(now));

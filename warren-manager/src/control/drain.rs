@@ -21,7 +21,7 @@ pub(crate) fn unmovable<'a>(
     let refusals = schedule(&drained(state, node, &leaving, now)).refusals;
     let refusals: BTreeMap<_, _> = refusals.into_iter().map(|(id, why, _)| (id, why)).collect();
     let reason = |container: &Container| {
-        let local = state.volumes_of(&container.revision.spec).find(|volume| volume.node.as_ref() == Some(node));
+        let local = state.mounted_volumes(container).find(|volume| volume.node.as_ref() == Some(node));
         match local {
             Some(volume) => Some(format!("its volume {} is on this node", volume.name)),
             // A global service has its containers on the other nodes already.

@@ -13,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use warren_proto::v1::RestartCondition;
 use warren_spec::{HEALTHY_AFTER, backoff};
 
 use crate::{
@@ -24,16 +25,17 @@ use crate::{
     ids::{ContainerId, NodeId, ServiceId},
     state::{
         Availability, Change, Constraint, Container, ContainerState, DRAINING, Desired, Mode, NewContainer, Node,
-        RestartCondition, Service, State, Status, Volume,
+        Service, State, Status, Volume, duration,
     },
 };
 
 #[cfg(test)]
 mod tests;
 
-/// Default of a service's `update_monitor`: how long a new container must have been ready before old ones are stopped.
+/// Default of a service's `update_config.monitor`: how long a new container must have been ready before old ones are
+/// stopped.
 const MONITOR: Duration = Duration::from_secs(5);
-/// Factor by which `update_monitor` is longer for a container whose predecessor has failed.
+/// Factor by which `update_config.monitor` is longer for a container whose predecessor has failed.
 const MONITOR_FACTOR_AFTER_FAILURE: u32 = 6;
 /// This long after the lease of a container or of its volume has expired, the unreachable node has certainly killed the
 /// container.
@@ -152,7 +154,10 @@ struct ServiceView<'a, F> {
 
 impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
     fn new(service: &'a Arc<Service>, state: &'a State, standing: &'a F) -> Self {
-        let volumes_at = state.volumes_of(&service.spec.container).filter_map(|volume| volume.node.as_ref()).collect();
+        let volumes_at = state
+            .volumes_of(&service.stack, &service.spec.container)
+            .filter_map(|volume| volume.node.as_ref())
+            .collect();
         Self { service, state, standing, volumes_at, taken_somewhere: OnceCell::new() }
     }
 
@@ -164,8 +169,14 @@ impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
             && self.volumes_at.iter().all(|at| **at == node.id)
     }
 
+    /// Whether a node would also run it. A global service's container is created for a node that would not, and stays
+    /// pending to show the reason.
+    fn can_take_over(&self, node: &Node) -> bool {
+        self.accepts_container(node) && node.can_run(&self.service.stack)
+    }
+
     fn is_taken_somewhere(&self) -> bool {
-        *self.taken_somewhere.get_or_init(|| self.state.nodes().any(|node| self.accepts_container(node)))
+        *self.taken_somewhere.get_or_init(|| self.state.nodes().any(|node| self.can_take_over(node)))
     }
 
     /// Whether a container probably serves. After a change of leader, nodes that have not been heard from yet
@@ -190,7 +201,10 @@ impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
             return Ok(false);
         }
         let Some(fenced_after) = fenced_after(self.state, container) else { return Ok(false) };
-        match self.service.spec.lost_after.max(fenced_after).checked_sub(standing.down_for) {
+        match duration(&self.service.spec.lost_after.unwrap_or_default())
+            .max(fenced_after)
+            .checked_sub(standing.down_for)
+        {
             None | Some(Duration::ZERO) => Ok(true),
             Some(left) => Err(left),
         }
@@ -234,11 +248,11 @@ impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
                 && it.revision.number == ended.revision.number
         };
         let has_failed_on = |node: &NodeId| slot.iter().any(|it| it.node.as_ref() == Some(node) && never_started(it));
-        self.service.spec.restart.condition == RestartCondition::Never
+        self.service.spec.restart.condition() == RestartCondition::Never
             && never_started(ended)
             && ended.pinned.is_none()
             && ended.failures < OTHER_NODES
-            && self.state.nodes().any(|node| self.accepts_container(node) && !has_failed_on(&node.id))
+            && self.state.nodes().any(|node| self.can_take_over(node) && !has_failed_on(&node.id))
     }
 
     /// Whether a container is being drained or stopped on a reachable node.
@@ -254,7 +268,7 @@ impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
     /// later one takes its place; if it came last, its node would be left with too few.
     fn next_to_replace<'c>(&self, mut outdated: impl Iterator<Item = &'c Container>) -> usize {
         let spec = &self.service.spec;
-        if !self.state.starts_first(spec) {
+        if !self.state.starts_first(&self.service.stack, spec) {
             return 0;
         }
         let mut seen = BTreeSet::new();
@@ -267,7 +281,7 @@ impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
     /// Returns when a container that serves counts as stable. Old containers are kept until then, in case the new one
     /// fails shortly after it became ready.
     fn stable_at(&self, container: &Container, moment: Moment) -> Timestamp {
-        let monitor = self.service.spec.update_monitor.unwrap_or(MONITOR);
+        let monitor = self.service.spec.update_config.unwrap_or_default().monitor.as_ref().map_or(MONITOR, duration);
         let proven = if container.failures > 0 { monitor * MONITOR_FACTOR_AFTER_FAILURE } else { monitor };
         moment.past(container.status.serves_since()).after(proven)
     }
@@ -316,7 +330,7 @@ impl<'a, F: Fn(&NodeId) -> Standing> ServiceView<'a, F> {
 /// its lease and those of its exclusive volumes expires. Zero if it may run twice; `None` if this is never certain.
 fn fenced_after(state: &State, container: &Container) -> Option<Duration> {
     let exclusive: Vec<_> =
-        state.volumes_of(&container.revision.spec).filter(|volume| volume.exclusive).map(Arc::as_ref).collect();
+        state.mounted_volumes(container).filter(|volume| volume.exclusive).map(Arc::as_ref).collect();
     // If a volume was deleted and created again, its lease does not apply to older containers.
     let lease = |volume: &&Volume| volume.lease().filter(|_| volume.created_at <= container.created_at);
     match exclusive.iter().filter_map(lease).chain(container.revision.lease()).min() {
@@ -492,7 +506,7 @@ fn service_slots(
         // revision to wait for.
         if all_stable_at > now && container.revision.number != view.service.generation {
             plan.wake(&view.service.id, all_stable_at);
-        } else if stranded.is_none() && view.state.starts_first(&view.service.spec) {
+        } else if stranded.is_none() && view.state.starts_first(&view.service.stack, &view.service.spec) {
             plan.create.push(view.creation(key, None, Some(&container)));
         } else {
             view.release(plan, &container);
@@ -609,8 +623,8 @@ fn vacant(
 /// Returns when a container that ended by itself is replaced according to the restart policy; `None` for never.
 fn replaced_at(service: &Service, ended: &Container, moment: Moment) -> Option<Timestamp> {
     let policy = service.spec.restart;
-    let wanted = match policy.condition {
-        RestartCondition::Any => true,
+    let wanted = match policy.condition() {
+        RestartCondition::Any | RestartCondition::Unspecified => true,
         RestartCondition::OnFailure => ended.status.state.is_failure(),
         RestartCondition::Never => false,
     };
@@ -619,7 +633,7 @@ fn replaced_at(service: &Service, ended: &Container, moment: Moment) -> Option<T
         return None;
     }
     // `changed_at` is by the leader's clock, but `finished_at` is by the clock of the container runtime.
-    Some(moment.past(ended.status.changed_at).after(backoff(policy.delay, failures)))
+    Some(moment.past(ended.status.changed_at).after(backoff(duration(&policy.delay.unwrap_or_default()), failures)))
 }
 
 /// Returns when a container is replaced, if the restart policy delays this. `None` if the container has not ended, will

@@ -53,6 +53,8 @@ pub enum Refusal {
     Constraint(usize),
     /// The node lacks the cgroup controller that enforces a limit of the container.
     Controller(Controller),
+    /// The container is not in the stack `default`, and the node's agent cannot isolate it.
+    Stacks,
     /// Too little CPU is left.
     Cpu,
     /// Too little memory is left.
@@ -95,6 +97,7 @@ impl Refusal {
             Self::Drained => "drained",
             Self::Constraint(_) => "constraint",
             Self::Controller(_) => "controller",
+            Self::Stacks => "stacks",
             Self::Memory => "memory",
             Self::Cpu => "cpu",
             Self::Addresses => "addresses",
@@ -121,6 +124,7 @@ impl Refusal {
             Self::Controller(absent) => {
                 return format!("cannot enforce the limit without the cgroup controller {}", absent.name());
             }
+            Self::Stacks => "its agent is too old for stacks",
             Self::Memory => "not enough memory left",
             Self::Cpu => "not enough CPU left",
             Self::Addresses => "no container address left",
@@ -246,7 +250,7 @@ impl Wanted {
             }),
             has_address: has_address(container),
             ports: host_ports(container),
-            volumes: state.volumes_of(&container.revision.spec).cloned().collect(),
+            volumes: state.mounted_volumes(container).cloned().collect(),
             revision: Arc::clone(&container.revision),
         }
     }
@@ -293,7 +297,9 @@ impl Candidate {
         if let Some(absent) = wanted.controllers.first_shared(self.absent_controllers) {
             return Some(Refusal::Controller(absent));
         }
-        if let Some(lacking) = self.lacks(wanted.reservations) {
+        if !self.node.can_run(&wanted.revision.stack) {
+            Some(Refusal::Stacks)
+        } else if let Some(lacking) = self.lacks(wanted.reservations) {
             Some(lacking)
         } else if wanted.has_address && self.addresses >= ADDRESSES {
             Some(Refusal::Addresses)
@@ -481,7 +487,7 @@ impl Round {
         if state.volumes().any(|volume| volume.exclusive) {
             let placed = state.nodes().flat_map(|node| state.containers_on(&node.id));
             let holders = placed.filter(|container| container.holds_resources());
-            let held = holders.flat_map(|container| state.volumes_of(&container.revision.spec));
+            let held = holders.flat_map(|container| state.mounted_volumes(container));
             claims.held.extend(held.filter(|volume| volume.exclusive).map(|volume| volume.id.clone()));
         }
         Self {

@@ -11,6 +11,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde::{Deserialize, Serialize};
 use warren_pki::{Authority, Credentials, Identity, Request, Role};
 use warren_raft::offline::{self, Held, LogEnd};
+use warren_spec::Stack;
 
 use crate::{
     clock::Timestamp,
@@ -155,7 +156,7 @@ fn set_only_manager(state: &mut State, manager: Manager, kind: &str, message: St
     let id = state.cluster().map(|cluster| cluster.id.clone()).unwrap_or_default();
     let message = format!("{message}; earlier join tokens and operators are no longer valid");
     let (kind, name) = (kind.to_owned(), String::new());
-    state.record(Event { revision: index, kind, id, name, message, origin: origin.clone() });
+    state.record(Event { revision: index, kind, id, stack: Stack::DEFAULT, name, message, origin: origin.clone() });
     let transaction = Transaction { origin: Some(origin), changes, ..Transaction::default() };
     // Cannot be rejected: the changes were derived from this state.
     let _ = state.apply(index, &transaction);

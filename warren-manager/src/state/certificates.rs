@@ -7,6 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::SecretKind;
+use warren_spec::Stack;
 
 use super::{Expected, Record, Rejection, Secret, State, Table, events::EventDraft};
 use crate::{
@@ -65,7 +66,10 @@ pub struct TlsCertificate {
     pub id: CertificateId,
     /// The revision of its last write.
     pub version: u64,
-    /// Unique name.
+    /// Its stack.
+    #[serde(default, skip_serializing_if = "Stack::is_default")]
+    pub stack: Stack,
+    /// Name, unique in its stack.
     pub name: String,
     /// Labels set by the user.
     pub labels: BTreeMap<String, String>,
@@ -95,11 +99,15 @@ impl Record for TlsCertificate {
     }
 
     fn name(&self) -> Option<String> {
-        Some(self.name.clone())
+        Some(self.qualified_name())
+    }
+
+    fn stack(&self) -> &Stack {
+        &self.stack
     }
 
     fn label(&self) -> String {
-        format!("certificate {:?}", self.name)
+        format!("certificate {:?}", self.qualified_name())
     }
 
     fn version(&self) -> u64 {
@@ -112,6 +120,12 @@ impl Record for TlsCertificate {
 }
 
 impl TlsCertificate {
+    /// Returns its name, qualified with its stack.
+    #[must_use]
+    pub fn qualified_name(&self) -> String {
+        self.stack.qualify(&self.name)
+    }
+
     /// Returns the id of the secret with its value. The secret does not exist until the certificate has been issued.
     #[must_use]
     pub fn secret(&self) -> SecretId {
@@ -144,8 +158,8 @@ impl State {
 
     /// A certificate by name.
     #[must_use]
-    pub fn certificate_named(&self, name: &str) -> Option<&Arc<TlsCertificate>> {
-        self.certificates.named(name)
+    pub fn certificate_named(&self, stack: &Stack, name: &str) -> Option<&Arc<TlsCertificate>> {
+        self.certificates.named(&stack.qualify(name))
     }
 
     pub(super) fn put_certificate(
@@ -155,7 +169,7 @@ impl State {
         expected: Expected,
     ) -> Result<EventDraft, Rejection> {
         let known = self.certificates.check(certificate, expected)?;
-        let other = self.secret_named(SecretKind::Secret, &certificate.name);
+        let other = self.secret_named(&certificate.stack, SecretKind::Secret, &certificate.name);
         if let Some(other) = other.filter(|other| other.id != certificate.secret()) {
             return Err(Rejection::Exists(other.label()));
         }
@@ -165,7 +179,8 @@ impl State {
             self.put_secret(secret, Expected::Any)?;
         }
         let verb = if known.is_some() { "updated" } else { "created" };
-        Ok(EventDraft::new(format!("certificate.{verb}"), &certificate.id, &certificate.name, ""))
+        Ok(EventDraft::new(format!("certificate.{verb}"), &certificate.id, &certificate.name, "")
+            .in_stack(&certificate.stack))
     }
 
     /// Records the progress of the request for a certificate. Ignored if the certificate was deleted.
@@ -178,7 +193,7 @@ impl State {
 
     pub(super) fn delete_certificate(&mut self, id: &CertificateId) -> Result<EventDraft, Rejection> {
         let known = self.certificates.remove(id)?;
-        let users = self.users_of_secret(SecretKind::Secret, &known.name);
+        let users = self.users_of_secret(&known.stack, SecretKind::Secret, &known.name);
         if !users.is_empty() {
             return Err(Rejection::InUse { what: known.label(), users });
         }
@@ -186,7 +201,7 @@ impl State {
             self.secrets.remove(&known.secret())?;
             self.shared_revision = self.revision;
         }
-        Ok(EventDraft::new("certificate.deleted", id, &known.name, ""))
+        Ok(EventDraft::new("certificate.deleted", id, &known.name, "").in_stack(&known.stack))
     }
 }
 
@@ -204,6 +219,7 @@ mod tests {
         TlsCertificate {
             id: id.into(),
             version: 0,
+            stack: Stack::DEFAULT,
             name: name.to_owned(),
             labels: BTreeMap::new(),
             created_at: Timestamp(1),
@@ -218,6 +234,7 @@ mod tests {
         Secret {
             id: id.into(),
             version: 0,
+            stack: Stack::DEFAULT,
             kind: SecretKind::Secret,
             name: name.to_owned(),
             labels: BTreeMap::new(),
@@ -246,6 +263,7 @@ mod tests {
         let ingress = Ingress {
             id: "i".into(),
             version: 0,
+            stack: Stack::DEFAULT,
             created_at: Timestamp(1),
             updated_at: Timestamp(1),
             spec: v1::IngressSpec { name: "site".to_owned(), tls, ..Default::default() },
@@ -267,7 +285,7 @@ mod tests {
     fn a_certificate_and_its_secret_are_written_and_deleted_together() {
         let mut state = founded();
         succeeded(&mut state, put(certificate("a", "shop", &[]), Some(secret("a", "shop"))));
-        assert!(state.secret_named(SecretKind::Secret, "shop").is_some());
+        assert!(state.secret_named(&Stack::DEFAULT, SecretKind::Secret, "shop").is_some());
         let message = rejected(&mut state, Change::DeleteSecret { id: "a".into() });
         assert_eq!(message, "secret \"shop\" is in use by certificate shop");
         succeeded(&mut state, ingress("shop"));
@@ -315,12 +333,12 @@ mod tests {
             problem: "refused".to_owned(),
             is_forced: false,
         };
-        let version = state.certificate_named("shop").expect("it exists").version;
+        let version = state.certificate_named(&Stack::DEFAULT, "shop").expect("it exists").version;
         succeeded(&mut state, Change::SetCertification { id: "a".into(), certification: Box::new(failed.clone()) });
-        let known = state.certificate_named("shop").expect("it exists");
+        let known = state.certificate_named(&Stack::DEFAULT, "shop").expect("it exists");
         assert_eq!((&known.certification, known.version), (&failed, version));
         succeeded(&mut state, put(certificate("a", "shop", &["b.example"]), None));
-        let known = state.certificate_named("shop").expect("it exists");
+        let known = state.certificate_named(&Stack::DEFAULT, "shop").expect("it exists");
         let dns_records = challenges.clone();
         assert_eq!(known.certification, Certification { challenges, dns_records, ..Certification::default() });
     }
@@ -330,7 +348,10 @@ mod tests {
         let mut state = founded();
         succeeded(&mut state, put(certificate("a", "shop", &["a.example"]), None));
         let restored = State::from_bytes(&state.to_bytes().expect("bytes")).expect("a state");
-        assert_eq!(restored.certificate_named("shop"), state.certificate_named("shop"));
+        assert_eq!(
+            restored.certificate_named(&Stack::DEFAULT, "shop"),
+            state.certificate_named(&Stack::DEFAULT, "shop")
+        );
         let transaction = crate::state::Transaction {
             changes: vec![Change::DeleteCertificate { id: "a".into() }],
             ..Default::default()

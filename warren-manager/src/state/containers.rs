@@ -8,6 +8,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
+use warren_spec::Stack;
 
 use super::{
     DRAINING, HISTORY, NODE_FAILURES, OLDEST_WRITTEN_SCHEMA, Record as _, Rejection, Revision, SCHEMA_17, Service,
@@ -49,6 +50,18 @@ pub struct Container {
 }
 
 impl Container {
+    /// Returns the stack of its service, also after the service was deleted.
+    #[must_use]
+    pub fn stack(&self) -> &Stack {
+        &self.revision.stack
+    }
+
+    /// Returns the name of its service, qualified with its stack.
+    #[must_use]
+    pub fn qualified_service_name(&self) -> String {
+        self.stack().qualify(&self.service_name)
+    }
+
     /// Whether it should run and has not ended.
     #[must_use]
     pub fn is_live(&self) -> bool {
@@ -421,7 +434,7 @@ pub enum ContainerChange {
     /// The container was created or changed.
     Changed(Arc<Container>),
     /// The record was deleted.
-    Deleted(ContainerId, ServiceId),
+    Deleted(ContainerId, ServiceId, Stack),
 }
 
 /// Identifies a slot of a service; a global service has one per node.
@@ -541,22 +554,23 @@ impl State {
         // Another leader may already have created a container for the slot.
         let taken = self.live_in_slot(&container).any(|live| Some(live) != beside);
         let Some(revision) = current.filter(|_| !taken && !self.containers.contains_key(&container.id)) else {
-            return Err(Rejection::Conflict(format!("service {:?}", container.service_name)));
+            return Err(Rejection::Conflict(format!("service {:?}", container.qualified_service_name())));
         };
         (container.version, container.revision) = (self.revision, revision);
         self.put_container(container);
         Ok(())
     }
 
-    /// Assigns a container to a node. Does nothing if the container is no longer waiting, or the node was removed.
+    /// Assigns a container to a node. Does nothing if the container is no longer waiting, or the node was removed or
+    /// cannot run it.
     pub(super) fn assign(&mut self, id: &ContainerId, node: &NodeId, at: Timestamp) {
-        if !self.nodes.contains(node) {
+        let Some(container) = self.containers.get(id).cloned() else { return };
+        if !self.node(node).is_some_and(|node| node.can_run(container.stack())) {
             return;
         }
         // If two assignments were planned on the same state, the first determines the node of a volume and the user of
         // an exclusive one.
-        let Some(container) = self.containers.get(id).cloned() else { return };
-        let volumes: Vec<_> = self.volumes_of(&container.revision.spec).cloned().collect();
+        let volumes: Vec<_> = self.mounted_volumes(&container).cloned().collect();
         let elsewhere = |volume: &Arc<Volume>| volume.node.as_ref().is_some_and(|at| at != node);
         if container.node.is_none()
             && volumes.iter().any(|volume| elsewhere(volume) || (volume.exclusive && self.is_held(volume)))
@@ -664,6 +678,6 @@ impl State {
         self.live.remove(&(slot_key(&container), id.clone()));
         self.dequeue(&container);
         self.count_user(&container.revision, false);
-        self.remember(ContainerChange::Deleted(id.clone(), container.service.clone()));
+        self.remember(ContainerChange::Deleted(id.clone(), container.service.clone(), container.stack().clone()));
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use warren_spec::Stack;
 
 use super::{EVENTS, State};
 use crate::clock::Timestamp;
@@ -36,6 +37,9 @@ pub struct Event {
     pub kind: String,
     /// Id of the changed object.
     pub id: String,
+    /// Stack of the changed object; `default` for objects that are in none, like nodes.
+    #[serde(default, skip_serializing_if = "Stack::is_default")]
+    pub stack: Stack,
     /// Name of the changed object.
     pub name: String,
     /// What changed, as text.
@@ -49,6 +53,7 @@ pub struct Event {
 pub(super) struct EventDraft {
     kind: String,
     id: String,
+    stack: Stack,
     name: String,
     message: String,
 }
@@ -62,12 +67,23 @@ impl EventDraft {
         name: impl ToString,
         message: impl Into<String>,
     ) -> Self {
-        Self { kind: kind.into(), id: id.to_string(), name: name.to_string(), message: message.into() }
+        Self {
+            kind: kind.into(),
+            id: id.to_string(),
+            stack: Stack::DEFAULT,
+            name: name.to_string(),
+            message: message.into(),
+        }
+    }
+
+    /// Sets the stack of the changed object.
+    pub(super) fn in_stack(self, stack: &Stack) -> Self {
+        Self { stack: stack.clone(), ..self }
     }
 
     pub(super) fn event(self, revision: u64, origin: Origin) -> Event {
-        let Self { kind, id, name, message } = self;
-        Event { revision, kind, id, name, message, origin }
+        let Self { kind, id, stack, name, message } = self;
+        Event { revision, kind, id, stack, name, message, origin }
     }
 }
 

@@ -109,7 +109,10 @@ mod tests {
     use warren_proto::v1;
 
     use super::*;
-    use crate::state::{Change, Expected, SECRET_OPTIONS, tests::service};
+    use crate::state::{Change, Expected, tests::service};
+
+    /// First schema in which a secret can be an environment variable.
+    const SECRET_OPTIONS: u32 = 7;
 
     #[test]
     fn older_transactions_are_read_and_newer_ones_rejected() {

@@ -4,8 +4,9 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use warren_spec::Stack;
 
-use super::{Amounts, OLDEST_WRITTEN_SCHEMA, Record, Rejection, State, Table, events::EventDraft};
+use super::{Amounts, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, State, Table, events::EventDraft};
 use crate::{clock::Timestamp, ids::NodeId};
 
 /// A machine with an agent.
@@ -27,6 +28,9 @@ pub struct Node {
     /// Labels set by operators.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+    /// Whether its agent isolates stacks, as the agent said in its latest session.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub supports_stacks: bool,
 }
 
 impl Record for Node {
@@ -63,7 +67,16 @@ impl Node {
     /// Returns the first schema that supports everything in it.
     pub(super) fn since(&self) -> u32 {
         // Lists every field, so that a new one does not compile until its schema has been decided.
-        let Self { id: _, version: _, created_at: _, description, subnet_index: _, availability: _, labels: _ } = self;
+        let Self {
+            id: _,
+            version: _,
+            created_at: _,
+            description,
+            subnet_index: _,
+            availability: _,
+            labels: _,
+            supports_stacks,
+        } = self;
         let Description {
             hostname: _,
             labels: _,
@@ -75,7 +88,12 @@ impl Node {
             address: _,
             wireguard_public_key: _,
         } = description;
-        OLDEST_WRITTEN_SCHEMA
+        if *supports_stacks { SCHEMA_17 } else { OLDEST_WRITTEN_SCHEMA }
+    }
+
+    /// Whether its agent can run containers of this stack.
+    pub(crate) fn can_run(&self, stack: &Stack) -> bool {
+        self.supports_stacks || stack.is_default()
     }
 
     /// Returns the value of a label set by operators or, if the name begins with [`AGENT_LABELS`], of one from the
@@ -212,6 +230,7 @@ impl State {
             Some(known) => {
                 // Only operators change availability and labels, not the agent.
                 (node.availability, node.labels) = (known.availability, known.labels.clone());
+                node.supports_stacks = known.supports_stacks;
                 known.subnet_index
             }
             None => {
@@ -260,6 +279,16 @@ impl State {
         } else {
             self.down.remove(id);
         }
+    }
+
+    pub(super) fn set_stack_support(&mut self, id: &NodeId, supports_stacks: bool) {
+        let Some(known) = self.node(id) else { return };
+        let node = Node { supports_stacks, ..Node::clone(known) };
+        let exposed = self.containers_on(id).filter(|it| it.holds_resources() && !node.can_run(it.stack()));
+        for container in exposed.map(|container| container.id.clone()).collect::<Vec<_>>() {
+            self.want_removed(&container);
+        }
+        self.nodes.put(node, self.revision);
     }
 
     pub(super) fn delete_node(&mut self, id: &NodeId) -> Result<EventDraft, Rejection> {

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::Clash;
+
 /// Why a transaction was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rejection {
@@ -36,6 +38,8 @@ pub enum Rejection {
         /// Name of the other service.
         service: String,
     },
+    /// An object of another stack has this port or host.
+    Claimed(Box<Clash>),
     /// The cluster's networks have no free subnet or address left.
     Exhausted(String),
 }
@@ -50,6 +54,7 @@ impl fmt::Display for Rejection {
             Self::Unknown { field, what } => write!(f, "{field}: there is no {what}"),
             Self::InUse { what, users } => write!(f, "{what} is in use by {}", users.join(", ")),
             Self::PortTaken { port, service } => write!(f, "port {port} is published by service {service:?}"),
+            Self::Claimed(clash) => clash.fmt(f),
             Self::Exhausted(what) => write!(f, "the cluster has no {what} left"),
         }
     }

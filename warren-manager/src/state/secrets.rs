@@ -4,8 +4,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
+use warren_spec::Stack;
 
-use super::{Expected, OLDEST_WRITTEN_SCHEMA, Record, Rejection, Sealed, State, Table, events::EventDraft};
+use super::{
+    Expected, INGRESSES, Record, Rejection, SCHEMA_17, Sealed, Service, State, Table, events::EventDraft, schema_of,
+};
 use crate::{clock::Timestamp, ids::SecretId};
 
 /// A secret or config: a small file or environment variable for containers.
@@ -15,9 +18,12 @@ pub struct Secret {
     pub id: SecretId,
     /// The revision of its last write.
     pub version: u64,
+    /// Its stack.
+    #[serde(default, skip_serializing_if = "Stack::is_default")]
+    pub stack: Stack,
     /// Whether it is a secret or a config.
     pub kind: v1::SecretKind,
-    /// Name, unique among objects of its kind.
+    /// Name, unique among the objects of its kind in its stack.
     pub name: String,
     /// Labels set by the user.
     pub labels: BTreeMap<String, String>,
@@ -47,11 +53,15 @@ impl Record for Secret {
     }
 
     fn name(&self) -> Option<(bool, String)> {
-        Some(secret_key(self.kind, &self.name))
+        Some(secret_key(&self.stack, self.kind, &self.name))
+    }
+
+    fn stack(&self) -> &Stack {
+        &self.stack
     }
 
     fn label(&self) -> String {
-        format!("{} {:?}", kind_name(self.kind), self.name)
+        format!("{} {:?}", kind_name(self.kind), self.qualified_name())
     }
 
     fn version(&self) -> u64 {
@@ -64,12 +74,19 @@ impl Record for Secret {
 }
 
 impl Secret {
+    /// Returns its name, qualified with its stack.
+    #[must_use]
+    pub fn qualified_name(&self) -> String {
+        self.stack.qualify(&self.name)
+    }
+
     /// Returns the first schema that supports everything in it.
     pub(super) fn since(&self) -> u32 {
         // Lists every field and kind, so that a new one does not compile until its schema has been decided.
         let Self {
             id: _,
             version: _,
+            stack,
             kind: v1::SecretKind::Unspecified | v1::SecretKind::Secret | v1::SecretKind::Config,
             name: _,
             labels: _,
@@ -79,7 +96,7 @@ impl Secret {
             size: _,
             sealed: Sealed { key: _, value: _ },
         } = self;
-        OLDEST_WRITTEN_SCHEMA
+        schema_of(stack)
     }
 }
 
@@ -89,8 +106,8 @@ pub(crate) fn kind_name(kind: v1::SecretKind) -> &'static str {
 }
 
 /// Returns the key in the index of names. Secrets and configs have separate names.
-fn secret_key(kind: v1::SecretKind, name: &str) -> (bool, String) {
-    (kind == v1::SecretKind::Config, name.to_owned())
+fn secret_key(stack: &Stack, kind: v1::SecretKind, name: &str) -> (bool, String) {
+    (kind == v1::SecretKind::Config, stack.qualify(name))
 }
 
 /// The secrets and configs that a container needs, by kind and name.
@@ -115,15 +132,15 @@ impl State {
 
     /// A secret or config by name.
     #[must_use]
-    pub fn secret_named(&self, kind: v1::SecretKind, name: &str) -> Option<&Arc<Secret>> {
-        self.secrets.named(&secret_key(kind, name))
+    pub fn secret_named(&self, stack: &Stack, kind: v1::SecretKind, name: &str) -> Option<&Arc<Secret>> {
+        self.secrets.named(&secret_key(stack, kind, name))
     }
 
     /// Returns the services and ingresses that use a secret or config of this name.
-    pub(super) fn users_of_secret(&self, kind: v1::SecretKind, name: &str) -> Vec<String> {
-        let mut users = self.users(|spec| needed_secrets(spec).any(|needed| needed == (kind, name)));
+    pub(crate) fn users_of_secret(&self, stack: &Stack, kind: v1::SecretKind, name: &str) -> Vec<String> {
+        let mut users = self.users(stack, |spec| needed_secrets(spec).any(|needed| needed == (kind, name)));
         if kind == v1::SecretKind::Secret {
-            let served = self.ingresses().filter(|ingress| ingress.secrets().any(|used| used == name));
+            let served = self.ingresses().filter(|it| it.stack == *stack && it.secrets().any(|used| used == name));
             let mut ingresses: Vec<_> = served.map(|ingress| format!("ingress {}", ingress.spec.name)).collect();
             ingresses.sort_unstable();
             users.extend(ingresses);
@@ -131,32 +148,75 @@ impl State {
         users
     }
 
+    /// Returns the services that mount a secret or config, and ask for this action when its value changes.
+    pub(crate) fn services_mounting(
+        &self,
+        secret: &Secret,
+        action: v1::OnUpdate,
+    ) -> impl Iterator<Item = &Arc<Service>> {
+        self.services().filter(move |service| {
+            let container = &service.spec.container;
+            let mounts = if secret.kind == v1::SecretKind::Config { &container.configs } else { &container.secrets };
+            service.stack == secret.stack
+                && mounts.iter().any(|it| it.source == secret.name && it.on_update() == action)
+        })
+    }
+
+    /// Returns the services whose containers are replaced when a secret or config changes. Jobs with the restart
+    /// condition `Never` are left alone: they would run a second time.
+    pub(crate) fn services_restarted_by(&self, secret: &Secret) -> impl Iterator<Item = &Arc<Service>> {
+        // Earlier versions renew jobs too, and all managers must do the same.
+        self.services_mounting(secret, v1::OnUpdate::Restart).filter(|service| {
+            service.spec.restart.condition() != v1::RestartCondition::Never || self.schema() < INGRESSES
+        })
+    }
+
+    /// Gives a new revision to the services that a changed secret or config restarts. It takes the place of an unused
+    /// one from the same transaction, so that a rollback does not return to a revision that never ran.
+    fn renew_containers_with(&mut self, secret: &Secret) {
+        let services: Vec<_> = self.services_restarted_by(secret).map(|service| Service::clone(service)).collect();
+        for mut service in services {
+            let key = (service.id.clone(), service.generation);
+            let is_new = self.revisions.get(&key).is_some_and(|current| current.made_at == self.revision);
+            if is_new && !self.users.contains_key(&key) && self.schema() >= SCHEMA_17 {
+                self.revisions.remove(&key);
+            } else {
+                service.generation += 1;
+            }
+            self.insert_revision(&service, self.revision);
+            self.services.put(service, self.revision);
+            self.prune_revisions(&key.0);
+        }
+    }
+
     pub(super) fn put_secret(&mut self, secret: &Secret, expected: Expected) -> Result<EventDraft, Rejection> {
         let is_update = self.secrets.check(secret, expected)?.is_some();
         // A certificate's name is reserved for its own secret, even while the certificate has not been issued yet.
-        let reserved = self.certificate_named(&secret.name).filter(|_| secret.kind == v1::SecretKind::Secret);
+        let reserved =
+            self.certificate_named(&secret.stack, &secret.name).filter(|_| secret.kind == v1::SecretKind::Secret);
         if let Some(certificate) = reserved.filter(|certificate| certificate.secret() != secret.id) {
             return Err(Rejection::Exists(certificate.label()));
         }
         self.secrets.put(secret.clone(), self.revision);
         self.shared_revision = self.revision;
         if is_update {
-            self.renew_containers_with(secret.kind, &secret.name);
+            self.renew_containers_with(secret);
         }
         let verb = if is_update { "updated" } else { "created" };
         let kind = format!("{}.{verb}", kind_name(secret.kind));
-        Ok(EventDraft::new(kind, &secret.id, &secret.name, format!("version {}", secret.sequence)))
+        Ok(EventDraft::new(kind, &secret.id, &secret.name, format!("version {}", secret.sequence))
+            .in_stack(&secret.stack))
     }
 
     pub(super) fn delete_secret(&mut self, id: &SecretId) -> Result<EventDraft, Rejection> {
         let known = self.secrets.remove(id)?;
-        let mut users = self.users_of_secret(known.kind, &known.name);
+        let mut users = self.users_of_secret(&known.stack, known.kind, &known.name);
         let certificate = self.certificate(&id.as_str().into());
         users.extend(certificate.map(|certificate| format!("certificate {}", certificate.name)));
         if !users.is_empty() {
             return Err(Rejection::InUse { what: known.label(), users });
         }
         self.shared_revision = self.revision;
-        Ok(EventDraft::new(format!("{}.deleted", kind_name(known.kind)), id, &known.name, ""))
+        Ok(EventDraft::new(format!("{}.deleted", kind_name(known.kind)), id, &known.name, "").in_stack(&known.stack))
     }
 }

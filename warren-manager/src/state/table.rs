@@ -4,6 +4,7 @@ use std::{borrow::Borrow, fmt, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use warren_spec::Stack;
 
 use super::{Rejection, State};
 
@@ -11,7 +12,7 @@ use super::{Rejection, State};
 pub trait Record: Clone {
     /// Identifies an object for its whole lifetime.
     type Id: Clone + Ord + fmt::Display;
-    /// Name given by users; unique within a table.
+    /// Name given by users, qualified with its stack; unique within a table.
     type Name: Clone + Ord;
     /// Name of the kind of object, for errors.
     const KIND: &'static str;
@@ -24,6 +25,12 @@ pub trait Record: Clone {
 
     /// Its name; `None` if it has only an id.
     fn name(&self) -> Option<Self::Name>;
+
+    /// Its stack; `default` for objects that are in none, like nodes.
+    fn stack(&self) -> &Stack {
+        static DEFAULT: Stack = Stack::DEFAULT;
+        &DEFAULT
+    }
 
     /// Further keys by which its table finds it. Unlike its name, other objects may have them too.
     fn keys(&self) -> Vec<String> {
@@ -97,6 +104,12 @@ impl<R: Record> Table<R> {
     /// The objects that have one of [`Record::keys`], by id.
     pub(super) fn with_key<'a>(&'a self, key: &str) -> impl Iterator<Item = &'a Arc<R>> + use<'a, R> {
         self.keys.get(key).into_iter().flatten().filter_map(|id| self.get(id))
+    }
+
+    /// The first object of each key that begins with `prefix`.
+    pub(super) fn first_of_keys(&self, prefix: String) -> impl Iterator<Item = &Arc<R>> {
+        let keys = self.keys.range(prefix.clone()..).take_while(move |(key, _)| key.starts_with(&prefix));
+        keys.filter_map(|(_, ids)| self.get(ids.get_min()?))
     }
 
     pub(super) fn get(&self, id: &R::Id) -> Option<&Arc<R>> {

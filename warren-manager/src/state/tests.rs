@@ -1,10 +1,8 @@
 mod histories;
 mod issuers;
+pub(crate) mod stacks;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use warren_proto::v1;
 
@@ -20,29 +18,22 @@ pub(crate) fn founded() -> State {
 }
 
 pub(crate) fn service(id: &str, name: &str, replicas: u32) -> Service {
+    let spec = v1::ServiceSpec {
+        name: name.to_owned(),
+        mode: Some(Mode::Replicated(replicas).into()),
+        container: Some(v1::ContainerSpec { image: "demo".to_owned(), ..Default::default() }),
+        ..Default::default()
+    };
     Service {
         id: id.into(),
+        stack: Stack::DEFAULT,
         version: 0,
         created_at: Timestamp(1),
         updated_at: Timestamp(1),
         generation: 1,
         virtual_index: 0,
         trace: String::new(),
-        spec: ServiceSpec {
-            name: name.to_owned(),
-            labels: BTreeMap::new(),
-            mode: Mode::Replicated(replicas),
-            container: Arc::new(v1::ContainerSpec { image: "demo".to_owned(), ..Default::default() }),
-            resources: Resources::default(),
-            restart: RestartPolicy { condition: RestartCondition::Any, delay: Duration::from_secs(1), max_attempts: 0 },
-            ports: Vec::new(),
-            endpoint_mode: v1::EndpointMode::Unspecified,
-            constraints: Vec::new(),
-            lost_after: Duration::ZERO,
-            drain_delay: None,
-            update_order: UpdateOrder::Default,
-            update_monitor: None,
-        },
+        spec: spec.try_into().expect("a valid spec"),
     }
 }
 
@@ -56,6 +47,7 @@ pub(crate) fn node(id: &str, cpu_millis: u64, memory_bytes: u64) -> Node {
         description,
         subnet_index: 0,
         availability: Availability::Active,
+        supports_stacks: true,
         labels: BTreeMap::new(),
     }
 }
@@ -64,6 +56,7 @@ pub(crate) fn node(id: &str, cpu_millis: u64, memory_bytes: u64) -> Node {
 pub(crate) fn revision(service: &Service) -> Arc<Revision> {
     Arc::new(Revision {
         service: service.id.clone(),
+        stack: service.stack.clone(),
         number: service.generation,
         made_at: 0,
         spec: service.spec.container.clone(),
@@ -119,11 +112,11 @@ fn service_names_are_unique_and_reusable() {
     let mut state = founded();
     let replies = apply(&mut state, [put(service("a", "web", 1)), put(service("b", "web", 1))]);
     assert_eq!(replies, [Ok(1), Err(Rejection::NameTaken("web".to_owned()))]);
-    assert_eq!(state.service_named("web").map(|s| s.id.as_str()), Some("a"));
+    assert_eq!(state.service_named(&Stack::DEFAULT, "web").map(|s| s.id.as_str()), Some("a"));
     apply(&mut state, [put(service("a", "renamed", 1)), put(service("b", "web", 1))]);
-    assert_eq!(state.service_named("web").map(|s| s.id.as_str()), Some("b"));
+    assert_eq!(state.service_named(&Stack::DEFAULT, "web").map(|s| s.id.as_str()), Some("b"));
     apply(&mut state, [Change::DeleteService { id: "b".into(), expected: Expected::Any, ports_stay: true }]);
-    assert!(state.service_named("web").is_none());
+    assert!(state.service_named(&Stack::DEFAULT, "web").is_none());
 }
 
 #[test]
@@ -176,7 +169,7 @@ fn a_transaction_is_all_or_nothing() {
     let transaction = Transaction { changes: vec![put(service("a", "web", 1)), missing], ..Transaction::default() };
     assert!(state.apply(1, &transaction).is_err());
     assert_eq!(state.services().count(), 0);
-    assert!(state.service_named("web").is_none());
+    assert!(state.service_named(&Stack::DEFAULT, "web").is_none());
 }
 
 fn by_root(changes: Vec<Change>) -> Transaction {
@@ -568,6 +561,7 @@ fn a_changed_secret_creates_a_new_revision() {
     let secret = |sequence| {
         let secret = Secret {
             id: "x".into(),
+            stack: Stack::DEFAULT,
             version: 0,
             kind: v1::SecretKind::Secret,
             name: "key".to_owned(),

@@ -8,7 +8,7 @@ use super::{
     ADMITTED_HOSTNAMES, Availability, CERTIFICATES, Certification, Cluster, Container, DRAINING, Expected, INGRESSES,
     Ingress, JoinToken, Manager, NODES_DOWN, NewContainer, Node, OLDEST_WRITTEN_SCHEMA, Operator, Origin, REQUESTS,
     Rejection, RotationPhase, SCHEMA_17, Sealed, SealedAuthority, Secret, Service, State, Status, TRACES,
-    TlsCertificate, TokenRole, Volume, events::EventDraft,
+    TlsCertificate, TokenRole, Volume, events::EventDraft, schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -184,6 +184,9 @@ pub enum Change {
         /// The certificate.
         id: CertificateId,
     },
+    /// Records that an `Apply` has had the objects with these ids, so that a later one may prune them. Unknown ids are
+    /// ignored.
+    MarkApplied(Vec<String>),
     /// Registers a node, or updates what its agent reports about it.
     PutNode(Box<Node>),
     /// Changes a node's settings that belong to operators.
@@ -201,6 +204,14 @@ pub enum Change {
         id: NodeId,
         /// Whether it is down.
         is_down: bool,
+    },
+    /// Records whether a node's agent isolates stacks. If it no longer does, after a downgrade, the node's containers
+    /// outside of the stack `default` are removed.
+    SetStackSupport {
+        /// The node.
+        id: NodeId,
+        /// Whether its agent isolates stacks.
+        supports_stacks: bool,
     },
     /// Deletes a node's record and those of its containers.
     DeleteNode {
@@ -267,7 +278,7 @@ impl Change {
         const _: fn(Operator) = |Operator { id: _, name: _, created_at: _, invitation: _ }| {};
         const _: fn(Cluster) = |Cluster { id: _, created_at: _, network: _, authority: _, lock: _, rotation: _ }| {};
         const _: fn(Ingress) =
-            |Ingress { id: _, version: _, created_at: _, updated_at: _, spec: _, certification: _ }| {};
+            |Ingress { id: _, version: _, stack: _, created_at: _, updated_at: _, spec: _, certification: _ }| {};
         const _: fn(Certification) =
             |Certification { challenges: _, dns_records: _, failures: _, retry_at: _, problem: _, is_forced: _ }| {};
         const _: fn(NewContainer) =
@@ -276,6 +287,7 @@ impl Change {
             let TlsCertificate {
                 id: _,
                 version: _,
+                stack: _,
                 name: _,
                 labels: _,
                 created_at: _,
@@ -289,6 +301,7 @@ impl Change {
             let Service {
                 id: _,
                 version: _,
+                stack: _,
                 created_at: _,
                 updated_at: _,
                 spec: _,
@@ -298,15 +311,18 @@ impl Change {
             } = service;
         };
         match self {
-            Self::PutService { service, expected: _ } if !service.trace.is_empty() => TRACES,
             Self::PutService { service, expected: _ } => {
-                service.spec.since().map_or(OLDEST_WRITTEN_SCHEMA, |(schema, _)| schema)
+                let of_spec = service.spec.since().map_or(OLDEST_WRITTEN_SCHEMA, |(schema, _)| schema);
+                let of_trace = if service.trace.is_empty() { OLDEST_WRITTEN_SCHEMA } else { TRACES };
+                of_spec.max(of_trace).max(schema_of(&service.stack))
             }
-            Self::RebalanceService { id: _, moved: _ } => SCHEMA_17,
+            Self::RebalanceService { id: _, moved: _ }
+            | Self::MarkApplied(_)
+            | Self::SetStackSupport { id: _, supports_stacks: _ } => SCHEMA_17,
             Self::Drain { id: _ } => DRAINING,
             Self::RenameManager { id: _, hostname: _ } | Self::EnrollNode { id: _ } => SCHEMA_17,
             Self::SetNodeDown { id: _, is_down: _ } => NODES_DOWN,
-            Self::PutIngress { ingress, expected: _ } => Ingress::since(&ingress.spec),
+            Self::PutIngress { ingress, expected: _ } => Ingress::since(&ingress.spec).max(schema_of(&ingress.stack)),
             Self::SetIngressCertification { certification, .. } | Self::SetCertification { certification, .. }
                 if certification.is_forced =>
             {
@@ -316,9 +332,11 @@ impl Change {
                 CERTIFICATES
             }
             Self::SetIngressCertification { id: _, certification: _ } | Self::DeleteIngress { id: _ } => INGRESSES,
-            Self::PutCertificate { certificate: _, secret, expected: _ } => {
-                secret.iter().map(|secret| secret.since()).fold(CERTIFICATES, u32::max)
-            }
+            Self::PutCertificate { certificate, secret, expected: _ } => secret
+                .iter()
+                .map(|secret| secret.since())
+                .fold(CERTIFICATES, u32::max)
+                .max(schema_of(&certificate.stack)),
             Self::SetCertification { id: _, certification: _ } | Self::DeleteCertificate { id: _ } => CERTIFICATES,
             Self::AdmitNode { hostname, .. } if !hostname.is_empty() => ADMITTED_HOSTNAMES,
             Self::PutSecret { secret, expected: _ } => secret.since(),
@@ -357,6 +375,18 @@ impl Change {
             | Self::Refuse { id: _, message: _, at: _ }
             | Self::Remove { id: _ }
             | Self::DeleteContainer { id: _ } => OLDEST_WRITTEN_SCHEMA,
+        }
+    }
+
+    /// Returns the id of the object of a stack that it deletes.
+    fn deleted_object(&self) -> Option<&str> {
+        match self {
+            Self::DeleteService { id, .. } => Some(id.as_str()),
+            Self::DeleteSecret { id } => Some(id.as_str()),
+            Self::DeleteVolume { id, .. } => Some(id.as_str()),
+            Self::DeleteIngress { id } => Some(id.as_str()),
+            Self::DeleteCertificate { id } => Some(id.as_str()),
+            _ => None,
         }
     }
 }
@@ -428,8 +458,14 @@ impl State {
             }
             Ok(())
         });
-        // Checked after all changes, because a port may move from one service to another.
-        let reply = reply.and_then(|()| transaction.services().try_for_each(|service| next.check_ports(service)));
+        // Checked after all changes, because a port or host may move from one object to another.
+        let reply = reply.and_then(|()| {
+            transaction.changes.iter().try_for_each(|change| match change {
+                Change::PutService { service, .. } => next.check_ports(service),
+                Change::PutIngress { ingress, .. } => next.check_hosts(ingress),
+                _ => Ok(()),
+            })
+        });
         let reply = reply.map(|()| index);
         if reply.is_ok() {
             *self = next;
@@ -494,10 +530,18 @@ impl State {
                 self.put_certificate(certificate, secret.as_deref(), *expected)?
             }
             Change::DeleteCertificate { id } => self.delete_certificate(id)?,
+            Change::MarkApplied(ids) => {
+                self.mark_applied(ids);
+                return Ok(None);
+            }
             Change::PutNode(node) => self.put_node(node)?,
             Change::SetNode { id, availability, labels } => self.set_node(id, *availability, labels)?,
             Change::SetNodeDown { id, is_down } => {
                 self.set_node_down(id, *is_down);
+                return Ok(None);
+            }
+            Change::SetStackSupport { id, supports_stacks } => {
+                self.set_stack_support(id, *supports_stacks);
                 return Ok(None);
             }
             Change::DeleteNode { id } => self.delete_node(id)?,
@@ -542,6 +586,9 @@ impl State {
                 return Ok(None);
             }
         };
+        if let Some(id) = change.deleted_object() {
+            self.applied.remove(id);
+        }
         Ok(Some(draft))
     }
 }

@@ -4,8 +4,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
+use warren_spec::Stack;
 
-use super::{DELETED_VOLUMES, DRAINING, OLDEST_WRITTEN_SCHEMA, Record, Rejection, State, Table, events::EventDraft};
+use super::{
+    DELETED_VOLUMES, DRAINING, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, State, Table, events::EventDraft,
+    schema_of,
+};
 use crate::{
     clock::Timestamp,
     ids::{NodeId, VolumeId},
@@ -18,7 +22,10 @@ pub struct Volume {
     pub id: VolumeId,
     /// The revision of its last write.
     pub version: u64,
-    /// Unique name.
+    /// Its stack.
+    #[serde(default, skip_serializing_if = "Stack::is_default")]
+    pub stack: Stack,
+    /// Name, unique in its stack.
     pub name: String,
     /// Options of the driver `local`, the only driver.
     pub options: BTreeMap<String, String>,
@@ -46,11 +53,15 @@ impl Record for Volume {
     }
 
     fn name(&self) -> Option<String> {
-        Some(self.name.clone())
+        Some(self.qualified_name())
+    }
+
+    fn stack(&self) -> &Stack {
+        &self.stack
     }
 
     fn label(&self) -> String {
-        format!("volume {:?}", self.name)
+        format!("volume {:?}", self.qualified_name())
     }
 
     fn version(&self) -> u64 {
@@ -63,11 +74,18 @@ impl Record for Volume {
 }
 
 impl Volume {
+    /// Returns its name, qualified with its stack.
+    #[must_use]
+    pub fn qualified_name(&self) -> String {
+        self.stack.qualify(&self.name)
+    }
+
     /// Returns the first schema that supports everything in it.
     pub(super) fn since(&self) -> u32 {
         // Lists every field, so that a new one does not compile until its schema has been decided.
-        let Self { id: _, version: _, name: _, options: _, labels: _, created_at: _, node: _, exclusive: _ } = self;
-        if self.lease().is_some() { DRAINING } else { OLDEST_WRITTEN_SCHEMA }
+        let Self { id: _, version: _, stack, name: _, options: _, labels: _, created_at: _, node: _, exclusive: _ } =
+            self;
+        schema_of(stack).max(if self.lease().is_some() { DRAINING } else { OLDEST_WRITTEN_SCHEMA })
     }
 
     /// Whether its data is on one node. NFS volumes, and directories with a lease, are on a file system that all nodes
@@ -100,8 +118,8 @@ impl State {
 
     /// A volume by name.
     #[must_use]
-    pub fn volume_named(&self, name: &str) -> Option<&Arc<Volume>> {
-        self.volumes.named(name)
+    pub fn volume_named(&self, stack: &Stack, name: &str) -> Option<&Arc<Volume>> {
+        self.volumes.named(&stack.qualify(name))
     }
 
     /// Returns the volumes deleted after a revision, as far back as deletions are kept.
@@ -109,30 +127,37 @@ impl State {
         self.deleted_volumes.iter().filter(move |(at, _)| *at > revision).map(|(_, id)| id)
     }
 
-    /// Returns the volumes that a container's spec names and that exist.
-    pub fn volumes_of<'a>(&'a self, spec: &'a v1::ContainerSpec) -> impl Iterator<Item = &'a Arc<Volume>> {
-        needed_volumes(spec).filter_map(|name| self.volume_named(name))
+    /// Returns the volumes that a container's spec names and that exist in its stack.
+    pub fn volumes_of<'a>(
+        &'a self,
+        stack: &'a Stack,
+        spec: &'a v1::ContainerSpec,
+    ) -> impl Iterator<Item = &'a Arc<Volume>> {
+        needed_volumes(spec).filter_map(|name| self.volume_named(stack, name))
     }
 
     pub(super) fn create_volume(&mut self, volume: &Volume) -> Result<EventDraft, Rejection> {
         self.volumes.create(volume.clone(), self.revision)?;
         self.shared_revision = self.revision;
-        Ok(EventDraft::new("volume.created", &volume.id, &volume.name, ""))
+        Ok(EventDraft::new("volume.created", &volume.id, &volume.name, "").in_stack(&volume.stack))
     }
 
     pub(super) fn delete_volume(&mut self, id: &VolumeId, force: bool) -> Result<EventDraft, Rejection> {
         let known = self.volumes.remove(id)?;
-        let users = self.users(|spec| needed_volumes(spec).any(|name| name == known.name));
+        let users = self.users_of_volume(&known);
         if !users.is_empty() && !force {
             return Err(Rejection::InUse { what: known.label(), users });
         }
         self.shared_revision = self.revision;
         self.deleted_volumes.insert((self.revision, id.clone()));
-        while self.deleted_volumes.len() > DELETED_VOLUMES {
-            if let Some(oldest) = self.deleted_volumes.get_min().cloned() {
-                self.deleted_volumes.remove(&oldest);
-            }
+        // No node has heard of this transaction's deletions yet, however many there are.
+        while self.deleted_volumes.len() > DELETED_VOLUMES
+            && let Some(oldest) = self.deleted_volumes.get_min().cloned()
+            && (oldest.0 < self.revision || self.schema() < SCHEMA_17)
+        {
+            self.deleted_volumes.remove(&oldest);
         }
-        Ok(EventDraft::new("volume.deleted", id, &known.name, if force { "by force" } else { "" }))
+        Ok(EventDraft::new("volume.deleted", id, &known.name, if force { "by force" } else { "" })
+            .in_stack(&known.stack))
     }
 }

@@ -10,11 +10,14 @@ use std::{
 use http::{Request, Response};
 use tokio::{net::UnixListener, sync::mpsc};
 use tokio_stream::wrappers::UnixListenerStream;
-use tonic::{Status, body::Body, service::Routes, transport::Server};
+use tonic::{Code, Status, body::Body, service::Routes, transport::Server};
 use tower::{Layer, Service};
-use warren_proto::v1::{
-    self,
-    lock_server::{Lock, LockServer},
+use warren_proto::{
+    details::Details,
+    v1::{
+        self, Cause,
+        lock_server::{Lock, LockServer},
+    },
 };
 
 use crate::trust::vault::{self, UnlockKey, Vault};
@@ -53,14 +56,18 @@ fn refused(error: vault::Error) -> Status {
 #[derive(Clone, Copy, Debug)]
 struct Refuse {
     why: &'static str,
+    cause: Cause,
     but: Option<&'static str>,
 }
 
 #[derive(Clone, Debug)]
 struct Refusing<S>(Refuse, S);
 
-const ONLY_UNLOCK: Refuse =
-    Refuse { why: "this manager is locked: run `warren cluster unlock`", but: Some("/warren.v1.Lock/") };
+const ONLY_UNLOCK: Refuse = Refuse {
+    why: "this manager is locked: run `warren cluster unlock`",
+    cause: Cause::Unspecified,
+    but: Some("/warren.v1.Lock/"),
+};
 
 impl<S> Layer<S> for Refuse {
     type Service = Refusing<S>;
@@ -87,12 +94,12 @@ where
         if self.0.but.is_some_and(|but| request.uri().path().starts_with(but)) {
             return Box::pin(self.1.call(request));
         }
-        let refused = Status::unavailable(self.0.why);
+        let refused = Details::from(self.0.cause).status(Code::Unavailable, self.0.why);
         Box::pin(async move { Ok(refused.into_http()) })
     }
 }
 
-/// Rejects every call at a socket with the reason `why`, until `end` completes.
+/// Rejects every call at the socket of a manager that is in no cluster with the reason `why`, until `end` completes.
 ///
 /// # Errors
 ///
@@ -103,7 +110,7 @@ pub(crate) async fn refuse(
     end: impl Future<Output = ()> + Send,
 ) -> Result<(), tonic::transport::Error> {
     let nothing = Routes::builder().routes();
-    let server = Server::builder().layer(Refuse { why, but: None }).add_routes(nothing);
+    let server = Server::builder().layer(Refuse { why, cause: Cause::NotInCluster, but: None }).add_routes(nothing);
     server.serve_with_incoming_shutdown(UnixListenerStream::new(socket), end).await
 }
 

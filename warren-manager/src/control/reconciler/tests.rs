@@ -2,14 +2,15 @@ mod spread;
 mod updates;
 
 use proptest::prelude::*;
-use warren_proto::v1;
+use warren_proto::v1::{self, UpdateOrder};
+use warren_spec::Stack;
 
 use super::*;
 use crate::{
     control::scheduler,
     ids::ContainerId,
     state::{
-        ContainerState, OLDEST_WRITTEN_SCHEMA, SCHEMA, UpdateOrder, Volume,
+        ContainerState, OLDEST_WRITTEN_SCHEMA, SCHEMA, Volume,
         tests::{self, apply, founded, node, observe, put},
     },
 };
@@ -17,7 +18,7 @@ use crate::{
 /// A service whose containers count as stable as soon as they are ready.
 fn service(id: &str, name: &str, replicas: u32) -> Service {
     let mut service = tests::service(id, name, replicas);
-    service.spec.update_monitor = Some(Duration::ZERO);
+    service.spec.update_config.get_or_insert_default().monitor = Some(Duration::ZERO.into());
     service
 }
 
@@ -182,7 +183,7 @@ fn the_restart_policy_decides_whether_containers_are_replaced() {
     ] {
         let mut world = World::new(&["a"]);
         let mut web = service("s", "web", 1);
-        web.spec.restart.condition = condition;
+        web.spec.restart.set_condition(condition);
         apply(&mut world.state, [put(web)]);
         world.settle();
         let id = world.live()[0].id.clone();
@@ -198,7 +199,7 @@ fn failed_starts_are_retried_elsewhere_even_without_restarts() {
     for (nodes, tries) in [(&["a"][..], 1), (&["a", "b"], 2), (&["a", "b", "c", "d"], 3)] {
         let mut world = World::new(nodes);
         let mut job = service("s", "job", 1);
-        job.spec.restart.condition = RestartCondition::Never;
+        job.spec.restart.set_condition(RestartCondition::Never);
         apply(&mut world.state, [put(job)]);
         let mut tried = BTreeSet::new();
         while let Some(next) = {
@@ -359,7 +360,7 @@ fn a_cordoned_node_does_not_block_global_updates() {
 fn containers_on_down_nodes_count_as_unavailable() {
     let mut world = World::new(&["a", "b", "c"]);
     let mut patient = service("s", "web", 2);
-    patient.spec.lost_after = Duration::from_secs(600);
+    patient.spec.lost_after = Some(Duration::from_secs(600).into());
     apply(&mut world.state, [put(patient)]);
     world.settle();
     let nodes: Vec<String> = world.live().iter().filter_map(|c| c.node.as_ref().map(ToString::to_string)).collect();
@@ -378,6 +379,7 @@ fn an_exclusive_volume_is_reassigned_after_its_lease_expires() {
     let mount = v1::Mount { source: "data".to_owned(), r#type: v1::MountType::Volume.into(), ..Default::default() };
     Arc::make_mut(&mut db.spec.container).mounts.push(mount);
     let volume = |lease: Option<&str>| Volume {
+        stack: Stack::DEFAULT,
         id: "v".into(),
         version: 0,
         name: "data".to_owned(),
@@ -459,7 +461,7 @@ fn a_leaders_slow_clock_does_not_delay_restarts() {
 fn replacement_of_lost_containers_waits_for_lost_after() {
     let mut world = World::new(&["a", "b"]);
     let mut patient = service("s", "web", 2);
-    patient.spec.lost_after = Duration::from_secs(60);
+    patient.spec.lost_after = Some(Duration::from_secs(60).into());
     apply(&mut world.state, [put(patient)]);
     world.settle();
     let plan_when_down_for = |world: &World, seconds: u64| {

@@ -7,13 +7,13 @@ use std::{
     sync::Arc,
 };
 
-use warren_proto::v1;
+use warren_proto::v1::{self, RestartCondition};
 
 use super::{Outlook, Round, Wanted, words};
 use crate::{
     control::liveness::Standing,
     ids::{ContainerId, NodeId},
-    state::{Container, Mode, RestartCondition, Service, State},
+    state::{Container, Mode, Service, State},
 };
 
 /// The result of planning a rebalance.
@@ -73,16 +73,26 @@ pub(crate) fn after_scale_down(
     standing: impl Fn(&NodeId) -> Standing,
 ) -> BTreeSet<ContainerId> {
     let spec = &service.spec;
-    if !state.starts_first(spec) || spec.writes_files() || spec.restart.condition != RestartCondition::Any {
+    if !state.starts_first(&service.stack, spec)
+        || spec.writes_files()
+        || spec.restart.condition() != RestartCondition::Any
+    {
         return BTreeSet::new();
     }
     let movable = movable(state, service, &standing).unwrap_or_default();
-    let Some(&(_, sample)) = movable.first() else { return BTreeSet::new() };
+    let Some(&(most, sample)) = movable.first() else { return BTreeSet::new() };
+    let surplus = state.containers_of(&service.id).filter(|it| it.is_live() && !spec.mode.has_slot(it.slot));
+    let left: Vec<_> = surplus.filter_map(|container| container.node.as_ref()).collect();
+    // A round looks at all containers of the cluster, and one apply may scale down many services.
+    let fullest = movable.iter().take_while(|(count, _)| count + 1 >= most);
+    let fullest: BTreeSet<_> = fullest.filter_map(|(_, container)| container.node.as_ref()).collect();
+    if most < 2 || left.iter().all(|node| fullest.contains(node)) {
+        return BTreeSet::new();
+    }
     let mut round = Round::begin(state, &[sample], standing);
     round.avoid_failures(state, &[sample]);
     let mut vacated = vec![0_u32; round.candidates.len()];
-    let surplus = state.containers_of(&service.id).filter(|it| it.is_live() && !spec.mode.has_slot(it.slot));
-    for &at in surplus.filter_map(|container| round.by_id.get(container.node.as_ref()?)) {
+    for &at in left.into_iter().filter_map(|node| round.by_id.get(node)) {
         let candidate = &round.candidates[at];
         let is_eligible = spec.constraints.iter().all(|constraint| constraint.allows(&candidate.node));
         vacated[at] += u32::from(is_eligible && candidate.closed.is_none());
@@ -104,7 +114,7 @@ fn movable<'a>(
     if service.spec.mode == Mode::Global {
         return Err(Immovable::Global);
     }
-    if service.spec.restart.condition == RestartCondition::Never {
+    if service.spec.restart.condition() == RestartCondition::Never {
         return Err(Immovable::RunsOnce);
     }
     let mut by_node = BTreeMap::<&NodeId, Vec<_>>::new();

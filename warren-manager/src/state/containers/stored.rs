@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
+use warren_spec::Stack;
 
 use super::{Container, Desired, Status};
 use crate::{
@@ -69,10 +70,11 @@ impl StoredContainer {
         Self { spec, resources, ports, ..Self::by_number(container) }
     }
 
-    /// Creates the revision from the content stored with the container.
+    /// Creates the revision from the content stored with the container. Schemas that store it have no stacks.
     fn own_revision(&self) -> Revision {
         Revision {
             service: self.service.clone(),
+            stack: Stack::DEFAULT,
             number: self.generation,
             made_at: 0,
             spec: self.spec.clone().unwrap_or_default(),

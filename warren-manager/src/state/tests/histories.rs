@@ -8,6 +8,11 @@ fn id(prefix: &'static str, count: u8) -> impl Strategy<Value = String> + Clone 
     (0..count).prop_map(move |number| format!("{prefix}{number}"))
 }
 
+/// An object never changes its stack, so that follows from its id.
+fn stack_of(id: &str) -> Stack {
+    if id.ends_with('2') { "prod".parse().expect("a stack") } else { Stack::DEFAULT }
+}
+
 /// Changes of containers.
 fn container_change() -> impl Strategy<Value = Change> {
     let (container_id, node_id, service_id) = (id("c", 6), id("n", 3), id("s", 3));
@@ -49,7 +54,7 @@ fn any_service() -> impl Strategy<Value = Service> {
     (id("s", 3), id("name", 3), 0u32..4, 1u64..5, 0u32..3).prop_map(|(id, name, replicas, generation, port)| {
         let (image, secret, volume) = (format!("image{generation}"), generation % 2 == 0, generation > 2);
         let mut made = service(&id, &name, replicas);
-        made.generation = generation;
+        (made.generation, made.stack) = (generation, stack_of(&id));
         let mounted = v1::SecretMount {
             source: "secret0".to_owned(),
             on_update: v1::OnUpdate::Restart.into(),
@@ -76,9 +81,10 @@ fn any_service() -> impl Strategy<Value = Service> {
 fn object_change() -> impl Strategy<Value = Change> {
     let sealed = || Sealed { key: String::new(), value: String::new() };
     let secret =
-        (id("x", 2), id("secret", 2), any::<bool>(), 1u32..4).prop_map(move |(id, name, config, sequence)| Secret {
+        (id("x", 3), id("secret", 2), any::<bool>(), 1u32..4).prop_map(move |(id, name, config, sequence)| Secret {
             id: id.as_str().into(),
             version: 0,
+            stack: stack_of(&id),
             kind: if config { v1::SecretKind::Config } else { v1::SecretKind::Secret },
             name,
             labels: BTreeMap::new(),
@@ -88,9 +94,10 @@ fn object_change() -> impl Strategy<Value = Change> {
             size: 1,
             sealed: sealed(),
         });
-    let volume = (id("v", 2), id("volume", 2), any::<bool>()).prop_map(|(id, name, exclusive)| Volume {
+    let volume = (id("v", 3), id("volume", 2), any::<bool>()).prop_map(|(id, name, exclusive)| Volume {
         id: id.as_str().into(),
         version: 0,
+        stack: stack_of(&id),
         name,
         options: BTreeMap::new(),
         labels: BTreeMap::new(),
@@ -98,9 +105,10 @@ fn object_change() -> impl Strategy<Value = Change> {
         node: None,
         exclusive,
     });
-    let ingress = (id("i", 2), id("ingress", 2), any::<bool>()).prop_map(|(id, name, has_tls)| Ingress {
+    let ingress = (id("i", 3), id("ingress", 2), any::<bool>()).prop_map(|(id, name, has_tls)| Ingress {
         id: id.as_str().into(),
         version: 0,
+        stack: stack_of(&id),
         created_at: Timestamp(1),
         updated_at: Timestamp(1),
         spec: v1::IngressSpec {
@@ -111,9 +119,10 @@ fn object_change() -> impl Strategy<Value = Change> {
         certification: Certification::default(),
     });
     let certificate =
-        (id("x", 2), id("secret", 2), any::<bool>()).prop_map(|(id, name, is_from_acme)| TlsCertificate {
+        (id("x", 3), id("secret", 2), any::<bool>()).prop_map(|(id, name, is_from_acme)| TlsCertificate {
             id: id.as_str().into(),
             version: 0,
+            stack: stack_of(&id),
             name,
             labels: BTreeMap::new(),
             created_at: Timestamp(1),
@@ -140,25 +149,25 @@ fn object_change() -> impl Strategy<Value = Change> {
             moved: BTreeSet::from([moved.as_str().into()]),
         }),
         2 => secret.prop_map(|secret| Change::PutSecret { secret: Box::new(secret), expected: Expected::Any }),
-        1 => id("x", 2).prop_map(|id| Change::DeleteSecret { id: id.as_str().into() }),
+        1 => id("x", 3).prop_map(|id| Change::DeleteSecret { id: id.as_str().into() }),
         2 => volume.prop_map(|volume| Change::CreateVolume(Box::new(volume))),
-        1 => (id("v", 2), any::<bool>()).prop_map(|(id, force)| Change::DeleteVolume { id: id.as_str().into(), force }),
+        1 => (id("v", 3), any::<bool>()).prop_map(|(id, force)| Change::DeleteVolume { id: id.as_str().into(), force }),
         2 => ingress.prop_map(|ingress| Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Any }),
-        1 => (id("i", 2), any::<u8>()).prop_map(|(id, failures)| Change::SetIngressCertification {
+        1 => (id("i", 3), any::<u8>()).prop_map(|(id, failures)| Change::SetIngressCertification {
             id: id.as_str().into(),
             certification: Box::new(Certification { failures: failures.into(), ..Certification::default() }),
         }),
-        1 => id("i", 2).prop_map(|id| Change::DeleteIngress { id: id.as_str().into() }),
+        1 => id("i", 3).prop_map(|id| Change::DeleteIngress { id: id.as_str().into() }),
         1 => certificate.prop_map(|certificate| Change::PutCertificate {
             certificate: Box::new(certificate),
             secret: None,
             expected: Expected::Any,
         }),
-        1 => (id("x", 2), any::<u8>()).prop_map(|(id, failures)| Change::SetCertification {
+        1 => (id("x", 3), any::<u8>()).prop_map(|(id, failures)| Change::SetCertification {
             id: id.as_str().into(),
             certification: Box::new(Certification { failures: failures.into(), ..Certification::default() }),
         }),
-        1 => id("x", 2).prop_map(|id| Change::DeleteCertificate { id: id.as_str().into() }),
+        1 => id("x", 3).prop_map(|id| Change::DeleteCertificate { id: id.as_str().into() }),
         3 => node_id.clone().prop_map(|id| Change::PutNode(Box::new(node(&id, 1000, 1000)))),
         1 => (node_id.clone(), availability, any::<bool>()).prop_map(|(id, availability, set)| Change::SetNode {
             id: id.as_str().into(),
@@ -167,6 +176,9 @@ fn object_change() -> impl Strategy<Value = Change> {
         }),
         1 => (node_id.clone(), any::<bool>())
             .prop_map(|(id, is_down)| Change::SetNodeDown { id: id.as_str().into(), is_down }),
+        1 => (node_id.clone(), any::<bool>())
+            .prop_map(|(id, supports_stacks)| Change::SetStackSupport { id: id.as_str().into(), supports_stacks }),
+        2 => prop::collection::vec("[sxvi][012]", 1..6).prop_map(Change::MarkApplied),
         1 => node_id.prop_map(|id| Change::DeleteNode { id: id.as_str().into() }),
     ]
 }
@@ -270,6 +282,8 @@ fn kind_of(change: &Change) -> usize {
         Change::RebalanceService { .. } => 39,
         Change::RenameManager { .. } => 40,
         Change::EnrollNode { .. } => 41,
+        Change::MarkApplied(_) => 42,
+        Change::SetStackSupport { .. } => 43,
     }
 }
 
@@ -278,18 +292,23 @@ fn generated_histories_contain_every_kind_of_change() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let made = (0..3000).map(|_| change().new_tree(&mut runner).expect("a change").current());
     let kinds: BTreeSet<_> = made.map(|change| kind_of(&change)).collect();
-    assert_eq!(kinds, (0..42).collect());
+    assert_eq!(kinds, (0..44).collect());
 }
 
 proptest! {
     #[test]
-    fn replaying_any_history_gives_an_identical_state(changes in prop::collection::vec(change(), 0..60)) {
-        let (mut one, mut two) = (founded(), founded());
+    fn replaying_any_history_gives_an_identical_state(
+        schema in prop::sample::select(&[OLDEST_WRITTEN_SCHEMA, SCHEMA][..]),
+        changes in prop::collection::vec(change(), 0..60),
+    ) {
+        let mut one = State { schema: Schema(schema), ..founded() };
+        let mut two = one.clone();
         let mut gone = BTreeSet::new();
         for (i, change) in changes.iter().enumerate() {
             // Ids are random: a new service never has the id of a deleted one.
             match change {
                 Change::PutService { service, .. } if gone.contains(&service.id) => continue,
+                Change::PutService { service, .. } if schema_of(&service.stack) > one.schema() => continue,
                 Change::DeleteService { id, .. } if one.service(id).is_some() => drop(gone.insert(id.clone())),
                 _ => {}
             }
@@ -319,8 +338,14 @@ proptest! {
             for service in state.services() {
                 let indexed = state.containers_of(&service.id).count();
                 prop_assert_eq!(indexed, state.containers().filter(|c| c.service == service.id).count());
-                prop_assert_eq!(state.service_named(&service.spec.name).map(|s| &s.id), Some(&service.id));
+                let named = state.service_named(&service.stack, &service.spec.name);
+                prop_assert_eq!(named.map(|s| &s.id), Some(&service.id));
             }
+            for container in state.containers() {
+                prop_assert_eq!(container.stack(), &stack_of(container.service.as_str()));
+            }
+            let objects: BTreeSet<_> = state.stacks().into_values().flatten().map(Object::id).collect();
+            prop_assert!(state.applied.iter().all(|id| objects.contains(id.as_str())), "a mark outlives its object");
         }
     }
 }

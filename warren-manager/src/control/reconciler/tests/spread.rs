@@ -78,7 +78,7 @@ impl World {
 fn a_restart_is_even_at_every_step() {
     for order in [UpdateOrder::StartFirst, UpdateOrder::StopFirst] {
         let mut web = service("s", "web", 3);
-        web.spec.update_order = order;
+        web.spec.update_config.get_or_insert_default().set_order(order);
         let mut world = World::after_outage(web, &[]);
         let places = |world: &World| world.live().iter().map(|it| (it.slot, it.node.clone())).collect::<BTreeSet<_>>();
         let before = places(&world);
@@ -161,7 +161,7 @@ fn rebalancing_moves_only_what_other_nodes_can_take() {
 fn global_services_and_jobs_are_not_rebalanced() {
     let (mut global, mut job) = (service("s", "agent", 0), service("s", "job", 3));
     global.spec.mode = Mode::Global;
-    job.spec.restart.condition = RestartCondition::Never;
+    job.spec.restart.set_condition(RestartCondition::Never);
     assert_eq!(World::after_outage(global, &[]).rebalance_plan(), Err(Immovable::Global));
     assert_eq!(World::after_outage(job, &["c"]).rebalance_plan(), Err(Immovable::RunsOnce));
 }
@@ -169,9 +169,9 @@ fn global_services_and_jobs_are_not_rebalanced() {
 /// <https://github.com/kubernetes/kubernetes/issues/96542>
 #[test]
 fn scaling_down_keeps_the_spread_if_moving_is_harmless() {
-    for (order, moves, spread) in [(UpdateOrder::Default, 2, [1, 1, 1]), (UpdateOrder::StopFirst, 0, [3, 0, 0])] {
+    for (order, moves, spread) in [(UpdateOrder::Unspecified, 2, [1, 1, 1]), (UpdateOrder::StopFirst, 0, [3, 0, 0])] {
         let mut web = service("s", "web", 3);
-        web.spec.update_order = order;
+        web.spec.update_config.get_or_insert_default().set_order(order);
         let mut world = World::after_outage(web, &["b", "c"]);
         world.scale(11);
         world.finish();

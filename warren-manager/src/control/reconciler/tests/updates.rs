@@ -105,7 +105,7 @@ fn a_new_leader_drains_containers_before_stopping_them() {
 fn a_superseded_update_keeps_the_proven_revision() {
     let mut world = World::new(&["a"]);
     let mut web = service("s", "web", 1);
-    web.spec.update_monitor = Some(Duration::from_secs(60));
+    web.spec.update_config.get_or_insert_default().monitor = Some(Duration::from_secs(60).into());
     apply(&mut world.state, [put(web)]);
     world.settle();
     world.now += 100_000;
@@ -124,7 +124,7 @@ fn a_failing_update_keeps_serving_containers() {
     for (condition, tries) in [(RestartCondition::Any, 4), (RestartCondition::Never, 1)] {
         let mut world = World::new(&["a"]);
         let mut web = service("s", "web", 2);
-        web.spec.restart.condition = condition;
+        web.spec.restart.set_condition(condition);
         apply(&mut world.state, [put(web)]);
         world.settle();
         changed(&mut world, |_| {});
@@ -170,15 +170,15 @@ fn conflicting_containers_are_stopped_first() {
         (
             Box::new(move |it| {
                 Arc::make_mut(&mut it.spec.container).mounts = vec![mount(false)];
-                it.spec.update_order = UpdateOrder::StartFirst;
+                it.spec.update_config.get_or_insert_default().set_order(UpdateOrder::StartFirst);
             }),
             true,
         ),
-        (Box::new(|it| it.spec.update_order = UpdateOrder::StopFirst), false),
+        (Box::new(|it| it.spec.update_config.get_or_insert_default().set_order(UpdateOrder::StopFirst)), false),
         (
             Box::new(|it| {
                 Arc::make_mut(&mut it.spec.container).lease = Some(pbjson_types::Duration { seconds: 20, nanos: 0 });
-                it.spec.update_order = UpdateOrder::StartFirst;
+                it.spec.update_config.get_or_insert_default().set_order(UpdateOrder::StartFirst);
             }),
             false,
         ),
@@ -201,7 +201,7 @@ fn conflicting_containers_are_stopped_first() {
 fn a_briefly_ready_revision_replaces_no_other_containers() {
     let mut world = World::new(&["a", "b"]);
     let mut web = service("s", "web", 3);
-    web.spec.update_monitor = None;
+    web.spec.update_config = None;
     apply(&mut world.state, [put(web)]);
     world.settle();
     world.now += 60_000;
@@ -316,7 +316,7 @@ fn updates_without_spare_capacity_still_wait_for_stability() {
     let mut world = World::new(&["a", "b", "c"]);
     let mut web = service("s", "web", 3);
     web.spec.resources.reservations.cpu_millis = 60_000;
-    web.spec.update_monitor = Some(Duration::from_secs(5));
+    web.spec.update_config.get_or_insert_default().monitor = Some(Duration::from_secs(5).into());
     apply(&mut world.state, [put(web)]);
     settle_refusing(&mut world);
     world.down = vec!["c"];
