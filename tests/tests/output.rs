@@ -233,6 +233,32 @@ warren service rm big job api --wait
 warren secret rm key
 warren volume create spare
 warren volume rm spare
+
+echo '{apiVersion: warren.io/v1, kind: Volume, metadata: {name: data}, spec: {}}' > $DIRECTORY/d.yaml
+warren apply -f $DIRECTORY/b.yaml -f $DIRECTORY/d.yaml --stack shop --dry-run
+warren apply -f $DIRECTORY/b.yaml -f $DIRECTORY/d.yaml --stack shop
+sed -i 's/replicas: 0/replicas: 2, env: {MODE: fast}/' $DIRECTORY/b.yaml
+warren apply -f $DIRECTORY/b.yaml --stack shop --prune --dry-run
+warren service ls --all-stacks
+warren stack ls --filter name=shop
+warren stack ls --filter colour=red
+warren stack inspect shop
+warren stack inspect nothing
+warren stack ps shop
+warren stack ps nothing
+warren stack logs shop
+warren stack logs nothing
+warren export shop
+warren export nothing
+warren schema | grep -F '"$schema"'
+warren stack rm shop --dry-run
+warren delete -f $DIRECTORY/a.yaml
+warren delete -f $DIRECTORY/b.yaml -f $DIRECTORY/d.yaml --stack shop
+warren delete -f $DIRECTORY/b.yaml --stack shop
+warren stack rm shop --volumes --wait
+warren stack rm shop
+warren stack rm
+
 warren --manager unix:///nonexistent/warren.sock service ls
 warren --manager unix:///nonexistent/warren.sock cluster info
 warren --manager unix:///nonexistent/warren.sock cluster health

@@ -7,7 +7,7 @@ mod stepwise;
 
 use clap::Args;
 use tonic::Code;
-use warren_manifest::{Object, change_in_manifest};
+use warren_manifest::{Object, changes_in_manifest};
 use warren_proto::v1::{self, ObjectKind, PlanAction};
 
 use crate::{
@@ -51,7 +51,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     manifests.warn();
     for planned in plan.objects.iter_mut().filter(|planned| !planned.changes.is_empty()) {
         if let Some(object) = manifests.get(&v1::ObjectName::new(planned.kind(), &planned.name)) {
-            planned.changes = planned.changes.iter().map(|change| change_in_manifest(change, object)).collect();
+            planned.changes = changes_in_manifest(&planned.changes, object);
         }
     }
     arguments.plan.show(&plan)?;
