@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::Write as _,
+    io::{self, Write as _},
     panic::AssertUnwindSafe,
     path::Path,
     sync::{Arc, Mutex, PoisonError},
@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use http::{HeaderMap, HeaderValue, StatusCode, header, uri::PathAndQuery};
 use prost::Message;
 use tokio::time::Instant;
+use tokio_rustls::rustls::{self, CertificateError};
 use tonic::{
     codec::CompressionEncoding,
     metadata::MetadataMap,
@@ -46,10 +47,10 @@ pub(crate) struct ExportError {
 
 impl ExportError {
     /// Creates a connection error.
-    fn connection(error: &dyn std::error::Error) -> Self {
+    fn connection(error: &(dyn std::error::Error + 'static)) -> Self {
         let mut reason = describe(error);
-        // rustls's name for it. `openssl req -x509` makes such certificates by default.
-        if reason.contains("CaUsedAsEndEntity") {
+        // `openssl req -x509` makes such certificates by default.
+        if is_ca_certificate(error) {
             reason.push_str(
                 "; the collector's certificate is a CA certificate: create it with basicConstraints=CA:FALSE",
             );
@@ -60,6 +61,18 @@ impl ExportError {
     fn status(status: StatusCode, message: &str, retry: Retry) -> Self {
         let separator = if message.is_empty() { "" } else { ": " };
         Self { reason: format!("the collector answers with HTTP status {status}{separator}{message}"), retry }
+    }
+}
+
+/// Whether a connection has failed because the server presents a CA certificate as its own.
+fn is_ca_certificate(error: &(dyn std::error::Error + 'static)) -> bool {
+    if let Some(rustls::Error::InvalidCertificate(CertificateError::Other(other))) = error.downcast_ref() {
+        return matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity));
+    }
+    // The source of an I/O error skips the error that it wraps.
+    match error.downcast_ref().and_then(io::Error::get_ref) {
+        Some(wrapped) => is_ca_certificate(wrapped),
+        None => error.source().is_some_and(is_ca_certificate),
     }
 }
 
@@ -147,7 +160,7 @@ impl Client {
             headers_of(path)?;
         }
         // Both HTTP libraries use the process's default crypto provider.
-        let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let transport = Arc::new(Mutex::new((Transport::new(signal, settings)?, changed(settings))));
         Ok(Self {
             signal,

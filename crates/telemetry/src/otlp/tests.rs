@@ -8,6 +8,7 @@ use hyper::server::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use opentelemetry_sdk::logs::{LogBatch, LogExporter};
 use tokio::sync::mpsc;
+use tokio_rustls::{TlsAcceptor, rustls::ServerConfig};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
@@ -154,4 +155,27 @@ async fn a_silent_collector_does_not_delay_shutdown() {
     // The usual timeout is ten seconds.
     let ended = tokio::time::timeout(Duration::from_secs(8), running).await;
     assert!(ended.is_ok(), "it waits for the collector");
+}
+
+#[tokio::test]
+async fn a_collector_with_a_ca_certificate_gets_a_hint() {
+    let key = rcgen::KeyPair::generate().expect("a key");
+    let mut parameters = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).expect("valid");
+    parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let certificate = parameters.self_signed(&key).expect("a certificate");
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, certificate.pem()).expect("writable");
+    for protocol in [GRPC, HTTP] {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let endpoint = format!("https://{}", listener.local_addr().expect("an address"));
+        let variable = |name: &str| (name == "OTEL_EXPORTER_OTLP_PROTOCOL").then(|| protocol.to_owned());
+        let settings = Settings::of(Signal::Logs, Some(&endpoint), None, variable).expect("valid").expect("exported");
+        let client = Client::new(Signal::Logs, &Settings { ca: Some(file.path().into()), ..settings }).expect("valid");
+        let (chain, key) = (vec![certificate.der().clone()], key.serialize_der().try_into().expect("a key"));
+        let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).expect("valid");
+        let tls = TlsAcceptor::from(std::sync::Arc::new(tls));
+        tokio::spawn(async move { tls.accept(listener.accept().await?.0).await });
+        let error = client.export::<(), ()>(()).await.expect_err("it is not trusted").to_string();
+        assert!(error.ends_with("basicConstraints=CA:FALSE"), "{protocol}: {error}");
+    }
 }
