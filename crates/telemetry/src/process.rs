@@ -97,11 +97,15 @@ fn boot_time() -> Option<f64> {
 }
 
 /// Marks this process as not dumpable, because its memory contains keys and secrets: the kernel writes no core dumps,
-/// and only root can inspect the process.
+/// and only root can inspect the process. On other systems than Linux, it only turns core dumps off.
 pub fn keep_memory_private() {
-    use rustix::process::{DumpableBehavior, set_dumpable_behavior};
+    use rustix::process;
 
-    if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
+    #[cfg(target_os = "linux")]
+    let outcome = process::set_dumpable_behavior(process::DumpableBehavior::NotDumpable);
+    #[cfg(not(target_os = "linux"))]
+    let outcome = process::setrlimit(process::Resource::Core, process::Rlimit { current: Some(0), maximum: Some(0) });
+    if let Err(error) = outcome {
         tracing::warn!(%error, "core dumps cannot be disabled; one of this process would contain secrets");
     }
 }
