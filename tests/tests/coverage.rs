@@ -148,7 +148,8 @@ fn exactly_the_documented_metrics_are_exported() {
         assert!(unknown.is_empty(), "not in the table: {unknown:?}");
         for sample in text.lines().filter(|line| !line.starts_with('#')) {
             let (metric, labels) = parse_sample(sample);
-            let expected: BTreeSet<&str> = metric.labels.iter().copied().collect();
+            // All is in the stack `default`.
+            let expected: BTreeSet<&str> = metric.labels.iter().copied().filter(|label| *label != "stack").collect();
             assert_eq!(labels, expected, "{sample}");
         }
         // A metric that is registered but never recorded stays at zero.

@@ -74,7 +74,7 @@ type Retried = HashMap<u64, u32>;
 /// What a container belongs to: the labels of its metrics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Workload {
-    /// A Kubernetes namespace or a Compose project; empty if there is none.
+    /// A Kubernetes namespace, a Compose project or a stack of Warren; empty if there is none.
     namespace: String,
     /// The controller of the container's Kubernetes pod, its Podman pod, its Compose or Swarm service, or its own name.
     name: String,

@@ -24,6 +24,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use warren_ingress::control::{call, hand_over};
 use warren_proto::v1::{self, IngressControl, IngressReport, SecretKind};
+use warren_spec::Stack;
 use warren_telemetry::{Measurement, Relay, Series, Source, build};
 
 use self::standby::Standby;
@@ -483,7 +484,7 @@ pub(crate) struct Backends(Ingress);
 impl Source for Backends {
     fn collect(&self) -> Vec<Series> {
         let up = |container: &v1::IngressContainer| {
-            let labels = [("service", container.service.as_str()), ("backend", container.name.as_str())];
+            let labels = [("service", container.service.as_str()), ("backend", Stack::split(&container.name).1)];
             Series::new("warren_ingress_backend_up", &labels, Measurement::Gauge(f64::from(container.up)))
         };
         self.0.known().containers.iter().map(up).collect()

@@ -192,7 +192,8 @@ struct ObjectCounters {
 impl Source for ObjectCounters {
     fn collect(&self) -> Vec<Series> {
         let (view, is_leader, metrics) = (self.store.view(), leads(&self.store.raft().status()), &self.metrics);
-        let services: BTreeSet<_> = view.services().map(|service| service.spec.name.as_str()).collect();
+        let services: Vec<_> = view.services().map(|service| service.qualified_name()).collect();
+        let services: BTreeSet<_> = services.iter().map(String::as_str).collect();
         let nodes: BTreeSet<_> = view.nodes().map(|node| node.description.hostname.as_str()).collect();
         let counters = [
             (&metrics.restarts, &services),
@@ -279,7 +280,7 @@ fn cluster_gauges(meters: &Meters, store: &Store, liveness: &Liveness) {
                 ("completed", status.completed),
                 ("unknown", status.unknown),
             ] {
-                let labels = [KeyValue::new("service", service.spec.name.clone()), KeyValue::new("state", state)];
+                let labels = [KeyValue::new("service", service.qualified_name()), KeyValue::new("state", state)];
                 gauge.observe(count.into(), &labels);
             }
         }

@@ -28,6 +28,7 @@ pub mod series;
 mod set;
 pub mod signals;
 mod source;
+pub mod stacks;
 pub mod table;
 
 use cli::NativeHistograms;

@@ -252,7 +252,7 @@ impl<F: Fn(&GaugeObserver) + Send + Sync> Source for Gauge<F> {
         if catch_unwind(AssertUnwindSafe(|| (self.observe)(&observer))).is_err() {
             tracing::error!(metric = self.name, "reading a gauge panicked");
         }
-        let series = |(labels, value)| Series { metric: self.name, labels, value: Measurement::Gauge(value) };
+        let series = |(labels, value)| Series::labelled(self.name, labels, Measurement::Gauge(value));
         observer.0.into_inner().into_iter().map(series).collect()
     }
 }

@@ -8,6 +8,7 @@ use warren_proto::v1;
 use crate::{
     exemplar::{Exemplar, Exemplars},
     labels::Labels,
+    stacks,
     table::{self, Kind, Metric},
 };
 
@@ -108,10 +109,15 @@ pub struct Series {
 }
 
 impl Series {
-    /// Creates a series. `labels` may be in any order.
+    /// Creates a series. `labels` may be in any order. The qualified name of its service or certificate is split:
+    /// see [`stacks`].
     #[must_use]
     pub fn new(metric: &'static str, labels: &[(&str, &str)], value: Measurement) -> Self {
-        Self { metric, labels: labels.iter().copied().collect(), value }
+        Self::labelled(metric, labels.iter().copied().collect(), value)
+    }
+
+    pub(crate) fn labelled(metric: &'static str, labels: Labels, value: Measurement) -> Self {
+        Self { metric, labels: stacks::split_labels(metric, &labels).unwrap_or(labels), value }
     }
 
     /// Adds a label.
@@ -183,7 +189,7 @@ impl Series {
             _ => return None,
         };
         let labels = series.labels.iter().map(|(label, value)| (label.as_str(), value.as_str())).collect();
-        Some(Self { metric: metric.name, labels, value })
+        Some(Self::labelled(metric.name, labels, value))
     }
 }
 
@@ -222,6 +228,13 @@ mod tests {
                 Series::new("warren_container_cpu_throttled_seconds_total", &[], Measurement::Counter(seconds));
             assert_eq!(Series::from_proto(series.to_proto()), Some(series));
         }
+    }
+
+    #[test]
+    fn requests_through_an_agent_without_stacks_are_counted_by_stack() {
+        let requests = |labels: &[_]| Series::new("warren_ingress_requests_total", labels, Measurement::Counter(1.0));
+        let sent = requests(&[]).with_label("backend", "prod/web").to_proto();
+        assert_eq!(Series::from_proto(sent), Some(requests(&[("stack", "prod"), ("backend", "web")])));
     }
 
     #[test]

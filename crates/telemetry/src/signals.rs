@@ -51,6 +51,7 @@ use crate::{
         retry::{Backoff, MAX_DELAY, Retry},
         settings::Settings,
     },
+    stacks,
 };
 
 /// Exporters of traces and logs, if configured.
@@ -197,7 +198,12 @@ impl Exporter {
     }
 
     /// Exports a batch of spans that is already in OTLP's format.
-    pub(crate) fn send_spans(&self, resource_spans: Vec<ResourceSpans>) -> impl Future<Output = OTelSdkResult> + Send {
+    pub(crate) fn send_spans(
+        &self,
+        mut resource_spans: Vec<ResourceSpans>,
+    ) -> impl Future<Output = OTelSdkResult> + Send {
+        let scopes = resource_spans.iter_mut().flat_map(|resource| &mut resource.scope_spans);
+        scopes.flat_map(|scope| &mut scope.spans).for_each(stacks::split_attributes);
         self.send(ExportTraceServiceRequest { resource_spans }, |answer: ExportTraceServiceResponse| {
             answer.partial_success.map(|refused| (refused.rejected_spans, refused.error_message))
         })

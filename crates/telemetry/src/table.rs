@@ -50,7 +50,7 @@ pub struct Metric {
     pub emitter: Emitter,
     /// Its unit in UCUM notation; metadata only, never appended to the name.
     pub unit: &'static str,
-    /// Its labels.
+    /// Its labels. `stack` is the stack of the object that the next label names.
     pub labels: &'static [&'static str],
     /// Upper bounds of a histogram's buckets, in its unit.
     pub buckets: &'static [f64],
@@ -119,7 +119,7 @@ metrics! {
     warren_nodes_total Gauge Manager "{node}" ["role" "status"] &[]; "Nodes (role worker) and managers (role manager), by status; a machine that is both counts twice"
     warren_node_condition Gauge Manager "1" ["node" "condition"] &[]; "1 while the node has this condition: see `warren node inspect`"
     warren_services_total Gauge Manager "{service}" [] &[]; "Services"
-    warren_service_containers Gauge Manager "{container}" ["service" "state"] &[]; "Containers of a service, by state: desired; running (on nodes that send heartbeats); ready (by default: listening on their declared ports, and healthy); completed (and not to be restarted); unknown (last seen ready, on nodes that have not been heard from yet)"
+    warren_service_containers Gauge Manager "{container}" ["stack" "service" "state"] &[]; "Containers of a service, by state: desired; running (on nodes that send heartbeats); ready (by default: listening on their declared ports, and healthy); completed (and not to be restarted); unknown (last seen ready, on nodes that have not been heard from yet)"
     warren_secrets_total Gauge Manager "{secret}" [] &[]; "Secrets"
     warren_volumes_total Gauge Manager "{volume}" [] &[]; "Volumes"
     warren_containers_total Gauge Manager "{container}" ["state"] &[]; "Containers, by observed state"
@@ -140,8 +140,8 @@ metrics! {
     warren_scheduling_batch_size Histogram Manager "{container}" [] BATCH; "Containers considered in one round of scheduling"
     warren_reconciliation_cycles_total Counter Manager "{cycle}" [] &[]; "Rounds of the reconciler"
     warren_reconciliation_duration_seconds Histogram Manager "s" [] CONTROL; "Time of one round of the reconciler, including the scheduling before it"
-    warren_container_restarts_total Counter Manager "{restart}" ["service"] &[]; "Restarts of containers that had ended, by service; includes those that a node made on its own while no manager answered"
-    warren_container_out_of_memory_total Counter Manager "{container}" ["service"] &[]; "Containers that the kernel's OOM killer ended, by service, counted by the leader"
+    warren_container_restarts_total Counter Manager "{restart}" ["stack" "service"] &[]; "Restarts of containers that had ended, by service; includes those that a node made on its own while no manager answered"
+    warren_container_out_of_memory_total Counter Manager "{container}" ["stack" "service"] &[]; "Containers that the kernel's OOM killer ended, by service, counted by the leader"
     // Raft
     warren_raft_is_leader Gauge Manager "" [] &[]; "1 while this manager leads and a majority follows it"
     warren_raft_peers_total Gauge Manager "{manager}" [] &[]; "Members of the Raft group, this one included"
@@ -167,52 +167,52 @@ metrics! {
     warren_acme_operations_total Counter Manager "{operation}" ["operation" "result"] &[]; "Attempts to obtain or renew a certificate from the ACME server, by result: success or failure; the label operation always has the value \"issue\""
     warren_acme_operation_duration_seconds Histogram Manager "s" ["operation"] KERNEL_SLOW; "Time to get a certificate from the ACME server, including the server's checks of the hosts"
     // Container lifecycle, timed in the kernel or, without probes, around the runtime's calls
-    warren_container_create_duration_seconds Histogram Agent "s" ["node" "service" "source"] KERNEL_SLOW; "Time that the container runtime takes to create a container"
-    warren_container_start_duration_seconds Histogram Agent "s" ["node" "service" "source"] KERNEL_SLOW; "Time from the call of the container runtime's start command until the container's process is executed"
-    warren_container_ready_duration_seconds Histogram Agent "s" ["node" "service" "source"] KERNEL_SLOW; "Time from the start of the container's process until it listens on all declared TCP ports (at most the first 8)"
-    warren_container_stop_duration_seconds Histogram Agent "s" ["node" "service" "source"] KERNEL_SLOW; "From the first stop signal to the end of the container's last process"
+    warren_container_create_duration_seconds Histogram Agent "s" ["node" "stack" "service" "source"] KERNEL_SLOW; "Time that the container runtime takes to create a container"
+    warren_container_start_duration_seconds Histogram Agent "s" ["node" "stack" "service" "source"] KERNEL_SLOW; "Time from the call of the container runtime's start command until the container's process is executed"
+    warren_container_ready_duration_seconds Histogram Agent "s" ["node" "stack" "service" "source"] KERNEL_SLOW; "Time from the start of the container's process until it listens on all declared TCP ports (at most the first 8)"
+    warren_container_stop_duration_seconds Histogram Agent "s" ["node" "stack" "service" "source"] KERNEL_SLOW; "From the first stop signal to the end of the container's last process"
     warren_container_phase_duration_seconds Histogram Agent "s" ["node" "phase"] KERNEL_SLOW; "Time of each phase of starting a container: pull, unpack, volumes, network, create and start"
-    warren_container_exits_total Counter Agent "{container}" ["node" "service" "reason"] &[]; "Containers that ended, by reason: completed, error, killed or oom"
-    warren_container_start_failures_total Counter Agent "{container}" ["node" "service" "reason"] &[]; "Containers that could not be started, by reason: create or start, the step that failed"
-    warren_container_sigterm_ignored_total Counter Agent "{container}" ["node" "service"] &[]; "Containers whose first process had no handler for the stop signal"
-    warren_container_stop_escalations_total Counter Agent "{container}" ["node" "service"] &[]; "Stops that needed SIGKILL"
-    warren_container_cpu_seconds_total Counter Usage "s" ["node" "service" "slot"] &[]; "User and system CPU time of a replica's containers on the node; slot is the replica's number, 0 for a global service, and absent in observe mode"
-    warren_container_memory_bytes Gauge Usage "By" ["node" "service" "slot" "kind"] &[]; "Memory of a replica's containers on the node: working_set (memory that the kernel cannot reclaim immediately) and limit (if set)"
+    warren_container_exits_total Counter Agent "{container}" ["node" "stack" "service" "reason"] &[]; "Containers that ended, by reason: completed, error, killed or oom"
+    warren_container_start_failures_total Counter Agent "{container}" ["node" "stack" "service" "reason"] &[]; "Containers that could not be started, by reason: create or start, the step that failed"
+    warren_container_sigterm_ignored_total Counter Agent "{container}" ["node" "stack" "service"] &[]; "Containers whose first process had no handler for the stop signal"
+    warren_container_stop_escalations_total Counter Agent "{container}" ["node" "stack" "service"] &[]; "Stops that needed SIGKILL"
+    warren_container_cpu_seconds_total Counter Usage "s" ["node" "stack" "service" "slot"] &[]; "User and system CPU time of a replica's containers on the node; slot is the replica's number, 0 for a global service, and absent in observe mode"
+    warren_container_memory_bytes Gauge Usage "By" ["node" "stack" "service" "slot" "kind"] &[]; "Memory of a replica's containers on the node: working_set (memory that the kernel cannot reclaim immediately) and limit (if set)"
     // Waiting
-    warren_container_oom_kills_total Counter Agent "{process}" ["node" "service"] &[]; "Processes in containers that the kernel's OOM killer ended, whether or not their container ended too"
-    warren_container_cpu_throttled_seconds_total Counter Agent "s" ["node" "service"] &[]; "Time for which containers could not run because they had reached their CPU limit, summed over containers and CPUs"
-    warren_container_cpu_periods_total Counter Agent "{period}" ["node" "service"] &[]; "Periods of the CPU limit (usually 100 ms) in which containers ran"
-    warren_container_cpu_throttled_periods_total Counter Agent "{period}" ["node" "service"] &[]; "Periods in which containers reached their CPU limit"
-    warren_container_pressure_seconds_total Counter Agent "s" ["node" "service" "resource"] &[]; "Time in which some process of a container waited for a resource: cpu (including throttling), memory or io; only if the kernel has pressure stall information (PSI)"
-    warren_container_runqueue_delay_seconds Histogram Agent "s" ["node" "service"] KERNEL_FAST; "Waits of containers' threads for a busy CPU that took at least 50 microseconds, without throttling"
-    warren_container_preempted_seconds_total Counter Agent "s" ["node" "service" "by"] &[]; "Time that threads of containers waited for a CPU, by the workload that had it: their own, another one, `host`, `unknown`, or `other` beyond the limit per workload"
+    warren_container_oom_kills_total Counter Agent "{process}" ["node" "stack" "service"] &[]; "Processes in containers that the kernel's OOM killer ended, whether or not their container ended too"
+    warren_container_cpu_throttled_seconds_total Counter Agent "s" ["node" "stack" "service"] &[]; "Time for which containers could not run because they had reached their CPU limit, summed over containers and CPUs"
+    warren_container_cpu_periods_total Counter Agent "{period}" ["node" "stack" "service"] &[]; "Periods of the CPU limit (usually 100 ms) in which containers ran"
+    warren_container_cpu_throttled_periods_total Counter Agent "{period}" ["node" "stack" "service"] &[]; "Periods in which containers reached their CPU limit"
+    warren_container_pressure_seconds_total Counter Agent "s" ["node" "stack" "service" "resource"] &[]; "Time in which some process of a container waited for a resource: cpu (including throttling), memory or io; only if the kernel has pressure stall information (PSI)"
+    warren_container_runqueue_delay_seconds Histogram Agent "s" ["node" "stack" "service"] KERNEL_FAST; "Waits of containers' threads for a busy CPU that took at least 50 microseconds, without throttling"
+    warren_container_preempted_seconds_total Counter Agent "s" ["node" "stack" "service" "by"] &[]; "Time that threads of containers waited for a CPU, by the workload that had it: their own, another one, `host`, `unknown`, or `other` beyond the limit per workload"
     // TCP connections, seen in the kernel at the client
-    warren_tcp_connects_total Counter Agent "{connection}" ["node" "service" "peer" "result"] &[]; "Attempts of containers to open a TCP connection, by result: established, refused, timeout or unreachable; peer is a service, a DNS name, `external`, or `other` beyond the limit per workload"
-    warren_tcp_connect_duration_seconds Histogram Agent "s" ["node" "service" "peer"] KERNEL_FAST; "Time from the first SYN until the connection is established"
-    warren_tcp_retransmits_total Counter Agent "{segment}" ["node" "service" "peer"] &[]; "TCP segments that containers sent again, on connections that they opened"
-    warren_tcp_bytes_total Counter Agent "By" ["node" "service" "peer" "direction"] &[]; "Payload of the TCP connections that containers opened, by direction: sent or received"
+    warren_tcp_connects_total Counter Agent "{connection}" ["node" "stack" "service" "peer" "result"] &[]; "Attempts of containers to open a TCP connection, by result: established, refused, timeout or unreachable; peer is a service, a DNS name, `external`, or `other` beyond the limit per workload"
+    warren_tcp_connect_duration_seconds Histogram Agent "s" ["node" "stack" "service" "peer"] KERNEL_FAST; "Time from the first SYN until the connection is established"
+    warren_tcp_retransmits_total Counter Agent "{segment}" ["node" "stack" "service" "peer"] &[]; "TCP segments that containers sent again, on connections that they opened"
+    warren_tcp_bytes_total Counter Agent "By" ["node" "stack" "service" "peer" "direction"] &[]; "Payload of the TCP connections that containers opened, by direction: sent or received"
     // Ingress
-    warren_ingress_requests_total Counter Agent "{request}" ["node" "host" "backend"] &[]; "Requests through the node's ingress, by host and service (backend)"
-    warren_ingress_responses_total Counter Agent "{response}" ["node" "host" "backend" "code"] &[]; "Responses of the node's ingress, by status code; 499 if the client disconnected before the response"
-    warren_ingress_retries_total Counter Agent "{retry}" ["node" "host" "backend"] &[]; "Retries of requests, because a container could not be reached, closed the connection, or gave a response that the ingress is set to retry"
-    warren_ingress_request_duration_seconds Histogram Agent "s" ["node" "host" "backend"] KERNEL_FAST; "Time from the headers of a request to the end of its response"
-    warren_ingress_upstream_duration_seconds Histogram Agent "s" ["node" "host" "backend"] KERNEL_FAST; "Time from forwarding a request to the beginning of the container's response, including the time to send the request's body"
-    warren_ingress_mirrored_requests_total Counter Agent "{request}" ["node" "backend" "result"] &[]; "Requests copied to a second service (backend) by request mirroring, by result: the status code of the response, or failed (no response), incomplete (the request's body was not received completely), too_large (the body) or too_many (copies in progress)"
-    warren_ingress_tcp_connections_total Counter Agent "{connection}" ["node" "backend" "result"] &[]; "Connections to TCP ingresses and to hosts with TLS passthrough, by service (backend) and result: forwarded, denied (the client's address is not allowed), invalid_header (a trusted proxy sent no valid PROXY header) or unreachable (no container accepted the connection)"
+    warren_ingress_requests_total Counter Agent "{request}" ["node" "host" "stack" "backend"] &[]; "Requests through the node's ingress, by host and service (backend)"
+    warren_ingress_responses_total Counter Agent "{response}" ["node" "host" "stack" "backend" "code"] &[]; "Responses of the node's ingress, by status code; 499 if the client disconnected before the response"
+    warren_ingress_retries_total Counter Agent "{retry}" ["node" "host" "stack" "backend"] &[]; "Retries of requests, because a container could not be reached, closed the connection, or gave a response that the ingress is set to retry"
+    warren_ingress_request_duration_seconds Histogram Agent "s" ["node" "host" "stack" "backend"] KERNEL_FAST; "Time from the headers of a request to the end of its response"
+    warren_ingress_upstream_duration_seconds Histogram Agent "s" ["node" "host" "stack" "backend"] KERNEL_FAST; "Time from forwarding a request to the beginning of the container's response, including the time to send the request's body"
+    warren_ingress_mirrored_requests_total Counter Agent "{request}" ["node" "stack" "backend" "result"] &[]; "Requests copied to a second service (backend) by request mirroring, by result: the status code of the response, or failed (no response), incomplete (the request's body was not received completely), too_large (the body) or too_many (copies in progress)"
+    warren_ingress_tcp_connections_total Counter Agent "{connection}" ["node" "stack" "backend" "result"] &[]; "Connections to TCP ingresses and to hosts with TLS passthrough, by service (backend) and result: forwarded, denied (the client's address is not allowed), invalid_header (a trusted proxy sent no valid PROXY header) or unreachable (no container accepted the connection)"
     warren_ingress_spans_lost_total Counter Agent "{span}" ["node"] &[]; "Spans of requests that the ingress process dropped because its buffer was full: the agent, which exports them, was not running, or the collector was unresponsive for a long time"
-    warren_ingress_backend_up Gauge Node "" ["node" "service" "backend"] &[]; "1 while a ready container (backend) can get requests from the node's ingress; 0 while it is avoided, because it could not be reached or did not respond in time"
-    warren_certificate_expiry_timestamp_seconds Gauge Manager "s" ["name"] &[]; "When a certificate for HTTPS expires, in seconds since 1970; name is the name of the secret in which the certificate is stored"
-    warren_certificate_lifetime_seconds Gauge Manager "s" ["name"] &[]; "How long a certificate for HTTPS is valid in total; name is the name of the secret in which the certificate is stored"
+    warren_ingress_backend_up Gauge Node "" ["node" "stack" "service" "backend"] &[]; "1 while a ready container (backend) can get requests from the node's ingress; 0 while it is avoided, because it could not be reached or did not respond in time"
+    warren_certificate_expiry_timestamp_seconds Gauge Manager "s" ["stack" "name"] &[]; "When a certificate for HTTPS expires, in seconds since 1970; name is the name of the secret in which the certificate is stored"
+    warren_certificate_lifetime_seconds Gauge Manager "s" ["stack" "name"] &[]; "How long a certificate for HTTPS is valid in total; name is the name of the secret in which the certificate is stored"
     warren_ingress_connections Gauge Agent "{connection}" ["node" "state"] &[]; "Clients' connections to the node's ingress: active (with requests in progress) and idle"
     warren_ingress_paused_requests Gauge Agent "{request}" ["node"] &[]; "Requests that wait on the node because their ingress is paused"
     // DNS, seen in the kernel
-    warren_dns_queries_total Counter Agent "{query}" ["node" "service" "type" "rcode" "transport"] &[]; "DNS queries that were answered or timed out"
-    warren_dns_query_duration_seconds Histogram Agent "s" ["node" "service" "type" "rcode"] KERNEL_FAST; "From a query's first packet to its answer at the socket"
-    warren_dns_failures_total Counter Agent "{query}" ["node" "service" "reason"] &[]; "DNS queries that failed, including search-list misses and forwarded repeats"
-    warren_dns_lookup_failures_total Counter Agent "{query}" ["node" "service" "reason"] &[]; "DNS queries that failed, without search-list misses and forwarded repeats"
-    warren_dns_forwarded_failures_total Counter Agent "{query}" ["node" "service"] &[]; "Failed DNS queries with which a forwarder on the host repeated a container's query"
-    warren_dns_name_failures_total Counter Agent "{query}" ["node" "service" "name" "reason"] &[]; "DNS queries that failed, by the name that the application asked for, without search-list misses and forwarded repeats; names beyond the limit per workload count as `other`"
-    warren_dns_search_misses_total Counter Agent "{query}" ["node" "service"] &[]; "NXDOMAIN answers that were only a step through the search list"
+    warren_dns_queries_total Counter Agent "{query}" ["node" "stack" "service" "type" "rcode" "transport"] &[]; "DNS queries that were answered or timed out"
+    warren_dns_query_duration_seconds Histogram Agent "s" ["node" "stack" "service" "type" "rcode"] KERNEL_FAST; "From a query's first packet to its answer at the socket"
+    warren_dns_failures_total Counter Agent "{query}" ["node" "stack" "service" "reason"] &[]; "DNS queries that failed, including search-list misses and forwarded repeats"
+    warren_dns_lookup_failures_total Counter Agent "{query}" ["node" "stack" "service" "reason"] &[]; "DNS queries that failed, without search-list misses and forwarded repeats"
+    warren_dns_forwarded_failures_total Counter Agent "{query}" ["node" "stack" "service"] &[]; "Failed DNS queries with which a forwarder on the host repeated a container's query"
+    warren_dns_name_failures_total Counter Agent "{query}" ["node" "stack" "service" "name" "reason"] &[]; "DNS queries that failed, by the name that the application asked for, without search-list misses and forwarded repeats; names beyond the limit per workload count as `other`"
+    warren_dns_search_misses_total Counter Agent "{query}" ["node" "stack" "service"] &[]; "NXDOMAIN answers that were only a step through the search list"
     warren_dns_sent_total Counter Agent "{packet}" ["node"] &[]; "DNS queries sent, retransmissions included"
     warren_dns_retransmits_total Counter Agent "{packet}" ["node"] &[]; "DNS queries sent again before an answer"
     warren_dns_pending Gauge Agent "{query}" ["node"] &[]; "DNS queries waiting for an answer"
@@ -272,8 +272,10 @@ pub fn markdown() -> String {
          manager and agent serves it about itself.\n\n\
          The label `node` is the node's hostname. For containers, `source` is `kernel` if eBPF programs measured a \
          duration, and `runtime` if the agent measured its calls to the container runtime.\n\n\
+         The label `stack` is absent for the stack `default`. In `peer` and `by`, a service of another stack is \
+         `STACK/NAME`.\n\n\
          `warren-agent observe`, which runs without a cluster, has the labels `namespace`, `workload` and `container` in \
-         place of `service`: see [agent.md](agent.md).\n\n\
+         place of `stack` and `service`: see [agent.md](agent.md).\n\n\
          | metric | type | unit | labels | endpoint | description |\n|---|---|---|---|---|---|\n",
     );
     for metric in METRICS {

@@ -9,6 +9,7 @@ use containerd_client::{
 use futures::future::{BoxFuture, FutureExt as _};
 use prost::Message as _;
 use tokio::net::UnixStream;
+use warren_spec::Stack;
 
 use super::{Attributor, BUILDKIT, Error, History, Names, Workload};
 use crate::runtime;
@@ -80,7 +81,10 @@ fn is_generated(id: &str) -> bool {
 fn workload(namespace: &str, id: &str, labels: &HashMap<String, String>) -> Workload {
     match labels.get(runtime::SERVICE_LABEL) {
         _ if namespace == BUILDKIT => Workload { name: BUILDKIT.to_owned(), ..Workload::default() },
-        Some(service) => Workload { name: service.clone(), ..Workload::default() },
+        Some(service) => {
+            let (stack, name) = Stack::split(service);
+            Workload { namespace: stack.to_proto(), name: name.to_owned(), ..Workload::default() }
+        }
         // `ctr` lets people choose the id.
         None => super::docker::workload(labels, labels.get(NERDCTL_NAME).map_or(id, String::as_str)),
     }

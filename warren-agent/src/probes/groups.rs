@@ -11,7 +11,8 @@ use warren_agent_ebpf::abi::{
     dns::{qtype, rcode},
     group,
 };
-use warren_telemetry::{Exemplar, Exemplars, signals};
+use warren_spec::Stack;
+use warren_telemetry::{Exemplar, Exemplars, signals, stacks};
 
 use super::{DnsEvent, Error, LifecycleEvent, LifecycleEventKind, Maps, Options, describe, provisional::Aliases};
 
@@ -179,12 +180,14 @@ impl Groups {
         }
         let (kind, code) = (qtype::of(event.qtype), event.outcome());
         let retransmits = event.retransmits.to_string();
+        let (stack, workload) = self.split_name(event.group);
         let mut attributes = vec![
             ("warren.dns.type", qtype::NAMES[usize::from(kind)]),
             ("warren.dns.rcode", rcode::NAMES[usize::from(code)]),
             ("warren.dns.retransmits", &retransmits),
-            ("warren.workload", self.name(event.group).trim_matches('/')),
+            ("warren.workload", workload),
         ];
+        attributes.extend((!stack.is_default()).then(|| (stacks::ATTRIBUTE, stack.as_str())));
         attributes.extend(event.name.as_deref().map(|name| ("dns.question.name", name)));
         if let Some(exemplar) = signals::record_root("DNS query (kernel)", event.times(), &attributes) {
             // The group may have been removed meanwhile.
@@ -215,7 +218,18 @@ impl Groups {
         self.aliases.resolve(number)
     }
 
-    /// Returns the name of a group.
+    /// Returns the stack of a group, and its name there. Workloads of other engines have no stacks.
+    pub(super) fn split_name(&self, number: u32) -> (Stack, &str) {
+        let name = self.name(number).trim_matches('/');
+        if self.are_services { Stack::split(name) } else { (Stack::DEFAULT, name) }
+    }
+
+    /// Returns how the series of a group name another service or workload.
+    pub(super) fn relative_name(&self, number: u32, other: &str) -> String {
+        if self.are_services { stacks::relative_name(&self.split_name(number).0, other) } else { other.to_owned() }
+    }
+
+    /// Returns the name of a group. That of a service is qualified.
     #[must_use]
     pub fn name(&self, number: u32) -> &str {
         let number = self.resolve(number).unwrap_or(group::UNASSIGNED);

@@ -64,13 +64,15 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
         let Culprits { listed, other_ns } = pinned.culprits.get(&group, 0).unwrap_or_default();
         let listed = listed.iter().filter(|it| it.ns > 0 && existing.contains(&it.group)).map(|it| (it.group, it.ns));
         // A service may have the name of a reserved group.
-        let mut by_name = BTreeMap::<&str, u64>::new();
+        let mut by_name = BTreeMap::<String, u64>::new();
         for (by, ns) in listed.chain([(group::OVERFLOW, other_ns)]) {
-            *by_name.entry(groups.name(by).trim_matches('/')).or_default() += ns;
+            let name = groups.name(by).trim_matches('/');
+            let name = if by < group::FIRST_ASSIGNED { name.to_owned() } else { groups.relative_name(group, name) };
+            *by_name.entry(name).or_default() += ns;
         }
         series.extend(by_name.into_iter().map(|(by, ns)| {
             let seconds = Measurement::Counter(ns as f64 / 1e9);
-            Series::new("warren_container_preempted_seconds_total", &with(&labels, &[("by", by)]), seconds)
+            Series::new("warren_container_preempted_seconds_total", &with(&labels, &[("by", &by)]), seconds)
         }));
     }
     Ok(())

@@ -85,7 +85,7 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
         edges.entry(connection.edge).and_modify(|totals| exported::add(&mut totals.traffic, connection.sampled));
     }
     let rows = edges.into_iter().filter_map(|(edge, totals)| {
-        let key = (groups.resolve(edge.group)?, tcp.label(edge, maps.options().signals.dns_names)?);
+        let key = (groups.resolve(edge.group)?, tcp.label(edge, groups, maps.options().signals.dns_names)?);
         Some((key, Counts { totals, durations: tcp.durations.get(&edge, 0).unwrap_or(Histogram::EMPTY) }))
     });
     for ((group, peer), Counts { totals, durations }) in exported.update(rows) {
@@ -168,10 +168,12 @@ impl TcpMaps {
     }
 
     /// Returns the value of an edge's `peer` label; `None` while the programs are adding its peer.
-    fn label(&self, edge: Edge, has_dns_names: bool) -> Option<String> {
+    fn label(&self, edge: Edge, groups: &Groups, has_dns_names: bool) -> Option<String> {
         let name = || self.peers.get(&edge.peer, 0).ok().map(|peer| peer.name);
         Some(match (edge.kind, edge.peer) {
-            (kind::WORKLOAD, _) => String::from_utf8_lossy(&name()?).trim_end_matches('\0').to_owned(),
+            (kind::WORKLOAD, _) => {
+                groups.relative_name(edge.group, String::from_utf8_lossy(&name()?).trim_end_matches('\0'))
+            }
             // The maps may hold names from before they were turned off.
             (kind::DNS, _) if has_dns_names => names::label(&name()?),
             (kind::UNNAMED, unnamed::LOCALHOST) => LOCALHOST.to_owned(),

@@ -7,8 +7,8 @@ use std::{
 
 use warren_telemetry::{Measurement, Series};
 
-/// Counts by the name of an object. Not an instrument of the SDK, which never removes a series, and merges all further
-/// ones after 2000 names.
+/// Counts by the qualified name of an object. Not an instrument of the SDK, which never removes a series, and merges all
+/// further ones after 2000 names.
 #[derive(Debug)]
 pub(crate) struct PerObject {
     metric: &'static str,
@@ -39,8 +39,8 @@ impl PerObject {
         counts.retain(|name, _| existing.contains(name.as_str()));
         let series = existing.iter().filter_map(|name| {
             let count = counts.get(*name).copied().or(is_leader.then_some(0))?;
-            let labels = self.constant.iter().copied().chain([(self.label, *name)]).collect();
-            Some(Series { metric: self.metric, labels, value: Measurement::Counter(count as f64) })
+            let labels = [self.constant, &[(self.label, *name)]].concat();
+            Some(Series::new(self.metric, &labels, Measurement::Counter(count as f64)))
         });
         series.collect()
     }

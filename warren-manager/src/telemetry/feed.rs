@@ -68,6 +68,7 @@ fn told(event: &Event) -> v1::Event {
         r#type: event.kind.clone(),
         object_id: event.id.clone(),
         object_name: event.name.clone(),
+        stack: event.stack.to_proto(),
         message: event.message.clone(),
         actor: Some(v1::Actor { id: actor.id.clone(), role: actor.role.clone(), address: actor.address.clone() }),
     }
@@ -102,6 +103,7 @@ fn container_event(state: &State, revision: u64, container: &Container, kind: &s
             Some(_) => container.service_name.clone(),
             None => format!("{}-{}", container.service_name, container.slot),
         },
+        stack: container.stack().to_proto(),
         message: [place, exit, oom, words].into_iter().flatten().collect::<Vec<_>>().join(", "),
         actor: node.filter(|_| !is_decided).map(|node| v1::Actor {
             id: node.to_string(),
@@ -167,7 +169,7 @@ fn step(state: ContainerState, before: Option<ContainerState>) -> Option<&'stati
     }
 }
 
-/// What is counted in metrics, by service.
+/// What is counted in metrics, by the qualified name of the service.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Counted {
     /// The service of each container that ran out of memory.
@@ -204,16 +206,16 @@ impl Cursor {
                     let seen = ObservedContainer::of(container);
                     let before = self.containers.insert(container.id.clone(), seen);
                     if seen.out_of_memory && !before.is_some_and(|before| before.out_of_memory) {
-                        counted.out_of_memory.push(container.service_name.clone());
+                        counted.out_of_memory.push(container.qualified_service_name());
                     }
                     let restarts = seen.restarts.saturating_sub(before.map_or(0, |before| before.restarts));
                     if restarts > 0 {
-                        counted.restarts.push((container.service_name.clone(), restarts));
+                        counted.restarts.push((container.qualified_service_name(), restarts));
                     }
                     let told = steps(seen, before);
                     events.extend(told.map(|kind| container_event(state, *revision, container, kind, now)));
                 }
-                ContainerChange::Deleted(id, _) => drop(self.containers.remove(id)),
+                ContainerChange::Deleted(id, ..) => drop(self.containers.remove(id)),
             }
         }
         // Within a revision, changes to objects come before their effects on containers.
@@ -232,6 +234,7 @@ impl Cursor {
                     r#type: format!("node.{}", health.name()),
                     object_id: node.id.to_string(),
                     object_name: node.description.hostname.clone(),
+                    stack: String::new(),
                     message: String::new(),
                     actor: None,
                 });
@@ -255,6 +258,7 @@ impl Cursor {
                 r#type: kind.to_owned(),
                 object_id: node.id.to_string(),
                 object_name: node.description.hostname.clone(),
+                stack: String::new(),
                 message,
                 actor: None,
             };

@@ -8,6 +8,7 @@
 use std::{collections::HashMap, iter, time::Duration};
 
 use warren_agent_ebpf::abi::dns::{names::Outcomes, rcode};
+use warren_spec::Stack;
 
 /// Longest pause between two steps of a look-up.
 pub(super) const PAUSE: Duration = Duration::from_millis(750);
@@ -101,6 +102,11 @@ impl SearchList {
             list.push(&domain.trim_end_matches('.').to_ascii_lowercase());
         }
         list
+    }
+
+    /// Returns the list of a stack's containers, if this is the list of the stack `default`.
+    pub(super) fn in_stack(&self, stack: &Stack) -> Self {
+        Self { domains: self.domains.iter().map(|domain| warren_dns::search_domain(stack, domain)).collect(), ..*self }
     }
 
     /// Parses a `resolv.conf`.

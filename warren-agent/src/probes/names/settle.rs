@@ -104,7 +104,10 @@ impl Settler {
             clean.into_iter().try_for_each(|(key, _)| names.mark_settled(*key))?;
             if !failed.is_empty() {
                 let history = RecentQueries::new(readings.values().flat_map(Reading::named));
-                let workload = self.workloads.entry(*group).or_insert_with(|| Asker::new(self.default.clone()));
+                let workload = self.workloads.entry(*group).or_insert_with(|| {
+                    let (stack, _) = groups.lock().unwrap_or_else(PoisonError::into_inner).split_name(*group);
+                    Asker::new(self.default.in_stack(&stack))
+                });
                 workload.update_search(&history, now, || find_resolv_conf(maps, *group, resolve));
                 for (key, reading) in failed {
                     names.settle(*group, *key, |ledger| workload.account(ledger, reading, &history, now))?;

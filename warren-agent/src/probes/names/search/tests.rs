@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use super::*;
 
 const WARREN: &str = "search warren\noptions ndots:1";
+const STACK: &str = "search prod.warren\noptions ndots:1";
 const POD: &str = "search shop.svc.cluster.local svc.cluster.local cluster.local ec2.internal\noptions ndots:5";
 const DOCKER: &str = "search a.corp b.corp\noptions ndots:0";
 
@@ -44,6 +45,9 @@ fn searches_are_recognised_with_and_without_the_list() {
         (WARREN, "db.shop db.shop.warren=noerror", "2 misses"),
         (WARREN, "db.warren db.warren.warren", "db.warren 2 nxdomain, 2 misses"),
         (WARREN, "db.warren db db.warren=noerror", "db 2 nxdomain, 2 misses"),
+        (STACK, "redsi.prod.warren redsi", "redsi 2 nxdomain, 2 misses"),
+        (STACK, "vip.db vip.db.prod.warren=noerror", "2 misses"),
+        (STACK, "db.ops.warren db.ops.warren.prod.warren", "db.ops.warren 2 nxdomain, 2 misses"),
         (POD, "a.io.shop.svc.~ a.io.svc.~ a.io.~ a.io.ec2.internal a.io=noerror", "8 misses"),
         (POD, "a.io.shop.svc.~ a.io.svc.~ a.io.~ a.io.ec2.internal a.io", "a.io 2 nxdomain, 8 misses"),
         (POD, "db.prod.shop.svc.~ db.prod.svc.~=noerror", "2 misses"),
@@ -79,4 +83,10 @@ fn the_list_decides_what_the_queries_leave_open() {
 fn the_last_list_of_a_resolv_conf_counts() {
     let list = SearchList::parse("domain old\n#search no\nsearch\tCorp. . corp lan\r\noptions ndots:3\noptions rotate");
     assert_eq!(list, SearchList { domains: vec!["corp".to_owned(), "lan".to_owned()], ndots: 3 });
+}
+
+#[test]
+fn the_list_of_a_stack_is_known_without_its_resolv_conf() {
+    let assumed = ["default", "prod"].map(|stack| SearchList::of(["warren"]).in_stack(&stack.parse().expect("valid")));
+    assert_eq!(assumed, [WARREN, STACK].map(SearchList::parse));
 }
