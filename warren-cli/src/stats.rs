@@ -13,7 +13,7 @@ use warren_manifest::parse;
 use warren_proto::v1;
 
 use crate::{
-    client::ClientArguments,
+    client::{AllStacks, ClientArguments},
     error::Error,
     objects::{container, node},
     output::{self, Format, FormatArguments, say},
@@ -45,6 +45,8 @@ pub(crate) struct WatchArguments {
     /// Print once and exit.
     #[arg(long, visible_alias = "no-stream")]
     pub(crate) once: bool,
+    #[command(flatten)]
+    pub(crate) stacks: AllStacks,
 }
 
 /// The two latest messages of a node.
@@ -84,6 +86,8 @@ fn percent(before: u64, now: u64, seconds: f64) -> f64 {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Row {
     id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    stack: String,
     pub(crate) name: String,
     pub(crate) node: String,
     /// In percent of one processor; `None` until there are two samples.
@@ -132,10 +136,10 @@ impl Nodes {
         self.0.values()
     }
 
-    /// All containers, sorted by name.
+    /// All containers, sorted by stack and name.
     pub(crate) fn rows(&self) -> Vec<Row> {
         let mut rows: Vec<Row> = self.0.values().flat_map(rows).collect();
-        rows.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        rows.sort_by(|a, b| (&a.stack, &a.name, &a.id).cmp(&(&b.stack, &b.name, &b.id)));
         rows
     }
 }
@@ -154,6 +158,7 @@ fn rows(seen: &Seen) -> impl Iterator<Item = Row> {
         let share = |read: fn(&v1::ContainerStats) -> u64| Some(percent(read(known?), read(stats), elapsed?));
         Row {
             id: stats.container_id.clone(),
+            stack: stats.stack.clone(),
             name: container::name_of(&stats.service_name, stats.slot),
             node: hostname.clone(),
             cpu_percent: share(|stats| stats.cpu_usage_nanos),
@@ -192,12 +197,13 @@ fn of(value: String, limit: u64, show: fn(u64) -> String) -> String {
 }
 
 /// The table of containers.
-pub(crate) fn table(rows: &[Row]) -> Vec<String> {
+pub(crate) fn table(rows: &[Row], stacks: AllStacks) -> Vec<String> {
     let header = ["ID", "NAME", "NODE", "CPU", "MEMORY", "PIDS", "NET IN", "NET OUT", "DISK READ", "DISK WRITTEN"];
-    output::render(
+    output::render_by_stack(
+        stacks.all_stacks,
         header,
         rows.iter().map(|row| {
-            [
+            let cells = [
                 output::short(&row.id),
                 row.name.clone(),
                 row.node.clone(),
@@ -208,7 +214,8 @@ pub(crate) fn table(rows: &[Row]) -> Vec<String> {
                 row.network_transmit_bytes.map_or_else(|| "-".to_owned(), bytes),
                 bytes(row.block_read_bytes),
                 bytes(row.block_write_bytes),
-            ]
+            ];
+            (row.stack.as_str(), cells)
         }),
     )
 }
@@ -223,10 +230,12 @@ pub(crate) async fn watch(
 ) -> Result<(), Error> {
     let period = Duration::try_from(arguments.interval).unwrap_or_default();
     let request = v1::StreamStatsRequest {
-        service: arguments.service.clone().unwrap_or_default(),
-        container: container.clone().unwrap_or_default(),
+        service: client.qualify(arguments.service.as_deref().unwrap_or_default()),
+        container: client.qualify(container.as_deref().unwrap_or_default()),
         node: arguments.node.clone().unwrap_or_default(),
         interval: Some(arguments.interval),
+        stack: client.stack().to_proto(),
+        all_stacks: arguments.stacks.all_stacks,
     };
     let mut messages = client.stats().await?.stream_stats(request).await?.into_inner();
     let mut nodes = Nodes::default();
@@ -297,8 +306,8 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         let print_structured = if arguments.once { output::print_structured } else { output::print_next_structured };
         match screen {
             _ if print_structured(format.format, &rows)? => {}
-            Some(screen) => screen.show(&table(&rows))?,
-            None => table(&rows).iter().for_each(|line| say!("{line}")),
+            Some(screen) => screen.show(&table(&rows, arguments.stacks))?,
+            None => table(&rows, arguments.stacks).iter().for_each(|line| say!("{line}")),
         }
         Ok(())
     })

@@ -212,7 +212,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         let mut rows: Vec<Row> = nodes.rows();
         // By CPU usage, highest first, then by name.
         rows.sort_by(|a, b| b.cpu_percent.unwrap_or(0.0).total_cmp(&a.cpu_percent.unwrap_or(0.0)));
-        let (containers, services) = (stats::table(&rows), services.borrow().clone());
+        let (containers, services) = (stats::table(&rows, arguments.watch.stacks), services.borrow().clone());
         if let Some(screen) = screen {
             // A screen is cut off at the bottom, and there may be many containers.
             let space = services.first().map(|_| String::new());

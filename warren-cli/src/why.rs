@@ -8,6 +8,7 @@ use futures::{FutureExt as _, future::join_all};
 use serde::Serialize;
 use tonic::{Code, Status};
 use warren_proto::v1::{self, ContainerState, Health, NodeStatus};
+use warren_spec::Stack;
 
 use crate::{
     client::ClientArguments,
@@ -47,6 +48,8 @@ const OUTPUTS_SHOWN: usize = 10;
 #[serde(rename_all = "camelCase")]
 struct Story<'a> {
     id: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    stack: String,
     name: String,
     /// The current state and its reason, in one sentence.
     summary: String,
@@ -82,13 +85,15 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         Ok(found) => (Some(found), None),
         Err(error) if is_unknown(&error) => match container::get(client, arguments.name.clone()).await {
             Err(error) if is_unknown(&error) => {
-                let why = format!("there is no service or container {:?}", arguments.name);
+                let why = format!("there is no service or container {:?}", client.qualify(&arguments.name));
                 return Err(Status::not_found(why).into());
             }
             found => (None, Some(found?)),
         },
         Err(error) => return Err(error),
     };
+    // From here on, references are complete IDs, which need no stack.
+    let client = &client.in_stack(Stack::DEFAULT);
     let of_service = service.as_ref().map(|found| &found.id).or(wanted.as_ref().map(|found| &found.service_id));
     let request = v1::GetFindingsRequest { service: of_service.cloned().unwrap_or_default(), ..Default::default() };
     let report = stats::findings(client, request);
@@ -132,6 +137,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         troubled.extend(explained_by_output(it, before).map(|source| (stories.len(), source)));
         stories.push(Story {
             id: it.id.clone(),
+            stack: it.stack.clone(),
             name: container::name_of(&it.service_name, it.slot),
             summary: summary(it, node_status(it), policy, before) + &slowest(&steps),
             steps,

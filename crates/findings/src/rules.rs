@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use warren_proto::v1::{ActivitySignal as Signal, Finding, FindingKind as Kind};
+use warren_spec::Stack;
 
 use crate::{
     tally::{Tallies, Tally},
     text::{percent, seconds},
-    topic::Topic,
+    topic::{REFUSED, Topic},
 };
+
+/// Says whether the isolation of stacks keeps a client from a target. Both are qualified names of services.
+pub(crate) type IsIsolated<'a> = &'a dyn Fn(&str, &str) -> bool;
 
 /// The least that is worth a finding.
 #[derive(Clone, Copy)]
@@ -19,6 +23,8 @@ struct Threshold {
 }
 
 const KILLS: Threshold = Threshold { amount: 1.0, share: 0.0 };
+/// A retry would be refused too.
+const NOT_ALLOWED: Threshold = Threshold { amount: 1.0, share: 0.0 };
 /// More than one look-up, which is a query for A and one for AAAA. It does not matter how well other names resolve.
 const NAME_FAILURES: Threshold = Threshold { amount: 3.0, share: 0.0 };
 const OPERATIONS: Threshold = Threshold { amount: 3.0, share: 0.01 };
@@ -35,11 +41,11 @@ const FAILURE_WEIGHT: f64 = 10.0;
 const SEGMENT: f64 = 1448.0;
 
 /// Returns the problems of a workload, worst first.
-pub(crate) fn findings(workload: &str, tallies: &Tallies) -> Vec<Finding> {
+pub(crate) fn findings(workload: &str, tallies: &Tallies, is_isolated: IsIsolated<'_>) -> Vec<Finding> {
     let mut findings: Vec<_> = oom_kills(tallies)
         .into_iter()
         .chain(dns_failures(tallies))
-        .chain(connect_failures(tallies))
+        .chain(connect_failures(workload, tallies, is_isolated))
         .chain(throttling(tallies))
         .chain(contention(workload, tallies))
         .chain(pressure(tallies))
@@ -48,6 +54,7 @@ pub(crate) fn findings(workload: &str, tallies: &Tallies) -> Vec<Finding> {
         .chain(retransmits(tallies))
         .chain(request_failures(tallies))
         .chain(slowness(tallies, Kind::SlowRequests, Signal::RequestDurations))
+        .chain(refused_clients(workload, tallies, is_isolated))
         .collect();
     let class = |finding: &Finding| (finding.over_for.is_some(), is_symptom(finding.kind()));
     findings.sort_by(|a, b| class(a).cmp(&class(b)).then(harm(b).total_cmp(&harm(a))));
@@ -55,14 +62,16 @@ pub(crate) fn findings(workload: &str, tallies: &Tallies) -> Vec<Finding> {
 }
 
 fn is_symptom(kind: Kind) -> bool {
-    matches!(kind, Kind::RequestFailures | Kind::SlowRequests | Kind::Retransmits)
+    matches!(kind, Kind::RequestFailures | Kind::SlowRequests | Kind::Retransmits | Kind::ClientNotAllowed)
 }
 
 fn harm(finding: &Finding) -> f64 {
     match finding.kind() {
-        Kind::OomKills | Kind::DnsFailures | Kind::ConnectFailures | Kind::RequestFailures => {
+        Kind::OomKills | Kind::DnsFailures | Kind::ConnectFailures | Kind::NotAllowed | Kind::RequestFailures => {
             finding.share * FAILURE_WEIGHT
         }
+        // The harm is to the client.
+        Kind::ClientNotAllowed => 0.0,
         _ => finding.share,
     }
 }
@@ -114,9 +123,13 @@ fn dns_failures(tallies: &Tallies) -> impl Iterator<Item = Finding> {
     })
 }
 
-fn connect_failures(tallies: &Tallies) -> impl Iterator<Item = Finding> {
-    tallies.faults(Signal::Connects).filter_map(|(topic, failed)| {
+fn connect_failures(workload: &str, tallies: &Tallies, is_isolated: IsIsolated<'_>) -> impl Iterator<Item = Finding> {
+    tallies.faults(Signal::Connects).filter_map(move |(topic, failed)| {
         let all = tallies.total_about(Signal::Connects, &topic.subject).amount;
+        if topic.fault == REFUSED && is_isolated(workload, &qualified_subject(workload, topic)) {
+            let word = |_| format!("{} to {} refused: {}", connections(failed), topic.subject, advice(workload, "its"));
+            return NOT_ALLOWED.judge(Kind::NotAllowed, &topic.subject, failed, all, word);
+        }
         // Clients try ::1 and then 127.0.0.1, so up to half of their attempts fail although all is well.
         let threshold = if topic.subject == "localhost" { Threshold { share: 0.6, ..OPERATIONS } } else { OPERATIONS };
         let fault = match topic.fault.as_str() {
@@ -127,6 +140,31 @@ fn connect_failures(tallies: &Tallies) -> impl Iterator<Item = Finding> {
         let word = |share| format!("{share} of connections to {} {fault} ({} of {all})", peer(topic), failed.amount);
         threshold.judge(Kind::ConnectFailures, &topic.subject, failed, all, word)
     })
+}
+
+fn refused_clients(workload: &str, tallies: &Tallies, is_isolated: IsIsolated<'_>) -> impl Iterator<Item = Finding> {
+    tallies.of(Signal::RefusedClients).filter_map(move |(topic, refused)| {
+        let client = Some(qualified_subject(workload, topic)).filter(|client| is_isolated(client, workload))?;
+        let advice = advice(&client, "this service's");
+        let word = |_| format!("{} from {} refused: {advice}", connections(refused), topic.subject);
+        NOT_ALLOWED.judge(Kind::ClientNotAllowed, &topic.subject, refused, refused.amount, word)
+    })
+}
+
+/// Returns the qualified name of the other service that a topic of `workload` is about.
+fn qualified_subject(workload: &str, topic: &Topic) -> String {
+    let (stack, name) = Stack::split(workload).0.resolve(&topic.subject);
+    stack.qualify(name)
+}
+
+fn connections(tally: &Tally) -> String {
+    format!("{} connection{}", tally.amount, if tally.amount > 1.0 { "s" } else { "" })
+}
+
+/// Says why a client is refused, and how to allow it.
+fn advice(client: &str, whose: &str) -> String {
+    let (stack, name) = Stack::split(client);
+    format!("stack {stack} is not in {whose} allowFrom; to allow it, add {stack} or {stack}/{name}")
 }
 
 fn throttling(tallies: &Tallies) -> Option<Finding> {

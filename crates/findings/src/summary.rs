@@ -3,9 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use warren_proto::v1::{self, ActivitySignal as Signal};
+use warren_spec::Stack;
 
 use crate::{
-    rules,
+    rules::{self, IsIsolated},
     tally::Tallies,
     window::{INTERVAL, LENGTH},
 };
@@ -56,15 +57,33 @@ impl Summary {
         self.gaps.push(v1::MeasurementGap { hostname, message, window: window.map(Into::into) });
     }
 
-    /// Returns the findings and rates of each service.
+    /// Returns the findings and rates of each workload, under its whole name.
     #[must_use]
-    pub fn report(mut self) -> v1::GetFindingsResponse {
+    pub fn report(self) -> v1::GetFindingsResponse {
+        self.judge(&|_, _| false)
+    }
+
+    /// Returns the findings and rates of a cluster's services, by stack and name. `is_isolated` gets the qualified names
+    /// of a client and a target, and says whether the isolation of stacks refuses their connections.
+    #[must_use]
+    pub fn report_by_stack(self, is_isolated: impl Fn(&str, &str) -> bool) -> v1::GetFindingsResponse {
+        let mut report = self.judge(&is_isolated);
+        for service in &mut report.services {
+            let (stack, name) = Stack::split(&service.name);
+            (service.stack, service.name) = (stack.to_proto(), name.to_owned());
+        }
+        report.services.sort_by(|a, b| (&a.stack, &a.name).cmp(&(&b.stack, &b.name)));
+        report
+    }
+
+    fn judge(mut self, is_isolated: IsIsolated<'_>) -> v1::GetFindingsResponse {
         let services = self.services.into_iter().map(|(name, tallies)| v1::ServiceFindings {
-            findings: rules::findings(&name, &tallies),
+            findings: rules::findings(&name, &tallies, is_isolated),
             requests: rates(&tallies, Signal::Requests, Signal::Requests, Signal::RequestDurations),
             dns_queries: rates(&tallies, Signal::Queries, Signal::NameFailures, Signal::QueryDurations),
             connections: rates(&tallies, Signal::Connects, Signal::Connects, Signal::ConnectDurations),
             name,
+            stack: String::new(),
         });
         self.gaps.sort_by(|a, b| a.hostname.cmp(&b.hostname));
         v1::GetFindingsResponse { window: Some(self.window.into()), services: services.collect(), gaps: self.gaps }

@@ -265,3 +265,46 @@ fn a_busy_node_has_a_shorter_window_with_exact_counts() {
     assert!((100.0..200.0).contains(&activity.window_seconds), "{}", activity.window_seconds);
     assert!(activity.increases.iter().all(|increase| increase.amount * 10.0 == activity.window_seconds));
 }
+
+/// Returns what a manager finds for one service, in a cluster where only `ops/open` allows other stacks.
+fn findings_in_cluster(service: &str, node: &Node) -> Vec<String> {
+    let mut summary = Summary::new([service.to_owned()], Duration::ZERO);
+    summary.add("n1", node.window.activity(&node.latest, LENGTH, Some(service)));
+    let stack = |name: &str| warren_spec::Stack::split(name).0;
+    let report = summary.report_by_stack(|client, target| stack(client) != stack(target) && target != "ops/open");
+    report.services[0].findings.iter().map(|finding| finding.message.clone()).collect()
+}
+
+#[test]
+fn refusals_by_isolation_are_told_from_closed_ports() {
+    let refused = |stack, peer, count: u32| {
+        counter("tcp_connects", &[("stack", stack), ("peer", peer), ("result", "refused")], count)
+    };
+    let series = vec![refused("test", "default/db", 1), refused("prod", "db", 4), refused("prod", "ops/open", 3)];
+    let node = Node::new(Vec::new()).then(series);
+    let advice = "allowFrom; to allow it, add test or test/web";
+    assert_eq!(
+        findings_in_cluster("test/web", &node),
+        [format!("1 connection to default/db refused: stack test is not in its {advice}")]
+    );
+    assert_eq!(
+        findings_in_cluster("db", &node),
+        [format!("1 connection from test/web refused: stack test is not in this service's {advice}")]
+    );
+    assert_eq!(
+        findings_in_cluster("prod/web", &node),
+        ["100 % of connections to db refused (4 of 4)", "100 % of connections to ops/open refused (3 of 3)"]
+    );
+    for healthy in ["web", "prod/db", "ops/open"] {
+        assert_eq!(findings_in_cluster(healthy, &node), [""; 0]);
+    }
+}
+
+#[test]
+fn a_namesake_in_another_stack_is_a_neighbour() {
+    let series = [behind("web", 3.0), behind("default/web", 2.0)].map(|series| series.with_label("stack", "prod"));
+    assert_eq!(
+        findings_in_cluster("prod/web", &Node::new(Vec::new()).then(series.into())),
+        ["waits for CPU behind its own threads and default/web, 50 % of the time"]
+    );
+}

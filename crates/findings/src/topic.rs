@@ -1,10 +1,13 @@
 //! What the series that findings use are about. Only this module knows their names and labels.
 
 use warren_proto::v1::ActivitySignal as Signal;
-use warren_telemetry::{Labels, Series};
+use warren_spec::Stack;
+use warren_telemetry::{Labels, Series, stacks};
 
 /// The fault of operations that took longer than [`Topic::slow_from`].
 pub(crate) const SLOW: &str = "slow";
+/// The fault of connections that were reset, by the peer or by the isolation of stacks.
+pub(crate) const REFUSED: &str = "refused";
 
 /// What is counted for a workload. The fields are those of `Increase` in the API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,10 +39,23 @@ pub(crate) fn signal(metric: &str) -> Option<Signal> {
     })
 }
 
-/// Returns the name of a service, or `NAMESPACE/WORKLOAD/CONTAINER` without the parts that are missing.
+/// Returns the qualified name of a service, or `NAMESPACE/WORKLOAD/CONTAINER` without the parts that are missing.
 pub(crate) fn workload(labels: &Labels) -> String {
-    let parts = ["service", "backend", "namespace", "workload", "container"];
+    let parts = ["stack", "service", "backend", "namespace", "workload", "container"];
     parts.into_iter().filter_map(|label| labels.get(label)).collect::<Vec<_>>().join("/")
+}
+
+/// If a series counts refused connections to a service of another stack, returns the qualified name of that service,
+/// and the topic from its side.
+pub(crate) fn refusing_service(signal: Signal, labels: &Labels) -> Option<(String, Topic)> {
+    if signal != Signal::Connects || labels.get("result") != Some(REFUSED) {
+        return None;
+    }
+    let own: Stack = labels.get("stack").unwrap_or_default().parse().ok()?;
+    let (stack, name) = own.resolve(labels.get("peer")?);
+    let subject = stacks::relative_name(&stack, &own.qualify(labels.get("service")?));
+    let topic = Topic { signal: Signal::RefusedClients, subject, fault: REFUSED.to_owned() };
+    (stack != own).then(|| (stack.qualify(name), topic))
 }
 
 /// Whether a series says that the kernel probes are not loaded.
@@ -57,7 +73,9 @@ impl Topic {
             Signal::NameFailures => labels.get("reason"),
             _ => None,
         };
-        Self { signal, subject: subject.unwrap_or_default().to_owned(), fault: fault.unwrap_or_default().to_owned() }
+        let is_own_threads = signal == Signal::Preempted && subject == labels.get("service");
+        let subject = if is_own_threads { workload(labels) } else { subject.unwrap_or_default().to_owned() };
+        Self { signal, subject, fault: fault.unwrap_or_default().to_owned() }
     }
 
     /// The duration in seconds above which an operation is slow. A lost SYN delays a connection by 1 s.

@@ -130,13 +130,19 @@ impl Window {
         let open = self.interval_until(reading);
         let closed = self.intervals.iter().filter(|interval| open.is_some() && reading.at - interval.end < length);
         let age = |at: Instant| (reading.at - at).as_secs_f64();
+        let is_wanted = |workload: &str| wanted.is_none_or(|wanted| wanted == workload);
         let (mut workloads, mut window_seconds) = (BTreeMap::<String, Tallies>::new(), 0.0);
         for interval in closed.chain(&open) {
             window_seconds = age(interval.begin).max(window_seconds);
             for change in &interval.changes {
                 let workload = topic::workload(&change.labels);
-                if wanted.is_none_or(|wanted| wanted == workload) {
+                if is_wanted(&workload) {
                     change.add_to(workloads.entry(workload).or_default(), age(interval.end));
+                }
+                if let Some((target, topic)) = topic::refusing_service(change.signal, &change.labels)
+                    && is_wanted(&target)
+                {
+                    workloads.entry(target).or_default().add(topic, &change.tally(age(interval.end)));
                 }
             }
         }
@@ -238,9 +244,13 @@ impl Change {
         (amount >= 0.0).then(|| Self { signal, labels: labels.clone(), amount, out_of: 0.0, buckets })
     }
 
+    fn tally(&self, age: f64) -> Tally {
+        Tally { amount: self.amount, out_of: self.out_of, first_age: age, last_age: age, ..Tally::EMPTY }
+    }
+
     fn add_to(&self, tallies: &mut Tallies, age: f64) {
         let topic = Topic::new(self.signal, &self.labels);
-        let tally = Tally { amount: self.amount, out_of: self.out_of, first_age: age, last_age: age, ..Tally::EMPTY };
+        let tally = self.tally(age);
         if self.buckets.is_empty() {
             return tallies.add(topic, &tally);
         }

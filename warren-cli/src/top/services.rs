@@ -18,19 +18,22 @@ const SHOWN_LIVE: usize = 10;
 /// Fetches and renders the table. It is empty without traffic, and if the manager is too old to have rates.
 pub(super) async fn lines(client: &ClientArguments, watch: &WatchArguments) -> Vec<String> {
     let request = v1::GetFindingsRequest {
-        service: watch.service.clone().unwrap_or_default(),
+        service: client.qualify(watch.service.as_deref().unwrap_or_default()),
         node: watch.node.clone().unwrap_or_default(),
         window: Some(WINDOW.into()),
+        stack: client.stack().to_proto(),
+        all_stacks: watch.stacks.all_stacks,
     };
     let lines = match stats::findings(client, request).await {
-        Ok(report) => table(report.unwrap_or_default(), if watch.once { usize::MAX } else { SHOWN_LIVE }),
+        Ok(report) => table(report.unwrap_or_default(), watch),
         Err(error) => vec![format!("the rates of services are missing: {error}")],
     };
     lines.iter().map(|line| output::printable(line).into_owned()).collect()
 }
 
 /// Renders the services with traffic: those with the most failures first, then the busiest.
-fn table(mut report: v1::GetFindingsResponse, shown: usize) -> Vec<String> {
+fn table(mut report: v1::GetFindingsResponse, watch: &WatchArguments) -> Vec<String> {
+    let shown = if watch.once { usize::MAX } else { SHOWN_LIVE };
     report.services.retain(|service| service.requests.or(service.dns_queries).is_some());
     if report.services.is_empty() {
         return Vec::new();
@@ -44,9 +47,9 @@ fn table(mut report: v1::GetFindingsResponse, shown: usize) -> Vec<String> {
     let rows = report.services.iter().take(shown).map(|service| {
         let [[requests, errors, latency], [queries, failed, dns_latency]] =
             [service.requests, service.dns_queries].map(cells);
-        [service.name.clone(), requests, errors, latency, queries, failed, dns_latency]
+        (service.stack.as_str(), [service.name.clone(), requests, errors, latency, queries, failed, dns_latency])
     });
-    let mut lines = output::render(header, rows);
+    let mut lines = output::render_by_stack(watch.stacks.all_stacks, header, rows);
     lines.extend((report.services.len() > shown).then(|| format!("and {} more", report.services.len() - shown)));
     report.gaps.retain(|gap| gap.window.is_none());
     lines.extend(text::gaps(&report.gaps));

@@ -30,8 +30,9 @@ const MAX_INTERVAL: Duration = Duration::from_secs(3600);
 const AGAIN: Duration = Duration::from_secs(2);
 
 /// Which statistics are requested.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 struct Filter {
+    scope: lookup::Scope,
     service: Option<ServiceId>,
     container: Option<ContainerId>,
     node: Option<NodeId>,
@@ -39,7 +40,10 @@ struct Filter {
 
 impl Filter {
     fn new(state: &State, request: &v1::StreamStatsRequest) -> Result<Self, Error> {
-        let mut filter = Self::default();
+        // A reference has its own stack.
+        let has_reference = !request.service.is_empty() || !request.container.is_empty();
+        let scope = lookup::Scope::new(&request.stack, request.all_stacks || has_reference)?;
+        let mut filter = Self { scope, service: None, container: None, node: None };
         if !request.service.is_empty() {
             filter.service = Some(lookup::find::<Service>(state, &request.service)?.id.clone());
         }
@@ -71,7 +75,9 @@ impl Filter {
             let Some(container) = state.container(&ContainerId::from(stats.container_id.clone())) else { return false };
             stats.service_name.clone_from(&container.service_name);
             stats.slot = container.slot;
-            self.service.as_ref().is_none_or(|service| *service == container.service)
+            stats.stack = container.stack().to_proto();
+            self.scope.includes(container.stack())
+                && self.service.as_ref().is_none_or(|service| *service == container.service)
                 && self.container.as_ref().is_none_or(|wanted| *wanted == container.id)
         });
         stats

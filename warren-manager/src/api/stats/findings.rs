@@ -6,6 +6,7 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 use tonic::Status;
 use warren_findings::{LENGTH, Summary};
 use warren_proto::v1;
+use warren_spec::{AllowedClient, Stack};
 
 use super::Stats;
 use crate::{
@@ -33,12 +34,14 @@ impl Stats {
             return Err(Invalid::new("window", "must be between 1 s and 5 min").into());
         }
         let (service, window, names) = if request.service.is_empty() {
-            (String::new(), window, state.services().map(|service| service.spec.name.clone()).collect())
+            let scope = lookup::Scope::new(&request.stack, request.all_stacks)?;
+            let services = state.services().filter(|service| scope.includes(&service.stack));
+            (String::new(), window, services.map(|service| service.qualified_name()).collect())
         } else {
             let service = lookup::find::<Service>(state, &request.service)?;
             // What is older than the service belongs to an earlier one of its name.
             let age = self.0.store.now().since(service.created_at);
-            (service.spec.name.clone(), window.min(age), vec![service.spec.name.clone()])
+            (service.qualified_name(), window.min(age), vec![service.qualified_name()])
         };
         let wanted = if request.node.is_empty() { None } else { Some(lookup::node(state, &request.node)?) };
         let query = &v1::ActivityQuery { service, window: Some(convert::wire_duration(window)) };
@@ -56,7 +59,7 @@ impl Stats {
                 Err(_) => summary.add_missing(hostname, "the node does not answer"),
             }
         }
-        Ok(summary.report())
+        Ok(summary.report_by_stack(|client, target| is_isolated(state, client, target)))
     }
 
     async fn activity(&self, node: &NodeId, query: v1::ActivityQuery) -> Result<v1::Activity, Status> {
@@ -76,4 +79,14 @@ impl Stats {
         }
         Ok(whole)
     }
+}
+
+/// Whether nodes refuse the connections of one service to another. Both names are qualified.
+fn is_isolated(state: &State, client: &str, target: &str) -> bool {
+    let [client, target] = [client, target].map(Stack::split).map(|(stack, name)| state.service_named(&stack, name));
+    let Some((client, target)) = client.zip(target) else { return false };
+    let mut allowed = target.spec.allow_from.iter().filter_map(|entry| entry.parse::<AllowedClient>().ok());
+    client.stack != target.stack
+        && [client, target].iter().all(|service| service.spec.container.network() != v1::NetworkMode::Host)
+        && !allowed.any(|allowed| allowed.includes(&client.stack, &client.spec.name))
 }
