@@ -6,7 +6,8 @@
   local nodes(range) = promql.relayed(c.nodeSelector, range, c.managerLabels),
   local common = (import 'common-alerts.libsonnet')(c, nodes),
   local alert = common.alert,
-  local responses(filter='') = nodes('5m').rate('warren_ingress_responses_total', 'host, backend', filter),
+  local qualified = { [label]: common.qualified(label) for label in ['service', 'backend', 'name'] },
+  local responses(filter='') = nodes('5m').rate('warren_ingress_responses_total', 'host, stack, backend', filter),
 
   prometheusAlerts+:: {
     groups+: [
@@ -103,22 +104,22 @@
             'WarrenServiceShort', 'warning', '5m',
             |||
               sum without (state) (warren_service_containers{%(s)s, state=~"ready|completed"})
-                < on (instance, service) group_left () warren_service_containers{%(s)s, state="desired"}
+                < on (instance, stack, service) group_left () warren_service_containers{%(s)s, state="desired"}
             ||| % { s: c.managerSelector },
             'A service has too few containers',
-            '{{ $labels.service }} has had only {{ $value }} ready containers for five minutes. `warren service ps {{ $labels.service }}` says why.',
+            '%(service)s has had only {{ $value }} ready containers for five minutes. `warren service ps %(service)s` says why.' % qualified,
           ),
           alert(
             'WarrenContainersRestart', 'warning', null,
-            managers('15m').increase('warren_container_restarts_total', 'service') + ' > 5',
+            managers('15m').increase('warren_container_restarts_total', 'stack, service') + ' > 5',
             'A service keeps failing',
-            'Containers of {{ $labels.service }} ended and were replaced {{ $value | humanize }} times in 15 minutes. `warren why {{ $labels.service }}` says why.',
+            'Containers of %(service)s ended and were replaced {{ $value | humanize }} times in 15 minutes. `warren why %(service)s` says why.' % qualified,
           ),
           alert(
             'WarrenOutOfMemory', 'warning', null,
-            managers('15m').increase('warren_container_out_of_memory_total', 'service') + ' > 0',
+            managers('15m').increase('warren_container_out_of_memory_total', 'stack, service') + ' > 0',
             'Containers run out of memory',
-            'The kernel killed {{ $value | humanize }} containers of {{ $labels.service }} in 15 minutes: raise their memory limit, or reduce their memory use.',
+            'The kernel killed {{ $value | humanize }} containers of %(service)s in 15 minutes: raise their memory limit, or reduce their memory use.' % qualified,
           ),
         ] + common.containers,
       },
@@ -129,16 +130,16 @@
             'WarrenIngressFails', 'warning', '5m',
             '%s\n  / %s > %g' % [responses(', code=~"5.."'), responses(), c.ingressFailing],
             'HTTP requests fail',
-            '{{ $value | humanizePercentage }} of the requests for {{ $labels.host }} that {{ $labels.backend }} answers get a status of 500 or more.',
+            '{{ $value | humanizePercentage }} of the requests for {{ $labels.host }} that %(backend)s answers get a status of 500 or more.' % qualified,
           ),
           alert(
             'WarrenIngressUnavailable', 'critical', '2m',
             |||
               %(unavailable)s > 0
-                unless on (backend) label_replace(warren_service_containers{%(m)s, state="ready"} > 0, "backend", "$1", "service", "(.+)")
+                unless on (stack, backend) label_replace(warren_service_containers{%(m)s, state="ready"} > 0, "backend", "$1", "service", "(.+)")
             ||| % { unavailable: responses(', code="503"'), m: c.managerSelector },
             'A site has no ready container',
-            'Requests for {{ $labels.host }} get status 503: {{ $labels.backend }} has no ready container. `warren service ps {{ $labels.backend }}` says why.',
+            'Requests for {{ $labels.host }} get status 503: %(backend)s has no ready container. `warren service ps %(backend)s` says why.' % qualified,
           ),
           alert(
             'WarrenCertificateExpires', 'warning', null,
@@ -148,7 +149,7 @@
                 < clamp_max(warren_certificate_lifetime_seconds{%(s)s} / 4, 7 * 86400)
             ||| % { s: c.managerSelector },
             'A certificate expires soon',
-            'The certificate in secret {{ $labels.name }} expires in {{ $value | humanizeDuration }}. `warren certificate ls` and `warren ingress ls` say why it was not renewed.',
+            'The certificate in secret %(name)s expires in {{ $value | humanizeDuration }}. `warren certificate ls` and `warren ingress ls` say why it was not renewed.' % qualified,
           ),
         ],
       },

@@ -8,12 +8,14 @@ function(c, nodes) {
     labels: { severity: severity },
     annotations: { summary: summary, description: description },
   },
+  // The template of the qualified name of the object in a label, as commands take it.
+  qualified(label):: '{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.%s }}' % label,
   local alert = self.alert,
   local rate = nodes('5m').rate,
   local quantile = nodes('5m').quantile,
   // A service of a cluster, or a workload of another engine.
-  local workload = 'node, namespace, workload, service',
-  local whose = '{{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }}',
+  local workload = 'node, namespace, workload, stack, service',
+  local whose = '{{ $labels.workload }}%s on {{ $labels.node }}' % self.qualified('service'),
 
   telemetry: [
     alert(

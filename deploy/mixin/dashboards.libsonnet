@@ -10,12 +10,14 @@
   local node = '%s, node=~"$node"' % c.nodeSelector,
   local manager = c.managerSelector,
   local nodes = promql.relayed(node, '$__rate_interval', c.managerLabels, c.dashboardStep),
+  local stack = ', stack=~"$stack"',
+  local services = nodes { scope:: stack },
   local managers = promql.managers(manager, '$__rate_interval'),
 
   // A service of a cluster, or a workload of another engine: labels that a series lacks are empty.
-  local workload = 'namespace, workload, service',
-  local workloadLegend = '{{namespace}} {{workload}}{{service}}',
-  local common = (import 'common-panels.libsonnet')(nodes, '', workload, workloadLegend),
+  local workload = 'namespace, workload, stack, service',
+  local workloadLegend = '{{namespace}}{{stack}} {{workload}}{{service}}',
+  local common = (import 'common-panels.libsonnet')(services, '', workload, workloadLegend),
 
   local rows = [
     {
@@ -50,42 +52,42 @@
           target(nodes.rate('warren_container_sigterm_ignored_total', 'node'), 'signal ignored, {{node}}'),
           target(nodes.rate('warren_container_stop_escalations_total', 'node'), 'killed, {{node}}'),
         ]),
-        graph('Container restarts', 'cps', [target(managers.rate('warren_container_restarts_total', 'service'), '{{service}}')]),
+        graph('Container restarts', 'cps', [target(managers.rate('warren_container_restarts_total', 'stack, service', stack), '{{stack}} {{service}}')]),
         graph('Scheduling latency', 's', quantiles(managers, 'warren_scheduling_latency_seconds', 'instance', '')),
       ],
     },
     {
       title: 'Containers, by workload',
       panels: [
-        graph('Start', 's', quantiles(nodes, 'warren_container_start_duration_seconds', workload, workloadLegend)),
-        graph('Stop', 's', quantiles(nodes, 'warren_container_stop_duration_seconds', workload, workloadLegend)),
+        graph('Start', 's', quantiles(services, 'warren_container_start_duration_seconds', workload, workloadLegend)),
+        graph('Stop', 's', quantiles(services, 'warren_container_stop_duration_seconds', workload, workloadLegend)),
         graph('Failures', 'cps', [
-          target(nodes.rate('warren_container_exits_total', workload + ', reason', ', reason=~"error|oom"'), workloadLegend + ' {{reason}}'),
-          target(nodes.rate('warren_container_start_failures_total', workload), workloadLegend + ' not started'),
+          target(services.rate('warren_container_exits_total', workload + ', reason', ', reason=~"error|oom"'), workloadLegend + ' {{reason}}'),
+          target(services.rate('warren_container_start_failures_total', workload), workloadLegend + ' not started'),
         ]),
         graph('Stop signal ignored', 'cps', [
-          target(nodes.rate('warren_container_sigterm_ignored_total', workload), workloadLegend),
+          target(services.rate('warren_container_sigterm_ignored_total', workload), workloadLegend),
         ], 'These containers are killed after the stop timeout.'),
       ],
     },
     {
       title: 'Ingress',
       panels: [
-        graph('HTTP requests', 'reqps', [target(nodes.rate('warren_ingress_requests_total', 'host, backend'), '{{host}} {{backend}}')]),
-        graph('HTTP duration', 's', quantiles(nodes, 'warren_ingress_request_duration_seconds', 'host, backend', '{{host}} {{backend}}')),
+        graph('HTTP requests', 'reqps', [target(services.rate('warren_ingress_requests_total', 'host, stack, backend'), '{{host}} {{stack}} {{backend}}')]),
+        graph('HTTP duration', 's', quantiles(services, 'warren_ingress_request_duration_seconds', 'host, stack, backend', '{{host}} {{stack}} {{backend}}')),
         graph('HTTP errors', 'short', [
-          target(nodes.increase('warren_ingress_responses_total', 'host, backend, code', ', code=~"[45].."'), '{{host}} {{backend}} {{code}}'),
+          target(services.increase('warren_ingress_responses_total', 'host, stack, backend, code', ', code=~"[45].."'), '{{host}} {{stack}} {{backend}} {{code}}'),
         ]),
         graph(
-          'Time to respond', 's', quantiles(nodes, 'warren_ingress_upstream_duration_seconds', 'host, backend', '{{host}} {{backend}}'),
+          'Time to respond', 's', quantiles(services, 'warren_ingress_upstream_duration_seconds', 'host, stack, backend', '{{host}} {{stack}} {{backend}}'),
           'Time until the container begins to respond, without the transfer to the client.'
         ),
         graph('Avoided containers', 'short', [
-          target('sum by (node, service) (1 - warren_ingress_backend_up{%s, node=~"$node"})' % c.agentSelector, '{{service}}, from {{node}}'),
+          target('sum by (node, stack, service) (1 - warren_ingress_backend_up{%s, node=~"$node"%s})' % [c.agentSelector, stack], '{{stack}} {{service}}, from {{node}}'),
         ], 'Ready containers that get no requests from the ingress of a node, because it could not reach them or they did not respond in time.'),
         graph('HTTP connections', 'short', [target('sum by (node, state) (warren_ingress_connections{%s})' % node, '{{node}} {{state}}')]),
         graph('Certificates expire in', 's', [
-          target('min by (name) (warren_certificate_expiry_timestamp_seconds{%s}) - time()' % manager, '{{name}}'),
+          target('min by (stack, name) (warren_certificate_expiry_timestamp_seconds{%s}) - time()' % (manager + stack), '{{stack}} {{name}}'),
         ]),
         graph('Certificate requests', 'short', [
           target('sum by (result) (warren_acme_operations_total{%s})' % manager, '{{result}}'),
@@ -95,9 +97,9 @@
     {
       title: 'DNS, seen in the kernel',
       panels: [
-        graph('Queries', 'reqps', [target(nodes.rate('warren_dns_queries_total', workload + ', rcode'), workloadLegend + ' {{rcode}}')]),
-        graph('Duration', 's', quantiles(nodes, 'warren_dns_query_duration_seconds', workload, workloadLegend)),
-        graph('Failures', 'reqps', [target(nodes.rate('warren_dns_lookup_failures_total', workload + ', reason'), workloadLegend + ' {{reason}}')]),
+        graph('Queries', 'reqps', [target(services.rate('warren_dns_queries_total', workload + ', rcode'), workloadLegend + ' {{rcode}}')]),
+        graph('Duration', 's', quantiles(services, 'warren_dns_query_duration_seconds', workload, workloadLegend)),
+        graph('Failures', 'reqps', [target(services.rate('warren_dns_lookup_failures_total', workload + ', reason'), workloadLegend + ' {{reason}}')]),
         graph('Retransmissions', 'pps', [
           target(nodes.rate('warren_dns_retransmits_total', 'node'), 'retransmitted, {{node}}'),
           target(nodes.rate('warren_dns_unmatched_responses_total', 'node'), 'unmatched, {{node}}'),
@@ -146,6 +148,7 @@
   grafanaDashboards+:: {
     'warren.json': g.dashboard(c.dashboardUid, 'Warren', c.dashboardRefresh, [
       g.variable('node', 'label_values(warren_probe_up{%s}, node)' % c.nodeSelector),
+      g.variable('stack', 'label_values(warren_service_containers{%s}, stack)' % manager, '.*'),
     ], rows),
   },
 }

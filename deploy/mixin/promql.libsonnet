@@ -4,7 +4,9 @@
   // Counters of the scraped processes. Every scrape has the metric `witness`, for each combination of the labels `owner`.
   local scraped(selector, range, witness, owner) = {
     local q = self,
-    series(metric, filter=''):: '%s{%s%s}' % [metric, selector, filter],
+    // A filter for all queries, by labels that the witness does not have.
+    scope:: '',
+    series(metric, filter=''):: '%s{%s%s}' % [metric, selector, q.scope + filter],
     merge(expr):: expr,
     samples(series):: '%s[%s]' % [series, range],
 
@@ -14,7 +16,7 @@
     increase(metric, by, filter='')::
       local series = q.series(metric, filter);
       local missedScrapes = 'max by (%(owner)s) (count_over_time(%(witness)s[%(range)s])) - on (%(owner)s) group_right () count_over_time(%(series)s[%(range)s])'
-                            % { owner: owner, witness: q.series(witness), series: series, range: range };
+                            % { owner: owner, witness: '%s{%s}' % [witness, selector], series: series, range: range };
       std.join('\n', [
         'sum by (%s) (' % by,
         '  ' + q.merge(series),

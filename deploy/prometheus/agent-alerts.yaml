@@ -95,10 +95,10 @@ groups:
       severity: "warning"
   - alert: "WarrenOomKills"
     annotations:
-      description: "The kernel killed {{ $value | humanize }} processes of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} in 15 minutes. Their containers may still run."
+      description: "The kernel killed {{ $value | humanize }} processes of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} in 15 minutes. Their containers may still run."
       summary: "Processes run out of memory"
     expr: |
-      sum by (node, namespace, workload, service) (
+      sum by (node, namespace, workload, stack, service) (
         warren_container_oom_kills_total{job="warren-agent"}
           unless warren_container_oom_kills_total{job="warren-agent"} offset 15m
           unless max by (instance, node) (count_over_time(warren_probe_up{job="warren-agent"}[15m])) - on (instance, node) group_right () count_over_time(warren_container_oom_kills_total{job="warren-agent"}[15m]) == 0
@@ -117,10 +117,10 @@ groups:
       severity: "warning"
   - alert: "WarrenSigtermIgnored"
     annotations:
-      description: "{{ $value | humanize }} containers of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} had no handler for the stop signal and ran until SIGKILL. An init process (--init) or `exec` in the entrypoint script helps."
+      description: "{{ $value | humanize }} containers of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} had no handler for the stop signal and ran until SIGKILL. An init process (--init) or `exec` in the entrypoint script helps."
       summary: "Containers ignore their stop signal"
     expr: |
-      sum by (node, namespace, workload, service) (
+      sum by (node, namespace, workload, stack, service) (
         warren_container_sigterm_ignored_total{job="warren-agent"}
           unless warren_container_sigterm_ignored_total{job="warren-agent"} offset 1h
           unless max by (instance, node) (count_over_time(warren_probe_up{job="warren-agent"}[1h])) - on (instance, node) group_right () count_over_time(warren_container_sigterm_ignored_total{job="warren-agent"}[1h]) == 0
@@ -130,23 +130,23 @@ groups:
       severity: "info"
   - alert: "WarrenDnsFails"
     annotations:
-      description: "{{ $value | humanizePercentage }} of the DNS queries of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} get no answer, or an error."
+      description: "{{ $value | humanizePercentage }} of the DNS queries of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} get no answer, or an error."
       summary: "DNS queries fail"
     expr: |
-      (sum by (node, namespace, workload, service) (rate(warren_dns_lookup_failures_total{job="warren-agent", reason!="nxdomain"}[5m]))
-        or sum by (node, namespace, workload, service) (rate(warren_dns_failures_total{job="warren-agent", reason!="nxdomain"}[5m])))
-      / (sum by (node, namespace, workload, service) (rate(warren_dns_queries_total{job="warren-agent"}[5m]))
-        - sum by (node, namespace, workload, service) (rate(warren_dns_search_misses_total{job="warren-agent"}[5m]))
-        or sum by (node, namespace, workload, service) (rate(warren_dns_queries_total{job="warren-agent"}[5m]))) > 0.05
+      (sum by (node, namespace, workload, stack, service) (rate(warren_dns_lookup_failures_total{job="warren-agent", reason!="nxdomain"}[5m]))
+        or sum by (node, namespace, workload, stack, service) (rate(warren_dns_failures_total{job="warren-agent", reason!="nxdomain"}[5m])))
+      / (sum by (node, namespace, workload, stack, service) (rate(warren_dns_queries_total{job="warren-agent"}[5m]))
+        - sum by (node, namespace, workload, stack, service) (rate(warren_dns_search_misses_total{job="warren-agent"}[5m]))
+        or sum by (node, namespace, workload, stack, service) (rate(warren_dns_queries_total{job="warren-agent"}[5m]))) > 0.05
     for: "5m"
     labels:
       severity: "warning"
   - alert: "WarrenDnsNameFails"
     annotations:
-      description: "{{ $value | humanize }} queries of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} for {{ $labels.name }} failed in 15 minutes ({{ $labels.reason }})."
+      description: "{{ $value | humanize }} queries of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} for {{ $labels.name }} failed in 15 minutes ({{ $labels.reason }})."
       summary: "A name does not resolve"
     expr: |
-      sum by (node, namespace, workload, service, name, reason) (
+      sum by (node, namespace, workload, stack, service, name, reason) (
         warren_dns_name_failures_total{job="warren-agent", name!~"(in-addr|ip6).arpa"}
           unless warren_dns_name_failures_total{job="warren-agent", name!~"(in-addr|ip6).arpa"} offset 15m
           unless max by (instance, node) (count_over_time(warren_probe_up{job="warren-agent"}[15m])) - on (instance, node) group_right () count_over_time(warren_dns_name_failures_total{job="warren-agent", name!~"(in-addr|ip6).arpa"}[15m]) == 0
@@ -156,49 +156,49 @@ groups:
       severity: "info"
   - alert: "WarrenDnsSlow"
     annotations:
-      description: "One in a hundred DNS answers for {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} takes {{ $value | humanizeDuration }}."
+      description: "One in a hundred DNS answers for {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} takes {{ $value | humanizeDuration }}."
       summary: "DNS answers are slow"
     expr: |
-      histogram_quantile(0.99, sum by (node, namespace, workload, service, le) (rate(warren_dns_query_duration_seconds_bucket{job="warren-agent"}[5m]))) > 1
+      histogram_quantile(0.99, sum by (node, namespace, workload, stack, service, le) (rate(warren_dns_query_duration_seconds_bucket{job="warren-agent"}[5m]))) > 1
     for: "10m"
     labels:
       severity: "warning"
   - alert: "WarrenConnectionsFail"
     annotations:
-      description: "{{ $value | humanizePercentage }} of the connections of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} to {{ $labels.peer }} are not established."
+      description: "{{ $value | humanizePercentage }} of the connections of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} to {{ $labels.peer }} are not established."
       summary: "TCP connections fail"
     expr: |
-      sum by (node, namespace, workload, service, peer) (rate(warren_tcp_connects_total{job="warren-agent", result!="established"}[5m]))
-        / sum by (node, namespace, workload, service, peer) (rate(warren_tcp_connects_total{job="warren-agent"}[5m])) > 0.05
+      sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job="warren-agent", result!="established"}[5m]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job="warren-agent"}[5m])) > 0.05
     for: "5m"
     labels:
       severity: "warning"
   - alert: "WarrenCpuThrottled"
     annotations:
-      description: "{{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} is throttled in {{ $value | humanizePercentage }} of the periods in which it runs."
+      description: "{{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} is throttled in {{ $value | humanizePercentage }} of the periods in which it runs."
       summary: "Containers reach their CPU limit"
     expr: |
-      sum by (node, namespace, workload, service) (rate(warren_container_cpu_throttled_periods_total{job="warren-agent"}[5m]))
-        / sum by (node, namespace, workload, service) (rate(warren_container_cpu_periods_total{job="warren-agent"}[5m])) > 0.25
-        and sum by (node, namespace, workload, service) (rate(warren_container_cpu_throttled_seconds_total{job="warren-agent"}[5m])) > 0.05
+      sum by (node, namespace, workload, stack, service) (rate(warren_container_cpu_throttled_periods_total{job="warren-agent"}[5m]))
+        / sum by (node, namespace, workload, stack, service) (rate(warren_container_cpu_periods_total{job="warren-agent"}[5m])) > 0.25
+        and sum by (node, namespace, workload, stack, service) (rate(warren_container_cpu_throttled_seconds_total{job="warren-agent"}[5m])) > 0.05
     for: "15m"
     labels:
       severity: "info"
   - alert: "WarrenCpuContended"
     annotations:
-      description: "Threads of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second behind {{ $labels.by }}."
+      description: "Threads of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second behind {{ $labels.by }}."
       summary: "Containers wait for a CPU"
     expr: |
-      sum by (node, namespace, workload, service, by) (rate(warren_container_preempted_seconds_total{job="warren-agent"}[5m])) > 0.25
+      sum by (node, namespace, workload, stack, service, by) (rate(warren_container_preempted_seconds_total{job="warren-agent"}[5m])) > 0.25
     for: "15m"
     labels:
       severity: "info"
   - alert: "WarrenPressure"
     annotations:
-      description: "Containers of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second for {{ $labels.resource }}."
+      description: "Containers of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second for {{ $labels.resource }}."
       summary: "Containers wait for memory or I/O"
     expr: |
-      sum by (node, namespace, workload, service, resource) (rate(warren_container_pressure_seconds_total{job="warren-agent", resource!="cpu"}[5m])) > 0.1
+      sum by (node, namespace, workload, stack, service, resource) (rate(warren_container_pressure_seconds_total{job="warren-agent", resource!="cpu"}[5m])) > 0.1
     for: "15m"
     labels:
       severity: "info"

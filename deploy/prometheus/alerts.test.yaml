@@ -397,3 +397,36 @@ tests:
             exp_annotations:
               summary: Containers wait for memory or I/O
               description: 'Containers of web on n1 wait 250ms a second for io.'
+
+  - name: a healthy service does not hide its namesake in another stack
+    interval: 1m
+    input_series:
+      - {series: 'warren_service_containers{job="warren-manager", instance="m1", service="web", state="desired"}', values: '1x20'}
+      - {series: 'warren_service_containers{job="warren-manager", instance="m1", service="web", state="ready"}', values: '1x20'}
+      - {series: 'warren_service_containers{job="warren-manager", instance="m1", stack="prod", service="web", state="desired"}', values: '1x20'}
+      - {series: 'warren_service_containers{job="warren-manager", instance="m1", stack="prod", service="web", state="ready"}', values: '0x20'}
+      - {series: 'warren_ingress_responses_total{job="warren-manager", instance="m1", node="n1", host="a.example", stack="prod", backend="web", code="503"}', values: '0+60x20'}
+      - {series: 'warren_tcp_connects_total{job="warren-manager", instance="m1", node="n1", service="web", peer="db", result="established"}', values: '0+6000x20'}
+      - {series: 'warren_tcp_connects_total{job="warren-manager", instance="m1", node="n1", stack="prod", service="web", peer="db", result="refused"}', values: '0+60x20'}
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: WarrenServiceShort
+        exp_alerts:
+          - exp_labels: {severity: warning, job: warren-manager, instance: m1, stack: prod, service: web}
+            exp_annotations:
+              summary: A service has too few containers
+              description: 'prod/web has had only 0 ready containers for five minutes. `warren service ps prod/web` says why.'
+      - eval_time: 12m
+        alertname: WarrenIngressUnavailable
+        exp_alerts:
+          - exp_labels: {severity: critical, host: a.example, stack: prod, backend: web}
+            exp_annotations:
+              summary: A site has no ready container
+              description: 'Requests for a.example get status 503: prod/web has no ready container. `warren service ps prod/web` says why.'
+      - eval_time: 12m
+        alertname: WarrenConnectionsFail
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1, stack: prod, service: web, peer: db}
+            exp_annotations:
+              summary: TCP connections fail
+              description: '100% of the connections of prod/web on n1 to db are not established.'

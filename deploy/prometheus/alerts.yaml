@@ -135,20 +135,20 @@ groups:
       severity: "warning"
   - alert: "WarrenServiceShort"
     annotations:
-      description: "{{ $labels.service }} has had only {{ $value }} ready containers for five minutes. `warren service ps {{ $labels.service }}` says why."
+      description: "{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} has had only {{ $value }} ready containers for five minutes. `warren service ps {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }}` says why."
       summary: "A service has too few containers"
     expr: |
       sum without (state) (warren_service_containers{job="warren-manager", state=~"ready|completed"})
-        < on (instance, service) group_left () warren_service_containers{job="warren-manager", state="desired"}
+        < on (instance, stack, service) group_left () warren_service_containers{job="warren-manager", state="desired"}
     for: "5m"
     labels:
       severity: "warning"
   - alert: "WarrenContainersRestart"
     annotations:
-      description: "Containers of {{ $labels.service }} ended and were replaced {{ $value | humanize }} times in 15 minutes. `warren why {{ $labels.service }}` says why."
+      description: "Containers of {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} ended and were replaced {{ $value | humanize }} times in 15 minutes. `warren why {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }}` says why."
       summary: "A service keeps failing"
     expr: |
-      sum by (service) (
+      sum by (stack, service) (
         warren_container_restarts_total{job="warren-manager"}
           unless warren_container_restarts_total{job="warren-manager"} offset 15m
           unless max by (instance) (count_over_time(warren_raft_is_leader{job="warren-manager"}[15m])) - on (instance) group_right () count_over_time(warren_container_restarts_total{job="warren-manager"}[15m]) == 0
@@ -158,10 +158,10 @@ groups:
       severity: "warning"
   - alert: "WarrenOutOfMemory"
     annotations:
-      description: "The kernel killed {{ $value | humanize }} containers of {{ $labels.service }} in 15 minutes: raise their memory limit, or reduce their memory use."
+      description: "The kernel killed {{ $value | humanize }} containers of {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} in 15 minutes: raise their memory limit, or reduce their memory use."
       summary: "Containers run out of memory"
     expr: |
-      sum by (service) (
+      sum by (stack, service) (
         warren_container_out_of_memory_total{job="warren-manager"}
           unless warren_container_out_of_memory_total{job="warren-manager"} offset 15m
           unless max by (instance) (count_over_time(warren_raft_is_leader{job="warren-manager"}[15m])) - on (instance) group_right () count_over_time(warren_container_out_of_memory_total{job="warren-manager"}[15m]) == 0
@@ -171,10 +171,10 @@ groups:
       severity: "warning"
   - alert: "WarrenOomKills"
     annotations:
-      description: "The kernel killed {{ $value | humanize }} processes of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} in 15 minutes. Their containers may still run."
+      description: "The kernel killed {{ $value | humanize }} processes of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} in 15 minutes. Their containers may still run."
       summary: "Processes run out of memory"
     expr: |
-      sum by (node, namespace, workload, service) (
+      sum by (node, namespace, workload, stack, service) (
         max without (instance) (warren_container_oom_kills_total{job="warren-manager"})
           unless max without (instance) (warren_container_oom_kills_total{job="warren-manager"} offset 15m)
           unless max without (instance) (max by (instance, node) (count_over_time(warren_probe_up{job="warren-manager"}[15m])) - on (instance, node) group_right () count_over_time(warren_container_oom_kills_total{job="warren-manager"}[15m])) == 0
@@ -193,10 +193,10 @@ groups:
       severity: "warning"
   - alert: "WarrenSigtermIgnored"
     annotations:
-      description: "{{ $value | humanize }} containers of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} had no handler for the stop signal and ran until SIGKILL. An init process (--init) or `exec` in the entrypoint script helps."
+      description: "{{ $value | humanize }} containers of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} had no handler for the stop signal and ran until SIGKILL. An init process (--init) or `exec` in the entrypoint script helps."
       summary: "Containers ignore their stop signal"
     expr: |
-      sum by (node, namespace, workload, service) (
+      sum by (node, namespace, workload, stack, service) (
         max without (instance) (warren_container_sigterm_ignored_total{job="warren-manager"})
           unless max without (instance) (warren_container_sigterm_ignored_total{job="warren-manager"} offset 1h)
           unless max without (instance) (max by (instance, node) (count_over_time(warren_probe_up{job="warren-manager"}[1h])) - on (instance, node) group_right () count_over_time(warren_container_sigterm_ignored_total{job="warren-manager"}[1h])) == 0
@@ -208,27 +208,27 @@ groups:
   rules:
   - alert: "WarrenIngressFails"
     annotations:
-      description: "{{ $value | humanizePercentage }} of the requests for {{ $labels.host }} that {{ $labels.backend }} answers get a status of 500 or more."
+      description: "{{ $value | humanizePercentage }} of the requests for {{ $labels.host }} that {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }} answers get a status of 500 or more."
       summary: "HTTP requests fail"
     expr: |
-      sum by (host, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager", code=~"5.."})[5m:]))
-        / sum by (host, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager"})[5m:])) > 0.05
+      sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager", code=~"5.."})[5m:]))
+        / sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager"})[5m:])) > 0.05
     for: "5m"
     labels:
       severity: "warning"
   - alert: "WarrenIngressUnavailable"
     annotations:
-      description: "Requests for {{ $labels.host }} get status 503: {{ $labels.backend }} has no ready container. `warren service ps {{ $labels.backend }}` says why."
+      description: "Requests for {{ $labels.host }} get status 503: {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }} has no ready container. `warren service ps {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }}` says why."
       summary: "A site has no ready container"
     expr: |
-      sum by (host, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager", code="503"})[5m:])) > 0
-        unless on (backend) label_replace(warren_service_containers{job="warren-manager", state="ready"} > 0, "backend", "$1", "service", "(.+)")
+      sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager", code="503"})[5m:])) > 0
+        unless on (stack, backend) label_replace(warren_service_containers{job="warren-manager", state="ready"} > 0, "backend", "$1", "service", "(.+)")
     for: "2m"
     labels:
       severity: "critical"
   - alert: "WarrenCertificateExpires"
     annotations:
-      description: "The certificate in secret {{ $labels.name }} expires in {{ $value | humanizeDuration }}. `warren certificate ls` and `warren ingress ls` say why it was not renewed."
+      description: "The certificate in secret {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.name }} expires in {{ $value | humanizeDuration }}. `warren certificate ls` and `warren ingress ls` say why it was not renewed."
       summary: "A certificate expires soon"
     expr: |
       warren_certificate_expiry_timestamp_seconds{job="warren-manager"} - time()
@@ -239,23 +239,23 @@ groups:
   rules:
   - alert: "WarrenDnsFails"
     annotations:
-      description: "{{ $value | humanizePercentage }} of the DNS queries of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} get no answer, or an error."
+      description: "{{ $value | humanizePercentage }} of the DNS queries of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} get no answer, or an error."
       summary: "DNS queries fail"
     expr: |
-      (sum by (node, namespace, workload, service) (rate(max without (instance) (warren_dns_lookup_failures_total{job="warren-manager", reason!="nxdomain"})[5m:]))
-        or sum by (node, namespace, workload, service) (rate(max without (instance) (warren_dns_failures_total{job="warren-manager", reason!="nxdomain"})[5m:])))
-      / (sum by (node, namespace, workload, service) (rate(max without (instance) (warren_dns_queries_total{job="warren-manager"})[5m:]))
-        - sum by (node, namespace, workload, service) (rate(max without (instance) (warren_dns_search_misses_total{job="warren-manager"})[5m:]))
-        or sum by (node, namespace, workload, service) (rate(max without (instance) (warren_dns_queries_total{job="warren-manager"})[5m:]))) > 0.05
+      (sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_dns_lookup_failures_total{job="warren-manager", reason!="nxdomain"})[5m:]))
+        or sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_dns_failures_total{job="warren-manager", reason!="nxdomain"})[5m:])))
+      / (sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_dns_queries_total{job="warren-manager"})[5m:]))
+        - sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_dns_search_misses_total{job="warren-manager"})[5m:]))
+        or sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_dns_queries_total{job="warren-manager"})[5m:]))) > 0.05
     for: "5m"
     labels:
       severity: "warning"
   - alert: "WarrenDnsNameFails"
     annotations:
-      description: "{{ $value | humanize }} queries of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} for {{ $labels.name }} failed in 15 minutes ({{ $labels.reason }})."
+      description: "{{ $value | humanize }} queries of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} for {{ $labels.name }} failed in 15 minutes ({{ $labels.reason }})."
       summary: "A name does not resolve"
     expr: |
-      sum by (node, namespace, workload, service, name, reason) (
+      sum by (node, namespace, workload, stack, service, name, reason) (
         max without (instance) (warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"})
           unless max without (instance) (warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"} offset 15m)
           unless max without (instance) (max by (instance, node) (count_over_time(warren_probe_up{job="warren-manager"}[15m])) - on (instance, node) group_right () count_over_time(warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"}[15m])) == 0
@@ -265,10 +265,10 @@ groups:
       severity: "info"
   - alert: "WarrenDnsSlow"
     annotations:
-      description: "One in a hundred DNS answers for {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} takes {{ $value | humanizeDuration }}."
+      description: "One in a hundred DNS answers for {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} takes {{ $value | humanizeDuration }}."
       summary: "DNS answers are slow"
     expr: |
-      histogram_quantile(0.99, sum by (node, namespace, workload, service, le) (rate(warren_dns_query_duration_seconds_bucket{job="warren-manager"}[5m]))) > 1
+      histogram_quantile(0.99, sum by (node, namespace, workload, stack, service, le) (rate(warren_dns_query_duration_seconds_bucket{job="warren-manager"}[5m]))) > 1
     for: "10m"
     labels:
       severity: "warning"
@@ -276,11 +276,11 @@ groups:
   rules:
   - alert: "WarrenConnectionsFail"
     annotations:
-      description: "{{ $value | humanizePercentage }} of the connections of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} to {{ $labels.peer }} are not established."
+      description: "{{ $value | humanizePercentage }} of the connections of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} to {{ $labels.peer }} are not established."
       summary: "TCP connections fail"
     expr: |
-      sum by (node, namespace, workload, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager", result!="established"})[5m:]))
-        / sum by (node, namespace, workload, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager"})[5m:])) > 0.05
+      sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager", result!="established"})[5m:]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager"})[5m:])) > 0.05
     for: "5m"
     labels:
       severity: "warning"
@@ -288,30 +288,30 @@ groups:
   rules:
   - alert: "WarrenCpuThrottled"
     annotations:
-      description: "{{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} is throttled in {{ $value | humanizePercentage }} of the periods in which it runs."
+      description: "{{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} is throttled in {{ $value | humanizePercentage }} of the periods in which it runs."
       summary: "Containers reach their CPU limit"
     expr: |
-      sum by (node, namespace, workload, service) (rate(max without (instance) (warren_container_cpu_throttled_periods_total{job="warren-manager"})[5m:]))
-        / sum by (node, namespace, workload, service) (rate(max without (instance) (warren_container_cpu_periods_total{job="warren-manager"})[5m:])) > 0.25
-        and sum by (node, namespace, workload, service) (rate(max without (instance) (warren_container_cpu_throttled_seconds_total{job="warren-manager"})[5m:])) > 0.05
+      sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_container_cpu_throttled_periods_total{job="warren-manager"})[5m:]))
+        / sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_container_cpu_periods_total{job="warren-manager"})[5m:])) > 0.25
+        and sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_container_cpu_throttled_seconds_total{job="warren-manager"})[5m:])) > 0.05
     for: "15m"
     labels:
       severity: "info"
   - alert: "WarrenCpuContended"
     annotations:
-      description: "Threads of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second behind {{ $labels.by }}."
+      description: "Threads of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second behind {{ $labels.by }}."
       summary: "Containers wait for a CPU"
     expr: |
-      sum by (node, namespace, workload, service, by) (rate(max without (instance) (warren_container_preempted_seconds_total{job="warren-manager"})[5m:])) > 0.25
+      sum by (node, namespace, workload, stack, service, by) (rate(max without (instance) (warren_container_preempted_seconds_total{job="warren-manager"})[5m:])) > 0.25
     for: "15m"
     labels:
       severity: "info"
   - alert: "WarrenPressure"
     annotations:
-      description: "Containers of {{ $labels.workload }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second for {{ $labels.resource }}."
+      description: "Containers of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second for {{ $labels.resource }}."
       summary: "Containers wait for memory or I/O"
     expr: |
-      sum by (node, namespace, workload, service, resource) (rate(max without (instance) (warren_container_pressure_seconds_total{job="warren-manager", resource!="cpu"})[5m:])) > 0.1
+      sum by (node, namespace, workload, stack, service, resource) (rate(max without (instance) (warren_container_pressure_seconds_total{job="warren-manager", resource!="cpu"})[5m:])) > 0.1
     for: "15m"
     labels:
       severity: "info"

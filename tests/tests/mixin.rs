@@ -186,7 +186,7 @@ fn documented() -> Vec<(String, String)> {
 
 /// Fills in the variables of a dashboard's query, and sets the step of subqueries to the tests' scrape interval.
 fn with_range(query: &str, range: &str) -> String {
-    query.replace("$__rate_interval", range).replace("$node", ".*").replace(":15s]", ":1s]")
+    query.replace("$__rate_interval", range).replace("$node", ".*").replace("$stack", ".*").replace(":15s]", ":1s]")
 }
 
 #[test]
