@@ -1,6 +1,8 @@
 //! The configuration: rules, endpoints and certificates. A new one replaces the old as a whole. Endpoints that stay
 //! keep their connections.
 
+mod reserved;
+
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     net::{IpAddr, SocketAddr},
@@ -12,7 +14,7 @@ use std::{
 
 use arc_swap::{ArcSwap, Guard};
 use either::Either;
-use http::{HeaderName, Response, StatusCode, Uri, uri::Authority};
+use http::{HeaderName, Request, Response, StatusCode, Uri, uri::Authority};
 use ipnet::IpNet;
 use rand::seq::IteratorRandom as _;
 use rustls::{
@@ -27,6 +29,7 @@ use warren_certificate::Bundle;
 use warren_proto::v1;
 use warren_routing::{Match, Rewrite, Router};
 
+use self::reserved::ReservedHosts;
 use crate::{
     access_log::AccessLog,
     body::{Body, Content},
@@ -287,7 +290,8 @@ impl Route {
 
 #[derive(Debug, Default)]
 pub(crate) struct Config {
-    pub(crate) router: Router<Arc<Route>>,
+    router: Router<Arc<Route>>,
+    reserved: ReservedHosts,
     /// Routes of TCP ingresses, by port.
     pub(crate) tcp: BTreeMap<u16, Arc<Route>>,
     pub(crate) access_log: AccessLog,
@@ -415,7 +419,13 @@ impl Config {
             }
         }
         config.router = Router::new(rules, &before.router);
+        config.reserved = ReservedHosts::new(&wire.ingresses);
         (config, problems)
+    }
+
+    /// Returns the route of a request; see [`Router::find`].
+    pub(crate) fn route<B>(&self, host: &str, path: &str, request: &Request<B>) -> Option<&Arc<Route>> {
+        self.router.find(host, path, request).filter(|route| route.host != "*" || !self.reserved.contains(host))
     }
 
     /// Loads the certificate of an ingress. If it is invalid, its hosts keep the previous one. Returns the problem.
@@ -575,7 +585,7 @@ impl Config {
 
     /// Returns the certificate for a host name, and its host in the rules; `None` if no ingress with TLS has this host.
     fn certificate(&self, host: &str) -> Option<(&String, &Arc<CertifiedKey>)> {
-        warren_routing::most_specific(&self.certificates, host)
+        self.reserved.most_specific(&self.certificates, host)
     }
 
     /// Returns the route of connections whose clients name this host in the TLS handshake, if containers terminate their
@@ -585,7 +595,7 @@ impl Config {
     }
 
     fn tls_host(&self, host: &str) -> Option<&Arc<Route>> {
-        warren_routing::most_specific(&self.tls_hosts, host).map(|(_, route)| route)
+        self.reserved.most_specific(&self.tls_hosts, host).map(|(_, route)| route)
     }
 
     /// Whether a connection that was opened for `server_name` belongs to another ingress than connections for `host`.

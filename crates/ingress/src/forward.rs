@@ -88,9 +88,9 @@ pub(crate) struct Arrived {
 /// Finds the rule of a request. Also returns whether the ingress answers it as a preflight request: it then belongs to
 /// the rule of the request that it announces, which may not accept `OPTIONS`.
 fn find<'a>(config: &'a Config, host: &str, path: &str, request: &Request<Received>) -> Option<(&'a Arc<Route>, bool)> {
-    let announced = cors::announced(request).and_then(|announced| config.router.find(host, path, &announced));
+    let announced = cors::announced(request).and_then(|announced| config.route(host, path, &announced));
     let announced = announced.filter(|route| route.policy.cors.is_some()).map(|route| (route, true));
-    announced.or_else(|| Some((config.router.find(host, path, request)?, false)))
+    announced.or_else(|| Some((config.route(host, path, request)?, false)))
 }
 
 /// Returns the rule of a request that must wait because its ingress is paused, and for how long at most. `None` if the

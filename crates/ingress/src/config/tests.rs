@@ -124,3 +124,44 @@ fn a_broken_certificate_does_not_replace_a_good_one() {
     assert!(second.certificate("a.example").is_some());
     assert_eq!(problems, ["ingress web: secret site: it contains no certificate in PEM"]);
 }
+
+#[test]
+fn a_certificate_serves_only_the_hosts_of_its_own_stack() {
+    let (mut wire, mut expected) = (v1::IngressConfig::default(), Vec::new());
+    // The older ingress's certificate has the other one's host too.
+    for (stack, names) in [("staging", ["staging.a.example", "prod.a.example"]), ("prod", ["*.a.example", "a.example"])]
+    {
+        let made = rcgen::generate_simple_self_signed(names.map(String::from)).expect("a certificate");
+        let (name, host) = (format!("{stack}/site"), format!("{stack}.a.example"));
+        wire.secrets.insert(name.clone(), (made.cert.pem() + &made.signing_key.serialize_pem()).into());
+        let tls = Some(v1::IngressTls { secret_name: name.clone(), ..Default::default() });
+        let rules = vec![v1::IngressRule { host: host.clone(), ..Default::default() }];
+        let spec = Some(v1::IngressSpec { name, rules, tls, ..Default::default() });
+        wire.ingresses.push(v1::IngressEntry { spec, ..Default::default() });
+        expected.push((host, made.cert));
+    }
+    let (config, _) = Config::new(&wire, &Config::default());
+    for (host, certificate) in expected {
+        assert_eq!(config.certificate(&host).expect("served").1.cert[0], *certificate.der(), "{host}");
+    }
+}
+
+#[test]
+fn rules_for_all_hosts_leave_those_of_other_stacks_alone() {
+    let ingress = |(name, host, path): (&str, &str, &str)| {
+        let paths = vec![v1::IngressPath { path: path.to_owned(), ..Default::default() }];
+        let rules = vec![v1::IngressRule { host: host.to_owned(), paths }];
+        let tls = host.is_empty().then(v1::IngressTls::default);
+        let spec = Some(v1::IngressSpec { name: name.to_owned(), rules, tls, ..Default::default() });
+        v1::IngressEntry { spec, ..Default::default() }
+    };
+    let rules =
+        [("test/all", "", "/"), ("test/api", "a.test", "/api"), ("prod/api", "*.prod", "/api"), ("api", "b", "/api")];
+    let wire = v1::IngressConfig { ingresses: rules.map(ingress).into(), ..Default::default() };
+    let (config, _) = Config::new(&wire, &Config::default());
+    for (host, falls_through) in [("a.test", true), ("unknown", true), ("a.prod", false), ("b", false)] {
+        let is_routed = |path| config.route(host, path, &Request::new(())).is_some();
+        assert_eq!(["/api", "/"].map(is_routed), [true, falls_through], "{host}");
+        assert_eq!(config.tls_host(host).is_some(), falls_through, "{host}");
+    }
+}
