@@ -1,56 +1,62 @@
-//! Generates the messages, their canonical JSON form, gRPC clients and servers, and the table of access rules.
+//! Generates the messages, their canonical JSON form, gRPC clients and servers, and what the options in the `.proto`
+//! files say: access rules, and reflection on specs.
 
-use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
+use std::{collections::BTreeMap, env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
-use prost::Message;
+use heck::{ToKebabCase as _, ToSnakeCase as _, ToUpperCamelCase as _};
+use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// Directory of the `.proto` files.
 const DIRECTORY: &str = "warren/v1";
+/// Messages that implement `fields::Reflect`, as do all within them.
+const SPECS: [&str; 3] = ["ServiceSpec", "IngressSpec", "TLSCertificateSpec"];
 
-/// Messages with a private key, a token or the value of a secret. Their `Debug` output has no fields.
-const CONFIDENTIAL: [&str; 14] = [
-    "BackupResponse",
-    "CreateOperatorResponse",
-    "CreateSecretRequest",
-    "GenerateJoinTokenResponse",
-    "GetUnlockKeyResponse",
-    "IngressConfig",
-    "JoinClusterRequest",
-    "JoinClusterResponse",
-    "Secret",
-    "SecretValue",
-    "SetLockResponse",
-    "TLSCertificateSpec",
-    "UnlockRequest",
-    "UpdateSecretRequest",
-];
-
-fn main() -> Result<(), Box<dyn Error>> {
+fn main() -> Result<()> {
     println!("cargo:rerun-if-changed=warren");
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    let descriptors = out.join("descriptors.bin");
-    let files = fs::read_dir(DIRECTORY)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>, Box<dyn Error>>>()?;
+    let files = fs::read_dir(DIRECTORY)?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     let mut files: Vec<_> = files.into_iter().filter(|path| path.extension().is_some_and(|is| is == "proto")).collect();
     files.sort();
     let mut config = tonic_prost_build::Config::new();
-    config.enable_type_names();
-    config.skip_debug(CONFIDENTIAL.map(|message| format!(".warren.v1.{message}")));
-    fs::write(out.join("confidential.rs"), CONFIDENTIAL.map(debug_without_fields).concat())?;
+    let parsed = config.file_descriptor_set_path(out.join("descriptors.bin")).load_fds(&files, &["."])?;
+    // Unlike `parsed`, the file has the custom options.
+    let descriptors = fs::read(out.join("descriptors.bin"))?;
+    let pool = DescriptorPool::decode(descriptors.as_slice())?;
+    let is_confidential = |message: &MessageDescriptor| message.fields().any(|it| flag(&it.options(), "confidential"));
+    let confidential: Vec<_> = pool.all_messages().filter(is_confidential).collect();
+    config.enable_type_names().skip_debug(confidential.iter().map(|message| format!(".{}", message.full_name())));
+    fs::write(out.join("confidential.rs"), confidential.iter().map(debug_without_fields).collect::<String>())?;
+    fs::write(out.join("methods.rs"), methods(&pool)?)?;
+    fs::write(out.join("reflect.rs"), reflection(&pool)?)?;
     tonic_prost_build::configure()
-        .file_descriptor_set_path(&descriptors)
         .compile_well_known_types(true)
         .extern_path(".google.protobuf", "::pbjson_types")
         .btree_map(".")
-        .compile_with_config(config, &files, &[PathBuf::from(".")])?;
-    let descriptors = fs::read(descriptors)?;
-    fs::write(out.join("methods.rs"), methods(&descriptors)?)?;
+        .compile_fds_with_config(parsed, config)?;
     pbjson_build::Builder::new().register_descriptors(&descriptors)?.btree_map(["."]).build(&[".warren.v1"])?;
     Ok(())
 }
 
+/// Returns the value of one of Warren's options, if it is set.
+fn option(options: &DynamicMessage, name: &str) -> Option<Value> {
+    options.extensions().find(|(extension, _)| extension.name() == name).map(|(_, value)| value.clone())
+}
+
+fn flag(options: &DynamicMessage, name: &str) -> bool {
+    option(options, name) == Some(Value::Bool(true))
+}
+
+/// Returns the schema that the option `name` of a field or of an enum's value must state.
+fn schema(options: &DynamicMessage, name: &str, of: &str) -> Result<u32> {
+    let stated = option(options, name).and_then(|value| value.as_u32());
+    Ok(stated.ok_or_else(|| format!("{of} does not say from which schema it exists: `[({name}) = ...]`"))?)
+}
+
 /// Returns the Rust code of an implementation of `Debug` that prints only the message's name.
-fn debug_without_fields(message: &str) -> String {
-    let name = message.replace("TLS", "Tls");
+fn debug_without_fields(message: &MessageDescriptor) -> String {
+    let name = message.name().to_upper_camel_case();
     format!(
         "impl std::fmt::Debug for {name} {{
             fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {{
@@ -61,70 +67,106 @@ fn debug_without_fields(message: &str) -> String {
 }
 
 /// Returns the Rust code of an array of all methods, sorted by path.
-fn methods(descriptors: &[u8]) -> Result<String, Box<dyn Error>> {
-    let mut methods = Vec::new();
-    for file in Files::decode(descriptors)?.files {
-        for service in file.services {
-            for method in service.methods {
-                let path = format!("/{}.{}/{}", file.package, service.name, method.name);
-                let options = method.options.unwrap_or_default();
-                let Some(access) =
-                    options.access.and_then(|access| ACCESS.get(usize::try_from(access).ok()?)?.as_ref())
-                else {
-                    return Err(format!("{path} does not say who may call it: `option (access) = ACCESS_...;`").into());
-                };
-                methods.push((path, *access, options.local));
-            }
+fn methods(pool: &DescriptorPool) -> Result<String> {
+    let levels = pool.get_enum_by_name("warren.v1.Access").ok_or("there is no enum Access")?;
+    let mut methods = BTreeMap::new();
+    for service in pool.services() {
+        for method in service.methods() {
+            let path = format!("/{}/{}", service.full_name(), method.name());
+            let number = option(&method.options(), "access").and_then(|access| access.as_enum_number());
+            let Some(access) = number.filter(|number| *number != 0).and_then(|number| levels.get_value(number)) else {
+                return Err(format!("{path} does not say who may call it: `option (access) = ACCESS_...;`").into());
+            };
+            let access = access.name().trim_start_matches("ACCESS_").to_upper_camel_case();
+            let local = flag(&method.options(), "local");
+            let code = format!("Method {{ path: {path:?}, access: v1::Access::{access}, local: {local} }},\n");
+            methods.insert(path, code);
         }
     }
-    methods.sort_unstable();
-    let mut text = "[".to_owned();
-    for (path, access, local) in methods {
-        writeln!(text, "Method {{ path: {path:?}, access: v1::Access::{access}, local: {local} }},")?;
+    Ok(format!("[{}]", methods.into_values().collect::<String>()))
+}
+
+/// Returns the Rust code of all implementations of `Reflect`.
+fn reflection(pool: &DescriptorPool) -> Result<String> {
+    let mut pending: Vec<_> = pool.all_messages().filter(|message| SPECS.contains(&message.name())).collect();
+    let mut implementations = BTreeMap::new();
+    while let Some(message) = pending.pop() {
+        let (mut fields, mut names) = (String::new(), String::new());
+        for field in message.fields() {
+            let (name, options) = (field.name(), field.options());
+            let since = schema(&options, "since", field.full_name())?;
+            let [replaces, hidden] = ["replaces_containers", "confidential"].map(|name| flag(&options, name));
+            let stated = format!("since: {since}, replaces_containers: {replaces}, confidential: {hidden}");
+            writeln!(fields, "(&Field {{ name: {name:?}, {stated} }}, {}),", field_value(&field)?)?;
+            if flag(&options, "qualified") {
+                writeln!(names, "{}.for_each(&mut *_visit);", items(&field, true))?;
+            }
+            if let Some(inner) = item_kind(&field).as_message().filter(|inner| inner.package_name() == "warren.v1") {
+                writeln!(names, "{}.for_each(|it| it.visit_names(_visit));", items(&field, true))?;
+                pending.push(inner.clone());
+            }
+        }
+        let name = message.name().to_upper_camel_case();
+        let code = format!(
+            "impl Reflect for v1::{name} {{
+                fn reflect(&self) -> Value<'_> {{ Value::Message(vec![{fields}]) }}
+                fn visit_names(&mut self, _visit: &mut dyn FnMut(&mut String)) {{ {names} }}
+            }}\n"
+        );
+        implementations.insert(name, code);
     }
-    Ok(text + "]")
+    Ok(implementations.into_values().collect())
 }
 
-/// Values of the enum `Access`, as Rust names them.
-const ACCESS: [Option<&str>; 6] =
-    [None, Some("Anyone"), Some("Members"), Some("Managers"), Some("Workers"), Some("Operators")];
-
-// The part of `google.protobuf.FileDescriptorSet` that is needed. Prost's own type drops custom options.
-
-#[derive(Message)]
-struct Files {
-    #[prost(message, repeated, tag = "1")]
-    files: Vec<File>,
+/// Returns the type of a field's items: for a map, that of its values.
+fn item_kind(field: &FieldDescriptor) -> Kind {
+    match field.kind() {
+        Kind::Message(entry) if field.is_map() => entry.map_entry_value_field().kind(),
+        kind => kind,
+    }
 }
 
-#[derive(Message)]
-struct File {
-    #[prost(string, tag = "2")]
-    package: String,
-    #[prost(message, repeated, tag = "6")]
-    services: Vec<Service>,
+/// Returns the Rust code of an iterator over references to a field's items, of which it may have none, one or many.
+fn items(field: &FieldDescriptor, are_mutable: bool) -> String {
+    let (name, (suffix, borrow)) = (field.name(), if are_mutable { ("_mut", "&mut") } else { ("", "&") });
+    match field.containing_oneof().filter(|oneof| !oneof.is_synthetic()) {
+        Some(oneof) => {
+            let (module, oneof) = (field.parent_message().name().to_snake_case(), oneof.name());
+            let variant = format!("v1::{module}::{}::{}", oneof.to_upper_camel_case(), name.to_upper_camel_case());
+            format!("(match {borrow} self.r#{oneof} {{ Some({variant}(it)) => Some(it), _ => None }}).into_iter()")
+        }
+        None if field.is_map() => format!("self.r#{name}.values{suffix}()"),
+        None if field.is_list() || field.supports_presence() => format!("self.r#{name}.iter{suffix}()"),
+        None => format!("std::iter::once({borrow} self.r#{name})"),
+    }
 }
 
-#[derive(Message)]
-struct Service {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(message, repeated, tag = "2")]
-    methods: Vec<Method>,
-}
-
-#[derive(Message)]
-struct Method {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(message, optional, tag = "4")]
-    options: Option<Options>,
-}
-
-#[derive(Message)]
-struct Options {
-    #[prost(int32, optional, tag = "50900")]
-    access: Option<i32>,
-    #[prost(bool, tag = "50901")]
-    local: bool,
+/// Returns the Rust code of a field's `fields::Value`.
+fn field_value(field: &FieldDescriptor) -> Result<String> {
+    let convert = match item_kind(field) {
+        Kind::String => "|it| Value::Text(it)".to_owned(),
+        Kind::Bytes => "|it| Value::Bytes(it)".to_owned(),
+        Kind::Bool => "|it| Value::Bool(*it)".to_owned(),
+        Kind::Message(inner) if inner.full_name() == "google.protobuf.Duration" => "Value::Duration".to_owned(),
+        Kind::Message(_) => "Reflect::reflect".to_owned(),
+        Kind::Enum(kind) => {
+            let mut arms = String::new();
+            for value in kind.values().filter(|value| value.number() != 0) {
+                let since = schema(&value.options(), "value_since", value.full_name())?;
+                let name = value.name().to_kebab_case().replacen(&(kind.name().to_kebab_case() + "-"), "", 1);
+                write!(arms, "{} => Value::Enum {{ name: {name:?}, since: {since} }},", value.number())?;
+            }
+            format!("|it| match *it {{ 0 => Value::Unset, {arms} unknown => Value::Number(unknown.into()) }}")
+        }
+        _ => "|it| Value::Number((*it).into())".to_owned(),
+    };
+    let values = format!("{}.map({convert})", items(field, false));
+    let value = if field.is_map() {
+        format!("Value::Map(self.r#{}.keys().zip({values}).collect())", field.name())
+    } else if field.is_list() {
+        format!("Value::List({values}.collect())")
+    } else {
+        format!("{values}.next().unwrap_or(Value::Unset)")
+    };
+    Ok(if field.supports_presence() { value } else { value + ".without_presence()" })
 }

@@ -2,11 +2,13 @@
 //! this crate contain the documentation.
 
 pub mod details;
+pub mod fields;
 mod objects;
 
 /// Version 1 of the API.
 pub mod v1 {
     #![expect(missing_docs, reason = "generated; the .proto files hold the documentation")]
+    #![expect(clippy::large_enum_variant, reason = "generated; the large variants are the common ones")]
 
     tonic::include_proto!("warren.v1");
     include!(concat!(env!("OUT_DIR"), "/warren.v1.serde.rs"));
