@@ -168,6 +168,7 @@ pub(crate) fn service(service: &Service, state: &State, health: impl Fn(&NodeId)
         silent_nodes: nodes.into_iter().filter_map(|node| silent_node(node, state, health(node))).collect(),
         virtual_addresses: text(state.virtual_addresses_of(service)),
         revision: service.generation,
+        stack: service.stack.to_proto(),
     }
 }
 
@@ -323,6 +324,7 @@ pub(crate) fn container(container: &Container) -> v1::Container {
         resources: Some(container.revision.resources.into()),
         revision: container.revision.number,
         failures: container.failures,
+        stack: container.stack().to_proto(),
         // Callers that know the current time and the health of nodes set these.
         next_try_at: None,
         silent_node: None,
@@ -336,7 +338,7 @@ pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment
     v1::Assignment {
         container_id: container.id.to_string(),
         service_id: container.service.to_string(),
-        service_name: container.service_name.clone(),
+        service_name: container.qualified_service_name(),
         slot: container.slot,
         // The agent needs no spec to stop the container.
         spec: runs.then(|| v1::ContainerSpec::clone(&container.revision.spec)),
@@ -344,7 +346,7 @@ pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment
         // A draining container keeps running: draining only affects connections to it, which is not the agent's
         // concern.
         desired_state: if runs { v1::ContainerState::Running } else { v1::ContainerState::Removed }.into(),
-        volumes: state.volumes_of(&container.revision.spec).map(|volume| self::volume(volume, &[])).collect(),
+        volumes: state.mounted_volumes(container).map(|volume| self::volume(volume, &[])).collect(),
         tcp_ports: tcp_ports(&container.revision.ports).into_iter().collect(),
         restart: state.service(&container.service).map(|service| service.spec.restart),
         failures: container.failures,
@@ -366,6 +368,7 @@ pub(crate) fn volume(volume: &Volume, used_by: &[String]) -> v1::Volume {
         node_id: volume.node.as_ref().map(ToString::to_string).unwrap_or_default(),
         exclusive: volume.exclusive,
         used_by: used_by.to_vec(),
+        stack: volume.stack.to_proto(),
     }
 }
 

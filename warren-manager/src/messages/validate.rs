@@ -14,7 +14,7 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use warren_proto::v1;
-use warren_spec::{LEASES, MAX_PORTS};
+use warren_spec::{AllowedClient, LEASES, MAX_PORTS};
 
 pub(crate) use self::{
     certificate::certificate_spec,
@@ -37,6 +37,8 @@ pub struct Invalid {
     pub field: Cow<'static, str>,
     /// Why this field is invalid.
     pub why: String,
+    /// The same for programs.
+    pub cause: v1::Cause,
     /// Further invalid fields.
     rest: Vec<Self>,
 }
@@ -51,7 +53,12 @@ impl fmt::Display for Invalid {
 impl Invalid {
     /// Creates an error about one field.
     pub(crate) fn new(field: impl Into<Cow<'static, str>>, why: impl Into<String>) -> Self {
-        Self { field: field.into(), why: why.into(), rest: Vec::new() }
+        Self { field: field.into(), why: why.into(), cause: v1::Cause::Unspecified, rest: Vec::new() }
+    }
+
+    /// Sets the cause of the first invalid field.
+    pub(crate) fn with_cause(self, cause: v1::Cause) -> Self {
+        Self { cause, ..self }
     }
 
     /// Creates an error about a field that needs a later schema than the cluster's.
@@ -68,15 +75,16 @@ impl Invalid {
 
 /// Collects the errors of fields that are validated independently of each other.
 #[derive(Debug, Default)]
-struct Faults(Vec<Invalid>);
+pub(crate) struct Faults(Vec<Invalid>);
 
 impl Faults {
     /// Returns a field's value. If it is invalid, records the error and returns the default.
-    fn take<T: Default>(&mut self, checked: Result<T, Invalid>) -> T {
+    pub(crate) fn take<T: Default>(&mut self, checked: Result<T, Invalid>) -> T {
         checked.map_err(|invalid| self.0.push(invalid)).unwrap_or_default()
     }
 
-    fn end(self) -> Result<(), Invalid> {
+    /// Returns all errors as one.
+    pub(crate) fn end(self) -> Result<(), Invalid> {
         let mut all = self.0.into_iter().flat_map(|mut invalid| {
             let rest = std::mem::take(&mut invalid.rest);
             std::iter::once(invalid).chain(rest)
@@ -185,6 +193,7 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
     faults.take(known::<v1::EndpointMode>("spec.endpoint_mode", spec.endpoint_mode));
     faults.take(constraints(&spec.constraints));
     faults.take(known::<v1::UpdateOrder>("spec.update_config.order", update.order));
+    faults.take(allow_from(&spec.allow_from));
     faults.end()?;
     with_defaults(spec).try_into().map_err(|why: &str| Invalid::new("spec.constraints", why))
 }
@@ -238,6 +247,19 @@ fn readiness(container: &mut v1::ContainerSpec, ports: &[v1::Port]) -> Result<()
         }
         Ok(_) => timeout("spec.container.ready_timeout", &mut container.ready_timeout),
     }
+}
+
+const MAX_ALLOWED_CLIENTS: usize = 256;
+
+/// Validates the clients of other stacks that a service allows. They need not exist, so stacks can be applied in any order.
+fn allow_from(entries: &[String]) -> Result<(), Invalid> {
+    if entries.len() > MAX_ALLOWED_CLIENTS {
+        return invalid("spec.allow_from", format!("are more than {MAX_ALLOWED_CLIENTS}"));
+    }
+    for (i, entry) in entries.iter().enumerate() {
+        entry.parse::<AllowedClient>().map_err(|why| Invalid::new(format!("spec.allow_from[{i}]"), why.to_string()))?;
+    }
+    Ok(())
 }
 
 const MAX_CONSTRAINTS: usize = 32;
@@ -539,6 +561,7 @@ mod tests {
             assert_eq!(service_spec(Some(spec), &Policy::default()).expect_err(name).field, "spec.name");
         }
         assert_eq!(with(|spec| spec.name = "a".repeat(64)), "spec.name");
+        assert_eq!(with(|spec| spec.allow_from = vec!["prod".into(), "10.0.0.0/8".into()]), "spec.allow_from[1]");
         let negative = v1::Replicated { replicas: -1 };
         let spec_with = v1::ServiceSpec { mode: Some(v1::service_spec::Mode::Replicated(negative)), ..spec() };
         assert_eq!(

@@ -3,7 +3,11 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
-use warren_proto::{fields, v1};
+use warren_proto::{
+    fields::{self, Reflect as _},
+    v1,
+};
+use warren_spec::Stack;
 
 use super::{
     Certification, Expected, INGRESSES, KEPT_CERTIFICATIONS, Record, Rejection, State, Table, events::EventDraft,
@@ -15,6 +19,9 @@ use crate::{clock::Timestamp, ids::IngressId};
 pub struct Ingress {
     /// Its id.
     pub id: IngressId,
+    /// Its stack.
+    #[serde(default, skip_serializing_if = "Stack::is_default")]
+    pub stack: Stack,
     /// The revision of its last write.
     pub version: u64,
     /// When it was created.
@@ -43,15 +50,24 @@ impl Record for Ingress {
     }
 
     fn name(&self) -> Option<String> {
-        Some(self.spec.name.clone())
+        Some(self.qualified_name())
+    }
+
+    fn stack(&self) -> &Stack {
+        &self.stack
     }
 
     fn keys(&self) -> Vec<String> {
-        claims(&self.spec).collect()
+        let hosts = self.spec.rules.iter().flat_map(|rule| {
+            let below = rule.host.split_once('.').map(|(_, domain)| IngressKey::Below(domain));
+            below.into_iter().chain([IngressKey::Host(&rule.host)])
+        });
+        let shared = hosts.chain(self.spec.tcp.iter().map(|tcp| IngressKey::Port(tcp.port)));
+        claims(&self.stack, &self.spec).chain(shared.map(|key| key.prefix() + self.stack.as_str())).collect()
     }
 
     fn label(&self) -> String {
-        format!("ingress {:?}", self.spec.name)
+        format!("ingress {:?}", self.qualified_name())
     }
 
     fn version(&self) -> u64 {
@@ -63,16 +79,55 @@ impl Record for Ingress {
     }
 }
 
-/// Returns what ingresses can be in conflict about: paths, hosts with TLS, and secrets for issued certificates.
-fn claims(spec: &v1::IngressSpec) -> impl Iterator<Item = String> {
+/// What the ingresses of all stacks are found by.
+#[derive(Clone, Copy)]
+pub(super) enum IngressKey<'a> {
+    /// A rule's host, as it is written.
+    Host(&'a str),
+    /// A rule's host without its first label.
+    Below(&'a str),
+    /// The TCP port.
+    Port(u32),
+}
+
+impl IngressKey<'_> {
+    /// Returns the table's key, up to the stack.
+    fn prefix(self) -> String {
+        match self {
+            Self::Host(host) => format!("host {host} "),
+            Self::Below(domain) => format!("below {domain} "),
+            Self::Port(port) => format!("port {port} "),
+        }
+    }
+}
+
+/// Returns what a stack's ingresses can be in conflict about: paths, hosts with TLS, and secrets for issued certificates.
+fn claims(stack: &Stack, spec: &v1::IngressSpec) -> impl Iterator<Item = String> {
     let paths =
         spec.rules.iter().flat_map(|rule| rule.paths.iter().map(|it| format!("path {} {}", rule.host, it.path)));
     let hosts = spec.rules.iter().filter(|_| spec.tls.is_some()).map(|rule| format!("tls {}", rule.host));
     let secret = spec.tls.iter().filter(|tls| tls.auto_issue).map(|tls| format!("secret {}", tls.secret_name));
-    paths.chain(hosts).chain(secret)
+    paths.chain(hosts).chain(secret).map(|claim| stack.qualify(&claim))
 }
 
 impl Ingress {
+    /// Returns its name, qualified with its stack.
+    #[must_use]
+    pub fn qualified_name(&self) -> String {
+        self.stack.qualify(&self.spec.name)
+    }
+
+    /// Returns its spec for nodes: its name, and those of the objects that it refers to, are qualified with its stack.
+    pub(crate) fn qualified_spec(&self) -> v1::IngressSpec {
+        let mut spec = self.spec.clone();
+        spec.visit_names(&mut |name| {
+            if !name.is_empty() {
+                *name = self.stack.qualify(name);
+            }
+        });
+        spec
+    }
+
     /// Returns the first schema that supports everything in a spec.
     pub(crate) fn since(spec: &v1::IngressSpec) -> u32 {
         fields::since(spec).0.max(INGRESSES)
@@ -111,9 +166,22 @@ impl State {
         self.ingresses.values()
     }
 
-    /// The only ingresses with which the rules and TLS settings of a spec can be in conflict, by id.
-    pub(crate) fn ingresses_overlapping(&self, spec: &v1::IngressSpec) -> Vec<&Arc<Ingress>> {
-        let mut found: Vec<_> = claims(spec).flat_map(|claim| self.ingresses.with_key(&claim)).collect();
+    /// One ingress of each stack that has this key.
+    pub(super) fn ingresses_with<'a>(
+        &'a self,
+        key: IngressKey<'_>,
+    ) -> impl Iterator<Item = &'a Arc<Ingress>> + use<'a> {
+        self.ingresses.first_of_keys(key.prefix())
+    }
+
+    /// One ingress of each stack that has a rule for exactly this host.
+    pub(crate) fn ingresses_with_host<'a>(&'a self, host: &str) -> impl Iterator<Item = &'a Arc<Ingress>> + use<'a> {
+        self.ingresses_with(IngressKey::Host(host))
+    }
+
+    /// The only ingresses of a stack with which the rules and TLS settings of a spec can be in conflict, by id.
+    pub(crate) fn ingresses_overlapping(&self, stack: &Stack, spec: &v1::IngressSpec) -> Vec<&Arc<Ingress>> {
+        let mut found: Vec<_> = claims(stack, spec).flat_map(|claim| self.ingresses.with_key(&claim)).collect();
         found.sort_by(|a, b| a.id.cmp(&b.id));
         found.dedup_by(|a, b| a.id == b.id);
         found
@@ -121,8 +189,8 @@ impl State {
 
     /// An ingress by name.
     #[must_use]
-    pub fn ingress_named(&self, name: &str) -> Option<&Arc<Ingress>> {
-        self.ingresses.named(name)
+    pub fn ingress_named(&self, stack: &Stack, name: &str) -> Option<&Arc<Ingress>> {
+        self.ingresses.named(&stack.qualify(name))
     }
 
     /// An ingress by id.
@@ -140,13 +208,14 @@ impl State {
 
     pub(super) fn put_ingress(&mut self, ingress: &Ingress, expected: Expected) -> Result<EventDraft, Rejection> {
         let known = self.ingresses.check(ingress, expected)?;
+        let stack = &ingress.stack;
         // Only newly used secrets must exist, so that an ingress with a missing one can still be changed.
         let is_from_acme = ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue);
         let missing = ingress.secrets().find(|name| {
             let was_used = known.as_ref().is_some_and(|known| known.secrets().any(|used| used == *name));
             let is_made_later =
-                ingress.certificate() == Some(name) && (is_from_acme || self.certificate_named(name).is_some());
-            !was_used && !is_made_later && self.secret_named(v1::SecretKind::Secret, name).is_none()
+                ingress.certificate() == Some(name) && (is_from_acme || self.certificate_named(stack, name).is_some());
+            !was_used && !is_made_later && self.secret_named(stack, v1::SecretKind::Secret, name).is_none()
         });
         if let Some(name) = missing {
             let field = match Some(name) {
@@ -154,7 +223,10 @@ impl State {
                 name if name == Ingress::client_ca(&ingress.spec) => "spec.tls.client_ca_secret",
                 _ => "spec.basic_auth_secret",
             };
-            return Err(Rejection::Unknown { field: field.to_owned(), what: format!("secret {name:?}") });
+            return Err(Rejection::Unknown {
+                field: field.to_owned(),
+                what: format!("secret {:?}", stack.qualify(name)),
+            });
         }
         let keeps_certification = self.schema() >= KEPT_CERTIFICATIONS;
         let certification = match &known {
@@ -165,7 +237,7 @@ impl State {
         self.ingresses.put(Ingress { certification, ..ingress.clone() }, self.revision);
         self.shared_revision = self.revision;
         let verb = if known.is_some() { "updated" } else { "created" };
-        Ok(EventDraft::new(format!("ingress.{verb}"), &ingress.id, &ingress.spec.name, ""))
+        Ok(EventDraft::new(format!("ingress.{verb}"), &ingress.id, &ingress.spec.name, "").in_stack(stack))
     }
 
     /// Records the progress of the request for an ingress's certificate. Ignored if the ingress was deleted.
@@ -180,7 +252,7 @@ impl State {
     pub(super) fn delete_ingress(&mut self, id: &IngressId) -> Result<EventDraft, Rejection> {
         let known = self.ingresses.remove(id)?;
         self.shared_revision = self.revision;
-        Ok(EventDraft::new("ingress.deleted", id, &known.spec.name, ""))
+        Ok(EventDraft::new("ingress.deleted", id, &known.spec.name, "").in_stack(&known.stack))
     }
 }
 
@@ -200,6 +272,7 @@ mod tests {
         let (name, rules) = ("site".to_owned(), vec![rule]);
         let mut ingress = Ingress {
             id: "i".into(),
+            stack: Stack::DEFAULT,
             version: 0,
             created_at: Timestamp(1),
             updated_at: Timestamp(1),
@@ -215,7 +288,7 @@ mod tests {
         let mut state = founded();
         let replies = apply(&mut state, changes);
         assert!(replies.iter().all(Result::is_ok), "{replies:?}");
-        state.ingress_named("site").expect("it exists").certification.failures
+        state.ingress_named(&Stack::DEFAULT, "site").expect("it exists").certification.failures
     }
 
     #[test]
@@ -227,11 +300,23 @@ mod tests {
         };
         let put = |name: &str, path: &str| {
             let (spec, at, certification) = (spec(name, path), Timestamp(1), Certification::default());
-            let ingress = Ingress { id: name.into(), version: 0, created_at: at, updated_at: at, spec, certification };
+            let ingress = Ingress {
+                id: name.into(),
+                stack: Stack::DEFAULT,
+                version: 0,
+                created_at: at,
+                updated_at: at,
+                spec,
+                certification,
+            };
             Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Any }
         };
         let overlapping = |state: &State| -> Vec<_> {
-            state.ingresses_overlapping(&spec("new", "/7")).iter().map(|it| it.spec.name.clone()).collect()
+            state
+                .ingresses_overlapping(&Stack::DEFAULT, &spec("new", "/7"))
+                .iter()
+                .map(|it| it.spec.name.clone())
+                .collect()
         };
         let mut state = founded();
         apply(&mut state, (0..300).map(|i| put(&format!("i{i}"), &format!("/{i}"))));

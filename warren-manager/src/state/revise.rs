@@ -45,7 +45,7 @@ impl State {
         let revision = self.insert_revision(&service, self.revision);
         self.carry_over(&revision, |user| user.revision.number == before && !moved.contains(&user.id));
         let words = format!("containers to move: {}", moved.len());
-        let draft = EventDraft::new("service.rebalanced", id, &service.spec.name, words);
+        let draft = EventDraft::new("service.rebalanced", id, &service.spec.name, words).in_stack(&service.stack);
         self.services.put(service, self.revision);
         self.prune_revisions(id);
         Ok(draft)

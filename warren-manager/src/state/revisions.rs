@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
+use warren_spec::Stack;
 
 use super::{
     Constraint, KEPT_REVISIONS, REVISIONS, Rejection, Resources, SHARED_SPECS, Service, ServiceSpec, State, kind_name,
@@ -18,6 +19,8 @@ use crate::ids::ServiceId;
 pub struct Revision {
     /// The service.
     pub service: ServiceId,
+    /// The service's stack, which its containers still need after it is deleted.
+    pub stack: Stack,
     /// The service's generation when the revision was created. Starts at 1.
     pub number: u64,
     /// The state's revision at which it was created, to find the event with its actor; 0 if unknown.
@@ -71,6 +74,8 @@ impl Revision {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct StoredRevision {
     pub(super) service: ServiceId,
+    #[serde(default, skip_serializing_if = "Stack::is_default")]
+    stack: Stack,
     pub(super) number: u64,
     made_at: u64,
     /// The container spec. `None` if it equals that of the revision `same_as` or, without `same_as`, the service's
@@ -97,6 +102,7 @@ impl StoredRevision {
         let is_elsewhere = is_services || same_as.is_some();
         Self {
             service: revision.service.clone(),
+            stack: revision.stack.clone(),
             number: revision.number,
             made_at: revision.made_at,
             spec: (!is_elsewhere).then(|| Arc::clone(&revision.spec)),
@@ -116,6 +122,7 @@ impl StoredRevision {
         let spec = self.spec.or(later).or_else(of_service).unwrap_or_default();
         Revision {
             service: self.service,
+            stack: self.stack,
             number: self.number,
             made_at: self.made_at,
             spec,
@@ -160,11 +167,12 @@ impl State {
         let spec = &service.spec;
         let numbers = self.numbers_revisions();
         let values = needed_secrets(&spec.container).filter(|_| numbers).filter_map(|(kind, name)| {
-            let secret = self.secret_named(kind, name)?;
+            let secret = self.secret_named(&service.stack, kind, name)?;
             Some((format!("{}/{name}", kind_name(kind)), secret.sequence))
         });
         let revision = Arc::new(Revision {
             service: service.id.clone(),
+            stack: service.stack.clone(),
             number: service.generation,
             made_at: if numbers { made_at } else { 0 },
             spec: Arc::clone(&spec.container),
@@ -207,6 +215,6 @@ impl State {
 
     pub(super) fn current_revision(&self, service: &Service) -> Result<Arc<Revision>, Rejection> {
         let found = self.revisions.get(&(service.id.clone(), service.generation)).cloned();
-        found.ok_or_else(|| Rejection::Conflict(format!("service {:?}", service.spec.name)))
+        found.ok_or_else(|| Rejection::Conflict(format!("service {:?}", service.qualified_name())))
     }
 }

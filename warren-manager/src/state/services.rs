@@ -1,13 +1,14 @@
 //! Services: what to run, and in how many containers.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{fmt, net::IpAddr, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::{fields, v1};
+use warren_spec::Stack;
 
 use super::{
-    DRAINING, Expected, INGRESSES, Record, Rejection, ServiceSpec, State, Table, events::EventDraft, kind_name,
-    needed_secrets, needed_volumes, protocol_name,
+    DRAINING, Expected, Record, Rejection, SCHEMA_17, ServiceSpec, State, Table, events::EventDraft, kind_name,
+    needed_secrets, needed_volumes,
 };
 use crate::{clock::Timestamp, ids::ServiceId};
 
@@ -16,6 +17,9 @@ use crate::{clock::Timestamp, ids::ServiceId};
 pub struct Service {
     /// Its id.
     pub id: ServiceId,
+    /// Its stack.
+    #[serde(default, skip_serializing_if = "Stack::is_default")]
+    pub stack: Stack,
     /// The revision of its last write.
     pub version: u64,
     /// When it was created.
@@ -33,6 +37,14 @@ pub struct Service {
     pub trace: String,
 }
 
+impl Service {
+    /// Returns its name, qualified with its stack.
+    #[must_use]
+    pub fn qualified_name(&self) -> String {
+        self.stack.qualify(&self.spec.name)
+    }
+}
+
 impl Record for Service {
     type Id = ServiceId;
     type Name = String;
@@ -47,11 +59,24 @@ impl Record for Service {
     }
 
     fn name(&self) -> Option<String> {
-        Some(self.spec.name.clone())
+        Some(self.qualified_name())
+    }
+
+    fn stack(&self) -> &Stack {
+        &self.stack
+    }
+
+    fn keys(&self) -> Vec<String> {
+        let published = self.spec.ports.iter().filter(|port| port.host_port != 0);
+        let mut keys: Vec<_> = published.map(|port| port_key(port.host_port, is_on_all_nodes(port))).collect();
+        let hostname = Some(&self.spec.container.hostname).filter(|hostname| !hostname.is_empty());
+        keys.extend(hostname.map(|hostname| format!("hostname {}", self.stack.qualify(hostname))));
+        keys.extend(warren_spec::slot(&self.spec.name).map(|(name, _)| format!("slot {}", self.stack.qualify(name))));
+        keys
     }
 
     fn label(&self) -> String {
-        format!("service {:?}", self.spec.name)
+        format!("service {:?}", self.qualified_name())
     }
 
     fn version(&self) -> u64 {
@@ -63,13 +88,51 @@ impl Record for Service {
     }
 
     fn taken(&self) -> Rejection {
-        Rejection::NameTaken(self.spec.name.clone())
+        Rejection::NameTaken(self.qualified_name())
+    }
+}
+
+/// Whether a published port is taken on all nodes, and not only on those with the service's containers.
+pub(super) fn is_on_all_nodes(port: &v1::Port) -> bool {
+    port.publish_mode() != v1::PublishMode::Host
+}
+
+/// Returns the key of the services that publish a port in this way.
+pub(super) fn port_key(number: u32, is_on_all_nodes: bool) -> String {
+    format!("port {number} {is_on_all_nodes}")
+}
+
+/// Why a container is stopped before the one that replaces it is started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StopFirst<'a> {
+    OldManagers,
+    HostNetwork,
+    NodePort(u32),
+    Lease,
+    ExclusiveVolume(&'a str),
+    Requested,
+    WritesVolume(&'a str),
+    WritesDirectory(&'a str),
+}
+
+impl fmt::Display for StopFirst<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OldManagers => f.write_str("not all managers are upgraded"),
+            Self::HostNetwork => f.write_str("it uses the host network"),
+            Self::NodePort(port) => write!(f, "it publishes port {port} in host mode"),
+            Self::Lease => f.write_str("it has a lease"),
+            Self::ExclusiveVolume(name) => write!(f, "volume {name} is exclusive"),
+            Self::Requested => f.write_str("its update order is stop-first"),
+            Self::WritesVolume(name) => write!(f, "it writes to volume {name}"),
+            Self::WritesDirectory(path) => write!(f, "it writes to {path} on its node"),
+        }
     }
 }
 
 /// Describes the differences between two specs for an event: old and new value of name, replicas and image, and only the
 /// names of other fields, whose values may be secret. Managers of all versions must write the same text.
-fn differences(old: &ServiceSpec, new: &ServiceSpec) -> String {
+pub(super) fn differences(old: &ServiceSpec, new: &ServiceSpec) -> String {
     const FIRST: [&str; 7] = ["name", "replicas", "image", "container", "resources", "restart", "ports"];
     let describe = |change: v1::FieldChange| match change.field.split(['.', '[']).collect::<Vec<_>>()[1..] {
         ["name"] => Some(format!("name {} -> {}", old.name, new.name)),
@@ -100,8 +163,27 @@ impl State {
 
     /// A service by name.
     #[must_use]
-    pub fn service_named(&self, name: &str) -> Option<&Arc<Service>> {
-        self.services.named(name)
+    pub fn service_named(&self, stack: &Stack, name: &str) -> Option<&Arc<Service>> {
+        self.services.named(&stack.qualify(name))
+    }
+
+    /// The services of all stacks that publish a port, with any protocol.
+    pub(crate) fn services_publishing(&self, port: u32) -> impl Iterator<Item = &Arc<Service>> {
+        self.services.with_key(&port_key(port, true)).chain(self.services.with_key(&port_key(port, false)))
+    }
+
+    /// The services of a stack whose containers have this hostname.
+    pub(crate) fn services_with_hostname(&self, stack: &Stack, hostname: &str) -> impl Iterator<Item = &Arc<Service>> {
+        self.services.with_key(&format!("hostname {}", stack.qualify(hostname)))
+    }
+
+    /// The services of a stack that are named like a container of the service `name`: `web-1` for `web`.
+    pub(crate) fn services_named_like_slots_of(
+        &self,
+        stack: &Stack,
+        name: &str,
+    ) -> impl Iterator<Item = &Arc<Service>> {
+        self.services.with_key(&format!("slot {}", stack.qualify(name)))
     }
 
     /// Returns the service's virtual addresses, one per address family. They do not depend on its containers.
@@ -110,47 +192,65 @@ impl State {
         self.cluster().map(|cluster| cluster.network.service_addresses(service.virtual_index)).unwrap_or_default()
     }
 
-    /// Whether a new container can run beside the one that it replaces. If both write to the same files, the service
-    /// must explicitly allow this.
-    pub(crate) fn starts_first(&self, spec: &ServiceSpec) -> bool {
-        self.schema() >= DRAINING
-            && spec.container.network() != v1::NetworkMode::Host
-            && spec.node_ports().next().is_none()
-            && spec.container.lease.is_none()
-            && !self.volumes_of(&spec.container).any(|volume| volume.exclusive)
-            && match spec.update_config.unwrap_or_default().order() {
-                v1::UpdateOrder::StartFirst => true,
-                v1::UpdateOrder::StopFirst => false,
-                v1::UpdateOrder::Unspecified => !spec.writes_files(),
+    /// Whether a new container can run beside the one that it replaces.
+    pub(crate) fn starts_first(&self, stack: &Stack, spec: &ServiceSpec) -> bool {
+        self.stops_first(stack, spec).is_none()
+    }
+
+    /// Returns why a new container cannot run beside the one that it replaces. If both write to the same files, the
+    /// service must explicitly allow this.
+    pub(crate) fn stops_first<'a>(&self, stack: &Stack, spec: &'a ServiceSpec) -> Option<StopFirst<'a>> {
+        let by_order = match spec.update_config.unwrap_or_default().order() {
+            v1::UpdateOrder::StartFirst => None,
+            v1::UpdateOrder::StopFirst => Some(StopFirst::Requested),
+            v1::UpdateOrder::Unspecified => spec.written_mount().map(|mount| match mount.r#type() {
+                v1::MountType::Volume => StopFirst::WritesVolume(&mount.source),
+                _ => StopFirst::WritesDirectory(&mount.source),
+            }),
+        };
+        let is_exclusive = |name: &&str| self.volume_named(stack, name).is_some_and(|volume| volume.exclusive);
+        by_order
+            .or_else(|| needed_volumes(&spec.container).find(is_exclusive).map(StopFirst::ExclusiveVolume))
+            .or_else(|| spec.node_ports().next().map(|port| StopFirst::NodePort(port.host_port)))
+            .or((spec.container.network() == v1::NetworkMode::Host).then_some(StopFirst::HostNetwork))
+            .or(spec.container.lease.and(Some(StopFirst::Lease)))
+            .or((self.schema() < DRAINING).then_some(StopFirst::OldManagers))
+    }
+
+    /// Checks that the secrets, configs and volumes that a service newly uses exist. One that is missing already does not
+    /// keep the service from being changed.
+    fn check_references(&self, service: &Service, before: Option<&v1::ContainerSpec>) -> Result<(), Rejection> {
+        let (stack, container) = (&service.stack, &service.spec.container);
+        // Snapshots contain rejections, and managers of earlier schemas name only the list.
+        let source = |list: &str, i: usize| match self.schema() {
+            SCHEMA_17.. => format!("spec.container.{list}s[{i}].source"),
+            _ => format!("spec.container.{list}s"),
+        };
+        for (kind, name) in needed_secrets(container) {
+            let had = before.is_some_and(|before| needed_secrets(before).any(|needed| needed == (kind, name)));
+            if !had && self.secret_named(stack, kind, name).is_none() {
+                let mounts = if kind == v1::SecretKind::Config { &container.configs } else { &container.secrets };
+                let mounted = mounts.iter().position(|mount| mount.source == name).map(|i| source(kind_name(kind), i));
+                let field = mounted.unwrap_or_else(|| "spec.container.registry_secret".to_owned());
+                return Err(Rejection::Unknown {
+                    field,
+                    what: format!("{} {:?}", kind_name(kind), stack.qualify(name)),
+                });
             }
+        }
+        for (i, mount) in container.mounts.iter().enumerate().filter(|(_, it)| it.r#type() == v1::MountType::Volume) {
+            let had = before.is_some_and(|before| needed_volumes(before).any(|needed| needed == mount.source));
+            if !had && self.volume_named(stack, &mount.source).is_none() {
+                let what = format!("volume {:?}", stack.qualify(&mount.source));
+                return Err(Rejection::Unknown { field: source("mount", i), what });
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn put_service(&mut self, service: &Service, expected: Expected) -> Result<EventDraft, Rejection> {
         let known = self.services.check(service, expected)?;
-        // Only newly used secrets and volumes must exist, so that a service with a missing one can still be changed.
-        let before = known.as_ref().map(|known| &known.spec.container);
-        for (kind, name) in needed_secrets(&service.spec.container) {
-            let had = before.is_some_and(|before| needed_secrets(before).any(|needed| needed == (kind, name)));
-            if !had && self.secret_named(kind, name).is_none() {
-                let container = &service.spec.container;
-                let is_mounted = kind == v1::SecretKind::Config || container.secrets.iter().any(|it| it.source == name);
-                let kind = kind_name(kind);
-                let list = if is_mounted { format!("{kind}s") } else { "registry_secret".to_owned() };
-                return Err(Rejection::Unknown {
-                    field: format!("spec.container.{list}"),
-                    what: format!("{kind} {name:?}"),
-                });
-            }
-        }
-        for name in needed_volumes(&service.spec.container) {
-            let had = before.is_some_and(|before| needed_volumes(before).any(|needed| needed == name));
-            if !had && self.volume_named(name).is_none() {
-                return Err(Rejection::Unknown {
-                    field: "spec.container.mounts".to_owned(),
-                    what: format!("volume {name:?}"),
-                });
-            }
-        }
+        self.check_references(service, known.as_ref().map(|known| &*known.spec.container))?;
         let draft = match &known {
             Some(known) => {
                 let words = differences(&known.spec, &service.spec);
@@ -161,6 +261,7 @@ impl State {
                 EventDraft::new("service.created", &service.id, &service.spec.name, words)
             }
         };
+        let draft = draft.in_stack(&service.stack);
         let mut service = service.clone();
         service.virtual_index = match &known {
             Some(known) => known.virtual_index,
@@ -193,60 +294,6 @@ impl State {
         self.virtual_addresses.taken.remove(&known.virtual_index);
         self.services.remove(id)?;
         self.prune_revisions(id);
-        Ok(EventDraft::new("service.deleted", id, &known.spec.name, ""))
-    }
-
-    /// Creates a new revision of every service that requests a restart when this secret or config changes. Jobs with
-    /// the restart condition `Never` are left alone: they would run a second time.
-    pub(super) fn renew_containers_with(&mut self, kind: v1::SecretKind, name: &str) {
-        let asks = |service: &&Arc<Service>| {
-            let container = &service.spec.container;
-            let mounts = if kind == v1::SecretKind::Config { &container.configs } else { &container.secrets };
-            let is_job = service.spec.restart.condition() == v1::RestartCondition::Never;
-            // Earlier versions renew jobs too, and all managers must do the same.
-            (!is_job || self.schema() < INGRESSES)
-                && mounts.iter().any(|mount| mount.source == name && mount.on_update() == v1::OnUpdate::Restart)
-        };
-        let services: Vec<_> = self.services.values().filter(asks).cloned().collect();
-        for service in services {
-            let mut service = Service::clone(&service);
-            service.generation += 1;
-            self.insert_revision(&service, self.revision);
-            let id = service.id.clone();
-            self.services.put(service, self.revision);
-            self.prune_revisions(&id);
-        }
-    }
-
-    /// Checks that no other service publishes the service's ports.
-    ///
-    /// # Errors
-    ///
-    /// When another service publishes one of them, and at least one of the two publishes it on every node.
-    pub(crate) fn check_ports(&self, service: &Service) -> Result<(), Rejection> {
-        self.published_elsewhere(service).map_or(Ok(()), |(port, service)| Err(Rejection::PortTaken { port, service }))
-    }
-
-    fn published_elsewhere(&self, service: &Service) -> Option<(String, String)> {
-        let everywhere = |port: &v1::Port| port.publish_mode() != v1::PublishMode::Host;
-        let published = |service: &Service| {
-            service.spec.ports.iter().filter(|port| port.host_port != 0).cloned().collect::<Vec<_>>()
-        };
-        let own = published(service);
-        if own.is_empty() {
-            return None;
-        }
-        for other in self.services.values().filter(|other| other.id != service.id) {
-            for theirs in published(other) {
-                let clash = own.iter().find(|port| {
-                    (port.host_port, protocol_name(port)) == (theirs.host_port, protocol_name(&theirs))
-                        && (everywhere(port) || everywhere(&theirs))
-                });
-                if let Some(port) = clash {
-                    return Some((format!("{}/{}", port.host_port, protocol_name(port)), other.spec.name.clone()));
-                }
-            }
-        }
-        None
+        Ok(EventDraft::new("service.deleted", id, &known.spec.name, "").in_stack(&known.stack))
     }
 }

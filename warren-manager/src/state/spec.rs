@@ -1,5 +1,8 @@
 //! A service's spec, which `service.proto` defines.
 
+#[cfg(test)]
+mod tests;
+
 use std::{
     collections::BTreeSet,
     fmt, mem,
@@ -113,7 +116,12 @@ impl ServiceSpec {
 
     /// Whether its containers can write to a volume or a directory of their node.
     pub(crate) fn writes_files(&self) -> bool {
-        self.container.mounts.iter().any(|mount| mount.r#type() != v1::MountType::Tmpfs && !mount.read_only)
+        self.written_mount().is_some()
+    }
+
+    /// Returns the first volume or directory of their node to which its containers can write.
+    pub(super) fn written_mount(&self) -> Option<&v1::Mount> {
+        self.container.mounts.iter().find(|mount| mount.r#type() != v1::MountType::Tmpfs && !mount.read_only)
     }
 
     /// Returns the ports published in host mode: on each node, only one container can publish each of them.
