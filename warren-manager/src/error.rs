@@ -1,8 +1,12 @@
 //! Errors of API calls, and their gRPC status codes.
 
-use tonic::Status;
+use tonic::{Code, Status};
+use warren_proto::{
+    details::{Details, Violation},
+    v1::Cause,
+};
 
-use crate::{messages::validate::Invalid, store, trust::vault};
+use crate::{messages::validate::Invalid, state::Rejection, store, trust::vault};
 
 /// The error of an API call.
 #[derive(Debug, thiserror::Error)]
@@ -10,6 +14,9 @@ pub enum Error {
     /// A field is invalid.
     #[error(transparent)]
     Invalid(#[from] Invalid),
+    /// Fields of several objects are invalid.
+    #[error("{}", .0.iter().map(|it| format!("{}: {}", it.field, it.why)).collect::<Vec<_>>().join("; "))]
+    InvalidObjects(Vec<Violation>),
     /// The object does not exist.
     #[error("there is no {kind} {name:?}")]
     NotFound {
@@ -29,6 +36,14 @@ pub enum Error {
     /// The current state does not allow the request.
     #[error("{0}")]
     Precondition(String),
+    /// The join token is for a role that the machine has already.
+    #[error("the token is for {what}")]
+    TokenRole {
+        /// The token's role, for people.
+        what: &'static str,
+        /// The same for programs.
+        cause: Cause,
+    },
     /// The caller exceeds a rate limit.
     #[error("{0}")]
     TooOften(String),
@@ -52,6 +67,44 @@ pub enum Error {
     Store(#[from] store::Error),
 }
 
+impl Error {
+    /// Returns the invalid fields. An error about no field in particular is one violation with an empty path.
+    pub(crate) fn violations(&self) -> Vec<Violation> {
+        let (field, why, cause) = match self {
+            Self::InvalidObjects(violations) => return violations.clone(),
+            Self::Invalid(invalid) => {
+                let violation =
+                    |it: &Invalid| Violation { field: it.field.to_string(), why: it.why.clone(), cause: it.cause };
+                return invalid.all().map(violation).collect();
+            }
+            Self::Store(store::Error::Rejected(Rejection::Unknown { field, what })) => {
+                (field.as_str(), format!("there is no {what}"), Cause::UnknownReference)
+            }
+            Self::Store(store::Error::Rejected(Rejection::PortTaken { .. })) => {
+                ("spec.ports", self.to_string(), Cause::PortTaken)
+            }
+            Self::Store(store::Error::Rejected(Rejection::Claimed(clash))) => {
+                (clash.field.as_str(), clash.to_string(), clash.cause())
+            }
+            _ => ("", self.to_string(), Cause::Unspecified),
+        };
+        vec![Violation { field: field.to_owned(), why, cause }]
+    }
+
+    /// Returns a status with the invalid fields, and the cause of the first one.
+    fn with_violations(&self, code: Code, message: &str) -> Status {
+        let violations = self.violations();
+        let cause = violations.first().map(|first| first.cause).unwrap_or_default();
+        Details { cause, violations, omitted: 0 }.status(code, message)
+    }
+}
+
+impl From<Rejection> for Error {
+    fn from(rejection: Rejection) -> Self {
+        Self::Store(store::Error::Rejected(rejection))
+    }
+}
+
 /// Converts an error of the store to a gRPC status.
 #[must_use]
 pub fn status(error: store::Error) -> Status {
@@ -60,11 +113,11 @@ pub fn status(error: store::Error) -> Status {
 
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
-        use crate::state::Rejection;
-
         let message = error.to_string();
         match error {
-            Error::Invalid(_) | Error::PageToken | Error::Ambiguous { .. } => Self::invalid_argument(message),
+            Error::Invalid(_) | Error::InvalidObjects(_) => error.with_violations(Code::InvalidArgument, &message),
+            Error::TokenRole { cause, .. } => Details::from(cause).status(Code::FailedPrecondition, &message),
+            Error::PageToken | Error::Ambiguous { .. } => Self::invalid_argument(message),
             Error::NotFound { .. } => Self::not_found(message),
             Error::Precondition(_) => Self::failed_precondition(message),
             Error::TooOld(_) => Self::out_of_range(message),
@@ -76,9 +129,14 @@ impl From<Error> for Status {
             Error::Store(store::Error::Rejected(Rejection::InUse { .. })) => Self::failed_precondition(message),
             Error::Store(store::Error::Rejected(Rejection::Conflict(_))) => Self::aborted(message),
             Error::Store(store::Error::Rejected(Rejection::NotFound(_))) => Self::not_found(message),
-            Error::Store(store::Error::Rejected(Rejection::Unknown { .. })) => Self::invalid_argument(message),
+            Error::Store(store::Error::Rejected(Rejection::Unknown { .. })) => {
+                error.with_violations(Code::InvalidArgument, &message)
+            }
             Error::Store(store::Error::Rejected(Rejection::PortTaken { .. })) => {
-                Self::already_exists(format!("spec.ports: {message}"))
+                error.with_violations(Code::AlreadyExists, &format!("spec.ports: {message}"))
+            }
+            Error::Store(store::Error::Rejected(Rejection::Claimed(ref clash))) => {
+                error.with_violations(Code::AlreadyExists, &format!("{}: {message}", clash.field))
             }
             Error::Store(store::Error::Rejected(Rejection::Exhausted(_))) => Self::resource_exhausted(message),
             Error::Store(store::Error::Encoding(_)) => Self::internal(message),
@@ -86,6 +144,9 @@ impl From<Error> for Status {
             Error::Store(store::Error::Raft(
                 warren_raft::Error::Membership(_) | warren_raft::Error::Unsupported { .. },
             )) => Self::failed_precondition(message),
+            Error::Store(store::Error::Raft(warren_raft::Error::NotLeader { .. })) => {
+                Details::from(Cause::NotLeader).status(Code::Unavailable, &message)
+            }
             Error::Store(store::Error::Raft(_)) => Self::unavailable(message),
         }
     }
