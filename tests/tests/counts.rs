@@ -118,7 +118,7 @@ fn service_manifests(cluster: &Cluster, manager: &Manager) {
         ("service_create_duration_seconds_count", 2),
         ("service_update_duration_seconds_count", 3),
         ("service_delete_duration_seconds_count", 2),
-        ("api_requests_total ApplyServices OK", 4),
+        ("api_requests_total Apply OK", 4),
         ("events_total service.updated", 3),
         // One entry for each apply that changes something, and for each deletion.
         ("raft_commit_duration_seconds_count", 5),

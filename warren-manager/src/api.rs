@@ -22,6 +22,7 @@ mod raft;
 mod rebalance;
 mod secrets;
 mod services;
+mod stacks;
 mod stats;
 mod volumes;
 
@@ -32,7 +33,8 @@ use warren_proto::v1::{
     dispatcher_server::DispatcherServer, events_server::EventsServer, exec_server::ExecServer,
     ingresses_server::IngressesServer, lock_server::LockServer, logs_server::LogsServer, nodes_server::NodesServer,
     operators_server::OperatorsServer, raft_server::RaftServer, secrets_server::SecretsServer,
-    services_server::ServicesServer, stats_server::StatsServer, volumes_server::VolumesServer,
+    services_server::ServicesServer, stacks_server::StacksServer, stats_server::StatsServer,
+    volumes_server::VolumesServer,
 };
 
 pub(crate) use ingresses::problems::export as export_certificates;
@@ -75,6 +77,10 @@ pub struct Context {
 /// secret that is too large is rejected with an explanation.
 const MAX_SECRET_REQUEST: usize = 16 << 20;
 
+/// Maximum size in bytes of a request with the objects of a stack. It is above the 64 MiB of manifests that the CLI
+/// reads, because only the objects that change count towards the limit of an apply.
+const MAX_APPLY_REQUEST: usize = 80 << 20;
+
 /// Everything that the API serves, as encoded descriptors.
 const DESCRIPTORS: [&[u8]; 3] = [
     warren_proto::FILE_DESCRIPTOR_SET,
@@ -94,10 +100,14 @@ pub(crate) fn router(context: &Context, dispatcher: Dispatcher, relay: Relay, fe
     let (health_reporter, health) = tonic_health::server::health_reporter();
     // The empty service name, which stands for the whole server, is reported as serving from the start.
     drop(health_reporter);
+    let applier = stacks::applier::Applier::new(context.clone());
     routes
         .add_service(
-            ServicesServer::new(services::Services(context.clone(), dispatcher.confirmations()))
+            ServicesServer::new(services::Services(context.clone(), dispatcher.confirmations(), applier.clone()))
                 .max_decoding_message_size(MAX_SECRET_REQUEST),
+        )
+        .add_service(
+            StacksServer::new(stacks::Stacks(context.clone(), applier)).max_decoding_message_size(MAX_APPLY_REQUEST),
         )
         .add_service(ContainersServer::new(containers::Containers(context.clone())))
         .add_service(NodesServer::new(nodes::Nodes::new(context.clone())))

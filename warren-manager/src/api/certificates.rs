@@ -1,14 +1,25 @@
 //! gRPC service `Certificates`: creates, updates, renews, lists and deletes certificates for HTTPS. It never returns a
 //! private key.
 
+pub(super) mod hosts;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use tonic::{Request, Response, Status};
 use warren_certificate::Certificate;
 use warren_proto::v1::{self, SecretKind, certificates_server, renew_tls_certificate_response};
+use warren_spec::Stack;
 use zeroize::Zeroizing;
 
-use super::{Context, Error, acme::Owner, ingresses::problems, lookup, pages::page, secrets::Secrets};
+use super::{
+    Context, Error,
+    acme::Owner,
+    ingresses::problems,
+    lookup,
+    pages::{self, page},
+    secrets::Secrets,
+    stacks::support,
+};
 use crate::{
     clock::Timestamp,
     ids::CertificateId,
@@ -23,7 +34,12 @@ pub(super) struct Certificates(pub(super) Context);
 
 /// Reads an uploaded certificate, and checks that the ingresses that refer to it can use it now. Returns it with its
 /// chain and private key.
-fn uploaded(spec: &v1::TlsCertificateSpec, state: &State, now: Timestamp) -> Result<Zeroizing<Vec<u8>>, Invalid> {
+fn uploaded(
+    spec: &v1::TlsCertificateSpec,
+    state: &State,
+    stack: &Stack,
+    now: Timestamp,
+) -> Result<Zeroizing<Vec<u8>>, Invalid> {
     use warren_certificate::Error;
 
     const CERTIFICATE: &str = "spec.certificate";
@@ -36,7 +52,7 @@ fn uploaded(spec: &v1::TlsCertificateSpec, state: &State, now: Timestamp) -> Res
     })?;
     certificate.check_chain().map_err(|error| Invalid::new(CERTIFICATE, error.to_string()))?;
     problems::validity(&certificate, now).map_err(|why| Invalid::new(CERTIFICATE, why))?;
-    for ingress in state.ingresses().filter(|ingress| ingress.certificate() == Some(spec.name.as_str())) {
+    for ingress in state.ingresses().filter(|it| it.stack == *stack && it.certificate() == Some(spec.name.as_str())) {
         if let Some(host) = problems::uncovered_host(&certificate, &ingress.spec) {
             let why = format!(
                 "is not valid for {host}, a host of ingress {:?}; upload one that covers this host",
@@ -49,12 +65,14 @@ fn uploaded(spec: &v1::TlsCertificateSpec, state: &State, now: Timestamp) -> Res
 }
 
 /// Finds what requests a certificate, by the name of its secret or of an ingress that uses it, or by its id.
-fn owner(state: &State, name: &str) -> Result<Owner, Error> {
-    let of_secret = |secret: &str| Owner::all(state).find(|owner| owner.secret_name() == secret);
-    let found = match (of_secret(name), state.ingress_named(name)) {
+fn owner(state: &State, reference: &str) -> Result<Owner, Error> {
+    let (stack, name) = Stack::split(reference);
+    let of_secret =
+        |stack: &Stack, name: &str| Owner::all(state).find(|it| it.stack() == stack && it.secret_name() == name);
+    let found = match (of_secret(&stack, name), state.ingress_named(&stack, name)) {
         (Some(owner), _) => Some(owner),
-        (None, Some(ingress)) => ingress.certificate().and_then(of_secret),
-        (None, None) => of_secret(&lookup::find::<TlsCertificate>(state, name)?.name),
+        (None, Some(ingress)) => ingress.certificate().and_then(|name| of_secret(&stack, name)),
+        (None, None) => lookup::find::<TlsCertificate>(state, reference).map(|it| of_secret(&it.stack, &it.name))?,
     };
     found.ok_or_else(|| {
         Error::Precondition(format!(
@@ -63,13 +81,25 @@ fn owner(state: &State, name: &str) -> Result<Owner, Error> {
     })
 }
 
+/// Returns the spec of a certificate, without uploaded files.
+pub(super) fn public_spec(certificate: &TlsCertificate) -> v1::TlsCertificateSpec {
+    v1::TlsCertificateSpec {
+        name: certificate.name.clone(),
+        labels: certificate.labels.clone(),
+        hosts: certificate.hosts.iter().cloned().collect(),
+        email: certificate.email.clone(),
+        ..Default::default()
+    }
+}
+
 impl Certificates {
     fn shown(&self, certificate: &TlsCertificate, state: &State) -> v1::TlsCertificate {
         let (vault, now) = (&self.0.vault, self.0.environment.now());
         let secret = state.secret(&certificate.secret());
         let current = secret.and_then(|secret| problems::read(vault, secret)?.ok()).map(|bundle| bundle.latest);
         let time = |seconds: i64| pbjson_types::Timestamp { seconds, nanos: 0 };
-        let uses = |ingress: &&Arc<Ingress>| ingress.certificate() == Some(certificate.name.as_str());
+        let uses =
+            |it: &&Arc<Ingress>| it.stack == certificate.stack && it.certificate() == Some(certificate.name.as_str());
         let mut used_by: Vec<_> = state.ingresses().filter(uses).map(|ingress| ingress.spec.name.clone()).collect();
         used_by.sort();
         v1::TlsCertificate {
@@ -77,13 +107,8 @@ impl Certificates {
             version: certificate.version,
             created_at: Some(certificate.created_at.to_proto()),
             updated_at: Some(certificate.updated_at.to_proto()),
-            spec: Some(v1::TlsCertificateSpec {
-                name: certificate.name.clone(),
-                labels: certificate.labels.clone(),
-                hosts: certificate.hosts.iter().cloned().collect(),
-                email: certificate.email.clone(),
-                ..Default::default()
-            }),
+            stack: certificate.stack.to_proto(),
+            spec: Some(public_spec(certificate)),
             valid_hosts: current.as_ref().map(|current| current.names.clone()).unwrap_or_default(),
             not_before: current.as_ref().map(|current| time(current.not_before)),
             not_after: current.as_ref().map(|current| time(current.not_after)),
@@ -107,6 +132,7 @@ impl Certificates {
                 kind: SecretKind::Secret.into(),
                 name: certificate.name.clone(),
                 data: pem.to_vec(),
+                stack: certificate.stack.to_proto(),
                 ..Default::default()
             };
             return secrets.first_with(certificate.secret(), request).map(Some);
@@ -124,6 +150,7 @@ impl Certificates {
     fn change(
         &self,
         state: &State,
+        stack: &Stack,
         spec: Option<v1::TlsCertificateSpec>,
         known: Option<&TlsCertificate>,
         expected: Expected,
@@ -136,12 +163,15 @@ impl Certificates {
             return Err(Invalid::new("spec.name", "cannot be changed").into());
         }
         for (i, host) in spec.hosts.iter().enumerate() {
-            self.0.policy.check_requested(format!("spec.hosts[{i}]"), host)?;
+            let field = format!("spec.hosts[{i}]");
+            self.0.policy.check_requested(field.clone(), host)?;
+            hosts::check_unused(state, stack, host).map_err(|why| Invalid::new(field, why))?;
         }
         let now = self.0.environment.now();
-        let pem = spec.hosts.is_empty().then(|| uploaded(&spec, state, now)).transpose()?;
+        let pem = spec.hosts.is_empty().then(|| uploaded(&spec, state, stack, now)).transpose()?;
         let has_own = |ingress: &&Arc<Ingress>| {
-            ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue && tls.secret_name == spec.name)
+            ingress.stack == *stack
+                && ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue && tls.secret_name == spec.name)
         };
         if let Some(ingress) = state.ingresses().find(has_own) {
             let why = format!("is taken by the certificate that is issued for ingress {:?}", ingress.spec.name);
@@ -149,6 +179,7 @@ impl Certificates {
         }
         let certificate = TlsCertificate {
             id: known.map_or_else(|| CertificateId::generate(&*self.0.environment), |known| known.id.clone()),
+            stack: stack.clone(),
             version: 0,
             name: spec.name,
             labels: spec.labels,
@@ -173,21 +204,28 @@ impl Certificates {
     }
 
     /// Returns the change that would create or update a certificate in a hypothetical state; `None` if it is the same.
-    pub(super) fn planned(&self, state: &State, spec: v1::TlsCertificateSpec) -> Result<Option<Change>, Error> {
-        let known = state.certificate_named(&spec.name).cloned();
-        self.change(state, Some(spec), known.as_deref(), Expected::Any)
+    pub(super) fn planned(
+        &self,
+        state: &State,
+        stack: &Stack,
+        spec: v1::TlsCertificateSpec,
+    ) -> Result<Option<Change>, Error> {
+        let known = state.certificate_named(stack, &spec.name).cloned();
+        let expected = known.as_ref().map_or(Expected::Absent, |known| Expected::Version(known.version));
+        self.change(state, stack, Some(spec), known.as_deref(), expected)
     }
 
     async fn create(&self, request: v1::CreateTlsCertificateRequest) -> Result<v1::TlsCertificate, Error> {
-        let v1::CreateTlsCertificateRequest { spec, request_id } = request;
+        let v1::CreateTlsCertificateRequest { spec, request_id, stack } = request;
         validate::request_id(&request_id)?;
         let name = spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
         let state = self.0.store.read().await?;
+        let stack = support::writable_stack(&state, &stack)?;
         if !state.is_applied(&request_id) {
-            let changes = self.change(&state, spec, None, Expected::Absent)?.into_iter().collect();
+            let changes = self.change(&state, &stack, spec, None, Expected::Absent)?.into_iter().collect();
             self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
         }
-        self.shown_now(&name)
+        self.shown_now(&stack.qualify(&name))
     }
 
     async fn update(&self, request: v1::UpdateTlsCertificateRequest) -> Result<v1::TlsCertificate, Error> {
@@ -197,12 +235,12 @@ impl Certificates {
         let known = lookup::find::<TlsCertificate>(&state, &certificate)?;
         if !state.is_applied(&request_id) {
             let expected = Expected::Version(if version == 0 { known.version } else { version });
-            if let Some(change) = self.change(&state, spec, Some(&known), expected)? {
+            if let Some(change) = self.change(&state, &known.stack, spec, Some(&known), expected)? {
                 let changes = vec![change];
                 self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
             }
         }
-        self.shown_now(&known.name)
+        self.shown_now(&known.qualified_name())
     }
 
     async fn renew(&self, request: v1::RenewTlsCertificateRequest) -> Result<Owner, Error> {
@@ -282,9 +320,10 @@ impl certificates_server::Certificates for Certificates {
     ) -> Result<Response<v1::ListTlsCertificatesResponse>, Status> {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
-        let mut certificates: Vec<_> = state.certificates().map(Arc::clone).collect();
-        certificates.sort_by(|a, b| a.name.cmp(&b.name));
-        let key = |certificate: &Arc<TlsCertificate>| certificate.name.clone();
+        let scope = lookup::Scope::new(&request.stack, request.all_stacks)?;
+        let mut certificates: Vec<_> = state.certificates().filter(|it| scope.includes(&it.stack)).cloned().collect();
+        let key = |it: &Arc<TlsCertificate>| pages::key(&it.stack, &it.name);
+        certificates.sort_by_cached_key(key);
         let shown = |certificate: Arc<TlsCertificate>| Ok(self.shown(&certificate, &state));
         let (certificates, next_page_token) = page(certificates, key, (request.page_size, &request.page_token), shown)?;
         Ok(Response::new(v1::ListTlsCertificatesResponse { certificates, next_page_token }))

@@ -11,11 +11,15 @@ use std::{
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, ingresses_server};
 use warren_routing::Match;
+use warren_spec::Stack;
 
 use super::{
-    Context, Error, lookup,
-    pages::page,
+    Context, Error,
+    certificates::hosts,
+    lookup,
+    pages::{self, page},
     ports::{self, FreeOn},
+    stacks::support,
 };
 use crate::{
     clock::Timestamp,
@@ -42,12 +46,41 @@ fn mirrors(spec: &v1::IngressSpec) -> impl Iterator<Item = &v1::IngressMirror> {
     spec.rules.iter().flat_map(|rule| &rule.paths).filter_map(|path| path.mirror.as_ref())
 }
 
+/// Returns the fields of a spec that refer to services, each with the service's name.
+pub(super) fn services(spec: &v1::IngressSpec) -> impl Iterator<Item = (String, &str)> {
+    let of_paths = paths(spec).flat_map(|(_, field, path)| {
+        let backends = validate::backends(path).map(|(key, backend)| (key, &backend.service_name));
+        let mirror = path.mirror.iter().map(|mirror| ("mirror".to_owned(), &mirror.service_name));
+        backends.chain(mirror).map(move |(key, name)| (format!("{field}.{key}"), name))
+    });
+    let of_tcp = spec.tcp.iter().flat_map(|tcp| &tcp.backends).enumerate();
+    let of_tcp = of_tcp.map(|(i, backend)| (format!("spec.tcp.backends[{i}]"), &backend.service_name));
+    let auth = spec.forward_auth.iter().map(|auth| ("spec.forward_auth".to_owned(), &auth.service_name));
+    of_paths.chain(of_tcp).chain(auth).map(|(field, name)| (format!("{field}.service_name"), name.as_str()))
+}
+
+/// Returns a spec without settings that only state a default, which an exported manifest leaves out.
+fn without_defaults(spec: &v1::IngressSpec) -> v1::IngressSpec {
+    let mut spec = spec.clone();
+    if spec.balancing() == v1::Balancing::RoundRobin {
+        spec.set_balancing(v1::Balancing::Unspecified);
+    }
+    for headers in [&mut spec.request_headers, &mut spec.response_headers] {
+        headers.take_if(|it| *it == v1::HeaderChanges::default());
+    }
+    for key in spec.rate_limit.iter_mut().map(|rate| &mut rate.key).chain([&mut spec.hash_key]) {
+        key.take_if(|it| *it == v1::HashKey::default());
+    }
+    spec
+}
+
 impl Ingresses {
     fn shown(&self, ingress: &Ingress, state: &State) -> v1::Ingress {
         let expiries = problems::certificate_expiries(ingress, state, &self.0.vault);
         let is_complete = expiries.len() == ingress.hosts().len();
         v1::Ingress {
             id: ingress.id.to_string(),
+            stack: ingress.stack.to_proto(),
             version: ingress.version,
             created_at: Some(ingress.created_at.to_proto()),
             updated_at: Some(ingress.updated_at.to_proto()),
@@ -66,7 +99,13 @@ impl Ingresses {
 
     /// Checks that all managers support the spec, that no other ingress has one of its rules, that its services exist,
     /// and that its secrets are valid if they exist. References that were already in `before` are not checked again.
-    fn check(&self, state: &State, spec: &v1::IngressSpec, before: Option<&v1::IngressSpec>) -> Result<(), Error> {
+    pub(super) fn check(
+        &self,
+        state: &State,
+        ingress: &Ingress,
+        before: Option<&v1::IngressSpec>,
+    ) -> Result<(), Error> {
+        let Ingress { id, stack, spec, .. } = ingress;
         if state.schema() < Ingress::since(spec) {
             return Err(Invalid::unsupported("spec").into());
         }
@@ -75,9 +114,12 @@ impl Ingresses {
                 self.0.policy.check_requested(format!("spec.rules[{i}].host"), &rule.host)?;
             }
         }
-        let overlapping = state.ingresses_overlapping(spec);
-        let others =
-            || overlapping.iter().copied().filter(|other| before.is_none_or(|own| own.name != other.spec.name));
+        for (i, rule) in spec.rules.iter().enumerate() {
+            hosts::check_not_requested(state, stack, &rule.host)
+                .map_err(|why| Invalid::new(format!("spec.rules[{i}].host"), why))?;
+        }
+        let overlapping = state.ingresses_overlapping(stack, spec);
+        let others = || overlapping.iter().copied().filter(|other| other.id != *id);
         let hosts = |spec: &v1::IngressSpec| spec.rules.iter().map(|rule| rule.host.clone()).collect::<BTreeSet<_>>();
         let issued =
             |spec: &v1::IngressSpec| spec.tls.as_ref().filter(|tls| tls.auto_issue).map(|tls| tls.secret_name.clone());
@@ -116,7 +158,7 @@ impl Ingresses {
                 return Err(Invalid::new("spec.tls.client_ca_secret", why).into());
             }
             if before.and_then(Ingress::client_ca) != Some(own)
-                && let Some(secret) = state.secret_named(v1::SecretKind::Secret, own)
+                && let Some(secret) = state.secret_named(stack, v1::SecretKind::Secret, own)
             {
                 problems::client_ca_in(&self.0.vault, secret)
                     .map_err(|why| Invalid::new("spec.tls.client_ca_secret", format!("{own:?}: {why}")))?;
@@ -124,69 +166,56 @@ impl Ingresses {
         }
         let taken: HashMap<Match, &str> =
             others().flat_map(|other| paths(&other.spec).map(|(rule, ..)| (rule, other.spec.name.as_str()))).collect();
-        let known_auth = before.and_then(|before| before.forward_auth.as_ref()).map(|auth| &auth.service_name);
-        let known = before.into_iter().flat_map(v1::IngressSpec::all_backends).map(|to| &to.service_name);
-        let known_mirrors = before.into_iter().flat_map(mirrors).map(|mirror| &mirror.service_name);
-        let known: BTreeSet<_> = known.chain(known_auth).chain(known_mirrors).collect();
-        let check_service = |field: String, name: &String| {
-            if known.contains(name) || state.service_named(name).is_some() {
-                return Ok(());
-            }
-            Err(Invalid::new(format!("{field}.service_name"), format!("there is no service {name:?}")))
-        };
-        for (rule, field, path) in paths(spec) {
+        for (rule, field, _) in paths(spec) {
             if let Some(other) = taken.get(&rule) {
                 let why = format!("{:?} of this host is already used by ingress {other:?}", rule.path);
                 return Err(Invalid::new(format!("{field}.path"), why).into());
             }
-            for (name, backend) in validate::backends(path) {
-                check_service(format!("{field}.{name}"), &backend.service_name)?;
-            }
-            if let Some(mirror) = &path.mirror {
-                check_service(format!("{field}.mirror"), &mirror.service_name)?;
-            }
         }
-        if let Some(tcp) = &spec.tcp {
-            if before.and_then(|before| before.tcp.as_ref()).is_none_or(|before| before.port != tcp.port) {
-                self.check_port(state, tcp.port).map_err(|why| Invalid::new("spec.tcp.port", why))?;
-            }
-            for (i, backend) in tcp.backends.iter().enumerate() {
-                check_service(format!("spec.tcp.backends[{i}]"), &backend.service_name)?;
-            }
+        if let Some(tcp) = &spec.tcp
+            && before.and_then(|before| before.tcp.as_ref()).is_none_or(|before| before.port != tcp.port)
+        {
+            self.check_port(state, ingress, tcp.port).map_err(|why| Invalid::new("spec.tcp.port", why))?;
         }
-        if let Some(auth) = &spec.forward_auth {
-            check_service("spec.forward_auth".to_owned(), &auth.service_name)?;
+        let known: BTreeSet<_> = before.into_iter().flat_map(services).map(|(_, name)| name).collect();
+        let is_missing = |name: &str| !known.contains(name) && state.service_named(stack, name).is_none();
+        if let Some((field, name)) = services(spec).find(|(_, name)| is_missing(name)) {
+            let why = format!("there is no service {:?}", stack.qualify(name));
+            return Err(Invalid::new(field, why).with_cause(v1::Cause::UnknownReference).into());
         }
         if before.is_none_or(|before| before.basic_auth_secret != spec.basic_auth_secret)
-            && let Some(secret) = state.secret_named(v1::SecretKind::Secret, &spec.basic_auth_secret)
+            && let Some(secret) = state.secret_named(stack, v1::SecretKind::Secret, &spec.basic_auth_secret)
         {
             problems::users_in(&self.0.vault, secret)
                 .map_err(|why| Invalid::new("spec.basic_auth_secret", format!("{:?}: {why}", secret.name)))?;
         }
-        self.check_certificate(state, spec, before)
+        self.check_certificate(state, stack, spec, before)
     }
 
     /// Checks that a TCP port is free on all nodes. Without this check, the ingress would take the port away from a
     /// program that uses it, as soon as that program restarts.
-    fn check_port(&self, state: &State, port: u32) -> Result<(), String> {
+    fn check_port(&self, state: &State, ingress: &Ingress, port: u32) -> Result<(), String> {
         let is_same = |published: &v1::Port| published.host_port == port && published.protocol() != v1::Protocol::Udp;
-        if let Some(service) = state.services().find(|service| service.spec.ports.iter().any(is_same)) {
-            return Err(format!("{port}/tcp is published by service {:?}", service.spec.name));
+        if let Some(service) = state.services_publishing(port).find(|service| service.spec.ports.iter().any(is_same)) {
+            let holder = ports::holder(&service.stack, &service.spec.name, &ingress.stack);
+            return Err(format!("{port}/tcp is published by service {holder}"));
         }
-        ports::check(&self.0, state, port, v1::Protocol::Tcp, FreeOn::AllNodes)
+        let own = state.ingress(&ingress.id).map(|own| own.spec.name.as_str());
+        ports::check(&self.0, state, port, v1::Protocol::Tcp, FreeOn::AllNodes, &ingress.stack, own)
     }
 
     /// Checks that the certificate of a spec, if it exists, is for its hosts.
     fn check_certificate(
         &self,
         state: &State,
+        stack: &Stack,
         spec: &v1::IngressSpec,
         before: Option<&v1::IngressSpec>,
     ) -> Result<(), Error> {
         const FIELD: &str = "spec.tls.secret_name";
         let Some(tls) = &spec.tls else { return Ok(()) };
         let name = &tls.secret_name;
-        let certificate = state.certificate_named(name);
+        let certificate = state.certificate_named(stack, name);
         if tls.auto_issue {
             if certificate.is_some() {
                 let why = format!("{name:?} is an existing certificate: turn off automatic issuance to use it");
@@ -205,7 +234,7 @@ impl Ingresses {
             return Ok(());
         }
         if before.and_then(|before| before.tls.as_ref()) != Some(tls)
-            && let Some(secret) = state.secret_named(v1::SecretKind::Secret, name)
+            && let Some(secret) = state.secret_named(stack, v1::SecretKind::Secret, name)
         {
             let now = self.0.environment.now();
             problems::certificate(&self.0.vault, secret, spec, now)
@@ -222,39 +251,41 @@ impl Ingresses {
         began: Instant,
     ) -> Result<v1::Ingress, Error> {
         validate::request_id(&request_id)?;
-        let name = ingress.spec.name.clone();
+        let name = ingress.qualified_name();
         let changes = vec![Change::PutIngress { ingress: Box::new(ingress), expected }];
         self.0.store.transact_timed(&Transaction { request_id, changes, ..Transaction::default() }, began).await?;
         self.shown_now(&name)
     }
 
-    fn first(&self, spec: v1::IngressSpec) -> Ingress {
+    fn first(&self, stack: Stack, spec: v1::IngressSpec) -> Ingress {
         let now = self.0.environment.now();
         let id = IngressId::generate(&*self.0.environment);
         let certification = Certification::default();
-        Ingress { id, version: 0, created_at: now, updated_at: now, spec, certification }
+        Ingress { id, stack, version: 0, created_at: now, updated_at: now, spec, certification }
     }
 
-    /// Returns the change that would create or update an ingress in a hypothetical state.
-    pub(super) fn planned(&self, state: &State, spec: v1::IngressSpec) -> Result<Change, Error> {
+    /// Returns the change that creates or updates the ingress of this name, unchecked; `None` if it is the same.
+    pub(super) fn planned(&self, state: &State, stack: &Stack, spec: v1::IngressSpec) -> Result<Option<Change>, Error> {
         let spec = validate::ingress_spec(Some(spec))?;
-        let known = state.ingress_named(&spec.name);
-        self.check(state, &spec, known.map(|known| &known.spec))?;
-        let ingress = match known {
-            Some(known) => Ingress { spec, ..Ingress::clone(known) },
-            None => self.first(spec),
+        let (ingress, expected) = match state.ingress_named(stack, &spec.name) {
+            Some(known) if without_defaults(&known.spec) == without_defaults(&spec) => return Ok(None),
+            Some(known) => {
+                let updated_at = self.0.environment.now();
+                (Ingress { updated_at, spec, ..Ingress::clone(known) }, Expected::Version(known.version))
+            }
+            None => (self.first(stack.clone(), spec), Expected::Absent),
         };
-        Ok(Change::PutIngress { ingress: Box::new(ingress), expected: Expected::Any })
+        Ok(Some(Change::PutIngress { ingress: Box::new(ingress), expected }))
     }
 
     async fn create(&self, request: v1::CreateIngressRequest) -> Result<v1::Ingress, Error> {
         let began = Instant::now();
         let spec = validate::ingress_spec(request.spec)?;
         let state = self.0.store.read().await?;
+        let ingress = self.first(support::writable_stack(&state, &request.stack)?, spec);
         if !state.is_applied(&request.request_id) {
-            self.check(&state, &spec, None)?;
+            self.check(&state, &ingress, None)?;
         }
-        let ingress = self.first(spec);
         self.write(request.request_id, ingress, Expected::Absent, began).await
     }
 
@@ -262,16 +293,18 @@ impl Ingresses {
         let began = Instant::now();
         let spec = validate::ingress_spec(request.spec)?;
         let state = self.0.store.read().await?;
+        let known = lookup::find::<Ingress>(&state, &request.ingress);
         if state.is_applied(&request.request_id) {
-            return self.shown_now(&spec.name);
+            let stack = known.map_or_else(|_| Stack::split(&request.ingress).0, |known| known.stack.clone());
+            return self.shown_now(&stack.qualify(&spec.name));
         }
-        let known = lookup::find::<Ingress>(&state, &request.ingress)?;
-        self.check(&state, &spec, Some(&known.spec))?;
-        if known.spec == spec {
+        let known = known?;
+        let ingress = Ingress { updated_at: self.0.environment.now(), spec, ..Ingress::clone(&known) };
+        self.check(&state, &ingress, Some(&known.spec))?;
+        if known.spec == ingress.spec {
             return Ok(self.shown(&known, &state));
         }
         let expected = if request.version == 0 { known.version } else { request.version };
-        let ingress = Ingress { updated_at: self.0.environment.now(), spec, ..Ingress::clone(&known) };
         self.write(request.request_id, ingress, Expected::Version(expected), began).await
     }
 
@@ -321,9 +354,10 @@ impl ingresses_server::Ingresses for Ingresses {
     ) -> Result<Response<v1::ListIngressesResponse>, Status> {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
-        let mut ingresses: Vec<_> = state.ingresses().map(Arc::clone).collect();
-        ingresses.sort_by(|a, b| a.spec.name.cmp(&b.spec.name));
-        let key = |ingress: &Arc<Ingress>| ingress.spec.name.clone();
+        let scope = lookup::Scope::new(&request.stack, request.all_stacks)?;
+        let mut ingresses: Vec<_> = state.ingresses().filter(|it| scope.includes(&it.stack)).cloned().collect();
+        let key = |it: &Arc<Ingress>| pages::key(&it.stack, &it.spec.name);
+        ingresses.sort_by_cached_key(key);
         let shown = |ingress: Arc<Ingress>| Ok(self.shown(&ingress, &state));
         let (ingresses, next_page_token) = page(ingresses, key, (request.page_size, &request.page_token), shown)?;
         Ok(Response::new(v1::ListIngressesResponse { ingresses, next_page_token }))

@@ -2,6 +2,7 @@
 //! in between neither repeat nor hide others.
 
 use prost::Message;
+use warren_spec::Stack;
 
 use super::Error;
 
@@ -11,6 +12,12 @@ pub(super) const MAX_SIZE: usize = 10_000;
 /// Size in bytes at which a page ends. By default, clients accept messages of up to 4 MiB, and the last object may be a
 /// large one.
 const MAX_BYTES: usize = 2 << 20;
+
+/// Returns a key that sorts by stack, `default` first, and then by name.
+pub(super) fn key(stack: &Stack, name: &str) -> String {
+    // All characters of names sort after the space and before the tilde.
+    if stack.is_default() { name.to_owned() } else { format!("~{stack} {name}") }
+}
 
 /// Returns the key in a page token; `None` for the first page.
 pub(super) fn last_key(token: &str) -> Result<Option<&str>, Error> {

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use warren_proto::v1;
+use warren_spec::Stack;
 
 use super::Context;
-use crate::state::{Node, State};
+use crate::state::{Ingress, Node, State};
 
 /// Default ports of the agents' metrics, VXLAN and WireGuard.
 const OF_AGENTS: [(u32, v1::Protocol, &str); 3] = [
@@ -21,7 +22,8 @@ pub(super) enum FreeOn {
     OneNode,
 }
 
-/// Checks that neither Warren itself, nor an ingress, nor processes on the nodes use a port.
+/// Checks that neither Warren itself, nor an ingress, nor processes on the nodes use a port that is wanted in
+/// `stack`. `own` is the name of the ingress that wants it, if `state` has that one already.
 ///
 /// # Errors
 ///
@@ -32,6 +34,8 @@ pub(super) fn check(
     port: u32,
     protocol: v1::Protocol,
     free: FreeOn,
+    stack: &Stack,
+    own: Option<&str>,
 ) -> Result<(), String> {
     let is_udp = protocol == v1::Protocol::Udp;
     let shown = format!("{port}/{}", if is_udp { "udp" } else { "tcp" });
@@ -41,14 +45,17 @@ pub(super) fn check(
     if let Some((.., what)) = managers.iter().chain(&OF_AGENTS).find(|own| (own.0, own.1) == (port, protocol)) {
         return Err(format!("{shown} is used by Warren itself: {what}"));
     }
-    let mut ingresses = state.ingresses().map(|ingress| &ingress.spec);
-    if let Some(ingress) = ingresses.find(|spec| !is_udp && spec.tcp.as_ref().is_some_and(|tcp| tcp.port == port)) {
-        return Err(format!("{shown} is already used by ingress {:?}", ingress.name));
+    let has_port = |ingress: &&Arc<Ingress>| !is_udp && ingress.spec.tcp.as_ref().is_some_and(|tcp| tcp.port == port);
+    let is_other = |ingress: &&Arc<Ingress>| ingress.stack != *stack || Some(ingress.spec.name.as_str()) != own;
+    if let Some(other) = state.ingresses().filter(has_port).find(is_other) {
+        return Err(format!("{shown} is already used by ingress {}", holder(&other.stack, &other.spec.name, stack)));
     }
+    // Whether `state` is a plan, in which an ingress gives up the port.
+    let is_given_up = || context.store.view().ingresses().any(|ingress| has_port(&ingress));
     let nodes = || state.nodes().filter(|node| context.liveness.health(&node.id).is_reachable());
     let is_ingress = |node: &Node| !is_udp && context.liveness.ingress_listens(&node.id, port);
     // A node's ingress ends with the last ingress, seconds before the node reports that.
-    let is_released = |node: &Node| is_ingress(node) && state.ingresses().next().is_none();
+    let is_released = |node: &Node| is_ingress(node) && (state.ingresses().next().is_none() || is_given_up());
     let listens = |node: &Arc<Node>| context.liveness.listens(&node.id, port, protocol) && !is_released(node);
     match nodes().find(|node| listens(node)).filter(|_| free == FreeOn::AllNodes || nodes().all(listens)) {
         Some(node) if is_ingress(node) => {
@@ -56,5 +63,14 @@ pub(super) fn check(
         }
         Some(node) => Err(format!("a process of node {} listens on {shown}", node.description.hostname)),
         None => Ok(()),
+    }
+}
+
+/// Names the object that has a port or host, and both stacks if it is wanted in another one.
+pub(super) fn holder(stack: &Stack, name: &str, wanted_in: &Stack) -> String {
+    if stack == wanted_in {
+        format!("{name:?}")
+    } else {
+        format!("{name:?} of stack {stack}, so stack {wanted_in} cannot use it")
     }
 }

@@ -7,7 +7,7 @@ use crate::{
     control::scheduler::rebalance::{self, RebalancePlan},
     ids::NodeId,
     messages::{convert, validate},
-    state::{Change, Mode, Record as _, SCHEMA_17, Service, Transaction},
+    state::{Change, Mode, Record as _, SCHEMA_17, Service, State, Transaction},
 };
 
 /// Handles `RebalanceService`.
@@ -45,23 +45,23 @@ pub(super) async fn run(
     Ok(v1::RebalanceServiceResponse { service, slots, unsuitable_nodes })
 }
 
-/// Appends the moves that keep services spread if these changes scale them down.
-pub(super) fn with_moves(context: &Context, mut changes: Vec<Change>) -> Vec<Change> {
-    let moves: Vec<_> = changes.iter().filter_map(|change| moves_after(context, change)).collect();
-    changes.extend(moves);
-    changes
+/// Returns a change, and the moves that keep its service spread if it scales one down.
+pub(super) fn with_moves(context: &Context, change: Change) -> Vec<Change> {
+    let before = context.store.view();
+    let mut after = before.clone();
+    let moves = after.preview(&change).ok().and_then(|()| moves_after(context, &change, &before, &after));
+    [change].into_iter().chain(moves).collect()
 }
 
-fn moves_after(context: &Context, change: &Change) -> Option<Change> {
+/// Returns the moves that keep a service spread if `change`, which was made between the two states, scales it down.
+pub(super) fn moves_after(context: &Context, change: &Change, before: &State, after: &State) -> Option<Change> {
     let Change::PutService { service, .. } = change else { return None };
-    let mut state = context.store.view();
-    let modes = (state.service(&service.id)?.spec.mode, service.spec.mode);
-    let shrinks = matches!(modes, (Mode::Replicated(before), Mode::Replicated(after)) if after < before);
-    if !shrinks || state.schema() < SCHEMA_17 {
+    let modes = (before.service(&service.id)?.spec.mode, service.spec.mode);
+    // A single container is spread evenly anywhere.
+    let shrinks = matches!(modes, (Mode::Replicated(old), Mode::Replicated(new)) if (2..old).contains(&new));
+    if !shrinks || before.schema() < SCHEMA_17 {
         return None;
     }
-    state.preview(change).ok()?;
-    let moved =
-        rebalance::after_scale_down(&state, state.service(&service.id)?, |node| context.liveness.standing(node));
+    let moved = rebalance::after_scale_down(after, after.service(&service.id)?, |node| context.liveness.standing(node));
     (!moved.is_empty()).then(|| Change::RebalanceService { id: service.id.clone(), moved })
 }

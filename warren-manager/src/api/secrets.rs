@@ -1,17 +1,23 @@
 //! gRPC service `Secrets`: creates, updates, lists and deletes secrets and configs. It never returns a secret's value.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use tonic::{Request, Response, Status};
 use warren_certificate::Certificate;
 use warren_proto::v1::{self, SecretKind, secrets_server};
 use warren_spec::MAX_SECRET;
 
-use super::{Context, Error, ingresses::problems, lookup, pages::page};
+use super::{
+    Context, Error,
+    ingresses::problems,
+    lookup,
+    pages::{self, page},
+    stacks::support,
+};
 use crate::{
     ids::SecretId,
     messages::validate::{self, Invalid, object_name},
-    state::{Change, Expected, Ingress, Secret, State, Transaction},
+    state::{Change, Expected, Ingress, Secret, Service, State, Transaction},
 };
 
 #[derive(Clone, Debug)]
@@ -19,7 +25,7 @@ pub(super) struct Secrets(pub(super) Context);
 
 const MAX_LABELS: usize = 64 << 10;
 
-fn kind_of(wire: i32) -> Result<SecretKind, Error> {
+pub(super) fn kind_of(wire: i32) -> Result<SecretKind, Error> {
     match SecretKind::try_from(wire) {
         Ok(SecretKind::Config) => Ok(SecretKind::Config),
         Ok(SecretKind::Secret | SecretKind::Unspecified) => Ok(SecretKind::Secret),
@@ -54,6 +60,14 @@ pub(super) fn check_variable(variable: &str, source: &str, data: &[u8]) -> Resul
     Ok(())
 }
 
+/// Returns the sorted names of the services that a new value of a secret restarts, and of those that it signals.
+pub(super) fn restarted_and_signalled(state: &State, secret: &Secret) -> [Vec<String>; 2] {
+    let name = |service: &Arc<Service>| service.spec.name.clone();
+    let restarted: BTreeSet<_> = state.services_restarted_by(secret).map(name).collect();
+    let signalled: BTreeSet<_> = state.services_mounting(secret, v1::OnUpdate::Signal).map(name).collect();
+    [restarted, signalled].map(Vec::from_iter)
+}
+
 impl Secrets {
     /// Converts a secret or config for a response. Only configs include their value, and only if `whole`.
     fn shown(&self, secret: &Secret, whole: bool) -> Result<v1::Secret, Error> {
@@ -71,6 +85,7 @@ impl Secrets {
             sequence: secret.sequence,
             size_bytes: secret.size,
             data,
+            stack: secret.stack.to_proto(),
         })
     }
 
@@ -96,6 +111,7 @@ impl Secrets {
         let sealed = self.0.vault.seal(&id, 1, &request.data)?;
         Ok(Secret {
             id,
+            stack: support::writable_stack(&self.0.store.view(), &request.stack)?,
             version: 0,
             kind,
             name: request.name,
@@ -111,7 +127,7 @@ impl Secrets {
     /// Returns a secret with a new value, which is not stored yet.
     pub(super) fn next(&self, state: &State, known: &Secret, data: &[u8]) -> Result<Secret, Error> {
         checked(data)?;
-        for service in state.services() {
+        for service in state.services().filter(|service| service.stack == known.stack) {
             let container = &service.spec.container;
             let mounts = if known.kind == SecretKind::Config { &container.configs } else { &container.secrets };
             for mount in mounts.iter().filter(|mount| mount.source == known.name && !mount.env.is_empty()) {
@@ -127,7 +143,8 @@ impl Secrets {
             let checked = Certificate::read(data).map(drop);
             checked.map_err(|error| Invalid::new("data", format!("{error} (used by certificate {})", known.name)))?;
         }
-        for Ingress { spec, .. } in state.ingresses().map(Arc::as_ref).filter(|_| known.kind == SecretKind::Secret) {
+        let ingresses = state.ingresses().filter(|ingress| ingress.stack == known.stack);
+        for Ingress { spec, .. } in ingresses.map(Arc::as_ref).filter(|_| known.kind == SecretKind::Secret) {
             let invalid = |why: String, what: &str| {
                 Invalid::new("data", format!("{why} (used for the {what} of ingress {})", spec.name))
             };
@@ -152,39 +169,43 @@ impl Secrets {
         })
     }
 
+    /// Returns the change that gives a secret this value; `None` if it has it already.
+    pub(super) fn change(&self, state: &State, known: &Secret, data: &[u8]) -> Result<Option<Change>, Error> {
+        if *self.0.vault.open_sealed(&known.id, known.sequence, &known.sealed)? == data {
+            return Ok(None);
+        }
+        let secret = Box::new(self.next(state, known, data)?);
+        Ok(Some(Change::PutSecret { secret, expected: Expected::Version(known.version) }))
+    }
+
     async fn create(&self, mut request: v1::CreateSecretRequest) -> Result<v1::Secret, Error> {
         validate::request_id(&request.request_id)?;
         self.0.store.read().await?;
         let request_id = std::mem::take(&mut request.request_id);
         let secret = self.first(request)?;
-        let (kind, name) = (secret.kind, secret.name.clone());
+        let (kind, name) = (secret.kind, secret.qualified_name());
         let change = Change::PutSecret { secret: Box::new(secret), expected: Expected::Absent };
         self.0.store.transact(&Transaction { request_id, changes: vec![change], ..Transaction::default() }).await?;
         let state = self.0.store.view();
         self.shown(&*lookup::secret(&state, kind, &name)?, false)
     }
 
-    async fn update(&self, request: v1::UpdateSecretRequest) -> Result<v1::Secret, Error> {
+    async fn update(&self, request: v1::UpdateSecretRequest) -> Result<v1::UpdateSecretResponse, Error> {
         validate::request_id(&request.request_id)?;
         checked(&request.data)?;
         let state = self.0.store.read().await?;
         let known = lookup::secret(&state, kind_of(request.kind)?, &request.secret)?;
-        // Setting the same value again changes nothing.
-        let same =
-            || Ok::<_, Error>(*self.0.vault.open_sealed(&known.id, known.sequence, &known.sealed)? == request.data);
-        if !state.is_applied(&request.request_id) && !same()? {
-            let secret = self.next(&state, &known, &request.data)?;
-            let change = Change::PutSecret { secret: Box::new(secret), expected: Expected::Version(known.version) };
-            self.0
-                .store
-                .transact(&Transaction {
-                    request_id: request.request_id,
-                    changes: vec![change],
-                    ..Transaction::default()
-                })
-                .await?;
+        let mut is_changed = state.is_applied(&request.request_id);
+        if !is_changed && let Some(change) = self.change(&state, &known, &request.data)? {
+            let (request_id, changes) = (request.request_id, vec![change]);
+            self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
+            is_changed = true;
         }
-        self.shown_in(&self.0.store.view(), &known.id)
+        let state = self.0.store.view();
+        let [restarted_services, signalled_services] =
+            if is_changed { restarted_and_signalled(&state, &known) } else { Default::default() };
+        let secret = Some(self.shown_in(&state, &known.id)?);
+        Ok(v1::UpdateSecretResponse { secret, restarted_services, signalled_services })
     }
 
     async fn delete(&self, request: v1::DeleteSecretRequest) -> Result<(), Error> {
@@ -217,8 +238,7 @@ impl secrets_server::Secrets for Secrets {
         &self,
         request: Request<v1::UpdateSecretRequest>,
     ) -> Result<Response<v1::UpdateSecretResponse>, Status> {
-        let secret = self.update(request.into_inner()).await?;
-        Ok(Response::new(v1::UpdateSecretResponse { secret: Some(secret) }))
+        Ok(Response::new(self.update(request.into_inner()).await?))
     }
 
     async fn get_secret_by_name(
@@ -239,9 +259,11 @@ impl secrets_server::Secrets for Secrets {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
         let kind = kind_of(request.kind)?;
-        let mut secrets: Vec<_> = state.secrets().filter(|secret| secret.kind == kind).map(Arc::clone).collect();
-        secrets.sort_by(|a, b| a.name.cmp(&b.name));
-        let key = |secret: &Arc<Secret>| secret.name.clone();
+        let scope = lookup::Scope::new(&request.stack, request.all_stacks)?;
+        let mut secrets: Vec<_> =
+            state.secrets().filter(|it| it.kind == kind && scope.includes(&it.stack)).cloned().collect();
+        let key = |it: &Arc<Secret>| pages::key(&it.stack, &it.name);
+        secrets.sort_by_cached_key(key);
         let shown = |secret: Arc<Secret>| self.shown(&secret, false);
         let (secrets, next_page_token) = page(secrets, key, (request.page_size, &request.page_token), shown)?;
         Ok(Response::new(v1::ListSecretsResponse { secrets, next_page_token }))

@@ -6,7 +6,11 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, volumes_server};
 use warren_spec::{LEASE, LEASES};
 
-use super::{Context, Error, lookup, pages::page};
+use super::{
+    Context, Error, lookup,
+    pages::{self, page},
+    stacks::support,
+};
 use crate::{
     ids::VolumeId,
     messages::{
@@ -85,8 +89,9 @@ fn checked(request: &v1::CreateVolumeRequest, policy: &warren_spec::Policy) -> R
 }
 
 fn shown(volume: &Volume, state: &State) -> v1::Volume {
-    let uses =
-        |service: &&Arc<crate::state::Service>| needed_volumes(&service.spec.container).any(|name| name == volume.name);
+    let uses = |service: &&Arc<crate::state::Service>| {
+        service.stack == volume.stack && needed_volumes(&service.spec.container).any(|name| name == volume.name)
+    };
     let mut users: Vec<_> = state.services().filter(uses).map(|service| service.spec.name.clone()).collect();
     users.sort();
     convert::volume(volume, &users)
@@ -105,6 +110,7 @@ impl Volumes {
         };
         Ok(Volume {
             id: VolumeId::generate(&*self.0.environment),
+            stack: support::writable_stack(state, &request.stack)?,
             version: 0,
             name: request.name,
             options: request.driver_options,
@@ -120,7 +126,7 @@ impl Volumes {
         let state = self.0.store.read().await?;
         let request_id = std::mem::take(&mut request.request_id);
         let volume = self.first(&state, request)?;
-        let name = volume.name.clone();
+        let name = volume.qualified_name();
         let changes = vec![Change::CreateVolume(Box::new(volume))];
         self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
         let state = self.0.store.view();
@@ -168,9 +174,10 @@ impl volumes_server::Volumes for Volumes {
     ) -> Result<Response<v1::ListVolumesResponse>, Status> {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
-        let mut volumes: Vec<_> = state.volumes().map(Arc::clone).collect();
-        volumes.sort_by(|a, b| a.name.cmp(&b.name));
-        let key = |volume: &Arc<Volume>| volume.name.clone();
+        let scope = lookup::Scope::new(&request.stack, request.all_stacks)?;
+        let mut volumes: Vec<_> = state.volumes().filter(|it| scope.includes(&it.stack)).cloned().collect();
+        let key = |it: &Arc<Volume>| pages::key(&it.stack, &it.name);
+        volumes.sort_by_cached_key(key);
         let shown = |volume: Arc<Volume>| Ok(shown(&volume, &state));
         let (volumes, next_page_token) = page(volumes, key, (request.page_size, &request.page_token), shown)?;
         Ok(Response::new(v1::ListVolumesResponse { volumes, next_page_token }))

@@ -56,7 +56,8 @@ pub(super) fn certificate_expiries(
     state: &State,
     vault: &Vault,
 ) -> BTreeMap<String, pbjson_types::Timestamp> {
-    let secret = ingress.certificate().and_then(|name| state.secret_named(v1::SecretKind::Secret, name));
+    let secret =
+        ingress.certificate().and_then(|name| state.secret_named(&ingress.stack, v1::SecretKind::Secret, name));
     let Some(Ok(bundle)) = secret.and_then(|secret| read(vault, secret)) else { return BTreeMap::new() };
     let expiry = |host: String| {
         let seconds = bundle.for_host(&host)?.not_after;
@@ -67,7 +68,7 @@ pub(super) fn certificate_expiries(
 
 /// Returns the request for the certificate that an ingress uses: a shared one, or its own.
 pub(super) fn certification<'a>(ingress: &'a Ingress, state: &'a State) -> &'a Certification {
-    let shared = ingress.certificate().and_then(|name| state.certificate_named(name));
+    let shared = ingress.certificate().and_then(|name| state.certificate_named(&ingress.stack, name));
     shared.map_or(&ingress.certification, |certificate| &certificate.certification)
 }
 
@@ -127,7 +128,7 @@ pub(in crate::api) fn of_certificate(
 ) -> Vec<String> {
     let mut problems = Vec::new();
     let secret = state.secret(&certificate.secret());
-    if let Some(failed) = failure(&certificate.certification, &certificate.name, now) {
+    if let Some(failed) = failure(&certificate.certification, &certificate.qualified_name(), now) {
         let what = if secret.is_some() { "cannot be renewed" } else { "has not been issued" };
         problems.push(format!("it {what}: {failed}"));
     }
@@ -205,13 +206,14 @@ impl Periods {
     fn for_each(&self, observe: impl Fn(&str, &Period)) {
         let Some(state) = telemetry::led(&self.context.store) else { return };
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let of_ingresses = state.ingresses().filter_map(|ingress| Some((ingress.certificate()?, ingress.hosts())));
+        let of_ingresses = state.ingresses().filter_map(|it| Some(((&it.stack, it.certificate()?), it.hosts())));
+        let of_certificates = state.certificates().map(|it| ((&it.stack, it.name.as_str()), it.hosts.clone()));
         let mut hosts = BTreeMap::<_, BTreeSet<_>>::new();
-        for (name, own) in of_ingresses.chain(state.certificates().map(|it| (it.name.as_str(), it.hosts.clone()))) {
-            hosts.entry(name).or_default().extend(own);
+        for (secret, own) in of_ingresses.chain(of_certificates) {
+            hosts.entry(secret).or_default().extend(own);
         }
-        let secrets = hosts.into_iter().filter_map(|(name, hosts)| {
-            let secret = state.secret_named(v1::SecretKind::Secret, name)?;
+        let secrets = hosts.into_iter().filter_map(|((stack, name), hosts)| {
+            let secret = state.secret_named(stack, v1::SecretKind::Secret, name)?;
             Some(((secret.id.clone(), secret.sequence, hosts), secret))
         });
         let secrets: BTreeMap<_, _> = secrets.collect();
@@ -223,7 +225,7 @@ impl Periods {
                 Some(certificate.not_before..certificate.not_after)
             };
             if let Some(period) = known.entry(key).or_insert_with_key(read) {
-                observe(&secret.name, period);
+                observe(&secret.qualified_name(), period);
             }
         }
     }
@@ -245,19 +247,20 @@ pub(crate) fn export(meters: &Meters, context: &Context) {
 }
 
 /// Returns why nodes do not listen for an ingress.
-fn of_nodes(spec: &v1::IngressSpec, state: &State, context: &Context) -> Vec<String> {
+fn of_nodes(ingress: &Ingress, state: &State, context: &Context) -> Vec<String> {
     let mut serves = state.nodes().map(|node| warren_spec::serves_ingresses(&node.description.labels)).peekable();
     if serves.peek().is_some() && !serves.any(|serves| serves) {
         return vec!["no node serves ingresses: all agents run with --no-ingress".to_owned()];
     }
     // Only TCP ingresses have a port of their own.
-    let Some(port) = spec.tcp.as_ref().map(|tcp| tcp.port) else { return Vec::new() };
+    let Some(port) = ingress.spec.tcp.as_ref().map(|tcp| tcp.port) else { return Vec::new() };
     // Two ingresses with the same port can both pass validation if they are created at the same time.
-    let mut others = state.ingresses().map(|other| &other.spec).filter(|other| other.name != spec.name);
-    if let Some(other) = others.find(|other| other.tcp.as_ref().is_some_and(|tcp| tcp.port == port)) {
-        return vec![format!("ingress {} has the same port: only the older one gets connections", other.name)];
+    let mut others = state.ingresses().filter(|other| other.id != ingress.id);
+    if let Some(other) = others.find(|other| other.spec.tcp.as_ref().is_some_and(|tcp| tcp.port == port)) {
+        let name = other.qualified_name();
+        return vec![format!("ingress {name} has the same port: only the older one gets connections")];
     }
-    let own = format!("ingress {}: ", spec.name);
+    let own = format!("ingress {}: ", ingress.qualified_name());
     let failed = state.nodes().filter_map(|node| {
         let condition = context.liveness.conditions(&node.id).into_iter().find(|it| it.kind == "ingress_failed")?;
         let why = condition.message.split("; ").find_map(|problem| problem.strip_prefix(&own))?;
@@ -276,13 +279,13 @@ pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) ->
     let mirrors = mirrors.map(|mirror| (mirror.service_name.as_str(), mirror.port));
     let backends = backends.map(|to| (to.service_name.as_str(), to.port));
     let services: BTreeSet<_> = backends.chain(auth).chain(mirrors).collect();
-    let mut problems = of_nodes(spec, state, context);
+    let mut problems = of_nodes(ingress, state, context);
     if let Some(pause) = &spec.pause {
-        let (longest, name) = (convert::duration(pause), &spec.name);
+        let (longest, name) = (convert::duration(pause), ingress.qualified_name());
         problems.push(format!("it is paused: requests wait up to {longest:?}, until `warren ingress resume {name}`"));
     }
     for (name, port) in services {
-        let Some(service) = state.service_named(name) else {
+        let Some(service) = state.service_named(&ingress.stack, name) else {
             problems.push(format!("service {name} does not exist"));
             continue;
         };
@@ -294,20 +297,21 @@ pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) ->
         }
     }
     if !spec.basic_auth_secret.is_empty() {
-        let secret = state.secret_named(v1::SecretKind::Secret, &spec.basic_auth_secret);
+        let secret = state.secret_named(&ingress.stack, v1::SecretKind::Secret, &spec.basic_auth_secret);
         let checked = secret.map_or_else(|| Err("it does not exist".to_owned()), |secret| users_in(vault, secret));
         problems.extend(checked.err().map(|why| format!("secret {}: {why}", spec.basic_auth_secret)));
     }
     if let Some(name) = Ingress::client_ca(spec) {
-        let secret = state.secret_named(v1::SecretKind::Secret, name);
+        let secret = state.secret_named(&ingress.stack, v1::SecretKind::Secret, name);
         let checked = secret.map_or_else(|| Err("it does not exist".to_owned()), |secret| client_ca_in(vault, secret));
         problems.extend(checked.err().map(|why| format!("secret {name}: {why}")));
     }
     let Some(tls) = spec.tls.as_ref().filter(|tls| !tls.passthrough) else { return problems };
-    let secret = state.secret_named(v1::SecretKind::Secret, &tls.secret_name);
-    let requested = state.certificate_named(&tls.secret_name).filter(|certificate| certificate.is_from_acme());
+    let secret = state.secret_named(&ingress.stack, v1::SecretKind::Secret, &tls.secret_name);
+    let requested =
+        state.certificate_named(&ingress.stack, &tls.secret_name).filter(|certificate| certificate.is_from_acme());
     let is_from_acme = tls.auto_issue || requested.is_some();
-    if let Some(failed) = failure(certification(ingress, state), &tls.secret_name, now) {
+    if let Some(failed) = failure(certification(ingress, state), &ingress.stack.qualify(&tls.secret_name), now) {
         let what = if secret.is_some() { "cannot renew" } else { "has not obtained" };
         problems.push(format!("it {what} its certificate: {failed}"));
     }

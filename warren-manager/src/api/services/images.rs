@@ -1,0 +1,145 @@
+//! Decides which digest a service's image has, and when its registry is asked.
+
+use std::{collections::HashMap, sync::Arc};
+
+use warren_proto::v1;
+use warren_registry::Credentials;
+use warren_spec::{ImageName, Stack};
+use zeroize::Zeroizing;
+
+use crate::{
+    api::{Context, Error},
+    messages::validate::Invalid,
+    state::{ServiceSpec, State},
+};
+
+const IMAGE: &str = "spec.container.image";
+const REGISTRY_SECRET: &str = "spec.container.registry_secret";
+
+/// The value of a secret with a registry's credentials.
+type Login = Zeroizing<Vec<u8>>;
+type Query = (ImageName, Credentials);
+
+/// The registries' answers during one call, so that each image is resolved once.
+///
+/// [`Self::pin`] does no I/O, and notes the answers that it lacks. Unless [`Self::is_complete`], its callers
+/// [`Self::resolve`] them and start over.
+#[derive(Debug, Default)]
+pub(in crate::api) struct Digests {
+    answers: HashMap<Query, Result<Option<String>, warren_registry::Error>>,
+    /// The missing answers, and whether each is required, or may be left to the nodes.
+    missing: HashMap<Query, bool>,
+}
+
+impl Digests {
+    /// Sets the digest of a spec's image. That of `before` is kept for the same image, except by a restart and, with
+    /// the pull policy `Always`, by a change that replaces the containers. `login` opens a secret by name.
+    pub(in crate::api) fn pin(
+        &mut self,
+        spec: &mut ServiceSpec,
+        before: Option<&ServiceSpec>,
+        restart: bool,
+        login: impl FnOnce(&str) -> Result<Login, Error>,
+    ) -> Result<(), Error> {
+        let image = |spec: &ServiceSpec| spec.container.image.parse::<ImageName>();
+        let before = before.filter(|before| image(before) == image(spec));
+        let current = before.map(|before| before.container.image_digest.clone());
+        Arc::make_mut(&mut spec.container).image_digest = current.unwrap_or_default();
+        let always = spec.container.pull_policy() == v1::PullPolicy::Always;
+        if before.is_none_or(|before| restart || (always && before.must_replace_containers(spec))) {
+            let digest = self.digest(spec, before.is_some(), login)?;
+            Arc::make_mut(&mut spec.container).image_digest = digest.unwrap_or_default();
+        }
+        Ok(())
+    }
+
+    /// Whether [`Self::pin`] has had all the answers that it needed.
+    pub(in crate::api) fn is_complete(&self) -> bool {
+        self.missing.is_empty()
+    }
+
+    /// Asks the registries for the missing answers, concurrently, so that delays do not add up.
+    pub(in crate::api) async fn resolve(&mut self, context: &Context) {
+        let asked = self.missing.drain().map(|((image, credentials), is_required)| async move {
+            let answer = if is_required {
+                context.registries.required_digest(&image, &credentials).await.map(Some)
+            } else {
+                context.registries.digest(&image, &credentials).await
+            };
+            ((image, credentials), answer)
+        });
+        self.answers.extend(futures::future::join_all(asked).await);
+    }
+
+    /// Returns the digest of a service's tag; `None` leaves that to the nodes. A failed look-up does not take away the
+    /// digest that the service has: nodes may know an older build under its tag.
+    fn digest(
+        &mut self,
+        spec: &ServiceSpec,
+        is_redeployed: bool,
+        login: impl FnOnce(&str) -> Result<Login, Error>,
+    ) -> Result<Option<String>, Error> {
+        let container = &spec.container;
+        if container.pull_policy() == v1::PullPolicy::Never {
+            return Ok(None);
+        }
+        let image = container.image.parse::<ImageName>().map_err(|error| Invalid::new(IMAGE, error.to_string()))?;
+        let credentials = match container.registry_secret.as_str() {
+            "" => Credentials::Anonymous,
+            name => Credentials::parse(&login(name)?, &image)
+                .map_err(|error| Invalid::new(REGISTRY_SECRET, error.to_string()))?,
+        };
+        let has_digest = !container.image_digest.is_empty();
+        // Imported images have `localhost` as their registry.
+        let is_required = has_digest || (is_redeployed && image.registry() != "localhost");
+        let query = (image.clone(), credentials);
+        match self.answers.get(&query) {
+            Some(Ok(digest)) if digest.is_some() || !is_required => Ok(digest.clone()),
+            None | Some(Ok(_)) => {
+                *self.missing.entry(query).or_default() |= is_required;
+                Ok(None)
+            }
+            Some(Err(error)) if !error.is_transient() => Err(Invalid::new(IMAGE, error.to_string()).into()),
+            Some(Err(error)) if has_digest => {
+                let name = &spec.name;
+                Err(Error::Precondition(format!("{image} cannot be resolved, so service {name} is unchanged: {error}")))
+            }
+            Some(Err(error)) => {
+                tracing::warn!(%image, %error, "could not resolve a tag to a digest; nodes resolve it");
+                Ok(None)
+            }
+        }
+    }
+}
+
+/// Opens the secret that a service names for its registry.
+pub(in crate::api) fn stored_login(
+    context: &Context,
+    state: &State,
+    stack: &Stack,
+    name: &str,
+) -> Result<Login, Error> {
+    let secret = state.secret_named(stack, v1::SecretKind::Secret, name).ok_or_else(|| {
+        let why = format!("there is no secret {:?}", stack.qualify(name));
+        Invalid::new(REGISTRY_SECRET, why).with_cause(v1::Cause::UnknownReference)
+    })?;
+    Ok(context.vault.open_sealed(&secret.id, secret.sequence, &secret.sealed)?)
+}
+
+/// Returns the spec of a single service with its image's digest: see [`Digests::pin`].
+pub(super) async fn pinned(
+    context: &Context,
+    stack: &Stack,
+    mut spec: ServiceSpec,
+    before: Option<&ServiceSpec>,
+    restart: bool,
+) -> Result<ServiceSpec, Error> {
+    let mut digests = Digests::default();
+    loop {
+        digests.pin(&mut spec, before, restart, |name| stored_login(context, &context.store.view(), stack, name))?;
+        if digests.is_complete() {
+            return Ok(spec);
+        }
+        digests.resolve(context).await;
+    }
+}

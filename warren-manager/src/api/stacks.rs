@@ -1,0 +1,190 @@
+//! gRPC service `Stacks`: applies, exports and deletes the objects of a stack together, and lists stacks.
+
+pub(super) mod applier;
+mod effects;
+mod export;
+pub(super) mod planner;
+pub(super) mod support;
+mod violations;
+
+use tonic::{Request, Response, Status};
+use warren_proto::v1::{self, ObjectKind, ObjectName, PlanAction, object::Spec, stacks_server};
+use warren_spec::{MAX_OBJECTS, Stack};
+
+use self::{
+    applier::Applier,
+    planner::{Deletion, Planner, is_issued, name_of},
+};
+use super::{Context, Error, lookup, pages::page};
+use crate::{
+    clock::Timestamp,
+    messages::{
+        convert,
+        validate::{ACME_ACCOUNT, Invalid},
+    },
+    state::{Object, SCHEMA_17, State},
+};
+
+#[derive(Clone, Debug)]
+pub(super) struct Stacks(pub(super) Context, pub(super) Applier);
+
+/// Returns the objects of a stack that exists. `default` always does.
+fn objects_of<'a>(state: &'a State, stack: &Stack) -> Result<Vec<Object<'a>>, Error> {
+    let objects = state.objects_of(stack);
+    if objects.is_empty() && !stack.is_default() {
+        return Err(Error::NotFound { kind: "stack", name: stack.to_string() });
+    }
+    Ok(objects)
+}
+
+/// Checks the number and kinds of a request's objects.
+fn check_names(names: &[ObjectName]) -> Result<(), Invalid> {
+    if names.len() > MAX_OBJECTS {
+        return Err(Invalid::new(
+            format!("objects[{MAX_OBJECTS}]"),
+            format!("exceeds the limit of {MAX_OBJECTS} objects"),
+        ));
+    }
+    match names.iter().position(|name| name.kind() == ObjectKind::Unspecified) {
+        Some(i) => Err(Invalid::new(format!("objects[{i}]"), "has no kind, or one that this manager does not know")),
+        None => Ok(()),
+    }
+}
+
+/// Returns what a request prunes.
+fn pruning(request: &v1::ApplyRequest) -> Result<Option<Deletion>, Invalid> {
+    if request.prune_volumes && !request.prune {
+        return Err(Invalid::new("prune_volumes", "needs prune"));
+    }
+    if request.prune && request.objects.is_empty() {
+        return Err(Invalid::new("prune", "needs at least one object: to delete all of them, delete the stack"));
+    }
+    Ok(request.prune.then_some(Deletion { volumes: request.prune_volumes }))
+}
+
+/// Deletes all of these objects, or fails if one is still in use.
+fn delete_all(planner: &mut Planner<'_>, names: Vec<ObjectName>, volumes: bool) -> Result<(), Error> {
+    planner.delete(names, Deletion { volumes }).into_iter().next().map_or(Ok(()), |in_use| Err(in_use.into()))
+}
+
+impl Stacks {
+    fn shown(&self, stack: &Stack, objects: &[Object<'_>], state: &State) -> v1::Stack {
+        let mut sum = v1::ServiceStatus::default();
+        for object in objects {
+            let Object::Service(service) = object else { continue };
+            let status = convert::status(service, state, |node| self.0.liveness.health(node));
+            sum = v1::ServiceStatus {
+                desired: sum.desired.saturating_add(status.desired),
+                running: sum.running + status.running,
+                ready: sum.ready + status.ready,
+                updated: sum.updated + status.updated,
+                completed: sum.completed + status.completed,
+                unknown: sum.unknown + status.unknown,
+                mixed_images: sum.mixed_images || status.mixed_images,
+            };
+        }
+        v1::Stack {
+            name: stack.to_string(),
+            objects: objects.iter().copied().map(name_of).collect(),
+            status: Some(sum),
+            updated_at: objects.iter().map(|object| object.updated_at()).max().map(Timestamp::to_proto),
+        }
+    }
+
+    /// Answers a request that was repeated because its response was lost: this time, nothing has changed.
+    fn repeated(&self, stack: &Stack, mut names: Vec<ObjectName>) -> v1::Plan {
+        let state = self.0.store.view();
+        names.sort_by_key(planner::rank);
+        let objects = names.iter().map(|name| match state.object_named(stack, name.kind(), &name.name) {
+            Some(known) => {
+                v1::PlannedObject { id: known.id().to_owned(), ..planner::step(name, PlanAction::Unchanged) }
+            }
+            None => planner::step(name, PlanAction::Absent),
+        });
+        v1::Plan { objects: objects.collect(), planned_at: Some(self.0.environment.now().to_proto()), revision: 0 }
+    }
+}
+
+#[tonic::async_trait]
+impl stacks_server::Stacks for Stacks {
+    async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::Plan>, Status> {
+        let request = request.into_inner();
+        let (stack, prune) = (lookup::stack(&request.stack)?, pruning(&request).map_err(Error::from)?);
+        let names: Vec<_> =
+            request.objects.iter().map(|it| it.spec.as_ref().map(Spec::name).unwrap_or_default()).collect();
+        check_names(&names).map_err(Error::from)?;
+        let objects: Vec<_> = request.objects.into_iter().filter_map(|object| object.spec).collect();
+        let plan = |planner: &mut Planner<'_>| {
+            let state = planner.before();
+            support::writable_stack(state, &request.stack)?;
+            if prune.is_some() && state.schema() < SCHEMA_17 {
+                return Err(Invalid::unsupported("prune").into());
+            }
+            violations::check(state, &stack, &objects, &planner.apply(&objects, prune))?;
+            planner.mark(&objects);
+            Ok(())
+        };
+        let plan = self.1.run(&stack, &request.request_id, request.dry_run, plan).await?;
+        Ok(Response::new(plan.unwrap_or_else(|| self.repeated(&stack, names))))
+    }
+
+    async fn delete_objects(&self, request: Request<v1::DeleteObjectsRequest>) -> Result<Response<v1::Plan>, Status> {
+        let v1::DeleteObjectsRequest { stack, objects, dry_run, volumes, request_id } = request.into_inner();
+        let stack = lookup::stack(&stack)?;
+        check_names(&objects).map_err(Error::from)?;
+        let plan = |planner: &mut Planner<'_>| delete_all(planner, objects.clone(), volumes);
+        let plan = self.1.run(&stack, &request_id, dry_run, plan).await?;
+        Ok(Response::new(plan.unwrap_or_else(|| self.repeated(&stack, objects))))
+    }
+
+    async fn delete_stack(&self, request: Request<v1::DeleteStackRequest>) -> Result<Response<v1::Plan>, Status> {
+        let v1::DeleteStackRequest { stack, dry_run, volumes, request_id } = request.into_inner();
+        if stack.is_empty() {
+            return Err(Error::from(Invalid::new("stack", "is missing")).into());
+        }
+        let stack = lookup::stack(&stack)?;
+        // All stacks share the cluster's ACME account.
+        let is_own = |it: &Object<'_>| !(stack.is_default() && it.name() == ACME_ACCOUNT && is_issued(*it));
+        let plan = |planner: &mut Planner<'_>| {
+            let names = objects_of(planner.before(), &stack)?.into_iter().filter(is_own).map(name_of).collect();
+            delete_all(planner, names, volumes)
+        };
+        let plan = self.1.run(&stack, &request_id, dry_run, plan).await?;
+        Ok(Response::new(plan.unwrap_or_else(|| self.repeated(&stack, Vec::new()))))
+    }
+
+    async fn export_stack(
+        &self,
+        request: Request<v1::ExportStackRequest>,
+    ) -> Result<Response<v1::ExportStackResponse>, Status> {
+        let stack = lookup::stack(&request.into_inner().stack)?;
+        let state = self.0.store.read().await.map_err(super::status)?;
+        let own = objects_of(&state, &stack)?.into_iter().filter(|object| !is_issued(*object));
+        let objects = own.map(|object| export::object(object, &self.0.vault)).collect::<Result<_, _>>()?;
+        Ok(Response::new(v1::ExportStackResponse { objects }))
+    }
+
+    async fn get_stack(&self, request: Request<v1::GetStackRequest>) -> Result<Response<v1::GetStackResponse>, Status> {
+        let stack = lookup::stack(&request.into_inner().stack)?;
+        let state = self.0.store.read().await.map_err(super::status)?;
+        let stack = self.shown(&stack, &objects_of(&state, &stack)?, &state);
+        Ok(Response::new(v1::GetStackResponse { stack: Some(stack) }))
+    }
+
+    async fn list_stacks(
+        &self,
+        request: Request<v1::ListStacksRequest>,
+    ) -> Result<Response<v1::ListStacksResponse>, Status> {
+        let request = request.into_inner();
+        let state = self.0.store.read().await.map_err(super::status)?;
+        let mut stacks = Vec::from_iter(state.stacks());
+        stacks.sort_by_key(|&(stack, _)| stack.as_str());
+        let (stacks, next_page_token) = page(
+            stacks,
+            |(stack, _)| stack.to_string(),
+            (request.page_size, &request.page_token),
+            |(stack, objects)| Ok(self.shown(stack, &objects, &state)),
+        )?;
+        Ok(Response::new(v1::ListStacksResponse { stacks, next_page_token }))
+    }
+}

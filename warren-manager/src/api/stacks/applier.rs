@@ -1,0 +1,122 @@
+//! Makes plans and commits them, one at a time.
+//!
+//! A transaction checks only the versions of the objects that it writes, but a plan also relies on those that it found
+//! unchanged or absent. So the leader lets plans take turns, from reading the state until the commit.
+
+use std::{sync::Arc, time::Instant};
+
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tracing::Instrument as _;
+use warren_proto::v1::{self, PlanAction};
+use warren_raft::MAX_COMMAND;
+use warren_spec::Stack;
+
+use super::planner::Planner;
+use crate::{
+    api::{Context, Error, services::images::Digests},
+    caller::Caller,
+    messages::validate::{self, Invalid},
+    state::{self, Change, DRAINING, Origin, Transaction},
+    store,
+};
+
+/// How many plans are proposed if calls for single objects, which take no turns, keep invalidating them.
+const ATTEMPTS: u32 = 5;
+
+/// Runs planners. All its clones take turns.
+#[derive(Clone, Debug)]
+pub(in crate::api) struct Applier {
+    context: Context,
+    turn: Arc<Mutex<()>>,
+}
+
+impl Applier {
+    pub(in crate::api) fn new(context: Context) -> Self {
+        Self { context, turn: Arc::default() }
+    }
+
+    /// Calls `plan`, possibly several times, and commits its last result unless this is a dry run. Returns `None` if
+    /// the request has been applied before.
+    pub(in crate::api) async fn run(
+        &self,
+        stack: &Stack,
+        request_id: &str,
+        dry_run: bool,
+        plan: impl Fn(&mut Planner<'_>) -> Result<(), Error>,
+    ) -> Result<Option<v1::Plan>, Error> {
+        validate::request_id(request_id)?;
+        let (context, began) = (&self.context, Instant::now());
+        let (mut digests, mut attempt) = (Digests::default(), 1);
+        loop {
+            let turn = Arc::clone(&self.turn).lock_owned().await;
+            let state = context.store.read().await?;
+            if !dry_run && (1..=ATTEMPTS).any(|attempt| state.is_applied(&attempt_id(request_id, attempt))) {
+                return Ok(None);
+            }
+            let planned_at = Some(context.environment.now().to_proto());
+            let mut planner = Planner::new(context, stack, &state, &mut digests);
+            let planned = plan(&mut planner).and_then(|()| planner.finish());
+            if !digests.is_complete() {
+                // A slow registry must not delay other plans.
+                drop(turn);
+                digests.resolve(context).await;
+                continue;
+            }
+            let (changes, mut objects) = planned?;
+            let transactions = self.transactions(&changes, attempt_id(request_id, attempt), state.schema())?;
+            if dry_run {
+                objects.iter_mut().filter(|it| it.action() == PlanAction::Create).for_each(|it| it.id.clear());
+                return Ok(Some(v1::Plan { objects, planned_at, revision: 0 }));
+            }
+            match self.commit(transactions, turn, began).await {
+                Err(store::Error::Rejected(_)) if attempt < ATTEMPTS => attempt += 1,
+                committed => return Ok(Some(v1::Plan { objects, planned_at, revision: committed? })),
+            }
+        }
+    }
+
+    /// Returns the transaction with these changes, or none without changes. There are several only while managers of
+    /// earlier versions support one service in each.
+    fn transactions(&self, changes: &[Change], request_id: String, schema: u32) -> Result<Vec<Transaction>, Error> {
+        let origin = Caller::current().map(|it| Origin { actor: it.actor(), at: self.context.environment.now() });
+        let mut transactions: Vec<_> = changes
+            .split_inclusive(|change| schema < DRAINING && matches!(change, Change::PutService { .. }))
+            .map(|part| Transaction { origin: origin.clone(), changes: part.to_vec(), ..Transaction::default() })
+            .collect();
+        if let Some(last) = transactions.last_mut() {
+            last.request_id = request_id;
+        }
+        for transaction in &transactions {
+            let size = state::encode(transaction, schema).map_err(store::Error::from)?.len();
+            if size > MAX_COMMAND {
+                let limit = format!("the limit of one apply is {MAX_COMMAND} bytes ({} MiB)", MAX_COMMAND >> 20);
+                let why = format!("the changes take {size} bytes, and {limit}: apply some of the objects first");
+                return Err(Invalid::new("objects", why).into());
+            }
+        }
+        Ok(transactions)
+    }
+
+    /// Commits in a task of its own: if the client gives up, the turn must still last until the outcome is known.
+    async fn commit(
+        &self,
+        transactions: Vec<Transaction>,
+        turn: OwnedMutexGuard<()>,
+        began: Instant,
+    ) -> Result<u64, store::Error> {
+        let store = self.context.store.clone();
+        let committed = async move {
+            let (_turn, mut revision) = (turn, 0);
+            for transaction in &transactions {
+                revision = store.transact_timed(transaction, began).await?;
+            }
+            Ok(revision)
+        };
+        tokio::spawn(committed.in_current_span()).await.map_err(|_| warren_raft::Error::Unknown)?
+    }
+}
+
+/// Returns the request id of an attempt. Each needs its own, because the state repeats rejections too.
+fn attempt_id(request_id: &str, attempt: u32) -> String {
+    if attempt == 1 || request_id.is_empty() { request_id.to_owned() } else { format!("{request_id}\0{attempt}") }
+}

@@ -1,0 +1,142 @@
+//! Describes a plan: which fields change, and what follows. It never opens a secret, and never tells its size.
+
+use std::collections::BTreeSet;
+
+use warren_proto::{
+    fields,
+    v1::{self, PlanAction},
+};
+use warren_spec::Stack;
+
+use crate::{
+    api::{certificates::public_spec, secrets::restarted_and_signalled},
+    messages::convert,
+    state::{Desired, Ingress, Mode, Object, Secret, Service, State, TlsCertificate, Volume},
+};
+
+/// A stack before and after a plan.
+pub(super) struct Outcome<'a> {
+    pub(super) stack: &'a Stack,
+    pub(super) before: &'a State,
+    pub(super) after: &'a State,
+}
+
+impl Outcome<'_> {
+    /// Adds the id, changed fields and effects to an object of the plan.
+    pub(super) fn describe(&self, mut step: v1::PlannedObject) -> v1::PlannedObject {
+        let [old, new] = [self.before, self.after].map(|state| state.object_named(self.stack, step.kind(), &step.name));
+        step.id = old.or(new).map(Object::id).unwrap_or_default().to_owned();
+        match (old, new) {
+            // A new value of a secret may restart an unchanged service.
+            (Some(Object::Service(old)), Some(Object::Service(new))) => self.service(old, new, &mut step),
+            _ if step.action() == PlanAction::Unchanged => {}
+            (None, Some(Object::Service(new))) => {
+                step.effects.extend(containers("starts", convert::desired(new, self.after)))
+            }
+            (Some(Object::Service(old)), None) => {
+                step.effects.extend(containers("stops", convert::desired(old, self.before)))
+            }
+            (_, Some(Object::Secret(new))) => self.value(new, "data", &mut step),
+            (_, Some(Object::Certificate(new))) => self.certificate(new, &mut step),
+            (_, Some(Object::Ingress(new))) => self.ingress(new, &mut step),
+            (Some(Object::Volume(old)), None) => step.effects.push(self.data_of(old)),
+            _ => {}
+        }
+        step
+    }
+
+    fn service(&self, old: &Service, new: &Service, step: &mut v1::PlannedObject) {
+        if old.version == new.version {
+            return;
+        }
+        step.changes = old.spec.changes(&new.spec);
+        let (had, has) = (convert::desired(old, self.before), convert::desired(new, self.after));
+        let is_same_mode = (old.spec.mode == Mode::Global) == (new.spec.mode == Mode::Global);
+        let staying = if is_same_mode { had.min(has) } else { 0 };
+        step.replaced_containers = self.replaced(old, new).min(staying);
+        if let Some(replaces) = containers("replaces", step.replaced_containers) {
+            step.effects.push(match self.after.stops_first(self.stack, &new.spec) {
+                Some(why) => format!("{replaces}, old one first: {why}"),
+                None => format!("{replaces}, new one first"),
+            });
+        }
+        step.effects.extend(containers("starts", has - staying));
+        step.effects.extend(containers("stops", had - staying));
+    }
+
+    /// Counts the remaining slots that have no container of the service's new revision on an eligible node.
+    fn replaced(&self, old: &Service, new: &Service) -> u32 {
+        if old.generation == new.generation {
+            return 0;
+        }
+        let (mut all, mut kept) = (BTreeSet::new(), BTreeSet::new());
+        let own = self.after.containers_of(&new.id);
+        for container in own.filter(|it| it.desired == Desired::Running && new.spec.mode.has_slot(it.slot)) {
+            let slot = (container.slot, &container.pinned);
+            // A container of a global service has no replacement on another node.
+            let node = container.node.as_ref().filter(|_| container.is_live() && container.pinned.is_none());
+            let node = node.and_then(|id| self.after.node(id));
+            let is_eligible = node.is_none_or(|node| new.spec.constraints.iter().all(|it| it.allows(node)));
+            all.insert(slot);
+            if container.revision.number == new.generation && is_eligible {
+                kept.insert(slot);
+            }
+        }
+        u32::try_from(all.len() - kept.len()).unwrap_or(u32::MAX)
+    }
+
+    /// Describes the new value of an existing secret, if it has one.
+    fn value(&self, new: &Secret, field: &str, step: &mut v1::PlannedObject) {
+        if step.action() != PlanAction::Update
+            || self.before.secret(&new.id).is_some_and(|old| old.sequence == new.sequence)
+        {
+            return;
+        }
+        step.changes.push(v1::FieldChange { field: field.to_owned(), confidential: true, ..Default::default() });
+        for (verb, names) in ["restarts", "signals"].into_iter().zip(restarted_and_signalled(self.after, new)) {
+            let running = names.iter().filter(|name| self.before.service_named(self.stack, name).is_some());
+            step.effects.extend(running.map(|name| format!("{verb} service {name}")));
+        }
+    }
+
+    fn certificate(&self, new: &TlsCertificate, step: &mut v1::PlannedObject) {
+        let old = self.before.certificate(&new.id);
+        step.changes = old.map(|old| fields::changes(&public_spec(old), &public_spec(new))).unwrap_or_default();
+        if let Some(secret) = self.after.secret(&new.secret()) {
+            self.value(secret, "spec.certificate", step);
+        }
+        step.effects.extend(request(&old.map(|old| old.hosts.clone()).unwrap_or_default(), &new.hosts));
+    }
+
+    fn ingress(&self, new: &Ingress, step: &mut v1::PlannedObject) {
+        let old = self.before.ingress(&new.id);
+        step.changes = old.map(|old| fields::changes(&old.spec, &new.spec)).unwrap_or_default();
+        let requested = |it: &Ingress| match &it.spec.tls {
+            Some(tls) if tls.auto_issue => it.hosts(),
+            _ => BTreeSet::new(),
+        };
+        step.effects.extend(request(&old.map(|old| requested(old)).unwrap_or_default(), &requested(new)));
+    }
+
+    /// Says what becomes of a deleted volume's data.
+    fn data_of(&self, volume: &Volume) -> String {
+        let device =
+            volume.options.get("device").filter(|_| volume.options.get("type").is_some_and(|it| it != "tmpfs"));
+        match (device, volume.node.as_ref().and_then(|id| self.before.node(id))) {
+            (Some(device), _) => format!("leaves the files in {device}"),
+            (None, Some(node)) => format!("deletes its data on node {}", node.description.hostname),
+            (None, None) => "deletes its data".to_owned(),
+        }
+    }
+}
+
+/// Returns a phrase like `starts 2 containers`, unless there are none.
+fn containers(verb: &str, count: u32) -> Option<String> {
+    (count > 0).then(|| format!("{verb} {count} container{}", if count == 1 { "" } else { "s" }))
+}
+
+/// Says for which further hosts a certificate is requested, if any.
+fn request(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Option<String> {
+    let hosts: Vec<_> = after.difference(before).map(String::as_str).collect();
+    (!hosts.is_empty()).then(|| format!("requests a certificate for {}", hosts.join(", ")))
+}

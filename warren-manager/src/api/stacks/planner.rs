@@ -1,0 +1,293 @@
+//! Plans the changes of a stack, by making them on a copy of the state. It does no I/O.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+
+use warren_proto::v1::{self, ObjectKind, ObjectName, PlanAction, SecretKind, object::Spec};
+use warren_spec::Stack;
+use zeroize::Zeroizing;
+
+use super::effects::Outcome;
+use crate::{
+    api::{
+        Context, Error, acme,
+        certificates::Certificates,
+        ingresses::{self, Ingresses},
+        rebalance,
+        secrets::{self, Secrets},
+        services::{
+            changes, checks,
+            images::{self, Digests},
+        },
+        volumes::Volumes,
+    },
+    messages::validate::{self, Invalid},
+    state::{Change, Expected, Object, Rejection, SCHEMA_17, State},
+};
+
+/// Why objects are refused, by their index in the request.
+pub(in crate::api) type Refusals = BTreeMap<usize, Error>;
+
+/// What a deletion includes.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::api) struct Deletion {
+    /// Whether volumes are deleted too, with their data.
+    pub(super) volumes: bool,
+}
+
+/// Collects the changes of one transaction.
+pub(in crate::api) struct Planner<'a> {
+    context: &'a Context,
+    stack: &'a Stack,
+    before: &'a State,
+    /// `before` with all of `changes`.
+    after: State,
+    digests: &'a mut Digests,
+    changes: Vec<Change>,
+    /// The objects of the request, in the order of the plan: by [`rank`] and index.
+    applied: BTreeMap<(ObjectKind, usize), v1::PlannedObject>,
+    deleted: Vec<v1::PlannedObject>,
+}
+
+impl<'a> Planner<'a> {
+    pub(in crate::api) fn new(
+        context: &'a Context,
+        stack: &'a Stack,
+        before: &'a State,
+        digests: &'a mut Digests,
+    ) -> Self {
+        let (changes, applied, deleted) = Default::default();
+        Self { context, stack, before, after: before.clone(), digests, changes, applied, deleted }
+    }
+
+    /// Returns the state that the plan starts from.
+    pub(super) fn before(&self) -> &'a State {
+        self.before
+    }
+
+    /// Creates and updates objects, and with `prune` deletes the other applied ones. If any is refused, the plan must
+    /// not be committed.
+    pub(in crate::api) fn apply(&mut self, objects: &[Spec], prune: Option<Deletion>) -> Refusals {
+        let values = objects.iter().filter_map(|spec| match spec {
+            Spec::Secret(it) if it.kind() != SecretKind::Config => Some((it.name.as_str(), it.data.as_slice())),
+            _ => None,
+        });
+        let values: HashMap<_, _> = values.collect();
+        let mut sorted: Vec<_> = objects.iter().enumerate().collect();
+        sorted.sort_by_cached_key(|(_, spec)| rank(&spec.name()));
+        // New values of existing secrets come last. They must suit only the users that remain, and they restart
+        // services, which would then no longer have the versions that their own changes expect.
+        let (last, first): (Vec<_>, Vec<_>) = sorted.into_iter().partition(|(_, spec)| {
+            matches!(spec, Spec::Secret(_) | Spec::Certificate(_)) && self.known(&spec.name()).is_some()
+        });
+        let mut refusals = self.put_all(&first, &values);
+        if let Some(deletion) = prune {
+            self.prune(objects, deletion);
+        }
+        refusals.extend(self.put_all(&last, &values));
+        refusals.extend(self.check_all());
+        refusals
+    }
+
+    /// Records that an `Apply` has had these objects, so that a later one may prune them.
+    pub(super) fn mark(&mut self, objects: &[Spec]) {
+        let names = objects.iter().filter(|spec| !matches!(spec, Spec::External(_))).map(Spec::name);
+        let ids = names.filter_map(|it| self.after.object_named(self.stack, it.kind(), &it.name)).map(Object::id);
+        let unmarked: Vec<_> = ids.filter(|id| !self.before.was_applied(id)).map(str::to_owned).collect();
+        if !unmarked.is_empty() && self.before.schema() >= SCHEMA_17 {
+            self.changes.push(Change::MarkApplied(unmarked));
+        }
+    }
+
+    /// Deletes objects, each after its users. Those that are still in use are kept; returns why.
+    pub(super) fn delete(&mut self, mut names: Vec<ObjectName>, deletion: Deletion) -> Vec<Rejection> {
+        names.sort_by(|a, b| (b.kind, &a.name).cmp(&(a.kind, &b.name)));
+        names.dedup();
+        let (mut in_use, mut routes) = (Vec::new(), None);
+        for name in names {
+            let deleted = match self.after.object_named(self.stack, name.kind(), &name.name) {
+                None => Ok(step(&name, PlanAction::Absent)),
+                Some(Object::Volume(_)) if !deletion.volumes => {
+                    Ok(kept(&name, "keeps its data: volumes are deleted only on request".to_owned()))
+                }
+                Some(object) => {
+                    let users = match object {
+                        // The ingresses have been deleted by now.
+                        Object::Service(_) => routes.get_or_insert_with(|| self.routes()).remove(&name.name),
+                        _ => None,
+                    };
+                    match users.map(Vec::from_iter) {
+                        Some(users) => Err(Rejection::InUse {
+                            what: format!("service {:?}", self.stack.qualify(&name.name)),
+                            users,
+                        }),
+                        None => self.push(object.deletion()).map(|()| step(&name, PlanAction::Delete)),
+                    }
+                }
+            };
+            self.deleted.push(deleted.unwrap_or_else(|rejection| {
+                let why = format!("{rejection}; prune again once it is unused");
+                in_use.push(rejection);
+                kept(&name, why)
+            }));
+        }
+        in_use
+    }
+
+    /// Returns the state with the planned changes.
+    pub(in crate::api) fn into_state(self) -> State {
+        self.after
+    }
+
+    /// Returns the changes, and what they do to each object.
+    pub(super) fn finish(mut self) -> Result<(Vec<Change>, Vec<v1::PlannedObject>), Error> {
+        let moves =
+            self.changes.iter().filter_map(|it| rebalance::moves_after(self.context, it, self.before, &self.after));
+        for change in moves.collect::<Vec<_>>() {
+            self.push(change)?;
+        }
+        let outcome = Outcome { stack: self.stack, before: self.before, after: &self.after };
+        let objects = self.applied.into_values().chain(self.deleted).map(|object| outcome.describe(object));
+        Ok((self.changes, objects.collect()))
+    }
+
+    fn known(&self, name: &ObjectName) -> Option<Object<'a>> {
+        self.before.object_named(self.stack, name.kind(), &name.name)
+    }
+
+    fn push(&mut self, change: Change) -> Result<(), Rejection> {
+        self.after.preview(&change)?;
+        self.changes.push(change);
+        Ok(())
+    }
+
+    /// Creates and updates objects in this order. `values` are those of the request's secrets.
+    fn put_all(&mut self, objects: &[(usize, &Spec)], values: &HashMap<&str, &[u8]>) -> Refusals {
+        objects.iter().filter_map(|&(index, spec)| Some((index, self.put(index, spec, values).err()?))).collect()
+    }
+
+    fn put(&mut self, index: usize, spec: &Spec, values: &HashMap<&str, &[u8]>) -> Result<(), Error> {
+        let (context, stack, name) = (self.context, self.stack, spec.name());
+        let exists = self.known(&name).is_some();
+        let change = match spec.clone() {
+            Spec::Service(spec) => self.service(spec, values)?,
+            Spec::Secret(request) => self.secret(request)?,
+            Spec::Volume(request) => {
+                let request = v1::CreateVolumeRequest { stack: stack.to_proto(), ..request };
+                let volume = Volumes(context.clone()).first(&self.after, request)?;
+                (!exists).then(|| Change::CreateVolume(Box::new(volume)))
+            }
+            Spec::Ingress(spec) => Ingresses(context.clone()).planned(self.before, stack, spec)?,
+            Spec::Certificate(spec) => Certificates(context.clone()).planned(&self.after, stack, spec)?,
+            Spec::External(_) if exists => None,
+            Spec::External(_) => {
+                let why = format!("is external, but stack {stack} has no {name}: create it first");
+                return Err(Invalid::new("name", why).with_cause(v1::Cause::UnknownReference).into());
+            }
+        };
+        let action = match change {
+            Some(change) => {
+                self.push(change)?;
+                if exists { PlanAction::Update } else { PlanAction::Create }
+            }
+            None => PlanAction::Unchanged,
+        };
+        self.applied.insert((rank(&name), index), step(&name, action));
+        Ok(())
+    }
+
+    fn service(&mut self, spec: v1::ServiceSpec, values: &HashMap<&str, &[u8]>) -> Result<Option<Change>, Error> {
+        let mut spec = validate::service_spec(Some(spec), &self.context.policy)?;
+        let known = self.before.service_named(self.stack, &spec.name);
+        let login = |name: &str| match values.get(name) {
+            Some(value) => Ok(Zeroizing::new(value.to_vec())),
+            None => images::stored_login(self.context, self.before, self.stack, name),
+        };
+        self.digests.pin(&mut spec, known.map(|known| &known.spec), false, login)?;
+        Ok(match known {
+            Some(known) if known.spec.is_equivalent(&spec) => None,
+            Some(known) => Some(changes::update(self.context, known, spec, known.version, false)),
+            None => Some(changes::create(self.context, self.stack.clone(), spec)),
+        })
+    }
+
+    fn secret(&self, request: v1::CreateSecretRequest) -> Result<Option<Change>, Error> {
+        let secrets = Secrets(self.context.clone());
+        if let Some(known) = self.before.secret_named(self.stack, secrets::kind_of(request.kind)?, &request.name) {
+            return secrets.change(&self.after, known, &request.data);
+        }
+        let secret = secrets.first(v1::CreateSecretRequest { stack: self.stack.to_proto(), ..request })?;
+        Ok(Some(Change::PutSecret { secret: Box::new(secret), expected: Expected::Absent }))
+    }
+
+    fn prune(&mut self, objects: &[Spec], deletion: Deletion) {
+        // A secret with the name of a certificate is that certificate's value.
+        let named: BTreeSet<_> = objects.iter().filter_map(|spec| self.known(&spec.name())).map(Object::id).collect();
+        let has_left =
+            |it: &Object<'_>| self.before.was_applied(it.id()) && !named.contains(it.id()) && !is_issued(*it);
+        let left = self.before.objects_of(self.stack).into_iter().filter(has_left).map(name_of).collect();
+        self.delete(left, deletion);
+    }
+
+    /// Returns the ingresses that refer to each service of the stack, like `ingress site`.
+    fn routes(&self) -> HashMap<String, BTreeSet<String>> {
+        let mut routes = HashMap::<_, BTreeSet<_>>::new();
+        for ingress in self.after.ingresses().filter(|ingress| ingress.stack == *self.stack) {
+            for (_, service) in ingresses::services(&ingress.spec) {
+                routes.entry(service.to_owned()).or_default().insert(format!("ingress {}", ingress.spec.name));
+            }
+        }
+        routes
+    }
+
+    /// Checks the changed objects against the final state, in which a port or path may have moved between them.
+    fn check_all(&self) -> Refusals {
+        let (mut state, mut refusals) = (self.after.clone(), Refusals::new());
+        // From last to first and without those that are refused, so that of two in conflict only the later one is.
+        for (&(_, index), step) in self.applied.iter().rev().filter(|(_, it)| it.action() != PlanAction::Unchanged) {
+            if let Some(object) = self.after.object_named(self.stack, step.kind(), &step.name)
+                && let Err(error) = self.check(&state, object)
+            {
+                refusals.insert(index, state.preview(&object.deletion()).map_or_else(Error::from, |()| error));
+            }
+        }
+        refusals
+    }
+
+    fn check(&self, state: &State, object: Object<'_>) -> Result<(), Error> {
+        match object {
+            Object::Service(service) => {
+                state.check_ports(service)?;
+                let before = self.before.service(&service.id).map(|known| &known.spec);
+                checks::check(self.context, state, self.stack, &service.spec, before)
+            }
+            Object::Ingress(ingress) => {
+                state.check_hosts(ingress)?;
+                let before = self.before.ingress(&ingress.id).map(|known| &known.spec);
+                Ingresses(self.context.clone()).check(state, ingress, before)
+            }
+            Object::Secret(_) | Object::Volume(_) | Object::Certificate(_) => Ok(()),
+        }
+    }
+}
+
+/// Whether an object is a secret that the manager has from an ACME server, which no manifest describes.
+pub(super) fn is_issued(object: Object<'_>) -> bool {
+    matches!(object, Object::Secret(it) if it.kind != SecretKind::Config && it.labels.contains_key(acme::DIRECTORY))
+}
+
+pub(super) fn name_of(object: Object<'_>) -> ObjectName {
+    ObjectName::new(object.kind(), object.name())
+}
+
+/// Returns a key that sorts objects after those that they refer to. Secrets and configs stay in their order.
+pub(super) fn rank(name: &ObjectName) -> ObjectKind {
+    if name.kind() == ObjectKind::Config { ObjectKind::Secret } else { name.kind() }
+}
+
+pub(super) fn step(name: &ObjectName, action: PlanAction) -> v1::PlannedObject {
+    v1::PlannedObject { kind: name.kind, name: name.name.clone(), action: action.into(), ..Default::default() }
+}
+
+fn kept(name: &ObjectName, why: String) -> v1::PlannedObject {
+    v1::PlannedObject { effects: vec![why], ..step(name, PlanAction::Keep) }
+}
