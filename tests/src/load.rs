@@ -48,7 +48,8 @@ fn spec(name: &str) -> v1::ServiceSpec {
 }
 
 async fn create(channel: &Channel, name: &str) -> Result<(), Code> {
-    let request = v1::CreateServiceRequest { spec: Some(spec(name)), request_id: name.to_owned() };
+    let request =
+        v1::CreateServiceRequest { spec: Some(spec(name)), request_id: name.to_owned(), ..Default::default() };
     let mut services = ServicesClient::new(channel.clone());
     let called = services.create_service(request);
     match tokio::time::timeout(MAX_WAIT, called).await {

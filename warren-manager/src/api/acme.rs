@@ -21,6 +21,7 @@ use instant_acme::{Account, AccountBuilder, AccountCredentials, CertificateIdent
 use tokio::{sync::watch, time::Instant};
 use warren_certificate::{Bundle, Certificate};
 use warren_proto::v1::{CreateSecretRequest, SecretKind};
+use warren_spec::Stack;
 use zeroize::Zeroizing;
 
 pub(super) use self::owner::Owner;
@@ -48,7 +49,7 @@ const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// ACME error type of servers that require an external account.
 const NO_EXTERNAL_ACCOUNT: &str = "urn:ietf:params:acme:error:externalAccountRequired";
 /// Label of the secrets that this module writes. Its value is the URL of the server's directory.
-const DIRECTORY: &str = "acme-directory";
+pub(super) const DIRECTORY: &str = "acme-directory";
 /// Directory URL of the default ACME server.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Directory URL of its server for tests.
@@ -197,7 +198,7 @@ impl Issuer {
 
     /// Reads the current certificate of an owner.
     fn with_certificate(&self, options: &Options, state: &State, owner: Owner) -> Managed {
-        let secret = state.secret_named(SecretKind::Secret, owner.secret_name());
+        let secret = state.secret_named(owner.stack(), SecretKind::Secret, owner.secret_name());
         let pem = secret.and_then(|it| self.context.vault.open_sealed(&it.id, it.sequence, &it.sealed).ok());
         let certificate = pem.and_then(|pem| Certificate::read(&pem).ok());
         let issued_by = secret.and_then(|it| it.labels.get(DIRECTORY));
@@ -209,7 +210,7 @@ impl Issuer {
     }
 
     /// Returns the name of the secret with a certificate for `hosts` that the server has already issued to an owner
-    /// with the same hosts, for example another ingress. Servers limit the number of certificates for the same hosts.
+    /// with the same stack and hosts, like another ingress. Servers limit the number of certificates for the same hosts.
     fn shared_secret(
         &self,
         options: &Options,
@@ -221,7 +222,7 @@ impl Issuer {
             return None;
         }
         let (state, own, now) = (self.context.store.view(), owner.hosts(), self.context.environment.now());
-        let mut same = Owner::all(&state).filter(|other| other.hosts() == own);
+        let mut same = Owner::all(&state).filter(|other| other.stack() == owner.stack() && other.hosts() == own);
         same.find_map(|other| {
             let other = self.with_certificate(options, &state, other);
             other.is_shared_with(hosts, suggestions, now).then(|| other.owner.secret_name().to_owned())
@@ -284,7 +285,8 @@ impl Issuer {
         let mut dns_records = before.dns_records.clone();
         let Attempt { problems, has_certificate } = self.attempt(options, managed, suggestions, &mut dns_records).await;
         let (state, now) = (self.context.store.view(), self.context.environment.now());
-        let bundle = self.open(owner.secret_name()).ok().flatten().and_then(|pem| Bundle::read(&pem).ok());
+        let bundle =
+            self.open(owner.stack(), owner.secret_name()).ok().flatten().and_then(|pem| Bundle::read(&pem).ok());
         let current = bundle.as_ref().map(|bundle| &bundle.latest);
         let meanwhile = owner.certification_in(&state);
         let mut outcome = Certification { dns_records, ..Certification::default() };
@@ -355,7 +357,7 @@ impl Issuer {
             // Several ingresses have the same secret.
             return Ok(());
         }
-        let pem = self.open(secret)?.ok_or_else(|| format!("secret {secret} was removed meanwhile"))?;
+        let pem = self.open(owner.stack(), secret)?.ok_or_else(|| format!("secret {secret} was removed meanwhile"))?;
         self.store_certificate(options, owner, &pem).await
     }
 
@@ -364,18 +366,18 @@ impl Issuer {
         if !owner.accepts(&self.context.store.view()) {
             return Err(format!("{owner} was changed meanwhile"));
         }
-        let before = self.open(owner.secret_name())?.unwrap_or_default();
+        let before = self.open(owner.stack(), owner.secret_name())?.unwrap_or_default();
         let merged =
             Bundle::merge(pem, &before, owner.hosts()).map_err(|error| format!("the new certificate: {error}"))?;
-        self.store(options, owner.secret_name(), merged).await?;
+        self.store(options, owner.stack(), owner.secret_name(), merged).await?;
         tracing::info!(%owner, "a certificate was stored");
         Ok(())
     }
 
     /// Returns the value of a secret, if it exists.
-    fn open(&self, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
+    fn open(&self, stack: &Stack, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
         let state = self.context.store.view();
-        let secret = state.secret_named(SecretKind::Secret, name);
+        let secret = state.secret_named(stack, SecretKind::Secret, name);
         let opened = secret.map(|it| self.context.vault.open_sealed(&it.id, it.sequence, &it.sealed));
         opened.transpose().map_err(|error| error.to_string())
     }
@@ -396,7 +398,7 @@ impl Issuer {
     /// Returns the cluster's account on this server, if there is one.
     async fn known_account(&self, options: &Options) -> Result<Option<Account>, String> {
         let state = self.context.store.view();
-        let known = state.secret_named(SecretKind::Secret, ACME_ACCOUNT);
+        let known = state.secret_named(&Stack::DEFAULT, SecretKind::Secret, ACME_ACCOUNT);
         let Some(known) = known.filter(|known| known.labels.get(DIRECTORY) == Some(&options.directory)) else {
             return Ok(None);
         };
@@ -414,7 +416,7 @@ impl Issuer {
             return Ok(known);
         }
         // Before the account is created: often, the key of an external account can only be used once.
-        self.check_own(ACME_ACCOUNT)?;
+        self.check_own(&Stack::DEFAULT, ACME_ACCOUNT)?;
         let contact = format!("mailto:{email}");
         let new = NewAccount {
             contact: if email.is_empty() { &[] } else { &[&contact] },
@@ -431,16 +433,16 @@ impl Issuer {
             _ => options.failure(&error),
         })?;
         let credentials = serde_json::to_vec(&credentials).map_err(|error| error.to_string())?;
-        self.store(options, ACME_ACCOUNT, Zeroizing::new(credentials)).await?;
+        self.store(options, &Stack::DEFAULT, ACME_ACCOUNT, Zeroizing::new(credentials)).await?;
         Ok(account)
     }
 
     /// Checks that a secret does not exist, or was written by this module: a user's must not be overwritten.
-    fn check_own(&self, name: &str) -> Result<(), String> {
+    fn check_own(&self, stack: &Stack, name: &str) -> Result<(), String> {
         let state = self.context.store.view();
-        match state.secret_named(SecretKind::Secret, name) {
+        match state.secret_named(stack, SecretKind::Secret, name) {
             // The secret belongs to a certificate object, not to a user, so it may be overwritten.
-            Some(_) if name != ACME_ACCOUNT && state.certificate_named(name).is_some() => Ok(()),
+            Some(_) if name != ACME_ACCOUNT && state.certificate_named(stack, name).is_some() => Ok(()),
             Some(known) if !known.labels.contains_key(DIRECTORY) => Err(match name {
                 ACME_ACCOUNT => {
                     format!("secret {name} exists, but the cluster's ACME account needs this name: remove it")
@@ -452,11 +454,17 @@ impl Issuer {
     }
 
     /// Creates or updates a secret.
-    async fn store(&self, options: &Options, name: &str, data: Zeroizing<Vec<u8>>) -> Result<(), String> {
-        self.check_own(name)?;
+    async fn store(
+        &self,
+        options: &Options,
+        stack: &Stack,
+        name: &str,
+        data: Zeroizing<Vec<u8>>,
+    ) -> Result<(), String> {
+        self.check_own(stack, name)?;
         let labels = BTreeMap::from([(DIRECTORY.to_owned(), options.directory.clone())]);
         let (secrets, state) = (Secrets(self.context.clone()), self.context.store.view());
-        let secret = match state.secret_named(SecretKind::Secret, name) {
+        let secret = match state.secret_named(stack, SecretKind::Secret, name) {
             Some(known) => secrets.next(&state, known, &data).map(|secret| crate::state::Secret { labels, ..secret }),
             None => {
                 let request = CreateSecretRequest {
@@ -465,8 +473,9 @@ impl Issuer {
                     labels,
                     data: data.to_vec(),
                     request_id: String::new(),
+                    stack: stack.to_proto(),
                 };
-                match state.certificate_named(name) {
+                match state.certificate_named(stack, name) {
                     Some(certificate) => secrets.first_with(certificate.secret(), request),
                     None => secrets.first(request),
                 }
@@ -492,6 +501,7 @@ mod tests {
         let rules = vec![v1::IngressRule { host: "a.example".to_owned(), paths: Vec::new() }];
         let ingress = Ingress {
             id: "i".into(),
+            stack: Stack::DEFAULT,
             version: 0,
             created_at: day(0),
             updated_at: day(0),

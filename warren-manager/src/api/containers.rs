@@ -6,8 +6,13 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, containers_server, watch_containers_response};
+use warren_spec::Stack;
 
-use super::{Context, Error, lookup, pages};
+use super::{
+    Context, Error,
+    lookup::{self, Scope},
+    pages,
+};
 use crate::{
     clock::Timestamp,
     control::{drain, reconciler, scheduler},
@@ -22,22 +27,44 @@ pub(super) struct Containers(pub(super) Context);
 /// Capacity of a watcher's queue. A watcher that falls too far behind is disconnected and must list again.
 const QUEUE: usize = 1000;
 
-/// The position of a container in lists: by service, slot, time of creation and id.
-type SortKey<'a> = (&'a str, u32, u64, &'a str);
+/// The services whose containers a request selects.
+enum Owners {
+    Service(ServiceId),
+    Stacks(Scope),
+}
+
+impl Owners {
+    fn new(state: &State, service: &str, scope: Scope) -> Result<Self, Error> {
+        Ok(match service {
+            "" => Self::Stacks(scope),
+            service => Self::Service(lookup::find::<Service>(state, service)?.id.clone()),
+        })
+    }
+
+    fn include(&self, service: &ServiceId, stack: &Stack) -> bool {
+        match self {
+            Self::Service(own) => own == service,
+            Self::Stacks(scope) => scope.includes(stack),
+        }
+    }
+}
+
+/// The position of a container in lists: by stack, service, slot, time of creation and id.
+type SortKey<'a> = (&'a str, &'a str, u32, u64, &'a str);
 
 fn sort_key(container: &Container) -> SortKey<'_> {
-    (&container.service_name, container.slot, container.created_at.0, container.id.as_str())
+    (container.stack().as_str(), &container.service_name, container.slot, container.created_at.0, container.id.as_str())
 }
 
 /// Encodes a position for a page token.
-fn page_key((service, slot, created_at, id): SortKey<'_>) -> String {
+fn page_key((stack, service, slot, created_at, id): SortKey<'_>) -> String {
     // Numbers sort as text when they have the same length.
-    format!("{service}\0{slot:010}\0{created_at:020}\0{id}")
+    format!("{stack}\0{service}\0{slot:010}\0{created_at:020}\0{id}")
 }
 
 fn parse_page_key(key: &str) -> Option<SortKey<'_>> {
     let mut parts = key.split('\0');
-    Some((parts.next()?, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?))
+    Some((parts.next()?, parts.next()?, parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?))
 }
 
 /// Keeps the first `count` containers of a list, in any order, without sorting the others.
@@ -62,17 +89,14 @@ fn limit_pending(containers: &mut Vec<&Arc<Container>>, max: usize) -> usize {
 impl Containers {
     async fn list(&self, request: v1::ListContainersRequest) -> Result<v1::ListContainersResponse, Error> {
         let state = self.0.store.read().await?;
-        let service = (!request.service.is_empty()).then(|| lookup::find::<Service>(&state, &request.service));
-        let node = (!request.node.is_empty()).then(|| lookup::node(&state, &request.node));
-        let (service, node) = (service.transpose()?, node.transpose()?);
-        let mut containers: Vec<_> = match (&service, &node) {
-            (None, None) => state.containers().collect(),
-            (Some(service), None) => state.containers_of(&service.id).collect(),
-            (None, Some(node)) => state.containers_on(&node.id).collect(),
-            (Some(service), Some(node)) => {
-                state.containers_on(&node.id).filter(|it| it.service == service.id).collect()
-            }
+        let owners = Owners::new(&state, &request.service, Scope::new(&request.stack, request.all_stacks)?)?;
+        let node = (!request.node.is_empty()).then(|| lookup::node(&state, &request.node)).transpose()?;
+        let mut containers: Vec<_> = match (&owners, &node) {
+            (_, Some(node)) => state.containers_on(&node.id).collect(),
+            (Owners::Service(service), None) => state.containers_of(service).collect(),
+            (Owners::Stacks(_), None) => state.containers().collect(),
         };
+        containers.retain(|it| owners.include(&it.service, it.stack()));
         let omitted = request.max_pending.map_or(0, |max| limit_pending(&mut containers, max as usize));
         if let Some(key) = pages::last_key(&request.page_token)? {
             let last = parse_page_key(key).ok_or(Error::PageToken)?;
@@ -105,6 +129,7 @@ impl Containers {
             service_name: container.service_name.clone(),
             slot: container.slot,
             reason,
+            stack: container.stack().to_proto(),
         });
         Ok(found.collect())
     }
@@ -126,19 +151,19 @@ fn changed(revision: u64, container: v1::Container) -> v1::WatchContainersRespon
     v1::WatchContainersResponse { revision, change: Some(watch_containers_response::Change::Changed(container)) }
 }
 
-/// Returns the changes after `revision`, of one service's containers or of all.
+/// Returns the changes after `revision`.
 fn updates(
     context: &Context,
     state: &State,
     revision: u64,
-    service: Option<&ServiceId>,
+    owners: &Owners,
 ) -> Result<Vec<v1::WatchContainersResponse>, Error> {
     let changes = state.changes_since(revision).ok_or(Error::TooOld(revision))?;
     let updates = changes.filter_map(|(at, change)| match change {
-        ContainerChange::Changed(container) if service.is_none_or(|service| *service == container.service) => {
+        ContainerChange::Changed(container) if owners.include(&container.service, container.stack()) => {
             Some(changed(*at, shown(context, state, container)))
         }
-        ContainerChange::Deleted(id, owner) if service.is_none_or(|service| service == owner) => {
+        ContainerChange::Deleted(id, service, stack) if owners.include(service, stack) => {
             let change = watch_containers_response::Change::Deleted(id.to_string());
             Some(v1::WatchContainersResponse { revision: *at, change: Some(change) })
         }
@@ -182,18 +207,15 @@ impl containers_server::Containers for Containers {
     ) -> Result<Response<Self::WatchContainersStream>, Status> {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
-        let service = match request.service.as_str() {
-            "" => None,
-            name => Some(lookup::find::<Service>(&state, name)?.id.clone()),
-        };
+        let owners = Owners::new(&state, &request.service, Scope::new(&request.stack, request.all_stacks)?)?;
         let (sender, receiver) = mpsc::channel(QUEUE);
         let mut revision = request.since_revision;
         let first = if revision == 0 {
             revision = state.revision();
-            let all = state.containers().filter(|c| service.as_ref().is_none_or(|service| *service == c.service));
+            let all = state.containers().filter(|it| owners.include(&it.service, it.stack()));
             all.map(|container| changed(revision, shown(&self.0, &state, container))).collect()
         } else {
-            updates(&self.0, &state, revision, service.as_ref())?
+            updates(&self.0, &state, revision, &owners)?
         };
         let (context, mut views) = (self.0.clone(), self.0.store.watch());
         tokio::spawn(async move {
@@ -210,7 +232,7 @@ impl containers_server::Containers for Containers {
                     () = sender.closed() => return,
                 }
                 let state = views.borrow_and_update().clone();
-                pending = match updates(&context, &state, revision, service.as_ref()) {
+                pending = match updates(&context, &state, revision, &owners) {
                     Ok(pending) => pending,
                     Err(error) => {
                         // This fails if the watcher has disconnected as well.

@@ -6,8 +6,9 @@ use tokio::sync::{broadcast::error::RecvError, mpsc};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, events_server};
+use warren_spec::Stack;
 
-use super::Context;
+use super::{Context, lookup};
 use crate::{
     messages::validate::Invalid,
     telemetry::feed::{Feed, REMEMBERED},
@@ -22,6 +23,12 @@ const MAX_TYPES: usize = 100;
 
 fn is_asked_for(types: &[String], event: &v1::Event) -> bool {
     types.is_empty() || types.iter().any(|asked| event.r#type.starts_with(asked.as_str()))
+}
+
+/// Whether an event is about an object of a stack, and not, for example, about a node.
+fn is_in(stack: &Stack, event: &v1::Event) -> bool {
+    const KINDS: [&str; 7] = ["certificate.", "config.", "container.", "ingress.", "secret.", "service.", "volume."];
+    event.stack == stack.to_proto() && KINDS.iter().any(|kind| event.r#type.starts_with(kind))
 }
 
 /// Returns the oldest revision that a client can continue from, if events after `since` have already been discarded.
@@ -49,7 +56,8 @@ impl events_server::Events for Events {
         &self,
         request: Request<v1::StreamEventsRequest>,
     ) -> Result<Response<Self::StreamEventsStream>, Status> {
-        let v1::StreamEventsRequest { event_types, follow, since_revision, tail } = request.into_inner();
+        let v1::StreamEventsRequest { event_types, follow, since_revision, tail, stack } = request.into_inner();
+        let stack = (!stack.is_empty()).then(|| lookup::stack(&stack)).transpose()?;
         if event_types.len() > MAX_TYPES {
             let why = format!("are more than {MAX_TYPES}");
             return Err(super::Error::from(Invalid::new("event_types", why)).into());
@@ -65,7 +73,9 @@ impl events_server::Events for Events {
         }
         let mut leads = self.1.leads();
         let (sender, receiver) = mpsc::channel(QUEUE);
-        let wanted = move |event: &Arc<v1::Event>| is_asked_for(&event_types, event);
+        let wanted = move |event: &Arc<v1::Event>| {
+            is_asked_for(&event_types, event) && stack.as_ref().is_none_or(|stack| is_in(stack, event))
+        };
         tokio::spawn(async move {
             // New events are sent regardless of their revision: an event that changes no state, such as a node going
             // silent, has the same revision as the one before.

@@ -10,7 +10,7 @@ use crate::{
     control::liveness::{Condition, Health},
     ids::NodeId,
     messages::convert,
-    state::{Container, ContainerState, Desired, Ingress, RestartCondition, Service, State, TlsCertificate},
+    state::{Container, ContainerState, Desired, Ingress, Service, State, TlsCertificate},
 };
 
 /// How many log entries a manager may lag behind before this is reported.
@@ -39,8 +39,10 @@ pub(super) fn checks(
         nodes(state, &health, &conditions),
         services(state, now, &health, &conditions),
     ];
-    let ingresses = state.ingresses().map(|it| (format!("ingress {}", it.spec.name), of_ingress(it)));
-    let certificates = state.certificates().map(|it| (format!("certificate {}", it.name), of_certificate(it)));
+    let ingresses =
+        state.ingresses().map(|it| (format!("ingress {}", it.stack.qualify(&it.spec.name)), of_ingress(it)));
+    let certificates =
+        state.certificates().map(|it| (format!("certificate {}", it.stack.qualify(&it.name)), of_certificate(it)));
     // Nodes run the ingresses, and report their problems.
     let unheard = state.nodes().filter(|node| health(&node.id) == Health::Unknown).count();
     let more = [objects("ingresses", ingresses, unheard), objects("certificates", certificates, 0)];
@@ -163,7 +165,8 @@ fn services(
         if let Some(trouble) = service_trouble(service, &status, state, now) {
             troubles.push(trouble);
         } else if let Some(node) = cut_off.get(&service.id) {
-            troubles.push(format!("{} may be unreachable on {node}, whose network has failed", service.spec.name));
+            troubles
+                .push(format!("{} may be unreachable on {node}, whose network has failed", service.qualified_name()));
         } else if status.unknown > 0 {
             unknown += 1;
         } else {
@@ -187,8 +190,8 @@ fn follows_reboot(container: &Container, state: &State) -> bool {
 
 /// Describes what is known to be wrong with a service.
 fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State, now: Timestamp) -> Option<String> {
-    let name = &service.spec.name;
-    let may_end = service.spec.restart.condition != RestartCondition::Any;
+    let name = service.qualified_name();
+    let may_end = service.spec.restart.condition() != v1::RestartCondition::Any;
     let is_done = |it: &Container| may_end && it.status.state == ContainerState::Complete;
     let newest = convert::newest(service, state).into_values();
     let (serving, others): (Vec<_>, Vec<_>) =
@@ -272,7 +275,7 @@ mod tests {
     fn cluster_health_names_unhealthy_nodes_and_services() {
         let mut state = founded();
         let (web, mut job) = (service("s1", "web", 2), service("s2", "job", 1));
-        job.spec.restart.condition = RestartCondition::Never;
+        job.spec.restart.set_condition(v1::RestartCondition::Never);
         let (running, done) = (container("c1", &web, 1, 1), container("c2", &job, 1, 1));
         let nodes = ["a", "b", "c", "d", "e", "f", "g"];
         let added = nodes.iter().map(|id| Change::PutNode(Box::new(node(id, 1000, 1))));
@@ -319,9 +322,9 @@ mod tests {
     }
 
     /// A service with one slot on node `a`, whose containers have these states and numbers of earlier failures.
-    fn slot(restart: RestartCondition, history: &[(ContainerState, u32)]) -> State {
+    fn slot(restart: v1::RestartCondition, history: &[(ContainerState, u32)]) -> State {
         let (mut state, mut web) = (founded(), service("s1", "web", 1));
-        web.spec.restart.condition = restart;
+        web.spec.restart.set_condition(restart);
         apply(&mut state, [Change::PutNode(Box::new(node("a", 1000, 1))), put(web)]);
         for (at, &(reached, failures)) in (1..).zip(history) {
             let id = format!("c{at}");
@@ -344,7 +347,7 @@ mod tests {
     #[test]
     fn a_container_that_has_completed_fails_only_if_it_should_keep_running() {
         use ContainerState::{Complete, Failed, Running, Starting};
-        use RestartCondition::{Any, OnFailure};
+        use v1::RestartCondition::{Any, OnFailure};
         for (restart, history, ok) in [
             (OnFailure, [(Failed, 0), (Complete, 1)], true),
             (OnFailure, [(Failed, 0), (Failed, 1)], false),
@@ -360,7 +363,8 @@ mod tests {
     #[test]
     fn a_replacement_must_prove_itself_after_a_crash_but_not_after_a_reboot() {
         for (exit_code, ok) in [(Some(1), false), (None, true)] {
-            let mut state = slot(RestartCondition::Any, &[(ContainerState::Running, 0), (ContainerState::Running, 1)]);
+            let mut state =
+                slot(v1::RestartCondition::Any, &[(ContainerState::Running, 0), (ContainerState::Running, 1)]);
             let mut status = crate::state::Status::new(ContainerState::Failed, "", Timestamp(3));
             (status.started_at, status.exit_code) = (Some(Timestamp(1)), exit_code);
             apply(&mut state, [Change::Observe { id: "c1".into(), node: "a".into(), status: Box::new(status) }]);
@@ -371,7 +375,7 @@ mod tests {
 
     #[test]
     fn a_service_is_not_ok_on_a_node_that_is_silent_or_cut_off() {
-        let state = slot(RestartCondition::Any, &[(ContainerState::Running, 0)]);
+        let state = slot(v1::RestartCondition::Any, &[(ContainerState::Running, 0)]);
         let found = services(&state, Timestamp(9), |_| Health::Unknown, |_| vec![]);
         assert_eq!((found.ok, found.unknown), (false, true));
         let found = objects("ingresses", [("site".to_owned(), vec![])].into_iter(), 1).expect("a check");

@@ -11,6 +11,7 @@ use tokio::{sync::mpsc, task::JoinSet};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, logs_server};
+use warren_spec::Stack;
 
 use super::{Context, Error, lookup};
 use crate::{
@@ -26,10 +27,22 @@ pub(super) struct Logs(pub(super) Context, pub(super) Relay);
 /// Capacity of the queue of lines to the client.
 const QUEUE_LENGTH: usize = 256;
 
-/// The container or service whose logs are requested.
+/// The container, service or stack whose logs are requested.
 enum Whose {
     Container(ContainerId),
     Service(crate::ids::ServiceId),
+    Stack(Stack),
+}
+
+impl Whose {
+    /// Returns the services of which all logs are requested.
+    fn services<'a>(&self, state: &'a State) -> Vec<&'a Arc<Service>> {
+        match self {
+            Self::Container(_) => Vec::new(),
+            Self::Service(id) => state.service(id).into_iter().collect(),
+            Self::Stack(stack) => state.services().filter(|service| service.stack == *stack).collect(),
+        }
+    }
 }
 
 type LogSender = mpsc::Sender<Result<v1::StreamLogsResponse, Status>>;
@@ -76,6 +89,9 @@ impl Logs {
         match whose {
             Whose::Container(id) => state.container(id).into_iter().filter(started).cloned().collect(),
             Whose::Service(id) => state.containers_of(id).filter(started).cloned().collect(),
+            Whose::Stack(stack) => {
+                state.containers().filter(|it| it.stack() == stack).filter(started).cloned().collect()
+            }
         }
     }
 
@@ -99,12 +115,13 @@ impl Logs {
         let about = v1::StreamLogsResponse {
             container_id: container.id.to_string(),
             service_name: container.service_name.clone(),
+            stack: container.stack().to_proto(),
             slot: container.slot,
             ..Default::default()
         };
         /// Delay between attempts.
         const AGAIN: Duration = Duration::from_secs(1);
-        let is_service = !request.service.is_empty();
+        let is_service = !request.service.is_empty() || request.container.is_empty();
         let mut wanted = wanted;
         loop {
             let mut last = None;
@@ -153,7 +170,11 @@ impl Logs {
             since: request.since,
             ..Default::default()
         };
-        let about = v1::StreamLogsResponse { service_name: service.spec.name.clone(), ..Default::default() };
+        let about = v1::StreamLogsResponse {
+            service_name: service.spec.name.clone(),
+            stack: service.stack.to_proto(),
+            ..Default::default()
+        };
         let passed = self.pass_lines(&node, wanted, about, &to, &mut None).await;
         passed.map_err(|why| self.missing(&node, "deleted containers".to_owned(), &why))
     }
@@ -162,8 +183,9 @@ impl Logs {
     /// and slot.
     async fn pass_gone(self, request: v1::StreamLogsRequest, to: LogSender) {
         let (state, name) = (self.0.store.view(), request.container.clone());
-        let slot = warren_spec::slot(&name)
-            .and_then(|(service, slot)| Some((Arc::clone(state.service_named(service)?), slot)));
+        let (stack, within) = Stack::split(&name);
+        let slot = warren_spec::slot(within)
+            .and_then(|(service, slot)| Some((Arc::clone(state.service_named(&stack, service)?), slot)));
         let asked = state.nodes().map(|node| self.clone().pass_gone_of(node.id.clone(), slot.clone(), &request, &to));
         let outcomes = futures::future::join_all(asked).await;
         if outcomes.contains(&Some(true)) || to.is_closed() {
@@ -193,9 +215,10 @@ impl Logs {
         to: &LogSender,
     ) -> Option<bool> {
         let hostname = self.hostname(&node);
+        let (stack, id) = Stack::split(&request.container);
         let wanted = v1::LogRequest {
             id: format!("{:032x}", self.0.environment.random()),
-            container_id: if slot.is_none() { request.container.clone() } else { String::new() },
+            container_id: if slot.is_none() { id.to_owned() } else { String::new() },
             service_id: slot.as_ref().map(|(service, _)| service.id.to_string()).unwrap_or_default(),
             tail: request.tail,
             since: request.since,
@@ -211,7 +234,8 @@ impl Logs {
             }
             is_found = true;
             let service_name = slot.as_ref().map(|(service, _)| service.spec.name.clone()).unwrap_or_default();
-            let response = v1::StreamLogsResponse { service_name, hostname: hostname.clone(), ..line };
+            let response =
+                v1::StreamLogsResponse { service_name, stack: stack.to_proto(), hostname: hostname.clone(), ..line };
             if to.send(Ok(response)).await.is_err() {
                 break;
             }
@@ -266,15 +290,14 @@ impl Logs {
         let mut views = self.0.store.watch();
         let mut begun = HashSet::new();
         let mut passing = JoinSet::new();
-        if let Whose::Service(id) = &whose {
-            let state = views.borrow().clone();
-            for (node, service) in state.nodes().filter_map(|node| Some((node, state.service(id)?))) {
+        let mut state = views.borrow_and_update().clone();
+        for service in whose.services(&state) {
+            for node in state.nodes() {
                 let (service, node) = (Arc::clone(service), node.id.clone());
                 passing.spawn(self.clone().pass_kept(service, node, request.clone(), to.clone()));
             }
         }
         loop {
-            let state = views.borrow_and_update().clone();
             for container in Self::containers(&whose, &state) {
                 let Some(node) = container.node.clone().filter(|_| begun.insert(container.id.clone())) else {
                     continue;
@@ -285,7 +308,7 @@ impl Logs {
             request.tail = None;
             let over = match &whose {
                 Whose::Container(_) => !begun.is_empty(),
-                Whose::Service(id) => state.service(id).is_none(),
+                Whose::Service(_) | Whose::Stack(_) => whose.services(&state).is_empty(),
             };
             if !request.follow || over {
                 break;
@@ -294,6 +317,7 @@ impl Logs {
                 changed = views.changed() => if changed.is_err() { break },
                 () = to.closed() => return,
             }
+            state = views.borrow_and_update().clone();
         }
         let mut missing = Vec::new();
         while let Some(passed) = passing.join_next().await {
@@ -319,6 +343,13 @@ impl logs_server::Logs for Logs {
         let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
         let responses = Response::new(Box::pin(ReceiverStream::new(receiver)) as Self::StreamLogsStream);
         let whose = match (request.service.as_str(), request.container.as_str()) {
+            ("", "") if !request.stack.is_empty() => {
+                let whose = Whose::Stack(lookup::stack(&request.stack)?);
+                if whose.services(&state).is_empty() {
+                    return Err(Error::NotFound { kind: "service in stack", name: request.stack }.into());
+                }
+                whose
+            }
             ("", "") => {
                 let why = "either service or container must be given";
                 return Err(Error::from(Invalid::new("service", why)).into());

@@ -1,66 +1,90 @@
-//! Finds objects by name, id, or a unique prefix of an id.
+//! Finds objects by name, id, or a unique prefix of an id. Names and prefixes are within a stack: `STACK/` before them
+//! selects another one than `default`.
 
 use std::{borrow::Borrow, sync::Arc};
 
-use super::Error;
-use crate::ids::NodeId;
-use crate::state::{Container, ContainerState, Desired, Node, Record, Secret, State, kind_name};
 use warren_proto::v1;
+use warren_spec::{InvalidStack, Stack};
 
-/// Returns the object whose id is `name` or, if there is only one, begins with it.
-fn unique<'a, R: Record<Id: AsRef<str>> + 'a>(
-    kind: &'static str,
-    name: &str,
-    candidates: impl Iterator<Item = &'a Arc<R>>,
-) -> Result<Arc<R>, Error> {
-    by_prefix(kind, name, candidates.map(|record| (record.id().as_ref(), record)))
+use super::Error;
+use crate::{
+    ids::NodeId,
+    messages::validate::Invalid,
+    state::{Container, ContainerState, Desired, Node, Record, Secret, State, kind_name},
+};
+
+/// Parses the field `stack` of a request.
+pub(super) fn stack(name: &str) -> Result<Stack, Error> {
+    name.parse().map_err(|error: InvalidStack| Invalid::new("stack", error.to_string()).into())
 }
 
-fn by_prefix<'a, T: 'a>(
+/// The stacks that a request is about: one, or all.
+#[derive(Clone, Debug)]
+pub(super) struct Scope(Option<Stack>);
+
+impl Scope {
+    /// Parses the fields `stack` and `all_stacks` of a request.
+    pub(super) fn new(name: &str, all_stacks: bool) -> Result<Self, Error> {
+        Ok(Self(Some(stack(name)?).filter(|_| !all_stacks)))
+    }
+
+    pub(super) fn includes(&self, stack: &Stack) -> bool {
+        self.0.as_ref().is_none_or(|own| own == stack)
+    }
+}
+
+/// Returns the candidate whose id is `reference` or, if there is only one in its stack, begins with it. A candidate is
+/// an id, its stack, and the object.
+fn by_id<'a, T: 'a>(
     kind: &'static str,
-    name: &str,
-    candidates: impl Iterator<Item = (&'a str, &'a Arc<T>)>,
+    reference: &str,
+    candidates: impl Iterator<Item = (&'a str, &'a Stack, &'a Arc<T>)>,
 ) -> Result<Arc<T>, Error> {
+    let (stack, prefix) = Stack::split(reference);
     let mut found = None;
-    if !name.is_empty() {
-        for (id, object) in candidates {
-            if id == name {
+    if !prefix.is_empty() {
+        for (id, of, object) in candidates {
+            if id == prefix {
                 return Ok(Arc::clone(object));
             }
-            if id.starts_with(name) && found.replace(object).is_some() {
-                return Err(Error::Ambiguous { kind, name: name.to_owned() });
+            if *of == stack && id.starts_with(prefix) && found.replace(object).is_some() {
+                return Err(Error::Ambiguous { kind, name: reference.to_owned() });
             }
         }
     }
-    found.cloned().ok_or_else(|| Error::NotFound { kind, name: name.to_owned() })
+    found.cloned().ok_or_else(|| Error::NotFound { kind, name: reference.to_owned() })
 }
 
-/// Finds an object of any kind whose name is unique in its table: `find::<Volume>(&state, "data")`.
-pub(super) fn find<R>(state: &State, name: &str) -> Result<Arc<R>, Error>
+/// Finds an object of any kind whose name is unique in its table: `find::<Volume>(&state, "prod/data")`.
+pub(super) fn find<R>(state: &State, reference: &str) -> Result<Arc<R>, Error>
 where
     R: Record<Id: AsRef<str> + From<String>, Name: Borrow<str>>,
 {
-    let table = R::table(state);
-    if let Some(record) = table.named(name) {
+    let (table, (stack, name)) = (R::table(state), Stack::split(reference));
+    if let Some(record) = table.named(reference).or_else(|| table.named(stack.qualify(name).as_str())) {
         return Ok(Arc::clone(record));
     }
     let following = table.starting_at(name.to_owned().into());
-    unique(R::KIND, name, following.take_while(|record| record.id().as_ref().starts_with(name)))
+    let candidates = following.map(|record| (record.id().as_ref(), record.stack(), record));
+    by_id(R::KIND, reference, candidates.take_while(|(id, ..)| id.starts_with(name)))
 }
 
-pub(super) fn secret(state: &State, kind: v1::SecretKind, name: &str) -> Result<Arc<Secret>, Error> {
-    match state.secret_named(kind, name) {
-        Some(secret) => Ok(Arc::clone(secret)),
-        None => unique(kind_name(kind), name, state.secrets().filter(|secret| secret.kind == kind)),
+pub(super) fn secret(state: &State, kind: v1::SecretKind, reference: &str) -> Result<Arc<Secret>, Error> {
+    let (stack, name) = Stack::split(reference);
+    if let Some(secret) = state.secret_named(&stack, kind, name) {
+        return Ok(Arc::clone(secret));
     }
+    let of_kind = state.secrets().filter(|secret| secret.kind == kind);
+    by_id(kind_name(kind), reference, of_kind.map(|secret| (secret.id.as_str(), &secret.stack, secret)))
 }
 
 /// Finds a container by its id, by a unique prefix of it, or by service and slot. Of several containers in a slot, this
 /// returns the one that the slot's DNS name resolves to: the latest that serves, else the latest that runs, else the
 /// latest.
-pub(super) fn container(state: &State, name: &str) -> Result<Arc<Container>, Error> {
+pub(super) fn container(state: &State, reference: &str) -> Result<Arc<Container>, Error> {
+    let (stack, name) = Stack::split(reference);
     if let Some((service, slot)) = warren_spec::slot(name)
-        && let Some(service) = state.service_named(service)
+        && let Some(service) = state.service_named(&stack, service)
     {
         let of_slot = state.containers_of(&service.id).filter(|container| container.slot == slot);
         let rank = |container: &Container| {
@@ -71,7 +95,7 @@ pub(super) fn container(state: &State, name: &str) -> Result<Arc<Container>, Err
             return Ok(Arc::clone(latest));
         }
     }
-    by_prefix("container", name, state.containers().map(|container| (container.id.as_str(), container)))
+    by_id("container", reference, state.containers().map(|it| (it.id.as_str(), it.stack(), it)))
 }
 
 pub(super) fn node(state: &State, name: &str) -> Result<Arc<Node>, Error> {
@@ -83,6 +107,6 @@ pub(super) fn node(state: &State, name: &str) -> Result<Arc<Node>, Error> {
     match (named.next(), named.next()) {
         (Some(node), None) => Ok(Arc::clone(node)),
         (Some(_), Some(_)) => Err(Error::Ambiguous { kind: "node", name: name.to_owned() }),
-        _ => unique("node", name, state.nodes()),
+        _ => by_id("node", name, state.nodes().map(|node| (node.id.as_str(), node.stack(), node))),
     }
 }

@@ -125,8 +125,16 @@ impl Nodes {
             }
             let created_at = known.map_or_else(|| self.context.environment.now(), |known| known.created_at);
             let (availability, labels) = Default::default();
-            let node =
-                Node { id: id.clone(), version: 0, created_at, description, subnet_index: 0, availability, labels };
+            let node = Node {
+                id: id.clone(),
+                version: 0,
+                created_at,
+                description,
+                subnet_index: 0,
+                availability,
+                labels,
+                supports_stacks: false,
+            };
             let changes = vec![Change::PutNode(Box::new(node))];
             self.context.store.transact(&Transaction { changes, ..Transaction::default() }).await?;
         }
@@ -188,15 +196,17 @@ impl Nodes {
         if let Some(container) = held().find(|it| it.revision.lease().is_some()).filter(|_| !force) {
             return Err(Error::Precondition(format!(
                 "node {} may still run a container of service {}, which has a lease: wait until it has expired, or make sure that the machine is off and use --force",
-                node.description.hostname, container.service_name
+                node.description.hostname,
+                container.stack().qualify(&container.service_name)
             )));
         }
-        let held = held().flat_map(|container| state.volumes_of(&container.revision.spec));
+        let held = held().flat_map(|container| state.volumes_of(container.stack(), &container.revision.spec));
         if let Some(volume) = held.into_iter().find(|volume| volume.exclusive && !volume.is_local()).filter(|_| !force)
         {
             return Err(Error::Precondition(format!(
                 "node {} may still use the exclusive volume {}: wait until its lease has expired, if it has one, or make sure that the machine is off and use --force",
-                node.description.hostname, volume.name
+                node.description.hostname,
+                volume.stack.qualify(&volume.name)
             )));
         }
         let changes = vec![Change::DeleteNode { id: node.id.clone() }];
@@ -206,13 +216,13 @@ impl Nodes {
 }
 
 /// Returns a service whose constraints name one of these hostnames.
-fn names_either<'a>(state: &'a State, hostname: &str, before: Option<&str>) -> Option<&'a str> {
+fn names_either(state: &State, hostname: &str, before: Option<&str>) -> Option<String> {
     let names = |constraint: &Constraint| {
         constraint.of == NodeAttribute::Hostname
             && (constraint.value == hostname || before == Some(constraint.value.as_str()))
     };
     let found = state.services().find(|service| service.spec.constraints.iter().any(names));
-    found.map(|service| service.spec.name.as_str())
+    found.map(|service| service.qualified_name())
 }
 
 /// Rate limit for changes of a node's description, each of which adds a log entry.

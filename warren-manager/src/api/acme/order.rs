@@ -102,7 +102,7 @@ impl Issuer {
         let owner = &managed.owner;
         // Checked before ordering: a certificate that cannot be stored would still count against the server's rate
         // limit.
-        self.check_own(owner.secret_name())?;
+        self.check_own(owner.stack(), owner.secret_name())?;
         let mut account = self.account(options, owner.email(), false).await?;
         if let Some(profile) = &options.profile {
             check_profile(&options.directory, profile, account.profiles().map(|offered| offered.name))?;

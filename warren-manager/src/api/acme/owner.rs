@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
+use warren_spec::Stack;
+
 use crate::state::{Certification, Change, Ingress, State, TlsCertificate};
 
 /// An object whose certificate is requested and renewed.
@@ -15,8 +17,8 @@ pub(in crate::api) enum Owner {
 impl fmt::Display for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Ingress(ingress) => write!(f, "ingress {}", ingress.spec.name),
-            Self::Certificate(certificate) => write!(f, "certificate {}", certificate.name),
+            Self::Ingress(ingress) => write!(f, "ingress {}", ingress.stack.qualify(&ingress.spec.name)),
+            Self::Certificate(certificate) => write!(f, "certificate {}", certificate.stack.qualify(&certificate.name)),
         }
     }
 }
@@ -50,6 +52,14 @@ impl Owner {
         match self {
             Self::Ingress(ingress) => ingress.spec.tls.as_ref().map(|tls| tls.email.as_str()).unwrap_or_default(),
             Self::Certificate(certificate) => &certificate.email,
+        }
+    }
+
+    /// Returns its stack, which is also that of its secret.
+    pub(in crate::api) fn stack(&self) -> &Stack {
+        match self {
+            Self::Ingress(ingress) => &ingress.stack,
+            Self::Certificate(certificate) => &certificate.stack,
         }
     }
 
@@ -90,7 +100,7 @@ impl Owner {
     /// a certificate.
     pub(super) fn accepts(&self, state: &State) -> bool {
         match self {
-            Self::Ingress(_) => true,
+            Self::Ingress(own) => state.ingress(&own.id).is_some(),
             Self::Certificate(own) => state.certificate(&own.id).is_some_and(|known| known.is_from_acme()),
         }
     }
@@ -126,6 +136,7 @@ mod tests {
             let (name, pause) = ("site".to_owned(), is_paused.then(pbjson_types::Duration::default));
             let ingress = Ingress {
                 id: "i".into(),
+                stack: Stack::DEFAULT,
                 version: 0,
                 created_at: Timestamp(1),
                 updated_at: Timestamp(1),
@@ -136,7 +147,7 @@ mod tests {
             state.clone()
         };
         let before = put("a.example", false);
-        let owner = Owner::Ingress(Arc::clone(before.ingress_named("site").expect("it exists")));
+        let owner = Owner::Ingress(Arc::clone(before.ingress_named(&Stack::DEFAULT, "site").expect("it exists")));
         assert!(owner.is_current(&put("a.example", true)));
         assert!(!owner.is_current(&put("b.example", true)));
     }
