@@ -93,7 +93,7 @@ impl Login {
                 }
                 Err(error) => {
                     let (address, why) = (address.to_owned(), warren_pki::reason(&error));
-                    outcome = Err(match why.contains("belongs to another cluster") || why.contains("certificate") {
+                    outcome = Err(match warren_pki::is_about_certificates(&error) {
                         true => Error::CertificateNotTrusted { address, why },
                         false => Error::Unreachable { address, why },
                     });

@@ -445,7 +445,7 @@ pub fn socket_of(data_dir: &Path) -> Option<PathBuf> {
 const SOCKET: &str = "socket";
 
 /// Error of calls to a manager that is not in a cluster yet.
-pub const NOT_IN_CLUSTER: &str =
+const NOT_IN_CLUSTER: &str =
     "this manager is in no cluster yet: run `warren cluster init` or `warren cluster join` on its machine";
 
 type Serving = (CancellationToken, tokio::task::JoinHandle<()>);

@@ -3,9 +3,11 @@
 use std::{fmt, io, path::PathBuf, sync::Arc, time::Duration};
 
 use hyper_util::rt::TokioIo;
-use rustix::net::sockopt::set_tcp_user_timeout;
 use rustls::{ClientConfig, pki_types::ServerName};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::{
+    net::{TcpStream, UnixStream},
+    time::error::Elapsed,
+};
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
@@ -16,6 +18,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// seconds, an agent notices the loss of its manager's machine in half the time after which a silent node is marked
 /// down, and can connect to another manager before. Left to the kernel, because HTTP/2 keep-alives at this rate would
 /// cost a manager of thousands of agents more than the heartbeats.
+#[cfg(target_os = "linux")]
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(3);
 /// HTTP/2 keep-alive interval and timeout. They detect a peer whose process hangs while its kernel still acknowledges
 /// data.
@@ -141,16 +144,35 @@ async fn open(to: To) -> io::Result<Box<dyn Io>> {
     };
     let stream = TcpStream::connect(&address).await?;
     stream.set_nodelay(true)?;
-    set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT.as_millis() as u32)?;
+    #[cfg(target_os = "linux")]
+    rustix::net::sockopt::set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT.as_millis() as u32)?;
     let name = ServerName::try_from(tls::MANAGER_NAME).map_err(io::Error::other)?;
     let connected = TlsConnector::from(config).connect(name, stream).await;
     Ok(Box::new(connected.map_err(explain_tls_error)?))
 }
 
+/// A TLS error about certificates, in words for users.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Untrusted(String);
+
+/// Whether a connection failed because one side does not accept the other's certificate.
+#[must_use]
+pub fn is_about_certificates(error: &(dyn std::error::Error + 'static)) -> bool {
+    let is_it = |error: &io::Error| {
+        let inner = error.get_ref();
+        tls_error_message(error).is_some()
+            || inner.is_some_and(|it| {
+                it.is::<Untrusted>() || matches!(it.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)))
+            })
+    };
+    error.downcast_ref().is_some_and(is_it) || error.source().is_some_and(is_about_certificates)
+}
+
 /// Replaces TLS errors about certificates by messages for users.
 fn explain_tls_error(error: io::Error) -> io::Error {
     match tls_error_message(&error) {
-        Some(words) => io::Error::other(words),
+        Some(words) => io::Error::other(Untrusted(words)),
         None => error,
     }
 }
@@ -193,10 +215,9 @@ pub fn reason(error: &(dyn std::error::Error + 'static)) -> String {
         let Some(next) = cause.source() else { break };
         cause = next;
     }
-    match cause.to_string().as_str() {
-        "deadline has elapsed" => "it does not answer in time".to_owned(),
-        why => why.to_owned(),
-    }
+    let wrapped = cause.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+    let is_late = cause.is::<Elapsed>() || wrapped.is_some_and(|inner| inner.is::<Elapsed>());
+    if is_late { "it does not answer in time".to_owned() } else { cause.to_string() }
 }
 
 /// Checks that an address has the form `HOST:PORT`.

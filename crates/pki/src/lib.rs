@@ -21,7 +21,7 @@ use std::{fmt, io, str::FromStr};
 pub use address::{OwnAddress, own_address};
 pub use authority::Authority;
 pub use credentials::{Credentials, authorities_digest};
-pub use dialer::{Dialer, check_address, reason};
+pub use dialer::{Dialer, check_address, is_about_certificates, reason};
 pub use incoming::{Incoming, Peer, incoming};
 pub use renewal::{Asked, keep_valid};
 pub use request::Request;

@@ -62,12 +62,12 @@ impl ClusterApi {
         for _ in 0..ATTEMPTS {
             let state = self.0.store.read().await?;
             let now = self.0.environment.now();
-            let (what, role, change, admitted) = match state.token(&hash).filter(|token| token.expires_at > now) {
+            let (role, change, admitted) = match state.token(&hash).filter(|token| token.expires_at > now) {
                 Some(token) if token.role == TokenRole::Manager => {
                     let id = state.next_manager();
                     let manager = Manager { id, hostname: request.hostname.clone(), created_at: now, voter: true };
                     let admitted = (Role::Manager, id.to_string());
-                    ("a manager", v1::Role::Manager, Change::AdmitManager(manager), admitted)
+                    (v1::Role::Manager, Change::AdmitManager(manager), admitted)
                 }
                 Some(_) => {
                     let own = NodeId::from(request.node_id.as_str());
@@ -76,16 +76,16 @@ impl ClusterApi {
                     let admitted = (Role::Worker, id.to_string());
                     let knows = state.schema() >= ADMITTED_HOSTNAMES;
                     let hostname = if knows { request.hostname.clone() } else { String::new() };
-                    ("a node", v1::Role::Worker, Change::AdmitNode { id, hostname }, admitted)
+                    (v1::Role::Worker, Change::AdmitNode { id, hostname }, admitted)
                 }
                 None => {
                     let id = state.invited(&hash, now).ok_or_else(refused)?.id.clone();
                     let admitted = (Role::Admin, id.to_string());
-                    ("an operator", v1::Role::Admin, Change::AdmitOperator { id, hash: hash.clone() }, admitted)
+                    (v1::Role::Admin, Change::AdmitOperator { id, hash: hash.clone() }, admitted)
                 }
             };
             if request.taken().any(|taken| taken == role) {
-                return Err(Error::Precondition(format!("the token is for {what}")));
+                return Err(taken(role));
             }
             let reads = request.schema.max(OLDEST_WRITTEN_SCHEMA);
             if role == v1::Role::Manager && reads < state.schema() {
@@ -131,4 +131,14 @@ impl ClusterApi {
             key_of_secrets: if role == Role::Manager { self.0.vault.key() } else { Default::default() },
         })
     }
+}
+
+/// Returns the error for a token whose role the machine has already.
+fn taken(role: v1::Role) -> Error {
+    let (what, cause) = match role {
+        v1::Role::Manager => ("a manager", v1::Cause::TokenForManager),
+        v1::Role::Admin => ("an operator", v1::Cause::TokenForOperator),
+        v1::Role::Worker | v1::Role::Unspecified => ("a node", v1::Cause::TokenForWorker),
+    };
+    Error::TokenRole { what, cause }
 }
