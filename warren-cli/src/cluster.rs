@@ -1,14 +1,17 @@
 //! `warren cluster ...`
 
-mod join;
+#[cfg(feature = "node")]
+mod machine;
 
 use std::{
+    io,
     path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
 use clap::{Args, Subcommand, ValueEnum};
-use warren_manager::data::{backup, formation};
+use serde::Deserialize;
+use warren_durable::Damage;
 use warren_manifest::parse;
 use warren_proto::v1;
 
@@ -21,35 +24,9 @@ use crate::{
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Initialize a cluster with this machine as its first manager.
-    ///
-    /// Prints a join token for managers and one for workers. They expire after a day and cannot be shown again: the
-    /// cluster stores only their hashes. If the manager is running, the command returns once it is ready; otherwise the
-    /// manager creates the cluster when it is started.
-    Init {
-        #[command(flatten)]
-        directories: DataDirectories,
-        #[command(flatten)]
-        settling: SettleOptions,
-    },
-    /// Join this machine to a cluster as a manager or a worker, depending on the token.
-    ///
-    /// If the manager or agent is running, it joins at once; otherwise it joins when started. For a running manager the
-    /// command returns once it is ready.
-    ///
-    /// On a machine that is a member already, it tells manager and agent where the managers are after these have got
-    /// other addresses. The machine keeps its identity, containers and volumes.
-    Join {
-        /// Join token from `warren cluster init` or `warren cluster token create`; a member needs none.
-        #[arg(long, env = "WARREN_JOIN_TOKEN", hide_env_values = true)]
-        token: Option<String>,
-        /// Address of any manager of the cluster, as HOST:PORT.
-        address: String,
-        #[command(flatten)]
-        directories: DataDirectories,
-        #[command(flatten)]
-        settling: SettleOptions,
-    },
+    #[cfg(feature = "node")]
+    #[command(flatten)]
+    Machine(machine::Command),
     /// Show the cluster and its managers.
     Info {
         #[command(flatten)]
@@ -77,34 +54,6 @@ pub(crate) enum Command {
     Backup {
         /// Backup file; overwritten if it exists.
         file: PathBuf,
-    },
-    /// Restore a cluster from a backup, with this machine as its first manager.
-    ///
-    /// The previous managers are no longer members and must not run again. Nodes remain members; they reconnect if this
-    /// manager has the address of one of the previous managers, else after `warren cluster join HOST:PORT` on each.
-    Restore {
-        /// Backup file from `warren cluster backup`.
-        file: PathBuf,
-        /// Address at which other managers and agents reach this manager, as HOST:PORT [default: this machine's
-        /// address]
-        #[arg(long)]
-        advertise_addr: Option<String>,
-        /// Unlock key of the backup to restore, if autolock was on when the backup was made.
-        #[arg(long, env = "WARREN_UNLOCK_KEY", hide_env_values = true)]
-        unlock_key: Option<String>,
-        #[command(flatten)]
-        directories: DataDirectories,
-    },
-    /// Recover from permanent loss of quorum: continue with this machine's manager as the only manager.
-    ///
-    /// Without --force it only prints what it would do. Stop the manager first. Changes that were not replicated to
-    /// this manager are lost.
-    Recover {
-        /// Recover; without it, only print what would be done.
-        #[arg(long)]
-        force: bool,
-        #[command(flatten)]
-        directories: DataDirectories,
     },
     /// Enable or disable autolock for the whole cluster: a manager then needs the unlock key when it starts.
     Autolock {
@@ -141,43 +90,6 @@ pub(crate) enum CaCommand {
     /// The rotation is complete when every manager, node and operator has a new certificate; `warren cluster info`
     /// lists those still pending. It invalidates existing join tokens.
     Rotate,
-}
-
-#[derive(Args, Debug)]
-pub(crate) struct DataDirectories {
-    /// Parent of the manager's and the agent's data directories.
-    #[arg(long, env = "WARREN_DATA_DIR", default_value = "/var/lib/warren")]
-    data_dir: PathBuf,
-}
-
-impl DataDirectories {
-    fn manager(&self) -> PathBuf {
-        self.data_dir.join("manager")
-    }
-
-    fn agent(&self) -> PathBuf {
-        self.data_dir.join("agent")
-    }
-}
-
-/// Options of `init` and `join` for waiting, and the hostname.
-#[derive(Args, Debug)]
-pub(crate) struct SettleOptions {
-    /// Wait until the manager is ready or the agent is connected, even if the process is not started yet.
-    #[arg(long)]
-    wait: bool,
-    /// Timeout of --wait.
-    #[arg(long, default_value = "60s", value_parser = parse::std_duration, value_name = "DURATION")]
-    timeout: Duration,
-    /// Hostname to register [default: the machine's]
-    #[arg(long, env = "WARREN_HOSTNAME")]
-    hostname: Option<String>,
-}
-
-impl SettleOptions {
-    fn hostname(&self) -> String {
-        self.hostname.clone().unwrap_or_else(warren_manager::hostname)
-    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -227,18 +139,12 @@ impl From<Role> for v1::Role {
 
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     match command {
-        Command::Init { directories, settling } => init(client, &directories, &settling).await,
-        Command::Join { token, address, directories, settling } => {
-            join::run(client, token.as_deref(), &address, &directories, &settling).await
-        }
+        #[cfg(feature = "node")]
+        Command::Machine(command) => machine::run(command, client).await,
         Command::Info { format } => info(client, format.format).await,
         Command::Health { format } => health(client, format.format).await,
         Command::Rm { named } => remove(client, &named).await,
         Command::Backup { file } => backup(client, &file).await,
-        Command::Restore { file, advertise_addr, unlock_key, directories } => {
-            restore(&file, advertise_addr.as_deref(), unlock_key.as_deref(), &directories)
-        }
-        Command::Recover { force, directories } => recover(&directories, force),
         Command::Autolock { state } => {
             let request = v1::SetLockRequest { locked: state == Switch::On, rotate: false };
             let key = client.cluster().await?.set_lock(request).await?.into_inner().unlock_key;
@@ -272,73 +178,6 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             create(client, &wanted).await
         }
     }
-}
-
-/// How long a running manager may take to become ready after `init` or `join`, without --wait.
-const READY_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Waits until this machine's manager is ready in the cluster. Without --wait, only if it runs already and waits to
-/// become a member (`waits`).
-async fn wait_for_manager(
-    client: &ClientArguments,
-    directories: &DataDirectories,
-    cluster: &str,
-    waits: bool,
-    settling: &SettleOptions,
-) -> Result<(), Error> {
-    if !waits && !settling.wait {
-        return Ok(());
-    }
-    let timeout = if settling.wait { settling.timeout } else { READY_TIMEOUT };
-    let end = Instant::now() + timeout;
-    loop {
-        let info = async {
-            let mut own = client.own_cluster(&directories.manager()).await?;
-            Ok::<_, Error>(own.get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner())
-        };
-        let why = match info.await {
-            Ok(info) if info.cluster_id == cluster && info.leader_id != 0 => return Ok(()),
-            Ok(info) if info.cluster_id == cluster || info.cluster_id.is_empty() => "it has no leader yet".to_owned(),
-            Ok(_) => {
-                "the manager that answers belongs to another cluster: select the right one with --manager unix:///PATH"
-                    .to_owned()
-            }
-            Err(error) => error.to_string(),
-        };
-        if Instant::now() >= end {
-            return Err(Error::NotSettled { what: "the manager", timeout, why });
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Polling interval.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Returns whether this machine's manager is running and not in a cluster yet.
-async fn is_manager_unjoined(client: &ClientArguments, directories: &DataDirectories) -> bool {
-    let Ok(mut own) = client.own_cluster(&directories.manager()).await else { return false };
-    let answer = own.get_cluster_info(v1::GetClusterInfoRequest {}).await;
-    answer.is_err_and(|status| status.message().contains(warren_manager::NOT_IN_CLUSTER))
-}
-
-async fn init(client: &ClientArguments, directories: &DataDirectories, settling: &SettleOptions) -> Result<(), Error> {
-    let waits = is_manager_unjoined(client, directories).await;
-    let founded = formation::init(&directories.manager(), &settling.hostname())?;
-    let directory = directories.manager();
-    say!(
-        "cluster {} initialized: this machine is its first manager, with its data in {}",
-        founded.cluster_id,
-        directory.display()
-    );
-    say!("");
-    say!("To add a manager, run this on its machine. HOST is this machine's address, 7443 the manager's default port:");
-    say!("  warren cluster join --token {} HOST:7443", founded.manager_token);
-    say!("To add a worker:");
-    say!("  warren cluster join --token {} HOST:7443", founded.worker_token);
-    say!("The tokens expire in 24 hours.");
-    // The tokens cannot be shown again, so they are printed before anything else can fail.
-    wait_for_manager(client, directories, &founded.cluster_id, waits, settling).await
 }
 
 async fn info(client: &ClientArguments, format: Format) -> Result<(), Error> {
@@ -456,6 +295,23 @@ pub(crate) async fn set_voter(client: &ClientArguments, named: &str, voter: bool
     Ok(())
 }
 
+/// What a backup says about itself.
+#[derive(Deserialize)]
+struct BackupHead {
+    cluster_id: String,
+    revision: u64,
+}
+
+impl BackupHead {
+    /// Reads it from a backup of any format, and verifies the checksum.
+    fn of(backup: &[u8]) -> io::Result<Self> {
+        let format = backup.first_chunk().ok_or(Damage::Short);
+        let unpacked = format.and_then(|format| warren_durable::unpack(format, backup));
+        let (head, _) = unpacked.map_err(|damage| io::Error::other(format!("the backup is not written: {damage}")))?;
+        Ok(serde_json::from_slice(head)?)
+    }
+}
+
 async fn backup(client: &ClientArguments, file: &Path) -> Result<(), Error> {
     let mut parts = client.cluster().await?.backup(v1::BackupRequest {}).await?.into_inner();
     let mut bytes = Vec::new();
@@ -463,72 +319,12 @@ async fn backup(client: &ClientArguments, file: &Path) -> Result<(), Error> {
         bytes.extend(part.data);
     }
     let failed = |source| Error::File { path: file.to_owned(), source };
+    let about = BackupHead::of(&bytes).map_err(failed)?;
     warren_durable::replace(file, &bytes).map_err(failed)?;
-    // Verifies the backup by reading it back.
-    let about = backup::check(file)?;
+    // Reads it back, down to the state.
+    #[cfg(feature = "node")]
+    warren_manager::data::backup::check(file)?;
     say!("cluster {} backed up: {} bytes, state revision {}", about.cluster_id, bytes.len(), about.revision);
-    Ok(())
-}
-
-fn restore(
-    file: &Path,
-    address: Option<&str>,
-    unlock_key: Option<&str>,
-    directories: &DataDirectories,
-) -> Result<(), Error> {
-    let address = match address {
-        Some(address) => address.to_owned(),
-        None => {
-            let own = warren_pki::own_address().unwrap_or(std::net::Ipv4Addr::LOCALHOST.into());
-            std::net::SocketAddr::new(own, 7443).to_string()
-        }
-    };
-    warren_pki::check_address(&address)?;
-    let unlock = unlock_key.map(str::parse).transpose()?;
-    let hostname = warren_manager::hostname();
-    let (about, id) = backup::restore(&directories.manager(), file, &hostname, &address, unlock.as_ref())?;
-    let age = warren_spec::coarse(about.age());
-    say!("cluster {} is restored as it was {age} ago; its only manager is {id}, on this machine", about.cluster_id);
-    say!(
-        "next, start this manager. Never start the previous managers again. Containers created since the backup will be removed"
-    );
-    Ok(())
-}
-
-fn recover(directories: &DataDirectories, force: bool) -> Result<(), Error> {
-    let survivor = backup::read_stopped_manager(&directories.manager())?;
-    let others = survivor.log_end.members.iter().filter(|member| member.id != survivor.id);
-    let others: Vec<_> = others.map(|member| format!("{} ({})", member.id, member.address)).collect();
-    let log_end = &survivor.log_end;
-    output::fields(&[
-        ("manager", survivor.id.to_string()),
-        ("log ends at", format!("entry {} of term {}", log_end.last_index, log_end.last_term)),
-        ("committed up to", format!("entry {}, as far as this manager knows", log_end.committed_index)),
-        ("other managers' IDs", if others.is_empty() { "none".to_owned() } else { others.join(", ") }),
-    ]);
-    say!("");
-    if survivor.is_alone() {
-        say!("manager {} is already the only manager of the cluster: nothing to recover, just start it", survivor.id);
-        return Ok(());
-    }
-    if !force {
-        say!(
-            "WARNING: this manager becomes the only manager of the cluster. Changes that only other managers have are lost."
-        );
-        say!(
-            "Never start the other managers again with their present data. If several managers are left, recover the one"
-        );
-        say!(
-            "whose log ends last (highest term, then highest entry), and join the others again with empty data directories."
-        );
-        say!("");
-        say!("nothing was changed; to recover, run the command again with --force");
-        return Ok(());
-    }
-    let id = survivor.id;
-    let before = survivor.recover_alone(&directories.manager(), &warren_manager::hostname())?;
-    say!("manager {id} is now the only manager of the cluster; its previous Raft data is in {}", before.display());
-    say!("next, start it, and join other managers with empty data directories (`warren cluster join`)");
     Ok(())
 }
 
@@ -548,7 +344,7 @@ async fn unlock_key(client: &ClientArguments, rotate: bool) -> Result<(), Error>
 async fn unlock(client: &ClientArguments) -> Result<(), Error> {
     let unlock_key = match std::env::var("WARREN_UNLOCK_KEY") {
         Ok(key) => key,
-        Err(_) => warren_input::read_token(std::io::stdin().lock())?,
+        Err(_) => warren_input::read_token(io::stdin().lock())?,
     };
     client.lock().await?.unlock(v1::UnlockRequest { unlock_key: unlock_key.trim().to_owned() }).await?;
     say!("the manager is unlocked");

@@ -1,14 +1,15 @@
 //! Errors of the commands, with their messages and exit codes.
 
+#[cfg(feature = "node")]
+mod node;
+
 use std::time::Duration;
 
 use tonic::{Code, Status};
-use warren_agent::membership;
-use warren_manager::{
-    VaultError,
-    data::{backup, formation},
-};
 use warren_proto::v1;
+
+#[cfg(feature = "node")]
+pub(crate) use node::NodeError;
 
 /// Why a command failed.
 ///
@@ -64,10 +65,6 @@ pub(crate) enum Error {
     NotJoined { manager: String, why: String },
     #[error(transparent)]
     Pki(#[from] warren_pki::Error),
-    #[error(transparent)]
-    Formation(#[from] warren_manager::data::formation::Error),
-    #[error(transparent)]
-    Membership(#[from] warren_agent::membership::Error),
     #[error("{0}")]
     Usage(String),
     #[error("no ingress has a rule for {0}: requests get status 404, or a TLS error if the host has no certificate")]
@@ -82,8 +79,6 @@ pub(crate) enum Error {
     ServiceFailed { service: String, why: String },
     #[error("service {service} has not ended after {} s: {why}", timeout.as_secs())]
     NotEnded { service: String, timeout: Duration, why: String },
-    #[error("{what} of this machine is configured, but not ready after {} s: {why}", timeout.as_secs())]
-    NotSettled { what: &'static str, timeout: Duration, why: String },
     #[error("containers of {service} are still there after {} s: {left}", timeout.as_secs())]
     NotGone { service: String, timeout: Duration, left: String },
     #[error("{}", joined(.0))]
@@ -98,10 +93,6 @@ pub(crate) enum Error {
     NotLocked,
     #[error("the cluster is degraded")]
     Unhealthy,
-    #[error(transparent)]
-    Backup(#[from] warren_manager::data::backup::Error),
-    #[error(transparent)]
-    Vault(#[from] warren_manager::VaultError),
     #[error("the command cannot be started: {}", failed.message)]
     NotStarted { failed: v1::ExecFailed },
     #[error("cannot send the signal to {container}: {why}")]
@@ -116,14 +107,9 @@ pub(crate) enum Error {
     NoAnswer,
     #[error("the command ended with exit code {0}")]
     Exited(u8),
-    #[error("there is no image {0:?} on this node")]
-    NoImage(String),
+    #[cfg(feature = "node")]
     #[error(transparent)]
-    Runtime(#[from] warren_agent::runtime::Error),
-    #[error(transparent)]
-    Manager(#[from] warren_manager::Error),
-    #[error(transparent)]
-    Agent(#[from] warren_agent::agent::Error),
+    Node(NodeError),
     #[error("{0}")]
     Io(#[from] std::io::Error),
     #[error("{}: {source}", path.display())]
@@ -183,11 +169,6 @@ impl Error {
             Self::LoggedIn { .. } => 5,
             Self::NoHomeDirectory => 2,
             Self::BadAddress(_) | Self::Usage(_) | Self::Pki(_) => 2,
-            Self::Formation(formation::Error::Taken(_))
-            | Self::Membership(
-                membership::Error::Taken(_) | membership::Error::Joined(_) | membership::Error::Disowned { .. },
-            ) => 5,
-            Self::Formation(_) | Self::Membership(_) => 8,
             Self::Refused(status) | Self::Object { status, .. } => match status.code() {
                 Code::InvalidArgument => 2,
                 Code::NotFound => 3,
@@ -199,14 +180,9 @@ impl Error {
             Self::NotLocked | Self::Unhealthy => 1,
             Self::NoSuchManager(_) | Self::NoRule(_) | Self::NoTcpIngress => 3,
             Self::SeveralManagers(_) => 2,
-            Self::Backup(backup::Error::Formation(formation::Error::Taken(_))) => 5,
-            Self::Backup(backup::Error::Vault(VaultError::UnlockKey | VaultError::NoUnlockKey))
-            | Self::Vault(VaultError::UnlockKey) => 6,
-            Self::Backup(_) | Self::Vault(_) => 8,
             Self::NotEmpty { .. }
             | Self::NotReady { .. }
             | Self::NotGone { .. }
-            | Self::NotSettled { .. }
             | Self::NotEnded { .. }
             | Self::ServiceFailed { .. }
             | Self::NotSignalled { .. }
@@ -232,12 +208,8 @@ impl Error {
                 _ => 1,
             },
             Self::Exited(code) => *code,
-            Self::NoImage(_) => 3,
-            Self::Runtime(error) if error.is_transient() => 4,
-            Self::Runtime(warren_agent::runtime::Error::NoSuchImage(_)) => 3,
-            Self::Runtime(_) => 1,
-            Self::Manager(error) => error.exit_code(),
-            Self::Agent(error) => error.exit_code(),
+            #[cfg(feature = "node")]
+            Self::Node(error) => error.exit_code(),
         }
     }
 }

@@ -9,7 +9,7 @@ use warren_registry::{Credentials, Registries, cli::RegistryArguments};
 use warren_spec::ImageName;
 
 use crate::{
-    error::Error,
+    error::{Error, NodeError},
     output::{self, FormatArguments, say},
 };
 
@@ -143,11 +143,11 @@ pub(crate) async fn run(command: Command) -> Result<(), Error> {
                     say!("{image} removed");
                 }
                 outcome = outcome.and(removed.map_err(|error| match error {
-                    runtime::Error::NoSuchImage(name) => Error::NoImage(name),
+                    runtime::Error::NoSuchImage(name) => NodeError::NoImage(name),
                     error => error.into(),
                 }));
             }
-            outcome
+            Ok(outcome?)
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The `warren` command: a client, and manager and agent in one process.
+//! The `warren` command: a client and, with the feature `node`, manager and agent in one process.
 //!
 //! Lists are tables for people and JSON for programs; errors are one sentence on stderr. Exit codes are in [`error`].
 
@@ -9,11 +9,14 @@ mod cluster;
 mod complete;
 mod container;
 mod copy;
+mod delete;
 mod error;
 mod events;
 mod exec;
+mod export;
 mod filter;
 mod flags;
+#[cfg(feature = "node")]
 mod image;
 mod ingress;
 mod input;
@@ -25,22 +28,25 @@ mod node;
 mod objects;
 mod operator;
 mod output;
+mod plan;
+#[cfg(feature = "node")]
 #[cfg(test)]
 mod released;
 mod secret;
 mod service;
+mod stack;
 mod stats;
 mod terminal;
 mod top;
+#[cfg(feature = "node")]
 mod up;
 mod volume;
 mod wait;
 mod why;
 
-use std::{path::PathBuf, process::ExitCode};
+use std::process::ExitCode;
 
-use clap::{ArgMatches, Args as _, CommandFactory, FromArgMatches, Parser, Subcommand};
-use warren_manager::cli::ManagerArguments;
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use warren_proto::v1::SecretKind;
 use warren_telemetry::build::LONG_VERSION;
 
@@ -76,9 +82,19 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a manager and an agent in one process.
+    #[cfg(feature = "node")]
     Up(Box<up::Arguments>),
     /// Apply YAML manifests: create missing objects and update those that differ.
     Apply(apply::Arguments),
+    /// Delete the objects that YAML manifests describe.
+    Delete(delete::Arguments),
+    /// Print the objects of a stack as manifests, without the values of secrets.
+    Export(export::Arguments),
+    /// Print the JSON Schema of manifests, for editors.
+    Schema,
+    /// Manage stacks: applications with their own names, isolated from each other.
+    #[command(subcommand)]
+    Stack(stack::Command),
     /// Manage services. To change one, apply a manifest: `warren apply`.
     #[command(subcommand)]
     Service(service::Command),
@@ -130,6 +146,7 @@ enum Command {
     /// nodes, are kept only in the leader's memory and are lost when the leader changes.
     Events(events::Arguments),
     /// Manage this node's images.
+    #[cfg(feature = "node")]
     #[command(subcommand)]
     Image(image::Command),
     /// Show client and manager versions.
@@ -143,10 +160,11 @@ enum Command {
         shell: clap_complete::Shell,
     },
     /// Write the manual pages of all of Warren's programs to a directory; packages contain them.
+    #[cfg(feature = "node")]
     #[command(hide = true)]
     Man {
         /// Directory.
-        directory: PathBuf,
+        directory: std::path::PathBuf,
     },
 }
 
@@ -156,6 +174,7 @@ const FILE: &str = "warren.toml";
 /// Shown below the help of every command, in one line each.
 const GLOBAL_OPTIONS: &str = "\
 Global options:
+  --stack NAME           Stack of the objects [env: WARREN_STACK] [default: default]
   --manager ADDRESS      Manager to connect to, unix:///PATH or HOST:PORT [env: WARREN_MANAGER] [default: from `warren login`, else this machine's manager]
   --identity DIRECTORY   Certificate from `warren login` [env: WARREN_IDENTITY] [default: ~/.config/warren]";
 
@@ -214,17 +233,23 @@ fn with_global_options(command: clap::Command) -> clap::Command {
 }
 
 /// The command line of `warren-manager`, for documentation.
+#[cfg(feature = "node")]
 fn manager_command() -> clap::Command {
+    use clap::Args as _;
+    use warren_manager::cli::ManagerArguments;
+
     let command = ManagerArguments::augment_args(clap::Command::new("warren-manager").version(LONG_VERSION));
     command.about("Warren's manager: stores the cluster's state with Raft, and schedules containers on nodes")
 }
 
 fn main() -> ExitCode {
+    #[cfg(feature = "node")]
     if let Some(code) = up::run_helper() {
         return code;
     }
     // Answers a shell that requests completions.
-    clap_complete::CompleteEnv::with_factory(Arguments::command).var(complete::VARIABLE).complete();
+    let completed = || Arguments::command().mut_arg("stack", |stack| stack.add(complete::stacks()));
+    clap_complete::CompleteEnv::with_factory(completed).var(complete::VARIABLE).complete();
     let Program(arguments) = warren_config::parse(FILE);
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
@@ -236,17 +261,16 @@ fn main() -> ExitCode {
     let outcome = runtime.block_on(run(arguments));
     // Lets threads finish writing, but does not wait for one that is blocked, for example by a file server that is
     // gone.
+    #[cfg(feature = "node")]
     runtime.shutdown_timeout(warren_agent::cli::THREAD_SHUTDOWN_TIMEOUT);
+    #[cfg(not(feature = "node"))]
+    runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
+        // The command has printed its own errors.
+        Err(Error::Exited(code)) => code.into(),
         Err(error) => {
-            // Errors of containerd and files do not include their causes in the message.
-            match &error {
-                // The command has printed its own errors.
-                Error::Exited(_) => {}
-                Error::Runtime(error) => complain(&warren_agent::probes::describe(error)),
-                error => complain(&error.to_string()),
-            }
+            complain(&error.to_string());
             error.exit_code().into()
         }
     }
@@ -260,8 +284,13 @@ fn complain(why: &str) {
 async fn run(arguments: Arguments) -> Result<(), Error> {
     let client = arguments.client;
     match arguments.command {
+        #[cfg(feature = "node")]
         Command::Up(up) => up::run(*up).await,
         Command::Apply(arguments) => apply::run(arguments, &client).await,
+        Command::Delete(arguments) => delete::run(arguments, &client).await,
+        Command::Export(arguments) => export::run(arguments, &client).await,
+        Command::Schema => output::print_structured(Format::Json, &warren_manifest::json_schema()).map(drop),
+        Command::Stack(command) => stack::run(command, &client).await,
         Command::Service(command) => service::run(command, &client).await,
         Command::Container(command) => container::run(command, &client).await,
         Command::Secret(command) => secret::run(SecretKind::Secret, command, &client).await,
@@ -277,6 +306,7 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
         Command::Login(arguments) => login::login(&arguments, &client.identity()?).await,
         Command::Logout => login::logout(&client.identity()?),
         Command::Events(arguments) => events::run(arguments, &client).await,
+        #[cfg(feature = "node")]
         Command::Image(command) => image::run(command).await,
         Command::Version { format } => version(&client, format.format).await,
         Command::Completion { shell } => {
@@ -288,6 +318,7 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
             say!("{}", String::from_utf8_lossy(&script).trim_end());
             Ok(())
         }
+        #[cfg(feature = "node")]
         Command::Man { directory } => {
             let failed = |source| Error::File { path: directory.clone(), source };
             std::fs::create_dir_all(&directory).map_err(failed)?;
@@ -312,6 +343,7 @@ async fn version(client: &ClientArguments, format: Format) -> Result<(), Error> 
     Ok(())
 }
 
+#[cfg(feature = "node")]
 #[cfg(test)]
 mod tests {
 
@@ -380,8 +412,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
 
     #[test]
     fn exit_codes_match_the_docs() {
-        let readme =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md")).expect("readable");
+        let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md")).expect("readable");
         let codes: Vec<_> =
             EXIT_CODES.lines().skip(1).map(|line| line.trim().split_once("  ").expect("a code")).collect();
         assert_eq!(codes.len(), 9);

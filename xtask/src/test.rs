@@ -26,7 +26,8 @@ pub(crate) struct Arguments {
     #[arg(long)]
     tests_only: bool,
     /// Also run the slow checks: documentation, packages, outside test suites, long load runs, a million fuzzed
-    /// requests, an OpenTelemetry Collector, the upgrade from the latest release, and emulated kernels.
+    /// requests, an OpenTelemetry Collector, the upgrade from the latest release, the client for macOS, and emulated
+    /// kernels.
     #[arg(long)]
     all: bool,
     /// Run only the end-to-end tests, with this version of containerd instead of the machine's.
@@ -64,6 +65,7 @@ fn everything(arguments: &Arguments) -> Result<()> {
         fuzz::ingress()?;
         if with_lints {
             lint::documentation()?;
+            lint::client()?;
         }
         kernels::test(kernels::select(&KERNELS)?, Architecture::HOST, true)?;
     }

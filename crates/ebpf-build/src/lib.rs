@@ -66,7 +66,8 @@ impl Compiler {
     }
 
     /// Returns a command for `cargo` or `rustc`.
-    fn tool(self, program: &str) -> Command {
+    #[must_use]
+    pub fn tool(self, program: &str) -> Command {
         let mut command = match self {
             Self::Nightly => Command::new(program),
             Self::Debian => Command::new(Path::new("/usr/bin").join(program)),

@@ -6,8 +6,9 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
+use warren_ebpf_build::Compiler;
 
 use crate::{
     run::{BUILD_TESTS, capture, cargo, cargo_for_tests, step, workspace},
@@ -98,6 +99,27 @@ fn language(path: &Path) -> Option<Language> {
         _ => None,
     };
     path.extension().and_then(|extension| named(extension.to_str()?)).or_else(|| interpreter.find_map(named))
+}
+
+/// Type-checks `warren` without agent and manager for macOS, which shows that it makes no Linux-only calls. The compiler
+/// of the eBPF programs has the sources of the standard library, so this needs no other toolchain.
+pub(super) fn client() -> Result<()> {
+    let mut cargo = Compiler::find().context("no compiler has the standard library's sources")?.tool("cargo");
+    cargo
+        .current_dir(workspace())
+        .args(["check", "--quiet", "--locked", "--package", "warren-cli", "--no-default-features"])
+        .args(["--target", "aarch64-apple-darwin", "-Z", "build-std"])
+        // Nothing is linked, so the C code of ring, which needs Apple's SDK, is not compiled.
+        .args(["--config", &format!("target.aarch64-apple-darwin.{}.rustc-link-lib=[]", ring_library()?)])
+        .env("CARGO_TARGET_DIR", workspace().join("target/client"));
+    step("the client for macOS", &mut cargo)
+}
+
+/// Returns the name of the library that ring's build script makes; it contains the version.
+fn ring_library() -> Result<String> {
+    let id = capture(cargo().args(["pkgid", "ring"]))?;
+    let version = id.trim().rsplit('@').next().unwrap_or_default();
+    Ok(format!("ring_core_{}_", version.replace('.', "_")))
 }
 
 pub(super) fn documentation() -> Result<()> {

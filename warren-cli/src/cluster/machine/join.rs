@@ -9,10 +9,17 @@ use tonic::{Code, transport::Channel};
 use warren_agent::membership;
 use warren_manager::data::formation;
 use warren_pki::{Credentials, Dialer, Request, Token};
-use warren_proto::v1::{self, cluster_client::ClusterClient};
+use warren_proto::{
+    details::Details,
+    v1::{self, Cause, cluster_client::ClusterClient},
+};
 
 use super::{DataDirectories, POLL_INTERVAL, SettleOptions, is_manager_unjoined, wait_for_manager};
-use crate::{client::ClientArguments, error::Error, output::say};
+use crate::{
+    client::ClientArguments,
+    error::{Error, NodeError},
+    output::say,
+};
 
 pub(super) async fn run(
     client: &ClientArguments,
@@ -149,18 +156,18 @@ async fn ask_admission(
         joined => return Ok(Admission::Granted(joined?.into_inner())),
     };
     // If the role is taken by a member of another cluster, the local check's error is preferred: it names the directory.
-    match refused.message().strip_prefix("the token is for ") {
-        Some("a manager") if member.manager.is_some() => return Ok(Admission::HasRole(v1::Role::Manager)),
-        Some("a node") if member.node.is_some() => return Ok(Admission::HasRole(v1::Role::Worker)),
-        Some("a manager") => manager_free?,
-        Some("a node") => match &member.refusal {
+    match Details::of(&refused).cause {
+        Cause::TokenForManager if member.manager.is_some() => return Ok(Admission::HasRole(v1::Role::Manager)),
+        Cause::TokenForWorker if member.node.is_some() => return Ok(Admission::HasRole(v1::Role::Worker)),
+        Cause::TokenForManager => manager_free?,
+        Cause::TokenForWorker => match &member.refusal {
             // With a certificate of another cluster, there is no connection.
             None | Some(Error::NotJoined { .. }) => agent_free?,
             Some(why) => {
                 return Err(membership::Error::Disowned { why: why.to_string(), data_dir: directories.agent() }.into());
             }
         },
-        Some("an operator") => return Err(Error::Usage(format!("{}: use `warren login`", refused.message()))),
+        Cause::TokenForOperator => return Err(Error::Usage(format!("{}: use `warren login`", refused.message()))),
         _ => {}
     }
     Err(Error::Usage(refused.message().to_owned()))
@@ -201,7 +208,7 @@ async fn agent_is_in_session(agent: &Path, timeout: Duration) -> Result<(), Erro
     while !membership::has_registered(agent) {
         if Instant::now() >= end {
             let why = "check that it is running, and read its log".to_owned();
-            return Err(Error::NotSettled { what: "the agent", timeout, why });
+            return Err(NodeError::NotSettled { what: "the agent", timeout, why }.into());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
