@@ -14,8 +14,8 @@ const PROGRAMS: [&str; 6] =
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Any of containers, hundred, network, names, observe, probes, ingress, packets, raft, scale, scrapes, agents,
-    /// failover, updates, memory.
+    /// Any of containers, hundred, network, names, observe, probes, ingress, packets, raft, scale, apply, scrapes,
+    /// agents, failover, updates, memory.
     sections: Vec<String>,
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Run by `cargo xtask bench`, which builds everything optimised first.
 
+mod apply;
 mod failover;
 mod hundred;
 mod ingress;
@@ -37,7 +38,7 @@ use warren_tests::{DnsServer, Transport, World, ask, image_name, until};
 fn main() {
     /// Name, function, and the programs that it needs.
     type Section = (&'static str, fn(), &'static [&'static str]);
-    const SECTIONS: [Section; 15] = [
+    const SECTIONS: [Section; 16] = [
         ("containers", containers, &["containerd", "runc"]),
         ("hundred", hundred::measure, &["containerd", "crun", "dockerd"]),
         ("network", network::measure, &["containerd", "iptables", "/usr/lib/cni/bridge"]),
@@ -48,6 +49,7 @@ fn main() {
         ("packets", packets, &[]),
         ("raft", raft, &[]),
         ("scale", scale::measure, &[]),
+        ("apply", apply::measure, &[]),
         ("scrapes", scale::scrapes, &[]),
         ("agents", scale::idle_agents, &[]),
         ("failover", failover::measure, &["containerd", "dockerd"]),

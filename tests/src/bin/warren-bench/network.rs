@@ -79,7 +79,7 @@ pub(crate) fn measure() {
             // Interface names are derived from the beginning of the id.
             let id = format!("{i:02}{}", world.cgroup_parent().replace('/', "-"));
             let began = Instant::now();
-            network.attach(&id).await.expect("it is connected");
+            network.attach(&id, "bench").await.expect("it is connected");
             by_warren.push(ms(began.elapsed()));
 
             let began = Instant::now();

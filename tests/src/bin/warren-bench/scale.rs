@@ -33,9 +33,8 @@ use warren_manager::{
     core::{Core, Founding, Seams, Settings},
     ids::ContainerId,
     state::{
-        Amounts, Availability, Change, Cluster, ClusterNetwork, ContainerState, Description, Expected, Mode,
-        NewContainer, Resources, RestartCondition, RestartPolicy, SCHEMA, Service, ServiceSpec, State, Transaction,
-        UpdateOrder,
+        Amounts, Availability, Change, Cluster, ClusterNetwork, ContainerState, Description, Expected, NewContainer,
+        SCHEMA, Service, State, Transaction,
     },
 };
 use warren_pki::{Credentials, Dialer, Request, Token};
@@ -83,13 +82,22 @@ fn node(number: usize) -> warren_manager::state::Node {
         created_at: Timestamp(1),
         description: Description { hostname, resources, ..Description::default() },
         subnet_index: 0,
+        supports_stacks: true,
         availability: Availability::Active,
         labels: BTreeMap::new(),
     }
 }
 
 fn service(number: u32, replicas: u32, environment: usize) -> Service {
-    let amounts = Amounts { cpu_millis: 10, memory_bytes: 1 << 20 };
+    let reservations = Some(v1::ResourceAmounts { cpu_millis: 10, memory_bytes: 1 << 20 });
+    let env = [("TEXT".to_owned(), "x".repeat(environment))].into();
+    let spec = v1::ServiceSpec {
+        name: format!("s{number:05}"),
+        mode: Some(service_spec::Mode::Replicated(v1::Replicated { replicas: replicas.into() })),
+        container: Some(v1::ContainerSpec { image: "demo".to_owned(), env, ..Default::default() }),
+        resources: Some(v1::Resources { reservations, limits: None }),
+        ..Default::default()
+    };
     Service {
         id: format!("s{number:05}").as_str().into(),
         version: 0,
@@ -98,25 +106,8 @@ fn service(number: u32, replicas: u32, environment: usize) -> Service {
         generation: 1,
         virtual_index: 0,
         trace: String::new(),
-        spec: ServiceSpec {
-            name: format!("s{number:05}"),
-            labels: BTreeMap::new(),
-            mode: Mode::Replicated(replicas),
-            container: Arc::new(v1::ContainerSpec {
-                image: "demo".to_owned(),
-                env: [("TEXT".to_owned(), "x".repeat(environment))].into(),
-                ..Default::default()
-            }),
-            resources: Resources { reservations: amounts, limits: Amounts::default() },
-            restart: RestartPolicy { condition: RestartCondition::Any, delay: Duration::from_secs(1), max_attempts: 0 },
-            ports: Vec::new(),
-            endpoint_mode: v1::EndpointMode::Unspecified,
-            constraints: Vec::new(),
-            lost_after: Duration::ZERO,
-            drain_delay: None,
-            update_order: UpdateOrder::Default,
-            update_monitor: None,
-        },
+        stack: Default::default(),
+        spec: spec.try_into().expect("a valid spec"),
     }
 }
 
