@@ -49,7 +49,7 @@ const TOOLS: [Tool; 9] = [
     tool("git", "git", "names the commit a binary is built from"),
 ];
 
-const TEST_TOOLS: [Tool; 29] = [
+const TEST_TOOLS: [Tool; 31] = [
     tool("shellcheck", "shellcheck", "lints shell scripts"),
     tool("prometheus", "prometheus", "scrapes Warren in tests"),
     tool("promtool", "prometheus", "checks metrics in tests"),
@@ -62,6 +62,8 @@ const TEST_TOOLS: [Tool; 29] = [
     tool("dnsmasq", "dnsmasq-base", "answers DNS queries in tests"),
     tool("faketime", "faketime", "gives programs another clock in tests"),
     tool("python3", "python3", "sends and receives datagrams in tests"),
+    tool("/usr/lib/python3/dist-packages/jsonschema/__init__.py", "python3-jsonschema", "validates manifests in tests"),
+    tool("/usr/lib/python3/dist-packages/yaml/__init__.py", "python3-yaml", "reads them for it"),
     tool("nginx", "nginx", "is the front of an application in tests"),
     tool("redis-server", "redis-server", "stores the test application's counters"),
     tool("pg_lsclusters", "postgresql", "is the test application's database"),

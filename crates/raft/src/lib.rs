@@ -23,7 +23,7 @@ pub use config::{Options, Profile};
 pub use files::Files;
 pub use machine::{Freeze, StateMachine};
 pub use network::{Disconnected, Transport, TransportError};
-pub use node::{Member, Node, Status};
+pub use node::{MAX_COMMAND, Member, Node, Status};
 pub use observer::{Observer, SnapshotOperation, Unobserved};
 pub use storage::Storage;
 pub use types::{Entry, LogId, Vote};

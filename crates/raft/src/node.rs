@@ -126,7 +126,7 @@ const READS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum size of a command in bytes. Escaping in the log makes it at most seven times as large, which is still below
 /// the log's limit.
-const MAX_COMMAND: usize = 8 << 20;
+pub const MAX_COMMAND: usize = 8 << 20;
 
 /// How long a linearizable read waits for a quorum, and the time between attempts.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
