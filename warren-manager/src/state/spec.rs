@@ -94,7 +94,25 @@ impl ServiceSpec {
 
     /// Whether an update to `new` would change nothing.
     pub(crate) fn is_equivalent(&self, new: &Self) -> bool {
-        self == new || self.changes(new).is_empty()
+        self == new || self.as_exported() == new.as_exported()
+    }
+
+    /// Returns the message without the differences that manifests cannot express and that mean nothing to agents: where
+    /// a tmpfs is listed among the mounts, and whether a file's numeric owner is given as text.
+    fn as_exported(&self) -> v1::ServiceSpec {
+        let mut spec = self.comparable();
+        let container = spec.container.get_or_insert_default();
+        container.mounts.sort_by_key(|mount| mount.r#type() == v1::MountType::Tmpfs);
+        for mount in container.secrets.iter_mut().chain(&mut container.configs) {
+            for (name, id) in
+                [(&mut mount.user, mem::take(&mut mount.uid)), (&mut mount.group, mem::take(&mut mount.gid))]
+            {
+                if name.is_empty() && id != 0 {
+                    *name = id.to_string();
+                }
+            }
+        }
+        spec
     }
 
     /// Returns what an update to `new` changes.

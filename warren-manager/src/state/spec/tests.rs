@@ -84,6 +84,17 @@ fn defaults_are_no_change_whether_stated_or_not_stored() {
 }
 
 #[test]
+fn a_spec_is_equivalent_to_its_exported_form() {
+    let tmpfs = json!({"type": "MOUNT_TYPE_TMPFS", "target": "/a"});
+    let volume = json!({"type": "MOUNT_TYPE_VOLUME", "source": "db", "target": "/b"});
+    let stored = web(json!({"container": {"mounts": [tmpfs, volume], "secrets": [{"source": "a", "uid": 33}]}}));
+    for (user, is_same) in [("33", true), ("34", false)] {
+        let new = web(json!({"container": {"mounts": [volume, tmpfs], "secrets": [{"source": "a", "user": user}]}}));
+        assert_eq!(stored.is_equivalent(&new), is_same);
+    }
+}
+
+#[test]
 fn options_decide_the_schema_and_whether_containers_are_replaced() {
     let loopback = json!({"containerPort": 53, "hostPort": 53, "hostIp": "127.0.0.1", "protocol": "PROTOCOL_UDP"});
     for (fields, since, replaces) in [
