@@ -85,7 +85,7 @@ impl Directory {
                 .filter_map(|(_, change)| match change {
                     // A container without a node has never been an endpoint.
                     ContainerChange::Changed(container) => container.node.is_some().then(|| container.service.clone()),
-                    ContainerChange::Deleted(_, service) => Some(service.clone()),
+                    ContainerChange::Deleted(_, service, _) => Some(service.clone()),
                 })
                 .collect(),
             None => self.services.keys().cloned().collect(),
@@ -147,7 +147,7 @@ impl Directory {
         for (_, change) in changes {
             match change {
                 ContainerChange::Changed(container) => self.note(container),
-                ContainerChange::Deleted(id, _) => drop(self.draining.remove(id)),
+                ContainerChange::Deleted(id, ..) => drop(self.draining.remove(id)),
             }
         }
     }
@@ -384,7 +384,7 @@ fn node_entry(state: &State, node: &Node) -> v1::NodeEntry {
         address: node.description.address.map(|address| address.to_string()).unwrap_or_default(),
         subnets: text(state.subnets_of(node)),
         wireguard_public_key: node.description.wireguard_public_key.clone(),
-        supports_stacks: node.description.supports_stacks,
+        supports_stacks: node.supports_stacks,
     }
 }
 
