@@ -110,6 +110,10 @@ fn a_refused_apply_leaves_nothing_and_names_both_stacks() {
     assert_eq!(shell.json("volume inspect prod/more")["stack"], "prod");
     let routed = shell.json("--stack staging ingress test shop.example");
     assert_eq!((&routed["ingress"], &routed["backends"][0]["ready"]), (&json!("prod/site"), &json!(0)));
+    shell.ok("ingress update prod/site --path /shop");
+    shell.ok("service create rest --image localhost/rest");
+    shell.ok("ingress create rest --service rest --port 80");
+    assert_eq!(["other.example", "shop.example"].map(|url| shell.run(&format!("ingress test {url}")).code), [0, 3]);
 }
 
 #[test]
@@ -258,4 +262,30 @@ fn a_dry_run_shows_fields_and_effects_but_no_secret(shell: &Shell) {
         assert!(["hunter2", "aHVudGVyMg", "key-of-prod"].iter().all(|value| !plan.contains(value)), "{plan}");
     }
     assert_eq!(state(), before);
+}
+
+/// `cargo xtask upgrade` runs this with the manager of an earlier release.
+mod upgrade {
+    use warren_tests::{is_first_release, of_previous_release};
+
+    use super::*;
+
+    #[test]
+    fn an_earlier_manager_takes_plain_applies_and_confuses_no_stack_with_default() {
+        let mut shell = Shell(World::empty("earlier"));
+        shell.0.start_manager_as(of_previous_release(shell.0.manager_command()));
+        let route = if is_first_release() { String::new() } else { ingress("shop.example") };
+        let files = route + &application() + &key("one");
+        shell.write("app.yaml", &files);
+        let created = shell.ok("apply -f app.yaml");
+        assert_says(&created, &["config motd created\nsecret key created\nvolume data created\nservice web created\n"]);
+
+        shell.write("app.yaml", &files.replace("slow", "fast"));
+        let _ = shell.run("apply -f app.yaml --dry-run");
+        let _ = shell.run("--stack prod apply -f app.yaml");
+        let _ = shell.run("--stack prod volume create more");
+        assert_eq!(shell.json("service inspect web")["spec"]["container"]["env"]["MODE"], "slow");
+        assert_eq!(shell.column("volume ls", 1), ["NAME", "data"]);
+        assert_says(&shell.ok("apply -f app.yaml"), &["volume data unchanged\nservice web updated\n"]);
+    }
 }

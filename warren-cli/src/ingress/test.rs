@@ -142,6 +142,11 @@ pub(super) async fn run(
     if is_tcp {
         return Err(Error::NoTcpIngress);
     }
+    // A host belongs to one stack: rules without a host do not apply to those of the others.
+    let stacks: HashMap<_, _> = rules(&ingresses).map(|(it, host, _)| (host.to_owned(), it.stack.clone())).collect();
+    if let Some((_, stack)) = warren_routing::most_specific(&stacks, &url.host) {
+        ingresses.retain(|ingress| ingress.stack == *stack);
+    }
     let Some((ingress, host, path)) = find(&ingresses, &url, &request) else {
         return Err(Error::NoRule(format!("{}{requested}", url.host)));
     };
