@@ -14,6 +14,7 @@ use warren_proto::v1::{
     self, ContainerState, agent_message, dispatcher_client::DispatcherClient, manager_message,
     nodes_client::NodesClient,
 };
+use warren_spec::Stack;
 
 use crate::{network, shared::Shared};
 
@@ -22,7 +23,7 @@ use crate::{network, shared::Shared};
 pub(crate) struct Container {
     /// Service id and slot.
     pub(crate) slot: (String, u32),
-    /// The service's name.
+    /// The service's qualified name.
     name: String,
     pub(crate) image: String,
     pub(crate) state: ContainerState,
@@ -96,6 +97,8 @@ pub(crate) struct Agent {
     dice: Arc<Mutex<Xoshiro256PlusPlus>>,
     /// The node's clock at the start of the simulation: a random time within two years.
     clock: Duration,
+    /// False for one agent in five, as if it were of an earlier version.
+    supports_stacks: bool,
 }
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
@@ -107,6 +110,7 @@ impl Agent {
         let clock = Duration::from_secs(1_700_000_000 + dice.random_range(0..63_000_000));
         Self {
             clock,
+            supports_stacks: !number.is_multiple_of(5),
             id: format!("n{number:02}"),
             inner: Arc::default(),
             wakeup: Arc::default(),
@@ -218,6 +222,9 @@ impl Agent {
         for assignment in message.changed {
             let id = assignment.container_id.clone();
             let runs = assignment.desired_state() == ContainerState::Running;
+            if !self.supports_stacks && !Stack::split(&assignment.service_name).0.is_default() {
+                self.shared.fail(format!("{} cannot isolate {id} of {}", self.id, assignment.service_name));
+            }
             let known = self.inner().containers.get(&id).cloned();
             let new = |state, stopping| Container {
                 slot: (assignment.service_id.clone(), assignment.slot),
@@ -524,7 +531,14 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
     let (sender, outgoing) = mpsc::channel(16);
     let send = async |message| sender.send(v1::AgentMessage { message: Some(message) }).await;
     let (node_id, boot_id) = (agent.id.clone(), "boot".to_owned());
-    let hello = v1::Hello { node_id, boot_id, confirms_network: true, ended: agent.ended(), conditions: None };
+    let hello = v1::Hello {
+        node_id,
+        boot_id,
+        confirms_network: true,
+        ended: agent.ended(),
+        conditions: None,
+        supports_stacks: agent.supports_stacks,
+    };
     send(agent_message::Message::Hello(hello)).await?;
     let mut dispatcher = DispatcherClient::new(channel);
     let opened = dispatcher.session(ReceiverStream::new(outgoing));

@@ -1,18 +1,21 @@
 //! Checks that the answers to operators are linearizable, with the algorithm of Wing and Gong and Lowe's cache of
-//! visited states. Services are independent of each other, so each is checked separately.
+//! visited states. Services and stacks are independent of each other, so each is checked separately.
 
 use std::{
     collections::{BTreeMap, HashSet},
     time::Duration,
 };
 
-/// An operation on a service. The number encodes its replicas and variant; see [`crate::operator::value`].
+/// An operation on a service or stack. The number encodes a service's replicas and variant, see
+/// [`crate::operator::value`], or is the version of a stack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     /// Create the service with this value.
     Create(u32),
     /// Update the service to this value.
     Set(u32),
+    /// Create the stack with this version, or update it.
+    Apply(u32),
     Delete,
     Read,
 }
@@ -25,6 +28,8 @@ pub(crate) enum Outcome {
     Exists,
     /// Rejected because the service does not exist.
     Absent,
+    /// Rejected because an object is invalid, whatever the state.
+    Invalid,
     /// The value that was read.
     Read(Option<u32>),
     /// Rejected without effect.
@@ -56,6 +61,7 @@ impl Call {
         match (self.operation, self.outcome) {
             (Operation::Create(n), Outcome::Done | Outcome::Unknown) => state.is_none().then_some(Some(n)),
             (Operation::Set(n), Outcome::Done | Outcome::Unknown) => state.is_some().then_some(Some(n)),
+            (Operation::Apply(n), Outcome::Done | Outcome::Unknown) => Some(Some(n)),
             (Operation::Delete, Outcome::Done | Outcome::Unknown) => state.is_some().then_some(None),
             (Operation::Create(_), Outcome::Exists) => state.is_some().then_some(state),
             (Operation::Set(_) | Operation::Delete | Operation::Read, Outcome::Absent) => {
@@ -68,7 +74,10 @@ impl Call {
 
     /// Whether the call restricts the possible orders.
     fn matters(&self) -> bool {
-        !matches!((self.operation, self.outcome), (_, Outcome::NotDone) | (Operation::Read, Outcome::Unknown))
+        !matches!(
+            (self.operation, self.outcome),
+            (_, Outcome::NotDone | Outcome::Invalid) | (Operation::Read, Outcome::Unknown)
+        )
     }
 
     fn returned(&self) -> Duration {
@@ -139,6 +148,7 @@ mod tests {
         let create = call(O::Create(1), R::Done, 0, 10);
         let possible = [
             vec![],
+            vec![call(O::Apply(2), R::Done, 0, 1), call(O::Read, R::Read(Some(2)), 2, 3)],
             vec![create.clone(), call(O::Read, R::Read(Some(1)), 11, 12)],
             vec![create.clone(), call(O::Read, R::Absent, 5, 12)],
             vec![create.clone(), call(O::Create(2), R::Exists, 11, 12)],
@@ -160,6 +170,7 @@ mod tests {
             vec![call(O::Read, R::Read(Some(1)), 0, 1)],
             // An acknowledged write that is not visible.
             vec![create.clone(), call(O::Read, R::Absent, 11, 12)],
+            vec![create.clone(), call(O::Apply(2), R::Done, 11, 12), call(O::Read, R::Read(Some(1)), 13, 14)],
             // A write that was visible and then is not.
             vec![
                 create.clone(),

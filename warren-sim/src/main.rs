@@ -11,6 +11,7 @@ mod manager;
 mod network;
 mod operator;
 mod shared;
+mod stacks;
 mod world;
 
 use std::{

@@ -68,6 +68,8 @@ impl Environment for Machine {
 pub(crate) struct Hardware {
     pub(crate) id: u64,
     pub(crate) disk: Disk,
+    /// The cluster's key, which all managers share.
+    pub(crate) vault: Vault,
     pub(crate) skew: Arc<AtomicI64>,
     /// Number of starts.
     pub(crate) starts: Arc<AtomicU64>,
@@ -75,7 +77,7 @@ pub(crate) struct Hardware {
 
 /// Runs a manager until its machine crashes.
 pub(crate) async fn run(hardware: Hardware, seed: u64, shared: Shared) -> turmoil::Result {
-    let Hardware { id, disk, skew, starts } = hardware;
+    let Hardware { id, disk, vault, skew, starts } = hardware;
     let start = starts.fetch_add(1, Ordering::Relaxed);
     let identity = Identity { service: "warren-manager", instance: id.to_string() };
     let meters = Meters::new(&identity, &[Emitter::Manager]);
@@ -93,7 +95,7 @@ pub(crate) async fn run(hardware: Hardware, seed: u64, shared: Shared) -> turmoi
         newest_schema: shared.newest_schema(id),
         policy: Policy::default(),
         registries: Arc::new(NoRegistries),
-        vault: Vault::ephemeral()?,
+        vault,
         founding: founds.then(Founding::default),
     };
     // Seeded differently for each start, so that generated ids differ.

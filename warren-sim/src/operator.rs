@@ -1,20 +1,24 @@
-//! Simulated operators: they create, update, read and delete services, trying one manager after the other until they
-//! reach the leader, and record the outcomes.
+//! Simulated operators: they create, update, read and delete services and stacks, trying one manager after the other
+//! until they reach the leader, and record the outcomes.
 
 use std::{error::Error as _, time::Duration};
 
 use rand::{Rng as _, SeedableRng as _, seq::SliceRandom as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use tonic::{Code, Status};
-use warren_proto::v1::{
-    self, secrets_client::SecretsClient, service_spec::Mode, services_client::ServicesClient,
-    volumes_client::VolumesClient,
+use warren_proto::{
+    details::Details,
+    v1::{
+        self, Cause, secrets_client::SecretsClient, service_spec::Mode, services_client::ServicesClient,
+        stacks_client::StacksClient, volumes_client::VolumesClient,
+    },
 };
 
 use crate::{
     history::{Call, Operation, Outcome},
     network,
     shared::Shared,
+    stacks,
 };
 
 /// Number of services that operators change concurrently, and the ranges of those that use a host port, an exclusive
@@ -193,15 +197,41 @@ pub(crate) async fn run(number: u64, seed: u64, shared: Shared) -> turmoil::Resu
             _ => Operation::Read,
         };
         let is_calm = shared.is_calm();
-        let called = turmoil::sim_elapsed().unwrap_or_default();
         let request = format!("{:016x}", dice.random::<u64>());
-        let outcome = call_until_known(&managers, &Asked { key: &key, operation, request, shared: &shared }).await;
-        let returned = turmoil::sim_elapsed().unwrap_or_default();
-        shared.trace(format!("operator {number}: {key} {operation:?} {outcome:?}"));
+        let outcome =
+            call_and_record(number, &managers, Asked { key: &key, operation, request, shared: &shared }).await;
         if is_calm && outcome.is_known() {
             left -= 1;
         }
-        shared.record(Call { key, operation, outcome, called, returned });
+    }
+    shared.operator_is_done();
+    Ok(())
+}
+
+/// Runs an operator of stacks, from the cluster's upgrade until the faults have ended and it has made its final calls.
+pub(crate) async fn run_stacks(number: u64, seed: u64, shared: Shared) -> turmoil::Result {
+    let mut dice = Xoshiro256PlusPlus::seed_from_u64(seed ^ 0x0e7a ^ (number << 40));
+    let mut left = CALM_CALLS;
+    while left > 0 {
+        tokio::time::sleep(Duration::from_millis(dice.random_range(20..400))).await;
+        if !shared.has_newest_schema() {
+            continue;
+        }
+        let mut managers = shared.manager_names();
+        managers.shuffle(&mut dice);
+        let key = stacks::NAMES[dice.random_range(0..stacks::NAMES.len())];
+        let operation = match dice.random_range(0..10) {
+            0..6 => Operation::Apply(dice.random_range(1..500)),
+            6 => Operation::Delete,
+            _ => Operation::Read,
+        };
+        let is_calm = shared.is_calm();
+        let request = format!("{:016x}", dice.random::<u64>());
+        let outcome = call_and_record(number, &managers, Asked { key, operation, request, shared: &shared }).await;
+        // Only applies count, so that every run has some.
+        if is_calm && matches!((operation, outcome), (Operation::Apply(_), Outcome::Done)) {
+            left -= 1;
+        }
     }
     shared.operator_is_done();
     Ok(())
@@ -214,6 +244,17 @@ struct Asked<'a> {
     /// Request id, which is the same for retries.
     request: String,
     shared: &'a Shared,
+}
+
+/// Makes a call of the operator with this number, and adds it to the history.
+async fn call_and_record(number: u64, managers: &[String], asked: Asked<'_>) -> Outcome {
+    let called = turmoil::sim_elapsed().unwrap_or_default();
+    let outcome = call_until_known(managers, &asked).await;
+    let returned = turmoil::sim_elapsed().unwrap_or_default();
+    let Asked { key, operation, shared, .. } = asked;
+    shared.trace(format!("operator {number}: {key} {operation:?} {outcome:?}"));
+    shared.record(Call { key: key.to_owned(), operation, outcome, called, returned });
+    outcome
 }
 
 /// Calls and retries while the outcome is unknown. The request id keeps retries from being applied twice.
@@ -249,10 +290,30 @@ async fn call(manager: &str, asked: &Asked<'_>) -> Outcome {
     let outcome = |answer: Result<Outcome, Status>| answer.unwrap_or_else(|status| refused(&status, shared));
     // No connection, so no request was sent.
     let Ok(channel) = network::connect(manager).await else { return Outcome::NotDone };
-    let mut services = ServicesClient::new(channel);
+    let mut services = ServicesClient::new(channel.clone());
+    let mut stacks = StacksClient::new(channel);
+    let is_stack = stacks::NAMES.contains(&key);
     match *operation {
+        Operation::Apply(version) => {
+            shared.send_stack_write(manager);
+            match stacks.apply(stacks::request(key, version, request_id)).await {
+                Err(status) if stacks::is_invalid(version) && !Details::of(&status).violations.is_empty() => {
+                    Outcome::Invalid
+                }
+                answer => outcome(answer.map(|_| Outcome::Done)),
+            }
+        }
+        Operation::Delete if is_stack => {
+            shared.send_stack_write(manager);
+            let request = v1::DeleteStackRequest { stack: key.to_owned(), dry_run: false, volumes: true, request_id };
+            outcome(stacks.delete_stack(request).await.map(|_| Outcome::Done))
+        }
+        Operation::Read if is_stack => {
+            let read = stacks.export_stack(v1::ExportStackRequest { stack: key.to_owned() }).await;
+            outcome(read.map(|answer| Outcome::Read(stacks::exported_version(&answer.into_inner().objects))))
+        }
         Operation::Create(value) => {
-            let request = v1::CreateServiceRequest { spec: Some(spec(key, value)), request_id };
+            let request = v1::CreateServiceRequest { spec: Some(spec(key, value)), request_id, ..Default::default() };
             outcome(services.create_service(request).await.map(|_| Outcome::Done))
         }
         Operation::Set(value) => {
@@ -277,13 +338,14 @@ async fn call(manager: &str, asked: &Asked<'_>) -> Outcome {
 }
 
 fn refused(status: &Status, shared: &Shared) -> Outcome {
+    let cause = Details::of(status).cause;
     match status.code() {
         // Another service uses the port on the same node.
-        Code::AlreadyExists if status.message().starts_with("spec.ports") => Outcome::NotDone,
+        Code::AlreadyExists if cause == Cause::PortTaken => Outcome::NotDone,
         Code::AlreadyExists => Outcome::Exists,
         Code::NotFound => Outcome::Absent,
         Code::Aborted => Outcome::NotDone,
-        Code::Unavailable if status.message().starts_with("this manager does not lead") => Outcome::NotDone,
+        Code::Unavailable if cause == Cause::NotLeader => Outcome::NotDone,
         // The connection was lost, or the manager reports an unknown outcome.
         _ if status.source().is_some() => Outcome::Unknown,
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => Outcome::Unknown,

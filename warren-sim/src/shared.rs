@@ -22,6 +22,7 @@ struct SharedState {
     earlier_versions: BTreeMap<u64, u32>,
     calls: Vec<Call>,
     calm: bool,
+    stack_writers: BTreeSet<String>,
     /// Number of operators that have finished.
     operators_done: u64,
     /// Number of container starts.
@@ -132,6 +133,28 @@ impl Shared {
 
     pub(crate) fn calls(&self) -> Vec<Call> {
         self.inner().calls.clone()
+    }
+
+    /// The running manager that leads in the latest term. A term may have several leaders in succession: the one with
+    /// the higher id supersedes the others.
+    pub(crate) fn leader(&self) -> Option<u64> {
+        let statuses = self.managers().into_values().map(|running| running.raft.status());
+        statuses.filter(|status| status.is_leader).map(|status| (status.term, status.id)).max().map(|(_, id)| id)
+    }
+
+    /// Records that a write of a stack is on its way to a manager.
+    pub(crate) fn send_stack_write(&self, manager: &str) {
+        self.inner().stack_writers.insert(manager.to_owned());
+    }
+
+    /// Returns the managers to which a write of a stack was sent since the last call.
+    pub(crate) fn take_stack_writers(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.inner().stack_writers)
+    }
+
+    /// Whether the cluster has been upgraded to the newest schema.
+    pub(crate) fn has_newest_schema(&self) -> bool {
+        self.managers().values().any(|running| running.state.borrow().schema() == SCHEMA)
     }
 
     pub(crate) fn operator_is_done(&self) {

@@ -16,7 +16,11 @@ use rand::{Rng as _, SeedableRng as _, seq::IndexedRandom as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use sha2::{Digest as _, Sha256};
 use turmoil::Sim;
-use warren_manager::state::{ContainerState, Mode, OLDEST_WRITTEN_SCHEMA, SCHEMA, State};
+use warren_manager::{
+    Vault,
+    state::{ContainerState, Mode, OLDEST_WRITTEN_SCHEMA, SCHEMA, State},
+};
+use warren_spec::Stack;
 
 use crate::{
     agent::{self, Agent},
@@ -25,6 +29,7 @@ use crate::{
     manager::{self, Hardware},
     operator,
     shared::{Shared, manager_name},
+    stacks,
 };
 
 /// Maximum number of managers. Three or five are members at first.
@@ -32,7 +37,9 @@ const MANAGERS: u64 = 8;
 const AGENTS: usize = 50;
 /// Number of simulated hosts that the agents share. One host per agent would behave the same, only slower.
 const AGENT_MACHINES: usize = 10;
-const OPERATORS: u64 = 3;
+/// Number of operators. The first `SERVICE_OPERATORS` change single services, the others whole stacks.
+const OPERATORS: u64 = 5;
+const SERVICE_OPERATORS: u64 = 3;
 
 const TICK: Duration = Duration::from_millis(5);
 const WARM_UP: Duration = Duration::from_secs(3);
@@ -175,11 +182,13 @@ pub(crate) fn run(seed: u64, is_verbose: bool) -> Result<String, String> {
         .tcp_capacity(1 << 16)
         .enable_random_order()
         .build();
+    let vault = Vault::ephemeral().map_err(|error| error.to_string())?;
     let mut hardware = BTreeMap::new();
     for id in 1..=MANAGERS {
         let own = Hardware {
             id,
             disk: Disk::new(DISK),
+            vault: vault.clone(),
             skew: Arc::new(AtomicI64::new(0)),
             starts: Arc::new(AtomicU64::new(0)),
         };
@@ -194,7 +203,11 @@ pub(crate) fn run(seed: u64, is_verbose: bool) -> Result<String, String> {
     }
     for number in 0..OPERATORS {
         let shared = shared.clone();
-        sim.host(format!("o{number}"), move || operator::run(number, seed, shared.clone()));
+        if number < SERVICE_OPERATORS {
+            sim.host(format!("o{number}"), move || operator::run(number, seed, shared.clone()));
+        } else {
+            sim.host(format!("o{number}"), move || operator::run_stacks(number, seed, shared.clone()));
+        }
     }
     let mut world = World {
         sim,
@@ -369,7 +382,7 @@ impl World<'_> {
     }
 
     fn go_wrong(&mut self) -> Result<(), String> {
-        match self.dice.random_range(0..17) {
+        match self.dice.random_range(0..20) {
             0..3 => {
                 let id = self.any_manager();
                 self.crash(manager_name(id));
@@ -443,9 +456,29 @@ impl World<'_> {
                 let number = self.dice.random_range(0..AGENT_MACHINES);
                 self.stop_agents(number);
             }
+            16..19 => self.interrupt_stack_write()?,
             _ => self.change_members(),
         }
         self.restart_stopped()
+    }
+
+    /// Waits up to a second until a write of a stack is sent to the leader, and restarts the leader around its commit.
+    fn interrupt_stack_write(&mut self) -> Result<(), String> {
+        self.shared.take_stack_writers();
+        let end = self.sim.elapsed() + Duration::from_secs(1);
+        while self.shared.has_newest_schema() && self.sim.elapsed() < end {
+            self.advance(TICK)?;
+            let writers = self.shared.take_stack_writers();
+            if let Some(leader) = self.shared.leader().map(manager_name).filter(|leader| writers.contains(leader)) {
+                let delay = TICK * self.dice.random_range(2..14);
+                self.advance(delay)?;
+                self.shared.trace(format!("{leader} was asked to write a stack {delay:?} ago"));
+                self.crash(leader.clone());
+                self.restart(leader);
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Crashes managers whose consensus has stopped, as a process supervisor would restart them because of their health
@@ -554,14 +587,14 @@ impl World<'_> {
         Ok(())
     }
 
-    /// Returns the final state of all services as the outcomes of a last read.
+    /// Returns the final state of all services and stacks as the outcomes of a last read.
     fn final_reads(&self) -> Vec<Call> {
         let now = self.sim.elapsed();
         let (managers, members) = (self.shared.managers(), self.shared.members());
         let Some(running) = members.iter().find_map(|id| managers.get(id)) else { return Vec::new() };
         let state = running.state.borrow();
         let look = |key: String| {
-            let service = state.services().find(|service| service.spec.name.as_str() == key);
+            let service = state.service_named(&Stack::DEFAULT, &key);
             let outcome = match service.map(|service| (service.spec.container.image.as_str(), service.spec.mode)) {
                 Some((image, Mode::Replicated(replicas))) => Outcome::Read(operator::value(image, replicas)),
                 Some((_, Mode::Global)) => Outcome::Unknown,
@@ -569,13 +602,19 @@ impl World<'_> {
             };
             Call { key, operation: Operation::Read, outcome, called: now, returned: now }
         };
-        operator::services().map(look).collect()
+        let look_at_stack = |key: &str| {
+            let version = stacks::stored_version(&state, key).transpose();
+            let outcome = version.map_or(Outcome::Absent, |version| Outcome::Read(version.ok()));
+            Call { key: key.to_owned(), operation: Operation::Read, outcome, called: now, returned: now }
+        };
+        operator::services().map(look).chain(stacks::NAMES.map(look_at_stack)).collect()
     }
 
     fn is_converged(&self) -> Result<(), String> {
         let done = self.shared.operators_done();
-        if done < OPERATORS {
-            return Err(format!("{done} of {OPERATORS} operators were answered"));
+        let working = if self.shared.has_newest_schema() { OPERATORS } else { SERVICE_OPERATORS };
+        if done < working {
+            return Err(format!("{done} of {working} operators were answered"));
         }
         let managers = self.shared.managers();
         let members = self.shared.members();
@@ -639,7 +678,8 @@ impl World<'_> {
             return Err(format!("slot {slot:?} has no container"));
         }
         for (id, service, image) in self.agents.iter().flat_map(Agent::images) {
-            let of_service = state.service_named(&service).map(|service| service.spec.container.image.as_str());
+            let (stack, name) = Stack::split(&service);
+            let of_service = state.service_named(&stack, name).map(|service| service.spec.container.image.as_str());
             if of_service != Some(image.as_str()) {
                 return Err(format!("{id} of {service} runs {image}, and not {of_service:?}"));
             }

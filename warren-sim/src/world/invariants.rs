@@ -14,25 +14,22 @@ use super::{
     ASSIGNMENT_TIME, COMPARE_EVERY, DETECTION_TIME, FAILOVER, GAP, Noted, REMOVAL_TIME, REPAIR_TIME, Stretch, TICK,
     World, digest,
 };
-use crate::{agent::Agent, operator, shared::manager_name};
+use crate::{agent::Agent, operator, shared::manager_name, stacks};
 
 impl World<'_> {
     /// Checks all invariants after a step.
     pub(super) fn check(&mut self) -> Result<(), String> {
         self.check_exclusive()?;
         let managers = self.shared.managers();
-        let mut current = None;
         for (id, running) in &managers {
-            let status = running.raft.status();
-            if status.is_leader {
-                // A term may have several leaders in succession: the one with the higher id supersedes the others.
-                current = current.max(Some((status.term, *id)));
-            }
             let state = running.state.borrow();
             let revision = state.revision();
             let before = self.seen.insert(*id, revision).unwrap_or(0);
             if revision < before {
                 return Err(format!("manager {id} went back from revision {before} to {revision}"));
+            }
+            for stack in stacks::NAMES.into_iter().filter(|_| revision != before) {
+                stacks::stored_version(&state, stack).map_err(|why| format!("on manager {id}, {why}"))?;
             }
             if revision != before && revision % COMPARE_EVERY == 0 {
                 let own = digest(&state)?;
@@ -43,7 +40,7 @@ impl World<'_> {
             }
         }
         // Only the current leader is considered: a former one may have sent its agents something else.
-        let Some((_, leader)) = current else { return Ok(()) };
+        let Some(leader) = self.shared.leader() else { return Ok(()) };
         let now = self.sim.elapsed();
         let heard = self.shared.heard(leader);
         let mut hears_others = false;
