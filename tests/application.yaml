@@ -1,4 +1,5 @@
 # nginx in front of an API that counts in Redis and keeps in PostgreSQL. REGISTRY and PORT stand for what the test has.
+# To run it twice, apply it with `--stack prod` and with `--stack staging`: only the published port must differ.
 apiVersion: warren.io/v1
 kind: Secret
 metadata: {name: db-password}

@@ -21,9 +21,11 @@ use std::{
 
 use serde_json::{Value, json};
 use warren_tests::{
-    ExternalHost, Process, Registry, RegistryOptions, World, find, free_port, run, start_second_agent, until,
+    ExternalHost, Inside, Process, Registry, RegistryOptions, World, find, free_port, run, start_second_agent, until,
     until_within, wait_both_ready,
 };
+
+use crate::isolation::virtual_addresses;
 
 /// Number of concurrent clients.
 const CLIENTS: usize = 4;
@@ -406,4 +408,66 @@ fn an_application_under_load_keeps_all_acknowledged_data() {
     let secrets = fs::read_dir(world.path("secrets")).into_iter().flatten().flatten();
     assert!(secrets.into_iter().all(|entry| entries(&entry.path()) == 0), "files of secrets are left");
     drop(second);
+}
+
+#[test]
+fn the_application_runs_twice_as_two_stacks() {
+    let world = World::empty("twice");
+    let other = ExternalHost::new(&world);
+    let mut world = world.and_containerd();
+    let options = RegistryOptions { address: Some(ExternalHost::HERE), ..Default::default() };
+    let registry = Registry::start(&world, "registry", options);
+    push_images(&world, &registry);
+    let plain = ["--registry-plain", registry.host.as_str()];
+    let mut manager = world.manager_command();
+    manager.args(plain);
+    world.start_manager_as(manager);
+    world.start_agent(&[&["--advertise-addr", ExternalHost::HERE], &plain[..]].concat());
+    let _second = start_second_agent(&world, &other, &plain);
+    world.wait_ready();
+    wait_both_ready(&world);
+
+    // Only the published port differs.
+    let (prod, staging) = (free_port(), free_port());
+    let file = world.path("input").display().to_string();
+    let apply = |stack: &str, port: u16| {
+        fs::write(&file, manifest(&registry, port)).expect("writable");
+        world.warren(&["apply", "--stack", stack, "-f", &file, "--wait", "--timeout", "180"])
+    };
+    let _ = apply("prod", prod).succeeded();
+    let clash = apply("staging", prod);
+    assert!(clash.code != 0 && clash.stderr.contains("prod") && clash.stderr.contains("staging"), "{}", clash.stderr);
+    let _ = apply("staging", staging).succeeded();
+
+    // Each has its own Redis, PostgreSQL and secrets.
+    let hit = |port| number(&ask(port, "/hit").expect("it answers")).expect("a number");
+    assert_eq!([prod, prod, staging, prod].map(hit), [1, 2, 1, 3]);
+    assert_eq!([prod, staging].map(|port| ask(port, "/count").expect("it answers")), ["3", "1"]);
+    fs::write(&file, "staging-key").expect("writable");
+    let _ = world.warren(&["secret", "update", "--stack", "staging", "api-key", &file]).succeeded();
+    let _ = world.warren(&["service", "wait", "staging/api", "--timeout", "120"]).succeeded();
+    until("staging has the new key", || all_say(staging, 20, " key=staging-key ").then_some(()));
+    assert!(all_say(prod, 20, " key=first-key "));
+
+    for (stack, name, port) in
+        [("prod", "db", 5432), ("prod", "redis", 6379), ("staging", "db", 5432), ("staging", "redis", 6379)]
+    {
+        let service = format!("{stack}/{name}");
+        let mut hosts = [Inside::only(&world, &service).addresses, virtual_addresses(&world, &service)].concat();
+        hosts.push(format!("{name}.{stack}.warren"));
+        let script =
+            format!("for host in {}; do nc -w 5 $host {port} -e true 2>&1 && echo open; done", hosts.join(" "));
+        for own in ["prod", "staging"] {
+            for client in [1, 2].map(|slot| format!("{own}/api-{slot}")) {
+                let said = world.warren(&["container", "exec", &client, "--", "sh", "-c", &script]).stdout;
+                let expected = if own == stack { "open" } else { "Connection refused" };
+                assert_eq!(said.matches(expected).count(), hosts.len(), "from {client} to {hosts:?}: {said}");
+            }
+        }
+    }
+
+    // Removing one leaves the other whole.
+    let _ = world.warren(&["stack", "rm", "staging", "--volumes"]).succeeded();
+    until("staging is gone", || ask(staging, "/count").err());
+    assert_eq!(hit(prod), 24);
 }
