@@ -24,6 +24,23 @@ fn names(manager: &Manager) -> Vec<String> {
     listed.iter().map(|service| service["spec"]["name"].as_str().expect("a name").to_owned()).collect()
 }
 
+fn stacks(manager: &Manager) -> Vec<String> {
+    let listed = manager.warren(&["stack", "ls", "--format", "json"]).succeeded();
+    let listed: Vec<Value> = serde_json::from_str(&listed).expect("a list");
+    listed.iter().map(|stack| stack["name"].as_str().expect("a name").to_owned()).collect()
+}
+
+/// Checks that all objects are in the stack `default`, and that applying their export changes none of them.
+pub(crate) fn assert_all_in_default(manager: &Manager) {
+    assert_eq!(stacks(manager), ["default"]);
+    let file = manager.directory.join("exported.yaml");
+    let exported = manager.warren(&["export"]).succeeded();
+    fs::write(&file, &exported).expect("writable");
+    assert_eq!(exported.matches("kind: Service").count(), names(manager).len());
+    let applied = manager.warren(&["apply", "-f", &file.display().to_string()]).succeeded();
+    assert_eq!(applied.matches("unchanged").count(), exported.matches("apiVersion:").count(), "{applied}");
+}
+
 /// Starts a cluster of one manager; also returns the worker token.
 fn one(world: &World, name: &str) -> (Manager, String) {
     let mut managers = [Manager::new(world, name)];
@@ -131,6 +148,55 @@ fn a_restored_service_keeps_its_published_port() {
     assert!(refused.contains("port 8080/tcp is published by service \"first\""), "{refused}");
     let health = manager.warren(&["cluster", "health"]);
     assert!(!health.stdout.contains("port"), "{}", health.stdout);
+}
+
+#[test]
+fn a_restored_stack_keeps_its_objects_and_can_be_pruned_and_removed() {
+    let mut world = World::with_containerd("backup-stacks");
+    let (mut manager, worker_token) = one(&world, "m1");
+    world.join(&worker_token, &manager.address());
+    world.start_agent(&[]);
+    let [value, manifest, backup] = ["value", "app.yaml", "backup"].map(|name| world.path(name).display().to_string());
+    let apply = |manager: &Manager, volume: &str| {
+        let text = format!("apiVersion: warren.io/v1\nkind: Volume\nmetadata: {{name: {volume}}}\n");
+        fs::write(&manifest, text).expect("writable");
+        let _ = manager.warren(&["apply", "-f", &manifest, "--stack", "prod", "--prune", "--volumes"]).succeeded();
+    };
+    for stack in ["default", "prod"] {
+        fs::write(&value, stack).expect("writable");
+        let _ = manager.warren(&["secret", "create", "key", &value, "--stack", stack]).succeeded();
+        let _ = manager.warren(&["volume", "create", "data", "--stack", stack]).succeeded();
+        let uses = ["--secret", "key", "--mount", "data:/data", "--stop-timeout", "60s", "--stack", stack, "--wait"];
+        // It ends only when the test lets it.
+        let script = "trap 'touch /data/stopping' TERM; until [ -e /data/end ]; do sleep 0.1; done";
+        let create = ["service", "create", "db", "--image", image_name()];
+        let _ = manager.warren(&[&create[..], &uses, &["--", "sh", "-c", script]].concat()).succeeded();
+    }
+    apply(&manager, "earlier");
+    let (before, address) = (world.tasks(), manager.address());
+    let _ = manager.warren(&["cluster", "backup", &backup]).succeeded();
+    manager.kill();
+    fs::remove_dir_all(manager.directory.join("manager")).expect("there");
+    let _ = manager.cluster(&["restore", &backup, "--advertise-addr", &address]).succeeded();
+    manager.start();
+    until("the node is back", || manager.warren(&["node", "ls"]).stdout.contains("ready").then_some(()));
+    assert_eq!(stacks(&manager), ["default", "prod"]);
+    assert_eq!(world.tasks(), before);
+    apply(&manager, "later");
+    let volumes = manager.warren(&["volume", "ls", "--stack", "prod"]).succeeded();
+    assert_eq!(["earlier", "later", "data"].map(|name| volumes.contains(name)), [false, true, true], "{volumes}");
+
+    // A container of a removed stack has its secret and its volume until it ends.
+    let root = |stack: &str| format!("/proc/{}/root", manager.running(&format!("{stack}/db"))[0].1);
+    let (default, prod) = (root("default"), root("prod"));
+    let _ = manager.warren(&["stack", "rm", "prod", "--volumes"]).succeeded();
+    let is_stopping = || files(&world.path("agent/volumes")).into_iter().find(|file| file.ends_with("stopping"));
+    let stopping = until("it is asked to stop", is_stopping);
+    let key = |root: &str| fs::read_to_string(format!("{root}/run/secrets/key")).expect("readable");
+    assert_eq!([key(&default), key(&prod)], ["default", "prod"]);
+    fs::write(format!("{prod}/data/end"), "").expect("the volume exists");
+    until("its data is deleted", || (!stopping.exists()).then_some(()));
+    assert_eq!(world.tasks().len(), 1);
 }
 
 #[test]
@@ -248,6 +314,7 @@ fn data_of_earlier_versions_is_readable() {
                 (all.len() == 2 && all.iter().all(is_newest)).then_some(())
             });
         }
+        assert_all_in_default(&manager);
         // The manager writes the current format, and reads both after a restart.
         create(&manager, "new", 0, &["--constraint", "node.labels.a==b"]);
         let _ = manager.warren(&["operator", "create", "ada"]).succeeded();
@@ -337,6 +404,9 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     assert_eq!(managers[0].running("web"), before, "its containers have run on");
     let events = managers[0].warren(&["events", "--type", "cluster.schema_raised"]).succeeded();
     assert_eq!(events.lines().filter(|line| line.contains("cluster.schema_raised")).count(), 1, "{events}");
+
+    // The node connected before the state could record that its agent supports stacks.
+    create(&managers[0], "web", 1, &["--stack", "prod", "--wait"]);
 
     // A downgrade is not possible.
     let back = (leader(&managers) + 1) % 3;

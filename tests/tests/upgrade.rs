@@ -5,12 +5,12 @@ use std::{net::SocketAddr, time::Duration};
 
 use warren_manager::state::SCHEMA;
 use warren_tests::{
-    Answer, DnsServer, Process, Requests, Server, Target, Transport, World, ask,
+    Answer, DnsServer, EXIT_ON_SIGTERM, Process, Requests, Server, Target, Transport, World, ask,
     cluster::{self, Manager},
     is_first_release, of_previous_release, until,
 };
 
-use crate::ingress::curl;
+use crate::{care::assert_all_in_default, ingress::curl};
 
 #[test]
 fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
@@ -59,6 +59,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     assert!(world.agent.take().expect("it runs").terminate().success());
     world.start_agent(&[]);
     world.wait_ready();
+    assert_all_in_default(&managers[0]);
     assert_eq!((world.tasks(), starts(&world)), before, "containers and counts stay");
 
     if is_first_release() {
@@ -68,6 +69,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     let _ = server.apply(&world, &["--wait"]).succeeded();
     assert_eq!((curl(&["http://a.example/"]).stdout.as_str(), starts(&world)), ("version=2\n", 4.0));
     assert_eq!(world.warren(&["volume", "ls"]).succeeded().matches("after-").count(), 3);
+    world.create("api", 1, &["--stack", "staging", "--wait"], EXIT_ON_SIGTERM);
     for requests in clients {
         assert!(requests.answered() > 0);
         let outcome = requests.stop();
