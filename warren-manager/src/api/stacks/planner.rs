@@ -107,7 +107,7 @@ impl<'a> Planner<'a> {
             let deleted = match self.after.object_named(self.stack, name.kind(), &name.name) {
                 None => Ok(step(&name, PlanAction::Absent)),
                 Some(Object::Volume(_)) if !deletion.volumes => {
-                    Ok(kept(&name, "keeps its data: volumes are deleted only on request".to_owned()))
+                    Ok(kept(&name, "volumes are deleted only on request".to_owned()))
                 }
                 Some(object) => {
                     let users = match object {
