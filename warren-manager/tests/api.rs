@@ -78,7 +78,7 @@ impl Manager {
     }
 
     async fn create(&self, name: &str, replicas: i64) -> v1::Service {
-        let request = v1::CreateServiceRequest { spec: Some(spec(name, replicas)), request_id: String::new() };
+        let request = v1::CreateServiceRequest { spec: Some(spec(name, replicas)), ..Default::default() };
         self.services().create_service(request).await.expect("created").into_inner().service.expect("a service")
     }
 }
@@ -100,7 +100,7 @@ async fn lists_are_paginated_and_id_prefixes_resolve() {
     }
     let (mut names, mut page_token) = (Vec::new(), String::new());
     loop {
-        let request = v1::ListServicesRequest { page_size: 3, page_token };
+        let request = v1::ListServicesRequest { page_size: 3, page_token, ..Default::default() };
         let page = manager.services().list_services(request).await.expect("a page").into_inner();
         assert!(page.services.len() <= 3);
         names.extend(page.services.into_iter().filter_map(|service| service.spec).map(|spec| spec.name));
@@ -110,7 +110,7 @@ async fn lists_are_paginated_and_id_prefixes_resolve() {
         }
     }
     assert_eq!(names, ["s-0", "s-1", "s-2", "s-3", "s-4", "s-5", "s-6"]);
-    let bad = v1::ListServicesRequest { page_size: 3, page_token: "nonsense".to_owned() };
+    let bad = v1::ListServicesRequest { page_size: 3, page_token: "nonsense".to_owned(), ..Default::default() };
     assert_eq!(manager.services().list_services(bad).await.expect_err("refused").code(), Code::InvalidArgument);
 
     let known = manager.create("by-prefix", 0).await;
@@ -137,7 +137,8 @@ async fn the_second_update_of_a_version_is_rejected() {
     let second = manager.services().update_service(update(2)).await.expect_err("the second");
     assert_eq!(second.code(), Code::Aborted);
     // A retry with the same request id is the same request.
-    let request = v1::CreateServiceRequest { spec: Some(spec("once", 0)), request_id: "r-1".to_owned() };
+    let request =
+        v1::CreateServiceRequest { spec: Some(spec("once", 0)), request_id: "r-1".to_owned(), ..Default::default() };
     let first = manager.services().create_service(request.clone()).await.expect("created").into_inner();
     let again = manager.services().create_service(request).await.expect("answered").into_inner();
     assert_eq!(first, again);
@@ -186,7 +187,7 @@ async fn an_uploaded_certificate_is_checked_and_can_be_replaced() {
         private_key: private_key.into_bytes(),
         ..Default::default()
     };
-    let create = |spec| v1::CreateTlsCertificateRequest { spec: Some(spec), request_id: String::new() };
+    let create = |spec| v1::CreateTlsCertificateRequest { spec: Some(spec), ..Default::default() };
     let mut expired = rcgen::CertificateParams::new(vec!["a.example".to_owned()]).expect("valid");
     expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
     let expired = expired.self_signed(&own.signing_key).expect("signed").pem();
@@ -217,7 +218,7 @@ async fn an_uploaded_certificate_is_checked_and_can_be_replaced() {
         tls: Some(v1::IngressTls { secret_name: "shop".to_owned(), ..Default::default() }),
         ..Default::default()
     };
-    let request = v1::CreateIngressRequest { spec: Some(ingress), request_id: String::new() };
+    let request = v1::CreateIngressRequest { spec: Some(ingress), ..Default::default() };
     let shown = IngressesClient::new(manager.channel.clone()).create_ingress(request).await.expect("created");
     let shown = shown.into_inner().ingress.expect("an ingress");
     assert!(shown.certificate_not_after.is_some() && shown.certificate_not_after == created.not_after, "{shown:?}");
@@ -370,7 +371,7 @@ async fn a_watch_sends_existing_containers_and_every_change() {
     let listed = manager.containers().list_containers(v1::ListContainersRequest::default()).await.expect("a list");
     let revision = listed.into_inner().revision;
     let watch = async |since_revision| {
-        let request = v1::WatchContainersRequest { service: String::new(), since_revision };
+        let request = v1::WatchContainersRequest { service: String::new(), since_revision, ..Default::default() };
         manager.containers().watch_containers(request).await.map(tonic::Response::into_inner)
     };
     let mut from_start = watch(0).await.expect("a watch");
@@ -528,7 +529,7 @@ async fn implausible_node_descriptions_are_rejected() {
     let constraints = vec!["node.hostname==safe".to_owned()];
     let request = v1::CreateServiceRequest {
         spec: Some(v1::ServiceSpec { constraints, ..spec("vault", 0) }),
-        request_id: String::new(),
+        ..Default::default()
     };
     manager.services().create_service(request).await.expect("created");
     let kept_name = |answer: v1::RegisterNodeResponse| {

@@ -6,3 +6,4 @@ mod authorization;
 #[path = "../../tests/src/ports.rs"]
 mod ports;
 mod seams;
+mod stacks;

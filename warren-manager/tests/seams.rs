@@ -33,7 +33,7 @@ use warren_raft::{
 use warren_telemetry::{Identity, Meters, table::Emitter};
 
 /// Calls go directly to a manager's services.
-type Direct = MapRequest<Routes, fn(http::Request<Body>) -> http::Request<Body>>;
+pub(crate) type Direct = MapRequest<Routes, fn(http::Request<Body>) -> http::Request<Body>>;
 
 /// A clock that only follows tokio's paused one, and random numbers that depend on a seed (splitmix64).
 #[derive(Debug)]
@@ -68,7 +68,7 @@ struct Content {
 
 /// A disk in memory, which can lose its power or be full.
 #[derive(Clone, Debug, Default)]
-struct Disk {
+pub(crate) struct Disk {
     content: Arc<Mutex<Content>>,
     full: Arc<AtomicU64>,
 }
@@ -164,16 +164,20 @@ impl Snapshots for Disk {
     }
 }
 
-struct Manager {
-    core: Core,
+pub(crate) struct Manager {
+    pub(crate) core: Core,
     shutdown: CancellationToken,
 }
 
 impl Manager {
     async fn start(disk: &Disk, seed: u64) -> Self {
+        Self::start_with(disk, seed, |_| ()).await
+    }
+
+    pub(crate) async fn start_with(disk: &Disk, seed: u64, adjust: impl FnOnce(&mut Settings)) -> Self {
         let identity = Identity { service: "warren-manager", instance: "1".to_owned() };
         let meters = Meters::new(&identity, &[Emitter::Manager]);
-        let settings = Settings {
+        let mut settings = Settings {
             id: 1,
             address: "manager-1".to_owned(),
             snapshot_after: 10,
@@ -186,6 +190,7 @@ impl Manager {
             registries: Arc::new(NoRegistries),
             vault: Vault::ephemeral().expect("randomness"),
         };
+        adjust(&mut settings);
         let environment = Fixed { began: tokio::time::Instant::now(), dice: AtomicU64::new(seed) };
         let seams = Seams {
             environment: Arc::new(environment),
@@ -198,22 +203,22 @@ impl Manager {
     }
 
     /// Calls go straight into the service: there is no socket.
-    fn services(&self) -> ServicesClient<Direct> {
+    pub(crate) fn services(&self) -> ServicesClient<Direct> {
         ServicesClient::new(self.direct())
     }
 
-    fn direct(&self) -> Direct {
+    pub(crate) fn direct(&self) -> Direct {
         MapRequest::new(self.core.routes().prepare(), warren_manager::as_root)
     }
 
-    async fn create(&self, name: &str, replicas: i64) -> Result<(), tonic::Status> {
+    pub(crate) async fn create(&self, name: &str, replicas: i64) -> Result<(), tonic::Status> {
         let spec = v1::ServiceSpec {
             name: name.to_owned(),
             mode: Some(Mode::Replicated(v1::Replicated { replicas })),
             container: Some(v1::ContainerSpec { image: "demo".to_owned(), ..Default::default() }),
             ..Default::default()
         };
-        let request = v1::CreateServiceRequest { spec: Some(spec), request_id: String::new() };
+        let request = v1::CreateServiceRequest { spec: Some(spec), ..Default::default() };
         self.services().create_service(request).await.map(drop)
     }
 
@@ -224,7 +229,7 @@ impl Manager {
 }
 
 /// An agent that immediately reports its containers as running, until the manager stops.
-async fn agent(routes: Direct, id: &'static str) {
+pub(crate) async fn agent(routes: Direct, id: &'static str) {
     let description = v1::NodeDescription {
         hostname: id.to_owned(),
         resources: Some(v1::ResourceAmounts { cpu_millis: 8000, memory_bytes: 1 << 34 }),
@@ -252,7 +257,7 @@ async fn agent(routes: Direct, id: &'static str) {
     }
 }
 
-async fn until(what: &str, mut check: impl FnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut check: impl FnMut() -> bool) {
     for _ in 0..10_000 {
         if check() {
             return;
@@ -263,7 +268,7 @@ async fn until(what: &str, mut check: impl FnMut() -> bool) {
     panic!("never: {what}");
 }
 
-fn running(core: &Core) -> usize {
+pub(crate) fn running(core: &Core) -> usize {
     core.state().containers().filter(|c| c.status.state == warren_manager::state::ContainerState::Running).count()
 }
 

@@ -1,0 +1,90 @@
+//! What is refused, and how.
+
+use serde_json::json;
+use tonic::Code;
+use warren_proto::{
+    details::Details,
+    v1::{self, Cause, validate_objects_request::Object},
+};
+
+use super::{fields, objects::*, request};
+use crate::seams::Manager;
+
+#[tokio::test(start_paused = true)]
+async fn each_mistake_is_reported_once_and_nothing_is_written() {
+    let manager = Manager::current().await;
+    manager.apply("prod", &[volume("data")]).await;
+    manager.apply("", &[secret("elsewhere", "a")]).await;
+    let objects = [
+        ingress("site", "a.example", "web"),
+        service_with("web", json!({"container": {"secrets": [{"source": "empty"}, {"source": "elsewhere"}]}})),
+        secret("empty", ""),
+        service_with("first", port(81)),
+        service_with("second", port(81)),
+        service("first"),
+        object(json!({"volume": {"name": "data", "exclusive": true}})),
+        object(json!({"external": {"kind": "OBJECT_KIND_CONFIG", "name": "missing"}})),
+    ];
+    let refused = manager.refused(request("prod", &objects)).await;
+    let expected = [
+        ("objects[1].spec.container.secrets[1].source", Cause::UnknownReference),
+        ("objects[2].data", Cause::Unspecified),
+        ("objects[4].spec.ports", Cause::PortTaken),
+        ("objects[5].spec.name", Cause::Unspecified),
+        ("objects[6].exclusive", Cause::Unspecified),
+        ("objects[7].name", Cause::UnknownReference),
+    ];
+    assert_eq!(refused.iter().map(|it| (it.field.as_str(), it.cause)).collect::<Vec<_>>(), expected);
+    assert_eq!(fields(&manager.refused(request("Prod", &[])).await), ["stack"]);
+    let empty = v1::ApplyRequest { objects: vec![v1::Object::default()], ..Default::default() };
+    assert_eq!(fields(&manager.refused(empty).await), ["objects[0]"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clashes_of_ports_and_hosts_name_both_stacks() {
+    let manager = Manager::current().await;
+    let objects = |served: &str, requested: &str| {
+        [
+            service("web"),
+            service_with("published", port(81)),
+            service_with(
+                "local",
+                json!({"ports": [{"containerPort": 80, "hostPort": 82, "publishMode": "PUBLISH_MODE_HOST"}]}),
+            ),
+            ingress("site", served, "web"),
+            object(json!({"certificate": {"name": "tls", "hosts": [requested]}})),
+        ]
+    };
+    manager.apply("prod", &objects("a.example", "b.example")).await;
+    for objects in [objects("a.example", "b.example"), objects("b.example", "a.example")] {
+        let refused = manager.refused(request("staging", &objects)).await;
+        assert_eq!(
+            fields(&refused),
+            [
+                "objects[1].spec.ports[0].host_port",
+                "objects[2].spec.ports[0].host_port",
+                "objects[3].spec.rules[0].host",
+                "objects[4].spec.hosts[0]"
+            ]
+        );
+        assert!(refused.iter().all(|it| it.why.contains("prod") && it.why.contains("staging")), "{refused:?}");
+    }
+    let single = v1::CreateServiceRequest { spec: Some(spec("web", port(81))), ..Default::default() };
+    let status = manager.services().create_service(single).await.expect_err("refused");
+    assert_eq!((status.code(), Details::of(&status).cause), (Code::AlreadyExists, Cause::PortTaken));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_calls_of_released_clients_keep_their_errors() {
+    let manager = Manager::current().await;
+    let specs = [spec("a", port(81)), spec("b", port(81))];
+    let objects = [Object::Volume(Default::default())].into_iter().chain(specs.clone().map(Object::Service));
+    let requests: Vec<_> = objects.map(|object| v1::ValidateObjectsRequest { object: Some(object) }).collect();
+    let answer = manager.services().validate_objects(tokio_stream::iter(requests)).await.expect("validated");
+    let invalid: Vec<_> = answer.get_ref().invalid.iter().map(|it| (it.index, it.field.as_str())).collect();
+    assert_eq!(invalid, [(0, "name"), (2, "spec.ports")]);
+
+    let requests = specs.map(|spec| v1::ApplyServicesRequest { spec: Some(spec) });
+    let status = manager.services().apply_services(tokio_stream::iter(requests)).await.expect_err("refused");
+    assert_eq!((status.code(), manager.objects("").await.as_str()), (Code::AlreadyExists, ""));
+}
