@@ -1,6 +1,7 @@
 //! Files as people save and type them give the same result as clean ones, or a message that names the cause.
 
 mod limits;
+mod schema;
 
 use std::{
     fs,

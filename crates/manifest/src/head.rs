@@ -2,31 +2,60 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, de::IgnoredAny};
+use serde::{
+    Deserialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
+use warren_proto::v1::{self, ObjectKind};
+use warren_spec::Stack;
 
-use crate::{Invalid, Source, invalid, shapes::or_default};
+use crate::{
+    invalid::{self, Invalid, Source},
+    shape::shape,
+    values::Pairs,
+};
 
+/// The first is written.
+pub(crate) const API_VERSIONS: [&str; 2] = ["warren.io/v1", "v1"];
+pub(crate) const KINDS: [ObjectKind; 6] = {
+    use ObjectKind::{Certificate, Config, Ingress, Secret, Service, Volume};
+    [Service, Secret, Config, Volume, Ingress, Certificate]
+};
 /// The top-level fields. `status` is the observed state in the output of `inspect`, and is ignored.
 const FIELDS: [&str; 5] = ["apiVersion", "kind", "metadata", "spec", "status"];
 /// Prefix of further top-level fields that are ignored. As in Compose files, they hold anchors.
-const EXTENSION: &str = "x-";
+pub(crate) const EXTENSION: &str = "x-";
+
+/// The object that a document is about.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Identity {
+    /// Its kind and name.
+    pub name: v1::ObjectName,
+    /// Its stack, if the document names one.
+    pub stack: Option<Stack>,
+    /// Whether the document only requires it to exist.
+    pub external: bool,
+}
 
 /// A document without its spec.
-#[derive(Debug)]
 pub(crate) struct Head {
-    pub(crate) api_version: String,
+    api_version: String,
     pub(crate) kind: String,
     pub(crate) metadata: Metadata,
 }
 
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Metadata {
-    pub(crate) name: String,
-    #[serde(default, deserialize_with = "or_default")]
-    pub(crate) labels: BTreeMap<String, String>,
-    #[serde(default, deserialize_with = "or_default")]
-    pub(crate) annotations: BTreeMap<String, IgnoredAny>,
+shape! {
+    pub(crate) struct Metadata {
+        /// Unique among the objects of its kind and stack.
+        pub(crate) name: String,
+        /// Default: that of `--stack`, or `default`.
+        pub(crate) stack | "namespace": Option<String>,
+        pub(crate) labels: Option<Pairs>,
+        /// Ignored, with a warning.
+        #[serde(skip_serializing)]
+        #[schemars(with = "Option<BTreeMap<String, serde_json::Value>>")]
+        pub(crate) annotations: Option<BTreeMap<String, IgnoredAny>>,
+    }
 }
 
 /// All are optional, so that a misspelt field is reported as unknown rather than as missing.
@@ -56,4 +85,35 @@ impl Head {
             metadata: metadata.ok_or_else(|| Invalid::missing(source, "metadata"))?,
         })
     }
+
+    /// Checks version, kind and stack. Only the spec says whether the object is external.
+    pub(crate) fn identity(&self) -> Result<Identity, Invalid> {
+        let Self { api_version, kind, metadata } = self;
+        if !API_VERSIONS.contains(&api_version.as_str()) {
+            return Err(Invalid::new("apiVersion", format!("{api_version:?} is not warren.io/v1")));
+        }
+        let Some(kind) = KINDS.into_iter().find(|known| kind.eq_ignore_ascii_case(known.word())) else {
+            let why = format!("{kind:?} is not a kind: use Service, Secret, Config, Volume, Ingress or Certificate");
+            return Err(Invalid::new("kind", why));
+        };
+        let stack = metadata.stack.as_deref().filter(|name| !name.is_empty()).map(str::parse::<Stack>).transpose();
+        let stack = stack.map_err(|error| Invalid::new("metadata.stack", error.to_string()))?;
+        Ok(Identity { name: v1::ObjectName::new(kind, &metadata.name), stack, external: false })
+    }
+}
+
+/// Returns a kind as manifests write it, like `Service`.
+pub(crate) fn kind_name(kind: ObjectKind) -> String {
+    let (initial, rest) = kind.word().split_at(1);
+    initial.to_uppercase() + rest
+}
+
+/// Parses the spec of a document.
+pub(crate) fn spec<T: DeserializeOwned>(source: &Source) -> Result<T, Invalid> {
+    #[derive(Deserialize)]
+    struct OnlySpec<T> {
+        spec: T,
+    }
+
+    invalid::parse(source).map(|document: OnlySpec<T>| document.spec)
 }

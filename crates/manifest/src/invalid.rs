@@ -3,13 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
-use serde_saphyr::UserMessageFormatter;
-use warren_proto::v1;
-
-use crate::{
-    Object,
-    places::{Places, options},
+use serde_saphyr::{
+    Error, ExternalMessageSource, MessageFormatter as _, UserMessageFormatter, granit_parser::ErrorKind,
 };
+use warren_proto::v1::Cause;
+
+use crate::places::{Places, options};
 
 /// A YAML document of a file.
 #[derive(Clone, Debug)]
@@ -29,34 +28,59 @@ pub struct Invalid {
     pub path: String,
     /// Reason.
     pub why: String,
-    line: Option<u64>,
+    pub(crate) line: Option<u64>,
+    /// Whether a required field is missing.
+    pub(crate) is_missing: bool,
+    cause: Cause,
+}
+
+/// An error about a value as a whole.
+impl From<String> for Invalid {
+    fn from(why: String) -> Self {
+        Self::new("", why)
+    }
 }
 
 impl Invalid {
     /// Creates an error about the field at a path.
     pub fn new(path: impl Into<String>, why: impl Into<String>) -> Self {
-        Self { path: path.into(), why: why.into(), line: None }
+        Self { path: path.into(), why: why.into(), ..Self::default() }
     }
 
     /// Creates an error about a line of the document.
     pub(crate) fn in_line(line: u64, why: impl Into<String>) -> Self {
-        Self { path: String::new(), why: why.into(), line: Some(line) }
+        Self { line: Some(line), ..Self::new("", why) }
     }
 
     /// Creates an error about a top-level field that is missing.
     pub(crate) fn missing(source: &Source, field: &str) -> Self {
-        Self { line: Places::of(&source.text).first_line(), ..Self::new(field, MISSING) }
+        Self { line: Places::of(&source.text).first_line(), is_missing: true, ..Self::new(field, "is missing") }
+    }
+
+    /// Puts the path of the enclosing value before its own.
+    pub(crate) fn below(mut self, parent: &str) -> Self {
+        self.path.insert_str(0, parent);
+        self
+    }
+
+    pub(crate) fn caused_by(self, cause: Cause) -> Self {
+        Self { cause, ..self }
+    }
+
+    /// Finds its line by its path, unless it has one.
+    pub(crate) fn located(self, source: &Source) -> Self {
+        Self { line: self.line.or_else(|| Places::of(&source.text).line_of(&self.path)), ..self }
     }
 
     /// Formats the error for users; `which` is the kind and name of the document's object.
     #[must_use]
     pub fn shown(&self, source: &Source, which: &str) -> String {
-        let line = self.line.or_else(|| Places::of(&source.text).line_of(&self.path));
+        let line = self.clone().located(source).line;
         let line = line.map(|line| format!(":{}", source.lines_before + line)).unwrap_or_default();
         let parts = [which, self.path.as_str(), self.why.as_str()];
         let description: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         // An example does not help if the syntax was right: a referenced object is missing, or a port is taken.
-        let is_about_others = ["there is no ", " is published by "].iter().any(|words| self.why.contains(words));
+        let is_about_others = matches!(self.cause, Cause::UnknownReference | Cause::PortTaken);
         let example = example(&self.path)
             .filter(|_| !is_about_others)
             .map(|example| format!("; for example: {example}"))
@@ -69,14 +93,10 @@ fn shown_path(path: &Path) -> String {
     if path.as_os_str() == "-" { "stdin".to_owned() } else { path.display().to_string() }
 }
 
-/// Reason for a field that is missing.
-pub(crate) const MISSING: &str = "is missing";
-
 /// Blanks the lines of an invalid field, which keeps the numbers of the other lines. `None` if its line is unknown or
 /// blank already.
 pub(crate) fn without(source: &Source, invalid: &Invalid) -> Option<Source> {
-    let line = invalid.line.or_else(|| Places::of(&source.text).line_of(&invalid.path))?;
-    let at = usize::try_from(line).ok()?.checked_sub(1)?;
+    let at = usize::try_from(invalid.line?).ok()?.checked_sub(1)?;
     let depth = |line: &str| line.len() - line.trim_start().len();
     let mut lines: Vec<&str> = source.text.lines().collect();
     let first = *lines.get(at).filter(|line| !line.trim().is_empty())?;
@@ -143,149 +163,52 @@ fn example(path: &str) -> Option<&'static str> {
 pub(crate) fn parse<T: DeserializeOwned>(source: &Source) -> Result<T, Invalid> {
     let text = source.text.as_str();
     serde_saphyr::from_str_with_options(text, options()).map_err(|error| {
-        let error = error.without_snippet();
-        let description = error.render_with_formatter(&UserMessageFormatter);
-        let description = description.lines().next().unwrap_or_default().trim_start_matches("error: ");
-        let mut why =
-            description.split(" at line ").next().unwrap_or_default().trim_end_matches(" (defined").to_owned();
-        if let Some(rest) = why.strip_prefix("line ") {
-            // "line 3 column 5: ..."
-            why = rest.split_once(": ").map_or(rest, |(_, rest)| rest).to_owned();
+        let mut cause = &error;
+        while let Error::WithSnippet { error, .. } | Error::AliasError { error, .. } = cause {
+            cause = error;
         }
-        let Some(at) = error.location() else { return Invalid::new("", why) };
+        let Some(at) = error.location() else { return reason(cause).into() };
         let places = Places::of(text);
-        if let Some(field) = why.strip_prefix("missing field `").and_then(|rest| rest.strip_suffix('`')) {
-            let map = places.map_at(at.line(), at.column()).unwrap_or_default();
-            let (path, line) = match map {
-                "" => (field.to_owned(), places.first_line()),
-                map => (format!("{map}.{field}"), places.line_of(map)),
-            };
-            return Invalid { path, why: MISSING.to_owned(), line };
-        }
-        let path = places.path_at(at.line(), at.column()).unwrap_or_default().to_owned();
-        if path.is_empty() && why == "expected mapping start" {
-            return Invalid::in_line(
+        let path = places.path_at(at.line(), at.column()).unwrap_or_default();
+        match cause {
+            Error::SerdeMissingField { field, .. } => match places.map_at(at.line(), at.column()).unwrap_or_default() {
+                "" => Invalid::missing(source, field),
+                map => Invalid { line: places.line_of(map), ..Invalid::missing(source, &format!("{map}.{field}")) },
+            },
+            Error::Unexpected { expected: MAP, .. } if path.is_empty() => Invalid::in_line(
                 at.line(),
                 "must be a map with apiVersion, kind, metadata and spec; comments begin with #",
-            );
+            ),
+            _ => Invalid::in_line(at.line(), reason(cause)).below(path),
         }
-        Invalid { path, why: plain(&why), line: Some(at.line()) }
     })
 }
 
-/// Rephrases the parser's messages for users.
-fn plain(why: &str) -> String {
-    match why {
-        "expected mapping start" => "must be a map".to_owned(),
-        "did not find expected <document start>" => {
-            "text follows the end of the object: put a line with --- between objects".to_owned()
-        }
-        "expected sequence start" => "must be a list".to_owned(),
-        "expected string scalar" => "must be a string".to_owned(),
-        "invalid i64" | "invalid u32" | "invalid u64" => "must be a whole number".to_owned(),
-        _ if why.starts_with("invalid boolean") => "must be true or false".to_owned(),
-        why => why.replace(", expected one of ", "; allowed are "),
-    }
-}
+// The parser has no enum for the events that it expects, only these labels.
+const MAP: &str = "mapping start";
+const LIST: &str = "sequence start";
+const STRING: &str = "string scalar";
 
-/// Converts a field's path from an error of the manager to the path in the manifest.
-#[must_use]
-pub fn path_in_manifest(field: &str, why: &str, object: &Object) -> String {
-    if let Object::Ingress(_) | Object::Certificate(_) = object {
-        return match field {
-            "spec.name" => "metadata.name".to_owned(),
-            "spec.labels" => "metadata.labels".to_owned(),
-            "spec.max_body_bytes" => "spec.maxBodySize".to_owned(),
-            "spec.request_timeout" => "spec.timeouts.request".to_owned(),
-            "spec.response_timeout" => "spec.timeouts.backendRequest".to_owned(),
-            field if [".backends", ".forward_auth", ".mirror"].iter().any(|part| field.contains(part)) => {
-                camel_case(&field.replace("service_name", "service"))
-            }
-            // A manifest has `serviceName` and `servicePort` instead of `backend`.
-            field => camel_case(
-                &field
-                    .replace("backend.port", "service_port")
-                    .replace("backend.service", "service")
-                    .replace("].backend", "].service_name"),
-            ),
-        };
-    }
-    let Object::Service(spec) = object else {
-        return match field {
-            "" => String::new(),
-            "name" => "metadata.name".to_owned(),
-            "labels" => "metadata.labels".to_owned(),
-            other => format!("spec.{}", camel_case(&other.replace("driver_options", "driver_opts"))),
-        };
-    };
-    let container = spec.container.clone().unwrap_or_default();
-    let path = match field {
-        "" => return String::new(),
-        "spec.name" => return "metadata.name".to_owned(),
-        "spec.labels" => return "metadata.labels".to_owned(),
-        "spec.replicated.replicas" => return "spec.replicas".to_owned(),
-        field => field.strip_prefix("spec.").unwrap_or(field),
-    };
-    let path = path.strip_prefix("container.").unwrap_or(path);
-    // The message ends with the name of the missing object: finds the entry that refers to it.
-    let named = |name: &String| why.ends_with(&format!("{name:?}"));
-    let place = match path {
-        "mounts" => container.mounts.iter().position(|mount| named(&mount.source)),
-        "secrets" => container.secrets.iter().position(|mount| named(&mount.source)),
-        "configs" => container.configs.iter().position(|mount| named(&mount.source)),
-        _ => None,
-    };
-    let placed = place.map(|i| format!("{path}[{i}]"));
-    let path = placed.as_deref().unwrap_or(path);
-    for (theirs, ours) in [
-        ("capabilities_add", "capAdd"),
-        ("capabilities_drop", "capDrop"),
-        ("pids_limit", "resources.pids"),
-        ("health_check.check", "healthCheck.type"),
-        ("health_check.exec.command", "healthCheck.command"),
-        ("health_check.http.headers", "healthCheck.headers"),
-        ("health_check.http", "healthCheck.endpoint"),
-        ("health_check.tcp", "healthCheck.endpoint"),
-        ("health_check.grpc", "healthCheck.endpoint"),
-        ("resources.limits.cpu_millis", "resources.limits.cpus"),
-        ("resources.limits.memory_bytes", "resources.limits.memory"),
-        ("resources.reservations.cpu_millis", "resources.reservations.cpus"),
-        ("resources.reservations.memory_bytes", "resources.reservations.memory"),
-    ] {
-        if path.starts_with(theirs) {
-            return format!("spec.{ours}");
+/// Describes an error of the parser for users.
+fn reason(error: &Error) -> String {
+    let lacks_marker = |source: &ExternalMessageSource| matches!(source, ExternalMessageSource::Parser(it) if matches!(it.kind(), ErrorKind::ExpectedDocumentStart));
+    let why = match error {
+        Error::Unexpected { expected: MAP, .. } => "must be a map".into(),
+        Error::Unexpected { expected: LIST, .. } => "must be a list".into(),
+        Error::Unexpected { expected: STRING, .. } => "must be a string".into(),
+        Error::InvalidScalar { ty: "i64" | "u32" | "u64", .. } => "must be a whole number".into(),
+        Error::InvalidScalar { ty: "boolean", .. } => "must be true or false".into(),
+        Error::SerdeUnknownField { field, expected, .. } => {
+            format!("unknown field `{field}`; allowed are {}", expected.join(", ")).into()
         }
-    }
-    if let Some(rest) = path.strip_prefix("restart") {
-        return format!("spec.restartPolicy{}", camel_case(rest));
-    }
-    // `mounts` has first the manifest's `volumes`, then its `tmpfs`.
-    if let Some((i, rest)) = path.strip_prefix("mounts[").and_then(|rest| rest.split_once(']'))
-        && let Ok(i) = i.parse::<usize>()
-    {
-        let is_volume = |mount: &&v1::Mount| mount.r#type() != v1::MountType::Tmpfs;
-        let volumes = container.mounts.iter().filter(is_volume).count();
-        let rest = camel_case(rest).replace("sizeBytes", "size");
-        return if i < volumes {
-            format!("spec.volumes[{i}]{rest}")
-        } else {
-            format!("spec.tmpfs[{}]{rest}", i - volumes)
-        };
-    }
-    let path = path.replace("].user", "].uid").replace("].group", "].gid").replace("].host_ip", "].hostIP");
-    format!("spec.{}", camel_case(&path))
-}
-
-/// Converts a name or path in snake case to camel case.
-#[must_use]
-pub fn camel_case(path: &str) -> String {
-    let mut capital = false;
-    let letters = path.chars().filter_map(|c| {
-        if c == '_' {
-            capital = true;
-            return None;
+        Error::SerdeUnknownVariant { variant, expected, .. } => {
+            format!("unknown variant `{variant}`; allowed are {}", expected.join(", ")).into()
         }
-        Some(if std::mem::take(&mut capital) { c.to_ascii_uppercase() } else { c })
-    });
-    letters.collect()
+        Error::ExternalMessage { source, .. } if lacks_marker(source) => {
+            "text follows the end of the object: put a line with --- between objects".into()
+        }
+        other => UserMessageFormatter.format_message(other),
+    };
+    // It may quote a key, which must not control the terminal.
+    why.chars().map(|c| if c.is_control() { c.escape_debug().to_string() } else { c.to_string() }).collect()
 }

@@ -2,21 +2,21 @@
 
 use warren_proto::v1;
 
-use crate::{Invalid, Object, Source, manifest_of, object, path_of_port, warnings};
+use crate::{Invalid, Object, Source, identity, manifest_of, read, warnings};
 
 /// Parses a document whose fourth line begins `rest`. Returns the object with its warnings, or the errors.
 fn parsed(kind: &str, rest: &str) -> Result<(Object, String), String> {
     let text = format!("apiVersion: warren.io/v1\nkind: {kind}\nmetadata: {{name: a}}\n{rest}\n");
     let source = Source { file: "m".into(), lines_before: 0, text };
     let shown = |all: Vec<Invalid>| all.iter().map(|one| one.shown(&source, "")).collect::<Vec<_>>().join("\n");
-    let object = object(&source).1.map_err(shown)?;
+    let object = read(&source).object.map_err(shown)?;
     let warnings = shown(warnings(&source, &object));
     Ok((object, warnings))
 }
 
 fn service(fields: &str) -> Result<v1::ServiceSpec, String> {
     match parsed("Service", &format!("spec: {{{fields}}}"))?.0 {
-        Object::Service(spec) => Ok(*spec),
+        Object::Service(spec) => Ok(spec),
         other => panic!("not a service: {other:?}"),
     }
 }
@@ -68,7 +68,7 @@ fn spellings_of_kubernetes_and_docker_keep_their_meaning() {
         assert_eq!(written(theirs), written(ours), "{theirs}");
     }
     for rest in ["", "spec:"] {
-        assert_eq!(parsed("volume", rest).expect("valid").0.name(), "volume a");
+        assert_eq!(parsed("volume", rest).expect("valid").0.name().to_string(), "volume a");
     }
 }
 
@@ -119,10 +119,35 @@ fn values_that_are_probably_not_meant_get_a_warning() {
 }
 
 #[test]
-fn a_port_is_traced_to_its_entry() {
-    let source = Source { file: "m".into(), lines_before: 0, text: "spec: {ports: [1-3:1-3, 80]}".to_owned() };
-    for (port, entry) in [(0, 0), (2, 0), (3, 1)] {
-        let path = |i: usize| format!("spec.ports[{i}].hostPort");
-        assert_eq!(path_of_port(&path(port), &source), Some(path(entry)));
+fn a_document_with_an_invalid_spec_still_names_its_object() {
+    let source = |stack: &str| {
+        let text = format!("apiVersion: v1\nkind: Config\nmetadata: {{name: a, {stack}}}\nspec: {{dta: 1}}");
+        Source { file: "m".into(), lines_before: 0, text }
+    };
+    for (field, stack) in [
+        ("", None),
+        ("stack: prod", Some("prod")),
+        ("namespace: prod", Some("prod")),
+        ("stack: default", Some("default")),
+    ] {
+        let found = identity(&source(field)).expect(field);
+        assert_eq!(found.name.to_string(), "config a");
+        assert_eq!(found.stack.as_ref().map(warren_spec::Stack::as_str), stack);
+        assert_eq!(read(&source(field)).identity, Some(found));
+    }
+    assert_eq!(identity(&source("stack: Prod")).expect_err("upper case").path, "metadata.stack");
+}
+
+#[test]
+fn an_external_object_has_nothing_but_its_name() {
+    let name = v1::ObjectName::new(v1::ObjectKind::Volume, "a");
+    assert_eq!(parsed("Volume", "spec: {external: true}").expect("valid").0, Object::External(name));
+    assert_eq!(parsed("Volume", "spec: {external: false}"), parsed("Volume", ""));
+    for (kind, spec, expected) in [
+        ("Secret", "spec: {external: true, stringData: a}", "m:4: spec.external: cannot be combined"),
+        ("Service", "spec: {external: true}", "m:4: spec.external: unknown field"),
+    ] {
+        let message = parsed(kind, spec).expect_err(spec);
+        assert!(message.starts_with(expected), "{message}");
     }
 }

@@ -1,14 +1,20 @@
 //! Input that is valid and used as it is, but probably not what its author meant.
 
-use warren_proto::v1::SecretKind;
+use warren_proto::v1::{SecretKind, object::Spec as Object};
 
-use crate::{Invalid, Object, Source, head::Head, scan};
+use crate::{
+    data::as_text,
+    head::Head,
+    invalid::{Invalid, Source},
+    scan,
+};
 
 /// Returns the warnings about a document from which `object` was parsed.
 #[must_use]
 pub fn warnings(source: &Source, object: &Object) -> Vec<Invalid> {
     let mut warnings = scan::lookalikes(&source.text);
-    if source.text.contains("annotations") && Head::of(source).is_ok_and(|head| !head.metadata.annotations.is_empty()) {
+    let is_annotated = |head: Head| head.metadata.annotations.is_some_and(|all| !all.is_empty());
+    if source.text.contains("annotations") && Head::of(source).is_ok_and(is_annotated) {
         warnings.push(Invalid::new("metadata.annotations", "have no effect, and are not stored"));
     }
     if let Object::Secret(request) = object {
@@ -25,8 +31,7 @@ pub fn warnings(source: &Source, object: &Object) -> Vec<Invalid> {
 
 /// Whether a value may come from a password that was taken for base64: it is short, needs no padding, and is not text.
 fn is_decoded_password(value: &[u8]) -> bool {
-    let is_text = |text: &str| text.chars().all(|c| !c.is_control() || c.is_ascii_whitespace());
-    value.len() <= 48 && value.len().is_multiple_of(3) && !str::from_utf8(value).is_ok_and(is_text)
+    value.len() <= 48 && value.len().is_multiple_of(3) && as_text(value).is_none()
 }
 
 /// Describes what `echo`, an editor or a clipboard has added to the value of a secret or config, without quoting it.

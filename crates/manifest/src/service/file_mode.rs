@@ -1,13 +1,17 @@
 //! Permission bits, which people write in octal and programs in decimal.
 
-use serde::{Deserialize, Deserializer, de};
+use schemars::JsonSchema;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use serde_saphyr::Spanned;
+
+use crate::{invalid::Invalid, shape::Shape};
 
 /// Permission bits, written in octal: `0440`, `0o440`, `440` or `"440"`.
 ///
 /// JSON has no octal numbers, so Kubernetes and most tools that convert YAML write `0400` as `256`. A bare number is
 /// refused if it is more plausible in decimal.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, JsonSchema)]
+#[schemars(with = "String")]
 pub(super) struct FileMode(pub(super) u32);
 
 /// How likely it is that somebody wants a mode.
@@ -50,6 +54,24 @@ impl<'de> Deserialize<'de> for FileMode {
         let is_quoted = text.defined.span().len() > text.value.len() as u64;
         let mode = if is_quoted { Self::octal(&text.value) } else { Self::unquoted(&text.value) };
         mode.map_err(de::Error::custom)
+    }
+}
+
+impl Serialize for FileMode {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&format_args!("{:04o}", self.0))
+    }
+}
+
+impl Shape for FileMode {
+    type Proto = u32;
+
+    fn read(&self) -> Result<u32, Invalid> {
+        Ok(self.0)
+    }
+
+    fn write(bits: u32) -> Option<Self> {
+        Some(Self(bits))
     }
 }
 
