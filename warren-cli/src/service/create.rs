@@ -194,6 +194,9 @@ pub(crate) struct Arguments {
     /// DNS answers for the service's name: its virtual address (vip) or container addresses (dnsrr).
     #[arg(long, value_enum, ignore_case = true, default_value = "vip", help_heading = "Network")]
     endpoint_mode: EndpointMode,
+    /// Containers of other stacks that may connect: STACK, STACK/SERVICE, or '*' for all; may be repeated.
+    #[arg(long, value_name = "STACK[/SERVICE]", help_heading = "Network")]
+    allow_from: Vec<String>,
     /// Secret to mount below /run/secrets: NAME, or
     /// source=NAME,target=FILE,mode=0400,uid=USER,gid=GROUP,on-update=restart|signal|none, or as an environment
     /// variable: source=NAME,env=VARIABLE; may be repeated. Files are owned by the container's user unless uid is set;
@@ -266,9 +269,14 @@ pub(crate) struct Arguments {
     args: Vec<String>,
 }
 
+#[expect(clippy::needless_update, reason = "a new field without a flag keeps its default")]
 fn spec(arguments: &Arguments) -> v1::ServiceSpec {
     let amounts = |cpu: Option<i64>, memory: Option<i64>| {
-        Some(v1::ResourceAmounts { cpu_millis: cpu.unwrap_or(0), memory_bytes: memory.unwrap_or(0) })
+        Some(v1::ResourceAmounts {
+            cpu_millis: cpu.unwrap_or(0),
+            memory_bytes: memory.unwrap_or(0),
+            ..Default::default()
+        })
     };
     let (condition, attempts) = arguments.restart;
     let network = match arguments.network {
@@ -319,7 +327,6 @@ fn spec(arguments: &Arguments) -> v1::ServiceSpec {
             mounts: arguments.mount.clone(),
             network: network.into(),
             pull_policy: pull_policy.into(),
-            image_digest: String::new(),
             secrets: arguments.secret.clone(),
             configs: arguments.config.clone(),
             registry_secret: arguments.registry_secret.clone(),
@@ -338,19 +345,24 @@ fn spec(arguments: &Arguments) -> v1::ServiceSpec {
                 timeout: arguments.health_timeout,
                 retries: arguments.health_retries.unwrap_or(0),
                 start_period: arguments.health_start_period,
+                ..Default::default()
             }),
+            ..Default::default()
         }),
         resources: Some(v1::Resources {
             reservations: amounts(arguments.reserve_cpu, arguments.reserve_memory),
             limits: amounts(arguments.limit_cpu, arguments.limit_memory),
+            ..Default::default()
         }),
         restart: Some(v1::RestartPolicy {
             condition: condition.into(),
             delay,
             max_attempts: arguments.restart_max_attempts.max(attempts),
+            ..Default::default()
         }),
         ports: arguments.publish.concat(),
         endpoint_mode: endpoint_mode.into(),
+        allow_from: arguments.allow_from.clone(),
         constraints: arguments.constraint.clone(),
         lost_after: arguments.lost_after,
         drain_delay: arguments.drain_delay,
@@ -362,14 +374,16 @@ fn spec(arguments: &Arguments) -> v1::ServiceSpec {
             }
             .into(),
             monitor: arguments.update_monitor,
+            ..Default::default()
         }),
+        ..Default::default()
     }
 }
 
 pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
-    let spec = spec(&arguments);
+    let (spec, stack) = (spec(&arguments), client.stack().to_proto());
     loopback::check_supported(client, &spec).await?;
-    let request = v1::CreateServiceRequest { spec: Some(spec), request_id: request_id() };
+    let request = v1::CreateServiceRequest { spec: Some(spec), request_id: request_id(), stack };
     let service = client
         .services()
         .await?
