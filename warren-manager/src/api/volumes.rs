@@ -1,6 +1,6 @@
 //! gRPC service `Volumes`: creates, lists and deletes volumes.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, volumes_server};
@@ -88,6 +88,35 @@ fn checked(request: &v1::CreateVolumeRequest, policy: &warren_spec::Policy) -> R
     }
 }
 
+/// Returns where a volume is that Warren does not create itself: its NFS server, if any, and its directory.
+fn location(volume: &Volume) -> Option<(Option<&str>, &Path)> {
+    let option = |name: &str| volume.options.get(name).map(String::as_str);
+    let device = option("device")?;
+    if option("type")? == "bind" {
+        return Some((None, Path::new(device)));
+    }
+    let server = option("o")?.split(',').find_map(|option| option.strip_prefix("addr="))?;
+    Some((Some(server), Path::new(device.split_once(":/")?.1)))
+}
+
+/// Checks that the same manifest in two stacks does not give an exclusive directory two users.
+fn check_exclusive(state: &State, volume: &Volume) -> Result<(), Invalid> {
+    let Some(own) = location(volume) else { return Ok(()) };
+    let clashes = |other: &&Arc<Volume>| {
+        let is_apart = volume.is_local() && volume.node.as_ref().zip(other.node.as_ref()).is_some_and(|(a, b)| a != b);
+        other.stack != volume.stack
+            && (volume.exclusive || other.exclusive)
+            && location(other) == Some(own)
+            && !is_apart
+    };
+    let Some(other) = state.volumes().find(clashes) else { return Ok(()) };
+    let why = format!(
+        "stack {} cannot share it with volume {:?} of stack {}, because one of them is exclusive: choose another directory",
+        volume.stack, other.name, other.stack
+    );
+    Err(Invalid::new("driver_options.device", why))
+}
+
 fn shown(volume: &Volume, state: &State) -> v1::Volume {
     let uses = |service: &&Arc<crate::state::Service>| {
         service.stack == volume.stack && needed_volumes(&service.spec.container).any(|name| name == volume.name)
@@ -108,7 +137,7 @@ impl Volumes {
             "" => None,
             name => Some(lookup::node(state, name)?.id.clone()),
         };
-        Ok(Volume {
+        let volume = Volume {
             id: VolumeId::generate(&*self.0.environment),
             stack: support::writable_stack(state, &request.stack)?,
             version: 0,
@@ -118,7 +147,9 @@ impl Volumes {
             created_at: self.0.environment.now(),
             node,
             exclusive: request.exclusive,
-        })
+        };
+        check_exclusive(state, &volume)?;
+        Ok(volume)
     }
 
     async fn create(&self, mut request: v1::CreateVolumeRequest) -> Result<v1::Volume, Error> {

@@ -159,7 +159,7 @@ impl State {
     /// A certificate by name.
     #[must_use]
     pub fn certificate_named(&self, stack: &Stack, name: &str) -> Option<&Arc<TlsCertificate>> {
-        self.certificates.named(&stack.qualify(name))
+        self.certificates.named_in(stack, &stack.qualify(name))
     }
 
     pub(super) fn put_certificate(

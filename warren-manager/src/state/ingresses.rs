@@ -121,7 +121,10 @@ impl Ingress {
     pub(crate) fn qualified_spec(&self) -> v1::IngressSpec {
         let mut spec = self.spec.clone();
         spec.visit_names(&mut |name| {
-            if !name.is_empty() {
+            if name.contains('/') {
+                // Earlier versions stored such names. They must not lead to another stack.
+                *name = format!("{}/{name}", self.stack);
+            } else if !name.is_empty() {
                 *name = self.stack.qualify(name);
             }
         });
@@ -190,7 +193,7 @@ impl State {
     /// An ingress by name.
     #[must_use]
     pub fn ingress_named(&self, stack: &Stack, name: &str) -> Option<&Arc<Ingress>> {
-        self.ingresses.named(&stack.qualify(name))
+        self.ingresses.named_in(stack, &stack.qualify(name))
     }
 
     /// An ingress by id.

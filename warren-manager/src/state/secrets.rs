@@ -133,7 +133,7 @@ impl State {
     /// A secret or config by name.
     #[must_use]
     pub fn secret_named(&self, stack: &Stack, kind: v1::SecretKind, name: &str) -> Option<&Arc<Secret>> {
-        self.secrets.named(&secret_key(stack, kind, name))
+        self.secrets.named_in(stack, &secret_key(stack, kind, name))
     }
 
     /// Returns the services and ingresses that use a secret or config of this name.

@@ -164,7 +164,7 @@ impl State {
     /// A service by name.
     #[must_use]
     pub fn service_named(&self, stack: &Stack, name: &str) -> Option<&Arc<Service>> {
-        self.services.named(&stack.qualify(name))
+        self.services.named_in(stack, &stack.qualify(name))
     }
 
     /// The services of all stacks that publish a port, with any protocol.

@@ -123,6 +123,11 @@ impl<R: Record> Table<R> {
         self.records.get(self.names.get(name)?)
     }
 
+    /// Returns an object of a stack. The name alone is not enough: `prod/db` in `default` is that of `db` in `prod`.
+    pub(super) fn named_in(&self, stack: &Stack, name: &R::Name) -> Option<&Arc<R>> {
+        self.named(name).filter(|record| record.stack() == stack)
+    }
+
     pub(super) fn contains(&self, id: &R::Id) -> bool {
         self.records.contains_key(id)
     }

@@ -119,7 +119,7 @@ impl State {
     /// A volume by name.
     #[must_use]
     pub fn volume_named(&self, stack: &Stack, name: &str) -> Option<&Arc<Volume>> {
-        self.volumes.named(&stack.qualify(name))
+        self.volumes.named_in(stack, &stack.qualify(name))
     }
 
     /// Returns the volumes deleted after a revision, as far back as deletions are kept.

@@ -88,3 +88,33 @@ async fn the_calls_of_released_clients_keep_their_errors() {
     let status = manager.services().apply_services(tokio_stream::iter(requests)).await.expect_err("refused");
     assert_eq!((status.code(), manager.objects("").await.as_str()), (Code::AlreadyExists, ""));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_slash_in_a_name_does_not_lead_to_another_stack() {
+    let manager = Manager::current().await;
+    manager.apply("prod", &[secret("key", "a"), volume("data"), service("web")]).await;
+    for object in [
+        secret("prod/key", "b"),
+        ingress("site", "a.example", "prod/web"),
+        object(json!({"external": {"kind": "OBJECT_KIND_VOLUME", "name": "prod/data"}})),
+    ] {
+        assert_eq!(manager.refused(request("", &[object])).await.len(), 1);
+    }
+    let objects = vec![volume("prod/data").name(), service("prod/web").name()];
+    let request = v1::DeleteObjectsRequest { objects, volumes: true, ..Default::default() };
+    manager.stacks().delete_objects(request).await.expect("they are absent");
+    assert_eq!(manager.objects("prod").await, "secret key, volume data, service web");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stacks_do_not_share_an_exclusive_directory() {
+    let manager = Manager::current().await;
+    let nfs = |device: &str| {
+        let options = json!({"type": "nfs", "device": device, "o": "addr=192.0.2.1"});
+        [object(json!({"volume": {"name": "data", "exclusive": true, "driverOptions": options}}))]
+    };
+    manager.apply("prod", &nfs(":/db")).await;
+    let refused = manager.refused(request("staging", &nfs("files:/db/"))).await;
+    assert!(refused[0].why.contains("stack staging") && refused[0].why.contains("stack prod"), "{refused:?}");
+    manager.apply("staging", &nfs(":/other")).await;
+}

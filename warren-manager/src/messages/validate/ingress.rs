@@ -139,11 +139,20 @@ pub(crate) fn backends(path: &v1::IngressPath) -> impl Iterator<Item = (String, 
     path.backend.iter().map(|backend| ("backend".to_owned(), backend)).chain(several)
 }
 
+/// Checks that a reference names no stack.
+fn unqualified(field: String, name: &str) -> Result<(), Invalid> {
+    if name.contains('/') {
+        return invalid(field, format!("{name:?} is not a name: an ingress refers only to objects of its own stack"));
+    }
+    Ok(())
+}
+
 /// Checks that these are a service, and a port on which its containers can listen.
 fn service(field: impl Fn(&str) -> String, name: &str, port: u32) -> Result<(), Invalid> {
     if name.is_empty() {
         return invalid(field("service_name"), "is missing");
     }
+    unqualified(field("service_name"), name)?;
     if !(1..=65535).contains(&port) {
         return invalid(field("port"), format!("{port} is not between 1 and 65535"));
     }
@@ -525,6 +534,7 @@ fn tls(spec: &mut v1::IngressSpec) -> Result<(), Invalid> {
     if tls.secret_name.is_empty() {
         return invalid("spec.tls.secret_name", "is missing");
     }
+    unqualified("spec.tls.secret_name".to_owned(), &tls.secret_name)?;
     if !tls.client_ca_secret.is_empty() {
         object_name(&tls.client_ca_secret).map_err(|it| Invalid::new("spec.tls.client_ca_secret", it.why))?;
         if tls.allow_http {
