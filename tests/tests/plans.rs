@@ -128,10 +128,12 @@ fn prune_and_delete_remove_only_what_they_are_asked_to() {
 
     shell.write("empty.yaml", "");
     shell.write("broken.yaml", "kind: [");
+    shell.write("comment.yaml", "---\n# Source: db\n");
     for (files, code, why) in [
         ("app", 2, "rest.yaml was skipped"),
         ("empty.yaml", 2, "nothing to apply"),
         ("app/key.yaml -f empty.yaml", 2, "empty.yaml is empty"),
+        ("app/key.yaml -f comment.yaml", 2, "comment.yaml is empty"),
         ("app/key.yaml -f broken.yaml", 2, "broken.yaml:1"),
         ("app/key.yaml -f missing.yaml", 1, "missing.yaml"),
     ] {

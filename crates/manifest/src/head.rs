@@ -49,6 +49,7 @@ shape! {
         /// Unique among the objects of its kind and stack.
         pub(crate) name: String,
         /// Default: that of `--stack`, or `default`.
+        #[serde(default, deserialize_with = "present")]
         pub(crate) stack | "namespace": Option<String>,
         pub(crate) labels: Option<Pairs>,
         /// Ignored, with a warning.
@@ -56,6 +57,11 @@ shape! {
         #[schemars(with = "Option<BTreeMap<String, serde_json::Value>>")]
         pub(crate) annotations: Option<BTreeMap<String, IgnoredAny>>,
     }
+}
+
+/// Reads a key without a value as an empty text, not as absent.
+fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    Ok(Some(Option::deserialize(deserializer)?.unwrap_or_default()))
 }
 
 /// All are optional, so that a misspelt field is reported as unknown rather than as missing.
@@ -96,7 +102,11 @@ impl Head {
             let why = format!("{kind:?} is not a kind: use Service, Secret, Config, Volume, Ingress or Certificate");
             return Err(Invalid::new("kind", why));
         };
-        let stack = metadata.stack.as_deref().filter(|name| !name.is_empty()).map(str::parse::<Stack>).transpose();
+        // As a template leaves it whose variable is not set.
+        if metadata.stack.as_deref() == Some("") {
+            return Err(Invalid::new("metadata.stack", "is empty: name a stack, or leave it out"));
+        }
+        let stack = metadata.stack.as_deref().map(str::parse::<Stack>).transpose();
         let stack = stack.map_err(|error| Invalid::new("metadata.stack", error.to_string()))?;
         Ok(Identity { name: v1::ObjectName::new(kind, &metadata.name), stack, external: false })
     }

@@ -1,6 +1,6 @@
 //! Reads the documents of a file.
 
-use serde::{Deserialize, Serialize};
+use serde::{Serialize, de::DeserializeOwned};
 use serde_json::json;
 use warren_proto::v1::{self, ObjectKind, SecretKind, object::Spec as Object};
 
@@ -51,16 +51,20 @@ fn after_marker(line: &str) -> Option<&str> {
     (rest.is_empty() || rest.starts_with([' ', '\t'])).then_some(rest)
 }
 
-/// Reads which object a document is about. Of its spec, only `external` must be valid.
+/// Reads which object a document is about. Its spec need not be complete, but a misspelt `external` is an error.
 pub fn identity(source: &Source) -> Result<Identity, Invalid> {
-    #[derive(Deserialize)]
-    struct OnlyExternal {
-        external: Option<bool>,
+    fn is_external<T: DeserializeOwned + Serialize>(source: &Source) -> Result<bool, Invalid> {
+        Ok(json!(spec::<Option<T>>(source)?)["external"] == true)
     }
 
     scan::check(&source.text)?;
     let identity = Head::of(source)?.identity()?;
-    let external = spec::<Option<OnlyExternal>>(source)?.is_some_and(|spec| spec.external == Some(true));
+    let external = match identity.name.kind() {
+        ObjectKind::Volume => is_external::<VolumeSpec>(source)?,
+        ObjectKind::Certificate => is_external::<CertificateSpec>(source)?,
+        ObjectKind::Secret | ObjectKind::Config => is_external::<SecretSpec>(source)?,
+        ObjectKind::Service | ObjectKind::Ingress | ObjectKind::Unspecified => false,
+    };
     Ok(Identity { external, ..identity })
 }
 

@@ -121,7 +121,7 @@ fn values_that_are_probably_not_meant_get_a_warning() {
 #[test]
 fn a_document_with_an_invalid_spec_still_names_its_object() {
     let source = |stack: &str| {
-        let text = format!("apiVersion: v1\nkind: Config\nmetadata: {{name: a, {stack}}}\nspec: {{dta: 1}}");
+        let text = format!("apiVersion: v1\nkind: Config\nmetadata: {{name: a, {stack}}}\nspec: {{}}");
         Source { file: "m".into(), lines_before: 0, text }
     };
     for (field, stack) in [
@@ -135,7 +135,11 @@ fn a_document_with_an_invalid_spec_still_names_its_object() {
         assert_eq!(found.stack.as_ref().map(warren_spec::Stack::as_str), stack);
         assert_eq!(read(&source(field)).identity, Some(found));
     }
-    assert_eq!(identity(&source("stack: Prod")).expect_err("upper case").path, "metadata.stack");
+    for field in ["stack: Prod", "stack: ''", "stack: ~"] {
+        assert_eq!(identity(&source(field)).expect_err(field).path, "metadata.stack");
+    }
+    let misspelt = Source { text: source("").text.replace("{}", "{externl: true}"), ..source("") };
+    assert_eq!(identity(&misspelt).expect_err("unknown").path, "spec.externl");
 }
 
 #[test]

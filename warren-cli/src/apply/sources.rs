@@ -81,7 +81,7 @@ fn read(files: &[PathBuf], purpose: Purpose) -> Result<Vec<Source>, Error> {
         bytes_left -= bytes.len();
         let text = warren_input::decode(&bytes).map_err(|error| failed(error.into()))?;
         // As a failed template leaves it.
-        if purpose == Purpose::Prune && text.trim().is_empty() && files.len() > 1 {
+        if purpose == Purpose::Prune && documents(&text).next().is_none() && files.len() > 1 {
             return Err(Error::Usage(format!(
                 "cannot prune: {} is empty; remove it if that is intended",
                 file.display()
@@ -130,6 +130,10 @@ fn overlooked(mut directories: Vec<PathBuf>, files: &[PathBuf]) -> Result<Option
             match classify(&path) {
                 Entry::Manifest if !seen.contains(&real(&path)) => return Ok(Some(path)),
                 Entry::Directory if seen.insert(real(&path)) => directories.push(path),
+                // A dangling link may stand for a directory of manifests.
+                Entry::Skipped(_) if path.extension().is_none() => {
+                    fs::metadata(&path).map_err(|source| Error::File { path: path.clone(), source })?;
+                }
                 _ => {}
             }
         }
