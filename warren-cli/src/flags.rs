@@ -93,7 +93,11 @@ pub(crate) fn named(status: Status) -> Error {
     if violations.is_empty() {
         return Error::Usage(status.message().to_owned());
     }
-    let shown = violations.iter().map(|Violation { field, why, .. }| format!("{}: {why}", option(field)));
+    let shown = violations.iter().map(|Violation { field, why, cause }| {
+        // `--secret NAME` is the usual form, which has no key.
+        let whole = field.strip_suffix(".source").filter(|_| *cause == warren_proto::v1::Cause::UnknownReference);
+        format!("{}: {why}", option(whole.unwrap_or(field)))
+    });
     let more = (omitted > 0).then(|| format!("and {omitted} more"));
     Error::Usage(shown.chain(more).collect::<Vec<_>>().join("; "))
 }
