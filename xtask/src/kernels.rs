@@ -79,6 +79,7 @@ const SHORT: Boot = Boot {
         CONNECTIONS,
         CONTENTION,
         ANSWERS,
+        ISOLATION,
         Suite {
             name: "machines",
             tests: Tests::Only(&["a_container_and_its_dns_query", "chosen_oci_runtime", "a_small_board"]),
@@ -159,7 +160,9 @@ const CONNECTIONS: Suite = Suite { name: "connections", tests: Tests::Only(&["by
 const CONTENTION: Suite =
     Suite { name: "contention", tests: Tests::Only(&["observed_workload_that_run_out", "a_busy_observed"]) };
 const ANSWERS: Suite = Suite { name: "answers", tests: Tests::Only(&["names_resolve_while"]) };
-const SUITES: [Suite; 12] = [
+const ISOLATION: Suite = Suite { name: "isolation", tests: Tests::Only(&["before_it_is_listed"]) };
+const SUITES: [Suite; 13] = [
+    ISOLATION,
     FAILING_NAMES,
     CONNECTIONS,
     CONTENTION,

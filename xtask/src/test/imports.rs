@@ -187,7 +187,8 @@ fn definition(names: &Names, at: &str, path: &[String]) -> String {
         _ if names.contains_key(&inner) => definition(names, &inner, rest),
         _ => {
             let mut imports = names[at].iter().filter(|found| found.is_import).map(|found| &found.segments);
-            let import = imports.find(|import| import.last() == Some(name) && import[0] != *name);
+            // A macro may import a name from its own module.
+            let import = imports.find(|it| it.last() == Some(name) && it[0] != *name && it.join("::") != inner);
             import.map_or_else(|| at.to_owned(), |import| definition(names, at, import))
         }
     }
