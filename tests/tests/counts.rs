@@ -140,7 +140,11 @@ fn repeated_and_abandoned_requests(cluster: &Cluster, manager: &Manager) {
         container: Some(v1::ContainerSpec { image: image_name().to_owned(), ..Default::default() }),
         ..Default::default()
     };
-    let create = v1::CreateServiceRequest { spec: Some(spec), request_id: format!("request-{}", manager.id()) };
+    let create = v1::CreateServiceRequest {
+        spec: Some(spec),
+        request_id: format!("request-{}", manager.id()),
+        ..Default::default()
+    };
     let increases = [
         ("service_create_duration_seconds_count", 1),
         ("api_requests_total CreateService OK", 2),

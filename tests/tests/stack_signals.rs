@@ -5,8 +5,8 @@ use warren_tests::{DnsServer, World, run, until};
 
 const SERVER: &str = "echo well >/tmp/index.html; exec httpd -f -p 8000 -h /tmp";
 const CONNECTS: &str = "warren_tcp_connects_total";
-/// A name of the maximum length, for a stack and its service.
-const LONG: &str = "a-name-of-sixty-three-characters-which-is-all-that-a-label-fits";
+/// The longest name that leaves room for a slot, for a stack and its service.
+const LONG: &str = "a-name-of-sixty-one-characters-which-is-all-that-a-label-fits";
 
 fn json(world: &World, arguments: &[&str]) -> Value {
     serde_json::from_str(&world.warren(&[arguments, &["--format", "json"]].concat()).succeeded()).expect("JSON")

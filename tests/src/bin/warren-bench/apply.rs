@@ -38,7 +38,8 @@ fn settle(leader: &Manager, stack: &str, revision: u64) {
 
 pub(crate) fn measure() {
     let world = World::empty("bench-apply");
-    let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name));
+    // With the default interval of snapshots, not that of the tests.
+    let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name).with(&["--snapshot-after", "5000"]));
     let _ = cluster::found(&mut managers);
     let leader = &managers[cluster::leader(&managers)];
     let file = world.path("services.yaml");

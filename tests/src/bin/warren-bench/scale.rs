@@ -477,7 +477,7 @@ fn control_plane() {
                 container: Some(v1::ContainerSpec { image: "demo".to_owned(), ..Default::default() }),
                 ..Default::default()
             };
-            let request = v1::CreateServiceRequest { spec: Some(spec), request_id: String::new() };
+            let request = v1::CreateServiceRequest { spec: Some(spec), ..Default::default() };
             services.create_service(request).await.expect("created");
         }
         began.elapsed()
