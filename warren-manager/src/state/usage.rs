@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use warren_proto::v1;
 use warren_spec::Stack;
 
-use super::{Container, EARLIER_REVISIONS_USE, State, Volume, needed_volumes};
+use super::{Container, EARLIER_REVISIONS_USE, INGRESSES, SCHEMA_17, Secret, Service, State, Volume, needed_volumes};
 
 impl State {
     /// Returns the names of a stack's services whose container spec matches, or that still run a container with such a
@@ -22,6 +22,47 @@ impl State {
             users.extend(of_containers.map(|container| container.service_name.clone()));
         }
         users.into_iter().collect()
+    }
+
+    /// Returns the services that mount a secret or config, and ask for this action when its value changes.
+    pub(crate) fn services_mounting(
+        &self,
+        secret: &Secret,
+        action: v1::OnUpdate,
+    ) -> impl Iterator<Item = &Arc<Service>> {
+        self.services().filter(move |service| {
+            let container = &service.spec.container;
+            let mounts = if secret.kind == v1::SecretKind::Config { &container.configs } else { &container.secrets };
+            service.stack == secret.stack
+                && mounts.iter().any(|it| it.source == secret.name && it.on_update() == action)
+        })
+    }
+
+    /// Returns the services whose containers are replaced when a secret or config changes. Jobs with the restart
+    /// condition `Never` are left alone: they would run a second time.
+    pub(crate) fn services_restarted_by(&self, secret: &Secret) -> impl Iterator<Item = &Arc<Service>> {
+        // Earlier versions renew jobs too, and all managers must do the same.
+        self.services_mounting(secret, v1::OnUpdate::Restart).filter(|service| {
+            service.spec.restart.condition() != v1::RestartCondition::Never || self.schema() < INGRESSES
+        })
+    }
+
+    /// Gives a new revision to the services that a changed secret or config restarts. It takes the place of an unused
+    /// one from the same transaction, so that a rollback does not return to a revision that never ran.
+    pub(super) fn renew_containers_with(&mut self, secret: &Secret) {
+        let services: Vec<_> = self.services_restarted_by(secret).map(|service| Service::clone(service)).collect();
+        for mut service in services {
+            let key = (service.id.clone(), service.generation);
+            let is_new = self.revisions.get(&key).is_some_and(|current| current.made_at == self.revision);
+            if is_new && !self.users.contains_key(&key) && self.schema() >= SCHEMA_17 {
+                self.revisions.remove(&key);
+            } else {
+                service.generation += 1;
+            }
+            self.insert_revision(&service, self.revision);
+            self.services.put(service, self.revision);
+            self.prune_revisions(&key.0);
+        }
     }
 
     /// Returns the names of the services that use a volume.
