@@ -158,9 +158,16 @@ fn a_package_is_installed_upgraded_and_purged_without_a_trace() {
 fn cargo_install_gives_kernel_timings_and_an_ingress() {
     let root = tempfile::tempdir().expect("a directory");
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("a workspace");
+    let target = workspace.join("target/install");
+    // cargo would reuse Warren's crates of an earlier commit, whose checkout is unchanged.
+    let mut clean = without_settings(env!("CARGO"));
+    clean.current_dir(workspace).args(["clean", "--workspace", "--target-dir"]).arg(&target);
+    if target.exists() {
+        let _ = World::run(&mut clean).succeeded();
+    }
     let mut install = without_settings(env!("CARGO"));
     install.args(["install", "--git", &format!("file://{}", workspace.display()), "warren-cli", "--locked", "--debug"]);
-    install.arg("--root").arg(root.path()).arg("--target-dir").arg(workspace.join("target/install"));
+    install.arg("--root").arg(root.path()).arg("--target-dir").arg(target);
     let installed = install.env_remove("RUSTC_WORKSPACE_WRAPPER").output().expect("cargo runs");
     assert!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
     for version in CONTAINERD_VERSIONS {
