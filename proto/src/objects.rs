@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::v1::{ObjectKind, ObjectName, SecretKind, object::Spec};
+use crate::v1::{ObjectKind, ObjectName, SecretKind, ServiceSpec, object::Spec};
 
 impl ObjectKind {
     /// Returns the kind as messages name it, like `service`.
@@ -16,6 +16,7 @@ impl ObjectKind {
             Self::Certificate => "certificate",
             Self::Service => "service",
             Self::Ingress => "ingress",
+            Self::Job => "job",
         }
     }
 }
@@ -40,12 +41,20 @@ impl fmt::Display for ObjectName {
     }
 }
 
+impl ServiceSpec {
+    /// Returns whether it describes a service or a job.
+    #[must_use]
+    pub fn kind(&self) -> ObjectKind {
+        if self.job.is_some() { ObjectKind::Job } else { ObjectKind::Service }
+    }
+}
+
 impl Spec {
     /// Returns the object's kind and name.
     #[must_use]
     pub fn name(&self) -> ObjectName {
         match self {
-            Self::Service(spec) => ObjectName::new(ObjectKind::Service, &spec.name),
+            Self::Service(spec) => ObjectName::new(spec.kind(), &spec.name),
             Self::Secret(secret) => ObjectName::new(secret.kind().into(), &secret.name),
             Self::Volume(volume) => ObjectName::new(ObjectKind::Volume, &volume.name),
             Self::Ingress(spec) => ObjectName::new(ObjectKind::Ingress, &spec.name),

@@ -2,7 +2,6 @@
 //! Shared by the manager, which rejects invalid values, and the agent, which applies valid ones. No I/O.
 
 mod architecture;
-mod backoff;
 mod capability;
 mod controller;
 mod duration;
@@ -19,7 +18,6 @@ mod ulimit;
 mod user;
 
 pub use architecture::architecture;
-pub use backoff::{HEALTHY_AFTER, backoff};
 pub use capability::{CAPABILITIES, capability};
 pub use controller::{Controller, Controllers};
 pub use duration::{coarse, not_ready_after};
