@@ -73,6 +73,8 @@ pub(crate) enum Error {
     NoTcpIngress,
     #[error("service {service} is not ready after {} s ({counts}): {why}", after.as_secs())]
     NotReady { service: String, counts: String, after: Duration, why: String },
+    #[error("job {job} has not completed after {} s: {why}", after.as_secs())]
+    NotCompleted { job: String, after: Duration, why: String },
     #[error("service {service} exited with code {code}")]
     ServiceExited { service: String, code: i32 },
     #[error("service {service}: {why}")]
@@ -182,6 +184,7 @@ impl Error {
             Self::SeveralManagers(_) => 2,
             Self::NotEmpty { .. }
             | Self::NotReady { .. }
+            | Self::NotCompleted { .. }
             | Self::NotGone { .. }
             | Self::NotEnded { .. }
             | Self::ServiceFailed { .. }
