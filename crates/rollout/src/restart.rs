@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use warren_proto::v1::{self, ContainerState, RestartCondition};
 
+use crate::time::unix;
+
 /// Default delay before the first restart.
 pub const DELAY: Duration = Duration::from_secs(1);
 /// The delay doubles up to this, unless the policy's own is longer.
@@ -26,11 +28,10 @@ impl Exit {
     /// Reads the status of an ended container.
     #[must_use]
     pub fn new(status: &v1::ContainerStatus, earlier_failures: u32) -> Self {
-        let time = |at: pbjson_types::Timestamp| Duration::new(at.seconds.unsigned_abs(), at.nanos.unsigned_abs());
         let ran = status.started_at.zip(status.finished_at);
         Self {
             has_failed: matches!(status.state(), ContainerState::Failed | ContainerState::Rejected),
-            ran_for: ran.map_or(Duration::ZERO, |(from, to)| time(to).saturating_sub(time(from))),
+            ran_for: ran.map_or(Duration::ZERO, |(from, to)| unix(Some(to)).saturating_sub(unix(Some(from)))),
             earlier_failures,
         }
     }

@@ -1,0 +1,79 @@
+use v1::ContainerState::{self, Complete, Failed, Pending, Running};
+
+use super::*;
+use crate::{
+    fixtures::{one, service},
+    time::span,
+};
+
+fn at(seconds: i64) -> Option<pbjson_types::Timestamp> {
+    Some(pbjson_types::Timestamp { seconds, nanos: 0 })
+}
+
+/// A container of the current revision that was created, and entered its state, at this second.
+fn since(seconds: i64, slot: u32, state: ContainerState) -> v1::Container {
+    let mut container = v1::Container { created_at: at(seconds), ..one((slot, 2, state)) };
+    container.status.get_or_insert_default().changed_at = at(seconds);
+    container
+}
+
+fn web(deployment: Option<v1::Deployment>) -> v1::Service {
+    v1::Service { deployment, ..service(2, v1::RestartCondition::Any) }
+}
+
+fn in_phase(phase: DeploymentPhase) -> v1::Deployment {
+    v1::Deployment { phase: phase.into(), ..Default::default() }
+}
+
+const NOW: Duration = Duration::from_secs(100);
+
+#[test]
+fn by_default_only_the_first_container_of_a_deployment_must_be_stable() {
+    let containers = [since(90, 1, Running), since(98, 2, Running)];
+    let outcome = |service, stable| {
+        let Judgement { rollout, expires_in } = judge(service, &containers, stable, NOW);
+        (rollout.state(), expires_in)
+    };
+    let deployed = |end| web(Some(v1::Deployment { ended_at: at(end), ..in_phase(DeploymentPhase::Succeeded) }));
+    let not_yet = (RolloutState::Progressing, Some(Duration::from_secs(3)));
+    assert_eq!(outcome(deployed(99), None), (RolloutState::Complete, None));
+    assert_eq!(outcome(deployed(99), Some(STABLE)), not_yet);
+    assert_eq!(outcome(deployed(95), None), not_yet, "scaled up after the deployment");
+    assert_eq!(outcome(web(None), None), not_yet);
+}
+
+#[test]
+fn an_active_deployment_decides_the_state() {
+    let containers = [since(1, 1, Running), since(1, 2, Running)];
+    let state = |deployment| judge(web(Some(deployment)), &containers, None, NOW).rollout.state();
+    let rolling = || in_phase(DeploymentPhase::Rolling);
+    let verdict = Some(v1::Verdict { reason: VerdictReason::Deadline.into(), ..Default::default() });
+    let overdue = |deadline| v1::Deployment { verdict: verdict.clone(), deadline: at(deadline), ..rolling() };
+    assert_eq!(state(rolling()), RolloutState::Progressing);
+    assert_eq!(state(in_phase(DeploymentPhase::AwaitingPromotion)), RolloutState::AwaitingPromotion);
+    assert_eq!(state(v1::Deployment { paused: true, ..rolling() }), RolloutState::Paused);
+    assert_eq!(state(overdue(99)), RolloutState::Failed);
+    assert_eq!(state(overdue(700)), RolloutState::Progressing, "it has made progress since");
+}
+
+#[test]
+fn planned_waits_are_progress_and_repeated_attempts_are_not() {
+    let stalled = |phase, containers: &[v1::Container]| {
+        span(judge(web(Some(in_phase(phase))), containers, Some(Duration::ZERO), NOW).rollout.stalled_for).as_secs()
+    };
+    let (rolling, watching) = (DeploymentPhase::Rolling, DeploymentPhase::Watching);
+    let again = [since(80, 1, Failed), v1::Container { failures: 3, ..since(99, 1, Running) }];
+    assert_eq!(stalled(rolling, &[since(10, 1, Running), since(70, 2, Running)]), 30);
+    assert_eq!(stalled(rolling, &[v1::Container { created_at: at(10), ..since(99, 1, Pending) }]), 90);
+    assert_eq!(stalled(rolling, &again), 100);
+    assert_eq!(stalled(rolling, &[since(98, 1, Complete), since(99, 1, Running)]), 100);
+    assert_eq!(stalled(watching, &[since(10, 1, Running)]), 0);
+    assert_eq!(stalled(watching, &again), 100);
+}
+
+#[test]
+fn a_run_makes_progress_while_its_process_runs() {
+    let run = v1::JobRun { state: JobRunState::Running.into(), ..Default::default() };
+    let stalled = |state| span(judge_run(web(None), Some(&run), Some(&since(10, 1, state)), NOW).rollout.stalled_for);
+    assert_eq!([Running, Pending].map(|state| stalled(state).as_secs()), [0, 90]);
+}

@@ -1,0 +1,135 @@
+//! `GetRollout`: judges a service or job, together with what it depends on, and holds the call until there is a result.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use warren_proto::v1::{self, DeploymentPhase, JobRunState, RolloutState};
+use warren_rollout::{Judgement, time::unix};
+
+use crate::{
+    api::{Context, Error, containers, lookup},
+    control::dependencies,
+    ids::ServiceId,
+    messages::validate::Invalid,
+    state::{Mode, Service, State},
+};
+
+/// Maximum time for which a call is held.
+const MAX_WAIT: Duration = Duration::from_secs(30);
+/// How long to wait for all nodes that are not down to send requests to the ready containers.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often a held call is judged although its service is unchanged: its nodes and dependencies matter too.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum time between two looks of a held call at the state, however often that changes.
+const PACE: Duration = Duration::from_millis(25);
+/// Maximum length of a chain of dependencies that is followed.
+const MAX_DEPTH: usize = 100;
+
+pub(super) async fn get(context: &Context, request: v1::GetRolloutRequest) -> Result<v1::Rollout, Error> {
+    let stable = duration("stable", request.stable)?;
+    let until = Instant::now() + duration("wait", request.wait)?.unwrap_or_default().min(MAX_WAIT);
+    let id = lookup::workload(&context.store.read().await?, &request.service)?.id.clone();
+    let (mut revision, mut confirmed) = (request.revision, None);
+    loop {
+        let state = context.store.view();
+        let service = lookup::workload(&state, id.as_str())?;
+        let Judgement { rollout, expires_in } = judge(context, &state, &service, revision, stable);
+        // If a later change has taken the place of the caller's, its rollback undoes both.
+        revision = service.generation;
+        let left = until.saturating_duration_since(Instant::now());
+        match rollout.state() {
+            RolloutState::Complete | RolloutState::AwaitingPromotion if confirmed != Some(revision) => {
+                context.confirmations.applied(&context.store, state.revision(), CONFIRMATION_TIMEOUT).await;
+                confirmed = Some(revision);
+            }
+            RolloutState::Progressing if !left.is_zero() => {
+                confirmed = None;
+                let at_most = expires_in.unwrap_or(left).min(left).min(RECHECK_INTERVAL);
+                // A large service takes longer to judge.
+                let pace = PACE * (1 + rollout.desired / 500);
+                let _ = timeout(at_most, changed(context, &id, versions(&state, &id), pace)).await;
+            }
+            _ => return Ok(rollout),
+        }
+    }
+}
+
+fn duration(field: &str, given: Option<pbjson_types::Duration>) -> Result<Option<Duration>, Invalid> {
+    given.map(Duration::try_from).transpose().map_err(|_| Invalid::new(field, "must not be negative"))
+}
+
+/// Returns the number of a service's records and their latest version, one of which changes with each of them.
+fn versions(state: &State, id: &ServiceId) -> (usize, u64) {
+    let own = state.service(id).map(|it| it.version).into_iter().chain(state.deployment(id).map(|it| it.version));
+    let all = own.chain(state.containers_of(id).map(|it| it.version));
+    all.fold((0, 0), |(count, latest), version| (count + 1, latest.max(version)))
+}
+
+/// Returns when a service, its deployment or one of its containers has changed.
+async fn changed(context: &Context, id: &ServiceId, known: (usize, u64), pace: Duration) {
+    let mut views = context.store.watch();
+    loop {
+        sleep(pace).await;
+        let is_changed = versions(&views.borrow_and_update(), id) != known;
+        if is_changed || views.changed().await.is_err() || versions(&views.borrow(), id) != known {
+            return;
+        }
+    }
+}
+
+/// Judges the rollout of a revision. While it waits for a dependency, it shares that one's progress and failure.
+fn judge(context: &Context, state: &State, service: &Service, revision: u64, stable: Option<Duration>) -> Judgement {
+    // A job that runs on a schedule or on request has nothing to wait for, nor has one that a rollback has settled.
+    if service.spec.mode == Mode::Job
+        && (!service.spec.runs_on_change() || state.job_state(service) == JobRunState::Succeeded)
+    {
+        let (service, state) = (Some(context.show(service, state)), RolloutState::Complete.into());
+        return Judgement { rollout: v1::Rollout { service, state, ..Default::default() }, expires_in: None };
+    }
+    let mut judged = judge_alone(context, state, service, stable);
+    let rollout = &mut judged.rollout;
+    if let Some(undone) =
+        state.deployment_to(&service.id, revision).filter(|it| it.phase == DeploymentPhase::RolledBack)
+    {
+        let failed = state
+            .containers_of(&service.id)
+            .filter(|it| it.revision.number == revision && it.status.state.is_failure());
+        rollout.failed = failed.max_by_key(|it| it.created_at).map(|it| containers::shown(context, state, it));
+        (rollout.message, rollout.reasons) = (undone.message(), Vec::new());
+        rollout.set_state(RolloutState::Failed);
+    }
+    if rollout.state() != RolloutState::Progressing {
+        return judged;
+    }
+    let chain = std::iter::successors(dependencies::holding_up(state, service), |unmet| {
+        dependencies::holding_up(state, &unmet.dependency).filter(|_| !unmet.has_failed)
+    });
+    let chain: Vec<_> = chain.take(MAX_DEPTH).collect();
+    let Some(last) = chain.last() else { return judged };
+    let waits = chain.iter().map(ToString::to_string).collect::<Vec<_>>().join(", which ");
+    let cause = judge_alone(context, state, &last.dependency, stable).rollout;
+    match cause.state() {
+        _ if last.has_failed => rollout.set_state(RolloutState::Failed),
+        RolloutState::Paused | RolloutState::AwaitingPromotion => rollout.state = cause.state,
+        _ => {}
+    }
+    rollout.reasons = Some(cause.message).filter(|it| !it.is_empty()).into_iter().chain(cause.reasons).collect();
+    (rollout.failed, rollout.stalled_for) = (cause.failed, cause.stalled_for);
+    match rollout.state() {
+        RolloutState::Progressing => rollout.reasons.insert(0, waits),
+        _ => rollout.message = waits,
+    }
+    judged
+}
+
+fn judge_alone(context: &Context, state: &State, service: &Service, stable: Option<Duration>) -> Judgement {
+    let (shown, now) = (context.show(service, state), unix(Some(context.store.now().to_proto())));
+    if service.spec.mode != Mode::Job {
+        let own: Vec<_> = state.containers_of(&service.id).map(|it| containers::shown(context, state, it)).collect();
+        return warren_rollout::judge(shown, &own, stable, now);
+    }
+    let run = state.latest_run(&service.id);
+    let attempt =
+        run.and_then(|run| state.container(run.attempts.last()?)).map(|it| containers::shown(context, state, it));
+    warren_rollout::judge_run(shown, run.map(|run| run.to_proto()).as_ref(), attempt.as_ref(), now)
+}
