@@ -170,3 +170,29 @@ fn waiting_shows_progress_on_a_terminal() {
     let _ = terminal.until("web 2/2");
     assert!(terminal.ended().success());
 }
+
+#[test]
+fn a_running_migration_is_progress_and_a_failed_one_ends_the_wait() {
+    let world = World::with_warren("wait-migration");
+    let stack = |migration: &str| {
+        let job = manifest("migrate", 1, &format!("[sh, -c, {migration:?}]"));
+        let web = manifest("web", 1, &format!("[sh, -c, {EXIT_ON_SIGTERM:?}]")) + "  dependsOn: [migrate]\n";
+        [job.replace("kind: Service", "kind: Job").replace("  replicas: 1\n", ""), web]
+    };
+    let said = apply(&world, &stack("echo no table; exit 3"), &[]).failed(1);
+    for words in ["job migrate has not completed", "service web: waits for job migrate to complete", "no table"] {
+        assert!(said.contains(words), "{said}");
+    }
+    assert!(warren(&world, &["service", "ls"]).stderr.contains("web: waits for job migrate"));
+    assert!(warren(&world, &["why", "web"]).succeeded().contains("web: waits for job migrate"));
+    // A timeout that is given is a total.
+    let said = apply(&world, &stack("sleep 64"), &["--timeout", "1"]).failed(1);
+    assert!(said.contains("service web is not ready after") && said.contains("waits for job migrate"), "{said}");
+    std::thread::scope(|scope| {
+        let stalled = scope.spawn(|| create(&world, "big", &["--reserve-memory", "900G"], EXIT_ON_SIGTERM));
+        let _ = world.warren(&["service", "scale", "web", "1", "--wait"]).succeeded();
+        assert_eq!(Inside::all(&world, "web").len(), 1);
+        let said = stalled.join().expect("no panic").failed(1);
+        assert!(said.contains("service big is not ready after"), "{said}");
+    });
+}

@@ -8,13 +8,13 @@ mod stepwise;
 use clap::Args;
 use tonic::Code;
 use warren_manifest::{Object, changes_in_manifest};
-use warren_proto::v1::{self, ObjectKind, PlanAction};
+use warren_proto::v1;
 
 use crate::{
     client::ClientArguments,
     error::Error,
     loopback,
-    objects::{request_id, service, stack},
+    objects::{request_id, stack},
     plan::PlanArguments,
     wait::{self, WaitArguments},
 };
@@ -55,8 +55,8 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         }
     }
     arguments.plan.show(&plan)?;
-    if arguments.wait.wait && !arguments.plan.dry_run {
-        until_ready(client, &plan, arguments.wait).await?;
+    if !arguments.plan.dry_run {
+        wait::planned(client, &plan, arguments.wait).await?;
     }
     Ok(())
 }
@@ -86,15 +86,4 @@ async fn apply(client: &ClientArguments, manifests: &Manifests, arguments: &Argu
             outcome.map(|()| done)
         }
     }
-}
-
-/// Waits for the services of the manifests.
-async fn until_ready(client: &ClientArguments, plan: &v1::Plan, wait: WaitArguments) -> Result<(), Error> {
-    let services = plan.objects.iter().filter(|object| object.kind() == ObjectKind::Service);
-    let services = services.filter(|service| !matches!(service.action(), PlanAction::Delete | PlanAction::Keep));
-    let mut services = futures::future::try_join_all(services.map(|service| service::get(client, &service.id))).await?;
-    // Time that a container ran before this `apply` counts towards the time that `--wait` requires it to run, even if
-    // the service is unchanged and so has an old `updated_at`.
-    services.iter_mut().for_each(|service| service.updated_at = plan.planned_at);
-    wait::ready(client, services, wait).await
 }

@@ -144,7 +144,7 @@ pub(crate) fn leave_out_replaced(containers: &mut Vec<v1::Container>) {
     for container in containers.iter() {
         services.entry(&container.service_id).or_default().push(container);
     }
-    let slots = services.into_values().flat_map(|own| wait::slots(own).into_values());
+    let slots = services.into_values().flat_map(|own| warren_rollout::container::slots(own).into_values());
     let newest: HashSet<String> = slots.filter_map(|slot| Some(slot.last()?.id.clone())).collect();
     containers.retain(|it| !has_ended(it) || newest.contains(&it.id));
 }

@@ -6,7 +6,7 @@ use warren_proto::details::{Details, Violation};
 use crate::error::Error;
 
 /// The beginnings of fields' names, with their options; a longer one precedes a shorter one.
-const OPTIONS: [(&str, &str); 72] = [
+const OPTIONS: &[(&str, &str)] = &[
     ("spec.name", "NAME"),
     ("spec.labels", "--label"),
     ("spec.replicated", "--replicas"),
@@ -18,6 +18,28 @@ const OPTIONS: [(&str, &str); 72] = [
     ("spec.drain_delay", "--drain-delay"),
     ("spec.update_config.order", "--update-order"),
     ("spec.update_config.monitor", "--update-monitor"),
+    ("spec.update_config.strategy", "--strategy"),
+    ("spec.update_config.max_surge", "--max-surge"),
+    ("spec.update_config.max_unavailable", "--max-unavailable"),
+    ("spec.update_config.parallelism", "--update-parallelism"),
+    ("spec.update_config.delay", "--update-delay"),
+    ("spec.update_config.progress_deadline", "--progress-deadline"),
+    ("spec.update_config.on_failure", "--on-failure"),
+    ("spec.update_config.failure_threshold_percent", "--failure-threshold"),
+    ("spec.update_config.canary_steps", "--canary-steps"),
+    ("spec.update_config.canary_stability_window", "--canary-window"),
+    ("spec.update_config.blue_green_grace_period", "--blue-green-grace"),
+    ("spec.update_config.promotion", "--promotion"),
+    ("spec.depends_on", "--depends-on"),
+    ("spec.placement.spread", "--spread"),
+    ("spec.placement.max_per_node", "--max-per-node"),
+    ("spec.job.retries", "--retries"),
+    ("spec.job.deadline", "--deadline"),
+    ("spec.job.schedule", "--schedule"),
+    ("spec.job.time_zone", "--time-zone"),
+    ("spec.job.overlap", "--overlap"),
+    ("spec.job.missed", "--missed"),
+    ("spec.job.keep", "--keep"),
     ("spec.restart.delay", "--restart-delay"),
     ("spec.restart.max_attempts", "--restart-max-attempts"),
     ("spec.restart", "--restart"),

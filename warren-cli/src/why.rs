@@ -15,9 +15,9 @@ use crate::{
     complete,
     error::Error,
     logs,
-    objects::{container, node, service},
+    objects::{container, deployment, node, service},
     output::{self, Format, FormatArguments, say},
-    stats, wait,
+    stats,
 };
 
 #[derive(Args, Debug)]
@@ -60,6 +60,9 @@ struct Story<'a> {
     /// Those of its service.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     findings: &'a [v1::Finding],
+    /// The latest one of its service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deployment: Option<&'a v1::Deployment>,
 }
 
 /// An event of a container, or something that was done for it.
@@ -122,7 +125,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let hostname = |it: &v1::Container| {
         node_of(it).and_then(|node| node.description.as_ref()).map_or("", |description| &description.hostname)
     };
-    let slots = wait::slots(&containers);
+    let slots = container::slots(&containers);
     // Each container to explain, with the history of its slot.
     let selected: Vec<(&v1::Container, Vec<&v1::Container>)> = match &wanted {
         Some(found) => vec![(found, containers.iter().collect())],
@@ -131,6 +134,12 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let sample: Vec<_> = containers.iter().filter(|it| !it.node_id.is_empty()).take(SAMPLE).cloned().collect();
     let spec = service.as_ref().and_then(|found| found.spec.clone());
     let policy = spec.as_ref().map(|spec| spec.restart.unwrap_or_default());
+    let owner = match &wanted {
+        Some(found) => service::get(client, &found.service_id).await.ok(),
+        None => service.clone(),
+    };
+    let latest = owner.as_ref().and_then(|owner| owner.deployment.as_ref());
+    let remark = owner.as_ref().and_then(deployment::remark);
     let (mut stories, mut troubled) = (Vec::new(), Vec::new());
     for (it, slot) in selected {
         let (steps, before) = (steps(it, hostname(it), &sample, &events), last_failure(it, slot));
@@ -143,6 +152,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
             steps,
             last_output: Vec::new(),
             findings,
+            deployment: latest,
         });
     }
     let outputs = troubled.into_iter().take(OUTPUTS_SHOWN);
@@ -153,9 +163,17 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     if output::print_structured(arguments.format.format, &stories)? {
         return Ok(());
     }
+    if let Some(remark) = &remark {
+        let name = owner.as_ref().and_then(|owner| owner.spec.as_ref()).map_or("", |spec| &spec.name);
+        say!("{name}: {}\n", output::printable(remark));
+    }
     if stories.is_empty() {
         let is_global = spec.is_some_and(|spec| matches!(spec.mode, Some(v1::service_spec::Mode::Global(_))));
-        let why = if is_global { ": no node meets its constraints, or those that do are drained" } else { "" };
+        let why = if is_global && remark.is_none() {
+            ": no node meets its constraints, or those that do are drained"
+        } else {
+            ""
+        };
         say!("{} has no containers{why}", arguments.name);
     } else if let Some(service) = &service
         && let status = service.status.unwrap_or_default()
@@ -179,6 +197,9 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     }
     if service.is_some() && listed.omitted > 0 {
         say!("\nand {} more that are pending", listed.omitted);
+    }
+    if let Some(latest) = latest.filter(|_| remark.is_none()) {
+        say!("\nlatest deployment: {}", output::printable(&deployment::summary(latest)));
     }
     if !findings.is_empty() || !report.gaps.is_empty() {
         say!("");
@@ -232,12 +253,12 @@ fn summary(
     last_failure: Option<&v1::Container>,
 ) -> String {
     let mut now = now(it, node);
-    if container::has_failed(it) && policy.is_some_and(|policy| wait::is_final(policy, it)) {
+    if container::has_failed(it) && policy.is_some_and(|policy| container::is_final(policy, it)) {
         now += "; its restart policy allows no further attempt";
     }
     let times = |count: u32| if count == 1 { "once".to_owned() } else { format!("{count} times in a row") };
     match last_failure {
-        Some(last) => format!("{now}; failed {} before, last: {}", times(it.failures), wait::failure(last)),
+        Some(last) => format!("{now}; failed {} before, last: {}", times(it.failures), container::failure(last)),
         None => now,
     }
 }
@@ -277,8 +298,10 @@ fn now(it: &v1::Container, node: NodeStatus) -> String {
         },
         ContainerState::Complete => format!("has completed{next}"),
         ContainerState::Shutdown | ContainerState::Removed => "was stopped".to_owned(),
-        _ if it.failures > 0 => format!("failed {} times in a row, last: {}{next}", it.failures + 1, wait::failure(it)),
-        _ => format!("failed: {}{next}", wait::failure(it)),
+        _ if it.failures > 0 => {
+            format!("failed {} times in a row, last: {}{next}", it.failures + 1, container::failure(it))
+        }
+        _ => format!("failed: {}{next}", container::failure(it)),
     }
 }
 
@@ -331,8 +354,8 @@ fn recorded(it: &v1::Container, kind: &str, hostname: &str) -> Option<(Option<f6
         }
         "container.completed" => ended_as(ContainerState::Complete),
         "container.stopped" => ended_as(ContainerState::Shutdown),
-        "container.rejected" => ended_as(ContainerState::Rejected).map(|(at, _)| (at, wait::failure(it))),
-        "container.failed" => ended_as(ContainerState::Failed).map(|(at, _)| (at, wait::failure(it))),
+        "container.rejected" => ended_as(ContainerState::Rejected).map(|(at, _)| (at, container::failure(it))),
+        "container.failed" => ended_as(ContainerState::Failed).map(|(at, _)| (at, container::failure(it))),
         _ => None,
     }
 }
@@ -435,132 +458,4 @@ fn row(step: &Step) -> [String; 6] {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn one(id: &str, state: ContainerState, ready_nanos: u64) -> v1::Container {
-        let at = |seconds| Some(pbjson_types::Timestamp { seconds, nanos: 0 });
-        v1::Container {
-            id: id.to_owned(),
-            service_name: "web".to_owned(),
-            slot: 1,
-            revision: 3,
-            created_at: at(100),
-            desired_state: ContainerState::Running.into(),
-            status: Some(v1::ContainerStatus {
-                state: state.into(),
-                kernel: Some(v1::Timing { create_nanos: 5_000_000, ready_nanos, ..Default::default() }),
-                runtime: Some(v1::Timing { pull_nanos: 1_000_000, create_nanos: 9_000_000, ..Default::default() }),
-                ..Default::default()
-            }),
-            ..Default::default()
-        }
-    }
-
-    #[test]
-    fn startup_steps_are_ordered_and_the_slowest_named() {
-        let (slow, usual) =
-            (one("a", ContainerState::Running, 4_000_000_000), one("b", ContainerState::Shutdown, 200_000_000));
-        let event = |kind: &str, seconds, message: &str| v1::Event {
-            r#type: kind.to_owned(),
-            at: Some(pbjson_types::Timestamp { seconds, nanos: 500_000_000 }),
-            message: message.to_owned(),
-            ..Default::default()
-        };
-        let events = vec![
-            event("container.ready", 104, ""),
-            event("container.ready", 109, ""),
-            event("container.not_ready", 107, ""),
-            event("container.assigned", 100, "to node-1"),
-            event("container.started", 100, ""),
-        ];
-        let steps = steps(&slow, "node-1", &[slow.clone(), usual], &BTreeMap::from([("a".to_owned(), events)]));
-        let rows: Vec<_> = steps.iter().map(|step| row(step)[1..].join("|")).collect();
-        assert_eq!(
-            rows,
-            [
-                "+0.00 s|created|||revision 3",
-                "+0.50 s|scheduled|||to node-1",
-                "|pull image|1.0 ms|1.0 ms|",
-                "|create|5.0 ms|5.0 ms|",
-                "|listen|4.00 s|200.0 ms|slower than usual",
-                "+0.50 s|running|||",
-                "+4.50 s|ready|||",
-                "+7.50 s|not ready|||",
-                "+9.50 s|ready|||",
-            ]
-        );
-        assert_eq!(slowest(&steps), "; slowest step: listen took 4.00 s, typically 200.0 ms");
-        assert_eq!(slowest(&steps[..2]), "");
-    }
-
-    #[test]
-    fn startup_steps_are_shown_without_events() {
-        let mut container = one("a", ContainerState::Failed, 2_000_000_000);
-        let at = |seconds| Some(pbjson_types::Timestamp { seconds, nanos: 0 });
-        let status = container.status.as_mut().expect("one");
-        (status.started_at, status.finished_at, status.exit_code) = (at(101), at(110), Some(3));
-        let steps = steps(&container, "node-1", &[], &BTreeMap::new());
-        let rows: Vec<_> = steps.iter().map(|step| row(step)[1..].join("|")).collect();
-        assert_eq!(
-            rows,
-            [
-                "+0.00 s|created|||revision 3",
-                "|scheduled|||to node-1",
-                "|pull image|1.0 ms||",
-                "|create|5.0 ms||",
-                "|listen|2.00 s||",
-                "+1.00 s|running|||",
-                "+3.00 s|ready|||",
-                "+10.00 s|failed|||exited with code 3",
-            ]
-        );
-    }
-
-    #[test]
-    fn the_summary_states_status_and_cause() {
-        let with = |state, change: fn(&mut v1::Container)| {
-            let mut container = one("a", state, 0);
-            change(&mut container);
-            summary(&container, NodeStatus::Ready, None, None)
-        };
-        assert_eq!(with(ContainerState::Running, |_| {}), "is ready");
-        assert_eq!(
-            summary(&one("a", ContainerState::Running, 0), NodeStatus::Down, None, None),
-            "is on a node that is down: its state is unknown"
-        );
-        let pending = with(ContainerState::Pending, |it| {
-            it.status.as_mut().expect("one").message = "no suitable node".to_owned()
-        });
-        assert_eq!(pending, "is pending: no suitable node");
-        let not_ready = with(ContainerState::Running, |it| {
-            let readiness = v1::Readiness { message: "not listening on 80/tcp".to_owned(), ..Default::default() };
-            it.status.as_mut().expect("one").readiness = Some(readiness);
-        });
-        assert_eq!(not_ready, "running, not ready: not listening on 80/tcp");
-        let failed = with(ContainerState::Failed, |it| it.status.as_mut().expect("one").exit_code = Some(3));
-        assert_eq!(failed, "failed: exited with code 3");
-        let again = with(ContainerState::Failed, |it| {
-            (it.failures, it.status.as_mut().expect("one").exit_code) = (3, Some(3));
-        });
-        assert_eq!(again, "failed 4 times in a row, last: exited with code 3");
-        let mut new = one("b", ContainerState::Starting, 0);
-        (new.failures, new.created_at) = (1, Some(pbjson_types::Timestamp { seconds: 200, nanos: 0 }));
-        let all = [one("a", ContainerState::Failed, 0), new.clone()];
-        assert_eq!(
-            summary(&new, NodeStatus::Ready, None, last_failure(&new, &all)),
-            "is being started; failed once before, last: failed"
-        );
-        assert_eq!(
-            with(ContainerState::Running, |it| it.set_desired_state(ContainerState::Draining)),
-            "gets no new connections, and is stopped soon"
-        );
-        assert_eq!(
-            with(ContainerState::Running, |it| it.set_desired_state(ContainerState::Removed)),
-            "is being stopped"
-        );
-        let never = v1::RestartPolicy { condition: v1::RestartCondition::Never.into(), ..Default::default() };
-        let failed = summary(&one("a", ContainerState::Failed, 0), NodeStatus::Ready, Some(never), None);
-        assert!(failed.ends_with("; its restart policy allows no further attempt"), "{failed}");
-    }
-}
+mod tests;

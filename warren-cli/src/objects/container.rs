@@ -1,50 +1,20 @@
 //! Containers.
 
+use std::time::UNIX_EPOCH;
+
 use warren_proto::v1;
+pub(crate) use warren_rollout::container::{
+    failure, has_ended, has_failed, is_final, is_ready, name, name_of, runs, slots, state_name, status,
+};
 
 use crate::{
     client::{ClientArguments, all_pages},
     error::Error,
-    output,
 };
 
 pub(crate) async fn get(client: &ClientArguments, container: String) -> Result<v1::Container, Error> {
     let request = v1::GetContainerRequest { container: client.qualify(&container) };
     Ok(client.containers().await?.get_container(request).await?.into_inner().container.unwrap_or_default())
-}
-
-pub(crate) fn has_ended(container: &v1::Container) -> bool {
-    status(container).state() >= v1::ContainerState::Complete
-}
-
-/// Returns whether a container has ended with a failure.
-pub(crate) fn has_failed(container: &v1::Container) -> bool {
-    status(container).state() >= v1::ContainerState::Failed
-}
-
-/// Returns whether a container runs, and should.
-pub(crate) fn runs(container: &v1::Container) -> bool {
-    status(container).state() == v1::ContainerState::Running && container.desired_state() == v1::ContainerState::Running
-}
-
-pub(crate) fn status(container: &v1::Container) -> v1::ContainerStatus {
-    container.status.clone().unwrap_or_default()
-}
-
-/// Returns whether a container gets requests while it runs; `true` if its agent does not report readiness.
-pub(crate) fn is_ready(container: &v1::Container) -> bool {
-    status(container).readiness.is_none_or(|ready| ready.ipv4 || ready.ipv6)
-}
-
-/// Returns why a running container gets no requests, and since when; `None` if it gets requests or does not run.
-pub(crate) fn why_not_ready(container: &v1::Container) -> Option<String> {
-    let status = status(container);
-    let readiness = status.readiness.clone().filter(|ready| !ready.ipv4 && !ready.ipv6)?;
-    let since = readiness.since.as_ref().or(status.started_at.as_ref()).map(output::since);
-    let is_it = status.state() == v1::ContainerState::Running && !readiness.message.is_empty();
-    is_it.then(|| {
-        since.map(|since| warren_spec::not_ready_after(&readiness.message, since)).unwrap_or(readiness.message)
-    })
 }
 
 /// Lists containers, and returns the revision from which a watch misses none of their changes.
@@ -89,18 +59,7 @@ pub(crate) async fn list_some(
     Ok(v1::ListContainersResponse { containers, revision, omitted, next_page_token: String::new() })
 }
 
-/// Returns a state's name in lower case, without the prefix `CONTAINER_STATE_`.
-pub(crate) fn state_name(state: v1::ContainerState) -> String {
-    state.as_str_name().trim_start_matches("CONTAINER_STATE_").to_ascii_lowercase()
-}
-
-/// A container's name in messages. Those of a global service have no slot, so their short ID is added.
-pub(crate) fn name(container: &v1::Container) -> String {
-    let name = name_of(&container.service_name, container.slot);
-    if container.slot == 0 { format!("{name} ({})", output::short(&container.id)) } else { name }
-}
-
-/// A container's name in tables, next to its ID: its service and slot.
-pub(crate) fn name_of(service: &str, slot: u32) -> String {
-    if slot == 0 { service.to_owned() } else { format!("{service}-{slot}") }
+/// Returns why a running container gets no requests, and since when; `None` if it gets requests or does not run.
+pub(crate) fn why_not_ready(container: &v1::Container) -> Option<String> {
+    warren_rollout::container::why_not_ready(container, UNIX_EPOCH.elapsed().unwrap_or_default())
 }

@@ -1,6 +1,7 @@
 //! Nodes.
 
 use warren_proto::v1;
+pub(crate) use warren_rollout::container::silent;
 
 use crate::{
     client::{ClientArguments, all_pages},
@@ -14,9 +15,4 @@ pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Node>, Erro
         Ok((page.nodes, page.next_page_token))
     })
     .await
-}
-
-/// Names a silent node and its state, like `node-2, which is down`.
-pub(crate) fn silent(node: &v1::SilentNode) -> String {
-    format!("{}, which {}", node.hostname, if node.down { "is down" } else { "has not been heard from yet" })
 }
