@@ -6,7 +6,7 @@ use std::{
 };
 
 use warren_tests::{
-    EXIT_ON_SIGTERM, Server, ServiceClients, World,
+    EXIT_ON_SIGTERM, Hosts, Server, ServiceClients, World,
     cluster::{Manager, login_arguments},
     start_two_nodes, until,
 };
@@ -69,6 +69,50 @@ fn rebalancing_and_scaling_down_spread_a_service_without_losing_requests() {
     roll_out(&world, &["scale", "api", "2"]);
     assert_eq!(spread(&world, &["api"]), [1, 1]);
     clients.stop_without_loss("moving containers");
+}
+
+#[test]
+fn a_service_is_spread_over_zones_and_stays_so_in_an_update() {
+    let world = World::empty("zones");
+    let hosts = Hosts::new(&world, 2);
+    let mut world = world.and_containerd();
+    world.start_manager();
+    world.start_agent(&[]);
+    let _agents = [0, 1].map(|at| world.start_other_agent(&format!("node-{}", at + 2), hosts.name(at), &[]));
+    until("all are ready", || (world.warren(&["node", "ls"]).succeeded().matches("ready").count() == 3).then_some(()));
+    for (node, label) in [("node-1", "zone=east"), ("node-2", "zone=west"), ("node-3", "zone=west")] {
+        let _ = world.warren(&["node", "label", node, label]).succeeded();
+    }
+    let more = "  updateConfig: {monitor: 0s, maxSurge: 100%}\n  placement: {spread: [node.labels.zone]}\n";
+    for version in [1, 2] {
+        let server = Server { version, delay_ms: 0, more, ..Server::new(6) };
+        let _ = server.apply(&world, &["--wait", "--timeout", "180"]).succeeded();
+        assert_eq!(BTreeSet::from_iter(spread(&world, &["api"])), [1, 2, 3].into(), "version {version}");
+    }
+}
+
+#[test]
+fn a_service_at_its_limit_per_node_is_updated_without_losing_requests() {
+    let (world, _other, _second) = start_two_nodes("per-node", &[]);
+    let more = "  updateConfig: {monitor: 0s}\n  placement: {maxPerNode: 1}\n";
+    let server = Server { delay_ms: 0, more, ..Server::new(2) };
+    let _ = server.apply(&world, &["--wait", "--timeout", "180"]).succeeded();
+    let clients = ServiceClients::start(&world, &server, Duration::from_millis(20));
+    roll_out(&world, &["restart", "api"]);
+    assert_eq!(spread(&world, &["api"]), [1, 1]);
+
+    let drained = world.warren(&["node", "drain", "node-2"]);
+    assert!(drained.stderr.contains("1 drained; 1 at the placement.maxPerNode of 1"), "{}", drained.stderr);
+    until("one replica is left", || (spread(&world, &["api"]) == [1]).then_some(()));
+
+    // The replica that has no node must neither hold up the update of the other nor displace it.
+    let before = running(&world, &["api"]);
+    let _ = world.warren(&["service", "restart", "api"]).succeeded();
+    until("it is replaced", || {
+        let now = running(&world, &["api"]);
+        (now.len() == 1 && now != before).then_some(())
+    });
+    clients.stop_without_loss("updating at the limit");
 }
 
 #[test]

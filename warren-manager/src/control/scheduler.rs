@@ -11,7 +11,7 @@
 //! Checking every node for every container would have the same result, but cost O(nodes * containers). Instead, nodes
 //! are kept sorted by load. A single pending container of a service takes the first suitable node without containers of
 //! that service; several pending containers take nodes from a heap that is built for their service. A test compares
-//! both with the simple algorithm.
+//! both with the simple algorithm. Services with a `placement` take another way, `by_slot`.
 
 use std::{
     cmp::Reverse,
@@ -23,51 +23,25 @@ use std::{
 use warren_proto::v1;
 use warren_spec::{Controller, Controllers};
 
+pub use self::refusal::Refusal;
+use self::{
+    refusal::{count, explain, words},
+    replicas::Replicas,
+};
 use crate::{
     clock::Timestamp,
     control::liveness::{Health, Standing},
     ids::{ContainerId, NodeId, ServiceId, VolumeId},
-    state::{Amounts, Availability, Container, ContainerState, Node, Revision, State, Volume, protocol_name},
+    state::{Amounts, Availability, Container, ContainerState, Mode, Node, Revision, State, Volume, protocol_name},
 };
 
+mod by_slot;
 pub(crate) mod rebalance;
+mod refusal;
+mod replicas;
 #[cfg(test)]
 mod tests;
-
-/// Why a node cannot take a container.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Refusal {
-    /// The container is bound to another node.
-    Pinned,
-    /// The node is down, or was not heard from yet.
-    Down,
-    /// The node went down too often recently.
-    Unsteady,
-    /// A condition of the node prevents containers from being started.
-    NotReady,
-    /// An operator has cordoned the node.
-    Cordoned,
-    /// An operator has drained the node.
-    Drained,
-    /// The node does not meet the constraint with this index.
-    Constraint(usize),
-    /// The node lacks the cgroup controller that enforces a limit of the container.
-    Controller(Controller),
-    /// The container is not in the stack `default`, and the node's agent cannot isolate it.
-    Stacks,
-    /// Too little CPU is left.
-    Cpu,
-    /// Too little memory is left.
-    Memory,
-    /// The node has no free container address.
-    Addresses,
-    /// A host port is in use, by another container or by a process of the node.
-    Port,
-    /// A volume's data is on another node.
-    Volume,
-    /// An exclusive volume is in use by another container.
-    VolumeHeld,
-}
+mod topology;
 
 /// Added to the number of the service's containers on a node where one failed to start, so that other nodes are
 /// preferred.
@@ -83,58 +57,6 @@ const EXPLAINED: usize = 100;
 
 /// Number of container addresses of a node: a /24 without its first and last address and the node's own.
 const ADDRESSES: u32 = 253;
-
-impl Refusal {
-    /// Returns the name that metric labels use.
-    #[must_use]
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Pinned => "pinned",
-            Self::Down => "down",
-            Self::Unsteady => "unsteady",
-            Self::NotReady => "not_ready",
-            Self::Cordoned => "cordoned",
-            Self::Drained => "drained",
-            Self::Constraint(_) => "constraint",
-            Self::Controller(_) => "controller",
-            Self::Stacks => "stacks",
-            Self::Memory => "memory",
-            Self::Cpu => "cpu",
-            Self::Addresses => "addresses",
-            Self::Port => "port",
-            Self::Volume => "volume",
-            Self::VolumeHeld => "volume_held",
-        }
-    }
-
-    fn words(self, revision: &Revision) -> String {
-        let words = match self {
-            Self::Pinned => "not the node this container is pinned to",
-            Self::Down => "without heartbeat",
-            Self::Unsteady => "went down too often lately",
-            Self::NotReady => "not ready",
-            Self::Cordoned => "cordoned",
-            Self::Drained => "drained",
-            Self::Constraint(at) => {
-                return revision
-                    .constraints
-                    .get(at)
-                    .map_or_else(|| "not matching a constraint".to_owned(), |it| format!("not matching {it}"));
-            }
-            Self::Controller(absent) => {
-                return format!("cannot enforce the limit without the cgroup controller {}", absent.name());
-            }
-            Self::Stacks => "its agent is too old for stacks",
-            Self::Memory => "not enough memory left",
-            Self::Cpu => "not enough CPU left",
-            Self::Addresses => "no container address left",
-            Self::Port => "a host port is taken",
-            Self::Volume => "a volume is on another node",
-            Self::VolumeHeld => "an exclusive volume is used by another container",
-        };
-        words.to_owned()
-    }
-}
 
 /// The result of a scheduling round.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -176,7 +98,7 @@ impl Explanations {
 /// What becomes of a container that has a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outlook {
-    /// It has its service's current revision.
+    /// It has its service's current revision, or belongs to a job's run, which is never updated.
     Current,
     /// A rolling update will replace it when it is its turn.
     Outdated,
@@ -189,7 +111,7 @@ impl Outlook {
         let Some(service) = state.service(&container.service) else { return Self::Leaving };
         if !container.is_live() || !service.spec.mode.has_slot(container.slot) {
             Self::Leaving
-        } else if container.revision.number == service.generation {
+        } else if container.revision.number == service.generation || service.spec.mode == Mode::Job {
             Self::Current
         } else if state.has_successor(container) {
             Self::Leaving
@@ -305,6 +227,8 @@ impl Candidate {
             Some(Refusal::Addresses)
         } else if wanted.ports.iter().any(|port| self.ports.contains(port)) {
             Some(Refusal::Port)
+        } else if wanted.volumes.iter().any(|volume| volume.is_locked()) {
+            Some(Refusal::VolumeLocked)
         } else if wanted.volumes.iter().any(|volume| claims.place(volume).is_some_and(|at| *at != self.node.id)) {
             Some(Refusal::Volume)
         } else if wanted.volumes.iter().any(|volume| volume.exclusive && claims.held.contains(&volume.id)) {
@@ -397,6 +321,8 @@ struct Round {
     broken: Vec<usize>,
     /// The number of containers on each node, for services with pending containers.
     of_service: HashMap<ServiceId, BTreeMap<usize, ReplicaCount>>,
+    /// For services with pending containers that are placed by slot.
+    replicas: HashMap<ServiceId, Replicas>,
     claims: Claims,
     plan: Placements,
 }
@@ -448,10 +374,14 @@ pub fn has_room_without(
 ) -> bool {
     let Some(node) = gone.node.as_ref().and_then(|node| state.node(node)) else { return false };
     let mut candidate = Candidate::new(node, standing(&node.id));
-    let others = state.containers_on(&node.id).filter(|other| other.holds_resources() && other.id != gone.id);
-    others.for_each(|other| candidate.add(other));
+    let others = || state.containers_on(&node.id).filter(|other| other.holds_resources() && other.id != gone.id);
+    others().for_each(|other| candidate.add(other));
+    let limit = by_slot::service_of(state, waiting).and_then(|service| {
+        let own = others().filter(|other| other.service == service.id).map(Arc::as_ref);
+        Replicas::new(service, own, |_| Some(0)).limit_reached(0, Some(waiting.slot))
+    });
     let is_eligible = waiting.pinned.as_ref().is_none_or(|pinned| *pinned == node.id);
-    is_eligible && candidate.refuses(&Wanted::new(state, waiting), &Claims::default()).is_none()
+    is_eligible && limit.is_none() && candidate.refuses(&Wanted::new(state, waiting), &Claims::default()).is_none()
 }
 
 impl Round {
@@ -490,15 +420,18 @@ impl Round {
             let held = holders.flat_map(|container| state.mounted_volumes(container));
             claims.held.extend(held.filter(|volume| volume.exclusive).map(|volume| volume.id.clone()));
         }
-        Self {
+        let mut round = Self {
             by_id: candidates.iter().enumerate().map(|(at, candidate)| (candidate.node.id.clone(), at)).collect(),
             order: candidates.iter().enumerate().map(|(at, candidate)| (candidate.load(), at)).collect(),
             broken: broken(state, &starts, now),
             candidates,
             of_service,
+            replicas: HashMap::new(),
             claims,
             plan: Placements::default(),
-        }
+        };
+        round.locate_replicas(state, waiting);
+        round
     }
 
     /// Places or refuses these containers, oldest first.
@@ -512,6 +445,10 @@ impl Round {
         for batch in waiting.chunk_by(is_alike) {
             let wanted = Wanted::new(state, batch[0]);
             self.explain_others(batch[0], &wanted);
+            if let Some(service) = by_slot::service_of(state, batch[0]) {
+                self.place_by_slot(self.ranking(state, service, wanted.revision.number), batch, &wanted);
+                continue;
+            }
             match batch {
                 [only] if only.pinned.is_none() => self.place_one(only, &wanted),
                 several if several[0].pinned.is_none() => self.place_several(several, &wanted),
@@ -527,16 +464,25 @@ impl Round {
             return false;
         }
         let nodes = self.candidates.len();
-        let refusals = self.refusals(container.pinned.as_ref(), &Wanted::new(state, container));
+        let wanted = Wanted::new(state, container);
+        let refusals = self.refusals(Some(container), &wanted);
         refusals.values().sum::<u32>() as usize == nodes
             && explain(nodes, &refusals, &container.revision).0 == container.status.message
+            && !self.any_fits_at_home(state, container, &wanted)
     }
 
-    /// Returns the number of nodes that refuse a container, by reason.
-    fn refusals(&self, pinned: Option<&NodeId>, wanted: &Wanted) -> BTreeMap<Refusal, u32> {
-        count(self.candidates.iter().filter_map(|candidate| match pinned {
+    fn fits(&self, at: usize, wanted: &Wanted) -> bool {
+        self.candidates[at].refuses(wanted, &self.claims).is_none()
+    }
+
+    /// Returns the number of nodes that refuse a container (`None`: that of a further slot), by reason.
+    fn refusals(&self, container: Option<&Container>, wanted: &Wanted) -> BTreeMap<Refusal, u32> {
+        let pinned = container.and_then(|container| container.pinned.as_ref());
+        let replicas = self.replicas.get(&wanted.revision.service);
+        let limit = |at| replicas?.limit_reached(at, container.map(|it| it.slot)).map(Refusal::MaxPerNode);
+        count(self.candidates.iter().enumerate().filter_map(|(at, candidate)| match pinned {
             Some(pinned) if *pinned != candidate.node.id => Some(Refusal::Pinned),
-            _ => candidate.refuses(wanted, &self.claims),
+            _ => candidate.refuses(wanted, &self.claims).or_else(|| limit(at)),
         }))
     }
 
@@ -545,7 +491,7 @@ impl Round {
         if container.pinned.is_some() || self.plan.elsewhere.len() >= EXPLAINED {
             return;
         }
-        let refusals = self.refusals(None, wanted);
+        let refusals = self.refusals(Some(container), wanted);
         let suitable = self.candidates.len() - refusals.values().sum::<u32>() as usize;
         let others = suitable.checked_sub(1).filter(|others| *others > 0);
         let mut words = words(&refusals, &wanted.revision);
@@ -571,23 +517,27 @@ impl Round {
     /// Ranks nodes last where a container of the same revision failed to start, and somewhat lower where other
     /// services' containers fail to start.
     fn avoid_failures(&mut self, state: &State, waiting: &[&Arc<Container>]) {
-        let revisions: BTreeMap<&ServiceId, u64> =
-            waiting.iter().map(|container| (&container.service, container.revision.number)).collect();
-        for (service, revision) in revisions {
-            let failed = state.containers_of(service).filter(|container| {
-                container.revision.number == revision
-                    && container.status.state.is_failure()
-                    && container.status.started_at.is_none()
-            });
-            let nodes: BTreeSet<_> = failed.filter_map(|container| self.by_id.get(container.node.as_ref()?)).collect();
-            let counts = self.of_service.entry(service.clone()).or_default();
-            for at in nodes {
-                counts.entry(*at).or_default().current += FAILED;
-            }
-            for at in &self.broken {
-                counts.entry(*at).or_default().current += BROKEN_NODE_PENALTY;
+        let services: BTreeSet<_> = waiting.iter().map(|container| &container.service).collect();
+        for service in services.into_iter().filter_map(|id| state.service(id)) {
+            for (at, penalty) in self.penalties(state, &service.id, service.generation) {
+                self.of_service.entry(service.id.clone()).or_default().entry(at).or_default().current += penalty;
             }
         }
+    }
+
+    /// Returns what failed starts add to the nodes' counts for a revision.
+    fn penalties(&self, state: &State, service: &ServiceId, revision: u64) -> BTreeMap<usize, u32> {
+        let failed = state.containers_of(service).filter(|container| {
+            container.revision.number == revision
+                && container.status.state.is_failure()
+                && container.status.started_at.is_none()
+        });
+        let nodes = failed.filter_map(|container| self.by_id.get(container.node.as_ref()?));
+        let mut penalties: BTreeMap<_, _> = nodes.map(|at| (*at, FAILED)).collect();
+        for at in &self.broken {
+            *penalties.entry(*at).or_default() += BROKEN_NODE_PENALTY;
+        }
+        penalties
     }
 
     fn count(&self, service: &ServiceId, at: usize) -> ReplicaCount {
@@ -622,7 +572,7 @@ impl Round {
         for (load, at) in &self.order {
             let count = self.count(&container.service, *at);
             let rank = (count, *load, *at);
-            if best.is_none_or(|known| rank < known) && self.candidates[*at].refuses(wanted, &self.claims).is_none() {
+            if best.is_none_or(|known| rank < known) && self.fits(*at, wanted) {
                 best = Some(rank);
                 if count == ReplicaCount::default() {
                     break;
@@ -645,7 +595,7 @@ impl Round {
         let mut rest = containers;
         while let Some((container, others)) = rest.split_first() {
             while let Some(Reverse((_, _, at))) = heap.peek()
-                && self.candidates[*at].refuses(wanted, &self.claims).is_some()
+                && !self.fits(*at, wanted)
             {
                 heap.pop();
             }
@@ -669,7 +619,7 @@ impl Round {
     fn place_pinned(&mut self, container: &Container, wanted: &Wanted) {
         let at = container.pinned.as_ref().and_then(|node| self.by_id.get(node)).copied();
         match at {
-            Some(at) if self.candidates[at].refuses(wanted, &self.claims).is_none() => {
+            Some(at) if self.fits(at, wanted) => {
                 self.give(container, wanted, at);
             }
             _ => self.refuse(&[container], wanted),
@@ -677,8 +627,7 @@ impl Round {
     }
 
     fn refuse(&mut self, containers: &[&Container], wanted: &Wanted) {
-        let pinned = containers.first().and_then(|container| container.pinned.as_ref());
-        let refusals = self.refusals(pinned, wanted);
+        let refusals = self.refusals(containers.first().copied(), wanted);
         let (message, reason) = explain(self.candidates.len(), &refusals, &wanted.revision);
         let refused = containers.iter().map(|container| (container.id.clone(), message.clone(), reason));
         self.plan.refusals.extend(refused);
@@ -729,28 +678,4 @@ fn broken<'a>(state: &'a State, starts: &[Starts<'a>], now: Timestamp) -> Vec<us
         }
     }
     broken
-}
-
-/// Explains why no node can take a container: "no suitable node (3 nodes: 2 without heartbeat; 1 not enough memory
-/// left)".
-fn explain(nodes: usize, refusals: &BTreeMap<Refusal, u32>, revision: &Revision) -> (String, Option<Refusal>) {
-    let commonest = refusals.iter().max_by_key(|(_, count)| **count).map(|(refusal, _)| *refusal);
-    if nodes == 0 {
-        return ("no node has joined the cluster".to_owned(), None);
-    }
-    let plural = if nodes == 1 { "" } else { "s" };
-    (format!("no suitable node ({nodes} node{plural}: {})", words(refusals, revision).join("; ")), commonest)
-}
-
-/// Returns the number of nodes per reason.
-fn count(refusals: impl Iterator<Item = Refusal>) -> BTreeMap<Refusal, u32> {
-    let mut counts = BTreeMap::new();
-    for refusal in refusals {
-        *counts.entry(refusal).or_default() += 1;
-    }
-    counts
-}
-
-fn words(refusals: &BTreeMap<Refusal, u32>, revision: &Revision) -> Vec<String> {
-    refusals.iter().map(|(refusal, count)| format!("{count} {}", refusal.words(revision))).collect()
 }

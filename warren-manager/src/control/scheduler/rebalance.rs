@@ -9,7 +9,7 @@ use std::{
 
 use warren_proto::v1::{self, RestartCondition};
 
-use super::{Outlook, Round, Wanted, words};
+use super::{FAILED, Outlook, Round, Wanted, by_slot::has_placement, refusal::words};
 use crate::{
     control::liveness::Standing,
     ids::{ContainerId, NodeId},
@@ -36,7 +36,7 @@ pub(crate) enum Immovable {
     Updating,
 }
 
-/// Plans moves until no node has two containers more than a node that could take one.
+/// Plans moves until no node, or group of nodes, has two containers more than another that could take one.
 ///
 /// # Errors
 ///
@@ -53,13 +53,17 @@ pub(crate) fn plan(
     let mut round = Round::begin(state, &[sample], standing);
     round.avoid_processes(&[sample], listens);
     round.avoid_failures(state, &[sample]);
-    let moved = level(&movable, counts(&round, service), |at| {
-        let fits = round.candidates[at].refuses(&wanted, &round.claims).is_none();
-        if fits {
-            round.fill(sample, &wanted, at);
-        }
-        fits
-    });
+    let moved = if has_placement(service) {
+        level_groups(state, service, &movable, &mut round, |round, at, _| round.fits(at, &wanted))
+    } else {
+        level(&movable, counts(&round, service), |at| {
+            let fits = round.fits(at, &wanted);
+            if fits {
+                round.fill(sample, &wanted, at);
+            }
+            fits
+        })
+    };
     Ok(RebalancePlan { moved, unsuitable_nodes: words(&round.refusals(None, &wanted), &wanted.revision).join("; ") })
 }
 
@@ -86,7 +90,7 @@ pub(crate) fn after_scale_down(
     // A round looks at all containers of the cluster, and one apply may scale down many services.
     let fullest = movable.iter().take_while(|(count, _)| count + 1 >= most);
     let fullest: BTreeSet<_> = fullest.filter_map(|(_, container)| container.node.as_ref()).collect();
-    if most < 2 || left.iter().all(|node| fullest.contains(node)) {
+    if !has_placement(service) && (most < 2 || left.iter().all(|node| fullest.contains(node))) {
         return BTreeSet::new();
     }
     let mut round = Round::begin(state, &[sample], standing);
@@ -96,6 +100,9 @@ pub(crate) fn after_scale_down(
         let candidate = &round.candidates[at];
         let is_eligible = spec.constraints.iter().all(|constraint| constraint.allows(&candidate.node));
         vacated[at] += u32::from(is_eligible && candidate.closed.is_none());
+    }
+    if has_placement(service) {
+        return level_groups(state, service, &movable, &mut round, |_, at, received| received < vacated[at]);
     }
     level(&movable, counts(&round, service), |at| {
         let is_vacated = vacated[at] > 0;
@@ -114,7 +121,7 @@ fn movable<'a>(
     if service.spec.mode == Mode::Global {
         return Err(Immovable::Global);
     }
-    if service.spec.restart.condition() == RestartCondition::Never {
+    if service.spec.mode == Mode::Job || service.spec.restart.condition() == RestartCondition::Never {
         return Err(Immovable::RunsOnce);
     }
     let mut by_node = BTreeMap::<&NodeId, Vec<_>>::new();
@@ -159,6 +166,50 @@ fn level(
         if reserve(target) {
             moved.insert(container.id.clone());
             targets.push(Reverse((at_target + 1, target)));
+        }
+    }
+    moved
+}
+
+/// Like [`level`], for a service with a `placement`: moves containers off nodes above the limit, then out of the fullest
+/// groups. `has_room` tells whether a node that has received so many can take another.
+fn level_groups(
+    state: &State,
+    service: &Service,
+    movable: &[(u32, &Arc<Container>)],
+    round: &mut Round,
+    has_room: impl Fn(&Round, usize, u32) -> bool,
+) -> BTreeSet<ContainerId> {
+    let mut ranking = round.ranking(state, service, service.generation);
+    let mut sources = BTreeMap::<usize, Vec<&Container>>::new();
+    for (_, container) in movable.iter().rev() {
+        if let Some(at) = round.home(container)
+            && container.node.as_ref() == Some(&round.candidates[at].node.id)
+        {
+            sources.entry(at).or_default().push(container);
+        }
+    }
+    let mut received = vec![0; round.candidates.len()];
+    let mut moved = BTreeSet::new();
+    while let Some(source) = ranking.topology.fullest(sources.keys().copied()) {
+        ranking.topology.remove(source);
+        let is_better = |at| {
+            let penalty = |node| if node == source { 0 } else { ranking.penalty(node) };
+            ranking.topology.exceeds_limit(source, 1)
+                || ranking.topology.compare([at, source], Some(source), penalty).is_lt()
+        };
+        let fits =
+            |at| at != source && ranking.penalty(at) < FAILED && is_better(at) && has_room(round, at, received[at]);
+        if let Some(container) = sources.get_mut(&source).and_then(Vec::pop)
+            && let Some(target) = round.best(&ranking, container, fits)
+        {
+            ranking.topology.add(target);
+            round.settle(container, &Wanted::new(state, container), target);
+            received[target] += 1;
+            moved.insert(container.id.clone());
+        } else {
+            ranking.topology.add(source);
+            sources.remove(&source);
         }
     }
     moved
