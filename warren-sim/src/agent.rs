@@ -16,7 +16,11 @@ use warren_proto::v1::{
 };
 use warren_spec::Stack;
 
-use crate::{network, shared::Shared};
+use crate::{
+    network,
+    program::Program,
+    shared::{Shared, manager_name},
+};
 
 /// A container on a node.
 #[derive(Clone, Debug)]
@@ -99,6 +103,7 @@ pub(crate) struct Agent {
     clock: Duration,
     /// False for one agent in five, as if it were of an earlier version.
     supports_stacks: bool,
+    knows_leader: bool,
 }
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
@@ -111,12 +116,18 @@ impl Agent {
         Self {
             clock,
             supports_stacks: !number.is_multiple_of(5),
+            knows_leader: false,
             id: format!("n{number:02}"),
             inner: Arc::default(),
             wakeup: Arc::default(),
             shared,
             dice: Arc::new(Mutex::new(dice)),
         }
+    }
+
+    /// Makes the agent reach the leader at the first try, as if followers forwarded its calls.
+    pub(crate) fn knowing_the_leader(self) -> Self {
+        Self { knows_leader: true, ..self }
     }
 
     fn inner(&self) -> MutexGuard<'_, AgentState> {
@@ -189,7 +200,7 @@ impl Agent {
         }
         container.state = state;
         if container.has_ended() {
-            container.ended = turmoil::sim_elapsed().unwrap_or_default();
+            container.ended = self.shared.now();
         }
         if state == ContainerState::Running {
             container.since = turmoil::sim_elapsed().unwrap_or_default();
@@ -295,7 +306,10 @@ impl Agent {
         }
         let ended = inner.containers.iter_mut().filter(|(_, container)| {
             let has_ended = matches!(container.state, ContainerState::Complete | ContainerState::Failed);
-            has_ended && !container.has_exclusive_volume && !container.stopping
+            has_ended
+                && !container.has_exclusive_volume
+                && !container.stopping
+                && !Program::of(&container.image).is_job()
         });
         let ended: Vec<String> = ended
             .map(|(id, container)| {
@@ -334,17 +348,16 @@ impl Agent {
     }
 
     fn go_on_starting(&self, id: String) {
+        let program = self.inner().containers.get(&id).map(|container| Program::of(&container.image));
+        let Some(program) = program.filter(|program| *program != Program::Hanging) else { return };
         let (agent, takes) = (self.clone(), Duration::from_millis(self.roll(5..200)));
-        // In the final phase few containers exit, because the run waits until all are running.
-        let ends = self.roll(0..if self.shared.is_calm() { 50 } else { 8 }) == 0;
-        let how = if self.roll(0..3) == 0 { ContainerState::Complete } else { ContainerState::Failed };
-        let lives = Duration::from_millis(self.roll(100..5000));
+        let exit = program.exit(self.shared.is_calm(), |range| self.roll(range));
         tokio::spawn(async move {
             tokio::time::sleep(takes).await;
             if agent.inner().containers.get(&id).is_some_and(|container| !container.stopping) {
                 agent.set(&id, ContainerState::Running);
             }
-            if ends {
+            if let Some((how, lives)) = exit {
                 tokio::time::sleep(lives).await;
                 agent.set(&id, how);
             }
@@ -392,6 +405,11 @@ impl Agent {
                 }),
             })
             .collect()
+    }
+
+    /// Simulates a crash of a container.
+    pub(crate) fn kill(&self, id: &str) {
+        self.set(id, ContainerState::Failed);
     }
 
     /// Simulates a crash of the machine: all processes are gone, and pending work is lost.
@@ -462,7 +480,8 @@ pub(crate) async fn run(agents: Vec<Agent>) -> turmoil::Result {
 async fn keep(agent: Agent) {
     let mut backoff = FIRST_BACKOFF;
     loop {
-        let managers = agent.shared.manager_names();
+        let leader = agent.shared.leader().filter(|_| agent.knows_leader);
+        let managers = leader.map_or_else(|| agent.shared.manager_names(), |leader| vec![manager_name(leader)]);
         let manager = &managers[agent.roll(0..managers.len() as u64) as usize];
         let ended = session(&agent, manager).await;
         agent.inner().alone_since.get_or_insert(turmoil::sim_elapsed().unwrap_or_default());
@@ -538,6 +557,7 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
         ended: agent.ended(),
         conditions: None,
         supports_stacks: agent.supports_stacks,
+        supports_transfers: false,
     };
     send(agent_message::Message::Hello(hello)).await?;
     let mut dispatcher = DispatcherClient::new(channel);

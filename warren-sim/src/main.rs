@@ -1,16 +1,19 @@
 //! Deterministic simulation of the control plane: managers, agents and operators in one thread, with simulated
 //! networks, disks and clocks, while machines crash, links fail, disks fill up and clocks jump. Invariants are checked
-//! after every step. In the end the faults stop, and the cluster must converge. Each seed is one run, which is exactly
-//! reproducible.
+//! after every step. In the end the faults stop, and the cluster must converge. A scenario and a seed make one run, which
+//! is exactly reproducible.
 
 mod agent;
+mod deployments;
 mod disk;
 mod entropy;
 mod history;
 mod manager;
 mod network;
 mod operator;
+mod program;
 mod shared;
+mod simulator;
 mod stacks;
 mod world;
 
@@ -19,13 +22,37 @@ use std::{
     process::{Command, ExitCode, Output},
     sync::{
         Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     thread,
     time::Instant,
 };
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Scenario {
+    /// A large cluster with faults of every kind.
+    Faults,
+    /// Deployments and jobs, with a leader that is killed in every phase.
+    Deployments,
+}
+
+impl Scenario {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Faults => "faults",
+            Self::Deployments => "deployments",
+        }
+    }
+
+    fn run(self, seed: u64, is_verbose: bool) -> Result<String, String> {
+        match self {
+            Self::Faults => world::run(seed, is_verbose),
+            Self::Deployments => deployments::run(seed, is_verbose),
+        }
+    }
+}
 
 #[derive(Debug, Parser)]
 #[command(name = "warren-sim")]
@@ -33,6 +60,9 @@ struct Arguments {
     /// Run only this seed, and print its events.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
+    /// Run only this scenario [default: all, or `faults` with --seed].
+    #[arg(long)]
+    scenario: Option<Scenario>,
     /// Number of seeds to run.
     #[arg(long, default_value_t = 20)]
     seeds: u64,
@@ -50,12 +80,12 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     match arguments.seed {
-        Some(seed) => one(seed, arguments.quiet),
+        Some(seed) => one(arguments.scenario.unwrap_or(Scenario::Faults), seed, arguments.quiet),
         None => many(&arguments),
     }
 }
 
-fn one(seed: u64, quiet: bool) -> ExitCode {
+fn one(scenario: Scenario, seed: u64, quiet: bool) -> ExitCode {
     entropy::seed(seed);
     if let Ok(filter) = env::var("WARREN_SIM_LOG") {
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).without_time().init();
@@ -64,22 +94,23 @@ fn one(seed: u64, quiet: bool) -> ExitCode {
     // must not affect it.
     let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |what| {
-        world::panicked(what);
+        simulator::panicked(what);
         default_hook(what);
     }));
     let ran =
-        thread::Builder::new().name("world".to_owned()).stack_size(16 << 20).spawn(move || world::run(seed, !quiet));
+        thread::Builder::new().name("world".to_owned()).stack_size(16 << 20).spawn(move || scenario.run(seed, !quiet));
+    let name = scenario.name();
     match ran.map(thread::JoinHandle::join) {
         Ok(Ok(Ok(digest))) => {
-            println!("seed {seed}: passed, {digest}");
+            println!("{name}, seed {seed}: passed, {digest}");
             ExitCode::SUCCESS
         }
         Ok(Ok(Err(why))) => {
-            println!("seed {seed}: FAILED, {why}");
+            println!("{name}, seed {seed}: FAILED, {why}");
             ExitCode::FAILURE
         }
         Ok(Err(_)) | Err(_) => {
-            println!("seed {seed}: FAILED, the simulation panicked");
+            println!("{name}, seed {seed}: FAILED, the simulation panicked");
             ExitCode::FAILURE
         }
     }
@@ -88,21 +119,19 @@ fn one(seed: u64, quiet: bool) -> ExitCode {
 /// Runs each seed in a process of its own, so that runs cannot affect each other.
 fn many(arguments: &Arguments) -> ExitCode {
     let began = Instant::now();
-    let next = AtomicU64::new(arguments.first);
-    let end = arguments.first + arguments.seeds;
+    let scenarios = arguments.scenario.as_ref().map_or(Scenario::value_variants(), std::slice::from_ref);
+    let seeds = || arguments.first..arguments.first + arguments.seeds;
+    let runs: Vec<_> = scenarios.iter().flat_map(|scenario| seeds().map(|seed| (scenario.name(), seed))).collect();
+    let next = AtomicUsize::new(0);
     let failed = Mutex::new(Vec::new());
     let jobs = arguments.jobs.unwrap_or_else(|| thread::available_parallelism().map_or(1, usize::from));
     thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
-                loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= end {
-                        return;
-                    }
-                    let (passed, printed) = child(seed);
+                while let Some(&(scenario, seed)) = runs.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    let (passed, printed) = child(scenario, seed);
                     if !passed {
-                        failed.lock().unwrap_or_else(PoisonError::into_inner).push(seed);
+                        failed.lock().unwrap_or_else(PoisonError::into_inner).push((scenario, seed));
                     }
                     if !passed || !arguments.quiet {
                         print!("{printed}");
@@ -113,22 +142,15 @@ fn many(arguments: &Arguments) -> ExitCode {
     });
     let mut failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
     failed.sort_unstable();
-    println!(
-        "{} of {} seeds passed in {:.0} s",
-        arguments.seeds - failed.len() as u64,
-        arguments.seeds,
-        began.elapsed().as_secs_f64()
-    );
-    if failed.is_empty() {
-        return ExitCode::SUCCESS;
-    }
-    println!("failed: {failed:?}; `cargo xtask sim --seed {}` shows how", failed[0]);
+    println!("{} of {} runs passed in {:.0} s", runs.len() - failed.len(), runs.len(), began.elapsed().as_secs_f64());
+    let Some((scenario, seed)) = failed.first() else { return ExitCode::SUCCESS };
+    println!("failed: {failed:?}; `cargo xtask sim --scenario {scenario} --seed {seed}` shows how");
     ExitCode::FAILURE
 }
 
-fn child(seed: u64) -> (bool, String) {
-    let ran =
-        env::current_exe().and_then(|own| Command::new(own).args(["--quiet", "--seed", &seed.to_string()]).output());
+fn child(scenario: &str, seed: u64) -> (bool, String) {
+    let arguments = ["--quiet", "--scenario", scenario, "--seed", &seed.to_string()];
+    let ran = env::current_exe().and_then(|own| Command::new(own).args(arguments).output());
     match ran {
         Ok(Output { status, stdout, stderr }) => {
             let mut printed = String::from_utf8_lossy(&stdout).into_owned();

@@ -1,7 +1,7 @@
 //! A simulated manager machine.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicI64, AtomicU64, Ordering},
@@ -31,6 +31,8 @@ use crate::{
 
 /// Start time of simulations, a day in 2026, in milliseconds since the Unix epoch.
 const EPOCH: u64 = 1_780_000_000_000;
+/// Latency of a healthy disk.
+pub(crate) const DISK: Duration = Duration::from_millis(5);
 /// Interval at which reachable agents are published.
 const HEAR_PERIOD: Duration = Duration::from_millis(20);
 /// Interval at which the Raft membership is reconciled.
@@ -75,8 +77,27 @@ pub(crate) struct Hardware {
     pub(crate) starts: Arc<AtomicU64>,
 }
 
+/// Adds the machines of `count` managers to a simulation, and returns them by id.
+pub(crate) fn install(
+    sim: &mut turmoil::Sim<'_>,
+    count: u64,
+    seed: u64,
+    shared: &Shared,
+) -> Result<BTreeMap<u64, Hardware>, String> {
+    let vault = Vault::ephemeral().map_err(|error| error.to_string())?;
+    let mut hardware = BTreeMap::new();
+    for id in 1..=count {
+        let own =
+            Hardware { id, disk: Disk::new(DISK), vault: vault.clone(), skew: Arc::default(), starts: Arc::default() };
+        let (host, shared) = (own.clone(), shared.clone());
+        sim.host(manager_name(id), move || run(host.clone(), seed, shared.clone()));
+        hardware.insert(id, own);
+    }
+    Ok(hardware)
+}
+
 /// Runs a manager until its machine crashes.
-pub(crate) async fn run(hardware: Hardware, seed: u64, shared: Shared) -> turmoil::Result {
+async fn run(hardware: Hardware, seed: u64, shared: Shared) -> turmoil::Result {
     let Hardware { id, disk, vault, skew, starts } = hardware;
     let start = starts.fetch_add(1, Ordering::Relaxed);
     let identity = Identity { service: "warren-manager", instance: id.to_string() };

@@ -52,11 +52,15 @@ impl Shared {
         self.inner().now = now;
     }
 
+    /// The simulated time, on a machine or in the harness.
+    pub(crate) fn now(&self) -> Duration {
+        turmoil::sim_elapsed().unwrap_or_else(|| self.inner().now)
+    }
+
     /// Appends an event to the trace. Two runs of a seed must produce the same trace.
     pub(crate) fn trace(&self, what: String) {
+        let at = format!("{:>9.3} ", self.now().as_secs_f64());
         let mut inner = self.inner();
-        let at = turmoil::sim_elapsed().unwrap_or(inner.now);
-        let at = format!("{:>9.3} ", at.as_secs_f64());
         inner.trace.update(at.as_bytes());
         inner.trace.update(what.as_bytes());
         if inner.is_verbose {

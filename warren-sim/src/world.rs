@@ -1,14 +1,10 @@
-//! The test harness: creates the machines, injects faults and checks invariants.
+//! The scenario of faults: creates the machines, injects faults and checks invariants.
 
 mod invariants;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    panic::PanicHookInfo,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicI64, AtomicU64, Ordering},
-    },
+    sync::atomic::Ordering,
     time::Duration,
 };
 
@@ -16,19 +12,16 @@ use rand::{Rng as _, SeedableRng as _, seq::IndexedRandom as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use sha2::{Digest as _, Sha256};
 use turmoil::Sim;
-use warren_manager::{
-    Vault,
-    state::{ContainerState, Mode, OLDEST_WRITTEN_SCHEMA, SCHEMA, State},
-};
+use warren_manager::state::{ContainerState, Mode, OLDEST_WRITTEN_SCHEMA, SCHEMA, State};
 use warren_spec::Stack;
 
 use crate::{
     agent::{self, Agent},
-    disk::Disk,
     history::{self, Call, Operation, Outcome},
-    manager::{self, Hardware},
+    manager::{self, DISK, Hardware},
     operator,
     shared::{Shared, manager_name},
+    simulator::{self, TICK},
     stacks,
 };
 
@@ -41,13 +34,11 @@ const AGENT_MACHINES: usize = 10;
 const OPERATORS: u64 = 5;
 const SERVICE_OPERATORS: u64 = 3;
 
-const TICK: Duration = Duration::from_millis(5);
 const WARM_UP: Duration = Duration::from_secs(3);
 const FAULTS: Duration = Duration::from_secs(25);
-/// Time limit for convergence after the faults have ended. An update of five replicas takes up to a minute, because each
-/// new container must first have been ready for 5 s, and half a minute more for each one that fails meanwhile.
+/// Time limit for convergence after the faults have ended. An update takes half a minute longer for each new
+/// container that fails.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(180);
-const DISK: Duration = Duration::from_millis(5);
 /// Time after which an agent has carried out the first assignments of a session.
 const ASSIGNMENT_TIME: Duration = Duration::from_secs(2);
 /// How long a container may keep running after the leader has decided to remove it, if its node is connected.
@@ -99,14 +90,6 @@ struct World<'a> {
     fails: bool,
     /// Whether links are cut in this run. Without cuts, agents stay healthy for longer, so that more is checked.
     cuts: bool,
-}
-
-/// Message of the first panic in any task.
-static PANICKED: OnceLock<String> = OnceLock::new();
-
-/// Records a panic, which ends the run.
-pub(crate) fn panicked(what: &PanicHookInfo<'_>) {
-    let _ = PANICKED.set(what.to_string());
 }
 
 /// A period in which a condition held.
@@ -173,29 +156,8 @@ pub(crate) fn run(seed: u64, is_verbose: bool) -> Result<String, String> {
             shared.install_earlier_version(id, schema);
         }
     }
-    let mut sim = turmoil::Builder::new()
-        .rng_seed(seed)
-        .tick_duration(TICK)
-        .simulation_duration(WARM_UP + FAULTS + CONVERGENCE_TIMEOUT * 10)
-        .min_message_latency(Duration::from_millis(1))
-        .max_message_latency(Duration::from_millis(20))
-        .tcp_capacity(1 << 16)
-        .enable_random_order()
-        .build();
-    let vault = Vault::ephemeral().map_err(|error| error.to_string())?;
-    let mut hardware = BTreeMap::new();
-    for id in 1..=MANAGERS {
-        let own = Hardware {
-            id,
-            disk: Disk::new(DISK),
-            vault: vault.clone(),
-            skew: Arc::new(AtomicI64::new(0)),
-            starts: Arc::new(AtomicU64::new(0)),
-        };
-        let (host, shared) = (own.clone(), shared.clone());
-        sim.host(manager_name(id), move || manager::run(host.clone(), seed, shared.clone()));
-        hardware.insert(id, own);
-    }
+    let mut sim = simulator::build(seed);
+    let hardware = manager::install(&mut sim, MANAGERS, seed, &shared)?;
     let agents: Vec<Agent> = (0..AGENTS).map(|number| Agent::new(number, seed, shared.clone())).collect();
     for number in 0..AGENT_MACHINES {
         let own: Vec<Agent> = agents.iter().skip(number).step_by(AGENT_MACHINES).cloned().collect();
@@ -264,14 +226,8 @@ impl World<'_> {
     fn advance(&mut self, time: Duration) -> Result<(), String> {
         let end = self.sim.elapsed() + time;
         while self.sim.elapsed() < end {
-            self.sim.step().map_err(|error| format!("a machine failed: {error}"))?;
-            let now = self.sim.elapsed();
-            self.shared.set_now(now);
+            let now = simulator::step(&mut self.sim, &self.shared)?;
             self.agents.iter().for_each(|agent| agent.stop_expired(now));
-            if let Some(what) = PANICKED.get() {
-                return Err(what.clone());
-            }
-            self.shared.failure().map_or(Ok(()), Err)?;
             self.check().map_err(|why| format!("after {:.3} s: {why}", self.sim.elapsed().as_secs_f64()))?;
         }
         Ok(())
@@ -597,7 +553,7 @@ impl World<'_> {
             let service = state.service_named(&Stack::DEFAULT, &key);
             let outcome = match service.map(|service| (service.spec.container.image.as_str(), service.spec.mode)) {
                 Some((image, Mode::Replicated(replicas))) => Outcome::Read(operator::value(image, replicas)),
-                Some((_, Mode::Global)) => Outcome::Unknown,
+                Some((_, Mode::Global | Mode::Job)) => Outcome::Unknown,
                 None => Outcome::Absent,
             };
             Call { key, operation: Operation::Read, outcome, called: now, returned: now }

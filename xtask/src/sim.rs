@@ -17,6 +17,9 @@ pub(crate) struct Arguments {
     /// Run only this seed, and print each step.
     #[arg(long)]
     pub(crate) seed: Option<u64>,
+    /// Run only this scenario: faults or deployments [default: both, or faults with --seed].
+    #[arg(long)]
+    pub(crate) scenario: Option<String>,
 }
 
 /// From this many seeds on, an optimised build of the simulation saves more run time than it adds to the build.
@@ -32,6 +35,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     }
     step("building the simulation", &mut build)?;
     let mut sim = Command::new(target().join("debug/warren-sim"));
+    sim.args(arguments.scenario.map(|scenario| format!("--scenario={scenario}")));
     match arguments.seed {
         Some(seed) => sim.args(["--seed", &seed.to_string()]),
         None => sim.args(["--quiet", "--seeds", &arguments.seeds.to_string(), "--first", &arguments.first.to_string()]),

@@ -59,7 +59,7 @@ fn everything(arguments: &Arguments) -> Result<()> {
     // Not in parallel with the end-to-end tests: even at idle priority, they would delay tests that measure time.
     let unit =
         || step("unit and property tests", nextest("default").args(["--filterset", "not package(warren-tests)"]));
-    both(unit, || sim::run(sim::Arguments { seeds: SEEDS, first: 1, seed: None }))?;
+    both(unit, || sim::run(sim::Arguments { seeds: SEEDS, first: 1, seed: None, scenario: None }))?;
     end_to_end(arguments)?;
     if arguments.all {
         fuzz::ingress()?;
