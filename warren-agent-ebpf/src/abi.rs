@@ -5,6 +5,7 @@
 //! [`COUNTS`].
 
 pub mod answers;
+pub mod attempts;
 pub mod container;
 pub mod counter;
 pub mod dns;
@@ -228,6 +229,7 @@ pub const HASH: u64 = {
     hash = fnv1a(hash, tcp::LAYOUT);
     hash = fnv1a(hash, runqueue::LAYOUT);
     hash = fnv1a(hash, answers::LAYOUT);
+    hash = fnv1a(hash, attempts::LAYOUT);
     hash = layout::<Usage>(hash);
     hash = layout::<GroupName>(hash);
     hash = layout::<warren_histogram::Histogram>(hash);

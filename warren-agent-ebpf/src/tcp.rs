@@ -17,15 +17,17 @@ use aya_ebpf::{
     programs::{SockOpsContext, TcContext},
 };
 use warren_agent_ebpf::abi::{
+    attempts::Handshakes,
     counter,
     tcp::{Connection, Edge, MAX_CONNECTIONS, Totals, Traffic},
 };
 use warren_histogram::Histogram;
 
-use self::socket::{TcpSocket, cookie, destination};
+use self::socket::{TcpSocket, cookie, destination, is_to_itself};
 use crate::{
     duty::is_paused,
-    maps::{add, count, histogram, observe},
+    kernel::constant,
+    maps::{CONFIG, add, count, entry, histogram, observe},
 };
 
 const MAX_EDGES: u32 = 4096;
@@ -42,6 +44,9 @@ static TCP_TOTALS: HashMap<Edge, Totals> = HashMap::with_max_entries(MAX_EDGES, 
 /// Durations of successful handshakes, and so their number.
 #[map]
 static TCP_DURATIONS: HashMap<Edge, Histogram> = HashMap::with_max_entries(MAX_EDGES, BPF_F_NO_PREALLOC);
+/// Outcomes of attempts, by cgroup. The agent removes them.
+#[map]
+static TCP_HANDSHAKES: HashMap<u64, Handshakes> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
 
 /// Follows connections. The kernel reports changes of state only for sockets that subscribe, so not for servers.
 #[sock_ops]
@@ -99,6 +104,9 @@ fn established(ctx: &SockOpsContext) -> Option<()> {
     unsafe {
         let connection = TCP_OPEN.get(cookie(ctx))?;
         let took = bpf_ktime_get_ns() - connection.began_ns;
+        if let Some(handshakes) = handshakes(ctx, TcpSocket(connection.socket)) {
+            add(&raw mut (*handshakes).established, 1);
+        }
         observe(histogram(&TCP_DURATIONS, &connection.edge).or_else(no_room)?, took);
     }
     Some(())
@@ -112,8 +120,11 @@ fn closed(ctx: &SockOpsContext) -> Option<()> {
     let socket = TcpSocket(socket);
     let totals = finish(cookie, edge, socket.traffic(state))?;
     if matches!(state, BPF_TCP_SYN_SENT | BPF_TCP_SYN_RECV) {
-        // SAFETY: a map value.
+        // SAFETY: map values.
         unsafe {
+            if let Some(handshakes) = handshakes(ctx, socket) {
+                add(&raw mut (*handshakes).failed, 1);
+            }
             match socket.error() {
                 ECONNREFUSED => add(&raw mut (*totals).refused, 1),
                 // Without an error, the client has given up. Few wait for the two minutes that the kernel does.
@@ -123,6 +134,16 @@ fn closed(ctx: &SockOpsContext) -> Option<()> {
         }
     }
     Some(())
+}
+
+/// Returns the counters of a socket's cgroup. Connections of a container to itself, like those of a health check's
+/// command, are not counted.
+#[inline(always)]
+fn handshakes(ctx: &SockOpsContext, socket: TcpSocket) -> Option<*mut Handshakes> {
+    if constant(&CONFIG.registered_only) == 0 || is_to_itself(ctx) {
+        return None;
+    }
+    entry(&TCP_HANDSHAKES, &socket.cgroup(), &Handshakes::default())
 }
 
 #[inline(always)]

@@ -5,6 +5,7 @@
 //! The maps stay, unless their layout has changed: then their counts are copied.
 
 mod answers;
+mod attempts;
 mod bpffs;
 mod btf;
 mod catalog;

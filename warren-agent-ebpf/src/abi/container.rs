@@ -256,8 +256,8 @@ pub struct Container {
     pub group: u32,
     /// The operation that created it; one of [`operation`].
     pub operation: u32,
-    /// Always 0.
-    pub _reserved: u32,
+    /// Number of its processes that the OOM killer has chosen.
+    pub oom_kills: u32,
     /// Its id.
     pub id: ContainerId,
 }

@@ -6,10 +6,12 @@ use aya_ebpf::{
     maps::{Array, HashMap, LruHashMap},
 };
 use warren_agent_ebpf::abi::{
+    attempts::{SenderKey, SenderTally},
     counter,
     dns::{
         Pending, PendingKey, QUESTION_LEN,
         names::{Batch, BatchKey, Ledger, MAX_TALLIES, Round, Tally, TallyKey, Timeouts},
+        rcode,
     },
     group,
 };
@@ -26,6 +28,9 @@ static DNS_ROUND: Array<Round> = Array::with_max_entries(1, 0);
 static DNS_BATCHES: HashMap<BatchKey, Batch> = HashMap::with_max_entries(MAX_TALLIES / 2, BPF_F_NO_PREALLOC);
 #[map]
 static DNS_TALLIES: HashMap<TallyKey, Tally> = HashMap::with_max_entries(MAX_TALLIES, BPF_F_NO_PREALLOC);
+/// Each cgroup's part of the tallies.
+#[map]
+static DNS_SENDERS: HashMap<SenderKey, SenderTally> = HashMap::with_max_entries(MAX_TALLIES, BPF_F_NO_PREALLOC);
 /// Used by the agent only.
 #[map]
 static DNS_UNANSWERED: HashMap<TallyKey, Timeouts> = HashMap::with_max_entries(MAX_TALLIES, BPF_F_NO_PREALLOC);
@@ -69,6 +74,11 @@ pub(super) fn sent(key: &PendingKey, query: &mut Pending, scratch: *mut Scratch)
         Some(tally) => unsafe {
             (*tally).last_ns = query.sent_ns;
             add(&raw mut (*tally).sent, 1);
+            if constant(&CONFIG.registered_only) != 0
+                && let Some(sender) = entry(&DNS_SENDERS, &sender_key(query), &SenderTally { sent: 0, resolved: 0 })
+            {
+                add(&raw mut (*sender).sent, 1);
+            }
         },
         None => count(counter::DNS_NAMES_FULL),
     }
@@ -85,7 +95,18 @@ pub(super) fn answered(query: &Pending, code: u8, now: u64, scratch: *mut Scratc
         if let Some(answers) = (*tally).answers.get_mut(code as usize) {
             add(answers, 1);
         }
+        if constant(&CONFIG.registered_only) != 0
+            && code == u64::from(rcode::NOERROR)
+            && let Some(sender) = DNS_SENDERS.get_ptr_mut(sender_key(query))
+        {
+            add(&raw mut (*sender).resolved, 1);
+        }
     }
+}
+
+#[inline(always)]
+fn sender_key(query: &Pending) -> SenderKey {
+    SenderKey { tally: query.tally_key(), cgroup: query.cgroup }
 }
 
 /// Whether the host asks what a container is waiting for, as Docker's embedded DNS server does.

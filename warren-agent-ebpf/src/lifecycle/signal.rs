@@ -139,6 +139,7 @@ pub(crate) fn on_oom(ctx: BtfTracePointContext) -> i32 {
         unsafe {
             (*container).flags |= if kill.tgid == (*container).init_tgid { flag::OOM_FIRST } else { flag::OOM_OTHER };
             (*container).oom_ns = bpf_ktime_get_ns();
+            (*container).oom_kills += 1;
         }
     }
     0

@@ -38,6 +38,19 @@ pub(super) fn destination(ctx: &SockOpsContext) -> Address {
     }
 }
 
+/// Whether an event's socket connects to its own address, as it does for `localhost`.
+#[inline(always)]
+pub(super) fn is_to_itself(ctx: &SockOpsContext) -> bool {
+    // SAFETY: as in `destination`.
+    unsafe {
+        let difference = |local: *const u32, remote: *const u32| read_volatile(local) ^ read_volatile(remote);
+        let word = |i: usize| difference(&raw const (*ctx.ops).local_ip6[i], &raw const (*ctx.ops).remote_ip6[i]);
+        let ipv4 = difference(&raw const (*ctx.ops).local_ip4, &raw const (*ctx.ops).remote_ip4);
+        let ipv6 = word(0) | word(1) | word(2) | word(3);
+        if ctx.family() == AF_INET6 { ipv6 == 0 } else { ipv4 == 0 }
+    }
+}
+
 /// A socket, by the address of its `tcp_sock`.
 #[derive(Clone, Copy)]
 pub(super) struct TcpSocket(pub(super) u64);

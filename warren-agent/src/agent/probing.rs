@@ -87,6 +87,7 @@ pub(super) fn follow_kernel(
                 Some(event) = lifecycle.recv() => {
                     tracing::debug!(container = event.id, phase = ?event.kind, took_ns = event.duration_ns, "kernel");
                     probes::settle_usage(&event, &maps, &groups);
+                    maps.keep_sample(&event);
                     if let Some(exemplar) = handle_kernel_event(&board, &event) {
                         groups.lock().unwrap_or_else(PoisonError::into_inner).add_exemplar(&event, exemplar);
                     }

@@ -119,6 +119,11 @@ impl Groups {
         Ok(number)
     }
 
+    /// Returns the number of the group with this name, if it has one.
+    pub(crate) fn find(&self, name: &str) -> Option<u32> {
+        self.by_name.get(&fit(name)).copied()
+    }
+
     /// Removes the groups that no container is accounted to any more, with their metrics: two hours after a call has
     /// first found them so, or at once if there is little room for others. Returns how many were removed.
     ///

@@ -40,6 +40,7 @@ pub struct Maps {
     /// The highest number of evicted queries so far; see [`Maps::evicted`].
     evicted: AtomicU64,
     pub(super) tcp_exported: Mutex<super::tcp::Exported>,
+    pub(super) cgroup_records: Mutex<super::attempts::CgroupRecords>,
     // Written by the agent. `aya` requires mutable access, and there is only one writer at a time anyway.
     written: Mutex<Written>,
     // Released when the agent exits, even if it crashes.
@@ -140,6 +141,7 @@ impl Maps {
             counters: Control::open(directory)?.counters,
             evicted: AtomicU64::new(0),
             tcp_exported: Mutex::default(),
+            cgroup_records: Mutex::default(),
             written: Mutex::new(Written::open(directory)?),
             directory: directory.to_owned(),
             options: options.clone(),

@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, path::Path};
 
 use aya::maps::{Array, MapData};
 use warren_agent_ebpf::abi::{
+    attempts::{SenderKey, SenderTally},
     dns::{
         Pending, PendingKey, QUESTION_LEN,
         names::{Batch, BatchKey, Ledger, MAX_TALLIES, Outcomes, Round, Tally, TallyKey, Timeouts},
@@ -35,6 +36,7 @@ pinned_maps! {
         round: Array<MapData, Round> = "DNS_ROUND".copied(),
         batches: Hash<BatchKey, Batch> = "DNS_BATCHES".copied(),
         tallies: Hash<TallyKey, Tally> = "DNS_TALLIES".copied(),
+        senders: Hash<SenderKey, SenderTally> = "DNS_SENDERS",
         unanswered: Hash<TallyKey, Timeouts> = "DNS_UNANSWERED".copied(),
         ledgers: Hash<u32, Ledger> = "DNS_LEDGERS".copied().by_group(|group| *group),
         // What the programs remember from one packet to the next.

@@ -114,5 +114,5 @@ fn tidy(maps: &Maps, groups: &Mutex<Groups>, now: Duration) -> Result<(), Error>
     if count > 0 {
         tracing::info!(count, "removed the metrics of services or workloads that no longer run on this node");
     }
-    merged.and(super::expire_peers(maps, now))
+    merged.and(super::expire_peers(maps, now)).and(maps.expire_samples(now))
 }

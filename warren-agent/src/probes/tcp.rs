@@ -14,6 +14,7 @@ use aya::{
     programs::{ProgramError, SchedClassifier},
 };
 use warren_agent_ebpf::abi::{
+    attempts::Handshakes,
     counter,
     tcp::{Address, Connection, Edge, MAX_CONNECTIONS, Peer, ResolvedKey, SocketOffsets, Totals, kind, unnamed},
 };
@@ -54,6 +55,7 @@ pinned_maps! {
         totals: Hash<Edge, Totals> = "TCP_TOTALS".copied().merged(|edge| [&mut edge.group]).by_group(|edge| edge.group),
         durations: Hash<Edge, Histogram> = "TCP_DURATIONS".copied().merged(|edge| [&mut edge.group]).by_group(|edge| edge.group),
         quotas: Hash<Edge, u64> = "TCP_QUOTAS".copied().by_group(|edge| edge.group),
+        handshakes: Hash<u64, Handshakes> = "TCP_HANDSHAKES",
         peers: Hash<u64, Peer> = "TCP_PEERS".copied(),
         directory: Hash<Address, Peer> = "TCP_DIRECTORY".copied(),
         _resolved: Hash<ResolvedKey, Peer> = "TCP_RESOLVED".copied(),

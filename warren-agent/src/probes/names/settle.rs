@@ -12,6 +12,7 @@ use std::{
 
 use aya::maps::MapError;
 use warren_agent_ebpf::abi::{
+    attempts::{SenderKey, SenderTally},
     dns::{
         names::{Batch, BatchKey, Ledger, Outcomes, TallyKey},
         rcode,
@@ -61,6 +62,8 @@ struct Reading {
     waits_since: Option<Duration>,
     /// The tallies, with their [`TallyKey::name`].
     tallies: Vec<(u64, Queries)>,
+    /// The cgroups' parts of the tallies, by [`TallyKey::name`].
+    senders: HashMap<u64, Vec<(u64, SenderTally)>>,
 }
 
 type Readings = BTreeMap<BatchKey, Reading>;
@@ -101,7 +104,10 @@ impl Settler {
         for (group, readings) in &by_group {
             let (failed, clean): (Vec<_>, Vec<_>) =
                 due(readings, round, now).partition(|(_, reading)| reading.queries().any(Queries::has_failures));
-            clean.into_iter().try_for_each(|(key, _)| names.mark_settled(*key))?;
+            for (key, reading) in clean {
+                names.mark_settled(*key)?;
+                reading.count_by_cgroup(maps, |_| 0);
+            }
             if !failed.is_empty() {
                 let history = RecentQueries::new(readings.values().flat_map(Reading::named));
                 let workload = self.workloads.entry(*group).or_insert_with(|| {
@@ -111,6 +117,7 @@ impl Settler {
                 workload.update_search(&history, now, || find_resolv_conf(maps, *group, resolve));
                 for (key, reading) in failed {
                     names.settle(*group, *key, |ledger| workload.account(ledger, reading, &history, now))?;
+                    reading.count_by_cgroup(maps, |queries| total(&workload.search.judge(queries, &history).failures));
                 }
             }
             for (key, reading) in obsolete(readings, now) {
@@ -205,6 +212,20 @@ impl Reading {
         let named = self.tallies.iter().filter(|(name, _)| !matches!(*name, TallyKey::REST | TallyKey::FORWARDED));
         named.map(|(_, queries)| queries)
     }
+
+    /// Adds the queries to the counts of the cgroups that sent them. `failures` returns how many of a tally's unresolved
+    /// queries are no misses of the search list; each cgroup gets its part of them.
+    fn count_by_cgroup(&self, maps: &Maps, failures: impl Fn(&Queries) -> u64) {
+        for (name, queries) in &self.tallies {
+            // Without a name, misses cannot be recognized.
+            let Some(senders) = self.senders.get(name).filter(|_| *name != TallyKey::REST) else { continue };
+            let (failures, unresolved) = (failures(queries), total(&queries.failures()));
+            for (cgroup, own) in senders {
+                let part = own.sent.saturating_sub(own.resolved).saturating_mul(failures).checked_div(unresolved);
+                maps.count_queries(*cgroup, own.resolved, part.unwrap_or(0).min(failures));
+            }
+        }
+    }
 }
 
 // === impl NameMaps ===
@@ -234,6 +255,11 @@ impl NameMaps {
             reading.last = reading.last.max(last);
             reading.tallies.push((key.name, queries));
         }
+        for (SenderKey { tally, cgroup }, own) in self.senders.iter().flatten() {
+            if let Some(reading) = readings.get_mut(&tally.batch) {
+                reading.senders.entry(tally.name).or_default().push((cgroup, own));
+            }
+        }
         readings
     }
 
@@ -261,6 +287,9 @@ impl NameMaps {
     /// Removes a batch after its tallies. Not all entries exist.
     fn remove(&mut self, batch: BatchKey, reading: &Reading) {
         for key in reading.tallies.iter().map(|(name, _)| TallyKey { batch, name: *name }) {
+            for (cgroup, _) in reading.senders.get(&key.name).into_iter().flatten() {
+                let _ = self.senders.remove(&SenderKey { tally: key, cgroup: *cgroup });
+            }
             let _ = self.unanswered.remove(&key);
             let _ = self.tallies.remove(&key);
         }
