@@ -233,6 +233,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     let relay = options.telemetry.traces.as_ref().map(|settings| Relay::new(&traced, settings)).transpose()?;
     let ingress = Ingress::new(options.ingress.clone(), node_id.clone(), directory.clone(), secrets.clone(), relay);
     sources.push(Arc::new(ingress.clone()));
+    let sampler = stats::Sampler { ingress: ingress.clone(), probes: probes.clone() };
     let supervisor = Supervisor::start(
         tasks::Options {
             containerd: containerd.clone(),
@@ -306,6 +307,8 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
         telemetry_interval: options.telemetry_interval,
         sources,
         recorder,
+        sampler,
+        volumes: volumes.clone(),
         epoch: probing.epoch(),
         conditions: conditions(
             &probing,

@@ -196,6 +196,12 @@ impl Ingress {
         !self.known().series.is_empty() || !self.control().exists()
     }
 
+    /// Returns the counts of requests to the containers of some services; none if the process does not answer.
+    pub(crate) async fn samples(&self, services: &[String]) -> Vec<v1::ContainerSample> {
+        let request = IngressControl { sample_services: services.to_vec(), ..Default::default() };
+        call(&self.control(), &request).await.map(|report| report.samples).unwrap_or_default()
+    }
+
     /// Path of the socket. Each version has its own: another version's process is replaced.
     fn control(&self) -> PathBuf {
         self.options.directory.join(format!("{}.sock", build::LONG_VERSION.replace([' ', '(', ')', '/'], "")))
@@ -265,7 +271,7 @@ impl Ingress {
         let wanted = self.config(tables);
         let changed = (sent.as_ref() != Some(&wanted)).then(|| wanted.clone());
         let relay = self.relay.as_ref().filter(|relay| relay.is_idle());
-        let request = IngressControl { config: changed, drain: false, take_spans: relay.is_some() };
+        let request = IngressControl { config: changed, take_spans: relay.is_some(), ..Default::default() };
         // The process reports problems only for a new configuration.
         let mut is_new = request.config.is_some();
         let called = call(&self.control(), &request).await;
@@ -446,7 +452,7 @@ impl Ingress {
 /// Drains the process with this socket. Returns the spans that it still has if `take_spans` is set, encoded as in its
 /// reports.
 async fn drain(socket: &Path, take_spans: bool) -> Vec<u8> {
-    let request = IngressControl { config: None, drain: true, take_spans };
+    let request = IngressControl { drain: true, take_spans, ..Default::default() };
     // It may have been killed.
     call(socket, &request).await.map(|report| report.spans).unwrap_or_default()
 }

@@ -1,5 +1,6 @@
 //! Resource usage of containers and of the node, as the kernel accounts for it.
 
+mod samples;
 mod used;
 
 use std::{fs, sync::Arc, time::Duration};
@@ -11,6 +12,7 @@ use crate::{
     cgroup::Hierarchies,
     tasks::{RunningContainer, now},
 };
+pub(crate) use samples::Sampler;
 pub(crate) use used::Used;
 
 /// Metrics of the probes that are sent along with resource usage.

@@ -101,7 +101,7 @@ impl Stats {
         while !to.is_closed() && self.0.store.view().node(&node).is_some() {
             let id = format!("{:032x}", self.0.environment.random());
             let agent_request =
-                v1::AgentStatsRequest { id, interval: Some(convert::wire_duration(interval)), activity: None };
+                v1::AgentStatsRequest { id, interval: Some(convert::wire_duration(interval)), ..Default::default() };
             if let Ok(mut answers) = self.1.stats(&node, agent_request).await {
                 loop {
                     tokio::select! {

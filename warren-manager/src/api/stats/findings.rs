@@ -66,7 +66,8 @@ impl Stats {
         let Self(context, relay) = self;
         relay.reach(node, &context.liveness).await?;
         let id = format!("{:032x}", context.environment.random());
-        let mut parts = relay.stats(node, v1::AgentStatsRequest { id, interval: None, activity: Some(query) }).await?;
+        let mut parts =
+            relay.stats(node, v1::AgentStatsRequest { id, activity: Some(query), ..Default::default() }).await?;
         let (mut whole, mut size) = (v1::Activity::default(), 0);
         while let Some(part) = parts.recv().await {
             let mut part = part?.activity.ok_or_else(|| Status::unimplemented("the node's agent needs an upgrade"))?;

@@ -1,0 +1,84 @@
+//! Sends the leader counts by container, from which it judges deployments.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use tokio::{sync::mpsc, time::MissedTickBehavior};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+use warren_proto::v1::{self, dispatcher_client::DispatcherClient};
+
+use crate::{
+    ingress::Ingress,
+    probes::{Groups, Maps},
+};
+
+/// Number of samples in one message. Each has at most about 2 KB.
+const PART: usize = 1000;
+
+/// Reads what the node's ingress and probes have counted of single containers. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Sampler {
+    pub(crate) ingress: Ingress,
+    pub(crate) probes: Option<(Arc<Maps>, Arc<Mutex<Groups>>)>,
+}
+
+impl Sampler {
+    /// Answers a request for samples at each interval, even if none has changed, until the manager ends the call.
+    pub(crate) async fn upload(
+        self,
+        mut dispatcher: DispatcherClient<Channel>,
+        request: v1::AgentStatsRequest,
+        interval: Duration,
+    ) {
+        let (sender, receiver) = mpsc::channel(1);
+        tokio::select! {
+            _ = self.send(sender, request, interval) => {}
+            _ = dispatcher.upload_stats(ReceiverStream::new(receiver)) => {}
+        }
+    }
+
+    async fn send(
+        &self,
+        sender: mpsc::Sender<v1::UploadStatsRequest>,
+        request: v1::AgentStatsRequest,
+        interval: Duration,
+    ) -> Option<()> {
+        sender.send(v1::UploadStatsRequest { id: request.id, ..Default::default() }).await.ok()?;
+        let message = |samples| v1::UploadStatsRequest { samples, ..Default::default() };
+        let mut tick = tokio::time::interval(interval);
+        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut sent = BTreeMap::new();
+        loop {
+            tick.tick().await;
+            let current = self.read(&request.sample_services).await;
+            let mut changed: Vec<_> =
+                current.values().filter(|sample| sent.get(&sample.container_id) != Some(*sample)).cloned().collect();
+            while let Some(rest @ 1..) = changed.len().checked_sub(PART) {
+                sender.send(message(changed.split_off(rest))).await.ok()?;
+            }
+            sender.send(message(changed)).await.ok()?;
+            sent = current;
+        }
+    }
+
+    /// Returns the samples of some services' containers, by container id.
+    async fn read(&self, services: &[String]) -> BTreeMap<String, v1::ContainerSample> {
+        let (probes, names) = (self.probes.clone(), services.to_vec());
+        let kernel = tokio::task::spawn_blocking(move || {
+            let Some((maps, groups)) = probes else { return BTreeMap::new() };
+            let find = |name: &String| groups.lock().unwrap_or_else(PoisonError::into_inner).find(name);
+            maps.samples(&names.iter().filter_map(find).collect::<Vec<_>>())
+        });
+        let mut samples = kernel.await.unwrap_or_default();
+        for v1::ContainerSample { container_id, requests, latency_buckets, .. } in self.ingress.samples(services).await
+        {
+            let sample = samples.entry(container_id.clone()).or_default();
+            *sample = v1::ContainerSample { container_id, requests, latency_buckets, ..*sample };
+        }
+        samples
+    }
+}
