@@ -1,0 +1,81 @@
+//! Compares the new containers of a deployment with the old ones; see ADR 40.
+//!
+//! The counts are only in the leader's memory. Nothing here reads a clock or acts on a verdict.
+
+mod comparison;
+mod crashes;
+mod evidence;
+mod judge;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use warren_proto::v1;
+
+use self::evidence::{Evidence, Subject};
+use crate::{
+    clock::Timestamp,
+    ids::{ContainerId, NodeId, ServiceId},
+    state::{Deployment, State},
+};
+
+/// The evidence on the deployments that are being judged. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Verdicts(Arc<Mutex<BTreeMap<ServiceId, Evidence>>>);
+
+impl Verdicts {
+    /// Judges a deployment by the state, and by the samples so far.
+    pub(crate) fn of(&self, state: &State, deployment: &Deployment) -> v1::Verdict {
+        let Some(service) = state.service(&deployment.service) else { return v1::Verdict::default() };
+        let containers: Vec<_> = state.containers_of(&service.id).map(|container| &**container).collect();
+        let none = Evidence::new(subject(deployment), [], deployment.started_at);
+        let all = self.lock();
+        let evidence = all.get(&service.id).filter(|evidence| evidence.subject == none.subject).unwrap_or(&none);
+        judge::judge(evidence, &containers, service.spec.update_policy().failure_threshold_percent)
+    }
+
+    /// Keeps evidence on exactly these deployments. Returns whether one of them had none yet.
+    pub(crate) fn follow(&self, state: &State, deployments: &[&Arc<Deployment>], now: Timestamp) -> bool {
+        let mut all = self.lock();
+        let (mut known, mut has_added) = (std::mem::take(&mut *all), false);
+        for deployment in deployments {
+            let kept = known.remove(&deployment.service).filter(|evidence| evidence.subject == subject(deployment));
+            has_added |= kept.is_none();
+            let begin = || Evidence::new(subject(deployment), state.containers_of(&deployment.service), now);
+            all.insert(deployment.service.clone(), kept.unwrap_or_else(begin));
+        }
+        has_added
+    }
+
+    /// Adds a node's samples to the current period. Ignores those of other containers.
+    pub(crate) fn record(&self, state: &State, node: &NodeId, samples: Vec<v1::ContainerSample>, now: Timestamp) {
+        let mut all = self.lock();
+        for sample in samples {
+            let id = ContainerId::from(sample.container_id.as_str());
+            let container = state.container(&id).or_else(|| all.values().find_map(|it| it.originals.get(&id))).cloned();
+            if let Some(container) = container
+                && let Some(evidence) = all.get_mut(&container.service)
+            {
+                evidence.record(node, &container, sample, now);
+            }
+        }
+    }
+
+    /// Ends the current period, in which each node should have reported once.
+    pub(crate) fn end_period(&self, state: &State) {
+        self.lock().values_mut().for_each(|evidence| evidence.end_period(|id| state.container(id).is_some()));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceId, Evidence>> {
+        // A panic loses counts, and missing counts decide nothing.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn subject(deployment: &Deployment) -> Subject {
+    Subject { from: deployment.from, to: deployment.to, started_at: deployment.started_at }
+}

@@ -1,0 +1,41 @@
+//! Compares failed containers and OOM kills, which are too rare for a test of significance.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use super::{comparison::Cohort, evidence::Subject};
+use crate::state::{Container, ContainerState};
+
+/// One event may be an accident.
+const MIN_EVENTS: f64 = 2.0;
+/// Old containers that ended this long before a deployment began still count.
+const LOOK_BACK: Duration = Duration::from_secs(600);
+
+/// Returns the numbers of events of the new and of the old containers, if the new ones are worse: if they have over twice
+/// as many per slot, plus `threshold`.
+pub(super) fn compare(
+    subject: Subject,
+    containers: &[&Container],
+    threshold: f64,
+    events: impl Fn(&Container) -> u64,
+) -> Option<(f64, f64)> {
+    let is_recent = |it: &Container| it.status.finished_at.is_none_or(|at| subject.started_at.since(at) < LOOK_BACK);
+    let [(new, new_rate), (old, old_rate)] = [Cohort::New, Cohort::Old].map(|cohort| {
+        let (mut count, mut slots) = (0.0, BTreeSet::new());
+        for container in containers.iter().filter(|it| subject.cohort(it) == Some(cohort) && is_recent(it)) {
+            count += events(container) as f64;
+            slots.insert((container.slot, &container.pinned));
+        }
+        (count, count / slots.len().max(1) as f64)
+    });
+    (new >= MIN_EVENTS && new_rate > 2.0 * old_rate + threshold).then_some((new, old))
+}
+
+/// Returns how often a container has failed. One that was lost with its node has no exit code, and is not to blame.
+pub(super) fn failures(container: &Container) -> u64 {
+    let status = &container.status;
+    let has_failed = match status.state {
+        ContainerState::Failed => status.exit_code.is_some(),
+        state => state == ContainerState::Rejected,
+    };
+    u64::from(status.restarts) + u64::from(has_failed)
+}

@@ -1,0 +1,55 @@
+//! Selects the signal that decides, and says in one sentence what it shows.
+
+use std::cmp::Reverse;
+
+use warren_proto::v1::{self, VerdictOutcome, VerdictReason};
+
+use super::{
+    comparison::{Compared, Conclusion, MIN_SAMPLES, Ratio},
+    crashes,
+    evidence::Evidence,
+};
+use crate::state::Container;
+
+/// Returns the verdict on a deployment. `containers` are those of its service, including the ended ones.
+pub(super) fn judge(evidence: &Evidence, containers: &[&Container], threshold_percent: u32) -> v1::Verdict {
+    let (subject, threshold) = (evidence.subject, f64::from(threshold_percent) / 100.0);
+    if let Some((new, old)) = crashes::compare(subject, containers, threshold, |it| evidence.oom_kills(it)) {
+        return worse(VerdictReason::OomKills, format!("{new} processes were killed for lack of memory, before {old}"));
+    }
+    if let Some((new, old)) = crashes::compare(subject, containers, threshold, crashes::failures) {
+        return worse(VerdictReason::Restarts, format!("new containers failed {new} times, before {old}"));
+    }
+
+    let slow = format!("took over {:.0} ms", evidence.latency.limit.unwrap_or(0.0) * 1000.0);
+    let mut signals = [
+        (&evidence.requests, VerdictReason::RequestFailures, "requests", "failed"),
+        (&evidence.dns_queries, VerdictReason::DnsFailures, "DNS queries", "failed"),
+        (&evidence.connects, VerdictReason::ConnectFailures, "connections", "failed"),
+        (&evidence.latency.slow, VerdictReason::Latency, "requests", slow.as_str()),
+    ]
+    .map(|(comparison, reason, operations, fault)| (comparison.clone().conclude(threshold), reason, operations, fault));
+    signals.sort_by_key(|(compared, ..)| Reverse((compared.conclusion, compared.new.count > 0.0)));
+    let [(Compared { conclusion, new, old }, reason, operations, fault), ..] = signals;
+
+    let before = if old.count > 0.0 { format!("before {} %", percent(old)) } else { "none were counted before".into() };
+    let counts = format!("{} % of {} {operations} {fault}, {before}", percent(new), new.count);
+    let (outcome, message) = match conclusion {
+        Conclusion::Worse => return worse(reason, counts),
+        Conclusion::NoWorse => (VerdictOutcome::NoWorse, counts),
+        _ if new.count == 0.0 => (VerdictOutcome::Inconclusive, "no traffic to compare".to_owned()),
+        Conclusion::TooFewSamples if new.count < MIN_SAMPLES => {
+            (VerdictOutcome::Inconclusive, format!("too few {operations} to compare: {}", new.count))
+        }
+        Conclusion::TooFewSamples | Conclusion::Doubtful => (VerdictOutcome::Inconclusive, counts),
+    };
+    v1::Verdict { outcome: outcome.into(), message, ..Default::default() }
+}
+
+fn worse(reason: VerdictReason, message: String) -> v1::Verdict {
+    v1::Verdict { outcome: VerdictOutcome::Worse.into(), reason: reason.into(), message }
+}
+
+fn percent(ratio: Ratio) -> f64 {
+    (ratio.share() * 100.0).round()
+}
