@@ -2,6 +2,7 @@
 //! keep their connections.
 
 mod reserved;
+mod target;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -10,13 +11,12 @@ use std::{
         Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
+    time::Instant,
 };
 
 use arc_swap::{ArcSwap, Guard};
-use either::Either;
 use http::{HeaderName, Request, Response, StatusCode, Uri, uri::Authority};
 use ipnet::IpNet;
-use rand::seq::IteratorRandom as _;
 use rustls::{
     server::{ClientHello, ResolvesServerCert, danger::ClientCertVerifier},
     sign::CertifiedKey,
@@ -29,13 +29,14 @@ use warren_certificate::Bundle;
 use warren_proto::v1;
 use warren_routing::{Match, Rewrite, Router};
 
-use self::reserved::ReservedHosts;
+pub(crate) use self::target::{Affinity, Target};
+use self::{reserved::ReservedHosts, target::Split};
 use crate::{
     access_log::AccessLog,
     body::{Body, Content},
     endpoint::{Endpoint, Load},
-    hash::Key,
-    policy::{self, Policy, Selection},
+    policy::{self, Policy},
+    samples::Samples,
 };
 
 /// Target of a redirect.
@@ -77,88 +78,6 @@ impl FixedResponse {
         let mut response = self.content.replace(Response::new(()));
         *response.status_mut() = self.status;
         response
-    }
-}
-
-/// Session affinity: the values by which related requests are sent to the same endpoint.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Affinity<'a> {
-    /// Value of the client's cookie for sticky sessions.
-    pub(crate) cookie: Option<&'a str>,
-    /// For `BALANCING_HASH`.
-    pub(crate) key: Key,
-}
-
-/// A service that gets requests of a rule.
-#[derive(Debug)]
-pub(crate) struct Target {
-    pub(crate) service: String,
-    /// Service and port, like `web:80`.
-    name: String,
-    weight: u32,
-    endpoints: Vec<Arc<Endpoint>>,
-    /// Round-robin counter for the endpoints.
-    next: AtomicUsize,
-}
-
-impl Target {
-    /// Returns the endpoint for a request, which is not in `tried` and has fewer than the maximum number of requests.
-    /// Endpoints that failed recently are only used if there are no others.
-    pub(crate) fn pick(
-        &self,
-        Selection { balancing, max_requests: limit, prefers_local }: Selection,
-        tried: &[SocketAddr],
-        Affinity { cookie, key }: Affinity<'_>,
-    ) -> Option<&Arc<Endpoint>> {
-        let turn = self.next.fetch_add(1, Ordering::Relaxed);
-        let in_turn = || {
-            let endpoints =
-                (0..self.endpoints.len()).map(|i| &self.endpoints[(turn.wrapping_add(i)) % self.endpoints.len()]);
-            endpoints.filter(|endpoint| !tried.contains(&endpoint.address()))
-        };
-        let is_free = |endpoint: &&Arc<Endpoint>| endpoint.is_available() && endpoint.load() < limit;
-        // A session stays at its container, whichever node gets the request.
-        let session = cookie.and_then(|cookie| in_turn().filter(is_free).find(|endpoint| endpoint.cookie() == cookie));
-        if session.is_some() {
-            return session;
-        }
-        let local = || {
-            let local = self.endpoints.iter().filter(|endpoint| endpoint.is_local());
-            local.filter(is_free).filter(|endpoint| !tried.contains(&endpoint.address()))
-        };
-        let local_count = if prefers_local { local().count() } else { 0 };
-        let mut available = match turn.checked_rem(local_count) {
-            Some(first) => Either::Left(local().skip(first).chain(local().take(first))),
-            None => Either::Right(in_turn().filter(is_free)),
-        };
-        let chosen = match balancing {
-            v1::Balancing::LeastRequests => available.min_by_key(|endpoint| endpoint.load()),
-            v1::Balancing::TwoChoices => {
-                let two = available.choose_multiple(&mut rand::rng(), 2);
-                two.into_iter().min_by_key(|endpoint| endpoint.load())
-            }
-            // A container and its replacement can have the same name for a moment: all nodes must choose the same one.
-            v1::Balancing::Hash => available.max_by_key(|endpoint| (key.rank(endpoint.name()), endpoint.address())),
-            v1::Balancing::Unspecified | v1::Balancing::RoundRobin | v1::Balancing::Cookie => available.next(),
-        };
-        chosen.or_else(|| {
-            let has_other = in_turn().any(|endpoint| endpoint.is_available());
-            in_turn().find(|endpoint| !has_other && endpoint.load() < limit)
-        })
-    }
-
-    /// Whether this cookie for sticky sessions leads to an endpoint that is available.
-    fn has_session(&self, cookie: &str) -> bool {
-        self.endpoints.iter().any(|endpoint| endpoint.cookie() == cookie && endpoint.is_available())
-    }
-
-    /// Records that a container did not respond in time. It is then avoided, unless fewer than half of the endpoints
-    /// would be left: slow requests must not direct all traffic to the last one.
-    pub(crate) fn note_timeout(&self, endpoint: &Endpoint) {
-        let others = self.endpoints.iter().filter(|other| other.address() != endpoint.address());
-        if others.filter(|other| other.is_available()).count() * 2 >= self.endpoints.len() {
-            endpoint.failed();
-        }
     }
 }
 
@@ -308,6 +227,7 @@ pub(crate) struct Config {
     /// By host, as in the rules. Only hosts that require client certificates.
     client_cas: HashMap<String, ClientCa>,
     endpoints: HashMap<SocketAddr, Arc<Endpoint>>,
+    pub(crate) samples: Samples,
     /// By ingress.
     policies: HashMap<String, Arc<Policy>>,
     /// Whether an ingress is paused.
@@ -348,8 +268,8 @@ impl Config {
         let port = |wire: u32, default| u16::try_from(wire).ok().filter(|port| *port != 0).unwrap_or(default);
         let ports = (port(wire.http_port, 80), port(wire.https_port, 443));
         let (access_log, trace_share) = (AccessLog::new(wire), wire.trace_share);
-        let node = wire.node_id.clone();
-        let mut config = Self { access_log, trace_share, trusted_proxies, node, ports, ..Self::default() };
+        let (node, samples) = (wire.node_id.clone(), before.samples.next(&wire.services, Instant::now()));
+        let mut config = Self { access_log, trace_share, samples, trusted_proxies, node, ports, ..Self::default() };
         // Most ingresses have one host and one rule.
         let count = wire.ingresses.len();
         config.policies.reserve(count);
@@ -509,11 +429,13 @@ impl Config {
 
     fn target(&mut self, backend: &v1::IngressBackend, services: &Services<'_>, before: &Self) -> Target {
         let service = services.get(backend.service_name.as_str());
+        let endpoints = service.map(|it| self.endpoints(it, backend.port, before)).unwrap_or_default();
         Target {
             service: backend.service_name.clone(),
             name: format!("{}:{}", backend.service_name, backend.port),
             weight: backend.weight.unwrap_or(1),
-            endpoints: service.map(|it| self.endpoints(it, backend.port, before)).unwrap_or_default(),
+            split: Split::new(&endpoints),
+            endpoints: endpoints.into_iter().map(|(_, endpoint)| endpoint).collect(),
             // Round robin starts at random: otherwise all nodes would start with the same endpoint after each
             // configuration change.
             next: AtomicUsize::new(rand::random_range(0..1000)),
@@ -535,8 +457,13 @@ impl Config {
         Mirror { target: self.target(&backend, services, before), percent: wire.percent.unwrap_or(100) }
     }
 
-    /// Returns a service's ready endpoints, at one address each.
-    fn endpoints(&mut self, service: &v1::ServiceEntry, port: u32, before: &Self) -> Vec<Arc<Endpoint>> {
+    /// Returns a service's ready endpoints, at one address each, with their entries.
+    fn endpoints<'a>(
+        &mut self,
+        service: &'a v1::ServiceEntry,
+        port: u32,
+        before: &Self,
+    ) -> Vec<(&'a v1::Endpoint, Arc<Endpoint>)> {
         let ready = service.endpoints.iter().filter(|endpoint| endpoint.healthy);
         let named = ready.filter_map(|endpoint| {
             let ip = endpoint.addresses.first()?.parse::<IpAddr>().ok()?;
@@ -545,11 +472,13 @@ impl Config {
         let endpoints = named.map(|(address, endpoint)| {
             let known = || {
                 let (name, is_local) = (container_name(&service.name, endpoint), endpoint.node_id == self.node);
+                let tally = self.samples.tally(&endpoint.container_id);
                 // Another container may have got the address.
-                let known = before.endpoints.get(&address).filter(|known| known.name() == name).cloned();
-                known.unwrap_or_else(|| Arc::new(Endpoint::new(address, service.name.clone(), name, is_local)))
+                let is_same = |known: &&Arc<Endpoint>| known.name() == name && Arc::ptr_eq(known.tally(), &tally);
+                let known = before.endpoints.get(&address).filter(is_same).cloned();
+                known.unwrap_or_else(|| Arc::new(Endpoint::new(address, service.name.clone(), name, is_local, tally)))
             };
-            Arc::clone(self.endpoints.entry(address).or_insert_with(known))
+            (endpoint, Arc::clone(self.endpoints.entry(address).or_insert_with(known)))
         });
         endpoints.collect()
     }

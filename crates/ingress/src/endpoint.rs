@@ -25,7 +25,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{body::Body, early_response::DeferWriteError, headers::has_word};
+use crate::{body::Body, early_response::DeferWriteError, headers::has_word, samples::Tally};
 
 /// Timeout for a connection to a container.
 const CONNECT: Duration = Duration::from_secs(2);
@@ -188,6 +188,7 @@ pub(crate) struct Endpoint {
     requests: Load,
     /// Held while a request is added, so that two cannot both be the last one below a limit.
     counting: Mutex<()>,
+    tally: Arc<Tally>,
 }
 
 /// Counts a request in progress until dropped.
@@ -223,7 +224,7 @@ fn take(idle: &mut VecDeque<Unused>, now: Instant, longest: Duration) -> Option<
 
 impl Endpoint {
     /// `name` is the container's.
-    pub(crate) fn new(address: SocketAddr, service: String, name: String, is_local: bool) -> Self {
+    pub(crate) fn new(address: SocketAddr, service: String, name: String, is_local: bool, tally: Arc<Tally>) -> Self {
         let hash = Sha256::digest(address.to_string());
         Self {
             address,
@@ -238,6 +239,7 @@ impl Endpoint {
             has_failed: AtomicBool::new(false),
             requests: Load::default(),
             counting: Mutex::default(),
+            tally,
         }
     }
 
@@ -275,6 +277,11 @@ impl Endpoint {
     /// Whether the container runs on this node.
     pub(crate) fn is_local(&self) -> bool {
         self.is_local
+    }
+
+    /// Returns the counts of the container's requests.
+    pub(crate) fn tally(&self) -> &Arc<Tally> {
+        &self.tally
     }
 
     /// Whether the endpoint is not being avoided.
@@ -472,7 +479,8 @@ mod tests {
 
     /// Whether a thread takes the unused connection of another one, with this many requests in progress.
     async fn is_shared(requests: usize) -> bool {
-        let endpoint = Arc::new(Endpoint::new(([127, 0, 0, 1], 1).into(), String::new(), String::new(), true));
+        let endpoint =
+            Arc::new(Endpoint::new(([127, 0, 0, 1], 1).into(), String::new(), String::new(), true, Arc::default()));
         let (io, _container) = tokio::io::duplex(64);
         let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await.expect("it sends nothing");
         tokio::spawn(connection);

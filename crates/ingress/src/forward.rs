@@ -415,6 +415,7 @@ impl Proxy {
             exchange.attempts += 1;
             let began = Instant::now();
             progress.restart(began);
+            let unanswered = endpoint.tally().begin(began);
             let sent = if outgoing.is_h2 {
                 let sent = progress.response(pin!(endpoint.send_h2(request))).await;
                 sent.map(|sent| sent.map(|(response, stream)| (response, Some(stream), None)))
@@ -422,14 +423,18 @@ impl Proxy {
                 let sent = progress.response(pin!(endpoint.send(request, reuse))).await;
                 sent.map(|sent| sent.map(|(response, busy)| (response, None, Some(busy))))
             };
+            unanswered.disarm();
             // A timeout is not the container's fault while the client's next data is awaited, as in a gRPC stream.
             if sent.is_none() && !progress.is_clients_turn() {
+                endpoint.tally().failed();
                 target.note_timeout(endpoint);
                 self.log(&target.service, Some(endpoint.address()), "no response in time");
             }
             let status = match &sent {
                 Some(Ok((response, ..))) => {
-                    exchange.upstream = Some(began.elapsed());
+                    let took = began.elapsed();
+                    endpoint.tally().answered(response.status(), took);
+                    exchange.upstream = Some(took);
                     Some(response.status())
                 }
                 Some(Err(_)) => None,
@@ -481,10 +486,15 @@ impl Proxy {
                 None => {}
             }
             self.log(&target.service, Some(endpoint.address()), &failure.error.to_string());
+            let is_stale = failure.is_reused && reuse != Reuse::Never;
+            // A container may close an idle connection, unless that loses a request.
+            let is_harmless = is_stale && (failure.unsent.is_some() || outgoing.retry_head.is_some());
+            if failure.is_invalid || !is_harmless {
+                endpoint.tally().failed();
+            }
             if failure.is_invalid {
                 return refuse(StatusCode::BAD_GATEWAY, "the container's response is invalid");
             }
-            let is_stale = failure.is_reused && reuse != Reuse::Never;
             was_reached |= failure.is_reached;
             match failure.unsent {
                 Some(unsent) => outgoing.next = Some(unsent),

@@ -35,6 +35,7 @@
 //! | `trace`, `span` | trace context and spans of requests |
 //! | `config` | rules, endpoints and certificates |
 //! | `metrics` | counts and durations |
+//! | `samples` | outcomes of requests by container |
 
 mod abort;
 mod access_log;
@@ -64,6 +65,7 @@ mod policy;
 pub mod program;
 mod proxy_protocol;
 mod rate_limit;
+mod samples;
 mod server;
 mod span;
 mod trace;

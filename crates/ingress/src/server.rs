@@ -228,7 +228,8 @@ impl Server {
 
     /// Answers a request of the agent.
     async fn handle_request(&self, mut stream: UnixStream) -> io::Result<()> {
-        let (IngressControl { config, drain, take_spans }, listener) = control::read(&mut stream).await?;
+        let (IngressControl { config, drain, take_spans, sample_services }, listener) =
+            control::read(&mut stream).await?;
         // The old and the received configuration are dropped only after the response, because freeing them takes
         // milliseconds for a thousand rules.
         let (_replaced, mut received) = (Arc::clone(&self.proxy.config.get()), config);
@@ -242,11 +243,15 @@ impl Server {
         let metrics = &self.proxy.metrics;
         let config = self.proxy.config.get();
         metrics.retain(|| config.labels());
-        let (series, containers) = (metrics.series(), config.containers());
+        let (series, containers, samples) = if sample_services.is_empty() {
+            (metrics.series(), config.containers(), Vec::new())
+        } else {
+            (Vec::new(), Vec::new(), config.samples.of(&sample_services))
+        };
         drop(config);
         let spans = if take_spans { metrics.spans.take() } else { Vec::new() };
         let count = spans.len();
-        let report = IngressReport { problems, series, containers, spans: span::encode(spans), missing_ports };
+        let report = IngressReport { problems, series, containers, spans: span::encode(spans), missing_ports, samples };
         control::write(&mut stream, &report, None).await.inspect_err(|_| metrics.spans.lose(count))?;
         if drain {
             self.drain.cancel();

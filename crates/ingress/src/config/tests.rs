@@ -3,12 +3,13 @@ use std::net::Ipv4Addr;
 use proptest::prelude::*;
 
 use super::*;
+use crate::{hash::Key, policy::Selection};
 
 /// Returns a target with the containers `web-1` to `web-COUNT`. Those from `web-5` on are on this node.
 fn target(count: u8) -> Target {
     let endpoint = |slot: u8| {
         let address = SocketAddr::from(([192, 0, 2, slot], 80));
-        Arc::new(Endpoint::new(address, "web".to_owned(), format!("web-{slot}"), slot > 4))
+        Arc::new(Endpoint::new(address, "web".to_owned(), format!("web-{slot}"), slot > 4, Arc::default()))
     };
     Target {
         service: "web".to_owned(),
@@ -16,7 +17,24 @@ fn target(count: u8) -> Target {
         weight: 1,
         endpoints: (1..=count).map(endpoint).collect(),
         next: AtomicUsize::default(),
+        split: None,
     }
+}
+
+/// Returns a target of six containers, of which `web-1` and `web-2` are canaries with this weight.
+fn with_canaries(weight: u32) -> Target {
+    let target = target(6);
+    let [old, new] = [(1, 100 - weight), (2, weight)].map(|(revision, weight)| v1::Endpoint {
+        revision,
+        weight: Some(weight),
+        ..Default::default()
+    });
+    let entries = target.endpoints.iter().map(|it| (if is_canary(it.name()) { &new } else { &old }, Arc::clone(it)));
+    Target { split: Split::new(&entries.collect::<Vec<_>>()), ..target }
+}
+
+fn is_canary(name: &str) -> bool {
+    name < "web-3"
 }
 
 fn selection(balancing: v1::Balancing, max_requests: usize) -> Selection {
@@ -103,6 +121,67 @@ fn timeouts_leave_at_least_half_of_the_containers() {
         target.endpoints.iter().for_each(|endpoint| target.note_timeout(endpoint));
         assert_eq!(target.endpoints.iter().filter(|endpoint| endpoint.is_available()).count(), left, "of {count}");
     }
+}
+
+#[test]
+fn weights_are_percentages_with_every_balancing() {
+    use v1::Balancing::{Cookie, LeastRequests, RoundRobin, TwoChoices};
+
+    for balancing in [RoundRobin, LeastRequests, TwoChoices, Cookie] {
+        for (weight, prefers_local, used) in [(10, false, 6), (50, false, 6), (75, true, 4)] {
+            let (target, selection) = (with_canaries(weight), Selection { prefers_local, ..selection(balancing, 1) });
+            let chosen = (0..1000).filter_map(|_| target.pick(selection, &[], Affinity::default()));
+            let names: Vec<_> = chosen.map(|endpoint| endpoint.name()).collect();
+            assert_eq!(names.iter().filter(|name| is_canary(name)).count(), weight as usize * 10, "{balancing:?}");
+            if balancing == RoundRobin {
+                assert_eq!(names.iter().collect::<HashSet<_>>().len(), used, "at {weight} %");
+            }
+        }
+    }
+}
+
+#[test]
+fn hashed_clients_move_only_to_the_side_whose_weight_rises() {
+    let [few, more] =
+        [10, 50].map(with_canaries).map(|it| Vec::from_iter((0..2000).map(|i| container(&it, 1, &[], i))));
+    let [of_few, of_more] = [&few, &more].map(|names| names.iter().filter(|name| is_canary(name)).count());
+    assert!((150..250).contains(&of_few) && (920..1080).contains(&of_more), "{of_few} {of_more}");
+    assert!(few.iter().zip(&more).all(|(before, after)| before == after || !is_canary(before) && is_canary(after)));
+}
+
+/// Compare <https://github.com/kubernetes/ingress-nginx/issues/3717> and <https://github.com/fluxcd/flagger/issues/1647>.
+#[test]
+fn a_session_stays_on_its_side_even_if_its_container_is_busy() {
+    let target = with_canaries(50);
+    for own in &target.endpoints {
+        let affinity = Affinity { cookie: Some(own.cookie()), ..Affinity::default() };
+        let pick = || target.pick(selection(v1::Balancing::Cookie, 1), &[], affinity).expect("one is free").name();
+        assert!((0..20).all(|_| pick() == own.name()));
+        let _busy = own.begin(1);
+        assert!((0..20).map(|_| pick()).all(|name| name != own.name() && is_canary(name) == is_canary(own.name())));
+    }
+}
+
+#[test]
+fn retries_do_not_change_the_shares() {
+    let target = with_canaries(50);
+    let pick =
+        |tried: &[SocketAddr]| target.pick(Selection::default(), tried, Affinity::default()).expect("free").name();
+    let canaries = [0, 1].map(|i| target.endpoints[i].address());
+    let retries: Vec<_> = (0..1000).filter(|_| is_canary(pick(&[]))).map(|_| pick(&canaries)).collect();
+    assert_eq!(retries.len(), 500);
+    assert!(!retries.into_iter().any(is_canary));
+}
+
+#[test]
+fn a_side_loses_its_share_if_it_is_unreachable_but_not_if_it_is_slow() {
+    let target = with_canaries(10);
+    let pick = || target.pick(Selection::default(), &[], Affinity::default()).expect("one is free").name();
+    let share = || (0..100).filter(|_| is_canary(pick())).count();
+    target.endpoints.iter().for_each(|endpoint| target.note_timeout(endpoint));
+    assert_eq!(share(), 10);
+    target.endpoints[..2].iter().for_each(|endpoint| endpoint.failed());
+    assert_eq!(share(), 0);
 }
 
 #[test]

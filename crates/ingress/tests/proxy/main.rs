@@ -29,6 +29,7 @@ use world::{World, service, start};
 mod access;
 mod balancing;
 mod client;
+mod deployments;
 mod failures;
 mod gateway_api;
 mod http2;
