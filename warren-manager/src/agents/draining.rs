@@ -21,7 +21,7 @@ use crate::{
 
 /// Shortest timeout for a node's confirmation. It is longer in large clusters, where heartbeats are rarer.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between checks while containers drain: nodes may go down, and delays may have passed.
+/// Interval between checks while containers drain: nodes may go down, or fail to confirm in time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time for requests in flight to finish after the last new connection.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
@@ -53,25 +53,34 @@ impl Confirmations {
     }
 
     /// Waits until all nodes that are not down have applied the network directory of this revision of the state, for at
-    /// most `max_silence`.
-    pub(crate) async fn applied(&self, store: &Store, revision: u64, max_silence: Duration) {
+    /// most `max_silence`. Returns the sorted hostnames of those that have not.
+    pub(crate) async fn applied(&self, store: &Store, revision: u64, max_silence: Duration) -> Vec<String> {
         let (mut followed, mut wakeup) = (self.followed.clone(), self.wakeup.subscribe());
+        // No node can have applied what the directory does not reflect yet.
+        let mut position = Position::MAX;
         let applied = async {
-            let Ok(position) = followed.wait_for(|(known, _)| *known >= revision).await.map(|followed| followed.1)
+            let Ok(reached) = followed.wait_for(|(known, _)| *known >= revision).await.map(|followed| followed.1)
             else {
                 return;
             };
-            while self.silent(&store.view(), position).is_some() {
+            position = reached;
+            while self.silent(&store.view(), position).next().is_some() {
                 // The timeout is there to notice nodes that went down, which need not confirm.
                 let _ = tokio::time::timeout(POLL_INTERVAL, wakeup.changed()).await;
             }
         };
         let _ = tokio::time::timeout(max_silence, applied).await;
+        let mut silent: Vec<_> =
+            self.silent(&store.view(), position).map(|node| node.description.hostname.clone()).collect();
+        silent.sort();
+        silent
     }
 
-    /// Returns a node that is not known to be down and has not confirmed this position.
-    fn silent<'a>(&self, state: &'a State, position: Position) -> Option<&'a Arc<Node>> {
-        state.nodes().find(|node| self.liveness.health(&node.id) != Health::Down && !self.has(&node.id, position))
+    /// Returns the nodes that are not known to be down and have not confirmed this position.
+    fn silent<'a>(&self, state: &'a State, position: Position) -> impl Iterator<Item = &'a Arc<Node>> {
+        state
+            .nodes()
+            .filter(move |node| self.liveness.health(&node.id) != Health::Down && !self.has(&node.id, position))
     }
 
     fn nodes(&self) -> MutexGuard<'_, HashMap<NodeId, Confirmation>> {
@@ -134,8 +143,10 @@ pub(super) async fn run(
     let mut wakeup = confirmations.wakeup.subscribe();
     loop {
         let known = directory.borrow_and_update().clone();
+        let mut next_check = Instant::now() + POLL_INTERVAL;
         if *leads.borrow() {
-            let gone = find_drained(&store.view(), &known, &confirmations, &mut leaving);
+            let (gone, next_end) = find_drained(&store.view(), &known, &confirmations, &mut leaving);
+            next_check = next_end.map_or(next_check, |end| end.min(next_check));
             if !gone.is_empty()
                 && let Err(error) = store.transact_each(gone).await
             {
@@ -148,28 +159,28 @@ pub(super) async fn run(
         tokio::select! {
             changed = directory.changed() => if changed.is_err() { return },
             _ = wakeup.changed(), if !is_idle => {}
-            () = tokio::time::sleep(POLL_INTERVAL), if !is_idle => {}
+            () = tokio::time::sleep_until(next_check), if !is_idle => {}
         }
     }
 }
 
-/// Returns the changes that stop the containers that are drained.
+/// Returns the changes that stop the containers that are drained, and when the next delay of another one ends.
 fn find_drained(
     state: &State,
     directory: &Directory,
     confirmations: &Confirmations,
     leaving: &mut HashMap<ContainerId, Leaving>,
-) -> Vec<Change> {
+) -> (Vec<Change>, Option<Instant>) {
     let now = Instant::now();
     leaving.retain(|id, _| directory.draining().any(|(draining, _)| draining == id));
     // After this time a silent node counts as down and need not confirm.
     let max_silence = CONFIRMATION_TIMEOUT.max(confirmations.liveness.max_silence() + POLL_INTERVAL);
-    let mut gone = Vec::new();
+    let (mut gone, mut next_end) = (Vec::new(), None);
     for (id, position) in directory.draining() {
         let Some(container) = state.container(id) else { continue };
         let known = leaving.entry(id.clone()).or_insert(Leaving { since: now, left: None });
         if known.left.is_none() {
-            match confirmations.silent(state, position) {
+            match confirmations.silent(state, position).next() {
                 None => known.left = Some(now),
                 // After a change of leader, a node has more time before it counts as down.
                 Some(node) if confirmations.liveness.health(&node.id) == Health::Unknown => {}
@@ -181,13 +192,57 @@ fn find_drained(
                 Some(_) => {}
             }
         }
+        let end = known.left.and_then(|left| left.checked_add(delay(state, container)));
         let is_down = |node: &NodeId| confirmations.liveness.health(node) == Health::Down;
         // A node that is down receives no connections, and the container may have been replaced already.
-        if container.node.as_ref().is_some_and(is_down)
-            || known.left.is_some_and(|left| now - left >= delay(state, container))
-        {
+        if container.node.as_ref().is_some_and(is_down) || end.is_some_and(|end| end <= now) {
             gone.push(Change::Remove { id: id.clone() });
+        } else {
+            next_end = next_end.into_iter().chain(end).min();
         }
     }
-    gone
+    (gone, next_end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        clock::Timestamp,
+        control::liveness::HeartbeatOptions,
+        state::{
+            ContainerState, Status,
+            tests::{apply, container, founded, node, put, service},
+        },
+    };
+
+    #[tokio::test(start_paused = true)]
+    async fn a_drain_ends_exactly_its_delay_after_the_last_confirmation() {
+        let (mut state, web, id) = (founded(), service("web", "web", 1), NodeId::from("n"));
+        let addresses = vec![[10, 128, 0, 2].into()];
+        let status = Box::new(Status { addresses, ..Status::new(ContainerState::Running, "", Timestamp(3)) });
+        let changes = [
+            put(web.clone()),
+            Change::PutNode(Box::new(node("n", 1, 1))),
+            Change::CreateContainer(Box::new(container("c", &web, 1, 1))),
+            Change::Assign { id: "c".into(), node: id.clone(), at: Timestamp(2) },
+            Change::Observe { id: "c".into(), node: id.clone(), status },
+            Change::Drain { id: "c".into() },
+        ];
+        assert!(apply(&mut state, changes).iter().all(Result::is_ok));
+        let (mut directory, mut leaving) = (Directory::default(), HashMap::new());
+        directory.update(&State::default(), &state);
+        let confirmations = Confirmations::new(Liveness::new(HeartbeatOptions::default()), watch::channel((0, 0)).1);
+        confirmations.opened(&id, 1, true);
+        let mut check = || {
+            let (gone, next_end) = find_drained(&state, &directory, &confirmations, &mut leaving);
+            (gone.len(), next_end)
+        };
+        assert_eq!(check(), (0, None));
+        tokio::time::advance(Duration::from_millis(37)).await;
+        confirmations.confirmed(&id, 1, directory.position());
+        assert_eq!(check(), (0, Some(Instant::now() + IN_FLIGHT)));
+        tokio::time::advance(IN_FLIGHT).await;
+        assert_eq!(check(), (1, None));
+    }
 }
