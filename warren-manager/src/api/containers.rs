@@ -136,7 +136,7 @@ impl Containers {
 }
 
 /// Converts a container for a response, including the time of its next restart and whether its node is silent.
-fn shown(context: &Context, state: &State, container: &Container) -> v1::Container {
+pub(super) fn shown(context: &Context, state: &State, container: &Container) -> v1::Container {
     let now = context.store.now();
     let next_try = state.service(&container.service).and_then(|service| reconciler::next_try(service, container, now));
     let node = container.node.as_ref().filter(|_| !container.status.state.is_terminal());

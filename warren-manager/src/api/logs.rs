@@ -307,7 +307,7 @@ impl Logs {
             // Containers that start later are read from their first line.
             request.tail = None;
             let over = match &whose {
-                Whose::Container(_) => !begun.is_empty(),
+                Whose::Container(id) => !begun.is_empty() || state.container(id).is_none(),
                 Whose::Service(_) | Whose::Stack(_) => whose.services(&state).is_empty(),
             };
             if !request.follow || over {

@@ -10,7 +10,7 @@ use super::Error;
 use crate::{
     ids::NodeId,
     messages::validate::Invalid,
-    state::{Container, ContainerState, Desired, Node, Record, Secret, State, kind_name},
+    state::{Container, ContainerState, Desired, Node, Record, Secret, Service, State, kind_name},
 };
 
 /// Parses the field `stack` of a request.
@@ -67,6 +67,15 @@ where
     let following = table.starting_at(name.to_owned().into());
     let candidates = following.map(|record| (record.id().as_ref(), record.stack(), record));
     by_id(R::KIND, reference, candidates.take_while(|(id, ..)| id.starts_with(name)))
+}
+
+/// Finds a job. `find::<Service>` finds both services and jobs.
+pub(super) fn job(state: &State, reference: &str) -> Result<Arc<Service>, Error> {
+    match find::<Service>(state, reference) {
+        Ok(job) if job.spec.job.is_some() => Ok(job),
+        Err(Error::Ambiguous { name, .. }) => Err(Error::Ambiguous { kind: "job or service", name }),
+        _ => Err(Error::NotFound { kind: "job", name: reference.to_owned() }),
+    }
 }
 
 pub(super) fn secret(state: &State, kind: v1::SecretKind, reference: &str) -> Result<Arc<Secret>, Error> {

@@ -1,0 +1,226 @@
+use ContainerState::{Complete, Failed, Running, Shutdown};
+
+use super::*;
+use crate::{
+    control::liveness::Health,
+    state::{
+        Availability, Desired, SCHEMA, Transaction,
+        tests::{apply, founded, node, observe, put, service},
+    },
+};
+
+/// A cluster with the nodes `a` and `b`, and one job. Its containers are named `RUN.ATTEMPT`. Times are in seconds.
+struct JobBench {
+    state: State,
+    health_of_a: Health,
+    leads_since: u64,
+}
+
+fn minutely(overlap: OverlapPolicy) -> v1::JobConfig {
+    v1::JobConfig { schedule: "* * * * *".to_owned(), overlap: overlap.into(), ..Default::default() }
+}
+
+fn retrying(retries: u32) -> v1::JobConfig {
+    v1::JobConfig { retries, ..Default::default() }
+}
+
+impl JobBench {
+    fn new(config: v1::JobConfig) -> Self {
+        let (mut state, mut job) = (founded(), service("j", "job", 1));
+        job.spec =
+            v1::ServiceSpec { job: Some(config), restart: None, ..job.spec.to_proto() }.try_into().expect("valid");
+        apply(&mut state, [Change::RaiseSchema(SCHEMA), put(job)]);
+        apply(&mut state, ["a", "b"].map(|id| Change::PutNode(Box::new(node(id, 1, 1)))));
+        Self { state, health_of_a: Health::Ready, leads_since: 0 }
+    }
+
+    fn job(&self) -> &Arc<Service> {
+        self.state.service(&"j".into()).expect("the job")
+    }
+
+    fn changes(&self, now: u64) -> Vec<Change> {
+        let moment = Moment { now: Timestamp(now * 1000), leads_since: Timestamp(self.leads_since * 1000) };
+        let standing =
+            |node: &NodeId| Standing::from(if node.as_str() == "a" { self.health_of_a } else { Health::Ready });
+        let mut planned = ReconcilePlan::default();
+        plan(&mut planned, &self.state, self.job(), &standing, moment);
+        let create = |it: &Creation| it.change(format!("{}.{}", it.slot, it.failures + 1).into(), moment.now);
+        planned.changes.into_iter().chain(planned.create.iter().map(create)).collect()
+    }
+
+    /// Plans until nothing changes, and restores the state from a snapshot. Returns each run's number, state and attempts.
+    fn at(&mut self, now: u64) -> String {
+        for _ in 0..5 {
+            let changes = self.changes(now);
+            assert!(apply(&mut self.state, changes).iter().all(Result::is_ok));
+        }
+        self.state = State::from_bytes(&self.state.to_bytes().expect("written")).expect("read");
+        assert_eq!(self.changes(now), []);
+        let runs = self.state.runs_of(&self.job().id);
+        runs.map(|run| format!("{} {:?} {}", run.number, run.state, run.attempts.len())).collect::<Vec<_>>().join(", ")
+    }
+
+    fn report(&mut self, id: &str, state: ContainerState, at: u64) {
+        let assign = Change::Assign { id: id.into(), node: "a".into(), at: Timestamp(0) };
+        apply(&mut self.state, [assign, observe(id, "a", state, at * 1000)]);
+    }
+
+    fn set_image(&mut self, image: &str, then: Option<JobChange>) {
+        let mut job = Service::clone(self.job());
+        job.generation += 1;
+        image.clone_into(&mut Arc::make_mut(&mut job.spec.container).image);
+        let changes = [put(job)].into_iter().chain(then.map(|it| Change::Job("j".into(), it))).collect();
+        self.state.apply(self.state.revision() + 1, &Transaction { changes, ..Default::default() }).expect("applied");
+    }
+
+    fn configure(&mut self, config: v1::JobConfig, at: u64) {
+        let mut job = Service { updated_at: Timestamp(at * 1000), ..Service::clone(self.job()) };
+        job.spec.job = Some(config);
+        apply(&mut self.state, [put(job)]);
+    }
+
+    fn is_stopped(&self, id: &str) -> bool {
+        self.state.container(&id.into()).is_none_or(|it| it.desired == Desired::Removed)
+    }
+}
+
+#[test]
+fn retries_back_off_and_are_limited() {
+    let mut bench = JobBench::new(retrying(2));
+    bench.at(1);
+    bench.report("1.1", Failed, 100);
+    assert_eq!([bench.at(100), bench.at(101)], ["1 Pending 1", "1 Pending 2"]);
+    bench.report("1.2", Failed, 200);
+    assert_eq!([bench.at(201), bench.at(202)], ["1 Pending 2", "1 Pending 3"]);
+    bench.report("1.3", Failed, 300);
+    assert_eq!(bench.at(1000), "1 Failed 3");
+    let kinds: Vec<_> = bench.state.events().map(|event| &event.kind).collect();
+    assert_eq!(kinds, ["job.started", "job.retried", "job.retried", "job.failed"]);
+}
+
+#[test]
+fn a_stale_plan_or_a_clock_that_goes_back_starts_nothing_twice() {
+    let mut bench = JobBench::new(minutely(OverlapPolicy::Allow));
+    let due = bench.changes(60);
+    apply(&mut bench.state, due.clone());
+    let Some(Change::Create(mut attempt)) = bench.changes(60).pop() else { panic!("no attempt is planned") };
+    attempt.id = "again".into();
+    bench.at(60);
+    bench.report("1.1", Complete, 61);
+    assert!(apply(&mut bench.state, due.into_iter().chain([Change::Create(attempt)])).iter().all(Result::is_err));
+    assert_eq!([61, 30, 60, 119].map(|now| bench.at(now)), ["1 Succeeded 1"; 4]);
+}
+
+#[test]
+fn a_long_outage_gives_one_run_or_none() {
+    const TEN_YEARS: u64 = 3650 * 86_400;
+    for (missed, runs) in [(MissedRunPolicy::RunOnce, 1), (MissedRunPolicy::Skip, 0)] {
+        let config =
+            v1::JobConfig { schedule: "@hourly".to_owned(), missed: missed.into(), ..minutely(OverlapPolicy::Allow) };
+        let mut bench = JobBench::new(config);
+        assert_eq!(bench.at(TEN_YEARS + 600).matches("Pending").count(), runs);
+        assert_eq!(bench.at(TEN_YEARS + 3610).matches("Pending").count(), runs + 1);
+    }
+}
+
+#[test]
+fn a_resumed_or_changed_schedule_has_missed_nothing() {
+    let config = minutely(OverlapPolicy::Allow);
+    for before in [
+        v1::JobConfig { suspended: true, ..config.clone() },
+        v1::JobConfig { schedule: "@daily".to_owned(), ..config.clone() },
+    ] {
+        let mut bench = JobBench::new(before);
+        assert_eq!(bench.at(600), "");
+        bench.configure(config.clone(), 610);
+        assert_eq!([bench.at(611), bench.at(660)], ["", "1 Pending 1"]);
+    }
+}
+
+#[test]
+fn overlapping_runs_are_skipped_allowed_or_replaced() {
+    for (overlap, end, during, after) in [
+        (OverlapPolicy::Skip, Complete, "1 Running 1", "1 Succeeded 1"),
+        (OverlapPolicy::Allow, Complete, "1 Running 1, 2 Pending 1", "1 Succeeded 1, 2 Pending 1"),
+        (OverlapPolicy::Replace, Shutdown, "1 Stopped 1, 2 Pending 0", "1 Stopped 1, 2 Pending 1"),
+    ] {
+        let mut bench = JobBench::new(minutely(overlap));
+        bench.at(60);
+        bench.report("1.1", Running, 61);
+        assert_eq!(bench.at(120), during);
+        assert_eq!(bench.is_stopped("1.1"), end == Shutdown);
+        bench.report("1.1", end, 121);
+        assert_eq!(bench.at(122), after);
+    }
+}
+
+#[test]
+fn old_runs_are_deleted_with_their_containers() {
+    let mut bench = JobBench::new(v1::JobConfig { keep: 2, ..minutely(OverlapPolicy::Skip) });
+    for run in 1..=4 {
+        bench.at(run * 60);
+        bench.report(&format!("{run}.1"), Complete, run * 60);
+    }
+    assert_eq!(bench.at(241), "3 Succeeded 1, 4 Succeeded 1");
+    assert_eq!(bench.state.attempts_on(&"a".into()).map(|id| id.as_str()).collect::<Vec<_>>(), ["3.1", "4.1"]);
+}
+
+#[test]
+fn the_deadline_counts_in_every_state_but_waits_for_reports_after_an_election() {
+    let started = |state: Option<ContainerState>| {
+        let mut bench = JobBench::new(v1::JobConfig { deadline: Some(Duration::from_secs(10).into()), ..retrying(5) });
+        bench.at(1);
+        if let Some(state) = state {
+            bench.report("1.1", state, 10);
+        }
+        bench
+    };
+    for state in [None, Some(ContainerState::Preparing), Some(Running), Some(Failed)] {
+        let mut bench = started(state);
+        assert_ne!(bench.at(10), "1 Failed 1");
+        assert_eq!(bench.at(11), "1 Failed 1");
+        assert!(!bench.state.containers().any(|it| it.is_live()));
+    }
+    let mut bench = JobBench { leads_since: 100, ..started(Some(Running)) };
+    assert_eq!([bench.at(101), bench.at(115)], ["1 Running 1", "1 Failed 1"]);
+}
+
+#[test]
+fn a_drain_lets_an_attempt_finish_and_a_lost_node_uses_it_up() {
+    for (retries, lost) in [(0, "1 Failed 1"), (1, "1 Running 2")] {
+        let mut bench = JobBench::new(retrying(retries));
+        bench.at(1);
+        bench.report("1.1", Running, 2);
+        apply(
+            &mut bench.state,
+            [Change::SetNode { id: "a".into(), availability: Some(Availability::Drained), labels: [].into() }],
+        );
+        assert_eq!(bench.at(3), "1 Running 1");
+        assert!(!bench.is_stopped("1.1"));
+        bench.health_of_a = Health::Down;
+        assert_eq!(bench.at(4), lost);
+        assert!(bench.is_stopped("1.1"));
+        apply(&mut bench.state, [Change::DeleteNode { id: "a".into() }]);
+        assert_eq!(bench.at(5), lost);
+    }
+}
+
+#[test]
+fn a_changed_spec_runs_after_the_running_attempt_and_a_rollback_does_not_run() {
+    let mut bench = JobBench::new(retrying(0));
+    bench.at(1);
+    bench.report("1.1", Running, 2);
+    bench.set_image("second", None);
+    bench.set_image("third", None);
+    assert_eq!(bench.at(3), "1 Running 1, 2 Stopped 0, 3 Pending 0");
+    bench.report("1.1", Complete, 4);
+    assert_eq!(bench.at(5), "1 Succeeded 1, 2 Stopped 0, 3 Pending 1");
+    assert_eq!(bench.state.job_state(bench.job()), JobRunState::Pending);
+    bench.report("3.1", Failed, 6);
+    bench.set_image("demo", Some(JobChange::Settle));
+    bench.configure(v1::JobConfig { keep: 9, ..retrying(0) }, 7);
+    assert_eq!(bench.at(8), "1 Succeeded 1, 2 Stopped 0, 3 Failed 1");
+    assert_eq!(bench.state.job_state(bench.job()), JobRunState::Succeeded);
+    bench.set_image("fourth", None);
+    assert_eq!(bench.state.job_state(bench.job()), JobRunState::Pending);
+}
