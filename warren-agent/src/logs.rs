@@ -11,11 +11,11 @@ pub(crate) use reader::{Query, read};
 pub use writer::{COMMAND, write};
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsString,
     fs,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
 
@@ -30,6 +30,8 @@ const FILE: &str = "log";
 const OWNER: &str = "owner.json";
 /// File with the number of entries that could not be written, as eight bytes in little-endian order.
 const LOST: &str = "lost";
+/// Empty file that marks a log as kept, for an agent that has not heard from a manager since its start.
+const KEPT: &str = "kept";
 /// Longest interval between removals of old logs.
 const COLLECT: Duration = Duration::from_secs(10);
 
@@ -75,6 +77,8 @@ pub struct Logs {
     /// Path of this program, determined at the start: once an upgrade has replaced the file, the kernel reports it as
     /// deleted.
     program: PathBuf,
+    /// The containers whose logs do not expire; `None` until a manager has named them.
+    kept: Arc<Mutex<Option<BTreeSet<String>>>>,
 }
 
 impl Logs {
@@ -90,7 +94,7 @@ impl Logs {
         meters.observe("warren_log_lines_lost_total", move |report| {
             report.value(counted.lock().unwrap_or_else(PoisonError::into_inner).update(&directory), &[]);
         });
-        Self { options, program: std::env::current_exe().unwrap_or_default() }
+        Self { options, program: std::env::current_exe().unwrap_or_default(), kept: Arc::default() }
     }
 
     pub(crate) fn directory(&self, container: &str) -> PathBuf {
@@ -141,6 +145,24 @@ impl Logs {
         let _ = owner.and_then(|owner| owner.set_modified(SystemTime::now()));
     }
 
+    /// Sets the containers whose logs do not expire, and are the last to be removed for room.
+    pub(crate) fn keep(&self, containers: Vec<String>) {
+        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(containers.into_iter().collect());
+    }
+
+    /// Returns whether a container's log is kept, and updates its mark.
+    fn sync_mark(&self, container: &str) -> bool {
+        let mark = self.directory(container).join(KEPT);
+        let named =
+            self.kept.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|kept| kept.contains(container));
+        let is_marked = mark.exists();
+        if named == Some(!is_marked) {
+            // If this fails, the next sweep tries again.
+            let _ = if is_marked { fs::remove_file(mark) } else { fs::write(mark, "") };
+        }
+        named.unwrap_or(is_marked)
+    }
+
     /// Removes expired logs of ended containers until `shutdown` is cancelled, and the oldest others while they are too
     /// large in total or the disk is full. `lives` returns whether a container has not ended.
     pub(crate) async fn collect(
@@ -166,16 +188,17 @@ impl Logs {
         let mut ended = Vec::new();
         for entry in fs::read_dir(&self.options.directory).into_iter().flatten().flatten() {
             let path = entry.path();
+            let is_kept = self.sync_mark(&entry.file_name().to_string_lossy());
             // The writer may not have written the last output yet.
             if !lives(&entry.file_name().to_string_lossy()) && !is_written(&path) {
-                ended.push((last_written(&path).unwrap_or(SystemTime::UNIX_EPOCH), size(&path), path));
+                ended.push((is_kept, last_written(&path).unwrap_or(SystemTime::UNIX_EPOCH), size(&path), path));
             }
         }
         ended.sort();
-        let mut left: u64 = ended.iter().map(|(_, size, _)| size).sum();
+        let mut left: u64 = ended.iter().map(|(_, _, size, _)| size).sum();
         let mut for_room = 0;
-        for (at, size, path) in ended {
-            let is_old = at.elapsed().unwrap_or_default() >= self.options.keep;
+        for (is_kept, at, size, path) in ended {
+            let is_old = !is_kept && at.elapsed().unwrap_or_default() >= self.options.keep;
             if !is_old && left <= self.options.max_ended_bytes && has_room() {
                 break;
             }
@@ -263,6 +286,7 @@ mod tests {
                 cgroup: PathBuf::new(),
             },
             program: PathBuf::new(),
+            kept: Arc::default(),
         };
         let make = |name: &str, minutes: u64| {
             let directory = logs.directory(name);
@@ -289,5 +313,16 @@ mod tests {
         assert_eq!(left(), "c lives");
         logs.sweep(lives, || false);
         assert_eq!(left(), "lives");
+        // A kept log outlasts newer ones, also after a restart of the agent.
+        for (name, minutes) in [("a", 30), ("b", 20), ("job", 100)] {
+            make(name, minutes);
+        }
+        logs.keep(vec!["job".to_owned()]);
+        logs.sweep(lives, || true);
+        Logs { kept: Arc::default(), ..logs.clone() }.sweep(lives, || true);
+        assert_eq!(left(), "b job lives");
+        logs.keep(Vec::new());
+        logs.sweep(lives, || true);
+        assert_eq!(left(), "b lives");
     }
 }

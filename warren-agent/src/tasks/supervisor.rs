@@ -228,6 +228,9 @@ impl Supervisor {
             return Err(OutOfSequence { applies_to: message.applies_to, at: self.sequence });
         }
         self.sequence = Some(message.results_in);
+        if complete || message.kept_logs.is_some() {
+            self.shared.logs.keep(message.kept_logs.unwrap_or_default().container_ids);
+        }
         self.remove_all(&message.removed);
         let renewed = self.shared.secrets.update(complete, message.secrets, &message.removed_secrets);
         if !renewed.is_empty() {
@@ -350,7 +353,7 @@ impl Supervisor {
         }
         let found = self.found.remove(&id);
         let had_ended = cached.and_then(ending_of).is_some();
-        let beginning = match beginning(found.as_ref(), cached) {
+        let beginning = match beginning(found.as_ref(), cached, assignment.at_most_once()) {
             // It was never started, or nothing is left of it: it counts as ended.
             Beginning::New if !to_run => Beginning::Ended(Ending::Cancelled, None),
             // It was being removed before the agent's restart, so its end is not a failure.
@@ -465,7 +468,7 @@ impl Supervisor {
 }
 
 /// Determines a worker's initial state from the container in containerd and the cached status.
-fn beginning(found: Option<&FoundContainer>, cached: Option<&v1::ContainerStatus>) -> Beginning {
+fn beginning(found: Option<&FoundContainer>, cached: Option<&v1::ContainerStatus>, at_most_once: bool) -> Beginning {
     if let Some(ending) = cached.and_then(ending_of) {
         return Beginning::Ended(ending, None);
     }
@@ -479,6 +482,10 @@ fn beginning(found: Option<&FoundContainer>, cached: Option<&v1::ContainerStatus
         Some((TaskState::Stopped { exit_code, at }, _)) => Beginning::Ended(Ending::Exited(exit_code), at),
         // It was running, and its task is gone: it must not run twice.
         _ if ran => Beginning::Ended(Ending::Failed("it ended while the agent was not running".to_owned()), None),
+        // The node may have lost power right after the program began.
+        None if at_most_once && cached.is_some_and(|status| status.state() == ContainerState::Starting) => {
+            Beginning::Ended(Ending::Failed("the agent stopped during its start".to_owned()), None)
+        }
         Some((TaskState::Created, _)) | None => Beginning::New,
     }
 }
@@ -541,4 +548,19 @@ pub fn handle_kernel_event(board: &Board, event: &LifecycleEvent) -> Option<Exem
         status.signal_ignored |= event.has(flag::SIGNAL_IGNORED);
     });
     exemplar
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_attempt_that_may_have_run_does_not_start_again_after_a_reboot() {
+        let starts = |state: ContainerState, at_most_once| {
+            let cached = v1::ContainerStatus { state: state.into(), ..Default::default() };
+            matches!(beginning(None, Some(&cached), at_most_once), Beginning::New)
+        };
+        assert!(starts(ContainerState::Preparing, true) && starts(ContainerState::Starting, false));
+        assert!(!starts(ContainerState::Starting, true) && !starts(ContainerState::Running, true));
+    }
 }
