@@ -62,7 +62,7 @@ impl ListArguments {
 /// Path of the name in messages without a `name` field.
 fn name_of(descriptor: &MessageDescriptor) -> Option<&'static str> {
     match descriptor.name() {
-        "Service" | "Ingress" => Some("spec.name"),
+        "Service" | "Job" | "Ingress" => Some("spec.name"),
         "Node" => Some("description.hostname"),
         _ => None,
     }

@@ -16,7 +16,7 @@ use crate::{client::ClientArguments, error::Error, objects, output, terminal};
 pub(crate) struct LogArguments {
     /// Follow log output.
     #[arg(long, short)]
-    follow: bool,
+    pub(crate) follow: bool,
     /// Number of lines to show from the end of each container's log.
     #[arg(long, short = 'n', value_name = "LINES")]
     tail: Option<u32>,
@@ -186,7 +186,7 @@ impl Written {
 }
 
 /// Prints text, unchanged if the output is a pipe or file, and escaped if it is a terminal.
-fn print(to_stderr: bool, text: &[u8]) {
+pub(crate) fn print(to_stderr: bool, text: &[u8]) {
     let is_terminal = if to_stderr { io::stderr().is_terminal() } else { terminal::is_output() };
     let safe;
     let text = if is_terminal {

@@ -1,0 +1,49 @@
+//! Jobs.
+
+use warren_proto::v1;
+
+use super::{request_id, stack::refused};
+use crate::{
+    client::{ClientArguments, all_pages, qualified},
+    error::Error,
+};
+
+pub(crate) async fn get(client: &ClientArguments, job: &str) -> Result<v1::Job, Error> {
+    let request = v1::GetJobRequest { job: client.qualify(job) };
+    Ok(client.jobs().await?.get_job(request).await.map_err(refused)?.into_inner().job.unwrap_or_default())
+}
+
+pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Job>, Error> {
+    let mut api = client.jobs().await?;
+    all_pages(async |page_token| {
+        let (stack, all_stacks) = (client.stack().to_proto(), client.all_stacks());
+        let request = v1::ListJobsRequest { page_size: 0, page_token, stack, all_stacks };
+        let page = api.list_jobs(request).await.map_err(refused)?.into_inner();
+        Ok((page.jobs, page.next_page_token))
+    })
+    .await
+}
+
+/// Stops the run with this number, or all for 0.
+pub(crate) async fn stop(client: &ClientArguments, job: &str, run: u32) -> Result<(), Error> {
+    let request = v1::StopJobRequest { job: client.qualify(job), run, request_id: request_id() };
+    client.jobs().await?.stop_job(request).await.map(drop).map_err(refused)
+}
+
+pub(crate) async fn delete(client: &ClientArguments, job: &str) -> Result<(), Error> {
+    let request = v1::DeleteJobRequest { job: client.qualify(job), request_id: request_id() };
+    client.jobs().await?.delete_job(request).await.map(drop).map_err(refused)
+}
+
+/// Returns a job's name, qualified with its stack.
+pub(crate) fn name(job: &v1::Job) -> String {
+    qualified(&job.stack, job.spec.as_ref().map_or("", |spec| &spec.name))
+}
+
+/// Returns the run with this number, or else the latest.
+pub(crate) fn run(job: &v1::Job, number: Option<u32>) -> Result<&v1::JobRun, Error> {
+    job.runs.iter().rfind(|run| number.is_none_or(|number| run.number == number)).ok_or_else(|| {
+        let number = number.map(|number| format!(" {number}")).unwrap_or_default();
+        tonic::Status::not_found(format!("there is no run{number} of job {:?}", name(job))).into()
+    })
+}
