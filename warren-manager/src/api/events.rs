@@ -27,7 +27,8 @@ fn is_asked_for(types: &[String], event: &v1::Event) -> bool {
 
 /// Whether an event is about an object of a stack, and not, for example, about a node.
 fn is_in(stack: &Stack, event: &v1::Event) -> bool {
-    const KINDS: [&str; 7] = ["certificate.", "config.", "container.", "ingress.", "secret.", "service.", "volume."];
+    const KINDS: [&str; 9] =
+        ["certificate.", "config.", "container.", "deployment.", "ingress.", "job.", "secret.", "service.", "volume."];
     event.stack == stack.to_proto() && KINDS.iter().any(|kind| event.r#type.starts_with(kind))
 }
 
