@@ -333,6 +333,29 @@ mod tests {
     }
 
     #[test]
+    fn a_container_on_standby_is_listed_but_never_used() {
+        let directory = Directory::open(Path::new("/nonexistent"));
+        let mut update = update(1, false);
+        let service = &mut update.services[0];
+        service.standby = vec![v1::Endpoint { weight: Some(0), ..service.endpoints.remove(0) }];
+        service.endpoints = vec![v1::Endpoint {
+            container_id: "b".to_owned(),
+            node_id: "there".to_owned(),
+            healthy: true,
+            weight: Some(100),
+            ..Default::default()
+        }];
+        directory.update(update, 1);
+        directory.set_serving("a", Serving { ipv4: true, ipv6: true });
+        directory.set_silent(["there".to_owned()].into());
+        let endpoints = directory.tables().borrow().services["1"].endpoints.clone();
+        assert_eq!(
+            Vec::from_iter(endpoints.iter().map(|it| (&*it.container_id, it.healthy))),
+            [("b", true), ("a", false)]
+        );
+    }
+
+    #[test]
     fn local_readiness_overrides_the_managers_endpoints() {
         let directory = Directory::open(Path::new("/nonexistent"));
         directory.set_serving("a", Serving { ipv4: true, ipv6: false });

@@ -8,6 +8,7 @@
 
 mod answers;
 mod attach;
+mod balance;
 mod conntrack;
 mod drift;
 mod exchange;

@@ -54,6 +54,8 @@ struct Endpoint {
     /// The container's short id.
     hostname: String,
     healthy: bool,
+    /// Whether a deployment keeps traffic from it. Only its hostname then leads to it.
+    is_standby: bool,
     addresses: Vec<IpAddr>,
     /// The endpoint's full entry, if its ports differ from the service's.
     wire: Option<Box<v1::Endpoint>>,
@@ -178,6 +180,7 @@ impl Zone {
             hostname: warren_spec::short_id(&e.container_id).to_owned(),
             addresses: parse(&e.addresses),
             healthy: e.healthy,
+            is_standby: e.weight == Some(0),
             wire: e.own_ports.is_some().then(|| Box::new(e.clone())),
         };
         let endpoints = entry.endpoints.iter().map(endpoint).collect();
@@ -394,7 +397,7 @@ impl StackNames {
         let Some((service, slot)) = warren_spec::slot(name) else { return false };
         let Some(service) = self.services.get(service) else { return false };
         // While a container is being replaced, its slot has two endpoints: the first one is used.
-        let in_slot = service.endpoints.iter().find(|endpoint| endpoint.slot == slot);
+        let in_slot = service.endpoints.iter().find(|endpoint| endpoint.slot == slot && !endpoint.is_standby);
         into.extend(in_slot.into_iter().flat_map(|endpoint| &endpoint.addresses));
         // Unhealthy containers are included: peers of one service may need each other to become healthy. A slot without
         // a running container is reported as NXDOMAIN.

@@ -44,7 +44,7 @@ pub struct Tables {
     /// The node's own subnets; `None` until a manager has assigned them.
     #[serde(rename = "place")]
     pub addressing: Option<Addressing>,
-    /// All services.
+    /// All services. Their `endpoints` include those on standby.
     pub services: BTreeMap<String, v1::ServiceEntry>,
     /// All nodes.
     pub nodes: BTreeMap<String, v1::NodeEntry>,
@@ -123,6 +123,7 @@ impl Tables {
         }
         self.ingresses.extend(update.ingresses.into_iter().map(|entry| (entry.id.clone(), entry)));
         let services = update.services.into_iter().map(|mut entry| {
+            entry.endpoints.append(&mut entry.standby);
             let is_host_address = |address: &String| address.parse().is_ok_and(is_host_address);
             entry.endpoints.iter_mut().for_each(|endpoint| endpoint.addresses.retain(is_host_address));
             (entry.id.clone(), entry)
@@ -136,7 +137,7 @@ impl Tables {
         let mut has_changed = false;
         for endpoint in self.services.values_mut().flat_map(|service| &mut service.endpoints) {
             let Some(Serving { ipv4, ipv6 }) = serving.get(&endpoint.container_id).copied() else { continue };
-            let (healthy, addresses) = (ipv4 || ipv6, endpoint.addresses.len());
+            let (healthy, addresses) = ((ipv4 || ipv6) && endpoint.weight != Some(0), endpoint.addresses.len());
             if healthy {
                 // The managers may not know yet that the container is ready, and then list all of its addresses, also
                 // those that it does not serve.

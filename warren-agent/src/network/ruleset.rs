@@ -19,7 +19,12 @@ use std::{
 use ipnet::IpNet;
 use warren_proto::v1;
 
-use super::{CONTAINER_LINKS, RESOLVER, listeners::Listeners, table::Rules};
+use super::{
+    CONTAINER_LINKS, RESOLVER,
+    balance::{Target, forward},
+    listeners::Listeners,
+    table::Rules,
+};
 use crate::directory::{Addressing, Tables, addresses, published};
 
 /// The chain that keeps stacks apart. It is empty unless [`super::isolation`] fills it.
@@ -30,23 +35,6 @@ pub(super) const PUBLISHED: &str = "0x57000000";
 /// section 6). Only the sender's node knows that it comes from a container, and only the receiver knows all its own
 /// addresses.
 const FROM_CONTAINER: u8 = 3;
-
-/// A destination of a rule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Target {
-    address: IpAddr,
-    /// `None` leaves the port as it is.
-    port: Option<u16>,
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.port {
-            Some(port) => SocketAddr::new(self.address, port).fmt(f),
-            None => self.address.fmt(f),
-        }
-    }
-}
 
 /// TCP endpoints of the cluster itself to which containers cannot connect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -100,8 +88,7 @@ pub(super) fn render(
         if healthy.is_empty() {
             continue;
         }
-        let everywhere: Vec<IpAddr> = healthy.iter().flat_map(|endpoint| addresses(endpoint)).collect();
-        let targets: Vec<_> = everywhere.iter().map(|address| Target { address: *address, port: None }).collect();
+        let targets: Vec<_> = healthy.iter().flat_map(|endpoint| Target::all(endpoint, None)).collect();
         let goto = format!("goto {chain}");
         for address in service.virtual_addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok()) {
             rules.add(if address.is_ipv4() { "virtual4" } else { "virtual6" }, address.to_string(), Some(&goto));
@@ -120,8 +107,7 @@ pub(super) fn render(
                 .iter()
                 .filter(here)
                 .filter_map(|endpoint| Some((endpoint, u16::try_from(endpoint.port(port)?.container_port).ok()?)))
-                .flat_map(|(endpoint, port)| addresses(endpoint).map(move |address| (address, port)))
-                .map(|(address, port)| Target { address, port: Some(port) })
+                .flat_map(|(endpoint, port)| Target::all(endpoint, Some(port)))
                 .collect();
             let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
             let conflict = |other| Conflict { port: port.host_port, protocol, service: service.name.clone(), other };
@@ -194,26 +180,6 @@ pub(super) fn render(
     rules.chains.insert(ISOLATION.to_owned(), Vec::new());
     rules.static_chains = out;
     (rules, conflicts)
-}
-
-/// Returns rules that send each connection to one of the targets, with equal probability. They do not use a map,
-/// because a map can appear empty while it is being replaced.
-fn forward(protocol: Option<&str>, targets: &[Target]) -> Vec<String> {
-    let protocol = protocol.map(|protocol| format!("meta l4proto {protocol} ")).unwrap_or_default();
-    let mut rules = Vec::new();
-    for (family, word, is_v4) in [("ipv4", "ip", true), ("ipv6", "ip6", false)] {
-        let of_family: Vec<_> = targets.iter().filter(|target| target.address.is_ipv4() == is_v4).collect();
-        for (i, target) in of_family.iter().enumerate() {
-            // Of three targets, the first gets 1/3 of the connections, the second 1/2 of the rest, and the third what
-            // remains.
-            let dice = match of_family.len() - i {
-                1 => String::new(),
-                left => format!("numgen random mod {left} 0 "),
-            };
-            rules.push(format!("meta nfproto {family} {protocol}{dice}dnat {word} to {target}"));
-        }
-    }
-    rules
 }
 
 /// Adds the rules for source addresses of connections (source NAT).

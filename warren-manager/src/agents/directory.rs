@@ -2,6 +2,8 @@
 //! their endpoints, and the nodes with their subnets. One task maintains it for all sessions. Each session fetches the
 //! changes since its last update, at a cost that depends on the number of changes, not on the directory's size.
 
+mod split;
+
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
@@ -15,11 +17,12 @@ use tokio::sync::watch;
 use warren_proto::v1;
 use warren_spec::Stack;
 
+use self::split::Split;
 use crate::{
     control::liveness::Liveness,
     ids::{ContainerId, IngressId, NodeId, ServiceId},
     messages::convert::text,
-    state::{Container, ContainerChange, ContainerState, Desired, Ingress, Node, Service, State},
+    state::{Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, Service, State},
     store::Store,
 };
 
@@ -79,7 +82,7 @@ impl Directory {
     }
 
     /// Updates the directory, which was made from the state `old`, to the state `new`.
-    fn update(&mut self, old: &State, new: &State) {
+    pub(super) fn update(&mut self, old: &State, new: &State) {
         let mut stale: BTreeSet<ServiceId> = match new.changes_since(old.revision()) {
             Some(changes) => changes
                 .filter_map(|(_, change)| match change {
@@ -93,6 +96,7 @@ impl Directory {
         let changed = |service: &&Arc<Service>| self.versions.get(&service.id) != Some(&service.version);
         stale.extend(new.services().filter(changed).map(|service| service.id.clone()));
         stale.extend(self.services.keys().filter(|id| new.service(id).is_none()).cloned());
+        stale.extend(Split::changed(old, new).cloned());
         let has_stacks = new.services().any(|service| !service.stack.is_default());
         if std::mem::replace(&mut self.has_stacks, has_stacks) != has_stacks {
             stale.extend(self.services.keys().cloned());
@@ -191,7 +195,7 @@ impl Directory {
             self.versions.insert(id.clone(), service.version);
             let mut entry = service_entry(new, service, &self.down);
             if self.has_stacks {
-                entry.other_addresses = other_addresses(new, service, &entry.endpoints);
+                entry.other_addresses = other_addresses(new, service, &entry);
             }
             if self.services.get(&id).is_none_or(|known| **known != entry) {
                 self.services.insert(id.clone(), Arc::new(entry));
@@ -276,9 +280,18 @@ fn add<T: prost::Message>(to: &mut Vec<T>, item: T) -> usize {
 }
 
 fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v1::ServiceEntry {
+    let (id, name) = (service.id.to_string(), service.qualified_name());
+    if service.spec.mode == Mode::Job {
+        // A job gets no traffic. Its entry tells nodes to which stack its containers belong.
+        return v1::ServiceEntry { id, name, allow_from: service.spec.allow_from.clone(), ..Default::default() };
+    }
     let is_up = |container: &&Arc<Container>| !container.node.as_ref().is_some_and(|node| down.contains(node));
     let reached = state.containers_of(&service.id).filter(is_up);
-    let mut endpoints: Vec<_> = reached.filter_map(|container| endpoint(state, service, container)).collect();
+    let mut endpoints: Vec<_> =
+        reached.filter_map(|it| Some((it.revision.number, endpoint(state, service, it)?))).collect();
+    if let Some(split) = Split::of(state, &service.id) {
+        split.weigh(&mut endpoints);
+    }
     // Of two containers in a slot, the healthy one comes first, then the newer one: the slot's DNS name resolves to the
     // first.
     let age = |endpoint: &v1::Endpoint| {
@@ -286,28 +299,31 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
             .container(&ContainerId::from(endpoint.container_id.clone()))
             .map(|container| Reverse(container.created_at))
     };
-    endpoints.sort_by_cached_key(|it| (it.slot, !it.healthy, age(it), it.container_id.clone()));
+    endpoints.sort_by_cached_key(|(_, it)| (it.slot, !it.healthy, age(it), it.container_id.clone()));
+    let (standby, endpoints) = endpoints.into_iter().map(|(_, it)| it).partition(|it| it.weight == Some(0));
     let (mut ports, mut loopback_ports) = (service.spec.ports.clone(), Vec::new());
     for port in ports.iter_mut().filter(|port| !port.host_ip.is_empty()) {
         loopback_ports.push(port.clone());
         (port.host_port, port.host_ip) = (0, String::new());
     }
     v1::ServiceEntry {
-        id: service.id.to_string(),
-        name: service.qualified_name(),
+        id,
+        name,
         virtual_addresses: text(state.virtual_addresses_of(service)),
         endpoint_mode: service.spec.endpoint_mode,
         ports,
         loopback_ports,
         endpoints,
+        standby,
         allow_from: service.spec.allow_from.clone(),
         other_addresses: Vec::new(),
     }
 }
 
 /// Returns the addresses that a service's containers may be using besides those of its endpoints.
-fn other_addresses(state: &State, service: &Service, endpoints: &[v1::Endpoint]) -> Vec<String> {
-    let listed: BTreeSet<_> = endpoints.iter().flat_map(|endpoint| &endpoint.addresses).collect();
+fn other_addresses(state: &State, service: &Service, entry: &v1::ServiceEntry) -> Vec<String> {
+    let listed: BTreeSet<_> =
+        entry.endpoints.iter().chain(&entry.standby).flat_map(|endpoint| &endpoint.addresses).collect();
     let containers = state.containers_of(&service.id).filter(|container| container.holds_resources());
     let addresses = containers.flat_map(|container| &container.status.addresses).map(ToString::to_string);
     addresses.filter(|address| !listed.contains(address)).collect()
@@ -333,6 +349,8 @@ fn endpoint(state: &State, service: &Service, container: &Container) -> Option<v
         healthy: serves,
         own_ports: (container.revision.ports != service.spec.ports)
             .then(|| v1::EndpointPorts { ports: container.revision.ports.clone() }),
+        revision: 0,
+        weight: None,
     })
 }
 
@@ -562,6 +580,26 @@ mod tests {
         let status = Box::new(Status { addresses, ..Status::new(ContainerState::Shutdown, "", Timestamp(4)) });
         world.apply(vec![Change::Observe { id: "c".into(), node: "n".into(), status }]);
         assert!(others(&world).is_empty());
+    }
+
+    #[test]
+    fn containers_of_jobs_are_isolated_but_are_no_endpoints() {
+        let mut state = founded();
+        let mut report = service("report", "report", 1);
+        apply(
+            &mut state,
+            [
+                put(report.clone()),
+                Change::PutNode(Box::new(node("n", 1, 1))),
+                Change::CreateContainer(Box::new(container("c", &report, 1, 1))),
+                Change::Assign { id: "c".into(), node: "n".into(), at: Timestamp(2) },
+                running("c", "10.128.0.2"),
+            ],
+        );
+        report.spec.mode = Mode::Job;
+        let entry = service_entry(&state, &report, &BTreeSet::new());
+        assert!(entry.endpoints.is_empty() && entry.virtual_addresses.is_empty(), "{entry:?}");
+        assert_eq!(other_addresses(&state, &report, &entry), ["10.128.0.2"]);
     }
 
     #[test]

@@ -57,6 +57,15 @@ fn ask_from(stack: &str, zone: &Zone, name: &str, kind: RecordType) -> String {
 }
 
 #[test]
+fn only_its_hostname_leads_to_a_container_of_weight_0() {
+    let standby = |slot, address| v1::Endpoint { weight: Some(0), ..endpoint(slot, &[address], false) };
+    let endpoints = vec![standby(1, "10.128.0.3"), endpoint(1, &["10.128.0.2"], true), standby(2, "10.128.0.4")];
+    let zone = zone(&[v1::ServiceEntry { endpoints, ..web() }]);
+    let answers = ["web", "web-1", "web-2", "10x128x0x4lo"].map(|name| ask(&zone, name, RecordType::A));
+    assert_eq!(answers, ["10.128.0.2", "10.128.0.2", "NXDOMAIN", "10.128.0.4"]);
+}
+
+#[test]
 fn each_kind_of_name_resolves_to_its_records() {
     use RecordType as T;
     let vip = v1::ServiceEntry {
