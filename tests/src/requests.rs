@@ -50,6 +50,7 @@ struct Counts {
     /// Requests that were sent again because their kept connection had been closed.
     repeated: usize,
     failed: BTreeMap<String, usize>,
+    answers: BTreeMap<String, usize>,
     last_answer: String,
 }
 
@@ -66,6 +67,8 @@ pub struct Requests {
 pub struct Outcome {
     /// Number of requests sent.
     pub requests: usize,
+    /// Number of successful responses by body.
+    pub answers: BTreeMap<String, usize>,
     /// Number of failed requests by error.
     pub failed: BTreeMap<String, usize>,
     /// Number of requests that were sent again because their kept connection had been closed.
@@ -91,6 +94,7 @@ impl Requests {
                         Ok((answer, repeated)) => {
                             counts.answered += 1;
                             counts.repeated += usize::from(repeated);
+                            *counts.answers.entry(answer.clone()).or_default() += 1;
                             counts.last_answer = answer;
                         }
                         Err(why) => *counts.failed.entry(why).or_default() += 1,
@@ -139,8 +143,8 @@ impl Requests {
             client.join().expect("the client did not panic");
         }
         let counts = self.counts();
-        let failed = counts.failed.clone();
-        Outcome { requests: counts.answered + failed.values().sum::<usize>(), failed, repeated: counts.repeated }
+        let (answers, failed, repeated) = (counts.answers.clone(), counts.failed.clone(), counts.repeated);
+        Outcome { requests: counts.answered + failed.values().sum::<usize>(), answers, failed, repeated }
     }
 }
 
