@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    mem,
     sync::Arc,
 };
 
@@ -10,9 +11,9 @@ use warren_proto::v1::{self, AssignmentKind};
 use crate::{
     clock::Timestamp,
     control::reconciler::{self, Moment},
-    ids::{ContainerId, NodeId, SecretId},
+    ids::{ContainerId, NodeId},
     messages::convert,
-    state::{Container, Desired, Secret, State, needed_secrets},
+    state::{Container, Desired, Secret, State, needed_secrets, secret_mounts, secret_mounts_mut},
 };
 
 /// What an agent has been sent in its session.
@@ -20,9 +21,11 @@ use crate::{
 pub(super) struct Assigned {
     sent: Option<BTreeMap<ContainerId, Arc<Container>>>,
     /// Secrets that the agent has, each with the sequence number of its value.
-    secrets: BTreeMap<SecretId, u32>,
+    secrets: BTreeMap<String, u32>,
     /// The revision of the state up to which deleted volumes have been sent.
     deleted_up_to: u64,
+    /// The containers whose logs the agent keeps.
+    kept_logs: v1::KeptLogs,
     sequence: u64,
     /// Ended containers that the agent had when the session began.
     ended: BTreeSet<ContainerId>,
@@ -94,18 +97,24 @@ impl Assigned {
             known.get(&container.id).is_none_or(|known| is_to_go(known) != is_to_go(container))
         };
         let changed: Vec<_> =
-            wanted.values().filter(|container| has_changed(container)).map(|c| convert::assignment(c, state)).collect();
+            wanted.values().filter(|container| has_changed(container)).map(|c| assignment(c, state)).collect();
         let removed: Vec<_> = known.keys().filter(|id| !wanted.contains_key(*id)).map(ToString::to_string).collect();
         let kind = if self.sent.is_none() { AssignmentKind::Complete } else { AssignmentKind::Incremental };
         let needed = needed(state, node, wanted.values());
-        let updated = needed.values().filter(|secret| self.secrets.get(&secret.id) != Some(&secret.sequence));
-        let secrets: Vec<_> = updated.filter_map(|secret| open(secret)).collect();
-        let removed_secrets: Vec<_> =
-            self.secrets.keys().filter(|id| !needed.contains_key(*id)).map(ToString::to_string).collect();
+        let updated = needed.iter().filter(|(id, (_, secret))| self.secrets.get(*id) != Some(&secret.sequence));
+        let secrets: Vec<_> = updated
+            .filter_map(|(id, (name, secret))| {
+                Some(v1::SecretValue { id: id.clone(), name: name.clone(), ..open(secret)? })
+            })
+            .collect();
+        let removed_secrets: Vec<_> = self.secrets.keys().filter(|id| !needed.contains_key(*id)).cloned().collect();
         let deleted_volumes: Vec<_> =
             state.volumes_deleted_since(self.deleted_up_to).map(ToString::to_string).collect();
         self.deleted_up_to = state.revision();
+        let kept = v1::KeptLogs { container_ids: state.attempts_on(node).map(ToString::to_string).collect() };
+        let kept_logs = (mem::replace(&mut self.kept_logs, kept) != self.kept_logs).then(|| self.kept_logs.clone());
         let nothing = deleted_volumes.is_empty()
+            && kept_logs.is_none()
             && changed.is_empty()
             && removed.is_empty()
             && secrets.is_empty()
@@ -113,7 +122,7 @@ impl Assigned {
         if kind == AssignmentKind::Incremental && nothing {
             return None;
         }
-        self.secrets = needed.into_iter().map(|(id, secret)| (id, secret.sequence)).collect();
+        self.secrets = needed.into_iter().map(|(id, (_, secret))| (id, secret.sequence)).collect();
         let applies_to = self.sequence;
         self.sequence += 1;
         self.sent = Some(wanted);
@@ -126,18 +135,55 @@ impl Assigned {
             secrets,
             removed_secrets,
             deleted_volumes,
+            kept_logs,
         })
     }
 }
 
+/// Returns the value for a mount that is sent as a secret of its own, `NAME@VERSION`: agents have one value for each name.
+fn versioned_value<'a>(
+    state: &'a State,
+    container: &Container,
+    kind: v1::SecretKind,
+    mount: &v1::SecretMount,
+) -> Option<&'a Arc<Secret>> {
+    let current = state.secret_named(container.stack(), kind, &mount.source)?;
+    // Agents keep a container's first assignment, so its name must stay if a rollback makes the value current again.
+    let is_restored = container.created_at < current.updated_at;
+    state.value_in(&container.revision, kind, mount).filter(|value| value.sequence != current.sequence || is_restored)
+}
+
+fn versioned(name: &str, value: &Secret) -> String {
+    format!("{name}@{}", value.sequence)
+}
+
+/// Returns the assignment of a container, whose mounts lead to the values of its revision.
+fn assignment(container: &Container, state: &State) -> v1::Assignment {
+    let mut assignment = convert::assignment(container, state);
+    for (kind, mount) in assignment.spec.iter_mut().flat_map(secret_mounts_mut) {
+        if let Some(value) = versioned_value(state, container, kind, mount) {
+            let name = mem::replace(&mut mount.source, versioned(&value.name, value));
+            if mount.target.is_empty() && mount.env.is_empty() {
+                mount.target = name;
+            }
+        }
+        mount.version = 0;
+    }
+    assignment
+}
+
 /// Returns the secrets and configs that a node needs: for its containers, except those that are to be removed, and for
-/// ingresses if it serves them.
+/// ingresses if it serves them. Each has the id and the name by which the agent knows it.
 fn needed<'a>(
     state: &State,
     node: &NodeId,
-    containers: impl Iterator<Item = &'a Arc<Container>>,
-) -> BTreeMap<SecretId, Arc<Secret>> {
+    containers: impl Iterator<Item = &'a Arc<Container>> + Clone,
+) -> BTreeMap<String, (String, Arc<Secret>)> {
     let running = containers.filter(|container| container.desired != Desired::Removed);
+    let earlier = running.clone().flat_map(|container| {
+        secret_mounts(&container.revision.spec)
+            .filter_map(|(kind, mount)| versioned_value(state, container, kind, mount))
+    });
     let mounted = running.flat_map(|container| {
         let names = needed_secrets(&container.revision.spec);
         names.filter_map(|(kind, name)| state.secret_named(container.stack(), kind, name))
@@ -146,14 +192,17 @@ fn needed<'a>(
     let served = state.ingresses().filter(|_| serves).flat_map(|ingress| {
         ingress.secrets().filter_map(|name| state.secret_named(&ingress.stack, v1::SecretKind::Secret, name))
     });
-    mounted.chain(served).map(|secret| (secret.id.clone(), Arc::clone(secret))).collect()
+    let current = mounted.chain(served).map(|it| (it.id.to_string(), (it.qualified_name(), Arc::clone(it))));
+    let earlier =
+        earlier.map(|it| (versioned(it.id.as_str(), it), (versioned(&it.qualified_name(), it), Arc::clone(it))));
+    current.chain(earlier).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::state::{
-        Change, ContainerState,
+        Actor, Change, ContainerState, Expected, Origin, StackChange, Transaction,
         tests::{apply, container, founded, node, observe, put, service, stacks},
     };
 
@@ -168,6 +217,26 @@ mod tests {
         assert_eq!(ids, ["default-tls", "prod-key", "prod-tls"]);
         let container = &sent.changed[0];
         assert_eq!([&container.service_name, &container.volumes[0].id], ["prod/db", "prod-data"]);
+    }
+
+    #[test]
+    fn an_earlier_value_has_a_name_of_its_own_even_after_it_is_restored() {
+        let mut state = stacks::cluster();
+        stacks::run(&mut state, "prod", "a");
+        let key = Secret::clone(state.secret(&"prod-key".into()).expect("it exists"));
+        let restore = StackChange::RestoreValue { kind: key.kind, name: key.name.clone(), sequence: 1 };
+        let restore = Change::Stack(key.stack.clone(), restore);
+        let update = Change::PutSecret { secret: Box::new(Secret { sequence: 2, ..key }), expected: Expected::Any };
+        for change in [update, restore] {
+            let origin = Some(Origin { actor: Actor::default(), at: Timestamp(10) });
+            let transaction = Transaction { origin, changes: vec![change], ..Transaction::default() };
+            state.apply(state.revision() + 1, &transaction).expect("applied");
+            let open = |secret: &Secret| Some(v1::SecretValue { sequence: secret.sequence, ..Default::default() });
+            let sent = Assigned::default().next(&state, &"a".into(), Timestamp(11).into(), open).expect("is new");
+            let mount = &sent.changed[0].spec.as_ref().expect("a spec").secrets[0];
+            assert_eq!([&mount.source, &mount.target], ["key@1", "key"]);
+            assert!(sent.secrets.iter().any(|it| it.name == "prod/key@1" && it.sequence == 1));
+        }
     }
 
     #[test]

@@ -34,7 +34,6 @@ use self::{
 };
 use super::{Context, secrets::Secrets};
 use crate::{
-    agents::Confirmations,
     clock::Timestamp,
     messages::validate::ACME_ACCOUNT,
     state::{Certification, Change, Expected, State, Transaction},
@@ -49,7 +48,7 @@ const SUGGESTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// ACME error type of servers that require an external account.
 const NO_EXTERNAL_ACCOUNT: &str = "urn:ietf:params:acme:error:externalAccountRequired";
 /// Label of the secrets that this module writes. Its value is the URL of the server's directory.
-pub(super) const DIRECTORY: &str = "acme-directory";
+const DIRECTORY: &str = Secret::ISSUER_LABEL;
 /// Directory URL of the default ACME server.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// Directory URL of its server for tests.
@@ -124,7 +123,6 @@ struct Attempt {
 #[derive(Clone, Debug)]
 pub(crate) struct Issuer {
     context: Context,
-    confirmations: Confirmations,
     leads: watch::Receiver<bool>,
     retry_after: RetryAfter,
 }
@@ -158,8 +156,8 @@ impl Managed {
 }
 
 impl Issuer {
-    pub(crate) fn new(context: Context, confirmations: Confirmations, leads: watch::Receiver<bool>) -> Self {
-        Self { context, confirmations, leads, retry_after: RetryAfter::default() }
+    pub(crate) fn new(context: Context, leads: watch::Receiver<bool>) -> Self {
+        Self { context, leads, retry_after: RetryAfter::default() }
     }
 
     /// Keeps all certificates valid while this manager leads. Never ends.

@@ -108,17 +108,20 @@ impl Secrets {
         }
         checked(&request.data)?;
         let now = self.0.environment.now();
-        let sealed = self.0.vault.seal(&id, 1, &request.data)?;
+        let state = self.0.store.view();
+        let stack = support::writable_stack(&state, &request.stack)?;
+        let sequence = state.next_sequence(&stack, kind, &request.name);
+        let sealed = self.0.vault.seal(&id, sequence, &request.data)?;
         Ok(Secret {
             id,
-            stack: support::writable_stack(&self.0.store.view(), &request.stack)?,
+            stack,
             version: 0,
             kind,
             name: request.name,
             labels: request.labels,
             created_at: now,
             updated_at: now,
-            sequence: 1,
+            sequence,
             size: request.data.len() as u64,
             sealed,
         })
@@ -159,7 +162,7 @@ impl Secrets {
                 problems::users(data).map_err(|why| invalid(why, "users"))?;
             }
         }
-        let sequence = known.sequence + 1;
+        let sequence = state.next_sequence(&known.stack, known.kind, &known.name);
         Ok(Secret {
             updated_at: self.0.environment.now(),
             sequence,

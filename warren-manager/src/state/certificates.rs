@@ -132,6 +132,11 @@ impl TlsCertificate {
         self.id.as_str().into()
     }
 
+    /// Whether both have the same labels, hosts and e-mail address.
+    pub(crate) fn has_spec_of(&self, other: &Self) -> bool {
+        (&self.labels, &self.hosts, &self.email) == (&other.labels, &other.hosts, &other.email)
+    }
+
     /// Whether it is requested for a host.
     pub(crate) fn is_requested_for(&self, host: &str) -> bool {
         self.hosts.contains(host) || is_in_wildcard(&self.hosts, host)
@@ -191,7 +196,14 @@ impl State {
         }
     }
 
+    /// Deletes a certificate with all of its values.
     pub(super) fn delete_certificate(&mut self, id: &CertificateId) -> Result<EventDraft, Rejection> {
+        let known = Arc::clone(self.certificates.find(id)?);
+        self.erase_values(&known.stack, SecretKind::Secret, &known.name);
+        self.remove_certificate(id)
+    }
+
+    pub(super) fn remove_certificate(&mut self, id: &CertificateId) -> Result<EventDraft, Rejection> {
         let known = self.certificates.remove(id)?;
         let users = self.users_of_secret(&known.stack, SecretKind::Secret, &known.name);
         if !users.is_empty() {

@@ -4,7 +4,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use warren_proto::v1;
 
-use super::{Constraint, Container, DRAINING, Desired, Rejection, Revision, Service, State, events::EventDraft};
+use super::{
+    Constraint, Container, DRAINING, Desired, Rejection, Revision, Service, State, Trigger, events::EventDraft,
+};
 use crate::ids::{ContainerId, ServiceId};
 
 impl State {
@@ -47,12 +49,13 @@ impl State {
         let words = format!("containers to move: {}", moved.len());
         let draft = EventDraft::new("service.rebalanced", id, &service.spec.name, words).in_stack(&service.stack);
         self.services.put(service, self.revision);
+        self.open_deployment(id, before, Trigger::Rebalance);
         self.prune_revisions(id);
         Ok(draft)
     }
 
     /// Gives a new revision to those containers of its service that need not be replaced.
-    fn carry_over(&mut self, revision: &Arc<Revision>, is_kept: impl Fn(&Container) -> bool) {
+    pub(super) fn carry_over(&mut self, revision: &Arc<Revision>, is_kept: impl Fn(&Container) -> bool) {
         let users: Vec<_> = self.containers_of(&revision.service).filter(|user| is_kept(user)).cloned().collect();
         for user in users {
             let (version, revision) = (self.revision, Arc::clone(revision));
@@ -72,15 +75,19 @@ impl State {
         let revisions: Vec<_> = self.revisions_of(service).cloned().collect();
         for revision in revisions {
             let (ports, constraints) = (ports.to_vec(), constraints.to_vec());
-            let key = (service.clone(), revision.number);
-            let asks = Arc::new(Revision { ports, constraints, ..Revision::clone(&revision) });
-            self.revisions.insert(key, Arc::clone(&asks));
-            let users: Vec<_> = self.containers_of(service).filter(|user| user.revision == revision).cloned().collect();
-            for user in users {
-                let version = if bumps_versions && user.holds_resources() { self.revision } else { user.version };
-                let revision = Arc::clone(&asks);
-                self.put_container(Container { version, revision, ..Arc::unwrap_or_clone(user) });
-            }
+            self.amend_revision(Revision { ports, constraints, ..Revision::clone(&revision) }, bumps_versions);
+        }
+    }
+
+    /// Replaces a revision, also in its containers.
+    pub(super) fn amend_revision(&mut self, revision: Revision, bumps_versions: bool) {
+        let revision = Arc::new(revision);
+        self.revisions.insert((revision.service.clone(), revision.number), Arc::clone(&revision));
+        let users: Vec<_> =
+            self.containers_of(&revision.service).filter(|user| user.revision == revision).cloned().collect();
+        for user in users {
+            let version = if bumps_versions && user.holds_resources() { self.revision } else { user.version };
+            self.put_container(Container { version, revision: Arc::clone(&revision), ..Arc::unwrap_or_clone(user) });
         }
     }
 }

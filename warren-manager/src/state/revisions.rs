@@ -7,14 +7,15 @@ use warren_proto::v1;
 use warren_spec::Stack;
 
 use super::{
-    Constraint, KEPT_REVISIONS, REVISIONS, Rejection, Resources, SHARED_SPECS, Service, ServiceSpec, State, kind_name,
+    Constraint, KEPT_REVISIONS, REVISIONS, Rejection, Resources, SHARED_SPECS, Service, ServiceSpec, State,
     needed_secrets, node_ports,
+    secrets::{secret_mounts, secret_mounts_mut, value_name},
 };
 use crate::ids::ServiceId;
 
 /// The part of a service's spec that its containers are created from. When the service changes, a container keeps its
 /// revision, or moves to a newer one that does not require a new container. Immutable, except that before schema 7
-/// ports and constraints are always the service's current ones.
+/// ports and constraints are always the service's current ones, and that it forgets the values of deleted secrets.
 #[derive(Clone, Debug)]
 pub struct Revision {
     /// The service.
@@ -55,6 +56,29 @@ impl Revision {
     pub(super) fn has_same_content(&self, other: &Self) -> bool {
         (&self.spec, &self.resources, &self.ports, &self.constraints, &self.values)
             == (&other.spec, &other.resources, &other.ports, &other.constraints, &other.values)
+    }
+
+    /// Returns the sequence number of a mount's value, if the value is part of the revision: with another action than
+    /// `Restart`, it changes without a new one.
+    pub(super) fn sequence_of(&self, kind: v1::SecretKind, mount: &v1::SecretMount) -> Option<u32> {
+        self.values
+            .get(&value_name(kind, &mount.source))
+            .copied()
+            .filter(|_| mount.on_update() == v1::OnUpdate::Restart)
+    }
+
+    /// Returns a spec with the content of this revision, in which the mounts name the versions of their values.
+    pub(crate) fn applied_to(&self, spec: &ServiceSpec) -> ServiceSpec {
+        let mut container = v1::ContainerSpec::clone(&self.spec);
+        for (kind, mount) in secret_mounts_mut(&mut container) {
+            mount.version = self.sequence_of(kind, mount).unwrap_or(0);
+        }
+        let mut spec = spec.clone();
+        spec.container = Arc::new(container);
+        spec.resources = self.resources;
+        spec.ports.clone_from(&self.ports);
+        spec.constraints.clone_from(&self.constraints);
+        spec
     }
 
     /// Returns how long its containers may run while their node reaches no manager; `None` means without limit.
@@ -140,6 +164,11 @@ impl State {
         self.revisions.range((service.clone(), 0)..=(service.clone(), u64::MAX)).map(|(_, revision)| revision)
     }
 
+    /// A revision of a service by number, if it is still kept.
+    pub(crate) fn kept_revision(&self, service: &ServiceId, number: u64) -> Option<&Arc<Revision>> {
+        self.revisions.get(&(service.clone(), number))
+    }
+
     /// Whether snapshots contain revisions. In earlier schemas each container stores its own spec and resources, and
     /// its ports and constraints are those of its service. The state must not contain more than its snapshots do, or
     /// managers would differ after a restore.
@@ -164,13 +193,24 @@ impl State {
         if let Some(known) = self.revisions.get(&key) {
             return Arc::clone(known);
         }
+        let revision = Arc::new(self.new_revision(service, made_at));
+        self.revisions.insert(key, Arc::clone(&revision));
+        revision
+    }
+
+    /// Returns a revision with the service's spec, and the values that its mounts name or else the current ones.
+    pub(super) fn new_revision(&self, service: &Service, made_at: u64) -> Revision {
         let spec = &service.spec;
         let numbers = self.numbers_revisions();
-        let values = needed_secrets(&spec.container).filter(|_| numbers).filter_map(|(kind, name)| {
-            let secret = self.secret_named(&service.stack, kind, name)?;
-            Some((format!("{}/{name}", kind_name(kind)), secret.sequence))
-        });
-        let revision = Arc::new(Revision {
+        // Each run of a job takes the current values.
+        let values =
+            needed_secrets(&spec.container).filter(|_| numbers && spec.job.is_none()).filter_map(|(kind, name)| {
+                let secret = self.secret_named(&service.stack, kind, name)?;
+                Some((value_name(kind, name), secret.sequence))
+            });
+        let pinned = secret_mounts(&spec.container).filter(|(_, mount)| mount.version != 0);
+        let pinned = pinned.map(|(kind, mount)| (value_name(kind, &mount.source), mount.version));
+        Revision {
             service: service.id.clone(),
             stack: service.stack.clone(),
             number: service.generation,
@@ -179,13 +219,11 @@ impl State {
             resources: spec.resources,
             ports: spec.ports.clone(),
             constraints: spec.constraints.clone(),
-            values: values.collect(),
-        });
-        self.revisions.insert(key, Arc::clone(&revision));
-        revision
+            values: values.chain(pinned).collect(),
+        }
     }
 
-    /// Removes revisions that are neither among the service's latest nor used by a container.
+    /// Removes the revisions of a service, except the latest and those that a container or a rollback needs.
     pub(super) fn prune_revisions(&mut self, service: &ServiceId) {
         let keep = match self.services.contains(service) {
             true if self.numbers_revisions() => KEPT_REVISIONS,
@@ -193,12 +231,14 @@ impl State {
             false => 0,
         };
         let numbers: Vec<_> = self.revisions_of(service).map(|revision| revision.number).collect();
-        for number in numbers.iter().rev().skip(keep) {
+        let replaced = self.deployment(service).map(|latest| latest.from).filter(|_| keep > 0);
+        for number in numbers.iter().rev().skip(keep).filter(|number| Some(**number) != replaced) {
             let key = (service.clone(), *number);
             if !self.users.contains_key(&key) {
                 self.revisions.remove(&key);
             }
         }
+        self.prune_deployments(service);
     }
 
     pub(super) fn count_user(&mut self, revision: &Revision, more: bool) {

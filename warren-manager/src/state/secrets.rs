@@ -72,6 +72,14 @@ impl Record for Secret {
 }
 
 impl Secret {
+    /// Label of the secrets that the manager has from an ACME server.
+    pub(crate) const ISSUER_LABEL: &str = "acme-directory";
+
+    /// Whether the manager has it from an ACME server.
+    pub(crate) fn is_issued(&self) -> bool {
+        self.kind != v1::SecretKind::Config && self.labels.contains_key(Self::ISSUER_LABEL)
+    }
+
     /// Returns its name, qualified with its stack.
     #[must_use]
     pub fn qualified_name(&self) -> String {
@@ -108,12 +116,29 @@ fn secret_key(stack: &Stack, kind: v1::SecretKind, name: &str) -> (bool, String)
     (kind == v1::SecretKind::Config, stack.qualify(name))
 }
 
+/// Returns the key of a secret or config in [`super::Revision::values`].
+pub(super) fn value_name(kind: v1::SecretKind, name: &str) -> String {
+    format!("{}/{name}", kind_name(kind))
+}
+
+/// A container's mounts of secrets and configs.
+pub(crate) fn secret_mounts(spec: &v1::ContainerSpec) -> impl Iterator<Item = (v1::SecretKind, &v1::SecretMount)> {
+    let secrets = spec.secrets.iter().map(|mount| (v1::SecretKind::Secret, mount));
+    secrets.chain(spec.configs.iter().map(|mount| (v1::SecretKind::Config, mount)))
+}
+
+/// Like [`secret_mounts`], to change them.
+pub(crate) fn secret_mounts_mut(
+    spec: &mut v1::ContainerSpec,
+) -> impl Iterator<Item = (v1::SecretKind, &mut v1::SecretMount)> {
+    let secrets = spec.secrets.iter_mut().map(|mount| (v1::SecretKind::Secret, mount));
+    secrets.chain(spec.configs.iter_mut().map(|mount| (v1::SecretKind::Config, mount)))
+}
+
 /// The secrets and configs that a container needs, by kind and name.
 pub(crate) fn needed_secrets(spec: &v1::ContainerSpec) -> impl Iterator<Item = (v1::SecretKind, &str)> {
-    let secrets = spec.secrets.iter().map(|mount| (v1::SecretKind::Secret, mount.source.as_str()));
-    let configs = spec.configs.iter().map(|mount| (v1::SecretKind::Config, mount.source.as_str()));
     let registry = Some((v1::SecretKind::Secret, spec.registry_secret.as_str())).filter(|(_, name)| !name.is_empty());
-    secrets.chain(configs).chain(registry)
+    secret_mounts(spec).map(|(kind, mount)| (kind, mount.source.as_str())).chain(registry)
 }
 
 impl State {
@@ -146,26 +171,53 @@ impl State {
         users
     }
 
-    pub(super) fn put_secret(&mut self, secret: &Secret, expected: Expected) -> Result<EventDraft, Rejection> {
-        let is_update = self.secrets.check(secret, expected)?.is_some();
-        // A certificate's name is reserved for its own secret, even while the certificate has not been issued yet.
+    /// A certificate's name is reserved for its own secret, even while the certificate has not been issued yet.
+    pub(super) fn check_reserved_name(&self, secret: &Secret) -> Result<(), Rejection> {
         let reserved =
             self.certificate_named(&secret.stack, &secret.name).filter(|_| secret.kind == v1::SecretKind::Secret);
         if let Some(certificate) = reserved.filter(|certificate| certificate.secret() != secret.id) {
             return Err(Rejection::Exists(certificate.label()));
         }
+        Ok(())
+    }
+
+    pub(super) fn put_secret(&mut self, secret: &Secret, expected: Expected) -> Result<EventDraft, Rejection> {
+        let known = self.secrets.check(secret, expected)?;
+        self.check_reserved_name(secret)?;
         self.secrets.put(secret.clone(), self.revision);
         self.shared_revision = self.revision;
-        if is_update {
+        let verb = if known.is_some() { "updated" } else { "created" };
+        if let Some(known) = known {
+            self.keep_value(known);
             self.renew_containers_with(secret);
         }
-        let verb = if is_update { "updated" } else { "created" };
         let kind = format!("{}.{verb}", kind_name(secret.kind));
         Ok(EventDraft::new(kind, &secret.id, &secret.name, format!("version {}", secret.sequence))
             .in_stack(&secret.stack))
     }
 
+    /// Deletes a secret or config with all of its values.
     pub(super) fn delete_secret(&mut self, id: &SecretId) -> Result<EventDraft, Rejection> {
+        let known = Arc::clone(self.secrets.find(id)?);
+        self.erase_values(&known.stack, known.kind, &known.name);
+        self.remove_secret(id)
+    }
+
+    /// Deletes a secret, a config or the certificate with this secret, and keeps the values that revisions need.
+    pub(super) fn retire_secret(&mut self, id: &SecretId) -> Result<EventDraft, Rejection> {
+        if let Some(known) = self.secret(id).cloned() {
+            self.keep_value(known);
+        }
+        self.applied.remove(id.as_str());
+        let certificate = id.as_str().into();
+        if self.certificates.contains(&certificate) {
+            self.remove_certificate(&certificate)
+        } else {
+            self.remove_secret(id)
+        }
+    }
+
+    fn remove_secret(&mut self, id: &SecretId) -> Result<EventDraft, Rejection> {
         let known = self.secrets.remove(id)?;
         let mut users = self.users_of_secret(&known.stack, known.kind, &known.name);
         let certificate = self.certificate(&id.as_str().into());

@@ -17,7 +17,7 @@ pub enum Object<'a> {
     Volume(&'a Arc<Volume>),
     /// A certificate, including the secret with its value.
     Certificate(&'a Arc<TlsCertificate>),
-    /// A service.
+    /// A service or job.
     Service(&'a Arc<Service>),
     /// An ingress.
     Ingress(&'a Arc<Ingress>),
@@ -32,7 +32,7 @@ impl<'a> Object<'a> {
             Self::Secret(_) => ObjectKind::Secret,
             Self::Volume(_) => ObjectKind::Volume,
             Self::Certificate(_) => ObjectKind::Certificate,
-            Self::Service(_) => ObjectKind::Service,
+            Self::Service(service) => service.spec.kind(),
             Self::Ingress(_) => ObjectKind::Ingress,
         }
     }
@@ -111,8 +111,7 @@ impl State {
         stacks
     }
 
-    /// Returns the objects of a stack, sorted by kind and name. Each refers only to objects before it, so they can be
-    /// deleted from last to first.
+    /// Returns the objects of a stack, sorted by kind and name.
     #[must_use]
     pub fn objects_of(&self, stack: &Stack) -> Vec<Object<'_>> {
         sorted(self.objects().filter(|object| object.stack() == stack))
@@ -126,7 +125,9 @@ impl State {
             ObjectKind::Config => self.secret_named(stack, SecretKind::Config, name).map(Object::Secret),
             ObjectKind::Volume => self.volume_named(stack, name).map(Object::Volume),
             ObjectKind::Certificate => self.certificate_named(stack, name).map(Object::Certificate),
-            ObjectKind::Service => self.service_named(stack, name).map(Object::Service),
+            ObjectKind::Service | ObjectKind::Job => {
+                self.service_named(stack, name).filter(|it| it.spec.kind() == kind).map(Object::Service)
+            }
             ObjectKind::Ingress => self.ingress_named(stack, name).map(Object::Ingress),
             ObjectKind::Unspecified => None,
         }

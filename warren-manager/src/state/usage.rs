@@ -5,7 +5,21 @@ use std::{collections::BTreeSet, sync::Arc};
 use warren_proto::v1;
 use warren_spec::Stack;
 
-use super::{Container, EARLIER_REVISIONS_USE, INGRESSES, SCHEMA_17, Secret, Service, State, Volume, needed_volumes};
+use super::{
+    Container, EARLIER_REVISIONS_USE, INGRESSES, SCHEMA_17, Secret, Service, State, Trigger, Volume, needed_volumes,
+    secret_mounts, secret_mounts_mut,
+};
+
+/// Lets a service's mounts of a secret or config take its current value again.
+fn unpin(service: &mut Service, secret: &Secret) {
+    let is_pinned =
+        |kind, mount: &v1::SecretMount| kind == secret.kind && mount.source == secret.name && mount.version != 0;
+    // Revisions share a container spec until it is changed.
+    if secret_mounts(&service.spec.container).any(|(kind, mount)| is_pinned(kind, mount)) {
+        let mounts = secret_mounts_mut(Arc::make_mut(&mut service.spec.container));
+        mounts.filter(|(kind, mount)| is_pinned(*kind, mount)).for_each(|(_, mount)| mount.version = 0);
+    }
+}
 
 impl State {
     /// Returns the names of a stack's services whose container spec matches, or that still run a container with such a
@@ -52,6 +66,7 @@ impl State {
     pub(super) fn renew_containers_with(&mut self, secret: &Secret) {
         let services: Vec<_> = self.services_restarted_by(secret).map(|service| Service::clone(service)).collect();
         for mut service in services {
+            unpin(&mut service, secret);
             let key = (service.id.clone(), service.generation);
             let is_new = self.revisions.get(&key).is_some_and(|current| current.made_at == self.revision);
             if is_new && !self.users.contains_key(&key) && self.schema() >= SCHEMA_17 {
@@ -60,7 +75,11 @@ impl State {
                 service.generation += 1;
             }
             self.insert_revision(&service, self.revision);
+            let is_next = service.generation != key.1;
             self.services.put(service, self.revision);
+            if is_next {
+                self.open_deployment(&key.0, key.1, Trigger::Change);
+            }
             self.prune_revisions(&key.0);
         }
     }

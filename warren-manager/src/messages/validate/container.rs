@@ -282,6 +282,7 @@ fn secrets(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
                     source: mount.source.clone(),
                     env: mount.env.clone(),
                     on_update: mount.on_update,
+                    version: mount.version,
                     ..Default::default()
                 };
                 if *mount != plain {
