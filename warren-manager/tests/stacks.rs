@@ -1,9 +1,11 @@
 //! Tests the gRPC service `Stacks`, and stacks in the calls for single objects.
 
 mod deletions;
+mod dependencies;
 mod objects;
 mod plans;
 mod refusals;
+mod rollbacks;
 mod transactions;
 
 use tonic::{Code, Status};

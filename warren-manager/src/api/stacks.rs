@@ -1,11 +1,14 @@
-//! gRPC service `Stacks`: applies, exports and deletes the objects of a stack together, and lists stacks.
+//! gRPC service `Stacks`: applies, rolls back, exports and deletes the objects of a stack together, and lists stacks.
 
 pub(super) mod applier;
 mod effects;
 mod export;
+mod history;
 pub(super) mod planner;
 pub(super) mod support;
 mod violations;
+
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, ObjectKind, ObjectName, PlanAction, object::Spec, stacks_server};
@@ -17,12 +20,13 @@ use self::{
 };
 use super::{Context, Error, lookup, pages::page};
 use crate::{
+    caller::Caller,
     clock::Timestamp,
     messages::{
         convert,
         validate::{ACME_ACCOUNT, Invalid},
     },
-    state::{Object, SCHEMA_17, State},
+    state::{Object, RevisionSource, SCHEMA_17, State},
 };
 
 #[derive(Clone, Debug)]
@@ -59,18 +63,22 @@ fn pruning(request: &v1::ApplyRequest) -> Result<Option<Deletion>, Invalid> {
     if request.prune && request.objects.is_empty() {
         return Err(Invalid::new("prune", "needs at least one object: to delete all of them, delete the stack"));
     }
-    Ok(request.prune.then_some(Deletion { volumes: request.prune_volumes }))
+    Ok(request.prune.then_some(Deletion { volumes: request.prune_volumes, keeps_values: true }))
 }
 
 /// Deletes all of these objects, or fails if one is still in use.
 fn delete_all(planner: &mut Planner<'_>, names: Vec<ObjectName>, volumes: bool) -> Result<(), Error> {
-    planner.delete(names, Deletion { volumes }).into_iter().next().map_or(Ok(()), |in_use| Err(in_use.into()))
+    planner
+        .delete(names, Deletion { volumes, keeps_values: false })
+        .into_iter()
+        .next()
+        .map_or(Ok(()), |in_use| Err(in_use.into()))
 }
 
 impl Stacks {
     fn shown(&self, stack: &Stack, objects: &[Object<'_>], state: &State) -> v1::Stack {
         let mut sum = v1::ServiceStatus::default();
-        for object in objects {
+        for object in objects.iter().filter(|object| object.kind() == ObjectKind::Service) {
             let Object::Service(service) = object else { continue };
             let status = convert::status(service, state, |node| self.0.liveness.health(node));
             sum = v1::ServiceStatus {
@@ -121,7 +129,8 @@ impl stacks_server::Stacks for Stacks {
                 return Err(Invalid::unsupported("prune").into());
             }
             violations::check(state, &stack, &objects, &planner.apply(&objects, prune))?;
-            planner.mark(&objects);
+            let own = objects.iter().filter(|spec| !matches!(spec, Spec::External(_))).map(Spec::name);
+            planner.record(own, RevisionSource::Apply(Caller::current().map(|caller| caller.actor())));
             Ok(())
         };
         let plan = self.1.run(&stack, &request.request_id, request.dry_run, plan).await?;
@@ -147,6 +156,7 @@ impl stacks_server::Stacks for Stacks {
         let is_own = |it: &Object<'_>| !(stack.is_default() && it.name() == ACME_ACCOUNT && is_issued(*it));
         let plan = |planner: &mut Planner<'_>| {
             let names = objects_of(planner.before(), &stack)?.into_iter().filter(is_own).map(name_of).collect();
+            planner.forget();
             delete_all(planner, names, volumes)
         };
         let plan = self.1.run(&stack, &request_id, dry_run, plan).await?;
@@ -162,6 +172,43 @@ impl stacks_server::Stacks for Stacks {
         let own = objects_of(&state, &stack)?.into_iter().filter(|object| !is_issued(*object));
         let objects = own.map(|object| export::object(object, &self.0.vault)).collect::<Result<_, _>>()?;
         Ok(Response::new(v1::ExportStackResponse { objects }))
+    }
+
+    async fn list_stack_revisions(
+        &self,
+        request: Request<v1::ListStackRevisionsRequest>,
+    ) -> Result<Response<v1::ListStackRevisionsResponse>, Status> {
+        let stack = lookup::stack(&request.into_inner().stack)?;
+        let state = self.0.store.read().await.map_err(super::status)?;
+        objects_of(&state, &stack)?;
+        Ok(Response::new(v1::ListStackRevisionsResponse {
+            revisions: history::describe(state.stack_revisions(&stack)),
+        }))
+    }
+
+    async fn rollback_stack(
+        &self,
+        request: Request<v1::RollbackStackRequest>,
+    ) -> Result<Response<v1::RollbackStackResponse>, Status> {
+        let v1::RollbackStackRequest { stack, revision, dry_run, request_id } = request.into_inner();
+        let (stack, restored) = (lookup::stack(&stack)?, AtomicU64::default());
+        let plan = |planner: &mut Planner<'_>| {
+            objects_of(planner.before(), &stack)?;
+            let number = history::target(planner.before(), &stack, revision)?;
+            restored.store(number, Ordering::Relaxed);
+            planner.roll_back(number)
+        };
+        let (plan, revision) = match self.1.run(&stack, &request_id, dry_run, plan).await? {
+            Some(plan) => (plan, restored.into_inner()),
+            None => {
+                let state = self.0.store.view();
+                let number = history::last_restored(&state, &stack).unwrap_or(revision);
+                let names =
+                    state.objects_at(&stack, number).into_keys().map(|(kind, name)| ObjectName::new(kind, name));
+                (self.repeated(&stack, names.collect()), number)
+            }
+        };
+        Ok(Response::new(v1::RollbackStackResponse { plan: Some(plan), revision }))
     }
 
     async fn get_stack(&self, request: Request<v1::GetStackRequest>) -> Result<Response<v1::GetStackResponse>, Status> {

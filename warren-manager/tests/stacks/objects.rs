@@ -20,6 +20,10 @@ pub(super) fn service(name: &str) -> Spec {
     service_with(name, json!({}))
 }
 
+pub(super) fn job(name: &str, image: &str) -> Spec {
+    object(json!({"service": {"name": name, "container": {"image": image}, "job": {}}}))
+}
+
 pub(super) fn port(number: u16) -> Value {
     json!({"ports": [{"containerPort": 80, "hostPort": number}]})
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use warren_proto::{
     fields,
-    v1::{self, PlanAction},
+    v1::{self, DeploymentStrategy, PlanAction},
 };
 use warren_spec::Stack;
 
@@ -27,6 +27,11 @@ impl Outcome<'_> {
         let [old, new] = [self.before, self.after].map(|state| state.object_named(self.stack, step.kind(), &step.name));
         step.id = old.or(new).map(Object::id).unwrap_or_default().to_owned();
         match (old, new) {
+            (_, Some(Object::Service(job))) if job.spec.mode == Mode::Job => self.job(job, &mut step),
+            (Some(Object::Service(job)), None) if job.spec.mode == Mode::Job => {
+                step.effects
+                    .extend(self.before.latest_run(&job.id).map(|_| "deletes its runs and their logs".to_owned()));
+            }
             // A new value of a secret may restart an unchanged service.
             (Some(Object::Service(old)), Some(Object::Service(new))) => self.service(old, new, &mut step),
             _ if step.action() == PlanAction::Unchanged => {}
@@ -55,13 +60,42 @@ impl Outcome<'_> {
         let staying = if is_same_mode { had.min(has) } else { 0 };
         step.replaced_containers = self.replaced(old, new).min(staying);
         if let Some(replaces) = containers("replaces", step.replaced_containers) {
-            step.effects.push(match self.after.stops_first(self.stack, &new.spec) {
-                Some(why) => format!("{replaces}, old one first: {why}"),
-                None => format!("{replaces}, new one first"),
-            });
+            step.effects.push(format!("{replaces}, {}", self.strategy(new, has)));
         }
         step.effects.extend(containers("starts", has - staying));
         step.effects.extend(containers("stops", had - staying));
+    }
+
+    /// Says how the containers of a service with this many slots are replaced.
+    fn strategy(&self, service: &Service, slots: u32) -> String {
+        let (policy, stops_first) = (service.spec.update_policy(), self.after.stops_first(self.stack, &service.spec));
+        let bounds = policy.bounds(slots, stops_first.is_none());
+        let is_rollback = self.after.deployment(&service.id).is_some_and(|it| it.restores.is_some());
+        let pace =
+            if bounds.parallelism > 1 { format!("up to {} at a time, ", bounds.parallelism) } else { String::new() };
+        let promotion = if policy.promotion == v1::Promotion::Manual { ", promoted by hand" } else { "" };
+        match (stops_first, policy.strategy) {
+            (Some(why), _) => format!("{pace}old one first: {why}"),
+            _ if is_rollback => "all at once, new ones first".to_owned(),
+            (_, DeploymentStrategy::Canary) => {
+                format!(
+                    "after canaries with {} % of the traffic{promotion}",
+                    convert::text(policy.canary_steps).join(" %, then ")
+                )
+            }
+            (_, DeploymentStrategy::BlueGreen) => format!("blue-green with a surge of {slots}{promotion}"),
+            _ if bounds.surge == 0 => format!("{pace}old one first: its maxSurge is 0"),
+            _ => format!("{pace}new one first, with a surge of {}", bounds.surge),
+        }
+    }
+
+    fn job(&self, job: &Service, step: &mut v1::PlannedObject) {
+        step.changes = self.before.service(&job.id).map(|old| old.spec.changes(&job.spec)).unwrap_or_default();
+        let latest = self.before.latest_run(&job.id).map(|run| run.number);
+        let has_new_run = self.after.latest_run(&job.id).map(|run| run.number) > latest;
+        if has_new_run && self.after.job_state(job) == v1::JobRunState::Pending {
+            step.effects.push("runs once".to_owned());
+        }
     }
 
     /// Counts the remaining slots that have no container of the service's new revision on an eligible node.

@@ -1,6 +1,11 @@
 //! Plans the changes of a stack, by making them on a copy of the state. It does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+mod rollback;
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, HashMap},
+};
 
 use warren_proto::v1::{self, ObjectKind, ObjectName, PlanAction, SecretKind, object::Spec};
 use warren_spec::Stack;
@@ -9,7 +14,7 @@ use zeroize::Zeroizing;
 use super::effects::Outcome;
 use crate::{
     api::{
-        Context, Error, acme,
+        Context, Error,
         certificates::Certificates,
         ingresses::{self, Ingresses},
         rebalance,
@@ -21,7 +26,7 @@ use crate::{
         volumes::Volumes,
     },
     messages::validate::{self, Invalid},
-    state::{Change, Expected, Object, Rejection, SCHEMA_17, State},
+    state::{Change, Expected, Object, Record as _, Rejection, RevisionSource, SCHEMA_17, StackChange, State},
 };
 
 /// Why objects are refused, by their index in the request.
@@ -32,6 +37,8 @@ pub(in crate::api) type Refusals = BTreeMap<usize, Error>;
 pub(in crate::api) struct Deletion {
     /// Whether volumes are deleted too, with their data.
     pub(super) volumes: bool,
+    /// Whether the values of secrets, configs and certificates are kept for rollbacks.
+    pub(super) keeps_values: bool,
 }
 
 /// Collects the changes of one transaction.
@@ -88,41 +95,60 @@ impl<'a> Planner<'a> {
         refusals
     }
 
-    /// Records that an `Apply` has had these objects, so that a later one may prune them.
-    pub(super) fn mark(&mut self, objects: &[Spec]) {
-        let names = objects.iter().filter(|spec| !matches!(spec, Spec::External(_))).map(Spec::name);
-        let ids = names.filter_map(|it| self.after.object_named(self.stack, it.kind(), &it.name)).map(Object::id);
-        let unmarked: Vec<_> = ids.filter(|id| !self.before.was_applied(id)).map(str::to_owned).collect();
-        if !unmarked.is_empty() && self.before.schema() >= SCHEMA_17 {
-            self.changes.push(Change::MarkApplied(unmarked));
+    /// Marks these objects as applied, so that a later `Apply` may prune them. If the plan changes anything, the stack
+    /// gets a revision, after one for what has changed since its latest.
+    pub(super) fn record(&mut self, names: impl Iterator<Item = ObjectName>, source: RevisionSource) {
+        if self.before.schema() < SCHEMA_17 {
+            return;
+        }
+        let (mut adopted, mut created) = (Vec::new(), Vec::new());
+        for name in names {
+            let unmarked = |state: &State| {
+                let id = state.object_named(self.stack, name.kind(), &name.name)?.id();
+                (!state.was_applied(id)).then(|| id.to_owned())
+            };
+            adopted.extend(unmarked(self.before));
+            created.extend(unmarked(&self.after));
+        }
+        let mark = |ids: Vec<_>| (!ids.is_empty()).then_some(Change::MarkApplied(ids));
+        if !self.changes.is_empty() {
+            self.changes.insert(0, self.of_stack(StackChange::Record(RevisionSource::Drift)));
+            self.changes.extend(mark(created));
+            self.changes.push(self.of_stack(StackChange::Record(source)));
+        }
+        self.changes.splice(..0, mark(adopted));
+    }
+
+    /// Deletes the stack's revisions.
+    pub(super) fn forget(&mut self) {
+        if !self.before.stack_revisions(self.stack).is_empty() {
+            self.changes.push(self.of_stack(StackChange::Forget));
         }
     }
 
     /// Deletes objects, each after its users. Those that are still in use are kept; returns why.
-    pub(super) fn delete(&mut self, mut names: Vec<ObjectName>, deletion: Deletion) -> Vec<Rejection> {
-        names.sort_by(|a, b| (b.kind, &a.name).cmp(&(a.kind, &b.name)));
-        names.dedup();
+    pub(super) fn delete(&mut self, names: Vec<ObjectName>, deletion: Deletion) -> Vec<Rejection> {
         let (mut in_use, mut routes) = (Vec::new(), None);
-        for name in names {
+        for name in self.users_first(names) {
             let deleted = match self.after.object_named(self.stack, name.kind(), &name.name) {
                 None => Ok(step(&name, PlanAction::Absent)),
                 Some(Object::Volume(_)) if !deletion.volumes => {
                     Ok(kept(&name, "volumes are deleted only on request".to_owned()))
                 }
-                Some(object) => {
-                    let users = match object {
-                        // The ingresses have been deleted by now.
-                        Object::Service(_) => routes.get_or_insert_with(|| self.routes()).remove(&name.name),
-                        _ => None,
-                    };
-                    match users.map(Vec::from_iter) {
-                        Some(users) => Err(Rejection::InUse {
-                            what: format!("service {:?}", self.stack.qualify(&name.name)),
-                            users,
-                        }),
-                        None => self.push(object.deletion()).map(|()| step(&name, PlanAction::Delete)),
+                Some(object @ (Object::Secret(_) | Object::Certificate(_))) if deletion.keeps_values => self
+                    .push(self.of_stack(StackChange::Retire(object.id().into())))
+                    .map(|()| step(&name, PlanAction::Delete)),
+                Some(object @ Object::Service(service)) => {
+                    // The ingresses have been deleted by now.
+                    let mut users = routes.get_or_insert_with(|| self.routes()).remove(&name.name).unwrap_or_default();
+                    users.extend(self.after.dependants_of(service).map(|it| it.spec.name.clone()));
+                    if users.is_empty() {
+                        self.push(object.deletion()).map(|()| step(&name, PlanAction::Delete))
+                    } else {
+                        Err(Rejection::InUse { what: service.label(), users: Vec::from_iter(users) })
                     }
                 }
+                Some(object) => self.push(object.deletion()).map(|()| step(&name, PlanAction::Delete)),
             };
             self.deleted.push(deleted.unwrap_or_else(|rejection| {
                 let why = format!("{rejection}; prune again once it is unused");
@@ -152,6 +178,26 @@ impl<'a> Planner<'a> {
 
     fn known(&self, name: &ObjectName) -> Option<Object<'a>> {
         self.before.object_named(self.stack, name.kind(), &name.name)
+    }
+
+    fn of_stack(&self, change: StackChange) -> Change {
+        Change::Stack(self.stack.clone(), change)
+    }
+
+    /// Sorts objects before those that they refer to or depend on, and removes duplicates.
+    fn users_first(&self, names: Vec<ObjectName>) -> Vec<ObjectName> {
+        let key = |name: &ObjectName| (Reverse((rank(name), name.kind)), name.name.clone());
+        let mut left: BTreeMap<_, _> = names.into_iter().map(|name| (key(&name), name)).collect();
+        let (mut sorted, mut path) = (Vec::new(), Vec::new());
+        while let Some(name) = path.pop().or_else(|| left.pop_first().map(|(_, name)| name)) {
+            let service = self.after.service_named(self.stack, &name.name).filter(|it| it.spec.kind() == name.kind());
+            let mut dependants = service.into_iter().flat_map(|service| self.after.dependants_of(service));
+            match dependants.find_map(|it| left.remove(&key(&name_of(Object::Service(it))))) {
+                Some(dependant) => path.extend([name, dependant]),
+                None => sorted.push(name),
+            }
+        }
+        sorted
     }
 
     fn push(&mut self, change: Change) -> Result<(), Rejection> {
@@ -222,10 +268,13 @@ impl<'a> Planner<'a> {
     fn prune(&mut self, objects: &[Spec], deletion: Deletion) {
         // A secret with the name of a certificate is that certificate's value.
         let named: BTreeSet<_> = objects.iter().filter_map(|spec| self.known(&spec.name())).map(Object::id).collect();
-        let has_left =
-            |it: &Object<'_>| self.before.was_applied(it.id()) && !named.contains(it.id()) && !is_issued(*it);
-        let left = self.before.objects_of(self.stack).into_iter().filter(has_left).map(name_of).collect();
+        let left = self.prunable().filter(|it| !named.contains(it.id())).map(name_of).collect();
         self.delete(left, deletion);
+    }
+
+    /// Returns the objects of the stack that an `Apply` has had.
+    fn prunable(&self) -> impl Iterator<Item = Object<'a>> {
+        self.before.objects_of(self.stack).into_iter().filter(|it| self.before.was_applied(it.id()) && !is_issued(*it))
     }
 
     /// Returns the ingresses that refer to each service of the stack, like `ingress site`.
@@ -257,6 +306,7 @@ impl<'a> Planner<'a> {
         match object {
             Object::Service(service) => {
                 state.check_ports(service)?;
+                state.check_dependencies(service)?;
                 let before = self.before.service(&service.id).map(|known| &known.spec);
                 checks::check(self.context, state, self.stack, &service.spec, before)
             }
@@ -272,16 +322,21 @@ impl<'a> Planner<'a> {
 
 /// Whether an object is a secret that the manager has from an ACME server, which no manifest describes.
 pub(super) fn is_issued(object: Object<'_>) -> bool {
-    matches!(object, Object::Secret(it) if it.kind != SecretKind::Config && it.labels.contains_key(acme::DIRECTORY))
+    matches!(object, Object::Secret(it) if it.is_issued())
 }
 
 pub(super) fn name_of(object: Object<'_>) -> ObjectName {
     ObjectName::new(object.kind(), object.name())
 }
 
-/// Returns a key that sorts objects after those that they refer to. Secrets and configs stay in their order.
+/// Returns a key that sorts objects after those that they refer to. Secrets and configs stay in their order, and so do
+/// services and jobs.
 pub(super) fn rank(name: &ObjectName) -> ObjectKind {
-    if name.kind() == ObjectKind::Config { ObjectKind::Secret } else { name.kind() }
+    match name.kind() {
+        ObjectKind::Config => ObjectKind::Secret,
+        ObjectKind::Job => ObjectKind::Service,
+        kind => kind,
+    }
 }
 
 pub(super) fn step(name: &ObjectName, action: PlanAction) -> v1::PlannedObject {

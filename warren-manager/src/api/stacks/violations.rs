@@ -46,6 +46,14 @@ pub(super) fn check(state: &State, stack: &Stack, objects: &[Spec], refusals: &R
                 let why = format!("there is no {} {:?}", kind.word(), stack.qualify(name));
                 violations.push(located(Violation { field, why, cause: Cause::UnknownReference }));
             }
+            let Spec::Service(service) = spec else { continue };
+            for (i, v1::Dependency { name, .. }) in service.depends_on.iter().enumerate() {
+                if !has(ObjectKind::Service, name) && !has(ObjectKind::Job, name) {
+                    let why = format!("there is no service or job {:?}", stack.qualify(name));
+                    let field = format!("spec.depends_on[{i}]");
+                    violations.push(located(Violation { field, why, cause: Cause::UnknownReference }));
+                }
+            }
         }
         if let Some(known) = state.object_named(stack, name.kind(), &name.name)
             && let Some((field, what)) = immutable_change(state, known, spec)

@@ -1,0 +1,85 @@
+//! Describes the revisions of a stack, and selects the one for a rollback.
+
+use std::sync::Arc;
+
+use warren_proto::{
+    fields,
+    v1::{self, ObjectName, PlanAction},
+};
+use warren_spec::Stack;
+
+use super::planner::step;
+use crate::{
+    api::{Error, certificates::public_spec},
+    messages::convert,
+    state::{RecordedObject, RecordedObjects, RevisionSource, StackRevision, State},
+};
+
+/// Returns the number of the revision that a rollback restores. `wanted` is 0 for the one before the latest.
+pub(super) fn target(state: &State, stack: &Stack, wanted: u64) -> Result<u64, Error> {
+    match (state.stack_revisions(stack), wanted) {
+        ([.., previous, _], 0) => Ok(previous.number),
+        (_, 0) => Err(Error::Precondition(format!("stack {stack} has no earlier revision"))),
+        (kept, _) if kept.iter().any(|revision| revision.number == wanted) => Ok(wanted),
+        _ => Err(Error::Precondition(format!(
+            "stack {stack} has no revision {wanted}: `warren stack history {stack}` lists those that are kept"
+        ))),
+    }
+}
+
+/// Returns the number of the revision that the stack's latest rollback has restored.
+pub(super) fn last_restored(state: &State, stack: &Stack) -> Option<u64> {
+    state.stack_revisions(stack).iter().rev().find_map(|revision| match revision.source {
+        RevisionSource::Rollback(_, number) => Some(number),
+        _ => None,
+    })
+}
+
+/// Describes the kept revisions of a stack, each by its differences from the one before it.
+pub(super) fn describe(revisions: &[Arc<StackRevision>]) -> Vec<v1::StackRevision> {
+    let (mut objects, mut described) = (RecordedObjects::new(), Vec::new());
+    for revision in revisions {
+        let is_comparable = revision.number == 1 || !described.is_empty();
+        let changes = revision.changes.iter().filter(|_| is_comparable).map(|(kind, name, new)| {
+            let step = |action| step(&ObjectName::new(*kind, name), action);
+            match (objects.get(&(*kind, name.as_str())), new) {
+                (Some(old), Some(new)) => {
+                    v1::PlannedObject { changes: differences(old, new), ..step(PlanAction::Update) }
+                }
+                (None, _) => step(PlanAction::Create),
+                (_, None) => step(PlanAction::Delete),
+            }
+        });
+        let (actor, restores_revision) = match &revision.source {
+            RevisionSource::Drift => (None, 0),
+            RevisionSource::Apply(actor) => (actor.as_ref(), 0),
+            RevisionSource::Rollback(actor, number) => (actor.as_ref(), *number),
+        };
+        described.push(v1::StackRevision {
+            number: revision.number,
+            created_at: Some(revision.at.to_proto()),
+            actor: actor.and_then(convert::actor),
+            changes: changes.collect(),
+            restores_revision,
+            drift: revision.source == RevisionSource::Drift,
+        });
+        revision.replay(&mut objects);
+    }
+    described
+}
+
+fn differences(old: &RecordedObject, new: &RecordedObject) -> Vec<v1::FieldChange> {
+    let mut changes = match (old, new) {
+        (RecordedObject::Service(old), RecordedObject::Service(new)) => old.spec.changes(&new.spec),
+        (RecordedObject::Ingress(old), RecordedObject::Ingress(new)) => fields::changes(&old.spec, &new.spec),
+        (RecordedObject::Certificate(old, _), RecordedObject::Certificate(new, _)) => {
+            fields::changes(&public_spec(old), &public_spec(new))
+        }
+        _ => Vec::new(),
+    };
+    if old.value() != new.value() {
+        let [before, after] = [old, new].map(|object| object.value().map(|value| value.sequence.to_string()));
+        changes.push(v1::FieldChange { field: "version".to_owned(), before, after, confidential: false });
+    }
+    changes
+}

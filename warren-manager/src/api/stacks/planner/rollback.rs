@@ -1,0 +1,139 @@
+//! Plans the return of a stack to an earlier revision. It asks no registry and opens no secret to restore it.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use warren_proto::v1::{ObjectKind, ObjectName, PlanAction, PlannedObject, SecretKind};
+
+use super::{Deletion, Planner, kept, name_of, rank, step};
+use crate::{
+    api::{Error, ingresses::Ingresses, services::changes},
+    caller::Caller,
+    messages::validate,
+    state::{
+        Change, Expected, JobChange, RecordedObject, RecordedValue, RevisionSource, Service, StackChange,
+        TlsCertificate, secret_mounts_mut,
+    },
+};
+
+impl Planner<'_> {
+    /// Restores the objects of a kept revision, and deletes those that later applies have created, except volumes.
+    pub(in crate::api::stacks) fn roll_back(&mut self, number: u64) -> Result<(), Error> {
+        // Recording the drift reveals objects that were adopted by an apply that changed nothing.
+        let mut recorded = self.before.clone();
+        recorded.preview(&self.of_stack(StackChange::Record(RevisionSource::Drift)))?;
+        let objects = recorded.objects_at(self.stack, number);
+        let is_added = |name: &ObjectName| !objects.contains_key(&(name.kind(), name.name.as_str()));
+        // Services and jobs share their names, and so do secrets and certificates.
+        let is_in_the_way = |name: &ObjectName| {
+            let rivals = [[ObjectKind::Service, ObjectKind::Job], [ObjectKind::Secret, ObjectKind::Certificate]];
+            let mut rivals = rivals.into_iter().filter(|kinds| kinds.contains(&name.kind())).flatten();
+            rivals.any(|kind| objects.contains_key(&(kind, name.name.as_str())))
+        };
+        let (in_the_way, added): (Vec<_>, Vec<_>) =
+            self.prunable().map(name_of).filter(is_added).partition(is_in_the_way);
+        let deletion = Deletion { volumes: false, keeps_values: true };
+        self.delete(in_the_way, deletion);
+        let refused = |name: &ObjectName, error: Error| {
+            Error::Precondition(format!("revision {number} cannot be restored: {name}: {error}"))
+        };
+
+        let mut sorted: Vec<_> = objects.iter().map(|(&(kind, name), &it)| (ObjectName::new(kind, name), it)).collect();
+        sorted.sort_by_key(|(name, _)| rank(name));
+        let mut stale = BTreeMap::new();
+        for (index, (name, object)) in sorted.iter().enumerate() {
+            let step = self.restore(name, object, &mut stale).map_err(|error| refused(name, error))?;
+            self.applied.insert((rank(name), index), step);
+        }
+        self.delete(added, deletion);
+        for service in stale.values() {
+            if self.after.service(&service.id).is_some() {
+                self.restore_service(service, true)?;
+            }
+        }
+        if let Some((index, error)) = self.check_all().pop_first() {
+            return Err(refused(&sorted[index].0, error));
+        }
+        let source = RevisionSource::Rollback(Caller::current().map(|caller| caller.actor()), number);
+        self.record(sorted.into_iter().map(|(name, _)| name), source);
+        Ok(())
+    }
+
+    /// Restores an object. `stale` has the services, by name, that need a revision for a restored value.
+    fn restore(
+        &mut self,
+        name: &ObjectName,
+        object: &RecordedObject,
+        stale: &mut BTreeMap<String, Arc<Service>>,
+    ) -> Result<PlannedObject, Error> {
+        let (known, planned) = (self.known(name), self.changes.len());
+        let kind = if name.kind() == ObjectKind::Config { SecretKind::Config } else { SecretKind::Secret };
+        let is_gone = match object {
+            RecordedObject::Volume => known.is_none(),
+            // A value is sealed for the id of its certificate.
+            RecordedObject::Certificate(it, Some(_)) if known.is_some_and(|known| known.id() != it.id.as_str()) => true,
+            _ => object.value().is_some_and(|value| {
+                self.before.value(self.stack, kind, &name.name, value.sequence).is_none_or(|it| it.id != value.id)
+            }),
+        };
+        if is_gone {
+            let why = "it was removed and created again, so its earlier value is gone";
+            return Ok(known.map_or_else(|| step(name, PlanAction::Absent), |_| kept(name, why.to_owned())));
+        }
+        match object {
+            RecordedObject::Secret(_) | RecordedObject::Volume => {}
+            RecordedObject::Certificate(certificate, _) => self.restore_certificate(certificate)?,
+            RecordedObject::Service(service) => self.restore_service(service, stale.remove(&name.name).is_some())?,
+            RecordedObject::Ingress(ingress) => {
+                let change = Ingresses(self.context.clone()).planned(self.before, self.stack, ingress.spec.clone())?;
+                change.map_or(Ok(()), |change| self.push(change))?;
+            }
+        }
+        let current = self.before.secret_named(self.stack, kind, &name.name);
+        if let Some(value) = object.value().filter(|value| current.is_none_or(|it| RecordedValue::of(it) != **value)) {
+            let (name, sequence) = (name.name.clone(), value.sequence);
+            self.push(self.of_stack(StackChange::RestoreValue { kind, name, sequence }))?;
+            let users = current.into_iter().flat_map(|current| self.before.services_restarted_by(current));
+            stale.extend(users.map(|service| (service.spec.name.clone(), Arc::clone(service))));
+        }
+        let action = if known.is_some() { PlanAction::Update } else { PlanAction::Create };
+        Ok(step(name, if self.changes.len() == planned { PlanAction::Unchanged } else { action }))
+    }
+
+    fn restore_certificate(&mut self, recorded: &TlsCertificate) -> Result<(), Error> {
+        let (id, expected) = match self.before.certificate_named(self.stack, &recorded.name) {
+            Some(known) if known.has_spec_of(recorded) => return Ok(()),
+            Some(known) => (known.id.clone(), Expected::Version(known.version)),
+            None => (recorded.id.clone(), Expected::Absent),
+        };
+        let certificate =
+            Box::new(TlsCertificate { id, updated_at: self.context.environment.now(), ..recorded.clone() });
+        Ok(self.push(Change::PutCertificate { certificate, secret: None, expected })?)
+    }
+
+    fn restore_service(&mut self, recorded: &Service, is_stale: bool) -> Result<(), Error> {
+        let mut spec = recorded.spec.clone();
+        for (kind, mount) in secret_mounts_mut(Arc::make_mut(&mut spec.container)) {
+            // `secret rm` has erased the value.
+            if self.after.value(self.stack, kind, &mount.source, mount.version).is_none() {
+                mount.version = 0;
+            }
+        }
+        let known = self.before.service_named(self.stack, &spec.name).filter(|known| known.spec.kind() == spec.kind());
+        if known.is_none_or(|known| known.spec != spec) {
+            // The manager's policy may have become stricter.
+            validate::service_spec(Some(spec.to_proto()), &self.context.policy)?;
+        } else if !is_stale {
+            return Ok(());
+        }
+        if let Some(known) = known {
+            let updated_at = self.context.environment.now();
+            let service = Box::new(Service { spec, updated_at, trace: String::new(), ..Service::clone(known) });
+            return Ok(self.push(Change::RestoreService { service })?);
+        }
+        self.push(changes::create(self.context, self.stack.clone(), spec))?;
+        if let Some(job) = self.after.object_named(self.stack, ObjectKind::Job, &recorded.spec.name) {
+            self.push(Change::Job(job.id().into(), JobChange::Settle))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,296 @@
+//! Revisions and rollbacks of stacks and services, and the earlier values that they keep.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering},
+};
+
+use serde_json::json;
+use tonic::{Code, Status};
+use warren_manager::{
+    api::digests::DigestResolver,
+    state::{Secret, Service, State},
+};
+use warren_proto::v1::{self, deployments_client::DeploymentsClient, object::Spec, secrets_client::SecretsClient};
+use warren_registry::{Credentials, Error};
+use warren_spec::{ImageName, Stack};
+
+use super::{fields, objects::*, pruning, request, steps};
+use crate::seams::{Disk, Manager, agent, running, until};
+
+/// All of these work in the stack `default`.
+impl Manager {
+    async fn undo_stack(&self, revision: u64) -> Result<v1::Plan, Status> {
+        let request = v1::RollbackStackRequest { revision, ..Default::default() };
+        Ok(self.stacks().rollback_stack(request).await?.into_inner().plan.expect("a plan"))
+    }
+
+    async fn undo(&self, service: &str, revision: u64) -> Result<v1::RollbackServiceResponse, Status> {
+        let request = v1::RollbackServiceRequest { service: service.to_owned(), revision, ..Default::default() };
+        Ok(DeploymentsClient::new(self.direct()).rollback_service(request).await?.into_inner())
+    }
+
+    async fn history(&self) -> Vec<v1::StackRevision> {
+        let listed = self.stacks().list_stack_revisions(v1::ListStackRevisionsRequest::default()).await;
+        listed.expect("listed").into_inner().revisions
+    }
+
+    async fn exported(&self) -> Vec<v1::Object> {
+        self.stacks().export_stack(v1::ExportStackRequest::default()).await.expect("exported").into_inner().objects
+    }
+
+    fn stored(&self, name: &str) -> Arc<Service> {
+        Arc::clone(self.core.state().service_named(&Stack::DEFAULT, name).expect("it exists"))
+    }
+
+    fn key(&self) -> Arc<Secret> {
+        Arc::clone(self.core.state().secret_named(&Stack::DEFAULT, v1::SecretKind::Secret, "key").expect("it exists"))
+    }
+
+    /// Returns what a backup would hold, after checking that it is restored whole.
+    fn snapshot(&self) -> String {
+        let bytes = self.core.state().to_bytes().expect("written");
+        assert_eq!(State::from_bytes(&bytes).and_then(|state| state.to_bytes()).expect("read"), bytes);
+        String::from_utf8(bytes).expect("JSON")
+    }
+
+    fn keeps(&self, value: &Secret) -> bool {
+        self.snapshot().contains(&value.sealed.value)
+    }
+}
+
+/// A service that mounts the secret `key`.
+fn user(name: &str, replicas: u32, mode: &str) -> Spec {
+    let container = json!({"env": {"MODE": mode}, "secrets": [{"source": "key"}]});
+    service_with(name, json!({"replicated": {"replicas": replicas}, "container": container}))
+}
+
+/// Helm has failed to bring back what an upgrade had removed (helm/helm#12388).
+#[tokio::test(start_paused = true)]
+async fn a_stack_returns_whole_in_one_entry_and_a_repeated_request_in_none() {
+    let (manager, first) = (Manager::current().await, application("a.example"));
+    manager.apply("", &first).await;
+    manager.create("manual", 0).await.expect("created");
+    manager.send(pruning("", &[secret("key", "two"), user("api", 0, "a"), volume("more")])).await.expect("applied");
+
+    let start = manager.revision();
+    let send = async |dry_run| {
+        let request = v1::RollbackStackRequest { dry_run, request_id: "once".to_owned(), ..Default::default() };
+        let response = manager.stacks().rollback_stack(request).await.expect("rolled back").into_inner();
+        assert_eq!(response.revision, 1);
+        (steps(&response.plan.expect("a plan")), manager.revision() - start)
+    };
+    let plan = "Update key, Create settings, Unchanged data, Create tls, Create db, Create site, Delete api, Keep more";
+    assert_eq!([send(true).await, send(false).await], [(plan.to_owned(), 0), (plan.to_owned(), 1)]);
+    assert_eq!(send(false).await.1, 1);
+    assert_eq!(manager.apply("", &first).await.revision, 0, "all specs and values are those of the first apply");
+    assert_eq!(manager.history().await.iter().map(|it| it.restores_revision).collect::<Vec<_>>(), [0, 0, 1]);
+
+    manager.undo_stack(0).await.expect("a rollback can be undone");
+    assert_eq!(manager.objects("").await, "secret key, volume data, volume more, service api, service manual");
+    assert_eq!(manager.undo_stack(9).await.expect_err("unknown").code(), Code::FailedPrecondition);
+}
+
+/// The case of helm/helm#12436.
+#[tokio::test(start_paused = true)]
+async fn a_pruned_secret_is_restored_over_one_that_was_created_by_hand() {
+    let manager = Manager::current().await;
+    manager.apply("", &[secret("key", "one")]).await;
+    manager.send(pruning("", &[service("web")])).await.expect("pruned");
+    let by_hand = v1::CreateSecretRequest { name: "key".to_owned(), data: "two".into(), ..Default::default() };
+    SecretsClient::new(manager.direct()).create_secret(by_hand).await.expect("created");
+    for (value, plan) in [("one", "Update key, Delete web"), ("two", "Update key, Create web")] {
+        assert_eq!(steps(&manager.undo_stack(0).await.expect("rolled back")), plan);
+        assert_eq!(manager.apply("", &[secret("key", value)]).await.revision, 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn objects_from_before_their_first_apply_are_restored_and_never_deleted() {
+    let manager = Manager::current().await;
+    for name in ["web", "api"] {
+        manager.create(name, 0).await.expect("created");
+    }
+    let before = manager.exported().await;
+    for name in ["web", "api"] {
+        manager.apply("", &[service(name)]).await;
+    }
+    assert_eq!(manager.history().await.iter().map(|it| it.drift).collect::<Vec<_>>(), [true, false, true, false]);
+    manager.undo_stack(1).await.expect("rolled back");
+    assert_eq!(manager.exported().await, before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_is_bounded_and_stores_unchanged_specs_once() {
+    let manager = Manager::current().await;
+    let steady = service_with("steady", json!({"labels": {"mark": "only here"}}));
+    let mut values = Vec::new();
+    for i in 1..=12 {
+        manager.apply("", &[steady.clone(), secret("key", &format!("value {i}")), user("web", 0, "a")]).await;
+        values.push(manager.key());
+    }
+    assert!(manager.history().await.iter().map(|it| it.number).eq(3..=12));
+    assert!(values.iter().filter(|it| manager.keeps(it)).map(|it| it.sequence).eq(3..=12));
+    assert_eq!(manager.snapshot().matches("only here").count(), 2, "the service, and the oldest revision");
+    manager.undo_stack(3).await.expect("the oldest is whole");
+    assert_eq!(manager.key().sealed, values[2].sealed);
+    manager.apply("", &[secret("key", "next"), volume("data")]).await;
+    assert_eq!(manager.key().sequence, 13, "numbers of kept values are not used again");
+
+    manager.send(pruning("", &[steady])).await.expect("pruned");
+    assert!(manager.keeps(&values[11]));
+    let removal = v1::DeleteStackRequest { stack: "default".to_owned(), ..Default::default() };
+    manager.stacks().delete_stack(removal).await.expect("deleted");
+    assert!(manager.history().await.is_empty() && !values.iter().any(|it| manager.keeps(it)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_removed_secret_is_erased_and_its_successor_is_not_mistaken_for_it() {
+    let manager = Manager::current().await;
+    manager.apply("", &[secret("key", "leaked"), user("web", 0, "a")]).await;
+    let leaked = manager.key();
+    manager.apply("", &[secret("key", "two"), service("web")]).await;
+    let removal = v1::DeleteSecretRequest { secret: "key".to_owned(), ..Default::default() };
+    SecretsClient::new(manager.direct()).delete_secret(removal).await.expect("deleted");
+    assert!(!manager.keeps(&leaked));
+    for refused in [manager.undo("web", 1).await.map(drop), manager.undo_stack(1).await.map(drop)] {
+        assert!(refused.expect_err("it needs the secret").message().ends_with("there is no secret \"key\""));
+    }
+    for value in ["other", "current"] {
+        manager.apply("", &[secret("key", value)]).await;
+    }
+    let warnings = manager.undo("web", 1).await.expect("rolled back").warnings;
+    assert_eq!(warnings, ["secret key has its current value: the earlier one is not kept"]);
+    assert_eq!(steps(&manager.undo_stack(1).await.expect("rolled back")), "Keep key, Unchanged web");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_returns_to_its_value_alone_until_the_next_one() {
+    let manager = Manager::current().await;
+    manager.apply("", &[secret("key", "one"), user("web", 0, "a"), user("api", 0, "a")]).await;
+    assert_eq!(manager.undo("web", 0).await.expect_err("it has one revision").code(), Code::FailedPrecondition);
+    manager.apply("", &[secret("key", "two"), user("web", 3, "b")]).await;
+    let others = (manager.stored("api"), manager.key());
+    let changes = manager.undo("web", 0).await.expect("rolled back").changes;
+    assert_eq!(changes.iter().map(|it| (it.before(), it.after())).collect::<Vec<_>>(), [("b", "a"), ("2", "1")]);
+    assert_eq!((manager.stored("api"), manager.key()), others);
+    let web = manager.stored("web");
+    assert_eq!((web.spec.container.secrets[0].version, web.spec.mode.to_string().as_str()), (1, "3"));
+    manager.apply("", &[secret("key", "three")]).await;
+    assert_eq!(manager.stored("web").spec.container.secrets[0].version, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn versions_that_a_mount_cannot_have_are_refused() {
+    let manager = Manager::current().await;
+    for (secrets, why) in [
+        (json!([{"source": "key", "version": 7}]), "is not kept"),
+        (json!([{"source": "key", "version": 1, "onUpdate": "ON_UPDATE_SIGNAL"}]), "restarts"),
+        (json!([{"source": "key", "version": 1}, {"source": "key", "env": "KEY"}]), "the same"),
+    ] {
+        let objects = [service_with("web", json!({"container": {"secrets": secrets}})), secret("key", "one")];
+        let violations = manager.refused(request("", &objects)).await;
+        assert_eq!(fields(&violations), ["objects[0].spec.container.secrets[0].version"]);
+        assert!(violations[0].why.contains(why), "{violations:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_revision_in_service_outlasts_failed_updates_and_keeps_its_containers() {
+    let manager = Manager::current().await;
+    tokio::spawn(agent(manager.direct(), "nodea"));
+    manager.apply("", &[secret("key", "one"), user("web", 2, "a")]).await;
+    until("it runs", || running(&manager.core) == 2).await;
+    let ids: Vec<_> = manager.core.state().containers().map(|it| it.id.clone()).collect();
+    let are_current = || {
+        let (state, generation) = (manager.core.state(), manager.stored("web").generation);
+        ids.iter().all(|id| state.container(id).is_some_and(|it| it.revision.number == generation))
+    };
+    manager.apply("", &[secret("key", "two"), user("web", 2, "b")]).await;
+    assert!(!are_current());
+    let plan = manager.undo_stack(0).await.expect("rolled back");
+    assert!(are_current() && plan.objects[1].replaced_containers == 0, "{plan:?}");
+    for i in 0..12 {
+        manager.apply("", &[secret("key", &i.to_string())]).await;
+    }
+    assert_eq!(manager.undo("web", 0).await.expect("rolled back").revision, 3);
+    assert!(are_current());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_does_not_take_a_port_back_or_recreate_a_volume() {
+    let manager = Manager::current().await;
+    manager.apply("", &[service_with("web", port(8080))]).await;
+    manager.apply("", &[service("web"), database(0, "a"), volume("data"), secret("key", "one")]).await;
+    manager.send(v1::ApplyRequest { prune_volumes: true, ..pruning("", &[service("web")]) }).await.expect("pruned");
+    manager.apply("other", &[service_with("web", port(8080))]).await;
+    let before = manager.revision();
+    for (refused, why) in [
+        (manager.undo("web", 0).await.map(drop), "8080"),
+        (manager.undo_stack(1).await.map(drop), "8080"),
+        (manager.undo_stack(2).await.map(drop), "there is no volume \"data\""),
+    ] {
+        let status = refused.expect_err(why);
+        assert!(status.code() == Code::FailedPrecondition && status.message().contains(why), "{status}");
+    }
+    assert_eq!(manager.revision(), before);
+}
+
+/// Resolves a tag to another digest each time.
+#[derive(Debug, Default)]
+struct MovingTag(AtomicU32);
+
+#[tonic::async_trait]
+impl DigestResolver for MovingTag {
+    async fn digest(&self, image: &ImageName, credentials: &Credentials) -> Result<Option<String>, Error> {
+        self.required_digest(image, credentials).await.map(Some)
+    }
+
+    async fn required_digest(&self, _: &ImageName, _: &Credentials) -> Result<String, Error> {
+        Ok(format!("sha256:{:064}", self.0.fetch_add(1, Ordering::Relaxed)))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rollbacks_restore_digests_without_the_registry() {
+    let tag = Arc::new(MovingTag::default());
+    let manager = Manager::start_with(&Disk::default(), 1, |settings| settings.registries = tag.clone()).await;
+    until("the schema is raised", || manager.core.state().schema() == super::SCHEMA).await;
+    for mode in ["a", "b"] {
+        let container = json!({"env": {"MODE": mode}, "pullPolicy": "PULL_POLICY_ALWAYS"});
+        manager.apply("", &[service_with("web", json!({"container": container}))]).await;
+    }
+    manager.undo("web", 0).await.expect("rolled back");
+    assert!(manager.stored("web").spec.container.image_digest.ends_with('0'));
+    manager.send(pruning("", &[volume("data")])).await.expect("pruned");
+    manager.undo_stack(2).await.expect("rolled back");
+    assert!(manager.stored("web").spec.container.image_digest.ends_with('1'));
+    assert_eq!(tag.0.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_are_restored_without_a_run() {
+    let manager = Manager::current().await;
+    let runs = || manager.core.state().runs_of(&manager.stored("migrate").id).count();
+    for image in ["one", "two"] {
+        assert_eq!(manager.apply("", &[job("migrate", image)]).await.objects[0].effects, ["runs once"]);
+    }
+    let (before, plan) = (runs(), manager.undo_stack(1).await.expect("rolled back"));
+    assert_eq!((steps(&plan).as_str(), plan.objects[0].effects.len(), runs()), ("Update migrate", 0, before));
+
+    manager.send(pruning("", &[volume("data")])).await.expect("pruned");
+    manager.apply("", &[service("migrate")]).await;
+    let plan = manager.undo_stack(1).await.expect("rolled back");
+    assert_eq!(steps(&plan), "Create migrate, Delete migrate, Keep data");
+    assert_eq!((plan.objects[0].effects.len(), runs()), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_kept_while_managers_of_a_release_read_the_snapshots() {
+    let manager = Manager::of_schema(16).await;
+    manager.apply("", &[secret("key", "one"), user("web", 0, "a")]).await;
+    let first = manager.key();
+    manager.apply("", &[secret("key", "two")]).await;
+    assert!(!manager.keeps(&first) && manager.history().await.is_empty());
+    assert!(manager.undo("web", 0).await.expect_err("refused").message().contains("manager"));
+}
