@@ -1,11 +1,11 @@
-//! Prints plans: what `apply`, `delete` and `stack rm` have changed, or would change.
+//! Prints plans: what `apply`, `delete`, `stack rm` and rollbacks have changed, or would change.
 
 use clap::Args;
 use warren_proto::v1::{self, PlanAction};
 
 use crate::{
     error::Error,
-    output::{self, FormatArguments, printable, say},
+    output::{self, Format, FormatArguments, printable, say},
 };
 
 /// Options of the commands that the manager answers with a plan.
@@ -28,10 +28,31 @@ impl PlanArguments {
         }
         Ok(())
     }
+
+    /// Says, after a plan for people, what it does as a whole.
+    pub(crate) fn conclude(self, subject: &str, outcome: &str) {
+        if matches!(self.format.format, Format::Table) {
+            say!("{subject} {}{outcome}", if self.dry_run { "would be " } else { "" });
+        }
+    }
+}
+
+/// Prints a table in which each row is followed by indented lines.
+pub(crate) fn table_with_changes<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = ([String; N], Vec<String>)>,
+) {
+    let (rows, changes): (Vec<_>, Vec<_>) = rows.unzip();
+    for (row, changes) in output::render(header, rows).iter().zip([Vec::new()].iter().chain(&changes)) {
+        say!("{row}");
+        for change in changes {
+            say!("  {}", printable(change));
+        }
+    }
 }
 
 /// Describes what happens to an object: in one line, which a dry run follows with the changed fields and the effects.
-fn lines(object: &v1::PlannedObject, dry_run: bool) -> Vec<String> {
+pub(crate) fn lines(object: &v1::PlannedObject, dry_run: bool) -> Vec<String> {
     let name = v1::ObjectName::new(object.kind(), &object.name);
     let tense = if dry_run { "would be " } else { "" };
     let mut lines = vec![match object.action() {
@@ -43,13 +64,18 @@ fn lines(object: &v1::PlannedObject, dry_run: bool) -> Vec<String> {
         PlanAction::Absent => return Vec::new(),
     }];
     if dry_run {
-        let details = object.changes.iter().map(change).chain(object.effects.iter().cloned());
-        lines.extend(details.map(|line| format!("  {line}")));
+        lines.extend(details(object));
     }
     lines
 }
 
-fn change(change: &v1::FieldChange) -> String {
+/// Returns the changed fields and the effects of an object, as indented lines.
+pub(crate) fn details(object: &v1::PlannedObject) -> impl Iterator<Item = String> {
+    object.changes.iter().map(change).chain(object.effects.iter().cloned()).map(|line| format!("  {line}"))
+}
+
+/// Describes the change of a field, like `~ spec.replicas: 1 -> 2`.
+pub(crate) fn change(change: &v1::FieldChange) -> String {
     let field = &change.field;
     let quoted_if_empty = |value| if str::is_empty(value) { "\"\"" } else { value };
     match [&change.before, &change.after].map(|value| value.as_deref().map(quoted_if_empty)) {

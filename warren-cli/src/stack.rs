@@ -1,8 +1,10 @@
 //! `warren stack ...`
 
+mod history;
+
 use std::time::{Duration, Instant};
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, value_parser};
 use warren_proto::v1::{self, ObjectKind};
 use warren_spec::Stack;
 
@@ -19,7 +21,7 @@ use crate::{
     output::{self, Format, FormatArguments},
     plan::PlanArguments,
     service::uncounted,
-    wait::{self, Follower, RemovalArguments},
+    wait::{self, Follower, RemovalArguments, WaitArguments},
 };
 
 #[derive(Debug, Subcommand)]
@@ -53,6 +55,28 @@ pub(crate) enum Command {
         stack: StackArgument,
         #[command(flatten)]
         logs: LogArguments,
+    },
+    /// List a stack's revisions, each with what it changed.
+    History {
+        #[command(flatten)]
+        stack: StackArgument,
+        #[command(flatten)]
+        list: ListArguments,
+    },
+    /// Return a stack to an earlier revision, with its image digests, secrets and configs.
+    ///
+    /// Objects that later applies have created are removed, except volumes. Jobs do not run again.
+    Rollback {
+        /// Name of the stack.
+        #[arg(value_parser = stack_name, add = complete::stacks())]
+        name: Stack,
+        /// Revision to restore [default: the one before the latest]
+        #[arg(long, value_name = "REVISION", value_parser = value_parser!(u64).range(1..))]
+        to: Option<u64>,
+        #[command(flatten)]
+        plan: PlanArguments,
+        #[command(flatten)]
+        wait: WaitArguments,
     },
     /// Remove all objects of a stack, except its volumes.
     Rm {
@@ -98,6 +122,8 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             get(client).await?;
             logs::show(client, logs::Of::Stack, logs).await
         }
+        Command::History { stack, list } => history::list(&stack.select(client), &list).await,
+        Command::Rollback { name, to, plan, wait } => history::roll_back(&client.in_stack(name), to, plan, wait).await,
         Command::Rm { name, volumes, plan, wait } => remove(&client.in_stack(name), volumes, plan, wait).await,
     }
 }
@@ -137,6 +163,7 @@ fn inspect(stack: &v1::Stack, format: Format) -> Result<(), Error> {
         ("name", stack.name.clone()),
         ("ready", format!("{} of {}{}", status.ready, status.desired, uncounted(&status))),
         ("services", listed(ObjectKind::Service)),
+        ("jobs", listed(ObjectKind::Job)),
         ("ingresses", listed(ObjectKind::Ingress)),
         ("certificates", listed(ObjectKind::Certificate)),
         ("secrets", listed(ObjectKind::Secret)),
