@@ -33,7 +33,9 @@ use crate::{
     membership::{Managers, Route},
     network::Network,
     runtime::{self, Containerd},
+    stats::Sampler,
     tasks::{self, Board, Supervisor},
+    volumes::Volumes,
 };
 pub use link::SessionStatus;
 use liveness::{heartbeats, renew_leases};
@@ -56,6 +58,8 @@ pub struct Options {
     pub sources: Vec<Arc<dyn Source>>,
     /// The last minutes of the measurements.
     pub(crate) recorder: Arc<Recorder>,
+    /// Counts by container, for the verdicts on deployments.
+    pub(crate) sampler: Sampler,
     /// Identifies the current set of telemetry counters. It changes when they begin at zero again.
     pub epoch: String,
     /// Conditions that the node may have.
@@ -68,6 +72,8 @@ pub struct Options {
     pub logs: Logs,
     /// Commands that run in containers.
     pub(crate) execs: Execs,
+    /// The node's volumes.
+    pub(crate) volumes: Volumes,
     /// Leases of services and exclusive volumes.
     pub(crate) leases: Leases,
 }
@@ -257,6 +263,7 @@ impl Session<'_> {
             boot_id: self.options.epoch.clone(),
             confirms_network: true,
             supports_stacks: true,
+            supports_transfers: true,
             ended: self.board.ended(),
             conditions: Some(self.conditions()),
         };
@@ -323,6 +330,7 @@ impl Session<'_> {
                         Some(manager_message::Message::Logs(request)) => requests.logs(request),
                         Some(manager_message::Message::Stats(request)) => requests.stats(request),
                         Some(manager_message::Message::Exec(request)) => requests.exec(request),
+                        Some(manager_message::Message::Transfer(request)) => requests.transfer(request),
                         Some(manager_message::Message::Authorities(wanted)) => {
                             self.options.managers.follow_trust_bundle(wanted.digest, wanted.confirm);
                         }

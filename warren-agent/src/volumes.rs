@@ -2,6 +2,10 @@
 //! unmounted when no container uses them any more. Directories are removed when the manager reports that the volume was
 //! deleted.
 
+mod archive;
+mod staging;
+mod transfer;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ffi::CString,
@@ -15,7 +19,7 @@ use std::{
 
 use rustix::mount::{MountFlags, mount};
 use warren_proto::v1;
-use warren_spec::Policy;
+use warren_spec::{Policy, Stack};
 use warren_telemetry::{Meters, Operations};
 
 use crate::{
@@ -52,6 +56,11 @@ impl Driver for Directories {
         let path = self.directory.join(&volume.id);
         fs::create_dir_all(&self.directory)?;
         let is_new = !path.try_exists()?;
+        if is_new && let Some(node) = staging::moved_to(&path) {
+            let stack: Stack = volume.stack.parse().unwrap_or_default();
+            let command = format!("warren volume move {} {node}", stack.qualify(&volume.name));
+            return Err(io::Error::other(format!("its data was moved to node {node}: run `{command}`")));
+        }
         Ok(VolumePath { path, is_new })
     }
 
@@ -61,6 +70,7 @@ impl Driver for Directories {
 
     fn remove(&self, id: &str) -> io::Result<()> {
         let path = self.directory.join(id);
+        disk::removed(fs::remove_file(staging::tombstone(&path)))?;
         [unfinished(&path), path].into_iter().try_for_each(|path| disk::removed(fs::remove_dir_all(path)))
     }
 }
@@ -193,6 +203,15 @@ pub(crate) fn unmount_all(directory: &Path) -> io::Result<()> {
 struct VolumeRecords {
     /// Containers that use each volume, by the volume's id.
     users: BTreeMap<String, BTreeSet<String>>,
+    /// Volumes that are being transferred, by id.
+    reserved: BTreeMap<String, Reserved>,
+}
+
+#[derive(Debug)]
+struct Reserved {
+    excludes_containers: bool,
+    /// Whether the volume is to be removed when the transfer ends.
+    is_deleted: bool,
 }
 
 impl VolumeRecords {
@@ -221,8 +240,11 @@ impl Volumes {
     pub fn new(directory: PathBuf, policy: Policy, meters: &Meters) -> Self {
         let total = meters.counter("warren_volume_operations_total");
         let duration = meters.exponential_histogram("warren_volume_operation_duration_seconds");
-        let metrics = Operations::new(total, duration, "operation", &["mount", "unmount", "remove"]);
-        Self { directory, known: Arc::default(), turns: Arc::default(), policy, metrics }
+        let operations = ["mount", "unmount", "remove", "backup", "restore", "move_out", "move_in", "discard"];
+        let metrics = Operations::new(total, duration, "operation", &operations);
+        let volumes = Self { directory, known: Arc::default(), turns: Arc::default(), policy, metrics };
+        staging::delete_abandoned(&volumes.directories().directory);
+        volumes
     }
 
     fn known(&self) -> MutexGuard<'_, VolumeRecords> {
@@ -267,13 +289,14 @@ impl Volumes {
         self.known().add_user(container, volumes);
     }
 
-    /// Records that a container uses these volumes, unless another one still uses an exclusive one of them: then
-    /// returns that volume's name.
+    /// Records that a container uses these volumes, unless another one still uses an exclusive one of them, or one is
+    /// being restored or moved: then returns that volume's name.
     pub(crate) fn claim<'a>(&self, container: &str, volumes: &'a [v1::Volume]) -> Option<&'a str> {
         let mut known = self.known();
         let is_held = |volume: &&v1::Volume| {
             let users = known.users.get(&volume.id);
-            volume.exclusive && users.is_some_and(|users| users.iter().any(|user| user != container))
+            (volume.exclusive && users.is_some_and(|users| users.iter().any(|user| user != container)))
+                || known.reserved.get(&volume.id).is_some_and(|reserved| reserved.excludes_containers)
         };
         if let Some(held) = volumes.iter().find(is_held) {
             return Some(&held.name);
@@ -328,12 +351,16 @@ impl Volumes {
         }
     }
 
-    /// Removes the data of these deleted volumes, except for those that containers still use.
+    /// Removes the data of these deleted volumes, except for those that containers or transfers still use.
     pub(crate) fn remove(&self, ids: &BTreeSet<String>) {
         for id in ids {
             let path = self.directories().directory.join(id);
             let removed = self.locked(id, || {
-                let here = path.exists() || unfinished(&path).exists();
+                if let Some(reserved) = self.known().reserved.get_mut(id) {
+                    reserved.is_deleted = true;
+                    return Ok(());
+                }
+                let here = path.exists() || unfinished(&path).exists() || staging::moved_to(&path).is_some();
                 if !here || self.known().users.contains_key(id) {
                     return Ok(());
                 }

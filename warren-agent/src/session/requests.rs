@@ -1,4 +1,4 @@
-//! Requests of a manager on behalf of its clients: containers' logs, resource usage, and commands to run in containers.
+//! Requests of a manager on behalf of its clients: containers' logs, resource usage, commands, and volume transfers.
 //!
 //! Each is answered on a connection of its own. A slow reader stalls what is sent to it, which on a shared connection
 //! would include the heartbeats.
@@ -22,9 +22,10 @@ use crate::{
     logs::{self, Logs},
     stats,
     tasks::Board,
+    volumes::Volumes,
 };
 
-/// Answers the manager's requests for logs, resource usage and commands.
+/// Answers the manager's requests for logs, resource usage, commands and volume transfers.
 pub(super) struct Requests {
     manager: Dialer,
     board: Board,
@@ -32,12 +33,15 @@ pub(super) struct Requests {
     execs: Execs,
     sources: Vec<Arc<dyn Source>>,
     recorder: Arc<Recorder>,
+    sampler: stats::Sampler,
+    volumes: Volumes,
 }
 
 impl Requests {
     pub(super) fn new(manager: Dialer, options: &Options, board: Board) -> Self {
         let (logs, execs, sources) = (options.logs.clone(), options.execs.clone(), options.sources.clone());
-        Self { manager, board, logs, execs, sources, recorder: Arc::clone(&options.recorder) }
+        let (sampler, volumes) = (options.sampler.clone(), options.volumes.clone());
+        Self { manager, board, logs, execs, sources, recorder: Arc::clone(&options.recorder), sampler, volumes }
     }
 
     /// Opens a connection to the manager for one call. A failure to connect is only logged: the manager gets no answer,
@@ -58,6 +62,10 @@ impl Requests {
     }
 
     pub(super) fn stats(&self, agent_request: v1::AgentStatsRequest) {
+        if !agent_request.sample_services.is_empty() {
+            let (sampler, interval) = (self.sampler.clone(), positive(agent_request.interval, Duration::from_secs(1)));
+            return self.call(move |dispatcher| sampler.upload(dispatcher, agent_request, interval));
+        }
         if let Some(query) = agent_request.activity {
             let recorder = Arc::clone(&self.recorder);
             return self.call(move |dispatcher| upload_activity(dispatcher, recorder, agent_request.id, query));
@@ -70,6 +78,11 @@ impl Requests {
         let Some(start) = agent_request.start else { return self.execs.cancel(&agent_request.id) };
         let execs = self.execs.clone();
         self.call(move |dispatcher| execs.serve(dispatcher, agent_request.id, start));
+    }
+
+    pub(super) fn transfer(&self, agent_request: v1::AgentTransferRequest) {
+        let volumes = self.volumes.clone();
+        self.call(move |dispatcher| volumes.serve(dispatcher, agent_request));
     }
 }
 
