@@ -615,3 +615,15 @@ async fn a_node_can_report_only_its_own_containers() {
     assert_eq!(ended.code(), Code::Aborted, "{ended}");
     manager.stop().await;
 }
+
+#[tokio::test]
+async fn a_volume_transfer_names_an_agent_that_is_too_old() {
+    let manager = Manager::start().await;
+    let _agent = Agent::connect(&manager, "old").await;
+    let volume = v1::CreateVolumeRequest { name: "data".to_owned(), node: "old".to_owned(), ..Default::default() };
+    v1::volumes_client::VolumesClient::new(manager.channel.clone()).create_volume(volume).await.expect("created");
+    let mut api = v1::volume_transfers_client::VolumeTransfersClient::new(manager.channel.clone());
+    let backup = api.backup_volume(v1::BackupVolumeRequest { volume: "data".to_owned() }).await;
+    let refused = backup.expect("a stream").into_inner().message().await.expect_err("refused");
+    assert!(refused.message().contains("on node old: the node's agent is too old"), "{refused}");
+}

@@ -220,13 +220,14 @@ const MEMBERS: [&str; 5] = [
     "/warren.v1.Cluster/ConfirmAuthorities",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
-const NODES: [&str; 6] = [
+const NODES: [&str; 7] = [
     "/warren.v1.Nodes/RegisterNode",
     "/warren.v1.Dispatcher/RenewLease",
     "/warren.v1.Dispatcher/Session",
     "/warren.v1.Dispatcher/UploadLogs",
     "/warren.v1.Dispatcher/UploadStats",
     "/warren.v1.Dispatcher/ServeExec",
+    "/warren.v1.Dispatcher/ServeTransfer",
 ];
 const MANAGERS: [&str; 2] = ["/warren.v1.Cluster/EnterManager", "/warren.v1.Raft/Exchange"];
 

@@ -83,6 +83,12 @@ fn is_local(path: &str) -> bool {
     path.starts_with("/grpc.") || Method::of(path).is_some_and(|method| method.local)
 }
 
+/// Whether a method streams volumes. It is forwarded on a connection of its own: a slow reader would use up the flow
+/// control window of the shared one, and so stall all other calls.
+fn is_bulk(path: &str) -> bool {
+    path.starts_with("/warren.v1.VolumeTransfers/") || path == "/warren.v1.Dispatcher/ServeTransfer"
+}
+
 /// Whether another manager forwarded this request.
 pub(crate) fn is_forwarded<B>(request: &Request<B>) -> bool {
     let identity = request.extensions().get::<Peer>().and_then(|peer| peer.identity.as_ref());
@@ -238,7 +244,8 @@ impl Front {
     }
 
     /// Returns a channel to a leader that answers; `None` if this manager leads. Waits for an election.
-    async fn leader(&self) -> Result<Option<Channel>, Status> {
+    async fn leader(&self, is_bulk: bool) -> Result<Option<Channel>, Status> {
+        let connect = if is_bulk { Peers::unshared_channel } else { Peers::channel };
         let deadline = tokio::time::Instant::now() + self.raft.election_time().max(LEADER_TIMEOUT);
         while tokio::time::Instant::now() < deadline {
             let status = self.raft.status();
@@ -248,9 +255,7 @@ impl Front {
             let leader =
                 status.members.iter().find(|member| Some(member.id) == status.leader && member.id != status.id);
             if let Some(leader) = leader {
-                let channel = self
-                    .peers
-                    .channel(&self.raft.address_of(leader))
+                let channel = connect(&self.peers, &self.raft.address_of(leader))
                     .map_err(|error| Status::internal(error.to_string()))?;
                 // A follower keeps a dead leader until the election, and a forwarded call cannot be repeated.
                 if answers(channel.clone()).await {
@@ -346,8 +351,9 @@ where
                 return Ok(status.into_http());
             }
             let (over, is_local) = (front.over(&caller, request.extensions(), path), is_local(path));
+            let is_bulk = is_bulk(path);
             let answer = async {
-                let leader = if is_local { Ok(None) } else { front.leader().await };
+                let leader = if is_local { Ok(None) } else { front.leader(is_bulk).await };
                 Ok(match leader {
                     Ok(None) => {
                         request.extensions_mut().insert(caller.clone());

@@ -40,9 +40,14 @@ impl Peers {
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
-        let channel = Dialer::new(address, &self.credentials)?.lazy();
+        let channel = self.unshared_channel(address)?;
         channels.insert(address.to_owned(), channel.clone());
         Ok(channel)
+    }
+
+    /// Like [`Self::channel`], but returns a new connection, which closes when it is no longer used.
+    pub(crate) fn unshared_channel(&self, address: &str) -> Result<Channel, warren_pki::Error> {
+        Ok(Dialer::new(address, &self.credentials)?.lazy())
     }
 }
 

@@ -1,5 +1,5 @@
-//! Relays requests about a node's containers (logs, statistics, exec) to the node's agent. The request is sent over the
-//! agent's session; the agent answers with a call of its own.
+//! Relays requests about a node's containers (logs, statistics, exec) and volumes to the node's agent. The request is
+//! sent over the agent's session; the agent answers with a call of its own.
 
 use std::{
     collections::HashMap,
@@ -21,6 +21,8 @@ use crate::{
 /// Capacity of the queues between agent and client. A client that does not read delays only the answer to its own
 /// request.
 const QUEUE_LENGTH: usize = 256;
+/// Capacity of the queue to an agent that receives a volume, whose messages are large.
+const TRANSFER_QUEUE_LENGTH: usize = 2;
 /// How long an agent may take to begin its answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time after an election in which agents connect to the new leader, and the interval at which a request checks that.
@@ -30,6 +32,19 @@ const RECONNECT_POLL: Duration = Duration::from_millis(100);
 type Session = mpsc::Sender<Result<v1::ManagerMessage, Status>>;
 type Answers<T> = mpsc::Sender<Result<T, Status>>;
 type Answered<T> = mpsc::Receiver<Result<T, Status>>;
+
+/// Both directions of an agent's call for the transfer of a volume.
+#[derive(Debug)]
+pub(crate) struct TransferCall {
+    pub(crate) from: Streaming<v1::ServeTransferRequest>,
+    pub(crate) to: Answers<v1::ServeTransferResponse>,
+}
+
+#[derive(Debug)]
+struct ConnectedAgent {
+    session: Session,
+    supports_transfers: bool,
+}
 
 /// A request that waits for its agent's answer.
 #[derive(Debug)]
@@ -72,10 +87,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[derive(Debug, Default)]
 struct RelayState {
-    sessions: Mutex<HashMap<NodeId, Session>>,
+    sessions: Mutex<HashMap<NodeId, ConnectedAgent>>,
     logs: Waiting<v1::StreamLogsResponse>,
     stats: Waiting<v1::UploadStatsRequest>,
     execs: Waiting<v1::ExecResponse, Streaming<v1::ExecRequest>>,
+    transfers: Waiting<TransferCall>,
 }
 
 /// Relays requests to agents, and their answers to the callers. Cheap to clone.
@@ -84,14 +100,15 @@ pub(crate) struct Relay(Arc<RelayState>);
 
 impl Relay {
     /// Sets a node's session. Returns the earlier one if it has not ended.
-    pub(super) fn opened(&self, node: &NodeId, session: Session) -> Option<Session> {
-        lock(&self.0.sessions).insert(node.clone(), session)
+    pub(super) fn opened(&self, node: &NodeId, session: Session, supports_transfers: bool) -> Option<Session> {
+        let agent = ConnectedAgent { session, supports_transfers };
+        lock(&self.0.sessions).insert(node.clone(), agent).map(|earlier| earlier.session)
     }
 
     /// Removes a session that has ended, so that its stream ends. The node's newer session, if any, is kept.
     pub(super) fn closed(&self, node: &NodeId, session: &Session) {
         let mut sessions = lock(&self.0.sessions);
-        if sessions.get(node).is_some_and(|known| known.same_channel(session)) {
+        if sessions.get(node).is_some_and(|known| known.session.same_channel(session)) {
             sessions.remove(node);
         }
     }
@@ -117,7 +134,7 @@ impl Relay {
     }
 
     async fn send(&self, node: &NodeId, request: Message) -> Option<()> {
-        let session = lock(&self.0.sessions).get(node).cloned();
+        let session = lock(&self.0.sessions).get(node).map(|agent| agent.session.clone());
         session?.send(Ok(v1::ManagerMessage { message: Some(request) })).await.ok()
     }
 
@@ -194,6 +211,37 @@ impl Relay {
             let _ = relay.send(&node, Message::Exec(v1::AgentExecRequest { id, start: None })).await;
         });
         Ok(ReceiverStream::new(receiver))
+    }
+
+    /// Asks a node to take part in the transfer of a volume, and waits for its call.
+    pub(crate) async fn transfer(
+        &self,
+        node: &NodeId,
+        request: v1::AgentTransferRequest,
+    ) -> Result<TransferCall, Status> {
+        if lock(&self.0.sessions).get(node).is_some_and(|agent| !agent.supports_transfers) {
+            return Err(Status::failed_precondition("the node's agent is too old to transfer volumes: upgrade it"));
+        }
+        let request = (request.id.clone(), Message::Transfer(request));
+        let mut calls = self.request(node, request, |inner| &inner.transfers, ()).await?;
+        calls.recv().await.ok_or_else(not_connected)?
+    }
+
+    /// Hands an agent's call to the transfer that waits for it.
+    pub(super) async fn serve_transfer(
+        &self,
+        request: Request<Streaming<v1::ServeTransferRequest>>,
+    ) -> Result<ReceiverStream<Result<v1::ServeTransferResponse, Status>>, Status> {
+        let (caller, mut from) = answering(request)?;
+        let pending = match from.message().await?.and_then(|first| first.message) {
+            Some(v1::serve_transfer_request::Message::Id(id)) => self.0.transfers.take_by(&caller, &id),
+            _ => None,
+        };
+        let pending = pending.ok_or_else(|| Status::not_found("this transfer has ended"))?;
+        let (to, orders) = mpsc::channel(TRANSFER_QUEUE_LENGTH);
+        // If the transfer has ended meanwhile, so does the call.
+        let _ = pending.answers.send(Ok(TransferCall { from, to })).await;
+        Ok(ReceiverStream::new(orders))
     }
 
     /// Passes on log lines from an agent, until they end or the client disconnects.

@@ -1,5 +1,7 @@
 //! gRPC service `Volumes`: creates, lists and deletes volumes.
 
+pub(super) mod transfers;
+
 use std::{path::Path, sync::Arc};
 
 use tonic::{Request, Response, Status};
@@ -17,7 +19,7 @@ use crate::{
         convert,
         validate::{self, Invalid, object_name},
     },
-    state::{Change, DRAINING, State, Transaction, Volume, needed_volumes},
+    state::{Change, DRAINING, State, Transaction, TransferState, Volume, needed_volumes},
 };
 
 #[derive(Clone, Debug)]
@@ -147,6 +149,7 @@ impl Volumes {
             created_at: self.0.environment.now(),
             node,
             exclusive: request.exclusive,
+            transfers: TransferState::default(),
         };
         check_exclusive(state, &volume)?;
         Ok(volume)

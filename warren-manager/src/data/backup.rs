@@ -190,6 +190,7 @@ pub fn restore(
     // Changes since the backup are unknown: tokens may have been revoked, operators removed, and manager ids assigned.
     state.revoke_tokens_and_operators();
     state.skip_managers(NUMBERS_SKIPPED);
+    state.forget_transfers();
     let id = state.next_manager();
     let manager = Manager { id, hostname: hostname.to_owned(), created_at: now(), voter: true };
     let words = format!("from a backup of revision {}, with manager {id}", about.revision);
@@ -279,6 +280,7 @@ impl StoppedManager {
         // not contain.
         self.state.revoke_tokens_and_operators();
         self.state.skip_managers(NUMBERS_SKIPPED);
+        self.state.forget_transfers();
         let words = format!("with manager {} alone, from log entry {}", self.id, self.log_end.last_index);
         set_only_manager(&mut self.state, manager, "cluster.recovered", words);
         let own = self.log_end.members.iter().find(|member| member.id == self.id);

@@ -1,5 +1,7 @@
 //! Volumes: directories that outlive containers.
 
+mod transfers;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
@@ -14,6 +16,7 @@ use crate::{
     clock::Timestamp,
     ids::{NodeId, VolumeId},
 };
+pub use transfers::{TransferState, TransferStep};
 
 /// A directory that outlives containers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -37,6 +40,9 @@ pub struct Volume {
     pub node: Option<NodeId>,
     /// Whether only one container at a time can use it.
     pub exclusive: bool,
+    /// Its restore or move, and what earlier moves have left behind.
+    #[serde(default, skip_serializing_if = "TransferState::is_idle")]
+    pub transfers: TransferState,
 }
 
 impl Record for Volume {
@@ -83,8 +89,21 @@ impl Volume {
     /// Returns the first schema that supports everything in it.
     pub(super) fn since(&self) -> u32 {
         // Lists every field, so that a new one does not compile until its schema has been decided.
-        let Self { id: _, version: _, stack, name: _, options: _, labels: _, created_at: _, node: _, exclusive: _ } =
-            self;
+        let Self {
+            id: _,
+            version: _,
+            stack,
+            name: _,
+            options: _,
+            labels: _,
+            created_at: _,
+            node: _,
+            exclusive: _,
+            transfers,
+        } = self;
+        if !transfers.is_idle() {
+            return SCHEMA_17;
+        }
         schema_of(stack).max(if self.lease().is_some() { DRAINING } else { OLDEST_WRITTEN_SCHEMA })
     }
 
@@ -94,6 +113,12 @@ impl Volume {
     pub fn is_local(&self) -> bool {
         let is_nfs = self.options.get("type").is_some_and(|kind| kind.starts_with("nfs"));
         !is_nfs && !self.options.contains_key(warren_spec::LEASE)
+    }
+
+    /// Whether it is being restored or moved. Containers that use it are not assigned meanwhile.
+    #[must_use]
+    pub fn is_locked(&self) -> bool {
+        self.transfers.lock.is_some()
     }
 
     /// How long a node that cannot reach the managers may use the volume, if it is exclusive; `None` means without

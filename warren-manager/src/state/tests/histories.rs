@@ -104,6 +104,7 @@ fn object_change() -> impl Strategy<Value = Change> {
         created_at: Timestamp(1),
         node: None,
         exclusive,
+        transfers: Default::default(),
     });
     let ingress = (id("i", 3), id("ingress", 2), any::<bool>()).prop_map(|(id, name, has_tls)| Ingress {
         id: id.as_str().into(),

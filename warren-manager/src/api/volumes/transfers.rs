@@ -1,0 +1,316 @@
+//! gRPC service `VolumeTransfers`: backs up, restores and moves volumes.
+//!
+//! The leader passes archives on as they arrive. Each transfer has a task of its own, which outlives its call and
+//! unlocks the volume. What that task cannot clean up, `cleanup` does.
+
+mod cleanup;
+mod link;
+mod rules;
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinHandle,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status, Streaming};
+use warren_proto::v1::{
+    self, TransferOperation, backup_volume_response as backup, move_volume_response as moving,
+    restore_volume_request as restore, volume_transfers_server,
+};
+
+use crate::{
+    agents::Relay,
+    api::{Context, Error, lookup, status},
+    caller::Caller,
+    ids::NodeId,
+    messages::validate::Invalid,
+    state::{Change, Origin, Record as _, SCHEMA_17, State, Transaction, TransferStep, Volume},
+};
+use link::{AgentLink, ArchivePart, unless_stalled};
+use rules::MovePlan;
+
+/// Capacity of the queue of responses to a client.
+const QUEUE: usize = 2;
+
+type Responses<T> = mpsc::Sender<Result<T, Status>>;
+
+/// Runs the transfers of volumes. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Transfers {
+    context: Context,
+    relay: Relay,
+    leads: watch::Receiver<bool>,
+    /// Ids of the restores and moves that this manager runs. Any other lock is abandoned.
+    running: Arc<Mutex<BTreeSet<String>>>,
+}
+
+/// The lock of a volume. Dropping it abandons it.
+struct VolumeLock {
+    transfers: Transfers,
+    id: String,
+    /// The volume as it was before, but with its current version.
+    volume: Volume,
+}
+
+impl Transfers {
+    pub(crate) fn new(context: Context, relay: Relay, leads: watch::Receiver<bool>) -> Self {
+        Self { context, relay, leads, running: Arc::default() }
+    }
+
+    fn running(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn is_running(&self, volume: &Volume) -> bool {
+        volume.transfers.lock.as_ref().is_some_and(|id| self.running().contains(id))
+    }
+
+    fn new_id(&self) -> String {
+        format!("{:032x}", self.context.environment.random())
+    }
+
+    /// Returns a volume whose data can be transferred now.
+    async fn find(&self, reference: &str) -> Result<(State, Arc<Volume>), Error> {
+        let state = self.context.store.read().await?;
+        let volume = lookup::find::<Volume>(&state, reference)?;
+        rules::check_type(&volume)?;
+        if self.is_running(&volume) {
+            let why = format!("{} is being restored or moved: wait until that has ended", volume.label());
+            return Err(Error::Precondition(why));
+        }
+        Ok((state, volume))
+    }
+
+    /// Commits a step, and returns the volume's new version.
+    async fn commit(&self, volume: &Volume, step: TransferStep) -> Result<u64, Status> {
+        let store = &self.context.store;
+        let actor = Caller::current().map(|caller| caller.actor()).unwrap_or_default();
+        let changes = vec![Change::TransferVolume { id: volume.id.clone(), version: volume.version, step }];
+        let origin = Some(Origin { actor, at: store.now() });
+        store.transact(&Transaction { changes, origin, ..Transaction::default() }).await.map_err(status)
+    }
+
+    async fn lock(&self, state: &State, volume: &Volume) -> Result<VolumeLock, Status> {
+        if state.schema() < SCHEMA_17 {
+            return Err(Status::failed_precondition(
+                "a manager is too old to restore or move volumes: upgrade all managers",
+            ));
+        }
+        rules::check_unmounted(state, volume)?;
+        let mut lock = VolumeLock { transfers: self.clone(), id: self.new_id(), volume: volume.clone() };
+        self.running().insert(lock.id.clone());
+        lock.advance(TransferStep::Lock(lock.id.clone())).await?;
+        Ok(lock)
+    }
+
+    async fn back_up(&self, reference: &str, to: &Responses<v1::BackupVolumeResponse>) -> Result<(), Status> {
+        let send = |message| async move {
+            let sent = to.send(Ok(v1::BackupVolumeResponse { message: Some(message) }));
+            unless_stalled("the client", sent).await?.map_err(|_| disconnected())
+        };
+        let (state, volume) = self.find(reference).await?;
+        let node = volume.node.as_ref().ok_or_else(|| rules::no_data(&volume, &v1::VolumeCopy::default()))?;
+        let mut source = AgentLink::open(self, &volume, node, TransferOperation::Backup).await?;
+        if !source.copy.exists {
+            return Err(rules::no_data(&volume, &source.copy).into());
+        }
+        if let Some(warning) = rules::backup_warning(&state, &volume) {
+            send(backup::Message::Warning(warning)).await?;
+        }
+        source.proceed().await;
+        let summary = loop {
+            match source.next().await? {
+                ArchivePart::Data(data) => send(backup::Message::Data(data)).await?,
+                ArchivePart::End(summary) => break summary,
+            }
+        };
+        if state.schema() >= SCHEMA_17
+            && let Err(status) = self.commit(&volume, TransferStep::BackedUp).await
+        {
+            tracing::warn!(volume = volume.qualified_name(), why = status.message(), "volume backup not recorded");
+        }
+        send(backup::Message::End(summary)).await
+    }
+
+    async fn restore(&self, mut from: Streaming<v1::RestoreVolumeRequest>) -> Result<v1::TransferSummary, Status> {
+        let restore::Message::Start(start) = next_request(&mut from).await? else {
+            return Err(Error::from(Invalid::new("start", "is missing: the first message names the volume")).into());
+        };
+        let (state, volume) = self.find(&start.volume).await?;
+        let node = rules::restore_node(&state, &volume, &start.node)?;
+        let lock = self.lock(&state, &volume).await?;
+        let outcome = self.upload(&volume, &node, start.force, from).await;
+        lock.release(outcome, TransferStep::Restored(node)).await
+    }
+
+    /// Passes a client's archive on to a node.
+    async fn upload(
+        &self,
+        volume: &Volume,
+        node: &NodeId,
+        force: bool,
+        mut from: Streaming<v1::RestoreVolumeRequest>,
+    ) -> Result<v1::TransferSummary, Status> {
+        let mut target = AgentLink::open(self, volume, node, TransferOperation::Restore).await?;
+        if target.copy.has_files && !force {
+            let why = format!("{} is not empty: use --force to replace its content", volume.label());
+            return Err(Status::failed_precondition(why));
+        }
+        target.proceed().await;
+        loop {
+            match target.unless_failed(next_request(&mut from)).await?? {
+                restore::Message::Data(data) => target.write(data).await?,
+                restore::Message::End(bytes) => return target.finish(bytes).await,
+                restore::Message::Start(_) => return Err(Error::from(Invalid::new("start", "is repeated")).into()),
+            }
+        }
+    }
+
+    async fn relocate(
+        &self,
+        request: &v1::MoveVolumeRequest,
+        to: &Responses<v1::MoveVolumeResponse>,
+    ) -> Result<v1::TransferSummary, Status> {
+        let (state, volume) = self.find(&request.volume).await?;
+        let node = lookup::node(&state, &request.node)?.id.clone();
+        if volume.node.as_ref() == Some(&node) {
+            return Ok(v1::TransferSummary::default());
+        }
+        let mut lock = self.lock(&state, &volume).await?;
+        let outcome = tokio::select! {
+            outcome = self.copy(&mut lock, &node, request.force, to) => outcome,
+            () = to.closed() => Err(disconnected()),
+        };
+        lock.release(outcome, TransferStep::Moved(node)).await
+    }
+
+    /// Gives a node a durable copy of a locked volume.
+    async fn copy(
+        &self,
+        lock: &mut VolumeLock,
+        node: &NodeId,
+        force: bool,
+        progress: &Responses<v1::MoveVolumeResponse>,
+    ) -> Result<v1::TransferSummary, Status> {
+        let volume = &lock.volume;
+        let mut target = AgentLink::open(self, volume, node, TransferOperation::MoveIn).await?;
+        let Some(origin) = &volume.node else { return Ok(v1::TransferSummary::default()) };
+        let mut source = AgentLink::open(self, volume, origin, TransferOperation::MoveOut).await?;
+        let may_replace = force || volume.transfers.leftovers.contains(node);
+        match MovePlan::new(&source.copy, &target.copy, may_replace) {
+            MovePlan::Copy => {}
+            MovePlan::Rebind => return Ok(v1::TransferSummary::default()),
+            MovePlan::Elsewhere => return Err(rules::no_data(volume, &source.copy).into()),
+            MovePlan::Occupied => return Err(rules::occupied(volume, &target.hostname).into()),
+        }
+        target.proceed().await;
+        source.proceed().await;
+        let mut bytes = 0;
+        let mut summary = loop {
+            match target.unless_failed(source.next()).await?? {
+                ArchivePart::Data(data) => {
+                    bytes += data.len() as u64;
+                    target.write(data).await?;
+                    // A slow client misses progress instead of delaying the move.
+                    let message = Some(moving::Message::Progress(bytes));
+                    let _ = progress.try_send(Ok(v1::MoveVolumeResponse { message }));
+                }
+                ArchivePart::End(summary) => break summary,
+            }
+        };
+        lock.advance(TransferStep::Copy(node.clone())).await?;
+        let installed = target.finish(summary.bytes).await?;
+        summary.warnings.extend(installed.warnings);
+        Ok(summary)
+    }
+}
+
+impl VolumeLock {
+    async fn advance(&mut self, step: TransferStep) -> Result<(), Status> {
+        self.volume.version = self.transfers.commit(&self.volume, step).await?;
+        Ok(())
+    }
+
+    /// Unlocks the volume: with `success` if the transfer has succeeded.
+    async fn release<T>(mut self, outcome: Result<T, Status>, success: TransferStep) -> Result<T, Status> {
+        match &outcome {
+            Ok(_) => self.advance(success).await?,
+            // If this fails too, the lock is abandoned.
+            Err(status) => drop(self.advance(TransferStep::Abort(status.message().to_owned())).await),
+        }
+        outcome
+    }
+}
+
+impl Drop for VolumeLock {
+    fn drop(&mut self) {
+        self.transfers.running().remove(&self.id);
+    }
+}
+
+fn disconnected() -> Status {
+    Status::cancelled("the client disconnected before the end of the transfer")
+}
+
+async fn next_request(from: &mut Streaming<v1::RestoreVolumeRequest>) -> Result<restore::Message, Status> {
+    match unless_stalled("the client", from.message()).await? {
+        Ok(request) => request.and_then(|request| request.message).ok_or_else(disconnected),
+        Err(too_large) if too_large.code() == tonic::Code::OutOfRange => Err(too_large),
+        Err(_) => Err(disconnected()),
+    }
+}
+
+/// Handles a request in a task of its own, on behalf of its caller.
+fn detach<T, F>(request: Request<T>, handle: impl FnOnce(T) -> F) -> Result<JoinHandle<F::Output>, Status>
+where
+    F: Future<Output: Send> + Send + 'static,
+{
+    let caller = Caller::of(&request)?.clone();
+    Ok(tokio::spawn(caller.during(handle(request.into_inner()))))
+}
+
+#[tonic::async_trait]
+impl volume_transfers_server::VolumeTransfers for Transfers {
+    type BackupVolumeStream = ReceiverStream<Result<v1::BackupVolumeResponse, Status>>;
+    type MoveVolumeStream = ReceiverStream<Result<v1::MoveVolumeResponse, Status>>;
+
+    async fn backup_volume(
+        &self,
+        request: Request<v1::BackupVolumeRequest>,
+    ) -> Result<Response<Self::BackupVolumeStream>, Status> {
+        let (transfers, (to, responses)) = (self.clone(), mpsc::channel(QUEUE));
+        detach(request, |request| async move {
+            if let Err(status) = transfers.back_up(&request.volume, &to).await {
+                let _ = to.send(Err(status)).await;
+            }
+        })?;
+        Ok(Response::new(ReceiverStream::new(responses)))
+    }
+
+    async fn restore_volume(
+        &self,
+        request: Request<Streaming<v1::RestoreVolumeRequest>>,
+    ) -> Result<Response<v1::RestoreVolumeResponse>, Status> {
+        let transfers = self.clone();
+        let task = detach(request, |from| async move { transfers.restore(from).await })?;
+        let summary = task.await.map_err(|error| Status::internal(error.to_string()))??;
+        Ok(Response::new(v1::RestoreVolumeResponse { summary: Some(summary) }))
+    }
+
+    async fn move_volume(
+        &self,
+        request: Request<v1::MoveVolumeRequest>,
+    ) -> Result<Response<Self::MoveVolumeStream>, Status> {
+        let (transfers, (to, responses)) = (self.clone(), mpsc::channel(QUEUE));
+        detach(request, |request| async move {
+            let end = transfers.relocate(&request, &to).await.map(moving::Message::End);
+            let _ = to.send(end.map(|end| v1::MoveVolumeResponse { message: Some(end) })).await;
+        })?;
+        Ok(Response::new(ReceiverStream::new(responses)))
+    }
+}
