@@ -1,5 +1,11 @@
 //! `warren volume ...`
 
+mod destination;
+mod progress;
+mod transfer;
+
+use std::path::PathBuf;
+
 use clap::Subcommand;
 use warren_manifest::parse;
 use warren_proto::v1;
@@ -57,6 +63,40 @@ pub(crate) enum Command {
         volume: String,
         #[command(flatten)]
         format: FormatArguments,
+    },
+    /// Write the content of a volume to a tar archive.
+    Backup {
+        /// Name, ID or unique ID prefix.
+        #[arg(add = complete::volumes())]
+        volume: String,
+        /// File to write, or - for standard output.
+        file: PathBuf,
+    },
+    /// Replace the content of a volume with a tar archive.
+    Restore {
+        /// Name, ID or unique ID prefix.
+        #[arg(add = complete::volumes())]
+        volume: String,
+        /// File to read, or - for standard input; may be compressed with gzip or zstd.
+        file: PathBuf,
+        /// Node for a volume that has none; creates the volume if it does not exist.
+        #[arg(long, add = complete::nodes())]
+        node: Option<String>,
+        /// Replace the content of a volume that is not empty.
+        #[arg(long, short)]
+        force: bool,
+    },
+    /// Move a volume with its data to another node.
+    Move {
+        /// Name, ID or unique ID prefix.
+        #[arg(add = complete::volumes())]
+        volume: String,
+        /// Hostname, ID or unique ID prefix of the new node.
+        #[arg(add = complete::nodes())]
+        node: String,
+        /// Replace a copy on that node of which the cluster has no record.
+        #[arg(long, short)]
+        force: bool,
     },
     /// Remove volumes. Deletes their data, except that of volumes with type=nfs or type=bind.
     Rm {
@@ -128,6 +168,12 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                 ("created", output::ago(volume.created_at.as_ref())),
             ]);
         }
+        Command::Backup { volume, file } => transfer::back_up(client, &volume, &file).await?,
+        Command::Restore { volume, file, node, force } => {
+            let start = v1::RestoreVolumeStart { volume, node: node.unwrap_or_default(), force };
+            transfer::restore(client, start, &file).await?;
+        }
+        Command::Move { volume, node, force } => transfer::relocate(client, &volume, &node, force).await?,
         Command::Rm { volumes, force } => {
             let mut outcome = Ok(());
             for volume in volumes {
