@@ -16,12 +16,13 @@ use crate::{
     clock::{Environment, Timestamp},
     control::{
         liveness::{Health, LastSeen, Liveness},
-        reconciler::{self, Moment},
+        reconciler::{self, Creation, Moment, Stale},
         scheduler::{self, Explanations},
+        verdict::Verdicts,
     },
     ids::{ContainerId, NodeId, ServiceId},
     metrics::ManagerMetrics,
-    state::{Change, ContainerChange, ContainerState, NODES_DOWN, State},
+    state::{Change, ContainerChange, ContainerState, Deployment, NODES_DOWN, State},
     store::{self, Error, Store},
 };
 
@@ -30,6 +31,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// Debounce time: changes within it are handled in one round.
 const DEBOUNCE: Duration = Duration::from_millis(1);
 
+/// Interval at which active deployments are reconciled without a change, for their verdicts and deadlines.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval at which all services are reconciled, even without a change.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Each multiple of this many pending containers adds [`RESYNC_INTERVAL`] to the interval once more. Unlike running
@@ -67,20 +70,17 @@ fn is_within(interval: Duration, at: Timestamp, now: Timestamp) -> bool {
     at <= now && now.since(at) < interval
 }
 
-/// The services that must be reconciled.
-#[derive(Debug, PartialEq, Eq)]
-enum Stale {
-    All,
-    Services(BTreeSet<ServiceId>),
-}
-
 /// What the last round has seen. By default nothing, so that everything counts as changed.
 #[derive(Debug, Default)]
 struct LastRound {
     revision: u64,
     all_at: Option<Timestamp>,
-    /// The services' versions.
+    /// The versions of the services, or of their runs if those are later.
     services: HashMap<ServiceId, u64>,
+    /// The versions of the active deployments.
+    deployments: BTreeMap<ServiceId, u64>,
+    /// When all of them were last reconciled.
+    reviewed_at: Timestamp,
     /// The nodes' versions and health.
     nodes: LastSeen<(u64, Health)>,
     /// When services must be reconciled again, even without a change.
@@ -110,10 +110,16 @@ impl LastRound {
             is_there
         });
         for service in state.services() {
-            if self.services.insert(service.id.clone(), service.version) != Some(service.version) {
+            let version = service.version.max(state.runs_version(&service.id));
+            if self.services.insert(service.id.clone(), version) != Some(version) {
                 stale.insert(service.id.clone());
             }
         }
+        let active = state.active_deployments().map(|it| (it.service.clone(), it.version)).collect();
+        let mut known = std::mem::replace(&mut self.deployments, active);
+        let moved = self.deployments.iter().filter(|(id, version)| known.remove(*id) != Some(**version));
+        stale.extend(moved.map(|(id, _)| id.clone()));
+        stale.extend(known.into_keys());
         let intervals = u32::try_from(1 + state.waiting().len() / PENDING_PER_RESYNC).unwrap_or(u32::MAX);
         let is_recent = |at| is_within(RESYNC_INTERVAL * intervals, at, now);
         let changes = state.changes_since(since).filter(|_| !nodes_changed && self.all_at.is_some_and(is_recent));
@@ -125,6 +131,13 @@ impl LastRound {
             ContainerChange::Changed(container) => container.service.clone(),
             ContainerChange::Deleted(_, service, _) => service.clone(),
         }));
+        let changed = stale.iter().filter_map(|id| state.service(id));
+        let dependants: Vec<_> = changed.flat_map(|it| state.dependants_of(it)).map(|it| it.id.clone()).collect();
+        stale.extend(dependants);
+        if !is_within(REVIEW_INTERVAL, self.reviewed_at, now) {
+            self.reviewed_at = now;
+            stale.extend(self.deployments.keys().cloned());
+        }
         stale.extend(self.due.iter().filter(|(_, at)| **at <= now).map(|(id, _)| id.clone()));
         Stale::Services(stale)
     }
@@ -138,6 +151,7 @@ pub(crate) struct Controller {
     metrics: Arc<ManagerMetrics>,
     environment: Arc<dyn Environment>,
     explanations: Explanations,
+    verdicts: Verdicts,
 }
 
 impl Controller {
@@ -149,8 +163,9 @@ impl Controller {
         metrics: Arc<ManagerMetrics>,
         environment: Arc<dyn Environment>,
         explanations: Explanations,
+        verdicts: Verdicts,
     ) -> Self {
-        Self { store, liveness, metrics, environment, explanations }
+        Self { store, liveness, metrics, environment, explanations, verdicts }
     }
 
     /// Runs until `shutdown`.
@@ -217,25 +232,19 @@ impl Controller {
         let moment = Moment { now, leads_since: last.leads_since };
         self.liveness.keep_only(&state);
         let standing = |node: &NodeId| self.liveness.standing(node);
-        let plan = match last.stale(&state, |node| self.liveness.health(node), now) {
-            Stale::All => {
-                last.due.clear();
-                reconciler::plan(&state, standing, moment)
-            }
-            Stale::Services(services) => {
-                last.due.retain(|id, _| !services.contains(id));
-                reconciler::plan_some(&state, &services, standing, moment)
-            }
-        };
-        last.due.extend(plan.wakes);
-        let mut changes = plan.changes;
-        changes.extend(changed_nodes(&state, |node| self.liveness.health(node)));
+        let stale = last.stale(&state, |node| self.liveness.health(node), now);
+        last.due.retain(|id, _| matches!(&stale, Stale::Services(services) if !services.contains(id)));
+        let judge = |deployment: &Deployment| Some(self.verdicts.of(&state, deployment));
+        let mut plan = reconciler::plan_stale(&state, &stale, &standing, &judge, moment);
+        last.due.extend(std::mem::take(&mut plan.wakes));
+        plan.changes.extend(changed_nodes(&state, |node| self.liveness.health(node)));
         let mut restarts = Vec::new();
-        for creation in &plan.create {
+        let new_id = |creation: &Creation| {
             let id = ContainerId::generate(&*self.environment);
             restarts.extend(creation.replaces.then(|| id.clone()));
-            changes.push(creation.change(id, now));
-        }
+            id
+        };
+        let changes = plan.into_changes(&state, new_id, now);
         let written = self.store.transact_each(changes).await;
         // Only what is stored counts: the rest is planned again.
         let stored = self.store.view();
@@ -244,7 +253,7 @@ impl Controller {
         }
         written?;
         let until_due = last.due.values().min().map_or(MAX_PAUSE, |at| at.since(now));
-        Ok(until_due.min(MAX_PAUSE))
+        Ok(until_due.min(if last.deployments.is_empty() { MAX_PAUSE } else { REVIEW_INTERVAL }))
     }
 
     /// Runs the scheduler, unless it would come to the same result as last time.

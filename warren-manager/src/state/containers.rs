@@ -8,6 +8,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
+use warren_rollout::restart::Exit;
 use warren_spec::Stack;
 
 use super::{
@@ -66,6 +67,16 @@ impl Container {
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.desired == Desired::Running && !self.status.state.is_terminal()
+    }
+
+    /// Returns how it has ended, for the restart rule.
+    pub(crate) fn exit(&self) -> Exit {
+        let ran = self.status.started_at.zip(self.status.finished_at);
+        Exit {
+            has_failed: self.status.state.is_failure(),
+            ran_for: ran.map_or(Duration::ZERO, |(from, to)| to.since(from)),
+            earlier_failures: self.status.failures.unwrap_or(self.failures),
+        }
     }
 
     /// Whether it holds its resource reservations: it is assigned to a node and has not ended.
@@ -444,6 +455,10 @@ fn slot_key(container: &Container) -> SlotKey {
     (container.service.clone(), container.slot, container.pinned.clone())
 }
 
+fn conflict(container: &Container) -> Rejection {
+    Rejection::Conflict(format!("service {:?}", container.qualified_service_name()))
+}
+
 impl State {
     /// All containers, by id.
     pub fn containers(&self) -> impl Iterator<Item = &Arc<Container>> {
@@ -516,14 +531,12 @@ impl State {
         }
     }
 
-    /// Creates a container from its service's current revision. Rejected if that is no longer the expected one.
-    pub(super) fn create(&mut self, new: &NewContainer) -> Result<(), Rejection> {
+    /// Creates a container from a revision of its service. Rejected if the service's generation is not the expected one.
+    pub(super) fn create(&mut self, new: &NewContainer, revision: u64) -> Result<(), Rejection> {
         let NewContainer { id, service, generation, slot, pinned, failures, beside, at } = new;
         let gone = || Rejection::Conflict(format!("service {service}"));
         let owner = self.services.get(service).ok_or_else(gone)?;
-        if owner.generation != *generation {
-            return Err(Rejection::Conflict(owner.label()));
-        }
+        let revision = self.revisions.get(&(service.clone(), revision)).filter(|_| owner.generation == *generation);
         let container = Container {
             id: id.clone(),
             version: 0,
@@ -535,29 +548,34 @@ impl State {
             created_at: *at,
             desired: Desired::Running,
             status: Status::new(ContainerState::New, "", *at),
-            revision: self.current_revision(owner)?,
+            revision: revision.cloned().ok_or_else(|| Rejection::Conflict(owner.label()))?,
             failures: *failures,
         };
-        self.create_container(container, beside.as_ref())
+        self.add_to_slot(container, beside.as_ref())
     }
 
-    /// Creates a container. Rejected if its slot has a live container other than `beside`.
-    pub(super) fn create_container(
-        &mut self,
-        mut container: Container,
-        beside: Option<&ContainerId>,
-    ) -> Result<(), Rejection> {
+    /// Creates a container of its service's current revision.
+    pub(super) fn create_container(&mut self, container: Container) -> Result<(), Rejection> {
         // The service may have changed or been deleted since this was planned; the container is then not needed.
         let number = container.revision.number;
         let current = self.services.get(&container.service).filter(|service| service.generation == number);
-        let current = current.and_then(|service| self.current_revision(service).ok());
-        // Another leader may already have created a container for the slot.
-        let taken = self.live_in_slot(&container).any(|live| Some(live) != beside);
-        let Some(revision) = current.filter(|_| !taken && !self.containers.contains_key(&container.id)) else {
-            return Err(Rejection::Conflict(format!("service {:?}", container.qualified_service_name())));
-        };
-        (container.version, container.revision) = (self.revision, revision);
-        self.put_container(container);
+        let revision = current.and_then(|service| self.current_revision(service).ok());
+        let revision = revision.ok_or_else(|| conflict(&container))?;
+        self.add_to_slot(Container { revision, ..container }, None)
+    }
+
+    /// Stores a new container. Rejected if its slot has a live container other than `beside`, which another leader may
+    /// have created. While a deployment keeps the old containers, old and new ones do not compete for slots.
+    fn add_to_slot(&mut self, container: Container, beside: Option<&ContainerId>) -> Result<(), Rejection> {
+        let new = self.active_deployment(&container.service).filter(|it| it.keeps_old()).map(|it| it.to);
+        let is_new = |it: &Container| Some(it.revision.number) == new;
+        let competes =
+            |live: &ContainerId| Some(live) != beside && is_new(&self.containers[live]) == is_new(&container);
+        if self.live_in_slot(&container).any(competes) || self.containers.contains_key(&container.id) {
+            return Err(conflict(&container));
+        }
+        self.record_attempt(&container)?;
+        self.put_container(Container { version: self.revision, ..container });
         Ok(())
     }
 
@@ -573,7 +591,9 @@ impl State {
         let volumes: Vec<_> = self.mounted_volumes(&container).cloned().collect();
         let elsewhere = |volume: &Arc<Volume>| volume.node.as_ref().is_some_and(|at| at != node);
         if container.node.is_none()
-            && volumes.iter().any(|volume| elsewhere(volume) || (volume.exclusive && self.is_held(volume)))
+            && volumes
+                .iter()
+                .any(|volume| elsewhere(volume) || volume.is_locked() || (volume.exclusive && self.is_held(volume)))
         {
             return;
         }

@@ -1,16 +1,21 @@
+mod deployments;
+mod rig;
 mod spread;
+mod strategies;
 mod updates;
 
+use std::{collections::BTreeMap, time::Duration};
+
 use proptest::prelude::*;
-use warren_proto::v1::{self, UpdateOrder};
+use warren_proto::v1::{self, RestartCondition, UpdateOrder};
 use warren_spec::Stack;
 
 use super::*;
 use crate::{
-    control::scheduler,
+    control::{liveness::Health, scheduler, slots::slot::KEPT_PER_SLOT},
     ids::ContainerId,
     state::{
-        ContainerState, OLDEST_WRITTEN_SCHEMA, SCHEMA, Volume,
+        Availability, ContainerState, OLDEST_WRITTEN_SCHEMA, SCHEMA, Volume,
         tests::{self, apply, founded, node, observe, put},
     },
 };
@@ -47,13 +52,13 @@ impl World {
     }
 
     fn plan(&self) -> ReconcilePlan {
-        plan(&self.state, |node| self.health(node), Timestamp(self.now))
+        plan(&self.state, |node| self.health(node), Moment { now: Timestamp(self.now), leads_since: Timestamp(0) })
     }
 
     /// Runs one round of the controller.
     fn cycle(&mut self) -> ReconcilePlan {
         let plan = self.plan();
-        apply(&mut self.state, plan.changes.clone());
+        apply(&mut self.state, plan.deployments.iter().chain(&plan.changes).cloned());
         for creation in &plan.create {
             self.made += 1;
             let id = ContainerId::from(format!("c{:05}", self.made));
@@ -391,6 +396,7 @@ fn an_exclusive_volume_is_reassigned_after_its_lease_expires() {
         created_at: Timestamp(1),
         node: None,
         exclusive: true,
+        transfers: Default::default(),
     };
     apply(&mut world.state, [Change::CreateVolume(Box::new(volume(Some("20")))), put(db)]);
     world.settle();

@@ -1,0 +1,66 @@
+//! The updater: moves a service's deployment on, and tells the slot reconciler which revision each slot should run and
+//! how fast. Pure; it never plans a container itself. See ADR 39.
+//!
+//! ```text
+//! rolling     Waiting -> Starting <-> Watching ------------------------------------> Rolling -> Succeeded
+//! canary      Waiting -> Starting <-> Watching -> [AwaitingPromotion] -> next step, or Rolling -> Succeeded
+//! blue-green  Waiting -> Starting <-> Watching -> [AwaitingPromotion] -> Switched -> Rolling -> Succeeded
+//! ```
+
+mod failure;
+mod phases;
+mod survey;
+mod targets;
+
+use warren_proto::v1;
+
+use self::survey::Survey;
+use super::{
+    plan::ReconcilePlan,
+    slots::{SlotGroup, slot::Slot},
+    view::ServiceView,
+};
+use crate::state::{Change, Deployment};
+
+/// Compares the new containers of a deployment with the old ones; `None` if nothing is measured.
+pub(super) type Judge<'a> = &'a dyn Fn(&Deployment) -> Option<v1::Verdict>;
+
+/// Plans the next move of a service's deployment. Returns the slots with the targets that they have after it.
+pub(super) fn plan<'a>(
+    plan: &mut ReconcilePlan,
+    view: &ServiceView<'_>,
+    slots: Vec<Slot<'a>>,
+    judge: Judge<'_>,
+) -> Vec<SlotGroup<'a>> {
+    let (policy, now) = (view.service.spec.update_policy(), view.moment.now);
+    let Some(stored) = view.state.active_deployment(&view.service.id) else {
+        return vec![SlotGroup { pace: targets::default_pace(view, &policy, &slots), slots }];
+    };
+    let survey = Survey::new(view, &policy, &slots);
+    let measured = stored.is_judged().then(|| judge(stored)).flatten();
+    let mut next = Deployment::clone(stored);
+
+    // Failures come first: a watch that ends with a bad verdict must not replace anything.
+    failure::detect(&mut next, &survey, measured.as_ref());
+    if let Some(rollback) = failure::react(&mut next, &survey) {
+        plan.deployments.push(Change::RollBack(rollback));
+        return Vec::new();
+    }
+    if !next.paused {
+        let awaited = phases::advance(&mut next, &survey);
+        if let phases::Awaited::Time(at) = awaited {
+            plan.wake(&view.service.id, at);
+        }
+        failure::count_time(&mut next, &survey, awaited == phases::Awaited::Progress);
+    }
+    // The figures of a verdict change with every request, which is no reason to write.
+    let gist = |it: &Deployment| it.verdict.as_ref().map(|verdict| (verdict.outcome, verdict.reason));
+    if next.stage() == stored.stage() && gist(&next) == gist(stored) {
+        next.verdict.clone_from(&stored.verdict);
+    }
+    let groups = targets::groups(&next, &survey, &slots);
+    if next != **stored {
+        plan.deployments.push(stored.move_to(next, now));
+    }
+    groups
+}

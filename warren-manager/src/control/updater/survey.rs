@@ -1,0 +1,84 @@
+//! How far the slots of a service are on their way to its current revision.
+
+use std::cmp::Reverse;
+
+use crate::{
+    control::{liveness::Health, slots::slot::Slot, view::ServiceView},
+    state::{Container, ContainerState, Deployment, Desired, UpdatePolicy},
+};
+
+/// Everything that the updater decides by, except for the deployment and its verdict.
+pub(super) struct Survey<'a> {
+    pub(super) view: &'a ServiceView<'a>,
+    pub(super) policy: &'a UpdatePolicy,
+    /// The slots that a deployment waits for.
+    pub(super) slots: Vec<SurveyedSlot<'a>>,
+}
+
+/// A slot's old and new containers. Those on nodes that a new leader has not heard from count as they were reported.
+pub(super) struct SurveyedSlot<'a> {
+    pub(super) slot: &'a Slot<'a>,
+    /// Whether it has a new container that Warren has not stopped.
+    pub(super) has_begun: bool,
+    /// The new container that serves.
+    pub(super) serving: Option<&'a Container>,
+    /// Whether a new container serves, or has completed its task.
+    pub(super) is_ready: bool,
+    pub(super) old_serves: bool,
+    /// Whether an old container should run, or is being stopped on a node that is not down.
+    pub(super) has_old: bool,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn new(view: &'a ServiceView<'a>, policy: &'a UpdatePolicy, slots: &'a [Slot<'a>]) -> Self {
+        let is_awaited = |slot: &Slot<'_>| {
+            !slot.is_postponed(view) || slot.pinned.is_some_and(|node| (view.standing)(node).health == Health::Unknown)
+        };
+        // A deployment that can update no slot has not succeeded.
+        let awaits_all = !slots.iter().any(is_awaited);
+        let awaited = slots.iter().filter(|slot| awaits_all || is_awaited(slot));
+        Self { view, policy, slots: awaited.map(|slot| SurveyedSlot::new(view, slot)).collect() }
+    }
+
+    pub(super) fn count(&self, is_counted: impl Fn(&SurveyedSlot<'_>) -> bool) -> usize {
+        self.slots.iter().filter(|slot| is_counted(slot)).count()
+    }
+
+    /// Whether all slots are updated. Those for which the cluster had no room before either need not be.
+    pub(super) fn is_complete(&self, deployment: &Deployment) -> bool {
+        let is_pending = |it: &Container| it.status.state == ContainerState::Pending;
+        let may_be_pending = self.count(|it| it.is_ready) >= deployment.served.max(1);
+        self.slots.iter().all(|it| it.is_updated() || (may_be_pending && !it.has_old && it.slot.live().any(is_pending)))
+    }
+
+    /// Returns the slots that run a new container beside the old one: the share of a canary step, or all.
+    pub(super) fn side_by_side(&self, deployment: &Deployment) -> Vec<&SurveyedSlot<'a>> {
+        let mut chosen: Vec<_> = self.slots.iter().collect();
+        chosen.sort_by_key(|slot| Reverse((slot.has_begun, slot.old_serves && !slot.has_begun)));
+        chosen.truncate((chosen.len() * deployment.step_weight().unwrap_or(100) as usize).div_ceil(100));
+        chosen
+    }
+}
+
+impl<'a> SurveyedSlot<'a> {
+    fn new(view: &ServiceView<'_>, slot: &'a Slot<'a>) -> Self {
+        let is_new = |container: &Container| container.revision.number == slot.target;
+        let remains = |it: &Container| {
+            let may_run = it.node.as_ref().is_some_and(|node| (view.standing)(node).health != Health::Down);
+            it.is_live() || (may_run && !it.status.state.is_terminal())
+        };
+        let serving = slot.live().rfind(|container| is_new(container) && view.may_serve(container));
+        Self {
+            slot,
+            has_begun: slot.containers.iter().any(|it| is_new(it) && it.desired == Desired::Running),
+            serving,
+            is_ready: serving.is_some() || slot.has_completed(view),
+            old_serves: slot.live().any(|container| !is_new(container) && view.may_serve(container)),
+            has_old: slot.containers.iter().any(|container| !is_new(container) && remains(container)),
+        }
+    }
+
+    pub(super) fn is_updated(&self) -> bool {
+        self.is_ready && !self.has_old
+    }
+}

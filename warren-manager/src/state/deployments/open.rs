@@ -1,0 +1,140 @@
+//! What a new revision does to the deployments of its service.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use warren_proto::v1::{self, DeploymentPhase, DeploymentStrategy};
+
+use super::{Deployment, DeploymentProgress};
+use crate::{
+    ids::ServiceId,
+    state::{Container, Desired, Mode, SCHEMA_17, Service, State},
+};
+
+/// Why a service has a new revision.
+#[derive(Clone, Debug, PartialEq)]
+pub(in crate::state) enum Trigger {
+    /// A change of its spec or of a secret, or a restart.
+    Change,
+    /// A change that needs no new containers, like another published port.
+    InPlace,
+    Rebalance,
+    /// `verdict` is the reason, if the updater has decided it.
+    Rollback {
+        restores: u64,
+        verdict: Option<v1::Verdict>,
+    },
+}
+
+impl State {
+    /// Ends the active deployment of a service that has a new revision, and opens another if there are containers to
+    /// replace. The service must be stored, and the containers that stay must have the new revision.
+    pub(in crate::state) fn open_deployment(&mut self, id: &ServiceId, previous_generation: u64, trigger: Trigger) {
+        let Some(service) = self.services.get(id).cloned() else { return };
+        let to = service.generation;
+        let is_new = to != previous_generation && self.deployment_to(id, to).is_none();
+        if !is_new || self.schema() < SCHEMA_17 || service.spec.mode == Mode::Job {
+            return;
+        }
+        let active = self.active_deployment(id).cloned().map(Arc::unwrap_or_clone);
+        let from = match (active, &trigger) {
+            (None, Trigger::InPlace) => return,
+            (None, _) => previous_generation,
+            (Some(active), Trigger::InPlace | Trigger::Rebalance) => {
+                self.deployments.remove(&(id.clone(), active.to));
+                return self.put_deployment(Deployment { to, ..active });
+            }
+            (Some(active), _) => self.supersede(active, to, &trigger),
+        };
+        let is_outdated = |it: &Arc<Container>| it.desired == Desired::Running && it.revision.number != to;
+        if matches!(trigger, Trigger::Rollback { .. }) || self.containers_of(id).any(is_outdated) {
+            self.put_deployment(self.new_deployment(&service, from, &trigger));
+        }
+    }
+
+    fn new_deployment(&self, service: &Service, from: u64, trigger: &Trigger) -> Deployment {
+        let (policy, to) = (service.spec.update_policy(), service.generation);
+        let is_trial = *trigger == Trigger::Change && !self.serving(&service.id).any(|it| it.revision.number == to);
+        let served = self.serving(&service.id).count();
+        let can_divide_traffic = self.starts_first(&service.stack, &service.spec) && served > 0;
+        let strategy = if is_trial && can_divide_traffic { policy.strategy } else { DeploymentStrategy::Rolling };
+        let is_canary = strategy == DeploymentStrategy::Canary;
+        let (phase, restores) = match trigger {
+            Trigger::Rollback { restores, .. } => (DeploymentPhase::Rolling, Some(*restores)),
+            _ if is_trial && !service.spec.depends_on.is_empty() => (DeploymentPhase::Waiting, None),
+            _ => (DeploymentPhase::Starting, None),
+        };
+        Deployment {
+            service: service.id.clone(),
+            from,
+            to,
+            version: 0,
+            strategy,
+            phase,
+            phase_since: self.at,
+            paused: false,
+            steps: if is_canary { policy.canary_steps } else { Vec::new() },
+            step: is_canary.into(),
+            weight: (strategy != DeploymentStrategy::Rolling).then_some(0),
+            promoted_at: None,
+            is_trial,
+            verdict: None,
+            accepted: Vec::new(),
+            obstacle: None,
+            restores,
+            served,
+            progress: DeploymentProgress::default(),
+            deadline: None,
+            started_at: self.at,
+            ended_at: None,
+        }
+    }
+
+    /// Ends a deployment because of the later revision `by`. Returns the revision that is in service.
+    fn supersede(&mut self, mut active: Deployment, by: u64, trigger: &Trigger) -> u64 {
+        let serves = |revision| self.serving(&active.service).any(|it| it.revision.number == revision);
+        let has_replaced_all = active.phase == DeploymentPhase::Rolling
+            && active.failure().is_none()
+            && serves(active.to)
+            && self.serving(&active.service).all(|it| it.revision.number == active.to);
+        let has_taken_over = !active.is_trial || (!serves(by) && (active.weight == Some(100) || has_replaced_all));
+        let in_service = if has_taken_over { active.to } else { active.from };
+        if serves(by) {
+            self.withdraw(&active, |revision| revision != by);
+        } else if active.weight.is_some() {
+            self.withdraw(&active, |revision| revision != by && (revision == active.to) != has_taken_over);
+        }
+        if let Trigger::Rollback { verdict, .. } = trigger {
+            active.verdict = verdict.clone().or(active.verdict);
+            active.end(DeploymentPhase::RolledBack, self.at);
+        } else {
+            active.end(DeploymentPhase::Superseded, self.at);
+        }
+        self.put_deployment(active);
+        in_service
+    }
+
+    /// Takes the containers of the revisions that have lost out of service, as far as others do their work. This cannot
+    /// be left to the reconciler: the weights end with the deployment, and they would get a full share meanwhile.
+    fn withdraw(&mut self, ended: &Deployment, has_lost: impl Fn(u64) -> bool) {
+        let winners = self.serving(&ended.service).filter(|it| !has_lost(it.revision.number));
+        let covered: BTreeSet<_> = winners.map(|it| (it.slot, it.pinned.clone())).collect();
+        let is_spare = |it: &Container| {
+            let has_no_traffic = ended.weight == Some(if it.revision.number == ended.to { 0 } else { 100 });
+            covered.contains(&(it.slot, it.pinned.clone())) || (has_no_traffic && !covered.is_empty())
+        };
+        let losers = self.containers_of(&ended.service).filter(|it| it.is_live() && has_lost(it.revision.number));
+        for container in losers.filter(|it| is_spare(it)).cloned().collect::<Vec<_>>() {
+            if container.status.serves() {
+                self.want_drained(&container.id);
+            } else {
+                self.want_removed(&container.id);
+            }
+        }
+    }
+
+    /// A service's containers that are ready and stay, on nodes that are not recorded as down.
+    fn serving<'a>(&'a self, service: &'a ServiceId) -> impl Iterator<Item = &'a Arc<Container>> {
+        let ready = self.containers_of(service).filter(|it| it.is_live() && it.status.serves());
+        ready.filter(|it| !it.node.as_ref().is_some_and(|node| self.is_down(node)))
+    }
+}
