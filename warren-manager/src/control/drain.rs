@@ -6,7 +6,7 @@ use crate::{
     clock::Timestamp,
     control::scheduler::Placements,
     ids::NodeId,
-    state::{Availability, Change, Container, Desired, NewContainer, State, Transaction},
+    state::{Availability, Change, Container, Mode, NewContainer, State, Transaction},
 };
 
 /// Returns the containers of a node for which `schedule` finds no other node, each with the reason.
@@ -16,8 +16,9 @@ pub(crate) fn unmovable<'a>(
     now: Timestamp,
     schedule: impl FnOnce(&State) -> Placements,
 ) -> Vec<(&'a Arc<Container>, String)> {
-    let leaving: Vec<_> =
-        state.containers_on(node).filter(|it| it.holds_resources() && it.desired == Desired::Running).collect();
+    // A drain lets the runs of jobs finish.
+    let is_run = |it: &Container| state.service(&it.service).is_some_and(|service| service.spec.mode == Mode::Job);
+    let leaving: Vec<_> = state.containers_on(node).filter(|it| it.is_live() && !is_run(it)).collect();
     let refusals = schedule(&drained(state, node, &leaving, now)).refusals;
     let refusals: BTreeMap<_, _> = refusals.into_iter().map(|(id, why, _)| (id, why)).collect();
     let reason = |container: &Container| {

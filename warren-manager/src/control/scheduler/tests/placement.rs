@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     control::{drain, plan::Creation},
-    state::{SCHEMA, Service},
+    state::{JobChange, SCHEMA, Service},
 };
 
 /// A cluster with one service, whose containers the tests create and delete.
@@ -227,14 +227,12 @@ fn several_successors_are_spread_without_a_placement() {
 }
 
 #[test]
-fn the_limit_counts_a_jobs_runs() {
-    let (mut state, mut job) = (cluster(&[("a", 1000, 1000)]), service("j", "report", 2));
-    job.spec.placement = Some(v1::Placement { max_per_node: 1, ..Default::default() });
-    let runs = [1, 2].map(|run| Change::CreateContainer(Box::new(container(&format!("r{run}"), &job, run, 1))));
-    apply(&mut state, [Change::RaiseSchema(SCHEMA), put(job.clone())].into_iter().chain(runs));
-    job.spec.mode = Mode::Job;
-    apply(&mut state, [put(job)]);
-    assert_eq!(decided(&plan(&state, ready)), [("r1".into(), Some("a".into())), ("r2".into(), None)]);
+fn a_jobs_runs_count_for_the_limit_and_are_left_alone_by_a_drain() {
+    let mut site = Site::new(&["a"], &[], 1);
+    site.change(|job| (job.spec.mode, job.spec.job) = (Mode::Job, Some(v1::JobConfig::default())));
+    apply(&mut site.state, [Change::Job("s".into(), JobChange::Start(Timestamp(1)))]);
+    assert_eq!(site.start(&[1, 2], 1), ["no suitable node (1 node: 1 at the placement.maxPerNode of 1)"]);
+    assert_eq!(drain::unmovable(&site.state, &"a".into(), Timestamp(9), |state| plan(state, ready)), []);
 }
 
 proptest! {
