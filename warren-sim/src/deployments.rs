@@ -90,17 +90,11 @@ struct Cluster<'a> {
 /// Runs a seed. Returns the digest of its trace, and how often the leader was killed in each situation.
 pub(crate) fn run(seed: u64, is_verbose: bool) -> Result<String, String> {
     let mut cluster = Cluster::start(seed, is_verbose)?;
-    while cluster.sim.elapsed() < FAULTS.start || cluster.missed().next().is_some() {
-        if let Some(missed) = cluster.missed().next().filter(|_| cluster.sim.elapsed() > FAULTS.end) {
-            return Err(format!("the leader was never killed in the situation {missed}"));
-        }
-        cluster.pause(500..3000)?;
-        cluster.kill_container();
-        cluster.pause(500..2000)?;
-        cluster.advance_until(Duration::from_secs(2), |it| it.missed().any(|missed| missed.is_in(&it.audit.state)))?;
-        cluster.kill_leader()?;
+    let ended = cluster.inject_faults().and_then(|()| cluster.converge());
+    let violations: Vec<_> = cluster.audit.violations.into_values().chain(ended.err()).collect();
+    if !violations.is_empty() {
+        return Err(violations.join("; "));
     }
-    cluster.converge()?;
     let kills: Vec<_> = cluster.kills.iter().map(|(situation, count)| format!("{situation} {count}")).collect();
     Ok(format!("{}; leaders killed: {}", cluster.shared.digest(), kills.join(", ")))
 }
@@ -137,8 +131,7 @@ impl Cluster<'_> {
             let managers = self.shared.managers();
             let latest = managers.values().map(|running| running.state.borrow()).max_by_key(|state| state.revision());
             if let Some(state) = latest.filter(|state| state.revision() > self.audit.state.revision()) {
-                let checked = self.audit.observe(state.clone(), now, &self.shared);
-                checked.map_err(|why| format!("after {:.3} s: {why}", now.as_secs_f64()))?;
+                self.audit.observe(state.clone(), now, &self.shared);
                 if reached(self) {
                     break;
                 }
@@ -150,6 +143,22 @@ impl Cluster<'_> {
     fn pause(&mut self, millis: Range<u64>) -> Result<(), String> {
         let time = Duration::from_millis(self.dice.random_range(millis));
         self.advance_until(time, |_| false)
+    }
+
+    fn inject_faults(&mut self) -> Result<(), String> {
+        while self.sim.elapsed() < FAULTS.start || self.missed().next().is_some() {
+            if let Some(missed) = self.missed().next().filter(|_| self.sim.elapsed() > FAULTS.end) {
+                return Err(format!("the leader was never killed in the situation {missed}"));
+            }
+            self.pause(500..3000)?;
+            self.kill_container();
+            // Each leader begins watches and deadlines anew, so some must last longer than those.
+            let lasts = if self.dice.random_bool(0.3) { 8000..14_000 } else { 0..3000 };
+            self.pause(lasts)?;
+            self.advance_until(Duration::from_secs(2), |it| it.missed().any(|missed| missed.is_in(&it.audit.state)))?;
+            self.kill_leader()?;
+        }
+        Ok(())
     }
 
     fn missed(&self) -> impl Iterator<Item = Situation> {

@@ -23,6 +23,8 @@ pub(super) struct App {
     pub(super) strategy: DeploymentStrategy,
     pub(super) on_failure: FailureAction,
     promotion: Promotion,
+    /// In seconds.
+    monitor: Option<u64>,
     /// `max_surge` and `max_unavailable`.
     allowances: [&'static str; 2],
     /// The containers above `replicas` that these settings allow, worked out without the manager's code.
@@ -42,6 +44,7 @@ const DEFAULTS: App = App {
     strategy: DeploymentStrategy::Rolling,
     on_failure: FailureAction::Rollback,
     promotion: Promotion::Auto,
+    monitor: Some(1),
     allowances: ["", ""],
     surge: 1,
     unavailable: 0,
@@ -51,7 +54,7 @@ const DEFAULTS: App = App {
 };
 
 pub(super) const APPS: [App; 5] = [
-    App { stack: "plain", on_failure: FailureAction::Continue, migrates: true, ..DEFAULTS },
+    App { stack: "plain", on_failure: FailureAction::Continue, monitor: None, migrates: true, ..DEFAULTS },
     App {
         stack: "surging",
         replicas: 5,
@@ -114,16 +117,15 @@ impl App {
     fn update_config(&self) -> v1::UpdateConfig {
         let seconds = |seconds| Duration::from_secs(seconds).into();
         let [max_surge, max_unavailable] = self.allowances.map(String::from);
-        let is_rolling = self.strategy == DeploymentStrategy::Rolling;
         v1::UpdateConfig {
             strategy: self.strategy.into(),
             on_failure: self.on_failure.into(),
-            promotion: if is_rolling { Promotion::Unspecified } else { self.promotion }.into(),
-            monitor: (!is_rolling).then(|| seconds(1)),
+            promotion: self.promotion.into(),
+            monitor: self.monitor.map(seconds),
             max_surge,
             max_unavailable,
-            progress_deadline: Some(seconds(12)),
-            blue_green_grace_period: (self.strategy == DeploymentStrategy::BlueGreen).then(|| seconds(3)),
+            progress_deadline: Some(seconds(8)),
+            blue_green_grace_period: Some(seconds(2)),
             ..Default::default()
         }
     }

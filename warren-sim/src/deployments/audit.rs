@@ -27,6 +27,8 @@ const PLAN_AGE: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(super) struct Audit {
     pub(super) state: State,
+    /// The first violation by each service or job. They are independent, so the run goes on for the others.
+    pub(super) violations: BTreeMap<ServiceId, String>,
     records: BTreeMap<ServiceId, Record>,
     /// The completed migrations, by stack and version.
     migrated: BTreeSet<(&'static str, Option<u32>)>,
@@ -63,7 +65,7 @@ fn ensure(holds: bool, why: impl FnOnce() -> String) -> Result<(), String> {
 
 impl Audit {
     /// Checks the step to a later state.
-    pub(super) fn observe(&mut self, after: State, now: Duration, shared: &Shared) -> Result<(), String> {
+    pub(super) fn observe(&mut self, after: State, now: Duration, shared: &Shared) {
         let before = std::mem::replace(&mut self.state, after.clone());
         let mut services: Vec<_> = after.services().collect();
         services.sort_by_key(|service| service.spec.mode != Mode::Job);
@@ -71,9 +73,11 @@ impl Audit {
             let Some(app) = APPS.iter().find(|app| app.stack == service.stack.as_str()) else { continue };
             let step = Step { app, service, before: &before, after: &after };
             step.trace(shared);
-            self.check(&step, now).map_err(|why| format!("{} {why}", service.qualified_name()))?;
+            if let Err(why) = self.check(&step, now) {
+                let violation = format!("after {:.3} s: {} {why}", now.as_secs_f64(), service.qualified_name());
+                self.violations.entry(service.id.clone()).or_insert(violation);
+            }
         }
-        Ok(())
     }
 
     /// Returns the latest time for which a job's schedule has started a run.
@@ -129,6 +133,11 @@ impl Step<'_> {
         self.no_longer_ready().filter(|container| container.status.serves())
     }
 
+    fn had_traffic(&self, container: &Container) -> bool {
+        let deployment = self.before.deployment(&self.service.id);
+        deployment.is_none_or(|it| it.weight != Some(if container.revision.number == it.to { 0 } else { 100 }))
+    }
+
     fn deployment(&self) -> Option<&Arc<Deployment>> {
         self.after.deployment(&self.service.id)
     }
@@ -163,7 +172,7 @@ impl Step<'_> {
         let Record { emptied, failed_at, .. } = record;
         failed_at.extend(self.no_longer_ready().filter(|it| !it.status.serves()).map(|it| (it.slot, now)));
         let is_informed = |slot: &u32| failed_at.get(slot).is_none_or(|at| now > *at + PLAN_AGE);
-        emptied.extend(self.released().map(|container| container.slot).filter(is_informed));
+        emptied.extend(self.released().filter(|it| self.had_traffic(it)).map(|it| it.slot).filter(is_informed));
         emptied.retain(|slot| !self.containers().any(|it| it.slot == *slot && is_ready(it)));
         ensure(emptied.len() <= self.app.unavailable, || {
             format!("was left without a ready container in slots {emptied:?}")
