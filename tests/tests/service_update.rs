@@ -76,7 +76,7 @@ fn a_deployment_that_needs_an_operator_says_what_to_run() {
     let _ = warren(&world, "service abort web --wait").succeeded();
     assert_eq!(spec(&world)["container"]["env"]["V"], Value::Null);
     says(&world, "service update web --env V=3 --wait", 0, "run `warren service promote web`");
-    says(&world, "service promote web --full --wait", 0, "service web: ");
+    says(&world, "service promote web --full --wait", 0, "deployment of web: succeeded; ");
     assert_eq!(world.tasks().len(), 1);
     says(&world, "service promote web", 1, "no deployment in progress");
 }

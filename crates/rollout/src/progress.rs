@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use warren_proto::v1::{self, ContainerState, DeploymentPhase, Health};
+use warren_proto::v1::{self, ContainerState, Health};
 
 use crate::{
     container::{self, changed_at, slots},
-    restart::HEALTHY_AFTER,
     time::{span, unix},
 };
 
@@ -20,14 +19,12 @@ pub(crate) fn stalled_for(
     let spec = service.spec.clone().unwrap_or_default();
     let (config, template) = (spec.update_config.unwrap_or_default(), spec.container.unwrap_or_default());
     let warm_up = template.health_check.map_or(Duration::ZERO, |check| span(check.start_period) + span(check.interval));
-    let (mut latest, mut is_failing) = (unix(service.updated_at), false);
+    let mut latest = unix(service.updated_at);
     for slot in slots(containers.iter().copied()).into_values() {
         let (old, attempts) = slot.split_at(slot.partition_point(|it| it.revision < service.revision));
         let stopped = slot.iter().filter(|it| container::status(it).state() == ContainerState::Shutdown);
         latest = stopped.map(|it| changed_at(it) + span(config.delay)).fold(latest, Duration::max);
         let Some((newest, earlier)) = attempts.split_last() else { continue };
-        let has_recovered = container::runs(newest) && now >= changed_at(newest) + HEALTHY_AFTER;
-        is_failing |= container::has_failed(newest) || (newest.failures > 1 && !has_recovered);
         if newest.failures == 0 && earlier.is_empty() {
             let watch = if old.is_empty() { stable } else { stable.max(span(config.monitor) + span(config.delay)) };
             latest = latest.max(first_attempt(newest, warm_up, watch));
@@ -36,10 +33,7 @@ pub(crate) fn stalled_for(
     if containers.iter().any(|it| it.desired_state() != ContainerState::Running && !container::has_ended(it)) {
         latest = latest.saturating_add(span(spec.drain_delay) + span(template.stop_timeout));
     }
-    match service.deployment.as_ref().map(v1::Deployment::phase) {
-        Some(DeploymentPhase::Watching | DeploymentPhase::Switched) if !is_failing => Duration::ZERO,
-        _ => now.saturating_sub(latest),
-    }
+    now.saturating_sub(latest)
 }
 
 /// Returns until when the first container of a revision in its slot counts as making progress. It has `warm_up` to pass

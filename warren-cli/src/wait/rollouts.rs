@@ -98,7 +98,7 @@ fn report(service: &v1::Service, asked: &v1::Service) {
         return;
     }
     let Some(latest) = &service.deployment else { return };
-    let line = format!("service {name}: {}{}", deployment::summary(latest), deployment::advice(service));
+    let line = format!("deployment of {name}: {}{}", deployment::summary(latest), deployment::advice(service));
     if deployment::is_worse(latest) {
         output::warn(&line);
     } else if latest.ended_at.is_none() || (latest.verdict.is_some() && unix(latest.ended_at) >= unix(asked.updated_at))

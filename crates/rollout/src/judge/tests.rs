@@ -58,17 +58,14 @@ fn an_active_deployment_decides_the_state() {
 
 #[test]
 fn planned_waits_are_progress_and_repeated_attempts_are_not() {
-    let stalled = |phase, containers: &[v1::Container]| {
-        span(judge(web(Some(in_phase(phase))), containers, Some(Duration::ZERO), NOW).rollout.stalled_for).as_secs()
+    let stalled = |containers: &[v1::Container]| {
+        span(judge(web(None), containers, Some(Duration::from_secs(20)), NOW).rollout.stalled_for).as_secs()
     };
-    let (rolling, watching) = (DeploymentPhase::Rolling, DeploymentPhase::Watching);
     let again = [since(80, 1, Failed), v1::Container { failures: 3, ..since(99, 1, Running) }];
-    assert_eq!(stalled(rolling, &[since(10, 1, Running), since(70, 2, Running)]), 30);
-    assert_eq!(stalled(rolling, &[v1::Container { created_at: at(10), ..since(99, 1, Pending) }]), 90);
-    assert_eq!(stalled(rolling, &again), 100);
-    assert_eq!(stalled(rolling, &[since(98, 1, Complete), since(99, 1, Running)]), 100);
-    assert_eq!(stalled(watching, &[since(10, 1, Running)]), 0);
-    assert_eq!(stalled(watching, &again), 100);
+    assert_eq!(stalled(&[since(10, 1, Running), since(70, 2, Running)]), 10);
+    assert_eq!(stalled(&[v1::Container { created_at: at(10), ..since(99, 1, Pending) }]), 90);
+    assert_eq!(stalled(&again), 100);
+    assert_eq!(stalled(&[since(98, 1, Complete), since(99, 1, Running)]), 100);
 }
 
 #[test]

@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use warren_proto::v1::{self, DeploymentPhase, JobRunState, RolloutState};
-use warren_rollout::{Judgement, time::unix};
+use warren_rollout::{
+    Judgement,
+    time::{span, unix},
+};
 
 use crate::{
-    api::{Context, Error, containers, lookup},
+    api::{Context, Error, containers, jobs, lookup},
     control::dependencies,
     ids::ServiceId,
     messages::validate::Invalid,
@@ -28,11 +31,11 @@ const MAX_DEPTH: usize = 100;
 pub(super) async fn get(context: &Context, request: v1::GetRolloutRequest) -> Result<v1::Rollout, Error> {
     let stable = duration("stable", request.stable)?;
     let until = Instant::now() + duration("wait", request.wait)?.unwrap_or_default().min(MAX_WAIT);
-    let id = lookup::workload(&context.store.read().await?, &request.service)?.id.clone();
+    let id = lookup::find::<Service>(&context.store.read().await?, &request.service)?.id.clone();
     let (mut revision, mut confirmed) = (request.revision, None);
     loop {
         let state = context.store.view();
-        let service = lookup::workload(&state, id.as_str())?;
+        let service = lookup::find::<Service>(&state, id.as_str())?;
         let Judgement { rollout, expires_in } = judge(context, &state, &service, revision, stable);
         // If a later change has taken the place of the caller's, its rollback undoes both.
         revision = service.generation;
@@ -54,7 +57,7 @@ pub(super) async fn get(context: &Context, request: v1::GetRolloutRequest) -> Re
     }
 }
 
-fn duration(field: &str, given: Option<pbjson_types::Duration>) -> Result<Option<Duration>, Invalid> {
+fn duration(field: &'static str, given: Option<pbjson_types::Duration>) -> Result<Option<Duration>, Invalid> {
     given.map(Duration::try_from).transpose().map_err(|_| Invalid::new(field, "must not be negative"))
 }
 
@@ -126,10 +129,16 @@ fn judge_alone(context: &Context, state: &State, service: &Service, stable: Opti
     let (shown, now) = (context.show(service, state), unix(Some(context.store.now().to_proto())));
     if service.spec.mode != Mode::Job {
         let own: Vec<_> = state.containers_of(&service.id).map(|it| containers::shown(context, state, it)).collect();
-        return warren_rollout::judge(shown, &own, stable, now);
+        let mut judged = warren_rollout::judge(shown, &own, stable, now);
+        // Its containers do not show that a deployment is in a step or a grace period.
+        if let Some(active) = state.active_deployment(&service.id) {
+            let stalled_for = span(judged.rollout.stalled_for).min(active.stalled_for(context.store.now()));
+            judged.rollout.stalled_for = Some(stalled_for.into());
+        }
+        return judged;
     }
     let run = state.latest_run(&service.id);
     let attempt =
         run.and_then(|run| state.container(run.attempts.last()?)).map(|it| containers::shown(context, state, it));
-    warren_rollout::judge_run(shown, run.map(|run| run.to_proto()).as_ref(), attempt.as_ref(), now)
+    warren_rollout::judge_run(shown, jobs::wire(service, state).runs.last(), attempt.as_ref(), now)
 }
