@@ -17,9 +17,9 @@ use crate::{
 
 /// The first is written.
 pub(crate) const API_VERSIONS: [&str; 2] = ["warren.io/v1", "v1"];
-pub(crate) const KINDS: [ObjectKind; 6] = {
-    use ObjectKind::{Certificate, Config, Ingress, Secret, Service, Volume};
-    [Service, Secret, Config, Volume, Ingress, Certificate]
+pub(crate) const KINDS: [ObjectKind; 7] = {
+    use ObjectKind::{Certificate, Config, Ingress, Job, Secret, Service, Volume};
+    [Service, Job, Secret, Config, Volume, Ingress, Certificate]
 };
 /// The top-level fields. `status` is the observed state in the output of `inspect`, and is ignored.
 const FIELDS: [&str; 5] = ["apiVersion", "kind", "metadata", "spec", "status"];
@@ -99,7 +99,8 @@ impl Head {
             return Err(Invalid::new("apiVersion", format!("{api_version:?} is not warren.io/v1")));
         }
         let Some(kind) = KINDS.into_iter().find(|known| kind.eq_ignore_ascii_case(known.word())) else {
-            let why = format!("{kind:?} is not a kind: use Service, Secret, Config, Volume, Ingress or Certificate");
+            let why =
+                format!("{kind:?} is not a kind: use Service, Job, Secret, Config, Volume, Ingress or Certificate");
             return Err(Invalid::new("kind", why));
         };
         // As a template leaves it whose variable is not set.

@@ -29,4 +29,4 @@ pub use schema::json_schema;
 pub use shape::camel_case;
 pub use warnings::{stray_bytes, warnings};
 pub use warren_proto::v1::object::Spec as Object;
-pub use write::{Unwritable, manifest_of, manifest_of_ingress, time, to_yaml};
+pub use write::{Unwritable, manifest_of, manifest_of_ingress, manifest_of_job, time, to_yaml};

@@ -64,6 +64,18 @@ pub fn device(text: &str) -> Result<v1::Device, String> {
     if parts.next().is_some() { Err(format!("{text:?} is not SOURCE[:TARGET[:rwm]]")) } else { Ok(device) }
 }
 
+/// Parses a dependency: `NAME` or `NAME:CONDITION`.
+pub fn dependency(text: &str) -> Result<v1::Dependency, String> {
+    let (name, condition) = match text.split_once(':') {
+        None => (text, v1::DependencyCondition::Unspecified),
+        Some((name, "started")) => (name, v1::DependencyCondition::Started),
+        Some((name, "ready")) => (name, v1::DependencyCondition::Ready),
+        Some((name, "completed")) => (name, v1::DependencyCondition::Completed),
+        Some((_, other)) => return Err(format!("{other:?} is not a condition: use started, ready or completed")),
+    };
+    Ok(v1::Dependency { name: name.to_owned(), condition: condition.into() })
+}
+
 /// Parses a restart policy: `any`, `on-failure`, `on-failure:3` or `never`. Docker's `always` and `unless-stopped` are
 /// the same as `any`, `no` is the same as `never`; Kubernetes' names work too. Also returns the maximum number of
 /// consecutive failures; 0 is unlimited.

@@ -13,7 +13,7 @@ use crate::{
     head,
     ingress::IngressSpec,
     invalid::{Invalid, Source},
-    service::{PortList, ServiceSpec, Tmpfs, VolumeMount},
+    service::{JobSpec, PortList, ServiceSpec, Tmpfs, VolumeMount},
     shape::{Shape as _, camel_case, split_index, strip_path},
     values::Pairs,
 };
@@ -109,6 +109,7 @@ fn path_in_manifest(field: &str, object: &Object, is_tmpfs: &[bool]) -> String {
     let path = match object {
         _ if field.is_empty() => return String::new(),
         _ if below == ".name" => return "metadata.name".to_owned(),
+        Object::Service(spec) if spec.job.is_some() => JobSpec::path(&below),
         Object::Service(_) => ServiceSpec::path(&below),
         Object::Secret(_) => SecretSpec::path(&below),
         Object::Volume(_) => VolumeSpec::path(&below),

@@ -10,7 +10,7 @@ use crate::{
     ingress::IngressSpec,
     invalid::{self, Invalid, Source},
     scan,
-    service::ServiceSpec,
+    service::{JobSpec, ServiceSpec},
     shape::{Shape, to_value},
     values::Pairs,
 };
@@ -63,7 +63,7 @@ pub fn identity(source: &Source) -> Result<Identity, Invalid> {
         ObjectKind::Volume => is_external::<VolumeSpec>(source)?,
         ObjectKind::Certificate => is_external::<CertificateSpec>(source)?,
         ObjectKind::Secret | ObjectKind::Config => is_external::<SecretSpec>(source)?,
-        ObjectKind::Service | ObjectKind::Ingress | ObjectKind::Unspecified => false,
+        ObjectKind::Service | ObjectKind::Job | ObjectKind::Ingress | ObjectKind::Unspecified => false,
     };
     Ok(Identity { external, ..identity })
 }
@@ -132,6 +132,7 @@ fn object(source: &Source, name: &v1::ObjectName, labels: Pairs) -> Result<Optio
         ObjectKind::Service => {
             Some(Object::Service(v1::ServiceSpec { name, labels, ..proto::<ServiceSpec>(spec(source)?)? }))
         }
+        ObjectKind::Job => Some(Object::Service(v1::ServiceSpec { name, labels, ..proto::<JobSpec>(spec(source)?)? })),
         ObjectKind::Ingress => {
             Some(Object::Ingress(v1::IngressSpec { name, labels, ..proto::<IngressSpec>(spec(source)?)? }))
         }

@@ -12,7 +12,7 @@ use crate::{
     data::{CertificateSpec, SecretSpec, VolumeSpec},
     head::{API_VERSIONS, EXTENSION, KINDS, Metadata, kind_name},
     ingress::IngressSpec,
-    service::ServiceSpec,
+    service::{JobSpec, ServiceSpec},
 };
 
 /// Returns the JSON Schema (draft 7) of a document of any kind. It checks fields, types and keywords, but not the syntax
@@ -21,6 +21,7 @@ use crate::{
 pub fn json_schema() -> Value {
     let specs = [
         (ObjectKind::Service, schema_of::<ServiceSpec>()),
+        (ObjectKind::Job, schema_of::<JobSpec>()),
         (ObjectKind::Secret, schema_of::<SecretSpec>()),
         (ObjectKind::Config, schema_of::<SecretSpec>()),
         (ObjectKind::Volume, schema_of::<Option<VolumeSpec>>()),

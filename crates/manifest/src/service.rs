@@ -1,21 +1,27 @@
-//! The spec of a service.
+//! The specs of services and jobs.
 
 mod env;
 mod file_mode;
 mod health;
 mod mounts;
 mod ports;
+mod rollout;
 
 pub(crate) use mounts::{Tmpfs, VolumeMount};
 pub(crate) use ports::PortList;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, num::NonZeroU32};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::{self, MountType, service_spec::Mode};
 
-use self::{env::Env, health::HealthCheck, mounts::SecretMount};
+use self::{
+    env::Env,
+    health::HealthCheck,
+    mounts::SecretMount,
+    rollout::{Dependencies, Placement, UpdateConfig},
+};
 use crate::{
     invalid::Invalid,
     parse,
@@ -26,82 +32,128 @@ use crate::{
 /// Number of `cpuShares` that are one core.
 const SHARES_PER_CORE: i64 = 1024;
 
-shape! {
-    pub(crate) struct ServiceSpec for v1::ServiceSpec, Irregular {
-        /// Image to run, like `nginx:1.27`.
-        image: Option<String> => container.image,
+/// Defines a shape of `v1::ServiceSpec`, with its own fields and those that services and jobs share.
+macro_rules! workload {
+    (struct $name:ident { $($own:tt)+ }) => {
+        shape! {
+            pub(crate) struct $name for v1::ServiceSpec, Irregular {
+                /// Image to run, like `nginx:1.27`.
+                image: Option<String> => container.image,
+                $($own)+
+                /// Replaces the image's entrypoint.
+                command: Option<Vec<String>> => container.command,
+                /// Replaces the image's command.
+                args: Option<Vec<String>> => container.args,
+                /// Environment variables, as `{PORT: 80}`, `[{name: PORT, value: 80}]` or `["PORT=80"]`.
+                env: Option<Env> => container.env,
+                /// Labels of the containers.
+                labels: Option<Pairs> => container.labels,
+                /// Absolute path. Default: the image's.
+                working_dir: Option<String> => container.working_dir,
+                /// `USER` or `USER:GROUP`, by name or ID. Default: the image's.
+                user: Option<String> => container.user,
+                /// Default: the first 12 characters of the container's ID.
+                hostname: Option<String> => container.hostname,
+                /// Whether the root file system is read-only.
+                read_only: Option<bool> => container.read_only,
+                /// Whether an init process reaps zombies and forwards signals.
+                init: Option<bool> => container.init,
+                /// Capabilities to add, like `NET_ADMIN`.
+                cap_add: Option<Vec<String>> => container.capabilities_add,
+                /// Capabilities to drop, or `ALL`.
+                cap_drop: Option<Vec<String>> => container.capabilities_drop,
+                /// Process limits by name, like `nofile`; -1 is unlimited.
+                ulimits: Option<BTreeMap<String, OrWords<Ulimit>>> => container.ulimits,
+                /// Namespaced kernel parameters.
+                sysctls: Option<Pairs> => container.sysctls,
+                /// Devices of the node, as `SOURCE[:TARGET[:rwm]]`.
+                devices: Option<Vec<Device>> => container.devices,
+                /// Whether containers have all capabilities and devices.
+                privileged: Option<bool> => container.privileged,
+                /// Whether setuid programs gain no privileges. Default: true, unless privileged.
+                no_new_privileges: Option<bool> => container.no_new_privileges,
+                /// Default: the image's, or TERM.
+                stop_signal: Option<String> => container.stop_signal,
+                /// Time from the stop signal to SIGKILL. Default: 10s.
+                stop_timeout: Option<Duration> => container.stop_timeout,
+                /// Default: `cluster`, where each container has its own address.
+                network: Option<Network> => container.network,
+                /// Secrets, by default as files in /run/secrets.
+                secrets: Option<Vec<OrWords<SecretMount>>> => container.secrets,
+                /// Configs, by default as files in /run/configs.
+                configs: Option<Vec<OrWords<SecretMount>>> => container.configs,
+                /// Name of the secret with the registry's credentials.
+                registry_secret: Option<String> => container.registry_secret,
+                /// Default: `IfNotPresent`.
+                pull_policy | "imagePullPolicy": Option<PullPolicy> => container.pull_policy,
+                /// Volumes and directories of the node, like `data:/data:ro`.
+                volumes: Option<Vec<OrWords<VolumeMount>>>,
+                /// File systems in memory, like `/tmp:size=64M`.
+                tmpfs: Option<Vec<OrWords<Tmpfs>>>,
+                /// CPU, memory and processes of each container.
+                resources: Option<Resources> => resources,
+                /// Conditions that nodes must meet, like `node.labels.disk==ssd`.
+                constraints: Option<Vec<String>> => constraints,
+                /// How containers are distributed over these nodes.
+                placement: Option<Placement> => placement,
+                /// Services and jobs to wait for, like `[db]` or `{db: ready, migrate: completed}`.
+                depends_on: Option<Dependencies> => depends_on,
+                /// How long a node must be down before its containers are replaced. Default: 0s.
+                lost_after: Option<Duration> => lost_after,
+                /// For containers that must never run twice: a node stops them if it reaches no manager for this long.
+                lease: Option<Duration> => container.lease,
+            }
+        }
+
+        impl $name {
+            fn read_shared(&self, spec: &mut v1::ServiceSpec) -> Result<(), Invalid> {
+                let container = spec.container.get_or_insert_default();
+                for mount in read_at(".volumes", &self.volumes)?.unwrap_or_default() {
+                    let kind = if mount.source.starts_with('/') { MountType::Bind } else { MountType::Volume };
+                    container.mounts.push(v1::Mount { r#type: kind.into(), ..mount });
+                }
+                for mount in read_at(".tmpfs", &self.tmpfs)?.unwrap_or_default() {
+                    container.mounts.push(v1::Mount { r#type: MountType::Tmpfs.into(), ..mount });
+                }
+                container.pids_limit = self.resources.as_ref().and_then(|resources| resources.pids).unwrap_or(0);
+                let resources = spec.resources.get_or_insert_default();
+                resources.limits.get_or_insert_default();
+                resources.reservations.get_or_insert_default();
+                Ok(())
+            }
+
+            fn write_shared(&mut self, spec: v1::ServiceSpec) {
+                let container = spec.container.unwrap_or_default();
+                let (tmpfs, volumes): (Vec<_>, _) =
+                    container.mounts.into_iter().partition(|it| it.r#type() == MountType::Tmpfs);
+                self.volumes.write_from(&volumes);
+                self.tmpfs.write_from(&tmpfs);
+                let resources = self.resources.get_or_insert_default();
+                resources.pids.write_from(&container.pids_limit);
+                omit_empty(&mut resources.limits);
+                omit_empty(&mut resources.reservations);
+                omit_empty(&mut self.resources);
+            }
+        }
+    };
+}
+
+workload! {
+    struct ServiceSpec {
         /// Number of containers. Default: 1.
         replicas: Option<i64>,
         /// `global` runs one container on every eligible node.
         mode: Option<ServiceMode>,
-        /// Replaces the image's entrypoint.
-        command: Option<Vec<String>> => container.command,
-        /// Replaces the image's command.
-        args: Option<Vec<String>> => container.args,
-        /// Environment variables, as `{PORT: 80}`, `[{name: PORT, value: 80}]` or `["PORT=80"]`.
-        env: Option<Env> => container.env,
-        /// Labels of the containers.
-        labels: Option<Pairs> => container.labels,
-        /// Absolute path. Default: the image's.
-        working_dir: Option<String> => container.working_dir,
-        /// `USER` or `USER:GROUP`, by name or ID. Default: the image's.
-        user: Option<String> => container.user,
-        /// Default: the first 12 characters of the container's ID.
-        hostname: Option<String> => container.hostname,
-        /// Whether the root file system is read-only.
-        read_only: Option<bool> => container.read_only,
-        /// Whether an init process reaps zombies and forwards signals.
-        init: Option<bool> => container.init,
-        /// Capabilities to add, like `NET_ADMIN`.
-        cap_add: Option<Vec<String>> => container.capabilities_add,
-        /// Capabilities to drop, or `ALL`.
-        cap_drop: Option<Vec<String>> => container.capabilities_drop,
-        /// Process limits by name, like `nofile`; -1 is unlimited.
-        ulimits: Option<BTreeMap<String, OrWords<Ulimit>>> => container.ulimits,
-        /// Namespaced kernel parameters.
-        sysctls: Option<Pairs> => container.sysctls,
-        /// Devices of the node, as `SOURCE[:TARGET[:rwm]]`.
-        devices: Option<Vec<Device>> => container.devices,
-        /// Whether containers have all capabilities and devices.
-        privileged: Option<bool> => container.privileged,
-        /// Whether setuid programs gain no privileges. Default: true, unless privileged.
-        no_new_privileges: Option<bool> => container.no_new_privileges,
-        /// Default: the image's, or TERM.
-        stop_signal: Option<String> => container.stop_signal,
-        /// Time from the stop signal to SIGKILL. Default: 10s.
-        stop_timeout: Option<Duration> => container.stop_timeout,
         /// Ports that the containers listen on: `80` declares one, `"8080:80"` also publishes it.
         ports: Option<PortList> => ports,
         /// Whether its name resolves to a virtual address (`vip`, the default) or to its containers (`dnsrr`).
         endpoint_mode: Option<EndpointMode> => endpoint_mode,
-        /// Default: `cluster`, where each container has its own address.
-        network: Option<Network> => container.network,
         /// Containers of other stacks that may connect: `STACK`, `STACK/SERVICE` or `"*"`. Default: none.
         allow_from: Option<Vec<String>> => allow_from,
-        /// Secrets, by default as files in /run/secrets.
-        secrets: Option<Vec<OrWords<SecretMount>>> => container.secrets,
-        /// Configs, by default as files in /run/configs.
-        configs: Option<Vec<OrWords<SecretMount>>> => container.configs,
-        /// Name of the secret with the registry's credentials.
-        registry_secret: Option<String> => container.registry_secret,
-        /// Default: `IfNotPresent`.
-        pull_policy | "imagePullPolicy": Option<PullPolicy> => container.pull_policy,
-        /// Volumes and directories of the node, like `data:/data:ro`.
-        volumes: Option<Vec<OrWords<VolumeMount>>>,
-        /// File systems in memory, like `/tmp:size=64M`.
-        tmpfs: Option<Vec<OrWords<Tmpfs>>>,
         /// Periodic check, like `http://:8080/health`. Unhealthy containers are replaced.
         health_check: Option<OrWords<HealthCheck>> => container.health_check,
-        /// CPU, memory and processes of each container.
-        resources: Option<Resources> => resources,
         /// When a container that has ended is replaced: `any` (the default), `on-failure` or `never`.
         restart_policy: Option<OrWords<RestartPolicy>> => restart,
-        /// Conditions that nodes must meet, like `node.labels.disk==ssd`.
-        constraints: Option<Vec<String>> => constraints,
-        /// How long a node must be down before its containers are replaced. Default: 0s.
-        lost_after: Option<Duration> => lost_after,
-        /// For containers that must never run twice: a node stops them if it reaches no manager for this long.
-        lease: Option<Duration> => container.lease,
         /// When a container gets requests. Default: when it listens and is healthy.
         readiness: Option<Readiness> => container.readiness,
         /// Time after which a container that is not ready has failed. Default: 5m.
@@ -113,12 +165,24 @@ shape! {
     }
 }
 
-shape! {
-    struct UpdateConfig for v1::UpdateConfig {
-        /// Default: `start-first`, or `stop-first` with a writable volume or directory of the node.
-        order: Option<UpdateOrder> => order,
-        /// How long a new container must be ready before the rollout continues. Default: 5s.
-        monitor: Option<Duration> => monitor,
+workload! {
+    struct JobSpec {
+        /// Further attempts of a run that fails. Default: 0.
+        retries: Option<u32> => job.retries,
+        /// Time after which a run is stopped and has failed. Default: none.
+        deadline: Option<Duration> => job.deadline,
+        /// Cron expression, like `"30 2 * * *"`. Default: one run now, and one after each change of the container.
+        schedule: Option<String> => job.schedule,
+        /// Of the schedule, like `Europe/Berlin`. Default: UTC.
+        time_zone | "timezone": Option<String> => job.time_zone,
+        /// For a run that is due before the last has ended. Default: `skip`.
+        overlap: Option<Overlap> => job.overlap,
+        /// For runs that were due while the cluster had no leader. Default: `run-once`.
+        missed: Option<Missed> => job.missed,
+        /// Number of ended runs that are kept, with their logs. Default: 5.
+        keep: Option<NonZeroU32> => job.keep,
+        /// Whether it runs only by `warren job start`.
+        suspended | "suspend": Option<bool> => job.suspended,
     }
 }
 
@@ -171,7 +235,8 @@ enum ServiceMode {
 
 keywords! { enum EndpointMode for v1::EndpointMode, default Vip { Dnsrr = "dnsrr", Vip = "vip" } }
 keywords! { enum Network for v1::NetworkMode, default Cluster { Cluster = "cluster", Host = "host", None = "none" } }
-keywords! { enum UpdateOrder for v1::UpdateOrder { StartFirst = "start-first", StopFirst = "stop-first" } }
+keywords! { enum Overlap for v1::OverlapPolicy { Skip = "skip", Allow = "allow", Replace = "replace" } }
+keywords! { enum Missed for v1::MissedRunPolicy { RunOnce = "run-once", Skip = "skip" } }
 keywords! {
     enum Readiness for v1::ReadinessCondition { Listening = "listening", Running = "running", Health = "health" }
 }
@@ -212,19 +277,7 @@ impl Irregular for ServiceSpec {
             (Some(ServiceMode::Global), None) => Mode::Global(v1::Global {}),
             (_, replicas) => Mode::Replicated(v1::Replicated { replicas: replicas.unwrap_or(1) }),
         });
-        let container = spec.container.get_or_insert_default();
-        for mount in read_at(".volumes", &self.volumes)?.unwrap_or_default() {
-            let kind = if mount.source.starts_with('/') { MountType::Bind } else { MountType::Volume };
-            container.mounts.push(v1::Mount { r#type: kind.into(), ..mount });
-        }
-        for mount in read_at(".tmpfs", &self.tmpfs)?.unwrap_or_default() {
-            container.mounts.push(v1::Mount { r#type: MountType::Tmpfs.into(), ..mount });
-        }
-        container.pids_limit = self.resources.as_ref().and_then(|resources| resources.pids).unwrap_or(0);
-        let resources = spec.resources.get_or_insert_default();
-        resources.limits.get_or_insert_default();
-        resources.reservations.get_or_insert_default();
-        Ok(())
+        self.read_shared(spec)
     }
 
     fn write_rest(&mut self, spec: v1::ServiceSpec) {
@@ -233,20 +286,23 @@ impl Irregular for ServiceSpec {
             Some(Mode::Replicated(mode)) => self.replicas = Some(mode.replicas),
             None => {}
         }
-        let container = spec.container.unwrap_or_default();
-        let (tmpfs, volumes): (Vec<_>, _) =
-            container.mounts.into_iter().partition(|it| it.r#type() == MountType::Tmpfs);
-        self.volumes.write_from(&volumes);
-        self.tmpfs.write_from(&tmpfs);
-        let resources = self.resources.get_or_insert_default();
-        resources.pids.write_from(&container.pids_limit);
-        omit_empty(&mut resources.limits);
-        omit_empty(&mut resources.reservations);
-        omit_empty(&mut self.resources);
+        self.write_shared(spec);
         omit_empty(&mut self.update_config);
         if let Some(OrWords::Map(policy)) = &mut self.restart_policy {
             policy.condition.get_or_insert(Condition::Any);
         }
+    }
+}
+
+impl Irregular for JobSpec {
+    const PATHS: &[(&str, &str)] = ServiceSpec::PATHS;
+
+    fn read_rest(&self, spec: &mut v1::ServiceSpec) -> Result<(), Invalid> {
+        self.read_shared(spec)
+    }
+
+    fn write_rest(&mut self, spec: v1::ServiceSpec) {
+        self.write_shared(spec);
     }
 }
 

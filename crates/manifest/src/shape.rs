@@ -117,11 +117,11 @@ macro_rules! shape {
 /// Defines the words for the values of an enum of the API, as `Value = "word" | "alias"`. The `default` is what a
 /// missing field means, and is not written.
 macro_rules! keywords {
-    (enum $name:ident for $proto:ty $(, default $default:ident)? {
+    ($vis:vis enum $name:ident for $proto:ty $(, default $default:ident)? {
         $($value:ident = $word:literal $(| $alias:literal)*),+ $(,)?
     }) => {
         #[derive(PartialEq, serde::Deserialize, serde::Serialize)]
-        enum $name {
+        $vis enum $name {
             $(#[serde(rename = $word $(, alias = $alias)*)] $value,)+
         }
 

@@ -8,7 +8,7 @@ use crate::{
     data::{CertificateSpec, SecretSpec, VolumeSpec},
     head::{API_VERSIONS, Metadata, kind_name},
     ingress::IngressSpec,
-    service::ServiceSpec,
+    service::{JobSpec, ServiceSpec},
     shape::{Field as _, Shape, to_value},
     values::Pairs,
 };
@@ -43,6 +43,23 @@ pub fn manifest_of(service: &v1::Service) -> Value {
         "ready": status.ready,
         "imageDigest": service.spec.as_ref().and_then(|spec| Some(&spec.container.as_ref()?.image_digest)),
     });
+    if let Some(deployment) = &service.deployment {
+        manifest["status"]["deployment"] = json!(deployment);
+    }
+    manifest
+}
+
+/// Converts a job to a manifest. `status`, which `apply` ignores, has the observed state.
+pub fn manifest_of_job(job: &v1::Job) -> Value {
+    let mut manifest = manifest(&Object::Service(job.spec.clone().unwrap_or_default()), &job.stack);
+    manifest["status"] = to_value(json!({
+        "id": job.id,
+        "version": job.version,
+        "createdAt": job.created_at.as_ref().map(time),
+        "updatedAt": job.updated_at.as_ref().map(time),
+        "nextRunAt": job.next_run_at.as_ref().map(time),
+        "runs": job.runs,
+    }));
     manifest
 }
 
@@ -67,6 +84,7 @@ fn manifest(object: &Object, stack: &str) -> Value {
     }
 
     let (spec, labels) = match object {
+        Object::Service(it) if it.job.is_some() => (written::<JobSpec>(it), &it.labels),
         Object::Service(it) => (written::<ServiceSpec>(it), &it.labels),
         Object::Secret(it) => (written::<SecretSpec>(it), &it.labels),
         Object::Volume(it) => (written::<VolumeSpec>(it), &it.labels),

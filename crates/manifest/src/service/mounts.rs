@@ -49,6 +49,8 @@ shape! {
         signal: Option<String> => signal,
         /// Environment variable for the value, instead of a file.
         env: Option<String> => env,
+        /// Number of an earlier value, as a rollback sets it. Default: the current value.
+        version: Option<u32> => version,
     }
 }
 

@@ -29,7 +29,7 @@ spec:
   endpointMode: dnsrr
   network: host
   secrets: [plain, {source: s, target: /run/s, mode: "0440", uid: www-data, gid: "33", onUpdate: signal, signal: HUP}]
-  configs: [{source: c, onUpdate: none, env: C}]
+  configs: [{source: c, onUpdate: none, env: C, version: 2}]
   registrySecret: pull
   pullPolicy: Always
   volumes: ["data:/data:ro", "/srv/files:/files"]
@@ -44,7 +44,40 @@ spec:
   readiness: listening
   readyTimeout: 1m
   drainDelay: 250ms
-  updateConfig: {order: stop-first, monitor: 0}
+  placement: {spread: [node.labels.zone], maxPerNode: 2}
+  dependsOn: [db, {name: report, condition: completed}]
+  updateConfig:
+    strategy: blue-green
+    order: stop-first
+    monitor: 0
+    maxSurge: 25%
+    maxUnavailable: 0
+    parallelism: 2
+    delay: 1s
+    progressDeadline: 2m
+    onFailure: pause
+    failureThresholdPercent: 10
+    canarySteps: [5, 50]
+    canaryStabilityWindow: 5m
+    blueGreenGracePeriod: 1h
+    promotion: manual
+---
+apiVersion: warren.io/v1
+kind: Job
+metadata: {name: report}
+spec:
+  image: a
+  volumes: ["data:/data"]
+  dependsOn: {db: started}
+  retries: 2
+  deadline: 1h
+  schedule: 30 2 * * *
+  timeZone: Europe/Berlin
+  overlap: replace
+  missed: skip
+  keep: 3
+  suspended: true
+--- {apiVersion: v1, kind: Job, metadata: {name: once}, spec: {image: a}}
 ---
 apiVersion: warren.io/v1
 kind: Ingress
