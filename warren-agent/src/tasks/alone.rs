@@ -6,11 +6,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_proto::v1::{self, ContainerState, RestartCondition};
-use warren_spec::{HEALTHY_AFTER, backoff};
-
-/// Default delay before the first restart.
-const DELAY: Duration = Duration::from_secs(1);
+use warren_proto::v1::{self, ContainerState};
+use warren_rollout::restart::Exit;
 
 /// A container's consecutive failures and its next restart.
 #[derive(Clone, Copy, Debug, Default)]
@@ -30,28 +27,12 @@ pub(super) struct Alone(BTreeMap<String, Ends>);
 /// Returns the number of failures in a row, including this end, and the delay before the restart; `None` for no
 /// restart.
 fn next(policy: &v1::RestartPolicy, ended: &v1::ContainerStatus, before: u32) -> (u32, Option<Duration>) {
-    let has_failed = match ended.state() {
-        ContainerState::Complete => false,
-        ContainerState::Failed | ContainerState::Rejected => true,
+    if !matches!(ended.state(), ContainerState::Complete | ContainerState::Failed | ContainerState::Rejected) {
         // It was stopped on request, or has not ended.
-        _ => return (0, None),
-    };
-    let time = |at: &pbjson_types::Timestamp| Duration::new(at.seconds.unsigned_abs(), at.nanos.unsigned_abs());
-    let ran = ended.started_at.as_ref().zip(ended.finished_at.as_ref());
-    let was_well = ran.is_some_and(|(from, to)| time(to).saturating_sub(time(from)) >= HEALTHY_AFTER);
-    let failures = match has_failed {
-        false => 0,
-        true if was_well => 1,
-        true => before + 1,
-    };
-    let is_wanted = match policy.condition() {
-        RestartCondition::Any | RestartCondition::Unspecified => true,
-        RestartCondition::OnFailure => has_failed,
-        RestartCondition::Never => false,
-    };
-    let is_given_up = policy.max_attempts > 0 && failures >= policy.max_attempts;
-    let delay = policy.delay.and_then(|delay| Duration::try_from(delay).ok()).unwrap_or(DELAY);
-    (failures, (is_wanted && !is_given_up).then(|| backoff(delay, failures)))
+        return (0, None);
+    }
+    let exit = Exit::new(ended, before);
+    (exit.failures(), exit.restart_after(policy))
 }
 
 impl Alone {
@@ -81,6 +62,8 @@ impl Alone {
 
 #[cfg(test)]
 mod tests {
+    use warren_proto::v1::RestartCondition;
+
     use super::*;
 
     fn ended(state: ContainerState, ran: i64) -> v1::ContainerStatus {
