@@ -80,6 +80,9 @@ impl Error {
             Self::Store(store::Error::Rejected(Rejection::Unknown { field, what })) => {
                 (field.as_str(), format!("there is no {what}"), Cause::UnknownReference)
             }
+            Self::Store(store::Error::Rejected(Rejection::Invalid { field, why })) => {
+                (field.as_str(), why.clone(), Cause::Unspecified)
+            }
             Self::Store(store::Error::Rejected(Rejection::PortTaken { .. })) => {
                 ("spec.ports", self.to_string(), Cause::PortTaken)
             }
@@ -129,7 +132,7 @@ impl From<Error> for Status {
             Error::Store(store::Error::Rejected(Rejection::InUse { .. })) => Self::failed_precondition(message),
             Error::Store(store::Error::Rejected(Rejection::Conflict(_))) => Self::aborted(message),
             Error::Store(store::Error::Rejected(Rejection::NotFound(_))) => Self::not_found(message),
-            Error::Store(store::Error::Rejected(Rejection::Unknown { .. })) => {
+            Error::Store(store::Error::Rejected(Rejection::Unknown { .. } | Rejection::Invalid { .. })) => {
                 error.with_violations(Code::InvalidArgument, &message)
             }
             Error::Store(store::Error::Rejected(Rejection::PortTaken { .. })) => {

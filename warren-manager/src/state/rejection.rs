@@ -24,6 +24,13 @@ pub enum Rejection {
         /// The missing object.
         what: String,
     },
+    /// A field conflicts with other objects.
+    Invalid {
+        /// The field.
+        field: String,
+        /// What is wrong with it.
+        why: String,
+    },
     /// Services or ingresses use the object.
     InUse {
         /// The object.
@@ -52,6 +59,7 @@ impl fmt::Display for Rejection {
             Self::Conflict(what) => write!(f, "{what} was changed by someone else meanwhile: try again"),
             Self::NotFound(what) => write!(f, "there is no {what}"),
             Self::Unknown { field, what } => write!(f, "{field}: there is no {what}"),
+            Self::Invalid { field, why } => write!(f, "{field}: {why}"),
             Self::InUse { what, users } => write!(f, "{what} is in use by {}", users.join(", ")),
             Self::PortTaken { port, service } => write!(f, "port {port} is published by service {service:?}"),
             Self::Claimed(clash) => clash.fmt(f),

@@ -1,0 +1,144 @@
+//! Whether the dependencies of a service or job have reached their conditions.
+
+use std::{fmt, sync::Arc};
+
+use warren_proto::v1::{DependencyCondition, DeploymentPhase, JobRunState, VerdictReason};
+
+use crate::state::{Container, ContainerState, Desired, Mode, Service, State};
+
+/// A dependency that has not reached its condition.
+#[derive(Clone, Debug)]
+pub(crate) struct Unmet {
+    pub(crate) dependency: Arc<Service>,
+    condition: DependencyCondition,
+    /// Whether it will not reach it unless it is changed or run again.
+    pub(crate) has_failed: bool,
+}
+
+impl fmt::Display for Unmet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let goal = match self.condition {
+            DependencyCondition::Started => "start",
+            DependencyCondition::Completed => "complete",
+            DependencyCondition::Ready | DependencyCondition::Unspecified => "be ready",
+        };
+        let (spec, failure) = (&self.dependency.spec, if self.has_failed { ", but it has failed" } else { "" });
+        write!(f, "waits for {} {} to {goal}{failure}", spec.kind().word(), spec.name)
+    }
+}
+
+/// How far a dependency is from its condition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reach {
+    Reached,
+    NotYet,
+    Failed,
+}
+
+/// Returns the first dependency that has failed or, if none has, the first that has not reached its condition.
+pub(crate) fn unmet(state: &State, service: &Service) -> Option<Unmet> {
+    let unmet = service.spec.depends_on.iter().filter_map(|wanted| {
+        let dependency = state.service_named(&service.stack, &wanted.name)?;
+        let (condition, reach) = match (dependency.spec.mode, wanted.condition()) {
+            (Mode::Job, started @ DependencyCondition::Started) => (started, of_job(state, dependency, Reach::Reached)),
+            (Mode::Job, _) => (DependencyCondition::Completed, of_job(state, dependency, Reach::NotYet)),
+            (_, condition) if has_returned(state, dependency, service) => (condition, Reach::Failed),
+            (_, condition) => (condition, of_service(state, dependency, condition)),
+        };
+        let has_failed = reach == Reach::Failed;
+        (reach != Reach::Reached).then(|| Unmet { dependency: Arc::clone(dependency), condition, has_failed })
+    });
+    unmet.min_by_key(|unmet| !unmet.has_failed)
+}
+
+/// Returns the dependency that holds up a first start, a deployment or a run.
+pub(crate) fn holding_up(state: &State, service: &Service) -> Option<Unmet> {
+    unmet(state, service).filter(|_| match (service.spec.mode, state.deployment(&service.id)) {
+        (Mode::Job, _) => state.latest_run(&service.id).is_some_and(|run| run.is_active() && run.attempts.is_empty()),
+        (Mode::Replicated(0), _) => false,
+        (_, Some(it)) if it.is_active() => it.phase == DeploymentPhase::Waiting,
+        _ => state.containers_of(&service.id).next().is_none(),
+    })
+}
+
+fn of_job(state: &State, job: &Service, while_running: Reach) -> Reach {
+    match state.job_state(job) {
+        JobRunState::Succeeded => Reach::Reached,
+        JobRunState::Running => while_running,
+        JobRunState::Failed | JobRunState::Stopped => Reach::Failed,
+        JobRunState::Pending | JobRunState::Unspecified => Reach::NotYet,
+    }
+}
+
+/// Whether a dependency was rolled back during the deployment of a service, which may need the abandoned version.
+fn has_returned(state: &State, dependency: &Service, service: &Service) -> bool {
+    let both = state.deployment(&dependency.id).zip(state.deployment(&service.id));
+    both.is_some_and(|(theirs, own)| own.is_active() && theirs.restores.is_some() && theirs.started_at > own.started_at)
+}
+
+/// One container is enough to be started or ready, so that a replica without a node does not hold up a whole stack.
+fn of_service(state: &State, service: &Service, condition: DependencyCondition) -> Reach {
+    let own = state.containers_of(&service.id).map(Arc::as_ref);
+    let current: Vec<_> =
+        own.filter(|it| it.revision.number == service.generation && it.desired == Desired::Running).collect();
+    let completed = current.iter().filter(|it| it.status.state == ContainerState::Complete).count();
+    let deployment = state.active_deployment(&service.id);
+    let is_overdue = deployment.and_then(|it| it.failure()).is_some_and(|it| it.reason() == VerdictReason::Deadline);
+    let is_idle = !current.iter().any(|it| it.is_live());
+    let is_reached = match (condition, service.spec.mode) {
+        (_, Mode::Replicated(0)) => true,
+        (DependencyCondition::Completed, Mode::Replicated(replicas)) => completed >= replicas as usize,
+        (DependencyCondition::Completed, _) => completed > 0 && is_idle,
+        (DependencyCondition::Started, _) => {
+            completed > 0 || current.iter().any(|it| it.status.state == ContainerState::Running)
+        }
+        (DependencyCondition::Ready | DependencyCondition::Unspecified, _) => {
+            current.iter().any(|it| it.status.serves()) && deployment.is_none()
+        }
+    };
+    let is_final = |it: &&Container| it.exit().restart_after(&service.spec.restart).is_none();
+    match is_reached {
+        true => Reach::Reached,
+        false if is_idle && current.iter().filter(|it| it.status.state.is_failure()).any(is_final) => Reach::Failed,
+        false if is_overdue => Reach::Failed,
+        false => Reach::NotYet,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_proto::v1;
+
+    use super::*;
+    use crate::{
+        clock::Timestamp,
+        state::{
+            Change, Rollback,
+            tests::{apply, container, founded, node, observe, put, service},
+        },
+    };
+
+    #[test]
+    fn a_service_waits_for_the_version_of_its_dependency_that_came_with_it() {
+        let (mut state, mut db, mut web) = (founded(), service("d", "db", 1), service("w", "web", 1));
+        web.spec.depends_on = vec![v1::Dependency { name: "db".to_owned(), condition: 0 }];
+        let wait = |state: &State, web: &Service| unmet(state, web).map(|it| it.to_string()).unwrap_or_default();
+        apply(&mut state, [Change::PutNode(Box::new(node("n", 1, 1))), put(db.clone()), put(web.clone())]);
+        assert_eq!(wait(&state, &web), "waits for service db to be ready");
+        for (id, service) in [("d1", &db), ("w1", &web)] {
+            let create = Change::CreateContainer(Box::new(container(id, service, 1, 1)));
+            let assign = Change::Assign { id: id.into(), node: "n".into(), at: Timestamp(1) };
+            apply(&mut state, [create, assign, observe(id, "n", ContainerState::Running, 2)]);
+        }
+        assert_eq!(wait(&state, &web), "");
+        for service in [&mut db, &mut web] {
+            service.generation += 1;
+            Arc::make_mut(&mut service.spec.container).image = "next".to_owned();
+            apply(&mut state, [put(service.clone())]);
+        }
+        assert_eq!(wait(&state, &web), "waits for service db to be ready");
+        let back = Rollback { service: db.id, generation: 2, to: 1, verdict: None, at: Timestamp(9000) };
+        apply(&mut state, [Change::RollBack(back)]);
+        assert_eq!(wait(&state, &web), "waits for service db to be ready, but it has failed");
+    }
+}
