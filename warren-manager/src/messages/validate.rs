@@ -3,6 +3,8 @@
 mod certificate;
 mod container;
 mod ingress;
+mod job;
+mod rollout;
 
 use std::{
     borrow::Cow,
@@ -161,6 +163,7 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
     let Some(mut spec) = spec else { return invalid("spec", "is missing") };
     let mut faults = Faults::default();
     faults.take(service_name(&spec.name));
+    faults.take(job::check(&spec));
     if let Some(v1::service_spec::Mode::Replicated(v1::Replicated { replicas })) = spec.mode
         && !(0..=MAX_REPLICAS).contains(&replicas)
     {
@@ -184,7 +187,7 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
     let (restart, update) = (spec.restart.get_or_insert_default(), spec.update_config.get_or_insert_default());
     faults.take(timeout("spec.lost_after", &mut spec.lost_after));
     faults.take(timeout("spec.drain_delay", &mut spec.drain_delay));
-    faults.take(timeout("spec.update_config.monitor", &mut update.monitor));
+    faults.take(rollout::update_config(update));
     spec.container = Some(faults.take(container));
     faults.take(resources(spec.resources.unwrap_or_default()));
     faults.take(known::<v1::RestartCondition>("spec.restart.condition", restart.condition));
@@ -192,7 +195,8 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
     faults.take(ports);
     faults.take(known::<v1::EndpointMode>("spec.endpoint_mode", spec.endpoint_mode));
     faults.take(constraints(&spec.constraints));
-    faults.take(known::<v1::UpdateOrder>("spec.update_config.order", update.order));
+    faults.take(spec.placement.iter().try_for_each(rollout::placement));
+    faults.take(rollout::depends_on(&spec.depends_on));
     faults.take(allow_from(&spec.allow_from));
     faults.end()?;
     with_defaults(spec).try_into().map_err(|why: &str| Invalid::new("spec.constraints", why))

@@ -16,8 +16,6 @@ use warren_proto::{fields, v1};
 
 use super::{Constraint, OLDEST_WRITTEN_SCHEMA, Resources};
 
-const RESTART_DELAY: Duration = Duration::from_secs(1);
-
 /// The desired state of a service: a validated [`v1::ServiceSpec`], to which it dereferences.
 ///
 /// The parts that planners need parsed, or that revisions share, are moved out of the message into the fields that hide
@@ -43,12 +41,17 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
 
     fn try_from(mut rest: v1::ServiceSpec) -> Result<Self, Self::Error> {
         let mut restart = rest.restart.take().unwrap_or_default();
-        or_default(&mut restart.condition, v1::RestartCondition::Any);
-        restart.delay.get_or_insert(RESTART_DELAY.into());
+        let (mode, condition) = match rest.mode.take() {
+            _ if rest.job.is_some() => (Mode::Job, v1::RestartCondition::Never),
+            mode => (mode.map_or(Mode::Replicated(1), Mode::from), v1::RestartCondition::Any),
+        };
+        or_default(&mut restart.condition, condition);
+        restart.delay.get_or_insert(warren_rollout::restart::DELAY.into());
         rest.lost_after.take_if(|after| duration(after).is_zero());
         rest.update_config.take_if(|config| *config == v1::UpdateConfig::default());
+        rest.placement.take_if(|placement| *placement == v1::Placement::default());
         Ok(Self {
-            mode: rest.mode.take().map_or(Mode::Replicated(1), Mode::from),
+            mode,
             container: Arc::new(rest.container.take().unwrap_or_default()),
             resources: rest.resources.take().unwrap_or_default().into(),
             restart,
@@ -77,10 +80,10 @@ impl ServiceSpec {
     #[must_use]
     pub fn to_proto(&self) -> v1::ServiceSpec {
         v1::ServiceSpec {
-            mode: Some(self.mode.into()),
+            mode: self.mode.into(),
             container: Some(v1::ContainerSpec::clone(&self.container)),
             resources: Some(self.resources.into()),
-            restart: Some(self.restart),
+            restart: (self.mode != Mode::Job).then_some(self.restart),
             constraints: self.constraints.iter().map(ToString::to_string).collect(),
             ..self.rest.clone()
         }
@@ -155,6 +158,8 @@ pub enum Mode {
     Replicated(u32),
     /// One on every node.
     Global,
+    /// One for each run of a job.
+    Job,
 }
 
 impl Mode {
@@ -163,6 +168,7 @@ impl Mode {
         match self {
             Self::Replicated(replicas) => (1..=replicas).contains(&slot),
             Self::Global => slot == 0,
+            Self::Job => slot > 0,
         }
     }
 }
@@ -176,11 +182,14 @@ impl From<v1::service_spec::Mode> for Mode {
     }
 }
 
-impl From<Mode> for v1::service_spec::Mode {
+impl From<Mode> for Option<v1::service_spec::Mode> {
     fn from(mode: Mode) -> Self {
         match mode {
-            Mode::Replicated(replicas) => Self::Replicated(v1::Replicated { replicas: replicas.into() }),
-            Mode::Global => Self::Global(v1::Global {}),
+            Mode::Replicated(replicas) => {
+                Some(v1::service_spec::Mode::Replicated(v1::Replicated { replicas: replicas.into() }))
+            }
+            Mode::Global => Some(v1::service_spec::Mode::Global(v1::Global {})),
+            Mode::Job => None,
         }
     }
 }
@@ -190,6 +199,7 @@ impl fmt::Display for Mode {
         match self {
             Self::Replicated(replicas) => write!(f, "{replicas}"),
             Self::Global => f.write_str("global"),
+            Self::Job => f.write_str("job"),
         }
     }
 }

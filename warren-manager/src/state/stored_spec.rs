@@ -66,7 +66,7 @@ impl Serialize for ServiceSpec {
         if self.since().is_some_and(|(schema, _)| schema >= SCHEMA_17) {
             return self.to_proto().serialize(serializer);
         }
-        let update = self.update_config.unwrap_or_default();
+        let update = self.update_config.clone().unwrap_or_default();
         let frozen = FrozenSpec {
             name: self.name.clone(),
             labels: self.labels.clone(),
@@ -107,7 +107,7 @@ impl<'de> Deserialize<'de> for ServiceSpec {
         let mut message = v1::ServiceSpec {
             name: frozen.name,
             labels: frozen.labels,
-            mode: Some(frozen.mode.into()),
+            mode: frozen.mode.into(),
             container: Some(Arc::unwrap_or_clone(frozen.container)),
             resources: Some(frozen.resources.into()),
             ports: frozen.ports,

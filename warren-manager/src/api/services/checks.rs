@@ -25,6 +25,8 @@ pub(in crate::api) fn check(
     before: Option<&ServiceSpec>,
 ) -> Result<(), Error> {
     check_schema(state, spec)?;
+    check_kind(state, stack, spec, before)?;
+    check_strategy(state, stack, spec)?;
     check_variables(context, state, stack, spec)?;
     check_names(state, stack, spec, before)?;
     check_hostname(state, stack, spec, before)?;
@@ -36,6 +38,25 @@ pub(in crate::api) fn check(
 fn check_schema(state: &State, spec: &ServiceSpec) -> Result<(), Error> {
     match spec.since() {
         Some((since, field)) if state.schema() < since => Err(Invalid::unsupported(field).into()),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a service does not take the place of a job, or the other way round.
+fn check_kind(state: &State, stack: &Stack, spec: &ServiceSpec, before: Option<&ServiceSpec>) -> Result<(), Invalid> {
+    let known = before.or_else(|| state.service_named(stack, &spec.name).map(|known| &known.spec));
+    let Some(known) = known.filter(|known| known.kind() != spec.kind()) else { return Ok(()) };
+    let (was, is) = (known.kind().word(), spec.kind().word());
+    Err(Invalid::new("spec.name", format!("{:?} is a {was}, which cannot become a {is}", known.name)))
+}
+
+/// Checks that old and new containers can run side by side if the strategy needs that.
+fn check_strategy(state: &State, stack: &Stack, spec: &ServiceSpec) -> Result<(), Invalid> {
+    match state.stops_first(stack, spec) {
+        Some(why) if spec.update_policy().strategy != v1::DeploymentStrategy::Rolling => {
+            let why = format!("must be rolling, because old and new containers cannot run side by side: {why}");
+            Err(Invalid::new("spec.update_config.strategy", why))
+        }
         _ => Ok(()),
     }
 }
