@@ -5,14 +5,18 @@
 //! transactions are applied.
 
 mod certificates;
+mod change;
 mod claims;
 mod clash;
 mod cluster;
 mod constraints;
 mod containers;
+mod dependencies;
+mod deployments;
 mod events;
 mod ingresses;
 mod issuers;
+mod jobs;
 mod machine;
 mod managers;
 mod network;
@@ -23,15 +27,19 @@ mod rejection;
 mod resources;
 mod revise;
 mod revisions;
+mod rollback;
 mod secrets;
 mod services;
 mod snapshot;
 mod spec;
+mod stack_history;
 mod stacks;
 mod stored_spec;
 mod table;
 mod transaction;
+mod update_policy;
 mod usage;
+mod values;
 mod volumes;
 
 #[cfg(test)]
@@ -39,13 +47,17 @@ pub(crate) mod tests;
 
 pub(crate) use certificates::is_in_wildcard;
 pub use certificates::{Certification, TlsCertificate};
+pub use change::Change;
 pub use clash::Clash;
 pub use cluster::{Cluster, Rotation, RotationPhase, Sealed, SealedAuthority};
 pub use constraints::{Constraint, NodeAttribute};
 use containers::SlotKey;
 pub use containers::{Container, ContainerChange, ContainerState, Desired, NewContainer, Readiness, Status, Timing};
+use deployments::Trigger;
+pub use deployments::{Deployment, DeploymentProgress, DeploymentStage};
 pub use events::{Actor, Event, Origin};
 pub use ingresses::Ingress;
+pub use jobs::{JobChange, Run, RunOutcome};
 pub use machine::{Machine, encode};
 pub use managers::{JoinToken, Manager, TokenRole};
 use network::Numbers;
@@ -56,17 +68,21 @@ use queues::QueueKey;
 pub use rejection::Rejection;
 pub use resources::{Amounts, Resources};
 pub use revisions::Revision;
+pub use rollback::Rollback;
 pub use secrets::Secret;
-pub(crate) use secrets::{kind_name, needed_secrets};
+pub(crate) use secrets::{kind_name, needed_secrets, secret_mounts, secret_mounts_mut};
 pub use services::Service;
 use spec::node_ports;
 pub use spec::{Mode, ServiceSpec};
 pub(crate) use spec::{duration, protocol_name, tcp_ports, with_defaults};
+pub(crate) use stack_history::{RecordedObject, RecordedObjects, RecordedValue, StackRevision};
+pub use stack_history::{RevisionSource, StackChange};
 pub use stacks::Object;
 pub use table::{Expected, Record, Table};
-pub use transaction::{Change, Reply, Transaction};
-pub use volumes::Volume;
+pub use transaction::{Reply, Transaction};
+pub(crate) use update_policy::{Allowance, RollingBounds, UpdatePolicy};
 pub(crate) use volumes::needed_volumes;
+pub use volumes::{TransferState, TransferStep, Volume};
 
 use std::sync::Arc;
 
@@ -74,7 +90,10 @@ use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 use warren_spec::Stack;
 
-use crate::ids::{ContainerId, NodeId, OperatorId, ServiceId, VolumeId};
+use crate::{
+    clock::Timestamp,
+    ids::{ContainerId, NodeId, OperatorId, ServiceId, VolumeId},
+};
 
 /// Container changes kept for watchers. A watcher that is further behind must list all containers again.
 const HISTORY: usize = 10_000;
@@ -82,7 +101,7 @@ const HISTORY: usize = 10_000;
 const DELETED_VOLUMES: usize = 1000;
 /// Events kept.
 const EVENTS: usize = 10_000;
-/// Latest revisions of a service that are kept even if no container uses them.
+/// Latest revisions of a service or stack that are kept even if no container uses them.
 const KEPT_REVISIONS: usize = 10;
 /// Request ids remembered, so that a repeated request is applied only once.
 const REQUESTS: usize = 10_000;
@@ -102,6 +121,12 @@ pub struct State {
     revisions: OrdMap<(ServiceId, u64), Arc<Revision>>,
     #[serde(skip)]
     containers: OrdMap<ContainerId, Arc<Container>>,
+    /// The deployments to the kept revisions.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty", with = "deployments::stored")]
+    deployments: OrdMap<(ServiceId, u64), Arc<Deployment>>,
+    /// The runs of each job.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    runs: OrdMap<ServiceId, jobs::Runs>,
     secrets: Table<Secret>,
     volumes: Table<Volume>,
     /// The most recently deleted volumes, with the revision of the deletion, so that nodes delete their data.
@@ -122,6 +147,12 @@ pub struct State {
     /// Ids of the objects that an `Apply` has had, which a later one may prune.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     applied: OrdSet<String>,
+    /// The latest revisions of each stack, oldest first.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    stack_histories: OrdMap<Stack, Vec<Arc<StackRevision>>>,
+    /// Values of secrets and configs that only revisions still need.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    earlier_values: values::EarlierValues,
     /// During a CA rotation: digest of the trust bundle that each member has confirmed.
     #[serde(default)]
     certified: OrdMap<String, String>,
@@ -152,6 +183,8 @@ pub struct State {
     by_service: OrdMap<(ServiceId, ContainerId), Arc<Container>>,
     #[serde(skip)]
     by_node: OrdSet<(NodeId, ContainerId)>,
+    #[serde(skip)]
+    active_deployments: OrdMap<ServiceId, Arc<Deployment>>,
     /// Number of containers that use each revision.
     #[serde(skip)]
     users: OrdMap<(ServiceId, u64), usize>,
@@ -175,6 +208,12 @@ pub struct State {
     /// Changes up to this revision are no longer in the history.
     #[serde(skip)]
     forgotten: u64,
+    /// While a change is applied: the time of its transaction's origin, unless the change sets its own.
+    #[serde(skip)]
+    at: Timestamp,
+    /// While a change is applied: its further events.
+    #[serde(skip)]
+    emitted: Vec<events::EventDraft>,
 }
 
 /// Version of the layout of states and transactions.

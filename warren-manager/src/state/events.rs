@@ -1,15 +1,15 @@
 //! Events: the most recent changes, each with its actor and time.
 
-use std::sync::Arc;
+use std::{mem, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use warren_spec::Stack;
 
-use super::{EVENTS, State};
+use super::{EVENTS, Rejection, State};
 use crate::clock::Timestamp;
 
-/// The caller that made a change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The caller that made a change. The default stands for the cluster itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Actor {
     /// `root`, an operator's name, or the id of a node or manager; empty for a caller without a certificate.
     pub id: String,
@@ -91,6 +91,26 @@ impl State {
     /// Returns the most recent events, oldest first.
     pub fn events(&self) -> impl DoubleEndedIterator<Item = &Arc<Event>> {
         self.events.iter()
+    }
+
+    /// Adds an event to the change that is being applied. It is recorded for the control loops too.
+    pub(super) fn emit(&mut self, draft: EventDraft) {
+        self.emitted.push(draft);
+    }
+
+    /// Ends a change: records its own event if a caller has made it, and then those that it has emitted.
+    pub(super) fn record_change(&mut self, own: Option<EventDraft>, origin: Option<&Origin>) -> Result<(), Rejection> {
+        if let Some((draft, origin)) = own.zip(origin) {
+            let event = draft.event(self.revision, origin.clone());
+            self.record_issuer(&event)?;
+            self.record(event);
+        }
+        let at = mem::take(&mut self.at);
+        for draft in mem::take(&mut self.emitted) {
+            let actor = origin.map(|origin| origin.actor.clone()).unwrap_or_default();
+            self.record(draft.event(self.revision, Origin { actor, at }));
+        }
+        Ok(())
     }
 
     /// Adds an event, and drops the oldest ones beyond [`EVENTS`].

@@ -7,8 +7,8 @@ use warren_proto::{fields, v1};
 use warren_spec::Stack;
 
 use super::{
-    DRAINING, Expected, Record, Rejection, SCHEMA_17, ServiceSpec, State, Table, events::EventDraft, kind_name,
-    needed_secrets, needed_volumes,
+    DRAINING, Expected, Record, Rejection, SCHEMA_17, ServiceSpec, State, Table, Trigger, events::EventDraft,
+    kind_name, needed_secrets, needed_volumes,
 };
 use crate::{clock::Timestamp, ids::ServiceId};
 
@@ -72,11 +72,12 @@ impl Record for Service {
         let hostname = Some(&self.spec.container.hostname).filter(|hostname| !hostname.is_empty());
         keys.extend(hostname.map(|hostname| format!("hostname {}", self.stack.qualify(hostname))));
         keys.extend(warren_spec::slot(&self.spec.name).map(|(name, _)| format!("slot {}", self.stack.qualify(name))));
+        keys.extend(self.spec.depends_on.iter().map(|dependency| dependant_key(&self.stack, &dependency.name)));
         keys
     }
 
     fn label(&self) -> String {
-        format!("service {:?}", self.qualified_name())
+        format!("{} {:?}", self.spec.kind().word(), self.qualified_name())
     }
 
     fn version(&self) -> u64 {
@@ -100,6 +101,11 @@ pub(super) fn is_on_all_nodes(port: &v1::Port) -> bool {
 /// Returns the key of the services that publish a port in this way.
 pub(super) fn port_key(number: u32, is_on_all_nodes: bool) -> String {
     format!("port {number} {is_on_all_nodes}")
+}
+
+/// Returns the key of the services that depend on the one with this name.
+pub(super) fn dependant_key(stack: &Stack, name: &str) -> String {
+    format!("after {}", stack.qualify(name))
 }
 
 /// Why a container is stopped before the one that replaces it is started.
@@ -150,9 +156,14 @@ pub(super) fn differences(old: &ServiceSpec, new: &ServiceSpec) -> String {
 }
 
 impl State {
-    /// All services, by id.
+    /// All services and jobs, by id.
     pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.services.values()
+    }
+
+    /// All services that are not jobs, by id.
+    pub(crate) fn services_without_jobs(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.services().filter(|service| service.spec.job.is_none())
     }
 
     /// A service by id.
@@ -200,7 +211,7 @@ impl State {
     /// Returns why a new container cannot run beside the one that it replaces. If both write to the same files, the
     /// service must explicitly allow this.
     pub(crate) fn stops_first<'a>(&self, stack: &Stack, spec: &'a ServiceSpec) -> Option<StopFirst<'a>> {
-        let by_order = match spec.update_config.unwrap_or_default().order() {
+        let by_order = match spec.update_config.as_ref().map(v1::UpdateConfig::order).unwrap_or_default() {
             v1::UpdateOrder::StartFirst => None,
             v1::UpdateOrder::StopFirst => Some(StopFirst::Requested),
             v1::UpdateOrder::Unspecified => spec.written_mount().map(|mount| match mount.r#type() {
@@ -249,16 +260,28 @@ impl State {
     }
 
     pub(super) fn put_service(&mut self, service: &Service, expected: Expected) -> Result<EventDraft, Rejection> {
+        self.write_service(service, expected, Trigger::Change)
+    }
+
+    /// Stores a service. `trigger` is that of the deployment, if the writer has raised its generation.
+    pub(super) fn write_service(
+        &mut self,
+        service: &Service,
+        expected: Expected,
+        trigger: Trigger,
+    ) -> Result<EventDraft, Rejection> {
         let known = self.services.check(service, expected)?;
         self.check_references(service, known.as_ref().map(|known| &*known.spec.container))?;
+        self.check_versions(service)?;
+        let kind = service.spec.kind().word();
         let draft = match &known {
             Some(known) => {
                 let words = differences(&known.spec, &service.spec);
-                EventDraft::new("service.updated", &service.id, &service.spec.name, words)
+                EventDraft::new(format!("{kind}.updated"), &service.id, &service.spec.name, words)
             }
             None => {
                 let words = format!("image {}", service.spec.container.image);
-                EventDraft::new("service.created", &service.id, &service.spec.name, words)
+                EventDraft::new(format!("{kind}.created"), &service.id, &service.spec.name, words)
             }
         };
         let draft = draft.in_stack(&service.stack);
@@ -272,9 +295,16 @@ impl State {
                 taken.ok_or_else(|| Rejection::Exhausted("virtual address for another service".to_owned()))?
             }
         };
+        let previous = known.as_ref().map(|known| known.generation);
+        let trigger = if previous == Some(service.generation) { Trigger::InPlace } else { trigger };
         self.revise(known.as_deref(), &mut service);
+        let previous = previous.filter(|previous| *previous != service.generation);
         let id = service.id.clone();
+        self.revise_runs(known.as_deref(), &service);
         self.services.put(service, self.revision);
+        if let Some(previous) = previous {
+            self.open_deployment(&id, previous, trigger);
+        }
         self.prune_revisions(&id);
         Ok(draft)
     }
@@ -292,8 +322,10 @@ impl State {
             self.set_ports_and_constraints(id, &ports, &[], !ports.is_empty());
         }
         self.virtual_addresses.taken.remove(&known.virtual_index);
+        self.runs.remove(id);
         self.services.remove(id)?;
         self.prune_revisions(id);
-        Ok(EventDraft::new("service.deleted", id, &known.spec.name, "").in_stack(&known.stack))
+        let kind = format!("{}.deleted", known.spec.kind().word());
+        Ok(EventDraft::new(kind, id, &known.spec.name, "").in_stack(&known.stack))
     }
 }

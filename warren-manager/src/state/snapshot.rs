@@ -66,6 +66,7 @@ impl State {
         let mut state: Self = serde_json::from_slice(bytes).map_err(damaged)?;
         let stored: StoredContainers = serde_json::from_slice(bytes).map_err(damaged)?;
         state.schema = Schema(schema.max(OLDEST_WRITTEN_SCHEMA));
+        state.index_deployments();
         state.subnets.taken = state.nodes.values().map(|node| node.subnet_index).collect();
         state.virtual_addresses.taken = state.services.values().map(|service| service.virtual_index).collect();
         for revision in stored.revisions.into_iter().rev() {

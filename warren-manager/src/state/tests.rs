@@ -20,7 +20,7 @@ pub(crate) fn founded() -> State {
 pub(crate) fn service(id: &str, name: &str, replicas: u32) -> Service {
     let spec = v1::ServiceSpec {
         name: name.to_owned(),
-        mode: Some(Mode::Replicated(replicas).into()),
+        mode: Mode::Replicated(replicas).into(),
         container: Some(v1::ContainerSpec { image: "demo".to_owned(), ..Default::default() }),
         ..Default::default()
     };
