@@ -6,6 +6,7 @@ mod draining;
 pub(crate) mod pace;
 mod relay;
 mod reports;
+mod samples;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -32,8 +33,9 @@ use crate::{
 use assignments::Assigned;
 use directory::Directory;
 pub(crate) use draining::Confirmations;
-pub(crate) use relay::Relay;
+pub(crate) use relay::{Relay, TransferCall};
 use reports::Reports;
+pub(crate) use samples::SampleCollector;
 
 /// Capacity of the queue of messages to one agent.
 const QUEUE: usize = 16;
@@ -360,6 +362,7 @@ fn wrap(message: manager_message::Message) -> v1::ManagerMessage {
 impl dispatcher_server::Dispatcher for Dispatcher {
     type SessionStream = ReceiverStream<Result<v1::ManagerMessage, Status>>;
     type ServeExecStream = ReceiverStream<Result<v1::ExecRequest, Status>>;
+    type ServeTransferStream = ReceiverStream<Result<v1::ServeTransferResponse, Status>>;
 
     async fn upload_logs(
         &self,
@@ -382,6 +385,13 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         request: Request<Streaming<v1::ServeExecRequest>>,
     ) -> Result<Response<Self::ServeExecStream>, Status> {
         Ok(Response::new(self.relay.serve_exec(request).await?))
+    }
+
+    async fn serve_transfer(
+        &self,
+        request: Request<Streaming<v1::ServeTransferRequest>>,
+    ) -> Result<Response<Self::ServeTransferStream>, Status> {
+        Ok(Response::new(self.relay.serve_transfer(request).await?))
     }
 
     async fn renew_lease(
@@ -442,7 +452,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         };
         // The queue is empty, so this does not block.
         let _ = to.send(Ok(wrap(manager_message::Message::Welcome(welcome)))).await;
-        if let Some(before) = self.relay.opened(&node, to.clone()) {
+        if let Some(before) = self.relay.opened(&node, to.clone(), hello.supports_transfers) {
             // The connection of the earlier session is broken, which was not detected yet; or another machine runs with
             // a copy of this one's data directory.
             let _ = before.try_send(Err(Status::aborted(

@@ -5,11 +5,13 @@ pub mod acme;
 mod certificates;
 mod cluster;
 mod containers;
+mod deployments;
 pub mod digests;
 mod events;
 mod exec;
 mod health;
 mod ingresses;
+mod jobs;
 mod layer;
 mod lock;
 mod logs;
@@ -29,26 +31,28 @@ mod volumes;
 use std::sync::Arc;
 
 use warren_proto::v1::{
-    certificates_server::CertificatesServer, cluster_server::ClusterServer, containers_server::ContainersServer,
-    dispatcher_server::DispatcherServer, events_server::EventsServer, exec_server::ExecServer,
-    ingresses_server::IngressesServer, lock_server::LockServer, logs_server::LogsServer, nodes_server::NodesServer,
-    operators_server::OperatorsServer, raft_server::RaftServer, secrets_server::SecretsServer,
-    services_server::ServicesServer, stacks_server::StacksServer, stats_server::StatsServer,
-    volumes_server::VolumesServer,
+    self, certificates_server::CertificatesServer, cluster_server::ClusterServer, containers_server::ContainersServer,
+    deployments_server::DeploymentsServer, dispatcher_server::DispatcherServer, events_server::EventsServer,
+    exec_server::ExecServer, ingresses_server::IngressesServer, jobs_server::JobsServer, lock_server::LockServer,
+    logs_server::LogsServer, nodes_server::NodesServer, operators_server::OperatorsServer, raft_server::RaftServer,
+    secrets_server::SecretsServer, services_server::ServicesServer, stacks_server::StacksServer,
+    stats_server::StatsServer, volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
 };
 
 pub(crate) use ingresses::problems::export as export_certificates;
 pub use layer::MetricsLayer;
+pub(crate) use volumes::transfers::Transfers;
 
 pub use crate::error::{Error, status};
 use crate::{
     access::peers::MAX_MESSAGE,
-    agents::{Dispatcher, Relay},
+    agents::{Confirmations, Dispatcher, Relay},
     api::digests::DigestResolver,
     clock::Environment,
-    control::liveness::Liveness,
-    messages::validate::Policy,
+    control::{liveness::Liveness, verdict::Verdicts},
+    messages::{convert, validate::Policy},
     metrics::ManagerMetrics,
+    state::{Service, State},
     store::Store,
     telemetry::feed::Feed,
     trust::vault::Vault,
@@ -71,6 +75,32 @@ pub struct Context {
     pub registries: Arc<dyn DigestResolver>,
     /// Decrypts secrets.
     pub vault: Vault,
+    /// Which changes of the network directory the nodes have applied.
+    pub(crate) confirmations: Confirmations,
+    /// How the new containers of deployments compare with the old ones.
+    pub(crate) verdicts: Verdicts,
+}
+
+impl Context {
+    /// Converts a service for a response. A deployment that is being judged has the verdict of this moment, unless the
+    /// stored one says more.
+    fn show(&self, service: &Service, state: &State) -> v1::Service {
+        let mut shown = convert::service(service, state, |node| self.liveness.health(node));
+        if let Some((stored, shown)) = state.deployment(&service.id).zip(shown.deployment.as_mut())
+            && stored.is_judged()
+            && stored.failure().is_none_or(|failure| failure.reason() != v1::VerdictReason::Deadline)
+        {
+            let live = self.verdicts.of(state, stored);
+            shown.verdict = shown.verdict.take().into_iter().chain([live]).max_by_key(v1::Verdict::outcome);
+        }
+        // The reason for a rollback is in the deployment that it has ended.
+        if let Some((undone, shown)) = state.deployments_of(&service.id).nth_back(1).zip(shown.deployment.as_mut())
+            && undone.phase == v1::DeploymentPhase::RolledBack
+        {
+            shown.message = format!("revision {} was {}; {}", undone.to, undone.message(), shown.message);
+        }
+        shown
+    }
 }
 
 /// Maximum size in bytes of a request that may contain a secret. It is well above a secret's own limit, so that a
@@ -95,20 +125,26 @@ const MAX_NEWCOMER: usize = 64 << 10;
 
 /// All services of the API.
 #[must_use]
-pub(crate) fn router(context: &Context, dispatcher: Dispatcher, relay: Relay, feed: Feed) -> tonic::service::Routes {
+pub(crate) fn router(
+    context: &Context,
+    dispatcher: Dispatcher,
+    relay: Relay,
+    transfers: Transfers,
+    feed: Feed,
+) -> tonic::service::Routes {
     let mut routes = tonic::service::Routes::builder();
     let (health_reporter, health) = tonic_health::server::health_reporter();
     // The empty service name, which stands for the whole server, is reported as serving from the start.
     drop(health_reporter);
     let applier = stacks::applier::Applier::new(context.clone());
+    let services = services::Services(context.clone(), applier.clone());
     routes
-        .add_service(
-            ServicesServer::new(services::Services(context.clone(), dispatcher.confirmations(), applier.clone()))
-                .max_decoding_message_size(MAX_SECRET_REQUEST),
-        )
+        .add_service(DeploymentsServer::new(deployments::Deployments(context.clone(), services.clone())))
+        .add_service(ServicesServer::new(services).max_decoding_message_size(MAX_SECRET_REQUEST))
         .add_service(
             StacksServer::new(stacks::Stacks(context.clone(), applier)).max_decoding_message_size(MAX_APPLY_REQUEST),
         )
+        .add_service(JobsServer::new(jobs::Jobs(context.clone())).max_decoding_message_size(MAX_SECRET_REQUEST))
         .add_service(ContainersServer::new(containers::Containers(context.clone())))
         .add_service(NodesServer::new(nodes::Nodes::new(context.clone())))
         .add_service(
@@ -118,6 +154,7 @@ pub(crate) fn router(context: &Context, dispatcher: Dispatcher, relay: Relay, fe
         .add_service(ExecServer::new(exec::Exec(context.clone(), relay.clone())))
         .add_service(StatsServer::new(stats::Stats(context.clone(), relay)))
         .add_service(VolumesServer::new(volumes::Volumes(context.clone())))
+        .add_service(VolumeTransfersServer::new(transfers))
         .add_service(IngressesServer::new(ingresses::Ingresses(context.clone())))
         .add_service(
             CertificatesServer::new(certificates::Certificates(context.clone()))

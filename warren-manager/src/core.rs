@@ -11,7 +11,7 @@ use warren_telemetry::{Checks, Meters};
 
 pub use crate::trust::founding::{Founding, Networks};
 use crate::{
-    agents::{Dispatcher, Relay},
+    agents::{Dispatcher, Relay, SampleCollector},
     api::{
         self, Context, MetricsLayer,
         acme::{self, Issuer},
@@ -22,6 +22,7 @@ use crate::{
         controller::Controller,
         liveness::{self, Liveness},
         scheduler::Explanations,
+        verdict::Verdicts,
     },
     ids,
     messages::validate::Policy,
@@ -150,16 +151,6 @@ impl Core {
         let leads = leadership(&raft, liveness.clone(), shutdown.clone());
         let collected = Collected::default();
         telemetry::export(meters, &store, &collected, &liveness, &metrics);
-        let context = Context {
-            store: store.clone(),
-            liveness: liveness.clone(),
-            metrics: Arc::clone(&metrics),
-            environment: Arc::clone(&environment),
-            policy: settings.policy,
-            registries: settings.registries,
-            vault: settings.vault.clone(),
-        };
-        api::export_certificates(meters, &context);
         let explanations = Explanations::default();
         let feed =
             Feed::new(store.clone(), liveness.clone(), Arc::clone(&metrics), leads.clone(), explanations.clone());
@@ -169,17 +160,45 @@ impl Core {
             liveness.clone(),
             collected,
             Arc::clone(&metrics),
-            settings.vault,
+            settings.vault.clone(),
             relay.clone(),
             leads.clone(),
         );
-        let issuer = Issuer::new(context.clone(), dispatcher.confirmations(), leads);
-        let routes = api::router(&context, dispatcher, relay, feed.clone());
+        let verdicts = Verdicts::default();
+        let context = Context {
+            store: store.clone(),
+            liveness: liveness.clone(),
+            metrics: Arc::clone(&metrics),
+            environment: Arc::clone(&environment),
+            policy: settings.policy,
+            registries: settings.registries,
+            vault: settings.vault,
+            confirmations: dispatcher.confirmations(),
+            verdicts: verdicts.clone(),
+        };
+        api::export_certificates(meters, &context);
+        let transfers = api::Transfers::new(context.clone(), relay.clone(), leads.clone());
+        let issuer = Issuer::new(context.clone(), leads.clone());
+        let routes = api::router(&context, dispatcher, relay.clone(), transfers.clone(), feed.clone());
         let tasks = TaskTracker::new();
-        let controller =
-            Controller::new(store.clone(), liveness.clone(), Arc::clone(&metrics), environment, explanations);
+        let collector = SampleCollector {
+            store: store.clone(),
+            relay,
+            verdicts: verdicts.clone(),
+            environment: Arc::clone(&environment),
+        };
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(collector.run(leads)));
+        let controller = Controller::new(
+            store.clone(),
+            liveness.clone(),
+            Arc::clone(&metrics),
+            environment,
+            explanations,
+            verdicts.clone(),
+        );
         tasks.spawn(controller.run(shutdown.clone()));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(feed.run()));
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(transfers.clean_up()));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(reconcile_members(store.clone(), settings.id)));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(log_manager_changes(store.raft().clone())));
         let raising = raise_schema(store.clone(), settings.id, settings.newest_schema);

@@ -36,7 +36,7 @@ use super::{Context, secrets::Secrets};
 use crate::{
     clock::Timestamp,
     messages::validate::ACME_ACCOUNT,
-    state::{Certification, Change, Expected, State, Transaction},
+    state::{Certification, Change, Expected, Secret, State, Transaction},
 };
 
 /// Interval between checks if no ingress or certificate changes.
@@ -463,7 +463,7 @@ impl Issuer {
         let labels = BTreeMap::from([(DIRECTORY.to_owned(), options.directory.clone())]);
         let (secrets, state) = (Secrets(self.context.clone()), self.context.store.view());
         let secret = match state.secret_named(stack, SecretKind::Secret, name) {
-            Some(known) => secrets.next(&state, known, &data).map(|secret| crate::state::Secret { labels, ..secret }),
+            Some(known) => secrets.next(&state, known, &data).map(|secret| Secret { labels, ..secret }),
             None => {
                 let request = CreateSecretRequest {
                     kind: SecretKind::Secret.into(),

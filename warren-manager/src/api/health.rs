@@ -160,7 +160,7 @@ fn services(
     }
     let (mut whole, mut unknown) = (0, 0);
     let mut troubles = Vec::new();
-    for service in state.services() {
+    for service in state.services_without_jobs() {
         let status = convert::status(service, state, &health);
         if let Some(trouble) = service_trouble(service, &status, state, now) {
             troubles.push(trouble);
@@ -175,7 +175,7 @@ fn services(
     }
     troubles.sort();
     let not_yet = if unknown == 0 { String::new() } else { format!(", {unknown} on nodes not heard from yet") };
-    let well = format!("{whole} of {} have all their containers{not_yet}", state.services().count());
+    let well = format!("{whole} of {} have all their containers{not_yet}", state.services_without_jobs().count());
     check("services", well, unknown, &troubles)
 }
 
@@ -217,6 +217,9 @@ fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State,
     };
     if others.iter().any(|it| it.failures > 0 || is_stuck(it)) {
         return Some(format!("rollout of {name} is failing; old containers still serve{why}"));
+    }
+    if let Some(deployment) = state.active_deployment(&service.id).filter(|it| it.failure().is_some()) {
+        return Some(format!("rollout of {name} is failing ({})", deployment.message()));
     }
     status.mixed_images.then(|| format!("{name} runs different images under one name (`warren service ps {name}`)"))
 }

@@ -21,13 +21,12 @@ use super::{
     stacks::{applier::Applier, support},
 };
 use crate::{
-    agents::Confirmations,
-    messages::{convert, validate},
-    state::{Change, Expected, Service, State, Transaction, protocol_name},
+    messages::validate,
+    state::{Change, Expected, Service, Transaction, protocol_name},
 };
 
 #[derive(Clone, Debug)]
-pub(super) struct Services(pub(super) Context, pub(super) Confirmations, pub(super) Applier);
+pub(super) struct Services(pub(super) Context, pub(super) Applier);
 
 impl Services {
     async fn write(&self, request_id: String, change: Change, began: Instant) -> Result<(), Error> {
@@ -37,14 +36,10 @@ impl Services {
         Ok(())
     }
 
-    fn wire(&self, service: &Service, state: &State) -> v1::Service {
-        convert::service(service, state, |node| self.0.liveness.health(node))
-    }
-
     /// Returns the current state of a service.
     fn shown(&self, name: &str) -> Result<v1::Service, Error> {
         let state = self.0.store.view();
-        Ok(self.wire(&*lookup::find::<Service>(&state, name)?, &state))
+        Ok(self.0.show(&*lookup::find::<Service>(&state, name)?, &state))
     }
 
     async fn create(&self, request: v1::CreateServiceRequest) -> Result<v1::Service, Error> {
@@ -64,7 +59,7 @@ impl Services {
         self.shown(&name)
     }
 
-    async fn update(&self, mut request: v1::UpdateServiceRequest) -> Result<v1::Service, Error> {
+    pub(super) async fn update(&self, mut request: v1::UpdateServiceRequest) -> Result<v1::Service, Error> {
         let began = Instant::now();
         let state = self.0.store.read().await?;
         let known = lookup::find::<Service>(&state, &request.service);
@@ -134,7 +129,7 @@ impl services_server::Services for Services {
         &self,
         request: Request<Streaming<v1::ApplyServicesRequest>>,
     ) -> Result<Response<v1::ApplyServicesResponse>, Status> {
-        Ok(Response::new(batches::apply(&self.2, request.into_inner()).await?))
+        Ok(Response::new(batches::apply(&self.1, request.into_inner()).await?))
     }
 
     async fn rebalance_service(
@@ -169,7 +164,7 @@ impl services_server::Services for Services {
         let v1::GetServiceRequest { service, applied } = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
         if applied {
-            self.1.applied(&self.0.store, state.revision(), MAX_WAIT).await;
+            self.0.confirmations.applied(&self.0.store, state.revision(), MAX_WAIT).await;
         }
         let service = self.shown(&service)?;
         Ok(Response::new(v1::GetServiceResponse { service: Some(service) }))
@@ -182,10 +177,11 @@ impl services_server::Services for Services {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
         let scope = lookup::Scope::new(&request.stack, request.all_stacks)?;
-        let mut services: Vec<_> = state.services().filter(|it| scope.includes(&it.stack)).cloned().collect();
+        let mut services: Vec<_> =
+            state.services_without_jobs().filter(|it| scope.includes(&it.stack)).cloned().collect();
         let key = |it: &Arc<Service>| pages::key(&it.stack, &it.spec.name);
         services.sort_by_cached_key(key);
-        let shown = |service: Arc<Service>| Ok(self.wire(&service, &state));
+        let shown = |service: Arc<Service>| Ok(self.0.show(&service, &state));
         let (services, next_page_token) = page(services, key, (request.page_size, &request.page_token), shown)?;
         Ok(Response::new(v1::ListServicesResponse { services, next_page_token }))
     }

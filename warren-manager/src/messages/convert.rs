@@ -12,13 +12,14 @@ pub(crate) use crate::state::duration;
 use crate::{
     clock::Timestamp,
     control::{
+        dependencies,
         liveness::{Condition, Health, Standing},
         reconciler,
     },
     ids::NodeId,
     state::{
-        Amounts, Availability, Container, ContainerState, Description, Desired, Mode, Node, Probes, Readiness, Service,
-        State, Status, Timing, Volume, tcp_ports,
+        Actor, Amounts, Availability, Container, ContainerState, Description, Desired, Mode, Node, Probes, Readiness,
+        Service, State, Status, Timing, Volume, tcp_ports,
     },
 };
 
@@ -34,11 +35,18 @@ pub(crate) fn text(list: impl IntoIterator<Item = impl ToString>) -> Vec<String>
     list.into_iter().map(|item| item.to_string()).collect()
 }
 
+/// Converts the actor of an event; `None` for the cluster itself.
+pub(crate) fn actor(actor: &Actor) -> Option<v1::Actor> {
+    let Actor { id, role, address } = actor.clone();
+    (*actor != Actor::default()).then_some(v1::Actor { id, role, address })
+}
+
 /// Returns how many containers a service should have.
 #[must_use]
 pub(crate) fn desired(service: &Service, state: &State) -> u32 {
     match service.spec.mode {
         Mode::Replicated(replicas) => replicas,
+        Mode::Job => 0,
         Mode::Global => {
             // A cordoned node counts only while it still has a container of the service.
             let has = |node: &Node| {
@@ -169,6 +177,8 @@ pub(crate) fn service(service: &Service, state: &State, health: impl Fn(&NodeId)
         virtual_addresses: text(state.virtual_addresses_of(service)),
         revision: service.generation,
         stack: service.stack.to_proto(),
+        unmet_dependency: dependencies::holding_up(state, service).map(|it| it.to_string()).unwrap_or_default(),
+        deployment: state.deployment(&service.id).map(|deployment| deployment.to_proto()),
     }
 }
 
@@ -351,6 +361,7 @@ pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment
         restart: state.service(&container.service).map(|service| service.spec.restart),
         failures: container.failures,
         traceparent: state.trace_of(container).to_owned(),
+        at_most_once: state.run(&container.service, container.slot).map(|_| true),
     }
 }
 

@@ -157,7 +157,7 @@ impl Issuer {
         let waiting = Certification { challenges, dns_records: records.clone(), ..known };
         let revision = self.record(owner, waiting).await?;
         if is_answered_by_nodes {
-            self.confirmations.applied(&self.context.store, revision, CONFIRMED).await;
+            self.context.confirmations.applied(&self.context.store, revision, CONFIRMED).await;
         }
         if let Some(hook) = &options.dns_hook {
             hook.present(&new_records).await.map_err(|(name, why)| {

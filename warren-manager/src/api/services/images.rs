@@ -127,7 +127,7 @@ pub(in crate::api) fn stored_login(
 }
 
 /// Returns the spec of a single service with its image's digest: see [`Digests::pin`].
-pub(super) async fn pinned(
+pub(in crate::api) async fn pinned(
     context: &Context,
     stack: &Stack,
     mut spec: ServiceSpec,
