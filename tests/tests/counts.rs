@@ -214,3 +214,27 @@ fn containers(cluster: &Cluster) {
         exits(0, follower, &format!("service create huge --image {image} --replicas 4 --reserve-cpu 1000"));
     });
 }
+
+#[test]
+fn deployments_count_once_by_how_they_ended() {
+    let world = World::with_warren("counts-deployments");
+    let service = |arguments: &[&str]| drop(world.warren(&[&["service"], arguments].concat()).succeeded());
+    let expect = |metric: &str, labels: &[&str], count: f64| {
+        until(&format!("{metric} {labels:?} is {count}"), || {
+            (world.manager_metrics().sum(metric, labels) == count).then_some(())
+        });
+    };
+    world.create("web", 1, &["--init"], "exec sleep 1000");
+    service(&["update", "web", "--reserve-cpu", "1000", "--strategy", "blue-green"]);
+    expect("warren_deployments_active", &["strategy=\"blue_green\"", "phase=\"starting\""], 1.0);
+    service(&["pause", "web"]);
+    expect("warren_deployments_active", &["phase=\"paused\""], 1.0);
+    service(&["abort", "web", "--wait"]);
+    service(&["update", "web", "--reserve-cpu", "1000", "--strategy", "canary", "--progress-deadline", "1s"]);
+    expect("warren_deployment_duration_seconds_count", &[], 4.0);
+    expect("warren_deployments_active", &[], 0.0);
+    expect("warren_deployments_total", &["status=\"rolled_back\""], 2.0);
+    expect("warren_deployments_total", &["strategy=\"rolling\"", "status=\"succeeded\""], 2.0);
+    expect("warren_deployments_rolled_back_total", &["strategy=\"blue_green\"", "reason=\"manual\""], 1.0);
+    expect("warren_deployments_rolled_back_total", &["strategy=\"canary\"", "reason=\"deadline\""], 1.0);
+}

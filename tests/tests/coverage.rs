@@ -34,6 +34,8 @@ fn exactly_the_documented_metrics_are_exported() {
     let script = dns_query_script(world.dns_port, false);
     world.create("web", 2, &[], &script);
     let _ = world.warren(&["service", "scale", "web", "1", "--wait"]).succeeded();
+    let _ = world.warren(&["service", "update", "web", "--env", "A=b"]).succeeded();
+    let _ = world.warren(&["service", "rollback", "web", "--wait"]).succeeded();
     let huge = ["service", "create", "huge", "--image", image_name(), "--reserve-cpu", "1000"];
     let _ = world.warren(&huge).succeeded();
     let crash = ["service", "create", "crash", "--image", image_name(), "--restart-delay-ms", "10", "--", "false"];

@@ -1,5 +1,6 @@
 //! The manager's metrics.
 
+pub(crate) mod deployments;
 mod per_object;
 
 use std::{sync::Mutex, time::Duration};
@@ -12,7 +13,7 @@ use opentelemetry::{
     metrics::{BoundCounter, BoundHistogram, Counter, Histogram},
 };
 
-use self::per_object::PerObject;
+use self::{deployments::DeploymentMetrics, per_object::PerObject};
 
 /// The manager's counters and histograms. Those with fixed labels are bound to them in advance, which saves a lookup
 /// per observation. Gauges are read from the state on each scrape.
@@ -42,6 +43,7 @@ pub struct ManagerMetrics {
     pub(crate) rejected_telemetry: PerObject,
     pub(crate) secret_deliveries: Counter<u64>,
     pub(crate) events: Counter<u64>,
+    pub(crate) deployments: DeploymentMetrics,
     acme: (Counter<u64>, Histogram<f64>),
     apply_duration: BoundHistogram<f64>,
     log_sync_duration: BoundHistogram<f64>,
@@ -79,6 +81,7 @@ impl ManagerMetrics {
             rejected_telemetry: PerObject::new("warren_telemetry_snapshots_total", "node", &[("result", "rejected")]),
             secret_deliveries: meters.counter("warren_secret_deliveries_total"),
             events: meters.counter("warren_events_total"),
+            deployments: DeploymentMetrics::new(meters),
             acme: (
                 meters.counter("warren_acme_operations_total"),
                 meters.histogram("warren_acme_operation_duration_seconds"),

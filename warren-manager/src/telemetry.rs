@@ -17,7 +17,7 @@ use crate::{
     control::liveness::{CONDITIONS, Liveness},
     ids::NodeId,
     messages::convert,
-    metrics::ManagerMetrics,
+    metrics::{ManagerMetrics, deployments},
     state::{ContainerState, State},
     store::{Store, quorum_ok},
 };
@@ -271,7 +271,7 @@ fn cluster_gauges(meters: &Meters, store: &Store, liveness: &Liveness) {
     let (state, health) = (store.clone(), liveness.clone());
     meters.gauge("warren_service_containers", move |gauge| {
         let Some(view) = led(&state) else { return };
-        for service in view.services() {
+        for service in view.services_without_jobs() {
             let status = convert::status(service, &view, |node| health.health(node));
             for (state, count) in [
                 ("desired", status.desired),
@@ -287,7 +287,12 @@ fn cluster_gauges(meters: &Meters, store: &Store, liveness: &Liveness) {
     });
     let state = store.clone();
     meters.gauge("warren_services_total", move |gauge| {
-        led(&state).into_iter().for_each(|view| gauge.observe(view.services().count() as f64, &[]));
+        led(&state).into_iter().for_each(|view| gauge.observe(view.services_without_jobs().count() as f64, &[]));
+    });
+    let state = store.clone();
+    meters.gauge("warren_deployments_active", move |gauge| {
+        let Some(view) = led(&state) else { return };
+        deployments::active(&view).for_each(|(count, labels)| gauge.observe(count.into(), &labels));
     });
     let state = store.clone();
     meters.gauge("warren_secrets_total", move |gauge| {

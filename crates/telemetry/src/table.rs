@@ -67,6 +67,8 @@ const COMMIT: &[f64] =
 const APPLY: &[f64] = &[0.00001, 0.00005, 0.0001, 0.0005, 0.001, 0.005, 0.01, 0.05, 0.1, 0.5, 1.0, 5.0];
 /// Buckets for API requests.
 const REQUEST: &[f64] = &[0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+/// Buckets for deployments: a second to four hours.
+const DEPLOYMENT: &[f64] = &[1.0, 2.5, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0, 600.0, 1800.0, 3600.0, 14400.0];
 /// Buckets for batch sizes.
 const BATCH: &[f64] = &[1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0, 5000.0];
 /// Returns consecutive powers of two, starting at `2^first`.
@@ -140,6 +142,10 @@ metrics! {
     warren_scheduling_batch_size Histogram Manager "{container}" [] BATCH; "Containers considered in one round of scheduling"
     warren_reconciliation_cycles_total Counter Manager "{cycle}" [] &[]; "Rounds of the reconciler"
     warren_reconciliation_duration_seconds Histogram Manager "s" [] CONTROL; "Time of one round of the reconciler, including the scheduling before it"
+    warren_deployments_active Gauge Manager "{deployment}" ["strategy" "phase"] &[]; "Deployments that have not ended, by strategy (rolling, canary, blue_green) and phase: waiting, starting, watching, awaiting_promotion, switched, rolling or paused"
+    warren_deployments_total Counter Manager "{deployment}" ["strategy" "status"] &[]; "Deployments that have ended, by status: succeeded, rolled_back or superseded; a rollback is a deployment of its own"
+    warren_deployments_rolled_back_total Counter Manager "{deployment}" ["strategy" "reason"] &[]; "Deployments that were undone, also after their end, by the reason of their verdict: request_failures, latency, restarts, oom_kills, dns_failures, connect_failures or deadline; manual if it was not worse"
+    warren_deployment_duration_seconds Histogram Manager "s" ["strategy"] DEPLOYMENT; "Time from the start of a deployment to its end, with any status"
     warren_container_restarts_total Counter Manager "{restart}" ["stack" "service"] &[]; "Restarts of containers that had ended, by service; includes those that a node made on its own while no manager answered"
     warren_container_out_of_memory_total Counter Manager "{container}" ["stack" "service"] &[]; "Containers that the kernel's OOM killer ended, by service, counted by the leader"
     // Raft
@@ -230,7 +236,7 @@ metrics! {
     warren_health_checks_total Counter Node "{check}" ["type" "result"] &[]; "Health checks, by kind and result: success or failure"
     warren_health_check_duration_seconds Histogram Node "s" ["type"] KERNEL_FAST; "Time of one health check"
     // Volumes
-    warren_volume_operations_total Counter Node "{operation}" ["operation" "result"] &[]; "Operations on volumes: mount, unmount and remove, and whether they succeeded"
+    warren_volume_operations_total Counter Node "{operation}" ["operation" "result"] &[]; "Operations on volumes: mount, unmount, remove, backup, restore, move_out, move_in and discard, and whether they succeeded"
     warren_volume_operation_duration_seconds Histogram Node "s" ["operation"] KERNEL_FAST; "Time of an operation on a volume"
     // Logs
     warren_log_lines_lost_total Counter Node "{line}" [] &[]; "Lines of containers that could not be written to their logs, for example because the disk was full"

@@ -61,7 +61,6 @@ struct Cursor {
 }
 
 fn told(event: &Event) -> v1::Event {
-    let actor = &event.origin.actor;
     v1::Event {
         revision: event.revision,
         at: Some(event.origin.at.to_proto()),
@@ -70,7 +69,7 @@ fn told(event: &Event) -> v1::Event {
         object_name: event.name.clone(),
         stack: event.stack.to_proto(),
         message: event.message.clone(),
-        actor: Some(v1::Actor { id: actor.id.clone(), role: actor.role.clone(), address: actor.address.clone() }),
+        actor: convert::actor(&event.origin.actor),
     }
 }
 
@@ -326,7 +325,7 @@ impl Feed {
             if leads.wait_for(|leads| *leads).await.is_err() {
                 return;
             }
-            let view = state.borrow_and_update().clone();
+            let mut view = state.borrow_and_update().clone();
             let mut position = Cursor::of(&view, &self.liveness);
             // The events about containers and nodes that earlier leaders observed are lost. Changes to objects are in
             // the state.
@@ -342,7 +341,8 @@ impl Feed {
                     self.begun.send_replace(false);
                     break;
                 }
-                let view = state.borrow_and_update().clone();
+                let before = std::mem::replace(&mut view, state.borrow_and_update().clone());
+                self.metrics.deployments.count(&before, &view);
                 let (mut events, counted) = position.advance(&view, self.store.now());
                 for event in events.iter_mut().filter(|event| event.r#type == "container.assigned") {
                     let container = view.container(&ContainerId::from(event.object_id.clone()));
