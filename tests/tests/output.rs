@@ -102,8 +102,17 @@ warren service wait job
 warren service wait big --timeout 1
 warren service scale web many
 warren service scale web 1 --wait
+warren service update web --label tier=front --max-surge 50%
+warren service update web --label-rm tier --reset updates
+warren service update web --env-rm NOTHING
+warren service promote web
+warren service pause web
+warren service resume web
+warren service abort web
 warren service restart nothing
 warren service rebalance nothing
+warren service history nothing
+warren service rollback nothing
 warren service logs web --tail 1 | sort
 warren service logs nothing
 warren why web
@@ -228,10 +237,33 @@ warren volume rm data
 warren volume rm nothing
 warren service rm web nothing
 warren service rebalance api
+warren service history api --filter number=1
+warren service rollback api --to 99
 warren service restart api
 warren service rm big job api --wait
+warren job run --name check $IMAGE -- sh -c 'echo checking; exit 3'
+warren job run --name check $IMAGE
+warren job run --schedule nightly $IMAGE
+warren job run --name report --schedule @yearly --time-zone Europe/Berlin $IMAGE -- echo done
+warren job logs report
+warren job start report
+warren job start nothing
+warren job logs report
+warren job stop report
+warren job stop report --run 7
+warren job ls
+warren job ls --filter colour=red
+warren job inspect check
+warren job inspect nothing
+warren job rm check report nothing
 warren secret rm key
 warren volume create spare
+warren volume backup spare $DIRECTORY/spare.tar
+tar -cf - -C $DIRECTORY created | warren volume restore spare -
+warren volume backup spare $DIRECTORY/spare.tar
+warren volume restore spare $DIRECTORY/spare.tar
+warren volume move spare nowhere
+warren volume move spare $(warren volume inspect spare | sed -n 's/^ *node:* *//p')
 warren volume rm spare
 
 echo '{apiVersion: warren.io/v1, kind: Volume, metadata: {name: data}, spec: {}}' > $DIRECTORY/d.yaml
@@ -248,6 +280,10 @@ warren stack ps shop
 warren stack ps nothing
 warren stack logs shop
 warren stack logs nothing
+warren stack history shop
+warren stack history nothing
+warren stack rollback shop
+warren stack rollback shop --to 1 --dry-run
 warren export shop
 warren export nothing
 warren schema | grep -F '"$schema"'

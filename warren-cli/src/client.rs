@@ -8,10 +8,11 @@ use tonic::transport::Channel;
 use warren_pki::Dialer;
 use warren_proto::v1::{
     self, certificates_client::CertificatesClient, cluster_client::ClusterClient, containers_client::ContainersClient,
-    events_client::EventsClient, exec_client::ExecClient, ingresses_client::IngressesClient, lock_client::LockClient,
-    logs_client::LogsClient, nodes_client::NodesClient, operators_client::OperatorsClient,
-    secrets_client::SecretsClient, services_client::ServicesClient, stacks_client::StacksClient,
-    stats_client::StatsClient, volumes_client::VolumesClient,
+    deployments_client::DeploymentsClient, events_client::EventsClient, exec_client::ExecClient,
+    ingresses_client::IngressesClient, jobs_client::JobsClient, lock_client::LockClient, logs_client::LogsClient,
+    nodes_client::NodesClient, operators_client::OperatorsClient, secrets_client::SecretsClient,
+    services_client::ServicesClient, stacks_client::StacksClient, stats_client::StatsClient,
+    volume_transfers_client::VolumeTransfersClient, volumes_client::VolumesClient,
 };
 use warren_spec::Stack;
 
@@ -235,6 +236,14 @@ impl ClientArguments {
         Ok(ServicesClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
+    pub(crate) async fn deployments(&self) -> Result<DeploymentsClient<Channel>, Error> {
+        Ok(DeploymentsClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
+    pub(crate) async fn jobs(&self) -> Result<JobsClient<Channel>, Error> {
+        Ok(JobsClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
     pub(crate) async fn containers(&self) -> Result<ContainersClient<Channel>, Error> {
         Ok(ContainersClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
@@ -265,6 +274,10 @@ impl ClientArguments {
 
     pub(crate) async fn volumes(&self) -> Result<VolumesClient<Channel>, Error> {
         Ok(VolumesClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
+    pub(crate) async fn transfers(&self) -> Result<VolumeTransfersClient<Channel>, Error> {
+        Ok(VolumeTransfersClient::new(self.stack_channel().await?))
     }
 
     pub(crate) async fn ingresses(&self) -> Result<IngressesClient<Channel>, Error> {

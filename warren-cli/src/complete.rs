@@ -8,7 +8,7 @@ use warren_proto::v1;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{certificate, container, ingress, node, secret, service, stack, volume},
+    objects::{certificate, container, ingress, job, node, secret, service, stack, volume},
 };
 
 /// Environment variable with which a shell requests completions.
@@ -19,6 +19,7 @@ const MAX_WAIT: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Services,
+    Jobs,
     Containers,
     Nodes,
     Secrets(v1::SecretKind),
@@ -34,6 +35,10 @@ pub(crate) fn stacks() -> ArgValueCompleter {
 
 pub(crate) fn services() -> ArgValueCompleter {
     of(Kind::Services)
+}
+
+pub(crate) fn jobs() -> ArgValueCompleter {
+    of(Kind::Jobs)
 }
 
 pub(crate) fn containers() -> ArgValueCompleter {
@@ -106,6 +111,7 @@ async fn fetch(kind: Kind, client: &ClientArguments) -> Result<Vec<String>, Erro
             let services = service::list(client).await?;
             Ok(services.into_iter().filter_map(|service| Some(service.spec?.name)).collect())
         }
+        Kind::Jobs => Ok(job::list(client).await?.into_iter().filter_map(|job| Some(job.spec?.name)).collect()),
         Kind::Containers => {
             let (containers, _) = container::list(client, String::new(), String::new()).await?;
             // Includes containers that have ended, whose logs are often wanted.

@@ -20,6 +20,7 @@ mod flags;
 mod image;
 mod ingress;
 mod input;
+mod job;
 mod labels;
 mod login;
 mod logs;
@@ -27,6 +28,7 @@ mod loopback;
 mod node;
 mod objects;
 mod operator;
+mod options;
 mod output;
 mod plan;
 #[cfg(feature = "node")]
@@ -98,6 +100,9 @@ enum Command {
     /// Manage services. To change one, apply a manifest: `warren apply`.
     #[command(subcommand)]
     Service(service::Command),
+    /// Manage jobs: containers that run to completion, once or on a schedule.
+    #[command(subcommand)]
+    Job(job::Command),
     /// Manage containers. To add or remove containers, use `warren service scale` and `warren service rm`.
     #[command(subcommand)]
     Container(container::Command),
@@ -292,6 +297,7 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
         Command::Schema => output::print_structured(Format::Json, &warren_manifest::json_schema()).map(drop),
         Command::Stack(command) => stack::run(command, &client).await,
         Command::Service(command) => service::run(command, &client).await,
+        Command::Job(command) => job::run(command, &client).await,
         Command::Container(command) => container::run(command, &client).await,
         Command::Secret(command) => secret::run(SecretKind::Secret, command, &client).await,
         Command::Config(command) => secret::run(SecretKind::Config, command, &client).await,

@@ -2,7 +2,9 @@
 
 pub(crate) mod certificate;
 pub(crate) mod container;
+pub(crate) mod deployment;
 pub(crate) mod ingress;
+pub(crate) mod job;
 pub(crate) mod node;
 pub(crate) mod secret;
 pub(crate) mod service;

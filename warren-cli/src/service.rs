@@ -1,7 +1,10 @@
 //! `warren service ...`
 
 mod create;
+mod history;
 mod rebalance;
+mod steer;
+mod update;
 
 use clap::Subcommand;
 use warren_manifest::manifest_of;
@@ -14,7 +17,7 @@ use crate::{
     filter::ListArguments,
     logs::{self, LogArguments},
     objects::{
-        self, request_id,
+        self, deployment, request_id,
         service::{get, list},
     },
     output::{self, Format, FormatArguments, say},
@@ -27,6 +30,11 @@ pub(crate) enum Command {
     // The alias is for users of `docker run`: `warren run` suggests this command.
     #[command(alias = "run")]
     Create(Box<create::Arguments>),
+    /// Update a service: change only what the options name, and print the differences.
+    ///
+    /// An option that may be repeated adds an item, or replaces the one with the same name, target or published port.
+    /// Removals may be repeated too, and are applied first.
+    Update(Box<update::Arguments>),
     /// List services.
     #[command(alias = "list")]
     Ls {
@@ -82,6 +90,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         wait: WaitArguments,
     },
+    #[command(flatten)]
+    History(history::Command),
     /// Spread services evenly over the nodes, by a rolling update of as few containers as possible.
     ///
     /// Use it after a node has joined or returned: running containers do not move there by themselves.
@@ -92,6 +102,8 @@ pub(crate) enum Command {
         #[command(flatten)]
         wait: WaitArguments,
     },
+    #[command(flatten)]
+    Steer(steer::Command),
     /// Wait until a service is ready. With restart policy never or on-failure, wait instead until all its containers
     /// have ended, and exit with their first nonzero exit code, or 0.
     Wait(wait::Arguments),
@@ -108,6 +120,8 @@ pub(crate) enum Command {
 pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     match command {
         Command::Create(arguments) => create::run(*arguments, client).await,
+        Command::Update(arguments) => update::run(*arguments, client).await,
+        Command::Steer(command) => steer::run(command, client).await,
         Command::Ls { list, stacks } => ls(&client.across(stacks), &list).await,
         Command::Inspect { service, format } => inspect(client, service, format.format).await,
         Command::Ps { service, all, list } => {
@@ -126,6 +140,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             outcomes.push(wait::ready(client, restarted, wait).await);
             Error::all(outcomes)
         }
+        Command::History(command) => history::run(command, client).await,
         Command::Rebalance { services, wait } => rebalance::run(client, services, wait).await,
         Command::Wait(arguments) => wait::run(arguments, client).await,
         Command::Rm { services, wait } => {
@@ -167,6 +182,12 @@ async fn ls(client: &ClientArguments, wanted: &ListArguments) -> Result<(), Erro
         ["ID", "NAME", "MODE", "READY", "UP-TO-DATE", "IMAGE", "CREATED"],
         rows,
     );
+    // Not in the table, whose columns and lines programs may count.
+    for service in &services {
+        if let (Some(spec), Some(remark)) = (&service.spec, deployment::remark(service)) {
+            eprintln!("{}: {}", qualified(&service.stack, &spec.name), output::printable(&remark));
+        }
+    }
     Ok(())
 }
 
@@ -210,6 +231,7 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
     if shown {
         return Ok(());
     }
+    let advice = deployment::advice(&service);
     let spec = service.spec.unwrap_or_default();
     let status = service.status.unwrap_or_default();
     let container = spec.container.unwrap_or_default();
@@ -252,6 +274,12 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
         ("revision", service.revision.to_string()),
     ];
     fields.extend((!spec.allow_from.is_empty()).then(|| ("allow from", spec.allow_from.join(", "))));
+    if !spec.depends_on.is_empty() {
+        let names: Vec<_> = spec.depends_on.iter().map(|dependency| dependency.name.as_str()).collect();
+        let unmet = Some(&service.unmet_dependency).filter(|unmet| !unmet.is_empty());
+        fields.push(("depends on", names.join(", ") + &unmet.map_or(String::new(), |unmet| format!(" ({unmet})"))));
+    }
+    fields.extend(service.deployment.map(|latest| ("deployment", deployment::summary(&latest) + &advice)));
     output::fields(&fields);
     Ok(())
 }
