@@ -3,6 +3,7 @@
 //! Run by `cargo xtask bench`, which builds everything optimised first.
 
 mod apply;
+mod deployments;
 mod failover;
 mod hundred;
 mod ingress;
@@ -38,7 +39,7 @@ use warren_tests::{DnsServer, Transport, World, ask, image_name, until};
 fn main() {
     /// Name, function, and the programs that it needs.
     type Section = (&'static str, fn(), &'static [&'static str]);
-    const SECTIONS: [Section; 16] = [
+    const SECTIONS: [Section; 17] = [
         ("containers", containers, &["containerd", "runc"]),
         ("hundred", hundred::measure, &["containerd", "crun", "dockerd"]),
         ("network", network::measure, &["containerd", "iptables", "/usr/lib/cni/bridge"]),
@@ -54,6 +55,7 @@ fn main() {
         ("agents", scale::idle_agents, &[]),
         ("failover", failover::measure, &["containerd", "dockerd"]),
         ("updates", updates::measure, &["containerd", "dockerd", "docker-compose"]),
+        ("deployments", deployments::measure, &["containerd", "dockerd"]),
         ("memory", memory, &["containerd"]),
     ];
     let wanted: Vec<String> = std::env::args().skip(1).collect();

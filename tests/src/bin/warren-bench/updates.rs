@@ -195,46 +195,38 @@ fn by_port(port: u16, update: impl FnOnce(), is_done: impl Fn() -> bool) -> Vec<
     clients.into_iter().map(|requests| (String::new(), requests.stop())).collect()
 }
 
+/// Runs `warren-server` in an image without libraries, with this machine's `/usr` and [`programs`] mounted.
+const COMMAND: [&str; 4] = [
+    "/machine/lib/x86_64-linux-gnu/ld-linux-x86-64.so.2",
+    "--library-path",
+    "/machine/lib/x86_64-linux-gnu",
+    "/programs/warren-server",
+];
+
+fn programs() -> String {
+    Path::new(World::binary("warren-server").get_program()).parent().expect("a directory").display().to_string()
+}
+
+/// Founds a swarm, and runs `warren-server` in it as the service `api`.
+pub(crate) fn swarm_server(docker: &Docker, options: &[&str]) {
+    let _ = docker.run(&["swarm", "init", "--advertise-addr", "127.0.0.1"]).succeeded();
+    let programs = format!("--mount=type=bind,source={},target=/programs,readonly", programs());
+    let create =
+        ["service", "create", "--name=api", "--mount=type=bind,source=/usr,target=/machine,readonly", &programs];
+    let _ = docker.run(&[&create, options, &[image_name()], &COMMAND].concat()).succeeded();
+}
+
 fn docker() {
     let world = World::with_containerd("bench-updates-docker");
     let docker = Docker::start(&world, &[]);
-    let server = World::binary("warren-server");
-    let programs = Path::new(server.get_program()).parent().expect("a directory").display().to_string();
-    let libraries = "/machine/lib/x86_64-linux-gnu";
-    let loader = format!("{libraries}/ld-linux-x86-64.so.2");
-    let command = [&loader, "--library-path", libraries, "/programs/warren-server"];
     let is_version = |port: u16, version: u32| {
         let address = format!("http://127.0.0.1:{port}/");
         run("curl", &["-s", "-m", "2", &address]).stdout.trim() == format!("version={version}")
     };
 
     let port = free_port();
-    let _ = docker.run(&["swarm", "init", "--advertise-addr", "127.0.0.1"]).succeeded();
-    let publish = format!("mode=host,published={port},target=8000");
-    let mounts = [
-        "--mount".to_owned(),
-        "type=bind,source=/usr,target=/machine,readonly".to_owned(),
-        "--mount".to_owned(),
-        format!("type=bind,source={programs},target=/programs,readonly"),
-    ];
-    let delay = format!("DELAY_MS={DELAY_MS}");
-    let mut create = vec![
-        "service",
-        "create",
-        "--detach",
-        "--name",
-        "api",
-        "--publish",
-        &publish,
-        "--env",
-        "VERSION=1",
-        "--env",
-        &delay,
-    ];
-    create.extend(mounts.iter().map(String::as_str));
-    create.push(image_name());
-    create.extend(command);
-    let _ = docker.run(&create).succeeded();
+    let (publish, delay) = (format!("mode=host,published={port},target=8000"), format!("DELAY_MS={DELAY_MS}"));
+    swarm_server(&docker, &["--detach", "--publish", &publish, "--env", "VERSION=1", "--env", &delay]);
     let outcomes = by_port(
         port,
         || drop(docker.run(&["service", "update", "--detach", "--env-add", "VERSION=2", "api"]).succeeded()),
@@ -247,7 +239,7 @@ fn docker() {
     let port = free_port();
     let file = world.path("docker-compose.yml");
     let compose = |version: u32| {
-        let command: Vec<_> = command.iter().map(|word| format!("{word:?}")).collect();
+        let (command, programs) = (COMMAND.map(|word| format!("{word:?}")), programs());
         let text = format!(
             "version: '3'\nservices:\n  api:\n    image: {}\n    command: [{}]\n    environment: {{VERSION: '{version}', DELAY_MS: '{DELAY_MS}'}}\n    \
              ports: ['{port}:8000']\n    volumes: ['/usr:/machine:ro', '{programs}:/programs:ro']\n",
