@@ -15,8 +15,8 @@ use crate::{
     setup, sim, upgrade,
 };
 
-/// Number of seeds to simulate; docs/simulation.md says which injected bugs they find. `cargo xtask sim` runs more.
-const SEEDS: u64 = 6;
+/// Number of seeds of each scenario; docs/simulation.md says which injected bugs they find. `cargo xtask sim` runs more.
+const SEEDS: [(&str, u64); 2] = [("faults", 6), ("deployments", 2)];
 /// The kernels to boot. 6.12 is omitted because it has problems in the emulation; see CONTRIBUTING.md.
 const KERNELS: [&str; 2] = ["5.10", "6.1"];
 
@@ -59,7 +59,10 @@ fn everything(arguments: &Arguments) -> Result<()> {
     // Not in parallel with the end-to-end tests: even at idle priority, they would delay tests that measure time.
     let unit =
         || step("unit and property tests", nextest("default").args(["--filterset", "not package(warren-tests)"]));
-    both(unit, || sim::run(sim::Arguments { seeds: SEEDS, first: 1, seed: None, scenario: None }))?;
+    let simulate = |(name, seeds): (&str, u64)| {
+        sim::run(sim::Arguments { seeds, first: 1, seed: None, scenario: Some(name.to_owned()) })
+    };
+    both(unit, || SEEDS.into_iter().try_for_each(simulate))?;
     end_to_end(arguments)?;
     if arguments.all {
         fuzz::ingress()?;
