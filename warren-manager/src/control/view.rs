@@ -116,11 +116,11 @@ impl<'a> ServiceView<'a> {
         node.is_some_and(|node| !is_eligible(node, &container.revision.constraints))
     }
 
-    /// Whether a container is being drained or stopped on a reachable node.
+    /// Whether a container is being drained or stopped on a node that is not down.
     pub(super) fn is_leaving(&self, container: &Container) -> bool {
         container.desired != Desired::Running
             && !container.status.state.is_terminal()
-            && container.node.as_ref().is_some_and(|node| self.is_reachable(node))
+            && container.node.as_ref().is_some_and(|node| (self.standing)(node).health != Health::Down)
     }
 
     /// Stops a container. One that serves is drained first, unless its node is down and receives no connections anyway.

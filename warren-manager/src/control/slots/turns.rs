@@ -71,7 +71,7 @@ impl<'a> Turns<'a> {
                 let serves = slot.live().any(|container| view.serves(container));
                 let extra = (slot.live().count() + leaving).saturating_sub(1) as u32;
                 self.busy += 1;
-                self.surge += extra.max(serves.into());
+                self.surge += extra.max(slot.live().any(|container| view.may_serve(container)).into());
                 self.unavailable += u32::from(!serves);
             }
         }

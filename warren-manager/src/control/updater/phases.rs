@@ -114,7 +114,7 @@ fn roll(deployment: &mut Deployment, survey: &Survey<'_>) -> Awaited {
     let is_complete = survey.is_complete(deployment);
     let waits = survey.slots.iter().filter_map(|slot| match slot.serving? {
         // No delay follows the last slot.
-        container if is_complete || slot.has_old => Some(pace.watch.stable_at(container, moment)),
+        container if is_complete || slot.old > 0 => Some(pace.watch.stable_at(container, moment)),
         container => Some(pace.turn_ends_at(slot.slot, container, moment)),
     });
     match waits.filter(|until| *until > moment.now).min() {

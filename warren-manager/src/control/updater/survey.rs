@@ -25,8 +25,8 @@ pub(super) struct SurveyedSlot<'a> {
     /// Whether a new container serves, or has completed its task.
     pub(super) is_ready: bool,
     pub(super) old_serves: bool,
-    /// Whether an old container should run, or is being stopped on a node that is not down.
-    pub(super) has_old: bool,
+    /// The number of old containers that should run, or are being stopped on a node that is not down.
+    pub(super) old: usize,
 }
 
 impl<'a> Survey<'a> {
@@ -48,7 +48,7 @@ impl<'a> Survey<'a> {
     pub(super) fn is_complete(&self, deployment: &Deployment) -> bool {
         let is_pending = |it: &Container| it.status.state == ContainerState::Pending;
         let may_be_pending = self.count(|it| it.is_ready) >= deployment.served.max(1);
-        self.slots.iter().all(|it| it.is_updated() || (may_be_pending && !it.has_old && it.slot.live().any(is_pending)))
+        self.slots.iter().all(|it| it.is_updated() || (may_be_pending && it.old == 0 && it.slot.live().any(is_pending)))
     }
 
     /// Returns the slots that run a new container beside the old one: the share of a canary step, or all.
@@ -63,10 +63,7 @@ impl<'a> Survey<'a> {
 impl<'a> SurveyedSlot<'a> {
     fn new(view: &ServiceView<'_>, slot: &'a Slot<'a>) -> Self {
         let is_new = |container: &Container| container.revision.number == slot.target;
-        let remains = |it: &Container| {
-            let may_run = it.node.as_ref().is_some_and(|node| (view.standing)(node).health != Health::Down);
-            it.is_live() || (may_run && !it.status.state.is_terminal())
-        };
+        let old = slot.containers.iter().filter(|it| !is_new(it) && (it.is_live() || view.is_leaving(it)));
         let serving = slot.live().rfind(|container| is_new(container) && view.may_serve(container));
         Self {
             slot,
@@ -74,11 +71,11 @@ impl<'a> SurveyedSlot<'a> {
             serving,
             is_ready: serving.is_some() || slot.has_completed(view),
             old_serves: slot.live().any(|container| !is_new(container) && view.may_serve(container)),
-            has_old: slot.containers.iter().any(|container| !is_new(container) && remains(container)),
+            old: old.count(),
         }
     }
 
     pub(super) fn is_updated(&self) -> bool {
-        self.is_ready && !self.has_old
+        self.is_ready && self.old == 0
     }
 }

@@ -26,7 +26,9 @@ pub(super) fn groups<'a>(deployment: &Deployment, survey: &Survey<'_>, slots: &[
         return vec![SlotGroup { slots: slots.to_vec(), pace: pace(deployment, survey) }];
     }
     let starts_first = starts_first(survey.view);
-    let chosen = survey.side_by_side(deployment).into_iter().filter(|it| it.has_begun || !deployment.paused);
+    // What a superseded deployment has left beside the old containers goes first.
+    let may_begin = !deployment.paused && survey.slots.iter().all(|slot| slot.old <= 1);
+    let chosen = survey.side_by_side(deployment).into_iter().filter(|it| it.has_begun || may_begin);
     let chosen: BTreeSet<_> = chosen.map(|it| (it.slot.number, it.slot.pinned)).collect();
     let (mut old_slots, mut new_slots) = (Vec::new(), Vec::new());
     for slot in slots {

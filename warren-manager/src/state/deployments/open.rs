@@ -35,6 +35,8 @@ impl State {
         if !is_new || self.schema() < SCHEMA_17 || service.spec.mode == Mode::Job {
             return;
         }
+        let is_outdated = |it: &Arc<Container>| it.desired == Desired::Running && it.revision.number != to;
+        let replaces_any = self.containers_of(id).any(is_outdated);
         let active = self.active_deployment(id).cloned().map(Arc::unwrap_or_clone);
         let from = match (active, &trigger) {
             (None, Trigger::InPlace) => return,
@@ -45,8 +47,7 @@ impl State {
             }
             (Some(active), _) => self.supersede(active, to, &trigger),
         };
-        let is_outdated = |it: &Arc<Container>| it.desired == Desired::Running && it.revision.number != to;
-        if matches!(trigger, Trigger::Rollback { .. }) || self.containers_of(id).any(is_outdated) {
+        if matches!(trigger, Trigger::Rollback { .. }) || replaces_any {
             self.put_deployment(self.new_deployment(&service, from, &trigger));
         }
     }

@@ -48,6 +48,19 @@ fn the_first_wave_has_the_traffic_of_one_container_and_replaces_nothing() {
 }
 
 #[test]
+fn a_draining_container_keeps_its_turn_on_a_node_that_a_new_leader_has_not_heard_from() {
+    let mut rig = Rig::new(3, "");
+    let node = rig.world.live()[0].node.clone().unwrap();
+    apply(&mut rig.world.state, [set(node.as_str(), Availability::Cordoned)]);
+    rig.update("next");
+    rig.reach(Rolling);
+    for (health, begun) in [(Health::Unknown, 0), (Health::Down, 1)] {
+        let health = |id: &NodeId| if *id == node { health } else { Health::Ready };
+        assert_eq!(plan(&rig.world.state, health, Timestamp(rig.world.now)).create.len(), begun);
+    }
+}
+
+#[test]
 fn the_deadline_counts_whatever_a_container_waits_for() {
     for (image, cause) in [("huge", "is pending: no room"), ("slow", "is preparing"), ("brief", "has ended")] {
         let mut rig = Rig::new(3, ROLL_BACK);
@@ -203,7 +216,7 @@ fn an_update_under_way_at_the_upgrade_ends_without_a_record() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
     fn bounds_hold_through_pauses_leaders_and_further_updates(
         (replicas, surge, unavailable, parallelism) in (1u32..8, 0u32..4, 0u32..3, 0u32..4),

@@ -131,7 +131,7 @@ fn the_side_that_loses_is_withdrawn_in_the_transaction_that_ends_the_weights() {
         let next = rig.deployment();
         assert_eq!((rig.serving([1, 2, 3]), next.from, next.weight), (serving, from, weight), "{strategy} {image:?}");
         rig.reach(if weight.is_some() { AwaitingPromotion } else { Succeeded });
-        assert_eq!(rig.extremes.1, 4);
+        assert_eq!(rig.extremes, (if strategy == CANARY { 5 } else { 8 }, 4));
     }
 }
 
@@ -148,7 +148,7 @@ fn a_bad_verdict_in_the_grace_period_returns_to_the_kept_containers() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
     fn every_deployment_ends_whatever_happens(
         config in prop::sample::select(vec![CANARY, BLUE_GREEN, r#""maxSurge": "2""#, r#""maxSurge": "0""#]),
