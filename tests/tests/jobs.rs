@@ -45,8 +45,8 @@ fn a_job_prints_its_exact_output_and_exits_with_its_code() {
 
     let said = world.warren(&["job", "run", image_name(), "--", "/nonexistent"]).failed(125);
     assert!(said.contains("/nonexistent"), "{said}");
-    let said = run(&world, &["--deadline", "2s", "--reserve-memory", "900G"], "true").failed(124);
-    assert!(said.contains("its deadline has passed") && said.contains("memory"), "{said}");
+    let Output { code, stderr: said, .. } = run(&world, &["--deadline", "2s", "--reserve-memory", "900G"], "true");
+    assert!(code == 124 && said.contains("its deadline has passed") && said.contains("memory"), "{said}");
 }
 
 #[test]

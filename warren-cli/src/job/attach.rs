@@ -103,7 +103,7 @@ pub(super) async fn next_attempt(
         let run = job::run(&job, Some(number))?;
         let has_started = match run.container_ids.get(shown..) {
             Some([last]) => {
-                find(client, last).await?.is_none_or(|it| container::status(&it).state() >= ContainerState::Starting)
+                find(client, last).await?.is_none_or(|it| container::status(&it).state() >= ContainerState::Running)
             }
             others => others.is_some_and(|others| !others.is_empty()),
         };
@@ -120,6 +120,11 @@ pub(super) async fn next_attempt(
 
 /// Prints the output of an attempt until it has ended, across restarts of its agent and changes of the leader.
 async fn print_attempt(client: &ClientArguments, id: &str) -> Result<(), Error> {
+    let ended = find(client, id).await?.filter(container::has_ended).and_then(|attempt| attempt.status);
+    // The log of a container that never ran only repeats the runtime's error.
+    if ended.is_some_and(|status| status.started_at.is_none() && status.exit_code.is_none()) {
+        return Ok(());
+    }
     let (mut printed, mut over_since) = ([LogPosition::default(); 2], None);
     loop {
         let streamed = stream(client, id, &mut printed).await;
