@@ -207,6 +207,7 @@ fn level_groups(
             round.settle(container, &Wanted::new(state, container), target);
             received[target] += 1;
             moved.insert(container.id.clone());
+            sources.retain(|_, containers| !containers.is_empty());
         } else {
             ranking.topology.add(source);
             sources.remove(&source);
