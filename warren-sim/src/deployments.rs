@@ -28,7 +28,7 @@ use crate::{
 
 const MANAGERS: u64 = 3;
 /// Faults last for the shorter time, and then until the leader has been killed in every situation.
-const FAULTS: Range<Duration> = Duration::from_secs(50)..Duration::from_secs(600);
+const FAULTS: Range<Duration> = Duration::from_secs(60)..Duration::from_secs(600);
 /// Time within which all deployments must end after the faults.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(180);
 /// Largest error of a manager's clock, in milliseconds. A new leader often sees a scheduled time pass again.
@@ -40,6 +40,8 @@ enum Situation {
     Phase(DeploymentPhase),
     Paused,
     Rollback,
+    /// A rollback of a deployment that has failed.
+    Recovery,
     /// A scheduled run is stored, and has no container yet.
     RunDue,
 }
@@ -49,7 +51,7 @@ impl Situation {
         let ended = [DeploymentPhase::Succeeded, DeploymentPhase::RolledBack, DeploymentPhase::Superseded];
         let phases = (1..).map_while(|number: i32| DeploymentPhase::try_from(number).ok());
         let active = phases.filter(move |phase| !ended.contains(phase));
-        active.map(Self::Phase).chain([Self::Paused, Self::Rollback, Self::RunDue])
+        active.map(Self::Phase).chain([Self::Paused, Self::Rollback, Self::Recovery, Self::RunDue])
     }
 
     fn is_in(self, state: &State) -> bool {
@@ -58,6 +60,12 @@ impl Situation {
             Self::Phase(phase) => active.any(|it| it.phase == phase && !it.paused && it.restores.is_none()),
             Self::Paused => active.any(|it| it.paused),
             Self::Rollback => active.any(|it| it.restores.is_some()),
+            Self::Recovery => {
+                let mut undone = active
+                    .filter(|it| it.restores.is_some())
+                    .filter_map(|it| state.deployment_to(&it.service, it.to - 1));
+                undone.any(|it| it.failure().is_some())
+            }
             Self::RunDue => {
                 let mut runs = state.services().filter_map(|job| state.latest_run(&job.id));
                 runs.any(|run| run.scheduled_for.is_some() && run.is_active() && run.attempts.is_empty())
@@ -140,9 +148,12 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    fn pause(&mut self, millis: Range<u64>) -> Result<(), String> {
+    /// Advances by a random time, or until a situation in which the leader has not been killed yet.
+    fn await_missed(&mut self, millis: Range<u64>) -> Result<(), String> {
         let time = Duration::from_millis(self.dice.random_range(millis));
-        self.advance_until(time, |_| false)
+        let is_due =
+            |it: &Self| it.shared.leader().is_some() && it.missed().any(|missed| missed.is_in(&it.audit.state));
+        if is_due(self) { Ok(()) } else { self.advance_until(time, is_due) }
     }
 
     fn inject_faults(&mut self) -> Result<(), String> {
@@ -150,12 +161,11 @@ impl Cluster<'_> {
             if let Some(missed) = self.missed().next().filter(|_| self.sim.elapsed() > FAULTS.end) {
                 return Err(format!("the leader was never killed in the situation {missed}"));
             }
-            self.pause(500..3000)?;
-            self.kill_container();
             // Each leader begins watches and deadlines anew, so some must last longer than those.
-            let lasts = if self.dice.random_bool(0.3) { 8000..14_000 } else { 0..3000 };
-            self.pause(lasts)?;
-            self.advance_until(Duration::from_secs(2), |it| it.missed().any(|missed| missed.is_in(&it.audit.state)))?;
+            let lasts = if self.dice.random_bool(0.5) { 8000..14_000 } else { 0..3000 };
+            self.await_missed(2000..4000)?;
+            self.kill_container();
+            self.await_missed(lasts)?;
             self.kill_leader()?;
         }
         Ok(())
@@ -185,7 +195,8 @@ impl Cluster<'_> {
         self.sim.crash(name.as_str());
         self.shared.manager_crashed(leader);
         self.hardware[&leader].skew.store(skew, Ordering::Relaxed);
-        self.pause(0..2000)?;
+        let outage = Duration::from_millis(self.dice.random_range(0..2000));
+        self.advance_until(outage, |_| false)?;
         self.sim.bounce(name);
         Ok(())
     }

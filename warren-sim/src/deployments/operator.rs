@@ -104,7 +104,7 @@ impl Operator {
             let needs_fix = Program::of(&image) != Program::Steady && !undoes_itself;
             return needs_fix.then_some(Command::Deploy(Program::Steady)).or(awaited);
         }
-        let deploy = Command::Deploy(match self.dice.random_range(0..6) {
+        let deploy = Command::Deploy(match self.dice.random_range(0..5) {
             0 => Program::Crashing,
             1 => Program::Hanging,
             _ => Program::Steady,
