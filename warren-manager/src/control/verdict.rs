@@ -31,10 +31,11 @@ impl Verdicts {
     /// Judges a deployment by the state, and by the samples so far.
     pub(crate) fn of(&self, state: &State, deployment: &Deployment) -> v1::Verdict {
         let Some(service) = state.service(&deployment.service) else { return v1::Verdict::default() };
-        let containers: Vec<_> = state.containers_of(&service.id).map(|container| &**container).collect();
         let none = Evidence::new(subject(deployment), [], deployment.started_at);
         let all = self.lock();
         let evidence = all.get(&service.id).filter(|evidence| evidence.subject == none.subject).unwrap_or(&none);
+        let dropped = evidence.originals.values().filter(|original| state.container(&original.id).is_none());
+        let containers: Vec<_> = state.containers_of(&service.id).chain(dropped).map(Arc::as_ref).collect();
         judge::judge(evidence, &containers, service.spec.update_policy().failure_threshold_percent)
     }
 
@@ -67,7 +68,10 @@ impl Verdicts {
 
     /// Ends the current period, in which each node should have reported once.
     pub(crate) fn end_period(&self, state: &State) {
-        self.lock().values_mut().for_each(|evidence| evidence.end_period(|id| state.container(id).is_some()));
+        for evidence in self.lock().values_mut() {
+            evidence.refresh(state);
+            evidence.end_period();
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceId, Evidence>> {

@@ -1,6 +1,6 @@
 //! Compares failed containers and OOM kills, which are too rare for a test of significance.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{comparison::Cohort, evidence::Subject};
 use crate::state::{Container, ContainerState};
@@ -10,8 +10,9 @@ const MIN_EVENTS: f64 = 2.0;
 /// Old containers that ended this long before a deployment began still count.
 const LOOK_BACK: Duration = Duration::from_secs(600);
 
-/// Returns the numbers of events of the new and of the old containers, if the new ones are worse: if they have over twice
-/// as many per slot, plus `threshold`.
+/// Returns the numbers of events of the new and of the old containers, if the new ones are worse: if the share of
+/// their slots with events is over twice as large, plus `threshold`. Slots count, because in a shared outage an old
+/// container fails once, and its new successors again and again.
 pub(super) fn compare(
     subject: Subject,
     containers: &[&Container],
@@ -19,15 +20,16 @@ pub(super) fn compare(
     events: impl Fn(&Container) -> u64,
 ) -> Option<(f64, f64)> {
     let is_recent = |it: &Container| it.status.finished_at.is_none_or(|at| subject.started_at.since(at) < LOOK_BACK);
-    let [(new, new_rate), (old, old_rate)] = [Cohort::New, Cohort::Old].map(|cohort| {
-        let (mut count, mut slots) = (0.0, BTreeSet::new());
+    let [(new, new_share), (old, old_share)] = [Cohort::New, Cohort::Old].map(|cohort| {
+        let (mut count, mut slots) = (0.0, BTreeMap::<_, bool>::new());
         for container in containers.iter().filter(|it| subject.cohort(it) == Some(cohort) && is_recent(it)) {
-            count += events(container) as f64;
-            slots.insert((container.slot, &container.pinned));
+            let events = events(container);
+            count += events as f64;
+            *slots.entry((container.slot, &container.pinned)).or_default() |= events > 0;
         }
-        (count, count / slots.len().max(1) as f64)
+        (count, slots.values().filter(|is_hit| **is_hit).count() as f64 / slots.len().max(1) as f64)
     });
-    (new >= MIN_EVENTS && new_rate > 2.0 * old_rate + threshold).then_some((new, old))
+    (new >= MIN_EVENTS && new_share > 2.0 * old_share + threshold).then_some((new, old))
 }
 
 /// Returns how often a container has failed. One that was lost with its node has no exit code, and is not to blame.

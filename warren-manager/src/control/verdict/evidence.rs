@@ -8,7 +8,7 @@ use super::comparison::{Cohort, Comparison, MIN_SAMPLES, Ratio};
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId},
-    state::Container,
+    state::{Container, State},
 };
 
 /// Time from a new container's first request in which its latency is ignored: caches and pools are still empty.
@@ -34,7 +34,7 @@ pub(super) struct Subject {
 #[derive(Debug)]
 pub(super) struct Evidence {
     pub(super) subject: Subject,
-    /// The containers at the beginning. The state may lose them before their first sample arrives.
+    /// The containers that existed at the beginning, as last seen. They stay the baseline after the state has dropped them.
     pub(super) originals: BTreeMap<ContainerId, Arc<Container>>,
     pub(super) requests: Comparison,
     pub(super) latency: Latency,
@@ -79,10 +79,10 @@ enum Growth {
 // === impl Subject ===
 
 impl Subject {
-    /// Returns a container's cohort; `None` if it is left from a superseded deployment.
+    /// Returns a container's cohort; `None` if it is left from another deployment.
     pub(super) fn cohort(self, container: &Container) -> Option<Cohort> {
         let revision = container.revision.number;
-        if revision >= self.to { Some(Cohort::New) } else { (revision <= self.from).then_some(Cohort::Old) }
+        if revision >= self.to { Some(Cohort::New) } else { (revision == self.from).then_some(Cohort::Old) }
     }
 }
 
@@ -146,9 +146,15 @@ impl Evidence {
         }
     }
 
-    /// Ends the current period, and forgets the containers that no longer exist.
-    pub(super) fn end_period(&mut self, exists: impl Fn(&ContainerId) -> bool) {
-        self.sampled.retain(|id, _| exists(id) || self.originals.contains_key(id));
+    /// Updates the original containers, and forgets the others once they no longer exist.
+    pub(super) fn refresh(&mut self, state: &State) {
+        for (id, original) in &mut self.originals {
+            *original = Arc::clone(state.container(id).unwrap_or(original));
+        }
+        self.sampled.retain(|id, _| state.container(id).is_some() || self.originals.contains_key(id));
+    }
+
+    pub(super) fn end_period(&mut self) {
         for comparison in [&mut self.requests, &mut self.latency.slow, &mut self.dns_queries, &mut self.connects] {
             comparison.end_period();
         }

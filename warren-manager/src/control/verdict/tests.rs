@@ -15,7 +15,7 @@ use crate::state::{
 const OLD: usize = 0;
 const NEW: usize = 1;
 const START: Timestamp = Timestamp(3_600_000);
-const SUBJECT: Subject = Subject { from: 1, to: 3, started_at: START };
+const SUBJECT: Subject = Subject { from: 2, to: 3, started_at: START };
 
 /// Operations and failures of one second.
 type Counts = (u64, u64);
@@ -53,7 +53,7 @@ fn failed(generation: u64, exit_code: Option<i32>) -> Container {
 impl Trial {
     /// Begins with what the old container has counted before.
     fn new(field: Field, earlier: Counts) -> Self {
-        let (evidence, containers) = (Evidence::new(SUBJECT, [], START), vec![running(1, 1), running(3, 1)]);
+        let (evidence, containers) = (Evidence::new(SUBJECT, [], START), vec![running(2, 1), running(3, 1)]);
         let mut trial =
             Self { evidence, containers, samples: Default::default(), field, millis: [10.0; 2], now: START };
         trial.run(1, earlier, IDLE);
@@ -64,7 +64,7 @@ impl Trial {
     fn run(&mut self, seconds: u32, old: Counts, new: Counts) -> v1::VerdictOutcome {
         let mut worst = Inconclusive;
         for _ in 0..seconds {
-            self.evidence.end_period(|_| true);
+            self.evidence.end_period();
             for (which, (count, failures)) in [(OLD, old), (NEW, new)] {
                 let sample = &mut self.samples[which];
                 let attempts = (self.field)(sample).get_or_insert_default();
@@ -204,12 +204,12 @@ fn counts_without_a_time_are_left_out() {
 #[test]
 fn repeated_crashes_decide_unless_the_old_containers_crash_too() {
     let mut trial = Trial::new(REQUESTS, GOOD);
-    // One crash, two containers on lost nodes, and one of a superseded deployment.
-    trial.containers.extend([failed(3, Some(1)), failed(3, None), failed(3, None), failed(2, Some(1))]);
+    // One crash, two containers on lost nodes, and one of a revision that was rolled back.
+    trial.containers.extend([failed(3, Some(1)), failed(3, None), failed(3, None), failed(1, Some(1))]);
     assert_eq!(trial.run(1, GOOD, GOOD), NoWorse);
     trial.containers.push(failed(3, Some(1)));
     trial.assert_worse(VerdictReason::Restarts, "new containers failed 2 times, before 0");
-    trial.containers.push(failed(1, Some(1)));
+    trial.containers.extend([failed(2, Some(1)), failed(3, Some(1)), failed(3, Some(1))]);
     assert_eq!(trial.run(1, GOOD, GOOD), NoWorse);
 
     let mut trial = Trial::new(REQUESTS, GOOD);
