@@ -531,7 +531,7 @@ impl State {
         }
     }
 
-    /// Creates a container from a revision of its service. Rejected if the service's generation is not the expected one.
+    /// Creates a container from a revision of its service. Rejected if the service's generation has changed.
     pub(super) fn create(&mut self, new: &NewContainer, revision: u64) -> Result<(), Rejection> {
         let NewContainer { id, service, generation, slot, pinned, failures, beside, at } = new;
         let gone = || Rejection::Conflict(format!("service {service}"));
