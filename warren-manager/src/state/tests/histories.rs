@@ -1,6 +1,6 @@
 //! Property tests: random sequences of all kinds of changes.
 
-use proptest::{prelude::*, strategy::ValueTree as _};
+use proptest::{prelude::*, sample::Index, strategy::ValueTree as _};
 
 use super::*;
 
@@ -49,7 +49,7 @@ fn container_change() -> impl Strategy<Value = Change> {
     ]
 }
 
-/// A service with a port and, in some cases, a secret and a volume.
+/// A service with a port and, in some cases, a secret and a volume; or a job.
 fn any_service() -> impl Strategy<Value = Service> {
     (id("s", 3), id("name", 3), 0u32..4, 1u64..5, 0u32..3).prop_map(|(id, name, replicas, generation, port)| {
         let (image, secret, volume) = (format!("image{generation}"), generation % 2 == 0, generation > 2);
@@ -73,6 +73,11 @@ fn any_service() -> impl Strategy<Value = Service> {
             ..Default::default()
         });
         made.spec.ports = vec![v1::Port { container_port: 80 + port, host_port: 80, ..Default::default() }];
+        if id == "s1" && replicas == 0 {
+            let spec =
+                v1::ServiceSpec { job: Some(v1::JobConfig::default()), ports: Vec::new(), ..made.spec.to_proto() };
+            (made.id, made.spec) = ("j1".into(), spec.try_into().expect("a valid spec"));
+        }
         made
     })
 }
@@ -227,6 +232,85 @@ fn change() -> impl Strategy<Value = Change> {
     prop_oneof![4 => container_change(), 4 => object_change(), 1 => cluster_change()]
 }
 
+/// Returns changes that refer to versions, revisions and stages of this state, which random ones would miss.
+fn follow_ups(state: &State) -> Vec<Change> {
+    use v1::DeploymentAction::{Abort, Pause, Promote, Resume};
+
+    let at = Timestamp(10 + state.revision());
+    let mut changes = Vec::new();
+    for service in state.services() {
+        let (id, generation) = (&service.id, service.generation);
+        let mut changed = Box::new(Service::clone(service));
+        Arc::make_mut(&mut changed.spec.container).image.push('x');
+        changes.extend([put(*changed.clone()), Change::RestoreService { service: changed }]);
+        let run = state.latest_run(id).map_or(1, |run| run.number);
+        let new = NewContainer {
+            id: format!("c{}", state.revision() % 6).into(),
+            service: id.clone(),
+            generation,
+            slot: run,
+            pinned: None,
+            failures: 0,
+            beside: None,
+            at,
+        };
+        changes.push(Change::Create(new.clone()));
+        if service.spec.job.is_some() {
+            let due = JobChange::Due { version: service.version, time: at, skipped: None, at };
+            let end = JobChange::End { run, outcome: RunOutcome::Succeeded, at };
+            let steps = [JobChange::Start(at), due, JobChange::Running(run), end, JobChange::Settle];
+            changes.extend(steps.map(|step| Change::Job(id.clone(), step)));
+        }
+        for to in 1..generation {
+            changes.push(Change::RollBack(Rollback { service: id.clone(), generation, to, verdict: None, at }));
+            changes.push(Change::CreateEarlier { container: new.clone(), revision: to });
+        }
+        if let Some(deployment) = state.deployment(id) {
+            changes
+                .extend([Abort, Pause, Promote, Resume].into_iter().flat_map(|it| deployment.steer(it, service, at)));
+            changes.push(Change::During(deployment.stage(), Box::new(Change::Create(NewContainer { slot: 2, ..new }))));
+        }
+        let steps = [
+            StackChange::Record(RevisionSource::Apply(None)),
+            StackChange::Record(RevisionSource::Drift),
+            StackChange::Forget,
+        ];
+        changes.extend(steps.map(|step| Change::Stack(service.stack.clone(), step)));
+    }
+    for secret in state.secrets() {
+        let earlier = StackChange::RestoreValue { kind: secret.kind, name: secret.name.clone(), sequence: 1 };
+        changes.extend(
+            [earlier, StackChange::Retire(secret.id.clone())].map(|it| Change::Stack(secret.stack.clone(), it)),
+        );
+    }
+    for volume in state.volumes() {
+        let with_node = [TransferStep::Copy, TransferStep::Moved, TransferStep::Restored, TransferStep::Discarded];
+        let steps = state.nodes().flat_map(|node| with_node.map(|step| step(node.id.clone())));
+        let steps = steps.chain([
+            TransferStep::Lock("t".to_owned()),
+            TransferStep::Abort(String::new()),
+            TransferStep::BackedUp,
+        ]);
+        changes.extend(steps.map(|step| Change::TransferVolume {
+            id: volume.id.clone(),
+            version: volume.version,
+            step,
+        }));
+    }
+    changes
+}
+
+/// Random changes, of which half give way to one of the [`follow_ups`].
+fn history() -> impl Strategy<Value = Vec<(Change, Option<Index>)>> {
+    prop::collection::vec((change(), any::<Option<Index>>()), 0..120)
+}
+
+/// Returns the change that a step of a history makes in this state.
+fn chosen(state: &State, (random, follow_up): &(Change, Option<Index>)) -> Change {
+    let possible = if follow_up.is_some() && state.schema() >= SCHEMA_17 { follow_ups(state) } else { Vec::new() };
+    as_the_api_has_it(state, follow_up.filter(|_| !possible.is_empty()).map_or(random, |it| it.get(&possible)))
+}
+
 /// Sets a service's generation as the API does: it increases exactly when the container spec changes.
 fn as_the_api_has_it(state: &State, change: &Change) -> Change {
     let mut change = change.clone();
@@ -285,6 +369,14 @@ fn kind_of(change: &Change) -> usize {
         Change::EnrollNode { .. } => 41,
         Change::MarkApplied(_) => 42,
         Change::SetStackSupport { .. } => 43,
+        Change::RollBack(_) => 44,
+        Change::RestoreService { .. } => 45,
+        Change::Stack(..) => 46,
+        Change::Job(..) => 47,
+        Change::TransferVolume { .. } => 48,
+        Change::CreateEarlier { .. } => 49,
+        Change::MoveDeployment { .. } => 50,
+        Change::During(..) => 51,
     }
 }
 
@@ -292,28 +384,39 @@ fn kind_of(change: &Change) -> usize {
 fn generated_histories_contain_every_kind_of_change() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let made = (0..3000).map(|_| change().new_tree(&mut runner).expect("a change").current());
-    let kinds: BTreeSet<_> = made.map(|change| kind_of(&change)).collect();
-    assert_eq!(kinds, (0..44).collect());
+    let mut kinds: BTreeSet<_> = made.map(|change| kind_of(&change)).collect();
+    // Follow-ups count only if the state accepts them.
+    for _ in 0..200 {
+        let mut state = State { schema: Schema(SCHEMA), ..founded() };
+        for step in history().new_tree(&mut runner).expect("a history").current() {
+            let change = chosen(&state, &step);
+            let kind = kind_of(&change);
+            kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
+        }
+    }
+    assert_eq!(kinds, (0..52).collect());
 }
 
 proptest! {
     #[test]
     fn replaying_any_history_gives_an_identical_state(
         schema in prop::sample::select(&[OLDEST_WRITTEN_SCHEMA, SCHEMA][..]),
-        changes in prop::collection::vec(change(), 0..60),
+        steps in history(),
     ) {
         let mut one = State { schema: Schema(schema), ..founded() };
         let mut two = one.clone();
         let mut gone = BTreeSet::new();
-        for (i, change) in changes.iter().enumerate() {
+        for (i, step) in steps.iter().enumerate() {
+            let change = chosen(&one, step);
             // Ids are random: a new service never has the id of a deleted one.
-            match change {
+            match &change {
                 Change::PutService { service, .. } if gone.contains(&service.id) => continue,
                 Change::PutService { service, .. } if schema_of(&service.stack) > one.schema() => continue,
+                Change::PutService { service, .. } if service.spec.job.is_some() && one.schema() < SCHEMA_17 => continue,
                 Change::DeleteService { id, .. } if one.service(id).is_some() => drop(gone.insert(id.clone())),
                 _ => {}
             }
-            let transaction = Transaction { changes: vec![as_the_api_has_it(&one, change)], ..Transaction::default() };
+            let transaction = Transaction { changes: vec![change], ..Transaction::default() };
             prop_assert_eq!(one.apply(i as u64 + 1, &transaction), two.apply(i as u64 + 1, &transaction));
             if i % 7 == 3 {
                 // Restore one of the states from a snapshot now and then.
