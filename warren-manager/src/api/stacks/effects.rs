@@ -70,13 +70,13 @@ impl Outcome<'_> {
     fn strategy(&self, service: &Service, slots: u32) -> String {
         let (policy, stops_first) = (service.spec.update_policy(), self.after.stops_first(self.stack, &service.spec));
         let bounds = policy.bounds(slots, stops_first.is_none());
-        let is_rollback = self.after.deployment(&service.id).is_some_and(|it| it.restores.is_some());
+        let deployment = self.after.deployment_to(&service.id, service.generation);
         let pace =
             if bounds.parallelism > 1 { format!("up to {} at a time, ", bounds.parallelism) } else { String::new() };
         let promotion = if policy.promotion == v1::Promotion::Manual { ", promoted by hand" } else { "" };
-        match (stops_first, policy.strategy) {
+        match (stops_first, deployment.map_or(DeploymentStrategy::Rolling, |it| it.strategy)) {
             (Some(why), _) => format!("{pace}old one first: {why}"),
-            _ if is_rollback => "all at once, new ones first".to_owned(),
+            _ if deployment.is_some_and(|it| it.restores.is_some()) => "all at once, new ones first".to_owned(),
             (_, DeploymentStrategy::Canary) => {
                 format!(
                     "after canaries with {} % of the traffic{promotion}",
