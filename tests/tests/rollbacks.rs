@@ -90,7 +90,7 @@ fn an_old_container_that_ends_during_a_canary_returns_with_its_own_values() {
     apply(world, 2, &web("new"), WAIT);
     let old = || until_seen(world, "web", &[NEW, OLD]).remove(1);
     let first = old();
-    world.ctr(&["tasks", "kill", "--signal", "KILL", &first]).succeeded();
+    let _ = world.ctr(&["tasks", "kill", "--signal", "KILL", &first]).succeeded();
     let second = until("it is replaced", || Some(old()).filter(|id| *id != first));
 
     warren(world, &format!("service rollback web {WAIT}"));

@@ -38,6 +38,7 @@ fn create_volume(of: &str, name: &str) -> Change {
         created_at: Timestamp(1),
         node: None,
         exclusive: true,
+        transfers: Default::default(),
     }))
 }
 
