@@ -1,5 +1,7 @@
 //! What the probes have counted of single containers; see [`warren_agent_ebpf::abi::attempts`].
 
+mod records;
+
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{MutexGuard, PoisonError},
@@ -8,19 +10,11 @@ use std::{
 
 use warren_proto::v1;
 
+pub(super) use self::records::CgroupRecords;
 use super::{Error, LifecycleEvent, LifecycleEventKind, Maps, tcp::TcpMaps};
 
 /// How long the counts of an ended container are kept: its successor may have to be compared with them.
 const KEPT: Duration = Duration::from_secs(60);
-
-/// What the agent knows about cgroups beside the maps. It begins empty after a restart.
-#[derive(Debug, Default)]
-pub(super) struct CgroupRecords {
-    /// DNS queries that are settled.
-    queries: HashMap<u64, v1::Attempts>,
-    /// The last events of containers that have ended lately.
-    ended: HashMap<u64, LifecycleEvent>,
-}
 
 impl Maps {
     fn records(&self) -> MutexGuard<'_, CgroupRecords> {
