@@ -3,9 +3,14 @@
 //!
 //! Environment variables: `PORT` (default: 8000), `DELAY_MS` before listening (default: 3000), `ADDRESS` (default:
 //! 0.0.0.0), `RESETS` to reset connections instead of closing them. Responses contain `VERSION` and `SECRET`,
-//! and the hostname in a header.
+//! and the hostname in a header. Except for `/healthz`, a random `FAIL_PERCENT` of them have status 500, and each takes a
+//! random time below `JITTER_MS`.
 
-use std::{env, time::Duration};
+use std::{
+    env,
+    hash::{BuildHasher as _, RandomState},
+    time::Duration,
+};
 
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
@@ -15,6 +20,11 @@ use tokio::{
 
 fn setting(name: &str, default: &str) -> String {
     env::var(name).unwrap_or_else(|_| default.to_owned())
+}
+
+/// Returns a number below `limit`, or 0.
+fn random(limit: u64) -> u64 {
+    RandomState::new().hash_one(()).checked_rem(limit).unwrap_or(0)
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -47,6 +57,8 @@ async fn serve() -> std::io::Result<()> {
 /// Answers requests until the client closes the connection or sends `Connection: close`.
 async fn answer(client: TcpStream, body: &str) -> std::io::Result<()> {
     let (mut client, hostname) = (BufReader::new(client), setting("HOSTNAME", ""));
+    let number = |name| setting(name, "0").parse::<u64>().map_err(std::io::Error::other);
+    let (fail_percent, jitter_ms) = (number("FAIL_PERCENT")?, number("JITTER_MS")?);
     loop {
         let (mut head, mut line) = (String::new(), String::new());
         while line != "\r\n" {
@@ -56,10 +68,15 @@ async fn answer(client: TcpStream, body: &str) -> std::io::Result<()> {
             }
             head.push_str(&line.to_ascii_lowercase());
         }
+        let is_check = head.starts_with("get /healthz ");
+        if !is_check && jitter_ms > 0 {
+            tokio::time::sleep(Duration::from_millis(random(jitter_ms))).await;
+        }
+        let status = if !is_check && random(100) < fail_percent { "500 Internal Server Error" } else { "200 OK" };
         let closes = head.contains("connection: close");
         let connection = if closes { "close" } else { "keep-alive" };
         let headers = format!("Hostname: {hostname}\r\nContent-Length: {}\r\nConnection: {connection}", body.len());
-        let answer = format!("HTTP/1.1 200 OK\r\n{headers}\r\n\r\n{body}");
+        let answer = format!("HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}");
         client.get_mut().write_all(answer.as_bytes()).await?;
         if closes {
             return Ok(());

@@ -1,0 +1,174 @@
+//! Deployments compare their new containers with the old ones, by the counts of the ingress and the kernel.
+
+use std::{fs, net::SocketAddr, thread, time::Duration};
+
+use regex::Regex;
+use serde_json::{Value, json};
+use warren_tests::{DnsServer, Requests, Server, Target, World, image_name, until};
+
+const WAIT: [&str; 3] = ["--wait", "--timeout", "180"];
+const ROLLED_BACK: &str = "DEPLOYMENT_PHASE_ROLLED_BACK";
+const NO_WORSE: &str = "VERDICT_OUTCOME_NO_WORSE";
+
+fn apply(world: &World, manifest: &str, arguments: &[&str]) {
+    let file = world.path("manifest.yaml").display().to_string();
+    fs::write(&file, manifest).expect("writable");
+    let _ = world.warren(&[&["apply", "-f", &file], arguments].concat()).succeeded();
+}
+
+fn manifest(kind: &str, name: &str, spec: &Value) -> String {
+    json!({"apiVersion": "warren.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}).to_string()
+}
+
+/// Sends requests through the ingress, in equal shares to these services.
+fn start_load(world: &World, services: &[&str], clients: usize) -> Requests {
+    let backends: Vec<_> = services.iter().map(|name| json!({"service": name, "port": 8000, "weight": 1})).collect();
+    apply(
+        world,
+        &manifest("Ingress", "all", &json!({"rules": [{"paths": [{"path": "/", "backends": backends}]}]})),
+        &[],
+    );
+    let ingress = Target::Address(SocketAddr::from(([127, 0, 0, 1], 80)));
+    let load = Requests::start(&ingress, true, clients, Duration::from_millis(10));
+    until("the ingress forwards requests", || (load.answered() >= 100 * services.len()).then_some(()));
+    load
+}
+
+/// Waits until the deployment to a revision passes a check.
+fn deployment_when(world: &World, service: &str, revision: u32, check: impl Fn(&Value) -> bool) -> Value {
+    let (revision, mut last) = (revision.to_string(), Value::Null);
+    until(&format!("the deployment of {service} to revision {revision} is as expected"), || {
+        thread::sleep(Duration::from_millis(700));
+        let show = |verb| -> Value {
+            serde_json::from_str(&world.warren(&["service", verb, service, "--format", "json"]).succeeded())
+                .expect("JSON")
+        };
+        let wanted = |it: &Value| Some(it["deployment"].clone()).filter(|it| it["toRevision"] == revision);
+        let deployment = wanted(&show("inspect")).or_else(|| show("history").as_array()?.iter().find_map(wanted))?;
+        if deployment["verdict"]["outcome"] != last {
+            eprintln!("{service} {revision}: {}", deployment["verdict"]);
+            last = deployment["verdict"]["outcome"].clone();
+        }
+        check(&deployment).then_some(deployment)
+    })
+}
+
+fn has_ended(deployment: &Value) -> bool {
+    !deployment["endedAt"].is_null()
+}
+
+fn matches(pattern: &str, text: &Value) -> bool {
+    Regex::new(pattern).expect("a pattern").is_match(text.as_str().unwrap_or_default())
+}
+
+#[test]
+fn a_healthy_version_that_answers_500_is_rolled_back_after_its_first_container() {
+    const SENTENCE: &str = r"\d+ % of \d+ requests failed, before 0 %";
+    let world = World::with_warren("verdict-500");
+    let more = "  healthCheck: {type: http, endpoint: \"http://:8000/healthz\", interval: 1s}\n";
+    let good = Server { delay_ms: 0, more, ..Server::new(3) };
+    let bad = Server { env: ", FAIL_PERCENT: \"100\"", ..good.clone() };
+    let _ = good.apply(&world, &WAIT).succeeded();
+    let _load = start_load(&world, &["api"], 4);
+    let running = || -> Vec<_> {
+        let all = world.containers("api").into_iter();
+        all.filter(|it| it["status"]["state"] == "CONTAINER_STATE_RUNNING").map(|it| it["id"].clone()).collect()
+    };
+    let original = running();
+
+    // After a switch, there are only the earlier counts to compare with.
+    for (revision, config) in [(2, "onFailure: rollback"), (4, "strategy: blue-green")] {
+        apply(&world, &format!("{}  updateConfig: {{{config}}}\n", bad.manifest()), &[]);
+        let ended = deployment_when(&world, "api", revision, has_ended);
+        assert!(matches(&format!("^rolled back: {SENTENCE}$"), &ended["message"]), "{ended}");
+        deployment_when(&world, "api", revision + 1, has_ended);
+        until("only three containers run", || (running().len() == 3).then_some(()));
+        assert_eq!(running(), original, "{config}: no old container was replaced");
+    }
+
+    let _ = bad.apply(&world, &[]).succeeded();
+    let judged = deployment_when(&world, "api", 6, |it| it["verdict"]["outcome"] == "VERDICT_OUTCOME_WORSE");
+    assert_ne!(judged["phase"], ROLLED_BACK);
+    let why = world.warren(&["why", "api"]).stdout;
+    assert!(matches(SENTENCE, &why.as_str().into()), "{why}");
+}
+
+#[test]
+fn the_kernel_tells_the_faults_of_new_containers_from_old_ones_on_the_same_node() {
+    const WORK: &str = "nc db-1.warren 80 </dev/null";
+    let mut world = World::with_containerd("verdict-kernel");
+    let _upstream = DnsServer::start(world.dns_port);
+    world.start_manager();
+    world.start_agent(&["--dns-ports", "53", "--dns-upstreams", &format!("127.0.0.1:{}", world.dns_port)]);
+    world.wait_ready();
+    world.create("db", 1, &[], "exec httpd -f");
+    let client = |name: &str, work: &str, check: &str| {
+        let script = format!("trap 'exit 0' TERM; while :; do {work}; sleep 0.1; done >/dev/null 2>&1");
+        let config = if name == "stop-first" {
+            json!({"order": "stop-first", "monitor": "10m", "onFailure": "rollback"})
+        } else {
+            json!({"strategy": "canary", "promotion": "manual"})
+        };
+        let spec = json!({
+            "image": image_name(),
+            "command": ["sh", "-c", script],
+            "healthCheck": {"type": "exec", "command": ["sh", "-c", check], "interval": "2s", "timeout": "30s"},
+            "resources": {"limits": {"memory": "32M"}},
+            "updateConfig": config,
+        });
+        manifest("Service", name, &spec)
+    };
+    let faults = [
+        ("name", "nc missing.warren 80", r"100 % of \d+ DNS queries failed, before 0 %"),
+        ("port", "nc db-1.warren 81", r"100 % of \d+ connections failed, before 0 %"),
+        ("stop-first", "nc db-1.warren 81", r"100 % of \d+ connections failed, before 0 %"),
+        (
+            "memory",
+            "dd if=/dev/zero bs=200M count=1; sleep 1",
+            r"\d+ processes were killed for lack of memory, before 0",
+        ),
+        ("crash", "exit 3", r"new containers failed \d+ times, before 0"),
+    ];
+    let names = faults.iter().map(|(name, ..)| *name).chain(["harmless"]);
+    apply(&world, &names.map(|name| client(name, WORK, "true")).collect::<Vec<_>>().join("\n---\n"), &WAIT);
+
+    let search = format!("nslookup db-1.warren.warren.; {WORK}");
+    apply(&world, &client("harmless", &search, "for i in 1 2 3 4 5 6 7 8 9; do nc 127.0.0.1 81; done; true"), &[]);
+    apply(&world, &faults.map(|(name, work, _)| client(name, work, "true")).join("\n---\n"), &[]);
+    for (name, _, sentence) in faults {
+        let ended = deployment_when(&world, name, 2, has_ended);
+        assert!(ended["phase"] == ROLLED_BACK && matches(sentence, &ended["message"]), "{name}: {ended}");
+    }
+    let has_hundreds = |it: &Value| matches(r" of \d{3,} ", &it["verdict"]["message"]);
+    let harmless = deployment_when(&world, "harmless", 2, |it| has_ended(it) || has_hundreds(it));
+    assert_eq!(harmless["verdict"]["outcome"], NO_WORSE, "{harmless}");
+}
+
+#[test]
+fn a_hundred_updates_to_an_equally_good_version_are_not_rolled_back() {
+    const NAMES: [&str; 10] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
+    let world = &World::with_warren("verdict-equal");
+    let env = ", FAIL_PERCENT: \"2\", JITTER_MS: \"20\"";
+    let more = "  updateConfig: {onFailure: rollback, monitor: 10m}\n";
+    let servers = NAMES.map(|name| Server { name, delay_ms: 0, env, more, ..Server::new(1) });
+    apply(world, &servers.each_ref().map(Server::manifest).join("---\n"), &WAIT);
+    let load = start_load(world, &NAMES, 20);
+
+    // Each is watched until its verdict is conclusive, however slow the machine is.
+    let update = |server: Server| {
+        let _ = server.apply(world, &[]).succeeded();
+        let is_conclusive = |it: &Value| it["verdict"]["outcome"] == NO_WORSE;
+        let judged = deployment_when(world, server.name, server.version, |it| has_ended(it) || is_conclusive(it));
+        assert!(!has_ended(&judged), "{judged}");
+        let _ = world.warren(&["service", "promote", server.name]).succeeded();
+        let ended = deployment_when(world, server.name, server.version, has_ended);
+        assert_eq!(ended["phase"], "DEPLOYMENT_PHASE_SUCCEEDED", "{ended}");
+    };
+    thread::scope(|scope| {
+        for server in &servers {
+            scope.spawn(|| (2..=11).for_each(|version| update(Server { version, ..server.clone() })));
+        }
+    });
+    let outcome = load.stop();
+    assert!(outcome.failed["HTTP/1.1 500 Internal Server Error"] > outcome.requests / 100, "{outcome:?}");
+}
