@@ -13,7 +13,7 @@ use warren_proto::v1;
 use crate::{
     client::ClientArguments,
     error::Error,
-    loopback,
+    new_fields,
     objects::{request_id, stack},
     plan::PlanArguments,
     wait::{self, WaitArguments},
@@ -64,7 +64,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
 async fn apply(client: &ClientArguments, manifests: &Manifests, arguments: &Arguments) -> Result<v1::Plan, Error> {
     for object in manifests.objects() {
         if let Object::Service(spec) = object {
-            loopback::check_supported(client, spec).await?;
+            new_fields::check_supported(client, spec).await?;
         }
     }
     let (dry_run, prune, prune_volumes) = (arguments.plan.dry_run, arguments.prune, arguments.volumes);

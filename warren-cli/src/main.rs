@@ -24,7 +24,7 @@ mod job;
 mod labels;
 mod login;
 mod logs;
-mod loopback;
+mod new_fields;
 mod node;
 mod objects;
 mod operator;
@@ -97,7 +97,7 @@ enum Command {
     /// Manage stacks: applications with their own names, isolated from each other.
     #[command(subcommand)]
     Stack(stack::Command),
-    /// Manage services. To change one, apply a manifest: `warren apply`.
+    /// Manage services.
     #[command(subcommand)]
     Service(service::Command),
     /// Manage jobs: containers that run to completion, once or on a schedule.
@@ -407,7 +407,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
             parsed.err().expect("an unknown command").to_string()
         };
         for (command, suggested) in [
-            ("logs", "'warren service logs', 'warren container logs'"),
+            ("logs", "'warren service logs', 'warren job logs', 'warren container logs'"),
             ("ps", "'warren service ps'"),
             ("run", "'warren service create'"),
         ] {

@@ -6,7 +6,7 @@ use warren_proto::v1;
 use crate::{
     client::ClientArguments,
     error::Error,
-    flags, loopback,
+    flags, new_fields,
     objects::request_id,
     options::ServiceOptions,
     output::say,
@@ -54,7 +54,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let container = v1::ContainerSpec { image: arguments.image, ..Default::default() };
     let mut spec = v1::ServiceSpec { name: arguments.name, container: Some(container), ..Default::default() };
     arguments.options.apply(&mut spec);
-    loopback::check_supported(client, &spec).await?;
+    new_fields::check_supported(client, &spec).await?;
     let request =
         v1::CreateServiceRequest { spec: Some(spec), request_id: request_id(), stack: client.stack().to_proto() };
     let service = client

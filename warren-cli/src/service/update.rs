@@ -9,7 +9,7 @@ use crate::{
     client::ClientArguments,
     complete,
     error::Error,
-    flags, loopback,
+    flags, new_fields,
     objects::{request_id, service},
     options::{Removals, ServiceOptions, port_key},
     output::{printable, say},
@@ -80,7 +80,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
 async fn update(client: &ClientArguments, known: &v1::Service, arguments: &Arguments) -> Result<v1::Service, Error> {
     let before = known.spec.clone().unwrap_or_default();
     let spec = changed(&before, arguments)?;
-    loopback::check_supported(client, &spec).await?;
+    new_fields::check_supported(client, &spec).await?;
     // The manager keeps the digest of an unchanged tag, except in a restart.
     let restart = arguments.image.as_ref() == before.container.as_ref().map(|container| &container.image);
     if spec == before && !restart {
