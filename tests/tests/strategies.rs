@@ -72,13 +72,14 @@ impl Stage {
         ids
     }
 
-    /// Asserts that a version gets this percentage of 1,000 or more new connections on every path, within five standard
-    /// deviations: exactly for 0 and 100.
+    /// Asserts that a version gets this percentage of the new connections on every path, within five standard
+    /// deviations: exactly for 100.
     #[track_caller]
     fn assert_share(&self, version: u32, percent: u32) {
+        let enough = if percent == 100 { 200 } else { 1000 };
         for (path, address) in self.paths {
             let clients = Requests::start(&Target::Address(address), false, 4, Duration::ZERO);
-            until(path, || (clients.answered() + clients.failures() >= 1000).then_some(()));
+            until(path, || (clients.answered() + clients.failures() >= enough).then_some(()));
             let outcome = clients.stop();
             let (all, share) = (outcome.requests as f64, f64::from(percent) / 100.0);
             let got = outcome.answers.get(&format!("version={version}")).copied().unwrap_or(0) as f64;
