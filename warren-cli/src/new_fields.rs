@@ -6,7 +6,7 @@ use warren_proto::{fields, v1};
 use crate::{client::ClientArguments, error::Error};
 
 /// The first schema that has these fields.
-const SCHEMA: u32 = 17;
+pub(crate) const SCHEMA: u32 = 17;
 
 /// Fails if a service has one of these fields, and a manager may not know it.
 pub(crate) async fn check_supported(client: &ClientArguments, spec: &v1::ServiceSpec) -> Result<(), Error> {

@@ -16,6 +16,7 @@ use crate::{
     error::Error,
     filter::ListArguments,
     logs::{self, LogArguments},
+    new_fields,
     objects::{
         self, deployment, request_id,
         service::{get, list},
@@ -316,6 +317,7 @@ async fn scale(client: &ClientArguments, service: String, replicas: i64, wait: W
         version: known.version,
         request_id: request_id(),
         restart: false,
+        schema: new_fields::SCHEMA,
     };
     let updated = client.services().await?.update_service(request).await?.into_inner().service.unwrap_or_default();
     say!("{} scaled to {replicas}", updated.spec.clone().unwrap_or_default().name);
@@ -333,6 +335,7 @@ async fn restart(client: &ClientArguments, service: &str) -> Result<v1::Service,
         version: known.version,
         request_id: request_id(),
         restart: true,
+        schema: new_fields::SCHEMA,
     };
     let updated = client.services().await?.update_service(request).await?.into_inner().service.unwrap_or_default();
     say!("{} restarting", updated.spec.clone().unwrap_or_default().name);

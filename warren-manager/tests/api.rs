@@ -131,7 +131,7 @@ async fn the_second_update_of_a_version_is_rejected() {
         spec: Some(spec("web", replicas)),
         version: seen.version,
         request_id: String::new(),
-        restart: false,
+        ..Default::default()
     };
     manager.services().update_service(update(1)).await.expect("the first");
     let second = manager.services().update_service(update(2)).await.expect_err("the second");
@@ -430,7 +430,7 @@ async fn a_repeated_request_gets_the_original_response() {
         spec: Some(spec("site", 0)),
         version: seen.version,
         request_id: "rename-1".to_owned(),
-        restart: false,
+        ..Default::default()
     };
     for _ in 0..2 {
         let renamed = manager.services().update_service(rename()).await.expect("renamed").into_inner().service;

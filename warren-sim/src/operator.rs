@@ -322,7 +322,7 @@ async fn call(manager: &str, asked: &Asked<'_>) -> Outcome {
                 spec: Some(spec(key, value)),
                 version: 0,
                 request_id,
-                restart: false,
+                ..Default::default()
             };
             outcome(services.update_service(request).await.map(|_| Outcome::Done))
         }

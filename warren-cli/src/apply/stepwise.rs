@@ -185,7 +185,8 @@ async fn apply_one(client: &ClientArguments, object: Object) -> Result<(String, 
                 return created(api.create_service(request).await?.into_inner().service.unwrap_or_default().id);
             };
             let (service, version) = (known.id.clone(), known.version);
-            api.update_service(v1::UpdateServiceRequest { service, spec, version, request_id, restart: false }).await?;
+            api.update_service(v1::UpdateServiceRequest { service, spec, version, request_id, ..Default::default() })
+                .await?;
             updated(known.id, true)
         }
         Object::Ingress(spec) => {

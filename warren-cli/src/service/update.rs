@@ -87,7 +87,14 @@ async fn update(client: &ClientArguments, known: &v1::Service, arguments: &Argum
         return Ok(known.clone());
     }
     let (service, version) = (known.id.clone(), known.version);
-    let request = v1::UpdateServiceRequest { service, spec: Some(spec), version, request_id: request_id(), restart };
+    let request = v1::UpdateServiceRequest {
+        service,
+        spec: Some(spec),
+        version,
+        request_id: request_id(),
+        restart,
+        schema: new_fields::SCHEMA,
+    };
     let response = client.services().await?.update_service(request).await.map_err(flags::named)?;
     Ok(response.into_inner().service.unwrap_or_default())
 }

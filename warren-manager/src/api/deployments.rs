@@ -11,7 +11,7 @@ use warren_proto::v1::{self, deployments_server};
 use super::{Context, Error, lookup, services::Services};
 use crate::{
     messages::validate::{self, Invalid},
-    state::{Record as _, Rejection, Service, Transaction},
+    state::{Record as _, Rejection, SCHEMA, Service, Transaction},
     store,
 };
 
@@ -76,7 +76,9 @@ impl Deployments {
         let container = spec.container.get_or_insert_default();
         (container.image, container.image_digest) = (image, String::new());
         let (spec, version) = (Some(spec), known.version);
-        self.1.update(v1::UpdateServiceRequest { service, spec, version, request_id, restart: true }).await
+        self.1
+            .update(v1::UpdateServiceRequest { service, spec, version, request_id, restart: true, schema: SCHEMA })
+            .await
     }
 }
 

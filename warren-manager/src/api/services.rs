@@ -4,6 +4,7 @@ mod batches;
 pub(super) mod changes;
 pub(super) mod checks;
 pub(super) mod images;
+mod old_clients;
 
 use std::{
     sync::Arc,
@@ -22,7 +23,7 @@ use super::{
 };
 use crate::{
     messages::validate,
-    state::{Change, Expected, Service, Transaction, protocol_name},
+    state::{Change, Expected, Service, Transaction},
 };
 
 #[derive(Clone, Debug)]
@@ -64,7 +65,8 @@ impl Services {
         let state = self.0.store.read().await?;
         let known = lookup::find::<Service>(&state, &request.service);
         if let Some(spec) = &mut request.spec {
-            keep_host_ips(&mut spec.ports, known.as_ref().map_or(&[][..], |known| known.spec.ports.as_slice()));
+            let before = known.as_ref().map(|known| known.spec.to_proto()).unwrap_or_default();
+            old_clients::keep_unknown_fields(spec, before, request.schema);
         }
         let spec = validate::service_spec(request.spec, &self.0.policy)?;
         if state.is_applied(&request.request_id) {
@@ -89,21 +91,6 @@ impl Services {
         let known = lookup::find::<Service>(&state, &request.service)?;
         let change = Change::DeleteService { id: known.id.clone(), expected: Expected::Any, ports_stay: true };
         self.write(request.request_id, change, began).await
-    }
-}
-
-/// Gives ports without a `host_ip` the one on which they are published. Clients that do not know the field drop it when
-/// they read a spec and write it back, which must not open a loopback port to the network. `0.0.0.0` opens it.
-fn keep_host_ips(ports: &mut [v1::Port], before: &[v1::Port]) {
-    let published = |port: &v1::Port| (port.host_port, protocol_name(port));
-    for port in ports {
-        if port.host_ip == "0.0.0.0" {
-            port.host_ip.clear();
-        } else if port.host_ip.is_empty()
-            && let Some(known) = before.iter().find(|known| published(known) == published(port))
-        {
-            port.host_ip.clone_from(&known.host_ip);
-        }
     }
 }
 

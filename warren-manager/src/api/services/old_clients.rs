@@ -1,0 +1,62 @@
+//! Updates by clients of earlier versions, which drop the fields that they do not know.
+
+use warren_proto::{fields, v1};
+
+use crate::state::{SCHEMA_17, protocol_name, secret_mounts, secret_mounts_mut};
+
+/// Restores the fields that a client of this schema cannot have meant to clear. Otherwise its `service scale` would undo
+/// a rollback, promote a canary, or release a deployment that waits for a migration.
+pub(super) fn keep_unknown_fields(spec: &mut v1::ServiceSpec, before: v1::ServiceSpec, schema: u32) {
+    let knows_all = schema.max(fields::since(spec).0) >= SCHEMA_17;
+    keep_host_ips(&mut spec.ports, &before.ports);
+    if knows_all {
+        return;
+    }
+    let v1::UpdateConfig { order, monitor, .. } = spec.update_config.take().unwrap_or_default();
+    spec.update_config = Some(v1::UpdateConfig { order, monitor, ..before.update_config.unwrap_or_default() });
+    (spec.allow_from, spec.depends_on, spec.placement) = (before.allow_from, before.depends_on, before.placement);
+    for (kind, mount) in spec.container.iter_mut().flat_map(secret_mounts_mut) {
+        let mut known = before.container.iter().flat_map(secret_mounts);
+        mount.version = known.find(|it| it.0 == kind && it.1.source == mount.source).map_or(0, |it| it.1.version);
+    }
+}
+
+/// Gives ports without a `host_ip` the one on which they are published. Clients that do not know the field drop it when
+/// they read a spec and write it back, which must not open a loopback port to the network. `0.0.0.0` opens it.
+fn keep_host_ips(ports: &mut [v1::Port], before: &[v1::Port]) {
+    let published = |port: &v1::Port| (port.host_port, protocol_name(port));
+    for port in ports {
+        if port.host_ip == "0.0.0.0" {
+            port.host_ip.clear();
+        } else if port.host_ip.is_empty()
+            && let Some(known) = before.iter().find(|known| published(known) == published(port))
+        {
+            port.host_ip.clone_from(&known.host_ip);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_a_client_that_knows_a_field_can_clear_it() {
+        let [stored, dropped]: [v1::ServiceSpec; 2] = [
+            json!({
+                "container": {"configs": [{"source": "a", "version": 1}]},
+                "updateConfig": {"monitor": "1s", "promotion": "PROMOTION_MANUAL"},
+                "dependsOn": [{"name": "migrate"}],
+            }),
+            json!({"container": {"configs": [{"source": "a"}]}, "updateConfig": {"monitor": "1s"}}),
+        ]
+        .map(|spec| from_value(spec).expect("a spec"));
+        for (schema, expected) in [(0, &stored), (SCHEMA_17, &dropped)] {
+            let mut sent = dropped.clone();
+            keep_unknown_fields(&mut sent, stored.clone(), schema);
+            assert_eq!(sent, *expected);
+        }
+    }
+}
