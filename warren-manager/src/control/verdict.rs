@@ -36,7 +36,12 @@ impl Verdicts {
         let evidence = all.get(&service.id).filter(|evidence| evidence.subject == none.subject).unwrap_or(&none);
         let dropped = evidence.originals.values().filter(|original| state.container(&original.id).is_none());
         let containers: Vec<_> = state.containers_of(&service.id).chain(dropped).map(Arc::as_ref).collect();
-        judge::judge(evidence, &containers, service.spec.update_policy().failure_threshold_percent)
+        judge::judge(
+            evidence,
+            &containers,
+            service.spec.update_policy().failure_threshold_percent,
+            &deployment.accepted,
+        )
     }
 
     /// Keeps evidence on exactly these deployments. Returns whether one of them had none yet.

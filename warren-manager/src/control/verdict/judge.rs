@@ -12,14 +12,19 @@ use super::{
 use crate::state::Container;
 
 /// Returns the verdict on a deployment. `containers` are those of its service, including the ended ones.
-pub(super) fn judge(evidence: &Evidence, containers: &[&Container], threshold_percent: u32) -> v1::Verdict {
+/// The reasons that an operator has `accepted` come last, so that they hide no other.
+pub(super) fn judge(
+    evidence: &Evidence,
+    containers: &[&Container],
+    threshold_percent: u32,
+    accepted: &[VerdictReason],
+) -> v1::Verdict {
     let (subject, threshold) = (evidence.subject, f64::from(threshold_percent) / 100.0);
-    if let Some((new, old)) = crashes::compare(subject, containers, threshold, |it| evidence.oom_kills(it)) {
-        return worse(VerdictReason::OomKills, format!("{new} processes were killed for lack of memory, before {old}"));
-    }
-    if let Some((new, old)) = crashes::compare(subject, containers, threshold, crashes::failures) {
-        return worse(VerdictReason::Restarts, format!("new containers failed {new} times, before {old}"));
-    }
+    let oom_kills = crashes::compare(subject, containers, threshold, |it| evidence.oom_kills(it)).map(|(new, old)| {
+        worse(VerdictReason::OomKills, format!("{new} processes were killed for lack of memory, before {old}"))
+    });
+    let restarts = crashes::compare(subject, containers, threshold, crashes::failures)
+        .map(|(new, old)| worse(VerdictReason::Restarts, format!("new containers failed {new} times, before {old}")));
 
     let slow = format!("took over {:.0} ms", evidence.latency.limit.unwrap_or(0.0) * 1000.0);
     let mut signals = [
@@ -28,10 +33,18 @@ pub(super) fn judge(evidence: &Evidence, containers: &[&Container], threshold_pe
         (&evidence.connects, VerdictReason::ConnectFailures, "connections", "failed"),
         (&evidence.latency.slow, VerdictReason::Latency, "requests", slow.as_str()),
     ]
-    .map(|(comparison, reason, operations, fault)| (comparison.clone().conclude(threshold), reason, operations, fault));
-    signals.sort_by_key(|(compared, ..)| Reverse((compared.conclusion, compared.new.count > 0.0)));
-    let [(Compared { conclusion, new, old }, reason, operations, fault), ..] = signals;
+    .map(|(comparison, reason, operations, fault)| {
+        let compared = comparison.clone().conclude(threshold);
+        (compared, describe(compared, reason, operations, fault))
+    });
+    signals.sort_by_key(|(compared, _)| Reverse((compared.conclusion, compared.new.count > 0.0)));
 
+    let all = oom_kills.into_iter().chain(restarts).chain(signals.map(|(_, verdict)| verdict));
+    all.min_by_key(|it| (it.outcome() != VerdictOutcome::Worse, accepted.contains(&it.reason()))).unwrap_or_default()
+}
+
+fn describe(compared: Compared, reason: VerdictReason, operations: &str, fault: &str) -> v1::Verdict {
+    let Compared { conclusion, new, old } = compared;
     let before = if old.count > 0.0 { format!("before {} %", percent(old)) } else { "none were counted before".into() };
     let counts = format!("{} % of {} {operations} {fault}, {before}", percent(new), new.count);
     let (outcome, message) = match conclusion {

@@ -81,7 +81,7 @@ impl Trial {
     }
 
     fn verdict(&self, threshold_percent: u32) -> v1::Verdict {
-        judge::judge(&self.evidence, &self.containers.iter().collect::<Vec<_>>(), threshold_percent)
+        judge::judge(&self.evidence, &self.containers.iter().collect::<Vec<_>>(), threshold_percent, &[])
     }
 
     #[track_caller]
@@ -216,6 +216,15 @@ fn repeated_crashes_decide_unless_the_old_containers_crash_too() {
     trial.samples[NEW].oom_kills = 3;
     trial.run(1, GOOD, GOOD);
     trial.assert_worse(VerdictReason::OomKills, "3 processes were killed for lack of memory, before 0");
+}
+
+#[test]
+fn an_accepted_failure_hides_no_other() {
+    let (mut trial, crashed) = (Trial::new(REQUESTS, GOOD), failed(3, Some(1)));
+    for (new, reason) in [(GOOD, VerdictReason::Restarts), (DOWN, VerdictReason::RequestFailures)] {
+        trial.run(3, GOOD, new);
+        assert_eq!(judge::judge(&trial.evidence, &[&crashed; 2], 5, &[VerdictReason::Restarts]).reason(), reason);
+    }
 }
 
 /// Each is judged after every second. The load and the latency vary, and in rolling updates so does the common share of
