@@ -68,6 +68,7 @@ fn a_service_and_then_its_stack_return_with_their_secrets_and_configs() {
 
     assert_says(&warren(world, &format!("service rollback web {WAIT}")), &["web rolled back to revision 1"]);
     let web = until_seen(world, "web", &[OLD]);
+    assert_says(&world.warren(&["export", "shop"]).stderr, &["web uses version 1 of motd, which is not exported"]);
     let plan = ["service pruned would be created", "all at once", "stack shop would be rolled back to revision 1"];
     assert_says(&warren(world, "stack rollback shop --dry-run"), &plan);
     assert_eq!(until_seen(world, "api", &[NEW]), api);
@@ -77,6 +78,27 @@ fn a_service_and_then_its_stack_return_with_their_secrets_and_configs() {
     until_seen(world, "pruned", &[OLD]);
     assert_eq!(until_seen(world, "web", &[OLD]), web, "it had that content already");
     assert_says(&warren(world, "stack history"), &["changes outside of apply", "rollback to 1", "~ version: 2 -> 1"]);
+}
+
+#[test]
+fn a_stack_returns_past_failed_migrations_and_runs_none_again() {
+    let world = &World::with_warren("migrations");
+    let release = |mode, code: u32| {
+        let job = format!(r#"image: {}, command: [sh, -c, "exit {code}"]"#, image_name());
+        [
+            manifest("Job", "migrate", &job),
+            service("web", mode, "").replace("configs:", "dependsOn: [migrate], configs:"),
+        ]
+    };
+    apply(world, 1, &release("old", 0), WAIT);
+    let web = until_seen(world, "web", &[OLD]);
+    apply(world, 2, &release("new", 2), "--format json");
+    apply(world, 3, &release("newer", 3), "--format json");
+    let refused = world.warren(&["stack", "rollback", "shop", "--to", "2"]).stderr;
+    assert_says(&refused, &["job migrate: it had not succeeded, and web depends on it"]);
+    assert!(!warren(world, "stack rollback shop --dry-run").contains("runs once"));
+    assert_says(&warren(world, &format!("stack rollback shop {WAIT}")), &["job migrate updated", "to revision 1"]);
+    assert_eq!(until_seen(world, "web", &[OLD]), web);
 }
 
 /// Stable pods could not start again once a canary had changed their config (argoproj/argo-rollouts#1297).

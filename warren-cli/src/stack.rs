@@ -65,12 +65,12 @@ pub(crate) enum Command {
     },
     /// Return a stack to an earlier revision, with its image digests, secrets and configs.
     ///
-    /// Objects that later applies have created are removed, except volumes. Jobs do not run again.
+    /// Objects that later applies have created are removed, except volumes. Jobs that had succeeded do not run again.
     Rollback {
         /// Name of the stack.
         #[arg(value_parser = stack_name, add = complete::stacks())]
         name: Stack,
-        /// Revision to restore [default: the one before the latest]
+        /// Revision to restore [default: the last before the latest that was fully deployed]
         #[arg(long, value_name = "REVISION", value_parser = value_parser!(u64).range(1..))]
         to: Option<u64>,
         #[command(flatten)]

@@ -7,7 +7,7 @@ use warren_proto::v1;
 
 use super::{
     Desired, Expected, Record as _, Rejection, Revision, Service, ServiceSpec, State, Trigger, events::EventDraft,
-    secrets::secret_mounts_mut,
+    protocol_name, secrets::secret_mounts_mut,
 };
 use crate::{clock::Timestamp, ids::ServiceId};
 
@@ -35,6 +35,15 @@ impl State {
             let current = self.secret_named(&service.stack, kind, &mount.source).map(|it| it.sequence);
             let earlier = self.value_in(to, kind, mount).map(|it| it.sequence).filter(|it| Some(*it) != current);
             mount.version = earlier.unwrap_or(0);
+        }
+        // A rollback must not open a port that has been restricted to loopback.
+        for restricted in service.spec.ports.iter().filter(|port| !port.host_ip.is_empty()) {
+            let same = spec.ports.iter_mut().filter(|port| {
+                let has_number =
+                    port.host_port == restricted.host_port || port.container_port == restricted.container_port;
+                port.host_port != 0 && has_number && protocol_name(port) == protocol_name(restricted)
+            });
+            same.for_each(|port| port.host_ip.clone_from(&restricted.host_ip));
         }
         spec
     }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use warren_proto::v1::{ObjectKind, SecretKind};
+use warren_proto::v1::{JobRunState, ObjectKind, SecretKind};
 use warren_spec::Stack;
 
 use super::{
@@ -55,6 +55,10 @@ pub(crate) struct StackRevision {
     pub(crate) source: RevisionSource,
     /// The objects that differ from the revision before it, with `None` for deleted ones. The oldest kept has all.
     pub(crate) changes: Vec<(ObjectKind, String, Option<RecordedObject>)>,
+    /// The generations of the services that were not deployed, and of the jobs that had not succeeded, when the next
+    /// apply or rollback came. By name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) unfinished: BTreeMap<String, u64>,
 }
 
 /// The objects of a revision, by kind and name.
@@ -190,20 +194,30 @@ impl State {
 
     fn record_stack(&mut self, stack: &Stack, source: &RevisionSource) {
         let mut latest = replayed(self.stack_revisions(stack));
-        let mut changes = Vec::new();
+        let (mut changes, mut unfinished) = (Vec::new(), BTreeMap::new());
         for object in self.objects_of(stack).into_iter().filter(|object| self.was_applied(object.id())) {
+            if let (Object::Service(service), RevisionSource::Drift) = (object, source)
+                && self.is_unfinished(service)
+            {
+                unfinished.insert(service.spec.name.clone(), service.generation);
+            }
             let recorded = self.recorded(object);
             if latest.remove(&(object.kind(), object.name())).is_none_or(|known| !known.is_like(&recorded)) {
                 changes.push((object.kind(), object.name().to_owned(), Some(recorded)));
             }
         }
         changes.extend(latest.into_keys().map(|(kind, name)| (kind, name.to_owned(), None)));
+        if *source == RevisionSource::Drift
+            && let Some(ending) = self.stack_histories.get_mut(stack).and_then(|all| all.last_mut())
+        {
+            Arc::make_mut(ending).unfinished.clone_from(&unfinished);
+        }
         if changes.is_empty() {
             return;
         }
         let revisions = self.stack_histories.entry(stack.clone()).or_default();
         let number = revisions.last().map_or(1, |latest| latest.number + 1);
-        revisions.push(Arc::new(StackRevision { number, at: self.at, source: source.clone(), changes }));
+        revisions.push(Arc::new(StackRevision { number, at: self.at, source: source.clone(), changes, unfinished }));
         // A rollback records the drift first, and may then need the oldest revision.
         if revisions.len() > KEPT_REVISIONS && *source != RevisionSource::Drift {
             let oldest = revisions.len() - KEPT_REVISIONS;
@@ -212,6 +226,11 @@ impl State {
             Arc::make_mut(&mut revisions[oldest]).changes = all;
             revisions.drain(..oldest);
         }
+    }
+
+    fn is_unfinished(&self, service: &Service) -> bool {
+        let awaits_success = service.spec.runs_on_change() && self.job_state(service) != JobRunState::Succeeded;
+        awaits_success || self.deployment(&service.id).is_some_and(|it| it.is_active() && it.is_trial)
     }
 
     fn recorded(&self, object: Object<'_>) -> RecordedObject {

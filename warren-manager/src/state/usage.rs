@@ -78,7 +78,7 @@ impl State {
             let is_next = service.generation != key.1;
             self.services.put(service, self.revision);
             if is_next {
-                self.open_deployment(&key.0, key.1, Trigger::Change);
+                self.open_deployment(&key.0, key.1, Trigger::Value { is_renewal: secret.is_issued() });
             }
             self.prune_revisions(&key.0);
         }

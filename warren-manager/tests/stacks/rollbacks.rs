@@ -236,6 +236,30 @@ async fn a_rollback_does_not_take_a_port_back_or_recreate_a_volume() {
     assert_eq!(manager.revision(), before);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_pruned_secret_is_erased_by_creating_and_removing_it() {
+    let manager = Manager::current().await;
+    manager.apply("", &[secret("key", "leaked")]).await;
+    let leaked = manager.key();
+    manager.send(pruning("", &[service("web")])).await.expect("pruned");
+    manager.apply("", &[secret("key", "any")]).await;
+    assert!(manager.keeps(&leaked));
+    let removal = v1::DeleteSecretRequest { secret: "key".to_owned(), ..Default::default() };
+    SecretsClient::new(manager.direct()).delete_secret(removal).await.expect("deleted");
+    assert!(!manager.keeps(&leaked));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_port_on_loopback_stays_there_when_its_service_is_rolled_back() {
+    let manager = Manager::current().await;
+    for address in ["", "127.0.0.1"] {
+        let ports = json!([{"containerPort": 80, "hostPort": 8080, "hostIp": address}]);
+        manager.apply("", &[service_with("web", json!({"ports": ports}))]).await;
+    }
+    manager.undo("web", 1).await.expect("rolled back");
+    assert_eq!(manager.stored("web").spec.ports[0].host_ip, "127.0.0.1");
+}
+
 /// Resolves a tag to another digest each time.
 #[derive(Debug, Default)]
 struct MovingTag(AtomicU32);
@@ -269,20 +293,24 @@ async fn rollbacks_restore_digests_without_the_registry() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn jobs_are_restored_without_a_run() {
+async fn a_job_that_never_succeeded_does_not_count_as_done() {
     let manager = Manager::current().await;
     let runs = || manager.core.state().runs_of(&manager.stored("migrate").id).count();
     for image in ["one", "two"] {
         assert_eq!(manager.apply("", &[job("migrate", image)]).await.objects[0].effects, ["runs once"]);
     }
-    let (before, plan) = (runs(), manager.undo_stack(1).await.expect("rolled back"));
-    assert_eq!((steps(&plan).as_str(), plan.objects[0].effects.len(), runs()), ("Update migrate", 0, before));
+    for (refused, why) in
+        [(manager.undo("migrate", 1).await.map(drop), "its stack"), (manager.undo_stack(0).await.map(drop), "--to")]
+    {
+        assert!(refused.expect_err(why).message().ends_with(why));
+    }
+    assert_eq!(manager.undo_stack(1).await.expect("rolled back").objects[0].effects, ["runs once"]);
 
     manager.send(pruning("", &[volume("data")])).await.expect("pruned");
     manager.apply("", &[service("migrate")]).await;
     let plan = manager.undo_stack(1).await.expect("rolled back");
     assert_eq!(steps(&plan), "Create migrate, Delete migrate, Keep data");
-    assert_eq!((plan.objects[0].effects.len(), runs()), (0, 0));
+    assert_eq!((plan.objects[0].effects.len(), runs()), (1, 1));
 }
 
 #[tokio::test(start_paused = true)]

@@ -49,6 +49,9 @@ pub(super) async fn roll_back(
     validate::request_id(&request_id)?;
     let before = context.store.read().await?;
     let known = lookup::find::<Service>(&before, &service)?;
+    if known.spec.job.is_some() {
+        return Err(Error::Precondition(format!("{} is rolled back only with its stack", known.label())));
+    }
     if before.schema() < SCHEMA_17 {
         return Err(Invalid::unsupported("rollback").into());
     }

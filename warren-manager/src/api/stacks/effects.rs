@@ -76,7 +76,9 @@ impl Outcome<'_> {
         let promotion = if policy.promotion == v1::Promotion::Manual { ", promoted by hand" } else { "" };
         match (stops_first, deployment.map_or(DeploymentStrategy::Rolling, |it| it.strategy)) {
             (Some(why), _) => format!("{pace}old one first: {why}"),
-            _ if deployment.is_some_and(|it| it.restores.is_some()) => "all at once, new ones first".to_owned(),
+            _ if bounds.surge > 0 && deployment.is_some_and(|it| it.restores.is_some()) => {
+                "all at once, new ones first".to_owned()
+            }
             (_, DeploymentStrategy::Canary) => {
                 format!(
                     "after canaries with {} % of the traffic{promotion}",

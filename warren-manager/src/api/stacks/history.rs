@@ -15,16 +15,38 @@ use crate::{
     state::{RecordedObject, RecordedObjects, RevisionSource, StackRevision, State},
 };
 
-/// Returns the number of the revision that a rollback restores. `wanted` is 0 for the one before the latest.
+/// Returns the number of the revision that a rollback restores. `wanted` is 0 for the default.
 pub(super) fn target(state: &State, stack: &Stack, wanted: u64) -> Result<u64, Error> {
     match (state.stack_revisions(stack), wanted) {
-        ([.., previous, _], 0) => Ok(previous.number),
-        (_, 0) => Err(Error::Precondition(format!("stack {stack} has no earlier revision"))),
+        (_, 0) => last_in_service(state, stack),
         (kept, _) if kept.iter().any(|revision| revision.number == wanted) => Ok(wanted),
         _ => Err(Error::Precondition(format!(
             "stack {stack} has no revision {wanted}: `warren stack history {stack}` lists those that are kept"
         ))),
     }
+}
+
+/// Returns the revision before the latest, skipping those whose own deployments or jobs never finished.
+fn last_in_service(state: &State, stack: &Stack) -> Result<u64, Error> {
+    let revisions = state.stack_revisions(stack);
+    let has_changed = |(name, generation): &(&String, &u64)| {
+        state.service_named(stack, name).is_none_or(|service| service.generation != **generation)
+    };
+    for (i, revision) in revisions.iter().enumerate().rev().skip(1) {
+        let Some((name, _)) = revision.unfinished.iter().find(has_changed) else { return Ok(revision.number) };
+        // Skipping an apply that has only inherited a failure would undo unrelated changes.
+        let is_skipped = revisions[..i].last().is_some_and(|previous| {
+            let is_own = |(name, generation): (&String, &u64)| previous.unfinished.get(name) != Some(generation);
+            revision.source == RevisionSource::Drift || revision.unfinished.iter().any(is_own)
+        });
+        if !is_skipped {
+            let number = revision.number;
+            return Err(Error::Precondition(format!(
+                "{name} never succeeded in revision {number} of stack {stack}: choose a revision with --to"
+            )));
+        }
+    }
+    Err(Error::Precondition(format!("stack {stack} has no earlier revision")))
 }
 
 /// Returns the number of the revision that the stack's latest rollback has restored.

@@ -10,8 +10,8 @@ use crate::{
     caller::Caller,
     messages::validate,
     state::{
-        Change, Expected, JobChange, RecordedObject, RecordedValue, RevisionSource, Service, StackChange,
-        TlsCertificate, secret_mounts_mut,
+        Change, Expected, JobChange, RecordedObject, RecordedObjects, RecordedValue, RevisionSource, Service,
+        StackChange, TlsCertificate, secret_mounts_mut,
     },
 };
 
@@ -39,9 +39,17 @@ impl Planner<'_> {
 
         let mut sorted: Vec<_> = objects.iter().map(|(&(kind, name), &it)| (ObjectName::new(kind, name), it)).collect();
         sorted.sort_by_key(|(name, _)| rank(name));
+        let revision = recorded.stack_revisions(self.stack).iter().find(|it| it.number == number);
         let mut stale = BTreeMap::new();
         for (index, (name, object)) in sorted.iter().enumerate() {
-            let step = self.restore(name, object, &mut stale).map_err(|error| refused(name, error))?;
+            let has_succeeded = revision.is_none_or(|it| !it.unfinished.contains_key(&name.name));
+            let step = match object {
+                RecordedObject::Service(job) if name.kind() == ObjectKind::Job && !has_succeeded => {
+                    self.retry_job(job, &objects)
+                }
+                _ => self.restore(name, object, &mut stale),
+            };
+            let step = step.map_err(|error| refused(name, error))?;
             self.applied.insert((rank(name), index), step);
         }
         self.delete(added, deletion);
@@ -97,6 +105,28 @@ impl Planner<'_> {
         }
         let action = if known.is_some() { PlanAction::Update } else { PlanAction::Create };
         Ok(step(name, if self.changes.len() == planned { PlanAction::Unchanged } else { action }))
+    }
+
+    /// Restores a job that had not succeeded, and so runs again. Rollbacks wait for no job, so none of `objects` may
+    /// depend on it.
+    fn retry_job(&mut self, job: &Service, objects: &RecordedObjects<'_>) -> Result<PlannedObject, Error> {
+        let name = ObjectName::new(ObjectKind::Job, &job.spec.name);
+        let known = self.before.service_named(self.stack, &name.name).filter(|it| it.spec.job.is_some());
+        let (action, change) = match known {
+            Some(known) if known.spec == job.spec => return Ok(step(&name, PlanAction::Unchanged)),
+            Some(known) => (PlanAction::Update, changes::update(self.context, known, job.spec.clone(), 0, false)),
+            None => (PlanAction::Create, changes::create(self.context, self.stack.clone(), job.spec.clone())),
+        };
+        for object in objects.values() {
+            if let RecordedObject::Service(it) = object
+                && it.spec.depends_on.iter().any(|on| on.name == name.name)
+            {
+                return Err(Error::Precondition(format!("it had not succeeded, and {} depends on it", it.spec.name)));
+            }
+        }
+        validate::service_spec(Some(job.spec.to_proto()), &self.context.policy)?;
+        self.push(change)?;
+        Ok(step(&name, action))
     }
 
     fn restore_certificate(&mut self, recorded: &TlsCertificate) -> Result<(), Error> {
