@@ -15,6 +15,22 @@ pub(crate) struct Unmet {
     pub(crate) has_failed: bool,
 }
 
+impl Unmet {
+    /// Whether the dependency, or the one that it waits for in turn, runs as a job or is being deployed. Both have
+    /// deadlines of their own.
+    pub(crate) fn is_under_way(&self, state: &State) -> bool {
+        let dependency = &self.dependency;
+        match holding_up(state, dependency) {
+            _ if self.has_failed => false,
+            Some(next) => next.is_under_way(state),
+            None if dependency.spec.mode == Mode::Job => {
+                state.containers_of(&dependency.id).any(|it| it.is_live() && it.status.state == ContainerState::Running)
+            }
+            None => state.active_deployment(&dependency.id).is_some(),
+        }
+    }
+}
+
 impl fmt::Display for Unmet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let goal = match self.condition {
@@ -53,12 +69,13 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<Unmet> {
 
 /// Returns the dependency that holds up a first start, a deployment or a run.
 pub(crate) fn holding_up(state: &State, service: &Service) -> Option<Unmet> {
-    unmet(state, service).filter(|_| match (service.spec.mode, state.deployment(&service.id)) {
+    let waits = match (service.spec.mode, state.deployment(&service.id)) {
         (Mode::Job, _) => state.latest_run(&service.id).is_some_and(|run| run.is_active() && run.attempts.is_empty()),
         (Mode::Replicated(0), _) => false,
         (_, Some(it)) if it.is_active() => it.phase == DeploymentPhase::Waiting,
-        _ => state.containers_of(&service.id).next().is_none(),
-    })
+        _ => state.is_unstarted(&service.id),
+    };
+    if waits { unmet(state, service) } else { None }
 }
 
 fn of_job(state: &State, job: &Service, while_running: Reach) -> Reach {

@@ -77,13 +77,10 @@ pub(super) fn plan_stale(
 
 fn plan_service(plan: &mut ReconcilePlan, view: &ServiceView<'_>, judge: Judge<'_>) {
     let (service, state) = (view.service, view.state);
-    let is_first_start =
-        state.containers_of(&service.id).next().is_none() && state.active_deployment(&service.id).is_none();
-    if is_first_start && dependencies::unmet(state, service).is_some() {
-        return;
-    }
+    let is_held_up =
+        state.active_deployment(&service.id).is_none() && dependencies::holding_up(state, service).is_some();
     let (wanted, surplus) = slots::wanted_and_surplus(view);
-    let groups = updater::plan(plan, view, wanted, judge);
+    let groups = if is_held_up { Vec::new() } else { updater::plan(plan, view, wanted, judge) };
     slots::reconcile(plan, view, &groups, &surplus);
 }
 

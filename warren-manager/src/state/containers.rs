@@ -575,6 +575,9 @@ impl State {
             return Err(conflict(&container));
         }
         self.record_attempt(&container)?;
+        if self.service(&container.service).is_some_and(|service| service.generation == container.revision.number) {
+            self.unstarted.remove(&container.service);
+        }
         self.put_container(Container { version: self.revision, ..container });
         Ok(())
     }

@@ -45,7 +45,7 @@ pub struct Deployment {
     pub weight: Option<u32>,
     /// When it was promoted to [`DeploymentPhase::Rolling`]. Containers that were ready by then are watched no longer.
     pub promoted_at: Option<Timestamp>,
-    /// Whether `to` has yet to prove itself: not in a rebalance, nor in a return to an earlier revision's content.
+    /// Whether `to` has yet to prove itself: not in a rebalance, a certificate's renewal, or a return.
     pub is_trial: bool,
     /// The verdict when its outcome or the phase last changed.
     pub verdict: Option<v1::Verdict>,
@@ -235,6 +235,9 @@ impl State {
     /// Removes a service's deployments whose revisions are no longer kept, or all if it was deleted.
     pub(super) fn prune_deployments(&mut self, service: &ServiceId) {
         let is_deleted = !self.services.contains(service);
+        if is_deleted {
+            self.unstarted.remove(service);
+        }
         let keys = self.deployments_of(service).map(|deployment| (service.clone(), deployment.to));
         for key in keys.filter(|key| is_deleted || !self.revisions.contains_key(key)).collect::<Vec<_>>() {
             if self.deployments.remove(&key).is_some_and(|removed| removed.is_active()) {

@@ -12,7 +12,7 @@ use crate::{
 /// What a deployment waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Awaited {
-    /// Its containers, or a dependency that has failed. Only this counts towards the progress deadline.
+    /// Its containers, or a dependency that is stuck. Only this counts towards the progress deadline.
     Progress,
     /// The end of a wait that the spec asks for.
     Time(Timestamp),
@@ -34,11 +34,8 @@ pub(super) fn advance(deployment: &mut Deployment, survey: &Survey<'_>) -> Await
 fn await_dependencies(deployment: &mut Deployment, survey: &Survey<'_>) -> Awaited {
     let unmet = dependencies::unmet(survey.view.state, survey.view.service);
     deployment.obstacle = unmet.as_ref().map(ToString::to_string);
-    if unmet.as_ref().is_some_and(|unmet| unmet.has_failed) {
-        return Awaited::Progress;
-    }
-    if unmet.is_some() {
-        return Awaited::Others;
+    if let Some(unmet) = unmet {
+        return if unmet.is_under_way(survey.view.state) { Awaited::Others } else { Awaited::Progress };
     }
     deployment.enter(DeploymentPhase::Starting, survey.view.moment.now);
     deployment.note_progress();

@@ -13,8 +13,12 @@ use crate::{
 /// Why a service has a new revision.
 #[derive(Clone, Debug, PartialEq)]
 pub(in crate::state) enum Trigger {
-    /// A change of its spec or of a secret, or a restart.
+    /// A change of its spec, or a restart.
     Change,
+    /// A new value of a secret or config. A renewed certificate comes without an operator who could promote it.
+    Value {
+        is_renewal: bool,
+    },
     /// A change that needs no new containers, like another published port.
     InPlace,
     Rebalance,
@@ -38,6 +42,21 @@ impl State {
         let is_outdated = |it: &Arc<Container>| it.desired == Desired::Running && it.revision.number != to;
         let replaces_any = self.containers_of(id).any(is_outdated);
         let active = self.active_deployment(id).cloned().map(Arc::unwrap_or_clone);
+        let is_return =
+            matches!(trigger, Trigger::Rollback { .. }) || self.serving(id).any(|it| it.revision.number == to);
+        let is_trial = !is_return
+            && match trigger {
+                Trigger::Change | Trigger::Value { is_renewal: false } => true,
+                Trigger::Value { is_renewal: true } => active.as_ref().is_some_and(|it| it.is_trial),
+                Trigger::InPlace | Trigger::Rebalance | Trigger::Rollback { .. } => false,
+            };
+        if is_trial {
+            self.mark_unstarted(&service);
+        } else if is_return {
+            self.unstarted.remove(id);
+        }
+        // A new value does not change the spec that was paused.
+        let paused = matches!(trigger, Trigger::Value { .. }) && active.as_ref().is_some_and(|it| it.paused);
         let from = match (active, &trigger) {
             (None, Trigger::InPlace) => return,
             (None, _) => previous_generation,
@@ -48,13 +67,24 @@ impl State {
             (Some(active), _) => self.supersede(active, to, &trigger),
         };
         if matches!(trigger, Trigger::Rollback { .. }) || replaces_any {
-            self.put_deployment(self.new_deployment(&service, from, &trigger));
+            self.put_deployment(Deployment { paused, ..self.new_deployment(&service, from, &trigger, is_trial) });
         }
     }
 
-    fn new_deployment(&self, service: &Service, from: u64, trigger: &Trigger) -> Deployment {
+    /// Records that a service's new revision must wait for its dependencies, even if it replaces no containers.
+    pub(in crate::state) fn mark_unstarted(&mut self, service: &Service) {
+        if !service.spec.depends_on.is_empty() {
+            self.unstarted.insert(service.id.clone());
+        }
+    }
+
+    /// Whether a service's current revision came with dependencies, and has never had a container.
+    pub(crate) fn is_unstarted(&self, service: &ServiceId) -> bool {
+        self.unstarted.contains(service)
+    }
+
+    fn new_deployment(&self, service: &Service, from: u64, trigger: &Trigger, is_trial: bool) -> Deployment {
         let (policy, to) = (service.spec.update_policy(), service.generation);
-        let is_trial = *trigger == Trigger::Change && !self.serving(&service.id).any(|it| it.revision.number == to);
         let served = self.serving(&service.id).count();
         let can_divide_traffic = self.starts_first(&service.stack, &service.spec) && served > 0;
         let strategy = if is_trial && can_divide_traffic { policy.strategy } else { DeploymentStrategy::Rolling };
@@ -94,10 +124,10 @@ impl State {
     fn supersede(&mut self, mut active: Deployment, by: u64, trigger: &Trigger) -> u64 {
         let serves = |revision| self.serving(&active.service).any(|it| it.revision.number == revision);
         let has_replaced_all = active.phase == DeploymentPhase::Rolling
-            && active.failure().is_none()
             && serves(active.to)
             && self.serving(&active.service).all(|it| it.revision.number == active.to);
-        let has_taken_over = !active.is_trial || (!serves(by) && (active.weight == Some(100) || has_replaced_all));
+        let is_sound = active.failure().is_none() && !serves(by);
+        let has_taken_over = !active.is_trial || (is_sound && (active.weight == Some(100) || has_replaced_all));
         let in_service = if has_taken_over { active.to } else { active.from };
         if serves(by) {
             self.withdraw(&active, |revision| revision != by);
@@ -137,5 +167,43 @@ impl State {
     fn serving<'a>(&'a self, service: &'a ServiceId) -> impl Iterator<Item = &'a Arc<Container>> {
         let ready = self.containers_of(service).filter(|it| it.is_live() && it.status.serves());
         ready.filter(|it| !it.node.as_ref().is_some_and(|node| self.is_down(node)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        clock::Timestamp,
+        state::{
+            Change, ContainerState,
+            tests::{apply, container, founded, node, observe, put, service},
+        },
+    };
+
+    #[test]
+    fn a_renewal_needs_no_promotion_and_no_new_value_ends_a_pause() {
+        use DeploymentStrategy::{Canary, Rolling};
+
+        let (mut state, mut web, at) = (founded(), service("w", "web", 1), Timestamp(1));
+        web.spec.update_config.get_or_insert_default().set_strategy(Canary);
+        let create = Change::CreateContainer(Box::new(container("c", &web, 1, 1)));
+        let assign = Change::Assign { id: "c".into(), node: "n".into(), at };
+        apply(&mut state, [Change::RaiseSchema(SCHEMA_17), Change::PutNode(Box::new(node("n", 1, 1)))]);
+        apply(&mut state, [put(web.clone()), create, assign, observe("c", "n", ContainerState::Running, 2)]);
+        for (trigger, expected) in [
+            (Trigger::Value { is_renewal: true }, (Rolling, false)),
+            (Trigger::Change, (Canary, false)),
+            (Trigger::Value { is_renewal: false }, (Canary, true)),
+            (Trigger::Value { is_renewal: true }, (Canary, true)),
+        ] {
+            web.generation += 1;
+            state.services.put(web.clone(), state.revision);
+            state.open_deployment(&web.id, web.generation - 1, trigger);
+            let opened = state.deployment(&web.id).unwrap();
+            assert_eq!((opened.strategy, opened.paused), expected, "revision {}", web.generation);
+            let pause = opened.steer(v1::DeploymentAction::Pause, &web, at);
+            apply(&mut state, pause);
+        }
     }
 }

@@ -84,13 +84,43 @@ fn by_default_a_failed_update_goes_on_trying() {
     assert_eq!(rig.message_of(2), "succeeded");
 }
 
-#[test]
-fn only_a_failed_dependency_uses_up_the_deadline() {
-    let (mut rig, mut db) = (Rig::new(2, ROLL_BACK), service("d", "db", 1));
-    (db.generation, db.spec.restart.max_attempts) = (7, 1);
-    Arc::make_mut(&mut db.spec.container).image = "slow".to_owned();
+/// Makes the service depend on one whose revision 7 never starts, as an update or as its first.
+fn depend_on_slow(rig: &mut Rig, is_update: bool) {
+    let mut db = service("d", "db", 1);
+    (db.generation, db.spec.restart.max_attempts) = (6, 1);
+    apply(&mut rig.world.state, is_update.then(|| put(db.clone())));
+    rig.run(1);
+    (db.generation, Arc::make_mut(&mut db.spec.container).image) = (7, "slow".to_owned());
     apply(&mut rig.world.state, [put(db)]);
     rig.edit(|web| web.spec.depends_on = vec![v1::Dependency { name: "db".to_owned(), condition: 0 }]);
+}
+
+#[test]
+fn after_scaling_to_zero_only_a_new_revision_waits_for_dependencies() {
+    for (is_changed, ticks, serving) in [(false, 8, [2, 0]), (true, 1, [0, 0]), (true, 8, [0, 0])] {
+        let mut rig = Rig::new(2, "");
+        depend_on_slow(&mut rig, true);
+        rig.edit(|web| web.spec.mode = Mode::Replicated(0));
+        (0..ticks).for_each(|_| rig.tick());
+        rig.edit(|web| (web.spec.mode, web.generation) = (Mode::Replicated(2), 1 + u64::from(is_changed)));
+        rig.change_leader();
+        rig.run(3);
+        assert_eq!(rig.serving([1, 2]), serving, "{is_changed} {ticks}");
+    }
+}
+
+#[test]
+fn a_dependency_without_a_deadline_uses_up_that_of_its_dependant() {
+    let mut rig = Rig::new(2, ROLL_BACK);
+    depend_on_slow(&mut rig, false);
+    rig.update("next");
+    assert_eq!((rig.reach(Succeeded), rig.deployment().restores), (30, Some(1)));
+}
+
+#[test]
+fn a_dependency_that_is_being_deployed_uses_up_the_deadline_once_it_has_failed() {
+    let mut rig = Rig::new(2, ROLL_BACK);
+    depend_on_slow(&mut rig, true);
     rig.update("next");
     rig.crash_all_of(1);
     rig.run(60);

@@ -147,6 +147,16 @@ fn a_bad_verdict_in_the_grace_period_returns_to_the_kept_containers() {
     );
 }
 
+#[test]
+fn a_failed_revision_has_not_taken_over_although_it_has_all_traffic() {
+    let mut rig = awaiting_promotion(3, &format!(r#"{BLUE_GREEN}, "onFailure": "FAILURE_ACTION_PAUSE""#));
+    rig.steer(Promote).unwrap();
+    rig.verdict = VerdictOutcome::Worse;
+    rig.tick();
+    rig.update("third");
+    assert_eq!((rig.serving([1, 2]), rig.deployment().from), ([3, 0], 1));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
