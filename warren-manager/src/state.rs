@@ -127,6 +127,9 @@ pub struct State {
     /// The runs of each job.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     runs: OrdMap<ServiceId, jobs::Runs>,
+    /// Services with dependencies whose current revision has never had a container.
+    #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
+    unstarted: OrdSet<ServiceId>,
     secrets: Table<Secret>,
     volumes: Table<Volume>,
     /// The most recently deleted volumes, with the revision of the deletion, so that nodes delete their data.

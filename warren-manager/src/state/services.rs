@@ -296,6 +296,9 @@ impl State {
             }
         };
         let previous = known.as_ref().map(|known| known.generation);
+        if previous.is_none() {
+            self.mark_unstarted(&service);
+        }
         let trigger = if previous == Some(service.generation) { Trigger::InPlace } else { trigger };
         self.revise(known.as_deref(), &mut service);
         let previous = previous.filter(|previous| *previous != service.generation);
