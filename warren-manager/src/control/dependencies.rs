@@ -130,7 +130,7 @@ mod tests {
     use crate::{
         clock::Timestamp,
         state::{
-            Change, Rollback,
+            Change, Rollback, SCHEMA,
             tests::{apply, container, founded, node, observe, put, service},
         },
     };
@@ -140,6 +140,7 @@ mod tests {
         let (mut state, mut db, mut web) = (founded(), service("d", "db", 1), service("w", "web", 1));
         web.spec.depends_on = vec![v1::Dependency { name: "db".to_owned(), condition: 0 }];
         let wait = |state: &State, web: &Service| unmet(state, web).map(|it| it.to_string()).unwrap_or_default();
+        apply(&mut state, [Change::RaiseSchema(SCHEMA)]);
         apply(&mut state, [Change::PutNode(Box::new(node("n", 1, 1))), put(db.clone()), put(web.clone())]);
         assert_eq!(wait(&state, &web), "waits for service db to be ready");
         for (id, service) in [("d1", &db), ("w1", &web)] {

@@ -8,8 +8,8 @@ use warren_spec::Stack;
 use super::{
     ADMITTED_HOSTNAMES, Availability, CERTIFICATES, Certification, Cluster, Container, DRAINING, Deployment,
     DeploymentStage, Expected, INGRESSES, Ingress, JobChange, JoinToken, Manager, NODES_DOWN, NewContainer, Node,
-    OLDEST_WRITTEN_SCHEMA, Operator, Rollback, RotationPhase, SCHEMA_17, Sealed, SealedAuthority, Secret, Service,
-    StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
+    OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase, SCHEMA_17, Sealed, SealedAuthority, Secret,
+    Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -435,6 +435,22 @@ impl Change {
             Self::DeleteIngress { id } => Some(id.as_str()),
             Self::DeleteCertificate { id } => Some(id.as_str()),
             _ => None,
+        }
+    }
+}
+
+impl Object<'_> {
+    /// Returns the change that deletes it, unless it is in use.
+    #[must_use]
+    pub fn deletion(self) -> Change {
+        match self {
+            Self::Secret(secret) => Change::DeleteSecret { id: secret.id.clone() },
+            Self::Volume(volume) => Change::DeleteVolume { id: volume.id.clone(), force: false },
+            Self::Certificate(certificate) => Change::DeleteCertificate { id: certificate.id.clone() },
+            Self::Service(service) => {
+                Change::DeleteService { id: service.id.clone(), expected: Expected::Any, ports_stay: true }
+            }
+            Self::Ingress(ingress) => Change::DeleteIngress { id: ingress.id.clone() },
         }
     }
 }

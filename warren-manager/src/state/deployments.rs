@@ -8,8 +8,6 @@ mod steer;
 pub(super) mod stored;
 mod words;
 
-pub(super) use open::Trigger;
-
 use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
@@ -90,6 +88,25 @@ pub struct DeploymentStage {
     phase: DeploymentPhase,
     step: u32,
     paused: bool,
+}
+
+/// Why a service has a new revision.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Trigger {
+    /// A change of its spec, or a restart.
+    Change,
+    /// A new value of a secret or config. A renewed certificate comes without an operator who could promote it.
+    Value {
+        is_renewal: bool,
+    },
+    /// A change that needs no new containers, like another published port.
+    InPlace,
+    Rebalance,
+    /// `verdict` is the reason, if the updater has decided it.
+    Rollback {
+        restores: u64,
+        verdict: Option<v1::Verdict>,
+    },
 }
 
 impl Deployment {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use warren_proto::v1::{ObjectKind, SecretKind};
 use warren_spec::Stack;
 
-use super::{Change, Expected, Ingress, Secret, Service, State, TlsCertificate, Volume};
+use super::{Ingress, Secret, Service, State, TlsCertificate, Volume};
 use crate::clock::Timestamp;
 
 /// An object of a stack.
@@ -82,20 +82,6 @@ impl<'a> Object<'a> {
             Self::Certificate(certificate) => certificate.updated_at,
             Self::Service(service) => service.updated_at,
             Self::Ingress(ingress) => ingress.updated_at,
-        }
-    }
-
-    /// Returns the change that deletes it, unless it is in use.
-    #[must_use]
-    pub fn deletion(self) -> Change {
-        match self {
-            Self::Secret(secret) => Change::DeleteSecret { id: secret.id.clone() },
-            Self::Volume(volume) => Change::DeleteVolume { id: volume.id.clone(), force: false },
-            Self::Certificate(certificate) => Change::DeleteCertificate { id: certificate.id.clone() },
-            Self::Service(service) => {
-                Change::DeleteService { id: service.id.clone(), expected: Expected::Any, ports_stay: true }
-            }
-            Self::Ingress(ingress) => Change::DeleteIngress { id: ingress.id.clone() },
         }
     }
 }

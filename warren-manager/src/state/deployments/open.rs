@@ -2,32 +2,13 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use warren_proto::v1::{self, DeploymentPhase, DeploymentStrategy};
+use warren_proto::v1::{DeploymentPhase, DeploymentStrategy};
 
-use super::{Deployment, DeploymentProgress};
+use super::{Deployment, DeploymentProgress, Trigger};
 use crate::{
     ids::ServiceId,
     state::{Container, Desired, Mode, SCHEMA_17, Service, State},
 };
-
-/// Why a service has a new revision.
-#[derive(Clone, Debug, PartialEq)]
-pub(in crate::state) enum Trigger {
-    /// A change of its spec, or a restart.
-    Change,
-    /// A new value of a secret or config. A renewed certificate comes without an operator who could promote it.
-    Value {
-        is_renewal: bool,
-    },
-    /// A change that needs no new containers, like another published port.
-    InPlace,
-    Rebalance,
-    /// `verdict` is the reason, if the updater has decided it.
-    Rollback {
-        restores: u64,
-        verdict: Option<v1::Verdict>,
-    },
-}
 
 impl State {
     /// Ends the active deployment of a service that has a new revision, and opens another if there are containers to
@@ -172,6 +153,8 @@ impl State {
 
 #[cfg(test)]
 mod tests {
+    use warren_proto::v1;
+
     use super::*;
     use crate::{
         clock::Timestamp,
