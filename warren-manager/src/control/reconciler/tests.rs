@@ -559,6 +559,11 @@ proptest! {
                 Happening::Wait => world.now += 400_000,
             }
             world.cycle();
+            // As in `agents::draining`, a drain ends at once on a node that is down.
+            let on_down_nodes = world.state.containers().filter(|c| c.node == world.down.first().map(|&it| it.into()));
+            let drained = on_down_nodes.filter(|c| c.desired == Desired::Draining);
+            let removals: Vec<_> = drained.map(|c| Change::Remove { id: c.id.clone() }).collect();
+            apply(&mut world.state, removals);
             let not_ended = world.state.containers().filter(|c| !c.status.state.is_terminal());
             // A node that comes back still runs containers that were replaced, until its agent has stopped them.
             let comes_back = |c: &Container| c.desired == Desired::Removed && c.node == Some("a".into());
