@@ -40,6 +40,15 @@ impl Method {
     }
 }
 
+impl v1::ServiceEntry {
+    /// Returns the endpoints that get new connections: the ready ones or, with `serve_unready` and while there are none,
+    /// all that are not on standby.
+    pub fn serving(&self) -> impl Iterator<Item = &v1::Endpoint> {
+        let uses_unready = self.serve_unready && !self.endpoints.iter().any(|endpoint| endpoint.healthy);
+        self.endpoints.iter().filter(move |endpoint| endpoint.healthy || (uses_unready && endpoint.weight != Some(0)))
+    }
+}
+
 impl v1::Endpoint {
     /// Returns this endpoint's counterpart of its service's port; `None` if there is none. They differ if the service
     /// has changed since the container was created: the counterpart has the same published port or, if that is 0, the

@@ -280,10 +280,17 @@ fn add<T: prost::Message>(to: &mut Vec<T>, item: T) -> usize {
 }
 
 fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v1::ServiceEntry {
-    let (id, name) = (service.id.to_string(), service.qualified_name());
+    let isolation = v1::ServiceEntry {
+        id: service.id.to_string(),
+        name: service.qualified_name(),
+        allow_from: service.spec.allow_from.clone(),
+        networks: service.spec.networks.clone(),
+        internal: service.spec.internal,
+        ..Default::default()
+    };
     if service.spec.mode == Mode::Job {
-        // A job gets no traffic. Its entry tells nodes to which stack its containers belong.
-        return v1::ServiceEntry { id, name, allow_from: service.spec.allow_from.clone(), ..Default::default() };
+        // A job gets no traffic. Its entry tells nodes to which stack and networks its containers belong.
+        return isolation;
     }
     let is_up = |container: &&Arc<Container>| !container.node.as_ref().is_some_and(|node| down.contains(node));
     let reached = state.containers_of(&service.id).filter(is_up);
@@ -307,16 +314,15 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         (port.host_port, port.host_ip) = (0, String::new());
     }
     v1::ServiceEntry {
-        id,
-        name,
         virtual_addresses: text(state.virtual_addresses_of(service)),
         endpoint_mode: service.spec.endpoint_mode,
         ports,
         loopback_ports,
         endpoints,
         standby,
-        allow_from: service.spec.allow_from.clone(),
-        other_addresses: Vec::new(),
+        aliases: service.spec.aliases.clone(),
+        serve_unready: service.spec.serve_unready,
+        ..isolation
     }
 }
 
@@ -408,6 +414,15 @@ fn node_entry(state: &State, node: &Node) -> v1::NodeEntry {
 
 /// The revision of the state that the directory reflects, and the directory's position.
 pub(super) type Followed = (u64, Position);
+
+/// Returns the revision of the state that a node's directory must reflect before the node gets these assignments. A
+/// container needs the networks of its service, the names of all that were applied with it, and the endpoints of those
+/// that it has waited for.
+pub(super) fn revision_for(assignments: &v1::Assignments, state: &State) -> u64 {
+    let started = assignments.changed.iter().filter(|it| it.desired_state() == v1::ContainerState::Running);
+    let services = started.filter_map(|it| state.service(&it.service_id.as_str().into()));
+    services.map(|it| if it.spec.depends_on.is_empty() { it.version } else { state.revision() }).max().unwrap_or(0)
+}
 
 /// Maintains the directory of the store's state until the store is dropped. While this manager leads, the directory
 /// also reflects which nodes are down.

@@ -18,7 +18,7 @@ pub(super) struct Split {
 impl Split {
     /// Returns a service's split; `None` if its ready containers get equal shares.
     pub(super) fn of(state: &State, service: &ServiceId) -> Option<Self> {
-        let deployment = state.deployment(service).filter(|deployment| deployment.is_active())?;
+        let deployment = state.active_deployment(service)?;
         Some(Self { from: deployment.from, to: deployment.to, weight: deployment.weight?.min(ALL) })
     }
 
