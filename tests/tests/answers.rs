@@ -100,6 +100,38 @@ fn the_kernel_keeps_no_names_that_no_agent_maintains() {
 }
 
 #[test]
+fn the_kernel_and_the_resolver_agree_on_aliases() {
+    let node = Node::start("answers-aliases", u32::MAX);
+    let long = ["label"; 20].join(".");
+    let mut services = [service("db", 1, 1), service("web", 2, 1), service("prod/db", 3, 1)];
+    let aliases = [&format!("my_db db.example.com both web vip.x db.prod {long}"), "both", "theirs"];
+    for (service, aliases) in services.iter_mut().zip(aliases) {
+        service.aliases = aliases.split(' ').map(str::to_owned).collect();
+    }
+    node.set_services(services.into());
+    let (container, host) = (node.client(0), client());
+    for (name, by, expected) in [
+        ("My_DB", By::Kernel, "10.129.1.1"),
+        ("my_db.*", By::Kernel, "10.129.1.1"),
+        ("DB.example.com", By::Kernel, "10.129.1.1"),
+        ("db.example.com.default.*", By::Agent, "10.129.1.1"),
+        ("both", By::Kernel, "10.129.1.1 10.129.2.1"),
+        ("web", By::Kernel, "10.129.2.1"),
+        ("vip.x", By::Agent, "10.129.1.1"),
+        ("vip.x.*", By::Agent, ""),
+        ("db.prod", By::Kernel, "10.129.1.1"),
+        ("db.prod.*", By::Kernel, "10.129.3.1"),
+        ("theirs", By::Agent, ""),
+        ("theirs.prod.*", By::Kernel, "10.129.3.1"),
+        (long.as_str(), By::Agent, "10.129.1.1"),
+    ] {
+        let name = name.replace('*', node::DOMAIN);
+        assert_eq!(look_up(&container, &name), (by, expected.to_owned()), "{name}");
+        assert_eq!(look_up(&host, &name).1, expected, "{name}");
+    }
+}
+
+#[test]
 fn names_that_cannot_be_written_are_left_to_the_resolver() {
     let node = Node::start("answers-full", u32::MAX);
     let client = node.client(0);

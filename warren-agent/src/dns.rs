@@ -263,6 +263,10 @@ impl Clients for NodeClients {
     fn allows(&self, client: IpAddr) -> Option<bool> {
         self.kernel.as_ref()?.allows(client)
     }
+
+    fn is_internal(&self, client: IpAddr) -> bool {
+        self.network.is_internal(client)
+    }
 }
 
 /// Record types and response codes that have a label value of their own; all others are counted as "other".

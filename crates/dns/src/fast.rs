@@ -12,7 +12,7 @@ use crate::zone::{TTL, Zone};
 const HEADER: usize = 12;
 const MAX_LABEL: usize = 63;
 const MAX_NAME: usize = 255;
-/// Most labels that a name with addresses has before the domain: `vip.SERVICE.STACK`.
+/// Most labels before the domain, as in `vip.SERVICE.STACK`. Longer aliases take the general path.
 const MAX_HOST_LABELS: usize = 3;
 /// Header flags that rule out a plain query: response (QR), an opcode other than QUERY, truncated (TC).
 const NOT_PLAIN: u16 = 0b1111_1010_0000_0000;

@@ -83,6 +83,8 @@ pub trait Clients: Send + Sync + 'static {
     /// Charges one request to a client that is also answered elsewhere, and returns whether it is within its rate
     /// limit; `None` if it is no such client.
     fn allows(&self, client: IpAddr) -> Option<bool>;
+    /// Whether the client may look up only the cluster's names: other queries could carry data out of the cluster.
+    fn is_internal(&self, client: IpAddr) -> bool;
 }
 
 /// Timeout for reading a request from a TCP connection and for writing an answer.
@@ -321,6 +323,10 @@ impl Handler {
             return (kind, reply);
         }
         drop(zone);
+        if self.clients.is_internal(info.src.ip()) {
+            // Unlike REFUSED, this lets every client go on to its search domain, without retries.
+            return (kind, Reply::refusal(ResponseCode::NXDomain));
+        }
         let (asked, source) = match self.forwarder.cached(name, kind).await {
             Some(cached) => (cached, Origin::Cached),
             None if may_forward => (self.forwarder.ask(name, kind).await, Origin::Forwarded),

@@ -33,6 +33,8 @@ pub fn search_domain(stack: &Stack, domain: &str) -> String {
 #[derive(Clone, Debug, Default)]
 struct StackNames {
     services: HashMap<String, Arc<Service>>,
+    /// The services that have each alias.
+    aliases: HashMap<String, Vec<Arc<Service>>>,
     /// Addresses of containers by their default hostname.
     hostnames: HashMap<String, Vec<IpAddr>>,
 }
@@ -44,6 +46,8 @@ struct Service {
     name: String,
     entry: v1::ServiceEntry,
     virtuals: Vec<IpAddr>,
+    /// What its name and its aliases resolve to.
+    addresses: Vec<IpAddr>,
     /// All endpoints, healthy or not.
     endpoints: Vec<Endpoint>,
 }
@@ -167,6 +171,13 @@ impl Zone {
         for endpoint in &service.endpoints {
             names.hostnames.remove(&endpoint.hostname);
         }
+        for alias in &service.entry.aliases {
+            let mut others = names.aliases.remove(alias).unwrap_or_default();
+            others.retain(|other| other.entry.id != id);
+            if !others.is_empty() {
+                names.aliases.insert(alias.clone(), others);
+            }
+        }
         names.services.remove(&service.name);
         if names.services.is_empty() {
             self.stacks.remove(service.stack.as_str());
@@ -187,7 +198,11 @@ impl Zone {
         let (stack, name) = Stack::split(&entry.name);
         let names = self.stacks.entry(stack.to_string()).or_default();
         let (name, virtuals) = (name.to_ascii_lowercase(), parse(&entry.virtual_addresses));
-        let service = Arc::new(Service { stack, name, entry: entry.clone(), virtuals, endpoints });
+        let service = Service { stack, name, entry: entry.clone(), virtuals, addresses: Vec::new(), endpoints };
+        let service = Arc::new(Service { addresses: service.resolve(), ..service });
+        for alias in &entry.aliases {
+            names.aliases.entry(alias.clone()).or_default().push(Arc::clone(&service));
+        }
         for endpoint in &service.endpoints {
             for address in &endpoint.addresses {
                 self.reverse.insert(*address, (service.stack.clone(), service.instance(endpoint)));
@@ -222,6 +237,10 @@ impl Zone {
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         let labels = if below { &labels[..labels.len() - usize::from(self.domain.num_labels())] } else { &labels[..] };
         let (stack, host) = self.locate(client, labels, below)?;
+        // An alias hides the addresses of a public name, but not its other records, like MX.
+        if !below && host.len() > 1 && !kind.is_ip_addr() && self.has_alias(stack, host) {
+            return None;
+        }
         let mut addresses = Vec::new();
         if self.addresses(stack, host, &mut addresses) {
             return Some(answer_addresses(&own, kind, addresses));
@@ -254,6 +273,7 @@ impl Zone {
         let is_own = match labels {
             [] => has_domain,
             [_] => true,
+            _ if !has_domain && self.has_alias(own, labels) => true,
             ["vip", service] if has_domain => self.service(own, service).is_some_and(|it| !self.is_vip_shadowed(it)),
             [.., "_tcp" | "_udp", _] if has_domain => true,
             // Without the domain, only SRV and `vip.` names of an existing service belong to the cluster. Others, like
@@ -271,10 +291,16 @@ impl Zone {
     }
 
     /// Whether `vip.SERVICE.DOMAIN` is also what the search domain of this service's stack makes of the name of its
-    /// service `vip`, which then takes precedence.
+    /// service or alias `vip`, which then takes precedence.
     fn is_vip_shadowed(&self, service: &Service) -> bool {
         let stack = service.stack.as_str();
-        !service.stack.is_default() && service.name == stack && self.service(stack, "vip").is_some()
+        !service.stack.is_default()
+            && service.name == stack
+            && (self.service(stack, "vip").is_some() || self.has_alias(stack, &["vip"]))
+    }
+
+    fn has_alias(&self, stack: &str, labels: &[&str]) -> bool {
+        self.stacks.get(stack).is_some_and(|it| !it.aliases.is_empty() && it.aliases.contains_key(&labels.join(".")))
     }
 
     fn service(&self, stack: &str, name: &str) -> Option<&Service> {
@@ -294,12 +320,15 @@ impl Zone {
     }
 
     /// Lists the names of services and containers: each one's stack, its name within that, and its addresses. The kinds
-    /// of names that are used most come first. A name may be repeated.
+    /// of names that are used most come first. A name may be repeated. Aliases that begin with `vip.` are left out,
+    /// because they mean something else with the domain appended.
     pub fn hosts(&self) -> impl Iterator<Item = (&Stack, String, Vec<IpAddr>)> {
         let services = || self.services.values();
         let endpoints = || services().flat_map(|service| service.endpoints.iter().map(move |it| (service, it)));
+        let aliases = services().flat_map(|service| service.entry.aliases.iter().map(move |it| (service, it.clone())));
         let names = services()
             .map(|service| (service, service.name.clone()))
+            .chain(aliases.filter(|(_, alias)| !alias.starts_with("vip.")))
             .chain(services().filter(|it| !self.is_vip_shadowed(it)).map(|it| (it, format!("vip.{}", it.name))))
             .chain(endpoints().map(|(service, endpoint)| (service, service.instance(endpoint))))
             .chain(endpoints().map(|(service, endpoint)| (service, endpoint.hostname.clone())));
@@ -314,8 +343,8 @@ impl Zone {
     pub(crate) fn addresses(&self, stack: &str, host: &[&str], into: &mut Vec<IpAddr>) -> bool {
         self.stacks.get(stack).is_some_and(|names| match host {
             [name] => names.addresses(name, into),
-            ["vip", service] => names.virtual_addresses(service, into),
-            _ => false,
+            ["vip", service] if names.virtual_addresses(service, into) => true,
+            _ => names.alias_addresses(&host.join("."), into),
         })
     }
 
@@ -380,14 +409,14 @@ impl Zone {
 }
 
 impl StackNames {
-    /// Appends the addresses of a single-label name (`web`, `web-2` or a container's short id) to `into`. Returns false
-    /// if the name does not exist.
+    /// Appends the addresses of a single-label name (`web`, an alias, `web-2` or a container's short id) to `into`.
+    /// Returns false if the name does not exist.
     fn addresses(&self, name: &str, into: &mut Vec<IpAddr>) -> bool {
         if let Some(service) = self.services.get(name) {
-            match service.entry.endpoint_mode() {
-                v1::EndpointMode::Dnsrr => into.extend(service.healthy().flat_map(|endpoint| &endpoint.addresses)),
-                v1::EndpointMode::Vip | v1::EndpointMode::Unspecified => into.extend(service.answered_virtuals()),
-            }
+            into.extend(&service.addresses);
+            return true;
+        }
+        if self.alias_addresses(name, into) {
             return true;
         }
         if let Some(addresses) = self.hostnames.get(name) {
@@ -404,6 +433,16 @@ impl StackNames {
         !into.is_empty()
     }
 
+    /// Appends the addresses of the services with this alias to `into`. Returns false if there are none.
+    fn alias_addresses(&self, alias: &str, into: &mut Vec<IpAddr>) -> bool {
+        let Some(services) = self.aliases.get(alias) else { return false };
+        // A service that would refuse connections is left out, unless the others are no better off.
+        let rank = |service: &Arc<Service>| service.entry.serving().next().map(|endpoint| endpoint.healthy);
+        let best = services.iter().filter_map(rank).max();
+        into.extend(services.iter().filter(|service| rank(service) == best).flat_map(|service| &service.addresses));
+        true
+    }
+
     /// Appends the addresses of `vip.` and a service's name to `into`. Returns false if there is no such service.
     fn virtual_addresses(&self, service: &str, into: &mut Vec<IpAddr>) -> bool {
         let Some(service) = self.services.get(service) else { return false };
@@ -413,7 +452,20 @@ impl StackNames {
 }
 
 impl Service {
-    /// The ready endpoints (the API's field `healthy` means ready), which the service's name resolves to.
+    /// Returns the addresses for the service's name. Unready containers are given with IPv4 only: most never listen on
+    /// IPv6, and some clients keep their first answer.
+    fn resolve(&self) -> Vec<IpAddr> {
+        if self.entry.endpoint_mode() != v1::EndpointMode::Dnsrr {
+            return self.answered_virtuals().collect();
+        }
+        let addresses = self.entry.serving().flat_map(|endpoint| {
+            let all = endpoint.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
+            all.filter(|address| endpoint.healthy || address.is_ipv4())
+        });
+        addresses.collect()
+    }
+
+    /// The ready endpoints (the API's field `healthy` means ready).
     fn healthy(&self) -> impl Iterator<Item = &Endpoint> {
         self.endpoints.iter().filter(|endpoint| endpoint.healthy)
     }

@@ -272,3 +272,66 @@ fn a_stack_and_a_service_may_share_a_name() {
         assert_eq!(["default", "shop", "other"].map(ask), answers, "{name}");
     }
 }
+
+/// Returns a ready service with the virtual address `10.127.0.NUMBER`.
+fn aliased(name: &str, number: u8, aliases: &[&str]) -> v1::ServiceEntry {
+    v1::ServiceEntry {
+        id: number.to_string(),
+        name: name.to_owned(),
+        virtual_addresses: vec![format!("10.127.0.{number}")],
+        endpoints: vec![endpoint(1, &[&format!("10.128.0.{number}")], true)],
+        aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
+        ..Default::default()
+    }
+}
+
+#[test]
+fn aliases_belong_to_their_stack_and_yield_to_names_of_services() {
+    let db = aliased("prod/db", 1, &["my_db", "db.example.com", "web", "vip.web", "web-1"]);
+    let zone = zone(&[db, aliased("prod/web", 2, &[])]);
+    for (name, expected) in [
+        ("My_DB", ["10.127.0.1", "NXDOMAIN"]),
+        ("my_db.warren", ["10.127.0.1", "NXDOMAIN"]),
+        ("my_db.prod.warren", ["10.127.0.1", "10.127.0.1"]),
+        ("db.Example.com", ["10.127.0.1", "FORWARD"]),
+        ("db.example.com.prod.warren", ["10.127.0.1", "10.127.0.1"]),
+        ("www.db.example.com", ["FORWARD", "FORWARD"]),
+        ("web", ["10.127.0.2", "NXDOMAIN"]),
+        ("vip.web", ["10.127.0.2", "FORWARD"]),
+        ("web-1", ["10.127.0.1", "NXDOMAIN"]),
+    ] {
+        assert_eq!(["prod", "staging"].map(|stack| ask_from(stack, &zone, name, RecordType::A)), expected, "{name}");
+    }
+    let others = [RecordType::AAAA, RecordType::MX].map(|kind| ask_from("prod", &zone, "db.example.com", kind));
+    assert_eq!(others, ["NODATA", "FORWARD"]);
+}
+
+#[test]
+fn a_shared_alias_leads_to_the_services_that_are_ready() {
+    let [blue, green] = [("blue", 1), ("green", 2)].map(|(name, number)| aliased(name, number, &["app"]));
+    let stopped = v1::ServiceEntry { endpoints: Vec::new(), ..green.clone() };
+    let mut zone = zone(&[]);
+    for (services, expected) in [
+        (vec![&blue, &green], "10.127.0.1 10.127.0.2"),
+        (vec![&blue, &stopped], "10.127.0.1"),
+        (vec![&stopped], "10.127.0.2"),
+        (vec![&aliased("blue", 1, &[])], "NXDOMAIN"),
+    ] {
+        zone.update(&[], services.into_iter());
+        assert_eq!(ask(&zone, "app", RecordType::A), expected);
+    }
+}
+
+/// Compare <https://github.com/moby/moby/issues/36737>.
+#[test]
+fn unready_containers_are_answered_only_while_none_is_ready() {
+    let answer = |serve_unready, is_ready| {
+        let standby = v1::Endpoint { weight: Some(0), ..endpoint(1, &["10.128.0.4"], false) };
+        let endpoints =
+            vec![endpoint(1, &["10.128.0.2"], is_ready), endpoint(2, &["10.128.0.3", "fd00::3"], false), standby];
+        ask(&zone(&[v1::ServiceEntry { serve_unready, endpoints, ..web() }]), "web", RecordType::ANY)
+    };
+    assert_eq!(answer(true, false), "10.128.0.2 10.128.0.3");
+    assert_eq!(answer(true, true), "10.128.0.2");
+    assert_eq!(answer(false, false), "NODATA");
+}
