@@ -227,6 +227,8 @@ pub(crate) struct Config {
     /// By host, as in the rules. Only hosts that require client certificates.
     client_cas: HashMap<String, ClientCa>,
     endpoints: HashMap<SocketAddr, Arc<Endpoint>>,
+    /// Those of `endpoints` that are used although they are not ready.
+    unready: HashSet<SocketAddr>,
     pub(crate) samples: Samples,
     /// By ingress.
     policies: HashMap<String, Arc<Policy>>,
@@ -457,25 +459,27 @@ impl Config {
         Mirror { target: self.target(&backend, services, before), percent: wire.percent.unwrap_or(100) }
     }
 
-    /// Returns a service's ready endpoints, at one address each, with their entries.
+    /// Returns a service's serving endpoints, at one address each, with their entries.
     fn endpoints<'a>(
         &mut self,
         service: &'a v1::ServiceEntry,
         port: u32,
         before: &Self,
     ) -> Vec<(&'a v1::Endpoint, Arc<Endpoint>)> {
-        let ready = service.endpoints.iter().filter(|endpoint| endpoint.healthy);
-        let named = ready.filter_map(|endpoint| {
+        let named = service.serving().filter_map(|endpoint| {
             let ip = endpoint.addresses.first()?.parse::<IpAddr>().ok()?;
             Some((SocketAddr::new(ip, u16::try_from(port).ok()?), endpoint))
         });
         let endpoints = named.map(|(address, endpoint)| {
+            self.unready.extend((!endpoint.healthy).then_some(address));
+            // A container is not avoided for the connections that it refused before it was ready.
+            let became_ready = endpoint.healthy && before.unready.contains(&address);
             let known = || {
                 let (name, is_local) = (container_name(&service.name, endpoint), endpoint.node_id == self.node);
                 let tally = self.samples.tally(&endpoint.container_id);
                 // Another container may have got the address.
                 let is_same = |known: &&Arc<Endpoint>| known.name() == name && Arc::ptr_eq(known.tally(), &tally);
-                let known = before.endpoints.get(&address).filter(is_same).cloned();
+                let known = before.endpoints.get(&address).filter(|known| is_same(known) && !became_ready).cloned();
                 known.unwrap_or_else(|| Arc::new(Endpoint::new(address, service.name.clone(), name, is_local, tally)))
             };
             (endpoint, Arc::clone(self.endpoints.entry(address).or_insert_with(known)))

@@ -244,3 +244,19 @@ fn rules_for_all_hosts_leave_those_of_other_stacks_alone() {
         assert_eq!(config.tls_host(host).is_some(), falls_through, "{host}");
     }
 }
+
+#[test]
+fn failures_of_an_unready_container_are_forgotten_when_it_is_ready() {
+    let mut config = Config::default();
+    let available = [false, false, true, true].map(|healthy| {
+        let endpoints = vec![v1::Endpoint { addresses: vec!["192.0.2.1".to_owned()], healthy, ..Default::default() }];
+        let services = [v1::ServiceEntry { serve_unready: true, endpoints, ..Default::default() }];
+        let mut next = Config { samples: config.samples.next(&services, Instant::now()), ..Config::default() };
+        let (_, endpoint) = next.endpoints(&services[0], 80, &config).remove(0);
+        config = next;
+        let is_available = endpoint.is_available();
+        endpoint.failed();
+        is_available
+    });
+    assert_eq!(available, [true, false, true, false]);
+}
