@@ -1,6 +1,7 @@
 //! Containers of different stacks cannot connect to each other, unless `allowFrom` says so.
 
 mod lagging;
+mod networks;
 mod probe;
 
 use std::{
@@ -15,8 +16,7 @@ use serde_json::{Value, json};
 use warren_agent::network::Attachment;
 use warren_tests::{EXIT_ON_SIGTERM, ExternalHost, Inside, World, image_name, run, start_two_nodes, until};
 
-/// Applies a service whose container runs `script`, and then listens on port 80. Returns that container, with the
-/// service's virtual addresses after its own.
+/// Applies a service whose container runs `script`, and then listens on port 80. Returns its [`attachment`].
 fn apply(world: &World, service: &str, node: u8, mut spec: Value, script: &str) -> Attachment {
     let (stack, name) = service.split_once('/').expect("a qualified name");
     spec["image"] = json!(image_name());
@@ -27,6 +27,11 @@ fn apply(world: &World, service: &str, node: u8, mut spec: Value, script: &str) 
     let file = world.path("service.json").display().to_string();
     fs::write(&file, manifest.to_string()).expect("writable");
     let _ = world.warren(&["apply", "--stack", stack, "-f", &file, "--wait"]).succeeded();
+    attachment(world, service)
+}
+
+/// Returns the only container of a service, with the service's virtual addresses after its own.
+fn attachment(world: &World, service: &str) -> Attachment {
     let container = Inside::only(world, service);
     let addresses = container.addresses.into_iter().chain(virtual_addresses(world, service));
     let addresses: Vec<_> = addresses.map(|address| address.parse().expect("an address")).collect();

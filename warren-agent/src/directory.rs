@@ -23,7 +23,9 @@ const FILE: &str = "tables.json";
 
 /// How long stops of containers wait for the tables of a new session to be applied.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for requests in flight to finish after that.
+/// How long a new container waits for the names in the tables to resolve.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for requests in flight to finish after the node has caught up.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
 
 /// Consumers of the directory: nftables rules, DNS names and the ingress.
@@ -229,6 +231,13 @@ impl Directory {
             tokio::time::timeout(CATCH_UP_TIMEOUT + IN_FLIGHT, catching_up.wait_for(|sessions| *sessions == 0)).await;
     }
 
+    /// Waits until DNS answers follow the current tables. A resolver that fails does not keep containers from starting.
+    pub(crate) async fn names_applied(&self) {
+        let (version, mut applied) = (self.0.tables.borrow().version, self.applied());
+        let is_applied = |applied: &Applied| applied.0[Consumer::Names as usize] >= version;
+        let _ = tokio::time::timeout(NAMES_TIMEOUT, applied.wait_for(is_applied)).await;
+    }
+
     /// Watches which versions are applied.
     pub(crate) fn applied(&self) -> watch::Receiver<Applied> {
         self.0.applied.subscribe()
@@ -369,5 +378,18 @@ mod tests {
         directory.remove_ipv6_addresses();
         directory.update(update(3, true), 1);
         assert_eq!(endpoint().addresses, ["10.128.0.2"]);
+    }
+
+    #[test]
+    fn an_unready_container_is_withdrawn_as_soon_as_a_local_one_is_ready() {
+        let directory = Directory::open(Path::new("/nonexistent"));
+        let mut update = update(1, false);
+        update.services[0].serve_unready = true;
+        update.services[0].endpoints.push(v1::Endpoint { container_id: "b".to_owned(), ..Default::default() });
+        directory.update(update, 1);
+        let before = directory.tables().borrow().clone();
+        directory.set_serving("a", Serving { ipv4: true, ipv6: true });
+        let after = directory.tables().borrow().clone();
+        assert_eq!([after.withdraws_endpoint_of(&before), before.withdraws_endpoint_of(&after)], [true, false]);
     }
 }

@@ -16,6 +16,7 @@ mod files;
 mod host;
 mod isolation;
 mod listeners;
+mod names;
 mod namespace;
 mod netlink;
 mod overlay;
@@ -223,6 +224,8 @@ struct Isolated {
     /// Whether they keep stacks apart. Then they refuse containers that are not in `services`.
     is_enforced: bool,
     services: LocalServices,
+    /// Addresses of the containers that cannot connect to anything outside the cluster's network.
+    internal: BTreeSet<IpAddr>,
 }
 
 struct SharedNetwork {
@@ -298,6 +301,10 @@ impl Network {
         }));
         network.remove_others(kept).await?;
         network.adopt(network.with_routed(kept).await?);
+        // The resolver may ask before the rules are reconciled.
+        let local = network.changing().services.clone();
+        let internal = isolation::internal(&network.0.directory.tables().borrow(), &local);
+        network.0.isolated.send_modify(|isolated| isolated.internal = internal);
         network.follow_subnets();
         network.changing().problem = Some("the managers have not assigned a subnet to this node yet".to_owned());
         Ok(network)

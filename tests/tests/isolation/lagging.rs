@@ -155,3 +155,40 @@ fn a_reused_address_inherits_neither_clients_nor_flows() {
     assert!(!echoes(&flow, &udp_socket(&successor, server.local_addr().expect("bound").port())));
     assert_eq!([reaches(&web, &successor), reaches(&successor, &web)], [false; 2]);
 }
+
+#[test]
+fn networks_hold_before_a_container_is_listed_and_after_its_service_is_deleted() {
+    let (_world, other, mut here, mut there) = start("divided");
+    let entry = |name: &str, networks: &[&str]| v1::ServiceEntry {
+        id: name.to_owned(),
+        name: format!("prod/{name}"),
+        networks: networks.iter().map(|network| (*network).to_owned()).collect(),
+        internal: name == "api",
+        ..Default::default()
+    };
+    let mut services = vec![entry("db", &["1_Back.end"]), entry("api", &["1_Back.end", "default"]), entry("web", &[])];
+    there.list(services.clone(), Vec::new());
+    let db = there.attach("prod/db");
+    services[0].other_addresses = service("prod/db", &db).other_addresses;
+    here.list(services, Vec::new());
+    let [api, web, unknown] = ["prod/api", "prod/web", "prod/unknown"].map(|service| here.attach(service));
+    let namespaces = ["/proc/thread-self/ns/net".into(), Path::new("/run/netns").join(other.name())];
+    let [own_node, other_node] = [0, 1].map(|at| Attachment {
+        namespace: namespaces[at].clone(),
+        addresses: vec![ADDRESSES[at].parse().expect("an address")],
+    });
+    let check = || {
+        let reached = |client| [&db, &api, &web, &own_node, &other_node].map(|server| reaches(client, server));
+        assert_eq!(reached(&api), [true, true, true, false, false]);
+        assert_eq!(reached(&web), [false, true, true, true, true]);
+        assert_eq!(reached(&unknown)[..3], [false; 3]);
+        assert!(reaches(&own_node, &api) && !reaches(&web, &unknown));
+    };
+    check();
+    here.update(v1::NetworkUpdate { removed_services: vec!["api".to_owned(), "web".to_owned()], ..Default::default() });
+    check();
+
+    // The server's node alone knows that the client has left the network.
+    there.list(vec![v1::ServiceEntry { id: "api".to_owned(), ..service("prod/api", &api) }], Vec::new());
+    assert!(!reaches(&api, &db));
+}

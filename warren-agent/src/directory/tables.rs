@@ -1,7 +1,7 @@
 //! The tables of the directory, and how updates change them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     fs, io,
     net::{IpAddr, SocketAddr},
     path::Path,
@@ -66,7 +66,7 @@ pub struct Tables {
 }
 
 /// Identifies an update of the tables: managers number the updates of a session, and the agent numbers its sessions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
     /// Number of the session; 0 before the first one.
     pub session: u64,
@@ -168,6 +168,16 @@ impl Tables {
             }
         }
         outcome
+    }
+
+    /// Whether a container that got connections by the `earlier` tables gets none by these.
+    pub(crate) fn withdraws_endpoint_of(&self, earlier: &Self) -> bool {
+        let serving: HashSet<_> = self.serving().collect();
+        earlier.serving().any(|container| !serving.contains(container))
+    }
+
+    fn serving(&self) -> impl Iterator<Item = &str> {
+        self.services.values().flat_map(v1::ServiceEntry::serving).map(|endpoint| endpoint.container_id.as_str())
     }
 
     /// Returns the address at which other nodes reach this one.

@@ -98,6 +98,22 @@ impl Network {
         self.changing().services.get(&address).map(|service| Stack::split(service).0)
     }
 
+    /// Whether the container with this address cannot connect to anything outside the cluster's network.
+    pub(crate) fn is_internal(&self, address: IpAddr) -> bool {
+        self.0.isolated.borrow().internal.contains(&address)
+    }
+
+    /// Returns the connected containers of the service with this qualified name, each with its id.
+    pub(crate) fn attachments_of(&self, service: &str) -> Vec<(String, Attachment)> {
+        let changing = self.changing();
+        let attachment = |container: &String| {
+            let (namespace, addresses) = (self.namespace(container), changing.owners.get(container)?);
+            (changing.services.get(addresses.first()?)? == service && host::exists(&namespace))
+                .then(|| (container.clone(), Attachment { namespace, addresses: addresses.clone() }))
+        };
+        changing.connected.iter().filter_map(attachment).collect()
+    }
+
     /// Takes over the containers of an earlier agent process.
     pub(super) fn adopt(&self, kept: HashMap<String, KeptContainer>) {
         let mut changing = self.changing();

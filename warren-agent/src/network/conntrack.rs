@@ -62,8 +62,8 @@ impl Expected {
     pub(super) fn new(addressing: &Addressing, tables: &Tables) -> Self {
         let mut expected = Self { cluster: addressing.cluster.clone(), ..Self::default() };
         for service in tables.services.values() {
-            let healthy: Vec<_> = service.endpoints.iter().filter(|endpoint| endpoint.healthy).collect();
-            let all: BTreeSet<IpAddr> = healthy.iter().flat_map(|endpoint| addresses(endpoint)).collect();
+            let serving: Vec<_> = service.serving().collect();
+            let all: BTreeSet<IpAddr> = serving.iter().flat_map(|endpoint| addresses(endpoint)).collect();
             for address in service.virtual_addresses.iter().filter_map(|address| address.parse().ok()) {
                 expected.virtuals.insert(address, all.clone());
             }
@@ -71,7 +71,7 @@ impl Expected {
                 let here = |endpoint: &&&v1::Endpoint| {
                     port.publish_mode() != v1::PublishMode::Host || endpoint.node_id == addressing.node_id
                 };
-                let here = healthy.iter().filter(here).filter(|endpoint| endpoint.port(port).is_some());
+                let here = serving.iter().filter(here).filter(|endpoint| endpoint.port(port).is_some());
                 let targets = here.flat_map(|endpoint| addresses(endpoint));
                 let number = u16::try_from(port.host_port).unwrap_or_default();
                 match port.host_ip.parse() {

@@ -16,7 +16,10 @@ use rtnetlink::{
     packet_core::{NLM_F_ACK, NLM_F_REQUEST},
     sys::protocols::NETLINK_NETFILTER,
 };
-use tokio::{io::AsyncWriteExt as _, process::Command};
+use tokio::{
+    io::AsyncWriteExt as _,
+    process::{Child, Command},
+};
 
 use super::{CONTAINER_LINKS, Error, exchange, table::TABLE};
 
@@ -144,18 +147,27 @@ pub(super) async fn list_rules() -> Result<Option<String>, Error> {
 
 /// Loads nftables rules in one transaction.
 pub(super) async fn load_rules(rules: &str) -> Result<(), Error> {
-    let failed = |source: io::Error| match source.kind() {
-        io::ErrorKind::NotFound => Error::NoNft,
-        _ => Error::Io { action: "running nft".to_owned(), source },
-    };
-    let mut nft = Command::new("nft")
+    feed_nft(spawn_nft(), rules).await
+}
+
+/// Starts `nft` in this thread's network namespace, for [`feed_nft`].
+pub(super) fn spawn_nft() -> io::Result<Child> {
+    Command::new("nft")
         .args(["-f", "-"])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
-        .map_err(failed)?;
+}
+
+/// Has `nft` load these rules, and waits for it.
+pub(super) async fn feed_nft(nft: io::Result<Child>, rules: &str) -> Result<(), Error> {
+    let failed = |source: io::Error| match source.kind() {
+        io::ErrorKind::NotFound => Error::NoNft,
+        _ => Error::Io { action: "running nft".to_owned(), source },
+    };
+    let mut nft = nft.map_err(failed)?;
     if let Some(mut stdin) = nft.stdin.take() {
         // If `nft` exits before it has read everything, its exit code is checked below.
         let _ = stdin.write_all(rules.as_bytes()).await;

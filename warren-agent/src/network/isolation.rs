@@ -1,33 +1,48 @@
-//! Renders the nftables rules that keep stacks apart. Pure functions.
+//! Renders the nftables rules that keep stacks, and the networks within them, apart. Pure functions.
 //!
 //! The client's node and the server's node both check a connection. Each knows its own containers from before they
 //! start, and those of other nodes from the directory, which lags. So an unlisted server is refused, and an unlisted
 //! client is left to its own node, which has checked it (docs/adr/0038-stack-isolation.md).
 //!
-//! A map leads from the server's address to the chain of its stack, or of its service if that has an `allowFrom`. The
-//! chain looks for the client in sets of addresses: one for each stack, and for each service that an `allowFrom` names.
+//! A map leads from the server's address to the chain of its stack, or of its service if that has an `allowFrom` or its
+//! stack has networks. The chain looks for the client in sets of addresses: one for each stack, for each network, and
+//! for each service that an `allowFrom` names.
 
 #[cfg(test)]
 mod tests;
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet, HashMap},
     net::IpAddr,
 };
 
 use ipnet::IpNet;
 use warren_proto::v1;
-use warren_spec::{AllowedClient, Stack};
+use warren_spec::{AllowedClient, Stack, is_network_name};
 
 use super::{
+    RESOLVER,
     pool::NODE,
-    ruleset::{ISOLATION, PUBLISHED},
+    ruleset::{INTERNAL, ISOLATION, PUBLISHED},
     table::Rules,
 };
 use crate::directory::{Addressing, Tables, addresses};
 
 /// The qualified name of the service of each container on this node, by the container's addresses.
 pub(super) type LocalServices = BTreeMap<IpAddr, String>;
+
+/// The networks of the services that have containers on this node, as the directory last listed them. The containers of
+/// a deleted service stay in them until they have stopped.
+#[derive(Debug, Default)]
+pub(super) struct LastListed(BTreeMap<String, v1::ServiceEntry>);
+
+/// The services of the directory.
+struct ListedServices<'a> {
+    by_name: HashMap<&'a str, &'a v1::ServiceEntry>,
+    /// The stacks in which a service has networks.
+    divided: BTreeSet<Stack>,
+}
 
 /// Renders the rules of one address family.
 struct Family<'a> {
@@ -55,7 +70,10 @@ pub(super) fn add(rules: &mut Rules, addressing: &Addressing, tables: &Tables, l
         "ct state related accept".to_owned(),
         format!("ct mark and {PUBLISHED} == {PUBLISHED} accept"),
     ];
-    let services = tables.services.values().map(|service| (service.name.as_str(), service)).collect();
+    let (services, internal) = (ListedServices::new(tables), internal(tables, local));
+    if !internal.is_empty() {
+        entry.insert(0, format!("jump {INTERNAL}"));
+    }
     for subnet in addressing.subnets.iter().copied() {
         let Some(network) = addressing.cluster.iter().find(|network| network.contains(&subnet)) else { continue };
         let (ip, v) = if subnet.addr().is_ipv4() { ("ip", 4) } else { ("ip6", 6) };
@@ -68,8 +86,15 @@ pub(super) fn add(rules: &mut Rules, addressing: &Addressing, tables: &Tables, l
         family.add_checks();
         family.add_old_nodes(tables, network);
         family.add_containers(&containers, &services);
+        family.add_internal(&internal, &addressing.cluster);
     }
     rules.chains.insert(ISOLATION.to_owned(), entry);
+}
+
+/// Returns the addresses of this node's containers that cannot connect to anything outside the cluster's network.
+pub(super) fn internal(tables: &Tables, local: &LocalServices) -> BTreeSet<IpAddr> {
+    let names: BTreeSet<_> = tables.services.values().filter(|it| it.internal).map(|it| &it.name).collect();
+    local.iter().filter(|(_, name)| names.contains(name)).map(|(address, _)| *address).collect()
 }
 
 /// Returns the addresses in the directory, each with its service. Endpoints come last, to take precedence.
@@ -80,6 +105,48 @@ fn listed(tables: &Tables) -> impl Iterator<Item = (IpAddr, &str)> {
     others.chain(endpoints).flat_map(|(addresses, service)| {
         addresses.iter().filter_map(|address| Some((address.parse().ok()?, service.name.as_str())))
     })
+}
+
+impl LastListed {
+    /// Follows the tables, and returns them with the deleted services that still have containers on this node.
+    pub(super) fn complete<'a>(&mut self, tables: &'a Tables, local: &LocalServices) -> Cow<'a, Tables> {
+        let mut unlisted: BTreeSet<_> = local.values().filter(|name| !Stack::split(name).0.is_default()).collect();
+        self.0.retain(|name, _| unlisted.contains(name));
+        for service in tables.services.values().filter(|service| unlisted.remove(&service.name)) {
+            let entry = v1::ServiceEntry {
+                id: service.id.clone(),
+                name: service.name.clone(),
+                networks: service.networks.clone(),
+                internal: service.internal,
+                ..Default::default()
+            };
+            self.0.insert(service.name.clone(), entry);
+        }
+        let mut tables = Cow::Borrowed(tables);
+        for entry in unlisted.into_iter().filter_map(|name| self.0.get(name)) {
+            tables.to_mut().services.entry(entry.id.clone()).or_insert_with(|| entry.clone());
+        }
+        tables
+    }
+}
+
+impl<'a> ListedServices<'a> {
+    fn new(tables: &'a Tables) -> Self {
+        let all = tables.services.values();
+        Self {
+            by_name: all.clone().map(|service| (service.name.as_str(), service)).collect(),
+            divided: all.filter(|it| !it.networks.is_empty()).map(|it| Stack::split(&it.name).0).collect(),
+        }
+    }
+
+    /// Returns the networks of a service, or `None` if its stack has none. An unlisted service is in no network.
+    fn networks(&self, stack: &Stack, service: &str) -> Option<Vec<&'a str>> {
+        self.divided.contains(stack).then(|| match self.by_name.get(service).copied() {
+            Some(entry) if entry.networks.is_empty() => vec!["default"],
+            Some(entry) => entry.networks.iter().map(String::as_str).filter(|it| is_network_name(it)).collect(),
+            None => Vec::new(),
+        })
+    }
 }
 
 impl Family<'_> {
@@ -117,20 +184,22 @@ impl Family<'_> {
     }
 
     /// Adds each container as a server and as a client.
-    fn add_containers(&mut self, containers: &BTreeMap<IpAddr, &str>, services: &HashMap<&str, &v1::ServiceEntry>) {
+    fn add_containers(&mut self, containers: &BTreeMap<IpAddr, &str>, services: &ListedServices<'_>) {
         let v = self.v;
         for (address, name) in containers {
-            let service = services.get(name);
-            let chain = self.add_server_chain(name, service.map_or(&[], |service| &service.allow_from));
+            let chain = self.add_server_chain(name, services);
             self.rules.add(&format!("servers{v}"), address.to_string(), Some(&format!("jump {chain}")));
             if !self.subnet.contains(address) {
                 self.rules.add(&format!("listed{v}"), address.to_string(), None);
-            } else if let Some(service) = service {
+            } else if let Some(service) = services.by_name.get(name) {
                 self.add_open_ports(*address, service);
             }
         }
-        for (address, name) in containers {
-            let (stack, name) = Stack::split(name);
+        for (address, service) in containers {
+            let (stack, name) = Stack::split(service);
+            for network in services.networks(&stack, service).unwrap_or_default() {
+                self.rules.add(&format!("in{v}-{stack}/{network}"), address.to_string(), None);
+            }
             for set in [format!("from{v}-{stack}"), format!("from{v}-{stack}/{name}")] {
                 if self.rules.sets.contains_key(&set) {
                     self.rules.add(&set, address.to_string(), None);
@@ -140,14 +209,21 @@ impl Family<'_> {
     }
 
     /// Adds the chain that accepts the clients of a service, unless it exists. Returns its name.
-    fn add_server_chain(&mut self, service: &str, allow_from: &[String]) -> String {
+    fn add_server_chain(&mut self, service: &str, services: &ListedServices<'_>) -> String {
         let (v, (stack, name)) = (self.v, Stack::split(service));
-        let chain = if allow_from.is_empty() { format!("to{v}-{stack}") } else { format!("to{v}-{stack}/{name}") };
+        let allow_from = services.by_name.get(service).map_or(&[][..], |entry| &entry.allow_from);
+        let networks = services.networks(&stack, service);
+        let is_shared = allow_from.is_empty() && networks.is_none();
+        let chain = if is_shared { format!("to{v}-{stack}") } else { format!("to{v}-{stack}/{name}") };
         if !self.rules.chains.contains_key(&chain) {
             // An entry of a form that this version does not know allows nothing.
             let allowed = allow_from.iter().filter_map(|entry| entry.parse().ok());
-            let allowed: BTreeSet<_> = allowed.chain([AllowedClient::Stack(stack)]).collect();
-            let accepts = allowed.iter().flat_map(|clients| self.accept(clients)).collect();
+            let whole_stack = networks.is_none().then(|| AllowedClient::Stack(stack.clone()));
+            let allowed: BTreeSet<_> = allowed.chain(whole_stack).collect();
+            let mut accepts: Vec<_> = allowed.iter().flat_map(|clients| self.accept(clients)).collect();
+            for network in networks.unwrap_or_default() {
+                accepts.push(self.accept_set(format!("in{v}-{stack}/{network}")));
+            }
             self.rules.chains.insert(chain.clone(), accepts);
         }
         chain
@@ -161,12 +237,39 @@ impl Family<'_> {
             AllowedClient::Stack(stack) => format!("from{v}-{stack}"),
             AllowedClient::Service(stack, name) => format!("from{v}-{stack}/{name}"),
         };
-        let mut accepts = vec![format!("ct original {ip} saddr @{set} accept")];
+        let mut accepts = vec![self.accept_set(set)];
         if *clients == AllowedClient::Stack(Stack::DEFAULT) {
             accepts.push(format!("ct original {ip} saddr & {} @old-nodes{v} accept", subnet.netmask()));
         }
-        self.rules.sets.insert(set, format!("ipv{v}_addr"));
         accepts
+    }
+
+    /// Declares a set of addresses, and returns the rule that accepts them as clients.
+    fn accept_set(&mut self, set: String) -> String {
+        let rule = format!("ct original {} saddr @{set} accept", self.ip);
+        self.rules.sets.insert(set, format!("ipv{}_addr", self.v));
+        rule
+    }
+
+    /// Refuses all that internal containers send, except replies and what is for the cluster's networks or the resolver.
+    fn add_internal(&mut self, internal: &BTreeSet<IpAddr>, cluster: &[IpNet]) {
+        if internal.is_empty() {
+            return;
+        }
+        let Self { ip, v, .. } = *self;
+        let (set, chain) = (format!("internal{v}"), format!("confine{v}"));
+        for address in internal.iter().filter(|address| address.is_ipv4() == (v == 4)) {
+            self.rules.add(&set, address.to_string(), None);
+        }
+        let mut checks =
+            vec!["ct direction reply return".to_owned(), format!("ip daddr {RESOLVER} th dport 53 return")];
+        // Before translation: a virtual address may lead to a container in the host network.
+        let networks = cluster.iter().filter(|network| network.addr().is_ipv4() == (v == 4));
+        checks.extend(networks.map(|network| format!("ct original {ip} daddr {network} return")));
+        checks.extend(["meta l4proto tcp reject with tcp reset", "reject"].map(str::to_owned));
+        self.rules.chains.entry(INTERNAL.to_owned()).or_default().push(format!("{ip} saddr @{set} jump {chain}"));
+        self.rules.chains.insert(chain, checks);
+        self.rules.sets.insert(set, format!("ipv{v}_addr"));
     }
 
     /// Adds the ports of a local container to which other nodes forward published ports.

@@ -45,23 +45,24 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
 
 /// Opens a netlink socket in a namespace. It stays in that namespace, whichever thread uses it.
 pub(super) fn netlink(namespace: &File) -> io::Result<TokioSocket> {
-    let namespace = namespace.try_clone()?;
-    let runtime = tokio::runtime::Handle::current();
-    in_thread(move || {
-        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
-        let _reactor = runtime.enter();
-        TokioSocket::new(NETLINK_ROUTE)
-    })
+    inside(namespace.try_clone()?, || TokioSocket::new(NETLINK_ROUTE))
 }
 
 /// Opens a TCP socket in the namespace at `path`, which may be that of a process, in `/proc`.
 pub(crate) fn tcp_socket(path: &Path, is_v4: bool) -> io::Result<TcpSocket> {
-    let namespace = File::open(path)?;
+    inside(File::open(path)?, move || if is_v4 { TcpSocket::new_v4() } else { TcpSocket::new_v6() })
+}
+
+/// Runs `run` in a namespace and in the context of the current runtime.
+pub(super) fn inside<T: Send + 'static>(
+    namespace: File,
+    run: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     let runtime = tokio::runtime::Handle::current();
     in_thread(move || {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
         let _reactor = runtime.enter();
-        if is_v4 { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
+        run()
     })
 }
 

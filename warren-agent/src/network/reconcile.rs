@@ -16,7 +16,8 @@ use warren_proto::v1;
 use super::{
     Error, Isolated, Network, Options, RESOLVER, Reach,
     attach::{container_mac, link_name},
-    conntrack, drift, host, isolation,
+    conntrack, drift, host,
+    isolation::{self, LastListed, LocalServices},
     listeners::Listeners,
     netlink,
     overlay::{Overlay, OverlayBackend, Vxlan},
@@ -32,6 +33,7 @@ use super::{
 use crate::directory::{Addressing, Consumer, Tables};
 
 /// Minimum time between two updates of the nftables rules. Changes of the tables in the meantime become one update.
+/// Neither a container that waits to start nor one that must get no more connections is held up by it.
 const QUIET: Duration = Duration::from_millis(50);
 /// Delay after a single change, to combine it with others that belong to it.
 const DEBOUNCE: Duration = Duration::from_millis(3);
@@ -55,6 +57,7 @@ struct AppliedState {
     /// The rules for connections that are reset, as they were rendered.
     resets: Option<String>,
     listeners: Listeners,
+    last_listed: LastListed,
     flows: Option<conntrack::Expected>,
     /// When the kernel's UDP flows were last compared.
     flows_compared: Option<Instant>,
@@ -112,12 +115,14 @@ impl Network {
                     "IPv6 was disabled on this node: its containers have only IPv4 until the agent is restarted"
                 );
             }
+            // In this order, the tables are no older than the assignment of any of these containers.
+            let local = self.changing().services.clone();
             let current = tables.borrow_and_update().clone();
             self.follow_subnets();
             let mut pause = RESYNC_INTERVAL;
             if let Some(addressing) = current.addressing.clone() {
                 self.changing().repaired = None;
-                let mut problems = self.reconcile(&mut applied, &addressing, &current, check_kernel).await;
+                let mut problems = self.reconcile(&mut applied, &addressing, &current, local, check_kernel).await;
                 if problems.is_empty() {
                     self.0.directory.confirm(Consumer::Rules, current.version);
                 }
@@ -145,15 +150,18 @@ impl Network {
             let woken = async {
                 // `began` is the end of the last reconcile.
                 let (began, mut noticed) = (Instant::now(), false);
-                let mut until = began + pause;
+                let (mut until, mut batch_end) = (began + pause, None);
                 loop {
                     tokio::select! {
                         _ = tables.changed() => {
-                            tokio::time::sleep(QUIET.saturating_sub(began.elapsed()).max(DEBOUNCE)).await;
-                            return noticed;
+                            if tables.borrow().withdraws_endpoint_of(&current) {
+                                return noticed;
+                            }
+                            batch_end.get_or_insert((began + QUIET).max(Instant::now() + DEBOUNCE));
                         }
+                        () = tokio::time::sleep_until(batch_end.unwrap_or(until)), if batch_end.is_some() => return noticed,
                         () = self.0.attaching.notified() => return noticed,
-                        () = finished(&mut storing), if is_behind => return false,
+                        () = finished(&mut storing), if is_behind && batch_end.is_none() => return false,
                         () = drifted.notified(), if !noticed => {
                             noticed = true;
                             until = until.min(began + MIN_CHECK_INTERVAL);
@@ -186,6 +194,7 @@ impl Network {
         applied: &mut AppliedState,
         addressing: &Addressing,
         tables: &Tables,
+        local: LocalServices,
         check_kernel: bool,
     ) -> Vec<Error> {
         // Always checked before the first rules are loaded: if the networks overlap, the rules would cut the machine
@@ -218,8 +227,9 @@ impl Network {
         if check_kernel {
             set_resets(applied).await;
         }
-        let services = self.changing().services.clone();
-        let isolated = Isolated { is_enforced: isolation::is_needed(tables, &services), services };
+        let tables = &*applied.last_listed.complete(tables, &local);
+        let (is_enforced, internal) = (isolation::is_needed(tables, &local), isolation::internal(tables, &local));
+        let isolated = Isolated { is_enforced, services: local, internal };
         match self.set_rules(applied, addressing, tables, &isolated, check_kernel).await {
             // Only after the rules are loaded: they drop packets from links to loopback addresses.
             Ok(()) => {

@@ -1,6 +1,6 @@
 //! Renders the node's nftables rules as one nftables table, from the tables of services and nodes. Pure functions.
 //!
-//! - Connections to a service's virtual address go to one of its healthy endpoints, chosen at random.
+//! - Connections to a service's virtual address go to one of its serving endpoints, chosen at random.
 //! - So do connections to published ports: in `host` mode only to endpoints on the same node, in `ingress` mode on
 //!   every node to all endpoints. Ports on a loopback address apply only to the node's own connections.
 //! - Containers' connections to destinations outside the cluster get the node's address as their source.
@@ -29,6 +29,8 @@ use crate::directory::{Addressing, Tables, addresses, published};
 
 /// The chain that keeps stacks apart. It is empty unless [`super::isolation`] fills it.
 pub(super) const ISOLATION: &str = "isolation";
+/// The chain that keeps internal containers within the cluster's network. Likewise.
+pub(super) const INTERNAL: &str = "internal";
 /// Connection mark for published ports: replies must leave through the node at which the connection came in.
 pub(super) const PUBLISHED: &str = "0x57000000";
 /// DSCP of a container's SYN to a port that is closed to it on some machine, from the values for local use (RFC 2474,
@@ -83,17 +85,19 @@ pub(super) fn render(
     let mut rules = Rules::default();
     for service in tables.services.values() {
         let chain = format!("service-{}", service.id);
-        let healthy: Vec<_> = service.endpoints.iter().filter(|endpoint| endpoint.healthy).collect();
+        let serving: Vec<_> = service.serving().collect();
         // Connections to it are rejected like those to any unused virtual address.
-        if healthy.is_empty() {
+        if serving.is_empty() {
             continue;
         }
-        let targets: Vec<_> = healthy.iter().flat_map(|endpoint| Target::all(endpoint, None)).collect();
+        let targets: Vec<_> = serving.iter().flat_map(|endpoint| Target::all(endpoint, None)).collect();
         let goto = format!("goto {chain}");
         for address in service.virtual_addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok()) {
             rules.add(if address.is_ipv4() { "virtual4" } else { "virtual6" }, address.to_string(), Some(&goto));
         }
         rules.chains.insert(chain, forward(None, &targets));
+        // Ports that keep their number have the same rules, so a range of them needs only one chain.
+        let mut chains = BTreeMap::new();
         for (i, port) in published(service).enumerate() {
             let loopback = port.host_ip.parse().ok().filter(Ipv4Addr::is_loopback);
             // A port that is restricted in a way that this version does not know stays closed.
@@ -103,11 +107,11 @@ pub(super) fn render(
             let here = |endpoint: &&&v1::Endpoint| {
                 port.publish_mode() != v1::PublishMode::Host || endpoint.node_id == addressing.node_id
             };
-            let targets: Vec<_> = healthy
+            let targets: Vec<_> = serving
                 .iter()
                 .filter(here)
                 .filter_map(|endpoint| Some((endpoint, u16::try_from(endpoint.port(port)?.container_port).ok()?)))
-                .flat_map(|(endpoint, port)| Target::all(endpoint, Some(port)))
+                .flat_map(|(endpoint, to)| Target::all(endpoint, (u32::from(to) != port.host_port).then_some(to)))
                 .collect();
             let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
             let conflict = |other| Conflict { port: port.host_port, protocol, service: service.name.clone(), other };
@@ -122,16 +126,20 @@ pub(super) fn render(
                 for address in listeners.on_loopback((port.host_port, protocol)) {
                     rules.add("private", format!("{address} . {protocol} . {}", port.host_port), None);
                 }
-                let chain = format!("publish-{}-{i}", service.id);
+                let chain = chains
+                    .entry(forward(Some(protocol), &targets))
+                    .or_insert_with(|| format!("publish-{}-{i}", service.id));
                 let matched = format!("{protocol} . {}", port.host_port);
                 let goto = format!("goto {chain}");
                 match loopback {
                     Some(address) => rules.add("loopback", format!("{address} . {matched}"), Some(&goto)),
                     None => rules.add("published", matched, Some(&goto)),
                 }
-                let mark = format!("ct mark set ct mark or {PUBLISHED}");
-                rules.chains.insert(chain, std::iter::once(mark).chain(forward(Some(protocol), &targets)).collect());
             }
+        }
+        for (forwarding, chain) in chains {
+            let mark = format!("ct mark set ct mark or {PUBLISHED}");
+            rules.chains.insert(chain, std::iter::once(mark).chain(forwarding).collect());
         }
     }
     let own = tables.services.values().flat_map(|service| &service.endpoints);
@@ -177,7 +185,7 @@ pub(super) fn render(
     guards(&mut out, addressing, &rules, overlay);
     containers_guard(&mut out, overlay);
     untracked(&mut out);
-    rules.chains.insert(ISOLATION.to_owned(), Vec::new());
+    rules.chains.extend([ISOLATION, INTERNAL].map(|chain| (chain.to_owned(), Vec::new())));
     rules.static_chains = out;
     (rules, conflicts)
 }
@@ -306,6 +314,7 @@ fn containers_guard(out: &mut String, overlay: Option<&str>) {
     for word in ["ip", "ip6"] {
         let _ = writeln!(out, "    {word} dscp {FROM_CONTAINER} {syn} tcp dport @served reject with tcp reset");
     }
+    let _ = writeln!(out, "    iifname \"{containers}\" jump {INTERNAL}");
     out.push_str("  }\n  chain guard-forward {\n    type filter hook forward priority filter; policy accept;\n");
     invalid(out);
     for (word, set) in [("ip", "closed4"), ("ip6", "closed6")] {
@@ -503,5 +512,15 @@ mod tests {
                 "a process of this node listens on 9090/tcp, which service twin publishes",
             ]
         );
+    }
+
+    #[test]
+    fn a_range_of_ports_shares_one_chain() {
+        let mut tables = tables();
+        let port = |number| v1::Port { container_port: number, host_port: number, ..Default::default() };
+        tables.services.get_mut("s").expect("there").ports = (10_000..11_000).map(port).collect();
+        let (rules, _) = render(&addressing(), &[], &tables, None, &Listeners::default(), &BlockedEndpoints::default());
+        assert_eq!(rules.elements["published"].len(), 1000);
+        assert_eq!(rules.chains.keys().filter(|chain| chain.starts_with("publish")).count(), 1);
     }
 }

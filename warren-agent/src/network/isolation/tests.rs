@@ -84,3 +84,11 @@ fn only_ports_that_other_nodes_forward_are_open() {
     web.loopback_ports = vec![v1::Port { host_ip: "127.0.0.1".to_owned(), ..port(81, 8081) }];
     assert_eq!(elements(&render(&tables([web]), &local("prod/web")), "open4"), ["10.128.0.2 . tcp . 80"]);
 }
+
+#[test]
+fn networks_change_no_rules_of_other_stacks() {
+    let db = v1::ServiceEntry { networks: vec!["back".to_owned()], ..service("prod/db", "10.128.1.2", &[]) };
+    let rules = render(&tables([db, service("staging/db", "10.128.1.3", &[])]), &local("staging/web"));
+    assert_eq!(Vec::from_iter(rules.sets.keys()), ["from4-staging", "in4-prod/back"]);
+    assert_eq!(Vec::from_iter(rules.chains.keys()), ["between4", "isolation", "to4-prod/db", "to4-staging"]);
+}
