@@ -1,6 +1,7 @@
 //! Health checks. A container is checked from inside its own network namespace, at its own address. Only changes are
 //! reported.
 
+mod image;
 mod probe;
 mod tracker;
 
@@ -15,6 +16,7 @@ use warren_proto::v1::{self, health_check::Check};
 use warren_telemetry::{Meters, Operations};
 
 use crate::runtime::Containerd;
+pub(crate) use image::resolve;
 pub(crate) use probe::any_certificate;
 use probe::{HealthProbe, KINDS, kind, own_address};
 pub(crate) use tracker::Health;
@@ -88,6 +90,10 @@ impl Checks {
             check,
         };
         let began = Instant::now();
+        let is_of_image = matches!(probe.check, Check::Image(_));
+        if is_of_image && subject.health == Health::Starting {
+            image::await_start(subject.pid, interval).await;
+        }
         let mut reported = None;
         loop {
             let result = self.check(&probe, tracker.health()).await;
@@ -105,14 +111,21 @@ impl Checks {
             {
                 return;
             }
-            let pause = if tracker.health() == Health::Starting { interval.min(STARTING_INTERVAL) } else { interval };
+            let pause = match tracker.health() {
+                // Checks that were written for Docker can be expensive, and would slow a long start down.
+                Health::Starting if is_of_image => {
+                    interval.min((began.elapsed() / 10).clamp(STARTING_INTERVAL, image::START_INTERVAL))
+                }
+                Health::Starting => interval.min(STARTING_INTERVAL),
+                Health::Healthy | Health::Unhealthy => interval,
+            };
             // Jitter keeps containers that were started together from being checked together.
             tokio::time::sleep(pause.mul_f64(rand::random_range(0.9..1.1))).await;
         }
     }
 
     async fn check(&self, probe: &HealthProbe, health: Health) -> Result<(), String> {
-        let is_exec = matches!(probe.check, Check::Exec(_));
+        let is_exec = matches!(probe.check, Check::Exec(_) | Check::Image(_));
         let execs = if health == Health::Healthy { &self.routine_execs } else { &self.urgent_execs };
         // The semaphore is never closed.
         let turn = if is_exec { execs.acquire().await.ok() } else { None };

@@ -5,6 +5,8 @@
 //! The probes report when listeners change. The listeners themselves are read from the socket tables of the container's
 //! network namespace. That also covers sockets that are older than the probes, and nodes without probes.
 
+mod settling;
+
 use std::{
     collections::BTreeSet,
     net::IpAddr,
@@ -15,6 +17,7 @@ use std::{
 use tokio::sync::Notify;
 use warren_proto::v1::{self, ReadinessCondition};
 
+use self::settling::Settling;
 use crate::{
     cgroup,
     network::{Listener, listeners},
@@ -37,7 +40,13 @@ pub(crate) struct Criteria {
     ports: Vec<u16>,
     listens: bool,
     is_healthy: bool,
+    /// Set until a container with the condition `Settled` and no health check has been ready once.
+    settling: Option<Settling>,
     timeout: Duration,
+    /// Whether the timeout also applies to the first success of the health check.
+    must_pass: bool,
+    /// Whether a sysctl takes its IPv6 address away, although it can still listen on `::`.
+    disables_ipv6: bool,
     /// Whether the service has UDP ports. Its TCP listeners then do not determine its address families.
     has_udp: bool,
 }
@@ -50,14 +59,16 @@ impl Criteria {
         let is_asked = |only| matches!(condition, ReadinessCondition::Unspecified) || condition == only;
         let duration = |wire: Option<pbjson_types::Duration>| wire.and_then(|wire| Duration::try_from(wire).ok());
         let start_period = spec.health_check.as_ref().and_then(|check| duration(check.start_period));
+        // 0 means the default: no container could meet a timeout of 0.
+        let timeout = duration(spec.ready_timeout).filter(|it| !it.is_zero());
+        let (check, settles) = (spec.health_check.as_ref(), condition == ReadinessCondition::Settled);
         Self {
             listens: !ports.is_empty() && is_asked(ReadinessCondition::Listening),
-            is_healthy: spec.health_check.is_some() && is_asked(ReadinessCondition::Health),
-            // 0 means the default: no container could meet a timeout of 0.
-            timeout: duration(spec.ready_timeout)
-                .filter(|it| !it.is_zero())
-                .unwrap_or(TIMEOUT)
-                .max(start_period.unwrap_or_default()),
+            is_healthy: check.is_some() && (settles || is_asked(ReadinessCondition::Health)),
+            settling: (settles && check.is_none()).then_some(Settling { timeout }),
+            timeout: timeout.unwrap_or(TIMEOUT).max(start_period.unwrap_or_default()),
+            must_pass: check.is_some_and(|check| !check.keep_unhealthy) && is_asked(ReadinessCondition::Health),
+            disables_ipv6: spec.sysctls.get("net.ipv6.conf.all.disable_ipv6").is_some_and(|value| value != "0"),
             has_udp: false,
             ports,
         }
@@ -70,12 +81,16 @@ impl Criteria {
 
     /// Returns the ports on which the container must listen to be ready.
     pub(crate) fn ports(&self) -> &[u16] {
-        if self.listens { &self.ports } else { &[] }
+        if self.needs_listeners() { &self.ports } else { &[] }
+    }
+
+    fn needs_listeners(&self) -> bool {
+        self.listens || self.settling.is_some()
     }
 
     /// Whether the container is ready as soon as it runs.
     pub(crate) fn is_immediate(&self) -> bool {
-        !self.listens && !self.is_healthy
+        !self.needs_listeners() && !self.is_healthy
     }
 
     /// Returns the readiness of a container that has just started.
@@ -83,12 +98,23 @@ impl Criteria {
         v1::Readiness { ipv4: self.is_immediate(), ipv6: self.is_immediate(), ..Default::default() }
     }
 
+    /// Returns how much longer a container that has been `up` so long is settling, and ends that for good if it is not.
+    fn settle(&mut self, found: &BTreeSet<Listener>, up: Duration) -> Option<Duration> {
+        let left = self.settling?.time_left(&self.ports, &open_ports(found), up);
+        self.settling.take_if(|_| left.is_none());
+        left
+    }
+
     /// Returns the readiness of a container with these listeners and addresses. `addresses` is empty for one that uses
     /// the node's network.
     fn assess(&self, found: &BTreeSet<Listener>, addresses: &[IpAddr], health: v1::Health) -> v1::Readiness {
-        let mut ready = v1::Readiness { ipv4: true, ipv6: true, ..Default::default() };
-        let answer = |ports: &[u16], is_v4| {
-            ports.iter().all(|port| found.iter().any(|it| it.port == *port && it.answers(is_v4)))
+        if self.settling.is_some() {
+            return v1::Readiness { message: self.what_is_missing(found), ..Default::default() };
+        }
+        let mut ready = v1::Readiness { ipv4: true, ipv6: !self.disables_ipv6, ..Default::default() };
+        let answer = |ports: &[u16], is_v4: bool| {
+            (is_v4 || !self.disables_ipv6)
+                && ports.iter().all(|port| found.iter().any(|it| it.port == *port && it.answers(is_v4)))
         };
         if self.listens {
             let has = |is_v4: bool| addresses.is_empty() || addresses.iter().any(|address| address.is_ipv4() == is_v4);
@@ -100,8 +126,11 @@ impl Criteria {
             }
         } else if !self.has_udp || !self.ports.is_empty() {
             // A server on IPv4 alone gets no IPv6 clients, even if its ports are not declared.
-            let reachable = found.iter().filter(|it| it.answers(true) || it.answers(false));
-            let ports: Vec<_> = reachable.map(|it| it.port).collect();
+            let mut ports = open_ports(found);
+            // A port that is not declared must not cut a declared one off from IPv4.
+            if !answer(&ports, true) && ports.iter().any(|port| self.ports.contains(port)) {
+                ports.retain(|port| self.ports.contains(port));
+            }
             let families = (answer(&ports, true), answer(&ports, false));
             if families != (false, false) {
                 (ready.ipv4, ready.ipv6) = families;
@@ -115,8 +144,11 @@ impl Criteria {
 
     /// Explains why a container with these listeners is not ready.
     fn what_is_missing(&self, found: &BTreeSet<Listener>) -> String {
-        let is_open = |port: &u16| found.iter().any(|it| it.port == *port && (it.answers(true) || it.answers(false)));
-        let Some(port) = self.ports.iter().find(|port| !is_open(port)) else {
+        if self.ports.is_empty() {
+            return "not listening on any port".to_owned();
+        }
+        let open = open_ports(found);
+        let Some(port) = self.ports.iter().find(|port| !open.contains(port)) else {
             // If all ports answer over IPv6 and the container is still not ready, it has no IPv6 address.
             let answers = |port: &u16| found.iter().any(|it| it.port == *port && it.answers(false));
             let why = if self.ports.iter().all(answers) {
@@ -144,6 +176,11 @@ impl Criteria {
     }
 }
 
+/// Returns the ports that can be reached from outside the container.
+fn open_ports(found: &BTreeSet<Listener>) -> Vec<u16> {
+    found.iter().filter(|it| it.answers(true) || it.answers(false)).map(|it| it.port).collect()
+}
+
 impl Listener {
     /// Whether the listener can be reached from outside its container, over IPv4 or over IPv6.
     fn answers(&self, is_v4: bool) -> bool {
@@ -168,6 +205,8 @@ pub(crate) struct WatchedContainer {
     pub(crate) addresses: Vec<IpAddr>,
     /// The conditions for it to be ready.
     pub(crate) wanted: Criteria,
+    /// Whether it was ready before the agent's restart.
+    pub(crate) was_ready: bool,
     /// Whether probes report changes of its listeners.
     pub(crate) is_probed: bool,
 }
@@ -179,13 +218,15 @@ impl WatchedContainer {
     /// Returns only if the container has not been listening, or not passed a health check, for longer than its timeout,
     /// with the reason.
     pub(crate) async fn watch(
-        self,
+        mut self,
         hint: Arc<Notify>,
         health: impl Fn() -> v1::Health,
         changed: impl Fn(v1::Readiness),
     ) -> String {
         let mut known = self.wanted.is_immediate().then(|| self.wanted.at_start());
-        let mut silent_since = Instant::now();
+        self.wanted.settling.take_if(|_| self.was_ready);
+        let began = Instant::now();
+        let mut silent_since = began;
         let mut checks = RECHECK_DELAYS.len();
         loop {
             let Some(found) = self.read_listeners().await else {
@@ -193,13 +234,14 @@ impl WatchedContainer {
                 tokio::time::sleep(READY_POLL_INTERVAL).await;
                 continue;
             };
+            let settles_in = self.wanted.settle(&found, began.elapsed());
             let readiness = self.wanted.assess(&found, &self.addresses, health());
-            let is_unproven = self.wanted.is_healthy && health() == v1::Health::Starting;
+            let is_unproven = self.wanted.must_pass && health() == v1::Health::Starting;
             let missing = match readiness.message.as_str() {
                 "" if is_unproven => "has not passed a health check",
                 missing => missing,
             };
-            if missing.is_empty() {
+            if missing.is_empty() || settles_in.is_some() {
                 silent_since = Instant::now();
             } else if silent_since.elapsed() >= self.wanted.timeout {
                 return format!("{missing} after {} s", self.wanted.timeout.as_secs());
@@ -211,12 +253,13 @@ impl WatchedContainer {
             }
             let pause = match RECHECK_DELAYS.get(checks) {
                 Some(pause) => *pause,
-                None if self.is_probed || !self.wanted.listens => RESYNC_INTERVAL,
+                None if self.is_probed || !self.wanted.needs_listeners() => RESYNC_INTERVAL,
                 None if is_ready => READY_POLL_INTERVAL,
                 None => POLL_INTERVAL,
             };
             // Do not sleep beyond the timeout.
-            let pause = pause.min(self.wanted.timeout.saturating_sub(silent_since.elapsed()).max(RECHECK_DELAYS[1]));
+            let left = settles_in.unwrap_or(self.wanted.timeout.saturating_sub(silent_since.elapsed()));
+            let pause = pause.min(left.max(RECHECK_DELAYS[1]));
             checks = match tokio::time::timeout(pause, hint.notified()).await {
                 Ok(()) => {
                     tokio::time::sleep(RECHECK_DELAYS[0]).await;
@@ -230,7 +273,7 @@ impl WatchedContainer {
     /// Returns the container's listeners; `None` if they cannot be read. Empty for a container in the node's network
     /// whose listeners are not a condition.
     async fn read_listeners(&self) -> Option<BTreeSet<Listener>> {
-        if !self.wanted.listens && self.is_host {
+        if !self.wanted.needs_listeners() && self.is_host {
             return Some(BTreeSet::new());
         }
         let (process, is_host) = (self.process, self.is_host);
@@ -338,5 +381,28 @@ mod tests {
         }
         assert!(wanted(&[], Unspecified, false).at_start().ipv4);
         assert!(wanted(&[80], OnHealth, true).ports().is_empty());
+    }
+
+    #[test]
+    fn a_settling_container_waits_for_its_ports_only_for_a_while() {
+        for (ports, listeners, seconds) in [
+            (&[80][..], &["0.0.0.0:80", "[::]:9 v6only"][..], 0),
+            (&[80], &["127.0.0.1:80", "0.0.0.0:81"], 30),
+            (&[80, 443], &["0.0.0.0:80"], 5),
+            (&[], &["0.0.0.0:81"], 0),
+            (&[], &["127.0.0.1:81"], 5),
+        ] {
+            let mut wanted = wanted(ports, ReadinessCondition::Settled, false);
+            assert!(!wanted.at_start().ipv4);
+            let mut is_ready = |listeners: &[&str], up| {
+                wanted.settle(&found(listeners), Duration::from_secs(up));
+                wanted.assess(&found(listeners), &[], v1::Health::Unspecified).ipv4
+            };
+            assert_eq!((0..99).find(|up| is_ready(listeners, *up)), Some(seconds), "{ports:?} {listeners:?}");
+            assert!(is_ready(&[], seconds), "it stays ready");
+        }
+        let checked = wanted(&[80], ReadinessCondition::Settled, true);
+        assert!(checked.assess(&found(&[]), &[], v1::Health::Healthy).ipv4);
+        assert!(!checked.assess(&found(&["[::]:80"]), &[], v1::Health::Starting).ipv4 && !checked.must_pass);
     }
 }

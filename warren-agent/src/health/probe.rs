@@ -53,7 +53,7 @@ pub(super) fn kind(check: &Check) -> &'static str {
         Check::Http(http) if http.tls => "https",
         Check::Http(_) => "http",
         Check::Tcp(_) => "tcp",
-        Check::Exec(_) => "exec",
+        Check::Exec(_) | Check::Image(_) => "exec",
         Check::Grpc(_) => "grpc",
     }
 }
@@ -64,9 +64,9 @@ pub(super) const KINDS: [&str; 5] = ["https", "http", "tcp", "exec", "grpc"];
 impl HealthProbe {
     /// Runs the check once. Returns the reason if it fails. Calls `started` once a command runs.
     pub(super) async fn run(&self, started: impl FnOnce()) -> Result<(), String> {
-        if let Check::Exec(exec) = &self.check {
+        if let Check::Exec(v1::ExecCheck { command }) | Check::Image(v1::ImageCheck { command }) = &self.check {
             // The runtime applies the timeout, and kills a command that exceeds it.
-            return self.exec(exec, started).await;
+            return self.exec(command, started).await;
         }
         let asked = tokio::time::timeout(self.timeout, self.ask()).await;
         asked.unwrap_or_else(|_| Err(format!("no answer within {:?}", self.timeout)))
@@ -77,7 +77,7 @@ impl HealthProbe {
             Check::Http(http) => self.http(http).await,
             Check::Tcp(tcp) => self.connect(tcp.port).await.map(drop),
             Check::Grpc(grpc) => self.grpc(grpc).await,
-            Check::Exec(_) => Ok(()),
+            Check::Exec(_) | Check::Image(_) => Ok(()),
         }
     }
 
@@ -161,8 +161,8 @@ impl HealthProbe {
         }
     }
 
-    async fn exec(&self, check: &v1::ExecCheck, started: impl FnOnce()) -> Result<(), String> {
-        let ran = self.containerd.run_in(&self.container, &check.command, self.timeout, started).await;
+    async fn exec(&self, command: &[String], started: impl FnOnce()) -> Result<(), String> {
+        let ran = self.containerd.run_in(&self.container, command, self.timeout, started).await;
         match ran.map_err(|error| error.to_string())? {
             Some(0) => Ok(()),
             Some(code) => Err(format!("the command exited with code {code}")),

@@ -6,11 +6,14 @@ use std::{
     path::PathBuf,
 };
 
+use ipnet::Ipv4Net;
 use warren_dns::search_domain;
-use warren_spec::Stack;
+use warren_proto::v1;
+use warren_spec::{ExtraHost, Stack};
 
-use super::RESOLVER;
+use super::{RESOLVER, pool::node_address};
 
+const HOSTS: &str = "/etc/hosts";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
 /// Containers' `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, in one directory per container.
@@ -35,9 +38,8 @@ impl EtcFiles {
         stack: &Stack,
         hostname: &str,
         addresses: &[IpAddr],
+        spec: &v1::ContainerSpec,
     ) -> io::Result<Vec<EtcMount>> {
-        let directory = self.directory.join(container);
-        fs::create_dir_all(&directory)?;
         let mut hosts = String::from("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n");
         let short = hostname.split_once('.').map_or(String::new(), |(short, _)| format!(" {short}"));
         // Programs expect to resolve their own hostname, even without a network.
@@ -45,20 +47,23 @@ impl EtcFiles {
         for address in own {
             hosts += &format!("{address}\t{hostname}{short}\n");
         }
-        let mut files = vec![("hosts", "/etc/hosts", hosts), ("hostname", "/etc/hostname", format!("{hostname}\n"))];
+        hosts += &extra_hosts(spec, addresses)?;
+        let mut files = vec![(HOSTS, hosts), ("/etc/hostname", format!("{hostname}\n"))];
         if !addresses.is_empty() {
             let search = search_domain(stack, &self.domain);
             // Names without dots are looked up as services first. The resolver's default timeout would be five seconds.
             let resolv = format!("nameserver {RESOLVER}\nsearch {search}\noptions ndots:1 timeout:2 attempts:2\n");
-            files.push(("resolv.conf", RESOLV_CONF, resolv));
+            files.push((RESOLV_CONF, searching_also(&spec.dns_search, &resolv).unwrap_or(resolv)));
         }
-        let mut mounted = Vec::new();
-        for (name, target, text) in files {
-            let path = directory.join(name);
-            fs::write(&path, text)?;
-            mounted.push((path, target));
-        }
-        Ok(mounted)
+        files.into_iter().map(|(target, text)| self.store(container, target, &text)).collect()
+    }
+
+    fn store(&self, container: &str, target: &'static str, text: &str) -> io::Result<EtcMount> {
+        let directory = self.directory.join(container);
+        fs::create_dir_all(&directory)?;
+        let path = directory.join(target.trim_start_matches("/etc/"));
+        fs::write(&path, text)?;
+        Ok((path, target))
     }
 
     pub(super) fn remove(&self, container: &str) {
@@ -75,16 +80,24 @@ impl EtcFiles {
         }
     }
 
-    /// Returns the node's own files, for a container in the node's network.
-    pub(crate) fn of_the_node(&self, container: &str, stack: &Stack) -> io::Result<Vec<EtcMount>> {
-        let mut resolv_conf = PathBuf::from(RESOLV_CONF);
-        if let Some(text) = fs::read_to_string(RESOLV_CONF).ok().and_then(|text| self.searching_in(stack, &text)) {
-            let directory = self.directory.join(container);
-            fs::create_dir_all(&directory)?;
-            resolv_conf = directory.join("resolv.conf");
-            fs::write(&resolv_conf, text)?;
-        }
-        let files = [(PathBuf::from("/etc/hosts"), "/etc/hosts"), (resolv_conf, RESOLV_CONF)];
+    /// Returns the files of a container in the node's network: the node's own, or copies if they need changes.
+    pub(crate) fn of_the_node(
+        &self,
+        container: &str,
+        stack: &Stack,
+        spec: &v1::ContainerSpec,
+    ) -> io::Result<Vec<EtcMount>> {
+        let read = |path| String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
+        let hosts =
+            Some(extra_hosts(spec, &[])?).filter(|it| !it.is_empty()).map(|it| format!("{}\n{it}", read(HOSTS)));
+        let of_node = read(RESOLV_CONF);
+        let of_stack = self.searching_in(stack, &of_node);
+        let resolv_conf = searching_also(&spec.dns_search, of_stack.as_ref().unwrap_or(&of_node)).or(of_stack);
+        let mount = |target: &'static str, changed: Option<String>| match changed {
+            Some(text) => self.store(container, target, &text),
+            None => Ok((PathBuf::from(target), target)),
+        };
+        let files = [mount(HOSTS, hosts)?, mount(RESOLV_CONF, resolv_conf)?];
         Ok(files.into_iter().filter(|(file, _)| file.exists()).collect())
     }
 
@@ -92,9 +105,7 @@ impl EtcFiles {
     /// Returns `None` if it needs no change.
     fn searching_in(&self, stack: &Stack, resolv_conf: &str) -> Option<String> {
         let is_domain = |word: &str| word.trim_end_matches('.').eq_ignore_ascii_case(self.domain.trim_end_matches('.'));
-        let is_search = |line: &&str| matches!(line.split_whitespace().next(), Some("search" | "domain"));
-        let (searches, others): (Vec<_>, Vec<_>) = resolv_conf.lines().partition(is_search);
-        let domains = searches.last().copied().unwrap_or_default().split_whitespace().skip(1);
+        let (domains, others) = split_search(resolv_conf);
         let resolver = RESOLVER.to_string();
         let has_resolver =
             others.iter().any(|line| line.split_whitespace().take(2).eq(["nameserver", resolver.as_str()]));
@@ -106,6 +117,36 @@ impl EtcFiles {
         // The resolver takes this container for the node. The option keeps glibc from trying the bare name last.
         Some(format!("{}\nsearch {}\noptions no-tld-query\n", others.join("\n"), search.join(" ")))
     }
+}
+
+/// Returns the search domains of a `resolv.conf`, and its other lines.
+fn split_search(resolv_conf: &str) -> (impl Iterator<Item = &str> + Clone, Vec<&str>) {
+    let is_search = |line: &&str| matches!(line.split_whitespace().next(), Some("search" | "domain"));
+    let (searches, others): (Vec<_>, Vec<_>) = resolv_conf.lines().partition(is_search);
+    let domains = searches.last().copied().unwrap_or_default().split_whitespace().skip(1);
+    (domains, others)
+}
+
+/// Appends to the search domains of a `resolv.conf`. Returns `None` if it needs no change.
+fn searching_also(further: &[String], resolv_conf: &str) -> Option<String> {
+    let (domains, others) = split_search(resolv_conf);
+    let search: Vec<_> = domains.chain(further.iter().map(String::as_str)).collect();
+    (!further.is_empty()).then(|| format!("{}\nsearch {}\n", others.join("\n"), search.join(" ")))
+}
+
+/// Returns the lines that a service adds to the `/etc/hosts` of a container with these addresses.
+fn extra_hosts(spec: &v1::ContainerSpec, addresses: &[IpAddr]) -> io::Result<String> {
+    // Unlike the default gateway, the node's address in its subnet has the published ports too.
+    let subnet = addresses.iter().find_map(|address| match address {
+        IpAddr::V4(address) => Ipv4Net::new(*address, 24).ok(),
+        IpAddr::V6(_) => None,
+    });
+    let node = IpAddr::V4(subnet.map_or(Ipv4Addr::LOCALHOST, node_address));
+    let lines = spec.extra_hosts.iter().map(|entry| {
+        let ExtraHost { name, address } = entry.parse().map_err(io::Error::other)?;
+        Ok(format!("{}\t{name}\n", address.unwrap_or(node)))
+    });
+    lines.collect()
 }
 
 #[cfg(test)]

@@ -1,7 +1,14 @@
 //! What an image's configuration sets for its containers, in all forms that Docker accepts.
 
+use std::time::Duration;
+
 use oci_spec::image::Config;
 use serde::Deserialize;
+use serde_json::Value;
+use warren_proto::v1::{self, health_check::Check};
+
+/// Shortest duration in a health check that Docker accepts.
+const MIN_DURATION: Duration = Duration::from_millis(1);
 
 /// The fields of `config` that containers use, for [`super::json::parse`]. Others may have any form.
 #[derive(Debug, Default, Deserialize)]
@@ -15,6 +22,9 @@ pub(super) struct ImageDefaults {
     working_dir: Option<String>,
     #[serde(rename = "stopsignal")]
     stop_signal: Option<String>,
+    // Not typed: most services do not use these, and must run whatever they contain.
+    healthcheck: Value,
+    shell: Value,
 }
 
 #[derive(Debug, Deserialize)]
@@ -22,6 +32,30 @@ pub(super) struct ImageDefaults {
 enum CommandLine {
     Word(String),
     Words(Vec<String>),
+}
+
+impl ImageDefaults {
+    /// Returns the image's `HEALTHCHECK`. What is missing or invalid is not set.
+    pub(super) fn health_check(&self) -> v1::HealthCheck {
+        let words = |value: &Value| CommandLine::deserialize(value).map(CommandLine::words).unwrap_or_default();
+        let (test, shell) = (words(&self.healthcheck["test"]), words(&self.shell));
+        let shell = if shell.is_empty() { vec!["/bin/sh".to_owned(), "-c".to_owned()] } else { shell };
+        let command = match test.split_first().filter(|(_, command)| !command.is_empty()) {
+            Some((kind, command)) if kind == "CMD" => Some(command.to_vec()),
+            Some((kind, command)) if kind == "CMD-SHELL" => Some([shell.as_slice(), command].concat()),
+            _ => None,
+        };
+        let number = |key: &str| self.healthcheck[key].as_u64();
+        let duration = |key| number(key).map(Duration::from_nanos).filter(|it| *it >= MIN_DURATION).map(Into::into);
+        v1::HealthCheck {
+            check: command.map(|command| Check::Image(v1::ImageCheck { command })),
+            interval: duration("interval"),
+            timeout: duration("timeout"),
+            retries: number("retries").map_or(0, |retries| retries.try_into().unwrap_or(u32::MAX)),
+            start_period: duration("startperiod"),
+            keep_unhealthy: false,
+        }
+    }
 }
 
 impl CommandLine {
@@ -72,5 +106,21 @@ mod tests {
             json!({ "User": "1000", "Env": ["A=b"], "Cmd": ["/app"], "WorkingDir": "/w", "StopSignal": "QUIT" });
         assert_eq!(json!(read), usual);
         assert!(parse::<ImageDefaults>(br#"{"user":1000}"#).is_err(), "it must not run as root");
+    }
+
+    #[test]
+    fn the_health_check_runs_in_the_images_shell() {
+        let runs = |command: &[&str]| json!({ "image": { "command": command } });
+        for (check, shell, expected) in [
+            (json!({ "Test": ["CMD-SHELL", "a b"] }), Value::Null, runs(&["/bin/sh", "-c", "a b"])),
+            (json!({ "Test": ["CMD-SHELL", "a b"] }), json!(["bash", "-ec"]), runs(&["bash", "-ec", "a b"])),
+            (json!({ "Test": ["CMD", "a", "b"], "Interval": 30 }), json!(["bash"]), runs(&["a", "b"])),
+            (json!({ "Test": ["NONE"], "StartPeriod": 2_000_000_000 }), Value::Null, json!({ "startPeriod": "2s" })),
+            (json!({ "Test": ["CMD"], "Timeout": -1, "Retries": 2 }), Value::Null, json!({ "retries": 2 })),
+            (json!("none"), json!(1), json!({})),
+        ] {
+            let config = json!({ "Healthcheck": check, "Shell": shell }).to_string();
+            assert_eq!(json!(parse::<ImageDefaults>(config.as_bytes()).expect("valid").health_check()), expected);
+        }
     }
 }

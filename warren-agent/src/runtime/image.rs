@@ -15,6 +15,7 @@ use containerd_client::{
 };
 use oci_spec::image as oci;
 use sha2::{Digest as _, Sha256};
+use warren_proto::v1;
 use warren_spec::ImageName;
 
 use super::{
@@ -60,6 +61,8 @@ pub struct LocalImage {
     pub name: String,
     /// Its default command, environment, user and working directory.
     pub config: oci::Config,
+    /// Its `HEALTHCHECK`, with only the fields that the image sets.
+    pub health_check: v1::HealthCheck,
     target_digest: String,
     manifest_digest: String,
     config_digest: String,
@@ -124,11 +127,12 @@ impl Containerd {
         }
         Ok(LocalImage {
             name,
+            health_check: configuration.config.health_check(),
             config: configuration.config.into(),
             manifest_digest: path.last().map_or_else(|| target_digest.clone(), |last| last.entry.digest.clone()),
             target_digest,
             config_digest: manifest.config.digest,
-            layers: manifest.layers.iter().map(Entry::layer).collect(),
+            layers: manifest.layers.iter().map(manifest::layer_descriptor).collect(),
             diff_ids,
             labels,
             holds: Vec::new(),

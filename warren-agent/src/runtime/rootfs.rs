@@ -82,6 +82,7 @@ impl RootFs {
         let read = || users::Users::mounted(made.mounts.clone());
         made.users = made.shared_users.shared.get_or_try_init(read).await?.clone();
         made.identity = made.users.identity(user)?;
+        made.users.add_groups(&mut made.identity, &spec.groups)?;
         Ok(made)
     }
 

@@ -32,8 +32,7 @@ const CPU_PERIOD: u64 = 100_000;
 const SHARES_PER_CORE: i64 = 1024;
 /// Path of the init program in containers that use one.
 const INIT: &str = "/run/warren/init";
-/// Paths in containers with secrets in environment variables: the program that sets the variables, and the file with
-/// their values.
+/// Paths in containers: of [`ContainerOptions::helper`], and of the values of secret environment variables.
 pub(super) const ENV: &str = "/run/warren/env";
 pub(super) const ENV_VALUES: &str = "/run/warren/env.values";
 
@@ -56,9 +55,12 @@ pub struct ContainerOptions {
     pub files: Vec<(PathBuf, &'static str)>,
     /// Files and directories with secrets and configs, and their paths in the container.
     pub secrets: Vec<(PathBuf, String)>,
-    /// The program that sets its secret environment variables before its command runs, and the file with their values;
-    /// `None` if it has no such variables.
-    pub env: Option<(PathBuf, PathBuf)>,
+    /// Its copies of project files on the node, by their path in the container.
+    pub copies: BTreeMap<String, PathBuf>,
+    /// The program that sets secret environment variables or opens standard input before a command runs.
+    pub helper: PathBuf,
+    /// The file with its secret environment variables; `None` if it has none.
+    pub env: Option<PathBuf>,
     /// Its volumes on the node, by name.
     pub volumes: BTreeMap<String, VolumePath>,
     /// What the node allows containers to use.
@@ -97,6 +99,11 @@ pub(crate) fn hostname(id: &str, spec: &v1::ContainerSpec) -> String {
 }
 
 impl ContainerOptions {
+    /// Returns all mounts of the container, in the order in which they are made.
+    pub(crate) fn mounts(&self) -> Result<Vec<Mount>, Error> {
+        mounts(self)
+    }
+
     fn hostname(&self) -> String {
         hostname(&self.id, &self.spec)
     }
@@ -245,6 +252,13 @@ fn mounts(options: &ContainerOptions) -> Result<Vec<Mount>, Error> {
         let target = mount.destination().to_string_lossy();
         !spec.mounts.iter().any(|own| replaces(own, &target))
     });
+    if spec.shm_size_bytes > 0
+        && let Some(shm) = kernels.iter_mut().find(|mount| mount.destination() == Path::new("/dev/shm"))
+    {
+        let others = shm.options().iter().flatten().filter(|option| !option.starts_with("size=")).cloned();
+        let sized = others.chain([format!("size={}", spec.shm_size_bytes)]).collect();
+        shm.set_options(Some(sized));
+    }
     let mut mounts = Vec::new();
     if spec.privileged {
         for mount in &mut kernels {
@@ -265,8 +279,10 @@ fn mounts(options: &ContainerOptions) -> Result<Vec<Mount>, Error> {
     for (source, target) in &options.secrets {
         mounts.push(bind_with(source, target, true, &["nosuid", "nodev", "noexec"])?);
     }
-    if let Some((program, values)) = &options.env {
-        mounts.push(bind(program, ENV, true)?);
+    if options.env.is_some() || spec.stdin_open {
+        mounts.push(bind(&options.helper, ENV, true)?);
+    }
+    if let Some(values) = &options.env {
         mounts.push(bind_with(values, ENV_VALUES, true, &["nosuid", "nodev", "noexec"])?);
     }
     if spec.init {
@@ -285,7 +301,10 @@ fn mount(wanted: &v1::Mount, of: &ContainerOptions) -> Result<Mount, Error> {
     match wanted.r#type() {
         v1::MountType::Tmpfs => {
             let mode = if wanted.mode == 0 { 0o1777 } else { wanted.mode };
-            let mut options: Vec<_> = ["nosuid", "noexec"].map(str::to_owned).into();
+            let mut options = vec!["nosuid".to_owned()];
+            if !wanted.executable {
+                options.push("noexec".to_owned());
+            }
             if wanted.target != "/dev" {
                 options.push("nodev".to_owned());
             }
@@ -312,6 +331,11 @@ fn mount(wanted: &v1::Mount, of: &ContainerOptions) -> Result<Mount, Error> {
         v1::MountType::Volume => {
             let missing = || Error::BadSpec(format!("mount {}: there is no volume {:?}", wanted.target, wanted.source));
             bind(&of.volumes.get(&wanted.source).ok_or_else(missing)?.path, &wanted.target, wanted.read_only)
+        }
+        v1::MountType::Files => {
+            let missing = || Error::BadSpec(format!("mount {}: its files are not on this node", wanted.target));
+            let copy = of.copies.get(&wanted.target).ok_or_else(missing)?;
+            bind_with(copy, &wanted.target, wanted.read_only, &["nosuid", "nodev"])
         }
         v1::MountType::Unspecified => Err(Error::BadSpec(format!("mount {}: has no type", wanted.target))),
     }

@@ -66,6 +66,18 @@ impl Users {
         let parsed: User = user.parse().map_err(|error: warren_spec::InvalidUser| Error::BadSpec(error.to_string()))?;
         identify(&parsed, &self.passwd, &self.group)
     }
+
+    /// Adds supplementary groups, given by name or id.
+    pub(super) fn add_groups(&self, identity: &mut Identity, groups: &[String]) -> Result<(), Error> {
+        for group in groups {
+            let member = self.identity(&format!("0:{group}"));
+            let id = member.map_err(|_| Error::BadSpec(format!("groups: the image has no group {group:?}")))?.gid;
+            if !identity.groups.contains(&id) {
+                identity.groups.push(id);
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Whether this is root, whatever the image's files contain.

@@ -1,5 +1,6 @@
 //! The worker of one container: carries out the actions of its state machine, and feeds their results back as events.
 
+mod join;
 mod prepare;
 mod stop;
 mod watch;
@@ -22,7 +23,9 @@ use warren_telemetry::signals;
 
 use super::{Action, Board, Cache, CachedContainer, Ending, Event, Lifecycle, Phase, RuntimePhase, Timings};
 use crate::{
+    blobs::Blobs,
     directory::{Directory, Serving},
+    files::ProjectFiles,
     health::Checks,
     lease::{self, Leases},
     logs::Logs,
@@ -88,7 +91,8 @@ pub struct NodeSettings {
     pub cgroup_parent: PathBuf,
     /// Init program for containers with `init`: statically linked, and run as `init -- command`.
     pub init: Option<PathBuf>,
-    /// Program that containers with secrets in their environment start with; see [`crate::secrets`].
+    /// Program that containers with secrets in their environment or with `stdin_open` start with; see
+    /// [`crate::secrets`].
     pub env_helper: PathBuf,
     /// Timeout of the runtime for creating, starting or deleting a container.
     pub runtime_timeout: Duration,
@@ -115,6 +119,8 @@ pub(super) struct Shared {
     pub(super) directory: Directory,
     pub(super) network: Network,
     pub(super) images: Images,
+    pub(super) blobs: Blobs,
+    pub(super) files: ProjectFiles,
     pub(super) checks: Checks,
     pub(super) secrets: Secrets,
     pub(super) logs: Logs,
@@ -235,7 +241,7 @@ impl Worker {
             Beginning::Ended(ending, _) => Lifecycle::ended(ending.clone()),
         };
         let removing = shared.stopping.child_token();
-        let worker = Self {
+        let mut worker = Self {
             shared,
             id,
             assignment,
@@ -271,7 +277,9 @@ impl Worker {
     }
 
     /// Watches a container that was found running.
-    fn adopt(&self, pid: u32, is_certain: bool) {
+    fn adopt(&mut self, pid: u32, is_certain: bool) {
+        // This has an effect only if the cached assignment could not be read.
+        self.resolve_check(&v1::HealthCheck::default());
         self.note(|status| {
             status.pid = pid;
             // If the cached status could not be read, the kernel's routes still have its addresses.

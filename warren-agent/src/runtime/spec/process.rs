@@ -112,9 +112,10 @@ fn environment(image: &ImageConfig, options: &ContainerOptions, identity: &Ident
 }
 
 /// Returns the command line. A service's command replaces the image's entrypoint and, as with Docker, its command too.
+/// Removing the entrypoint leaves the command.
 fn arguments(image: &ImageConfig, options: &ContainerOptions) -> Result<Vec<String>, Error> {
     let spec = &options.spec;
-    let entrypoint = image.entrypoint().clone().unwrap_or_default();
+    let entrypoint = image.entrypoint().clone().filter(|_| !spec.no_entrypoint).unwrap_or_default();
     let image_args = image.cmd().clone().unwrap_or_default();
     let mut args = if spec.command.is_empty() { entrypoint } else { spec.command.clone() };
     if !spec.args.is_empty() {
@@ -124,6 +125,10 @@ fn arguments(image: &ImageConfig, options: &ContainerOptions) -> Result<Vec<Stri
     }
     if args.is_empty() {
         return Err(Error::BadSpec("neither the service nor its image has a command".to_owned()));
+    }
+    if spec.stdin_open {
+        // containerd gives no standard input to a container whose output goes to a log writer.
+        args.splice(0..0, [ENV, "--open-stdin"].map(str::to_owned));
     }
     if options.env.is_some() {
         args.splice(0..0, [ENV, ENV_VALUES].map(str::to_owned));
@@ -326,15 +331,16 @@ mod tests {
         assert_eq!(args(&[], &["b"], false).expect("a command"), ["/entry", "b"]);
         assert_eq!(args(&["/sh"], &[], false).expect("a command"), ["/sh"]);
         assert_eq!(args(&["/sh"], &["-c"], true).expect("a command"), [INIT, "--", "/sh", "-c"]);
+        let bare = v1::ContainerSpec { no_entrypoint: true, ..Default::default() };
+        assert_eq!(arguments(&image(), &options(bare)).expect("a command"), ["a"]);
         assert!(arguments(&ImageConfig::default(), &options(v1::ContainerSpec::default())).is_err());
     }
 
     #[test]
     fn secret_variables_are_not_in_the_runtime_spec() {
-        let helper = Some(("/lib/env".into(), "/run/values".into()));
         let with_env = |init| {
             let spec = v1::ContainerSpec { init, ..Default::default() };
-            let options = ContainerOptions { env: helper.clone(), ..options(spec) };
+            let options = ContainerOptions { env: Some("/run/values".into()), ..options(spec) };
             build(&image(), &options, &Identity::ROOT).expect("a process")
         };
         let shell = ["sh".to_owned()];

@@ -70,6 +70,7 @@ impl Worker {
                 Ok(()) => {
                     tokio::task::block_in_place(|| self.shared.logs.ended(&self.id));
                     self.shared.secrets.remove(&self.id);
+                    self.shared.files.remove_copies(&self.id).await;
                     let (volumes, id) = (self.shared.volumes.clone(), self.id.clone());
                     // A panic is logged, and affects only the volume.
                     let _ = tokio::task::spawn_blocking(move || volumes.release(&id)).await;

@@ -9,7 +9,7 @@ use warren_proto::v1;
 
 use super::{Event, RETRY, Worker, end_trace, timestamp};
 use crate::{
-    health::{CheckedContainer, Health},
+    health::{self, CheckedContainer, Health},
     readiness,
     runtime::TaskState,
 };
@@ -71,14 +71,24 @@ impl Worker {
         });
     }
 
+    /// Completes the container's health check with that of its image. The result is cached with the assignment, because
+    /// the image's name may refer to another image by the time that the agent restarts.
+    pub(super) fn resolve_check(&mut self, of_image: &v1::HealthCheck) {
+        if let Some(spec) = self.assignment.as_mut().and_then(|assignment| assignment.spec.as_mut()) {
+            spec.health_check = spec.health_check.take().and_then(|check| health::resolve(check, of_image));
+        }
+    }
+
     /// Runs the container's health check until it ends, if its service has one.
     pub(super) fn watch_health(&self, pid: u32) {
         let spec = self.assignment.as_ref().and_then(|assignment| assignment.spec.as_ref());
         let Some(check) = spec.and_then(|spec| spec.health_check.clone()) else { return };
         let status = self.shared.board.get(&self.id).unwrap_or_default();
+        let keep_unhealthy = check.keep_unhealthy;
         // Keep the health from before the agent's restart until a check finds otherwise.
         let health = match status.health() {
             v1::Health::Healthy => Health::Healthy,
+            v1::Health::Unhealthy if keep_unhealthy => Health::Unhealthy,
             _ => Health::Starting,
         };
         if health == Health::Starting {
@@ -111,11 +121,12 @@ impl Worker {
                 status.health_message.clone_from(&why);
             });
             shared.board.hint(&assignment.container_id);
-            if health == Health::Unhealthy {
+            let has_failed = health == Health::Unhealthy && !keep_unhealthy;
+            if has_failed {
                 // If the worker has finished, there is nothing to stop.
                 let _ = sender.send(Event::Unhealthy(format!("unhealthy: {why}")));
             }
-            health != Health::Unhealthy
+            !has_failed
         };
         let (checks, ended) = (self.shared.checks.clone(), self.ended.clone());
         tokio::spawn(async move { ended.run_until_cancelled(checks.watch(subject, changed)).await });
@@ -137,7 +148,8 @@ impl Worker {
     pub(super) fn watch_ready(&self, pid: u32) {
         let wanted = self.readiness();
         let Some(assignment) = self.assignment.clone() else { return };
-        let addresses = self.shared.board.get(&self.id).unwrap_or_default().addresses;
+        let v1::ContainerStatus { addresses, readiness: known, .. } =
+            self.shared.board.get(&self.id).unwrap_or_default();
         let network = assignment.spec.as_ref().map(|spec| spec.network()).unwrap_or_default();
         let has_udp = {
             let tables = self.shared.directory.tables();
@@ -151,6 +163,7 @@ impl Worker {
             is_host: network == v1::NetworkMode::Host,
             addresses: addresses.iter().filter_map(|address| address.parse().ok()).collect(),
             wanted: if has_udp { wanted.with_udp() } else { wanted },
+            was_ready: known.is_some_and(|known| known.ipv4 || known.ipv6),
             is_probed: self.shared.is_probed,
         };
         let (shared, sender, ended) = (Arc::clone(&self.shared), self.sender.clone(), self.ended.clone());
