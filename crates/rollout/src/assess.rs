@@ -24,7 +24,7 @@ pub(crate) struct Assessment<'a> {
     pub(crate) reasons: Vec<String>,
     /// Number of containers of earlier revisions or surplus slots that have not ended, on nodes that are not down.
     pub(crate) leaving: usize,
-    /// A container that has failed for good, so that the service cannot become ready.
+    /// A container that has failed for good or stays unhealthy, so that the service cannot become ready.
     pub(crate) stuck: Option<&'a v1::Container>,
 }
 
@@ -58,6 +58,7 @@ pub(crate) fn assess<'a>(
     let desired = service.status.unwrap_or_default().desired as usize;
     let policy = service.spec.as_ref().and_then(|spec| spec.restart).unwrap_or_default();
     let slots = slots(containers.into_iter().filter(|it| !is_abandoned(service, it)));
+    let template = service.spec.as_ref().and_then(|spec| spec.container.as_ref());
     let is_wanted = |slot: u32| slot == 0 || slot as usize <= desired;
     let mut assessment = Assessment { desired, ..Assessment::default() };
     let (mut failures, mut waits) = (Vec::new(), Vec::new());
@@ -85,11 +86,11 @@ pub(crate) fn assess<'a>(
             }
             SlotState::Failed(why) => {
                 failures.push((*newest, why));
-                // An unhealthy container still runs, but is about to fail.
+                // An unhealthy container still runs, but is about to fail, or is never replaced.
                 let is_lost = if container::has_ended(newest) {
                     is_final(policy, newest)
                 } else {
-                    policy.condition() == RestartCondition::Never
+                    policy.condition() == RestartCondition::Never || template.is_some_and(container::keeps_unhealthy)
                 };
                 assessment.stuck = assessment.stuck.or(is_lost.then_some(newest));
             }

@@ -6,6 +6,9 @@ use warren_proto::v1;
 
 use crate::{restart::Exit, time::unix};
 
+/// Start of the message of a container whose image is being downloaded, or unpacked after that.
+pub const DOWNLOADING: &str = "pulling the image: ";
+
 fn state(container: &v1::Container) -> v1::ContainerState {
     container.status.as_ref().map(v1::ContainerStatus::state).unwrap_or_default()
 }
@@ -87,6 +90,12 @@ pub fn silent(node: &v1::SilentNode) -> String {
 #[must_use]
 pub fn is_final(policy: v1::RestartPolicy, ended: &v1::Container) -> bool {
     Exit::from(ended).restart_after(&policy).is_none()
+}
+
+/// Returns whether containers with this spec keep running when they are unhealthy.
+#[must_use]
+pub fn keeps_unhealthy(spec: &v1::ContainerSpec) -> bool {
+    spec.health_check.as_ref().is_some_and(|check| check.keep_unhealthy)
 }
 
 /// Why a container failed, in words.

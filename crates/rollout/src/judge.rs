@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use warren_proto::v1::{self, DeploymentPhase, JobRunState, RolloutState, VerdictReason};
+use warren_proto::v1::{self, DeploymentPhase, FailureAction, JobRunState, RolloutState, VerdictReason};
 
 use crate::{
     assess::{Assessment, assess},
@@ -37,8 +37,11 @@ pub fn judge<'a>(
     let mut found = assess(&service, containers.iter().copied(), now);
     let active = service.deployment.as_ref().filter(|deployment| deployment.ended_at.is_none());
     let halted = active.and_then(|deployment| Some((halt(deployment, now)?, deployment.message.clone())));
+    // A failure is reported together with the rollback that it causes.
+    let on_failure = service.spec.as_ref().and_then(|spec| spec.update_config.as_ref()).map(|it| it.on_failure());
+    let rolls_back = on_failure == Some(FailureAction::Rollback) && active.is_some_and(|it| it.restores_revision == 0);
     // The state that it is going to have, and from when.
-    let outlook = match (&halted, found.stuck) {
+    let outlook = match (&halted, found.stuck.filter(|_| !rolls_back)) {
         (Some((state, _)), _) => Some((*state, now)),
         (None, Some(stuck)) => {
             Some((RolloutState::Failed, changed_at(stuck).max(unix(service.updated_at)) + RETRY_GRACE))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use warren_proto::v1::{self, ContainerState, Health};
+use warren_proto::v1::{self, ContainerState, Health, ReadinessCondition, health_check::Check};
 
 use crate::{
     container::{self, changed_at, slots},
@@ -18,7 +18,6 @@ pub(crate) fn stalled_for(
 ) -> Duration {
     let spec = service.spec.clone().unwrap_or_default();
     let (config, template) = (spec.update_config.unwrap_or_default(), spec.container.unwrap_or_default());
-    let warm_up = template.health_check.map_or(Duration::ZERO, |check| span(check.start_period) + span(check.interval));
     let mut latest = unix(service.updated_at);
     for slot in slots(containers.iter().copied()).into_values() {
         let (old, attempts) = slot.split_at(slot.partition_point(|it| it.revision < service.revision));
@@ -27,7 +26,7 @@ pub(crate) fn stalled_for(
         let Some((newest, earlier)) = attempts.split_last() else { continue };
         if newest.failures == 0 && earlier.is_empty() {
             let watch = if old.is_empty() { stable } else { stable.max(span(config.monitor) + span(config.delay)) };
-            latest = latest.max(first_attempt(newest, warm_up, watch));
+            latest = latest.max(first_attempt(newest, &template, watch));
         }
     }
     if containers.iter().any(|it| it.desired_state() != ContainerState::Running && !container::has_ended(it)) {
@@ -36,16 +35,29 @@ pub(crate) fn stalled_for(
     now.saturating_sub(latest)
 }
 
-/// Returns until when the first container of a revision in its slot counts as making progress. It has `warm_up` to pass
-/// a health check, and is watched for `watch` once it is ready.
-fn first_attempt(it: &v1::Container, warm_up: Duration, watch: Duration) -> Duration {
+/// Returns until when the first container of a revision in its slot counts as making progress. It is watched for
+/// `watch` once it is ready.
+fn first_attempt(it: &v1::Container, template: &v1::ContainerSpec, watch: Duration) -> Duration {
     let status = container::status(it);
+    let check = template.health_check.clone().unwrap_or_default();
+    // Only the node knows the timing of an image's check. It ends the wait by reporting the container as unhealthy.
+    let is_open_ended = check.keep_unhealthy || matches!(check.check, Some(Check::Image(_)));
     match status.state() {
         // The reason why it is pending changes without any progress.
         ContainerState::Pending | ContainerState::Failed | ContainerState::Rejected => unix(it.created_at),
-        ContainerState::Running if status.health() == Health::Starting => changed_at(it) + warm_up,
+        // The node ends a download that stalls.
+        ContainerState::Preparing if status.message.starts_with(container::DOWNLOADING) => Duration::MAX,
+        ContainerState::Running if is_open_ended && matches!(status.health(), Health::Starting | Health::Unhealthy) => {
+            Duration::MAX
+        }
+        ContainerState::Running if status.health() == Health::Starting => {
+            changed_at(it) + span(check.start_period) + span(check.interval)
+        }
         ContainerState::Running if container::is_ready(it) => {
             changed_at(it).max(unix(status.readiness.and_then(|ready| ready.since))).saturating_add(watch)
+        }
+        ContainerState::Running if template.readiness() == ReadinessCondition::Settled => {
+            changed_at(it) + span(template.ready_timeout)
         }
         _ => changed_at(it),
     }

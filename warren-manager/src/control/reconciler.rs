@@ -77,6 +77,7 @@ pub(super) fn plan_stale(
 
 fn plan_service(plan: &mut ReconcilePlan, view: &ServiceView<'_>, judge: Judge<'_>) {
     let (service, state) = (view.service, view.state);
+    state.cut_off(service).for_each(|container| plan.remove(container));
     let is_held_up =
         state.active_deployment(&service.id).is_none() && dependencies::holding_up(state, service).is_some();
     let (wanted, surplus) = slots::wanted_and_surplus(view);

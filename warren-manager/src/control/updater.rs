@@ -36,8 +36,8 @@ pub(super) fn plan<'a>(
     let Some(stored) = view.state.active_deployment(&view.service.id) else {
         return vec![SlotGroup { pace: targets::default_pace(view, &policy, &slots), slots }];
     };
-    let survey = Survey::new(view, &policy, &slots);
-    let measured = stored.is_judged().then(|| judge(stored)).flatten();
+    let survey = Survey::new(view, &policy, &slots, stored);
+    let measured = stored.is_judged().then(|| failure::dead_end(stored, &survey).or_else(|| judge(stored))).flatten();
     let mut next = Deployment::clone(stored);
 
     // Failures come first: a watch that ends with a bad verdict must not replace anything.

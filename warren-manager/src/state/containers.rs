@@ -8,7 +8,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
-use warren_rollout::restart::Exit;
+use warren_rollout::{container::keeps_unhealthy, restart::Exit};
 use warren_spec::Stack;
 
 use super::{
@@ -67,6 +67,12 @@ impl Container {
     #[must_use]
     pub fn is_live(&self) -> bool {
         self.desired == Desired::Running && !self.status.state.is_terminal()
+    }
+
+    /// Whether it is not ready because it is unhealthy, and is not replaced for that.
+    pub(crate) fn stays_unhealthy(&self) -> bool {
+        let is_unhealthy = self.status.health == v1::Health::Unhealthy && !self.status.serves();
+        self.is_live() && is_unhealthy && keeps_unhealthy(&self.revision.spec)
     }
 
     /// Returns how it has ended, for the restart rule.
@@ -586,7 +592,7 @@ impl State {
     /// cannot run it.
     pub(super) fn assign(&mut self, id: &ContainerId, node: &NodeId, at: Timestamp) {
         let Some(container) = self.containers.get(id).cloned() else { return };
-        if !self.node(node).is_some_and(|node| node.can_run(container.stack())) {
+        if !self.node(node).is_some_and(|node| node.can_run(container.stack(), &container.revision.spec)) {
             return;
         }
         // If two assignments were planned on the same state, the first determines the node of a volume and the user of

@@ -56,9 +56,8 @@ impl State {
     /// condition `Never` are left alone: they would run a second time.
     pub(crate) fn services_restarted_by(&self, secret: &Secret) -> impl Iterator<Item = &Arc<Service>> {
         // Earlier versions renew jobs too, and all managers must do the same.
-        self.services_mounting(secret, v1::OnUpdate::Restart).filter(|service| {
-            service.spec.restart.condition() != v1::RestartCondition::Never || self.schema() < INGRESSES
-        })
+        self.services_mounting(secret, v1::OnUpdate::Restart)
+            .filter(|service| !service.spec.runs_once() || self.schema() < INGRESSES)
     }
 
     /// Gives a new revision to the services that a changed secret or config restarts. It takes the place of an unused

@@ -41,8 +41,8 @@ impl State {
         kind: SecretKind,
         mount: &v1::SecretMount,
     ) -> Option<&Arc<Secret>> {
-        // A service that is never restarted gets no revision for a new value.
-        let follows = self.service(&revision.service)?.spec.restart.condition() != v1::RestartCondition::Never;
+        // A service that runs once gets no revision for a new value.
+        let follows = !self.service(&revision.service)?.spec.runs_once();
         let sequence = revision.sequence_of(kind, mount).filter(|_| follows)?;
         self.value(&revision.stack, kind, &mount.source, sequence)
     }
@@ -54,7 +54,7 @@ impl State {
         for (kind, mounts) in [(SecretKind::Secret, &container.secrets), (SecretKind::Config, &container.configs)] {
             for (i, mount) in mounts.iter().enumerate().filter(|(_, mount)| mount.version != 0) {
                 let (word, name, version) = (kind_name(kind), &mount.source, mount.version);
-                let why = if !restarts(mount) || service.spec.restart.condition() == v1::RestartCondition::Never {
+                let why = if !restarts(mount) || service.spec.runs_once() {
                     format!("can be set only if a new value of the {word} restarts the containers")
                 } else if mounts.iter().any(|it| it.source == *name && restarts(it) && it.version != version) {
                     format!("must be the same in all mounts of {word} {name:?}")

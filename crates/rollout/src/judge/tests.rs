@@ -74,3 +74,31 @@ fn a_run_makes_progress_while_its_process_runs() {
     let stalled = |state| span(judge_run(web(None), Some(&run), Some(&since(10, 1, state)), NOW).rollout.stalled_for);
     assert_eq!([Running, Pending].map(|state| stalled(state).as_secs()), [0, 90]);
 }
+
+#[test]
+fn a_container_that_stays_unhealthy_fails_the_rollout_unless_a_rollback_follows() {
+    let outcome = |deployment, health| {
+        let (mut service, mut container) = (web(deployment), since(1, 1, Running));
+        let spec = service.spec.get_or_insert_default();
+        spec.container.get_or_insert_default().health_check.get_or_insert_default().keep_unhealthy = true;
+        spec.update_config.get_or_insert_default().set_on_failure(FailureAction::Rollback);
+        container.status.get_or_insert_default().set_health(health);
+        let rollout = judge(service, [&container], None, NOW).rollout;
+        (rollout.state(), span(rollout.stalled_for))
+    };
+    let (update, goes_on) = (in_phase(DeploymentPhase::Rolling), (RolloutState::Progressing, Duration::ZERO));
+    assert_eq!(outcome(None, v1::Health::Starting), goes_on);
+    assert_eq!(outcome(Some(update.clone()), v1::Health::Unhealthy), goes_on);
+    for deployment in [None, Some(v1::Deployment { restores_revision: 1, ..update })] {
+        assert_eq!(outcome(deployment, v1::Health::Unhealthy).0, RolloutState::Failed);
+    }
+}
+
+#[test]
+fn a_download_is_progress_but_a_silent_registry_is_not() {
+    for (message, stalled) in [("pulling the image: 1.0 of 900.0 MB", 0), ("pulling the image", 99)] {
+        let mut container = since(1, 1, ContainerState::Preparing);
+        container.status.get_or_insert_default().message = message.to_owned();
+        assert_eq!(span(judge(web(None), [&container], None, NOW).rollout.stalled_for).as_secs(), stalled);
+    }
+}

@@ -1,4 +1,5 @@
 mod deployments;
+mod docker_defaults;
 mod rig;
 mod spread;
 mod strategies;

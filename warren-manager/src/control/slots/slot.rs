@@ -101,6 +101,20 @@ impl<'a> Slot<'a> {
         })
     }
 
+    /// Returns its newest container of the target revision, if that has failed and gets no successor.
+    pub(in crate::control) fn final_failure(&self, view: &ServiceView<'_>) -> Option<&'a Container> {
+        let last = self.containers.iter().copied().find(|it| it.revision.number == self.target)?;
+        let has_failed = self.ended_by_itself(last) && last.status.state.is_failure();
+        (has_failed && self.replaced_at(view, last).is_none()).then_some(last)
+    }
+
+    /// Whether it is restarted again and again because its containers exit with success before they are ready.
+    pub(in crate::control) fn keeps_exiting(&self) -> bool {
+        let completed = self.ended().filter(|it| self.ended_by_itself(it) && !it.status.state.is_failure());
+        let unready = completed.filter_map(|it| it.status.readiness.as_ref()).filter(|it| !it.ipv4 && !it.ipv6);
+        unready.count() >= KEPT_PER_SLOT
+    }
+
     /// Whether it belongs to a node that accepts no containers now. A global service's container is updated later
     /// there, and does not delay the others.
     pub(in crate::control) fn is_postponed(&self, view: &ServiceView<'_>) -> bool {
@@ -282,8 +296,11 @@ fn hand_over<'a>(
             plan.wake(&view.service.id, stable_at);
         }
     }
+    let is_on_trial = || view.state.active_deployment(&view.service.id).is_some_and(|it| it.is_trial);
     match others.next() {
         None if is_up => SlotProgress::Up(stays),
+        // It may never recover, and must not hold up a drain or a rollback.
+        None if stays.stays_unhealthy() && !is_on_trial() => SlotProgress::Idle,
         former if stays.status.state == ContainerState::Pending && !releases_any => {
             SlotProgress::Stranded { pending: stays, former }
         }

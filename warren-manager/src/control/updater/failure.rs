@@ -6,6 +6,24 @@ use warren_spec::coarse;
 use super::survey::Survey;
 use crate::state::{Deployment, Rollback};
 
+/// Returns the verdict on a deployment with a slot that is not going to be ready, which no comparison can outweigh.
+pub(super) fn dead_end(deployment: &Deployment, survey: &Survey<'_>) -> Option<v1::Verdict> {
+    let mut failures = survey.slots.iter().filter(|it| !it.is_ready).filter_map(|it| {
+        if let Some(container) = it.unhealthy {
+            return Some((VerdictReason::Unhealthy, format!("is unhealthy: {}", container.status.health_message)));
+        }
+        let what = match it.slot.final_failure(survey.view) {
+            Some(container) => format!("failed and is not restarted: {}", container.status.message),
+            None if deployment.served > 0 && it.slot.keeps_exiting() => "keeps exiting with code 0".to_owned(),
+            None => return None,
+        };
+        Some((VerdictReason::Restarts, what))
+    });
+    let (reason, what) = failures.find(|(reason, _)| !deployment.accepted.contains(reason))?;
+    let message = format!("a new container {}", what.trim_end_matches(": "));
+    Some(v1::Verdict { outcome: VerdictOutcome::Worse.into(), reason: reason.into(), message })
+}
+
 /// Updates a deployment's progress and verdict.
 pub(super) fn detect(deployment: &mut Deployment, survey: &Survey<'_>, measured: Option<&v1::Verdict>) {
     let (moment, limit) = (survey.view.moment, survey.policy.progress_deadline);
@@ -20,6 +38,9 @@ pub(super) fn detect(deployment: &mut Deployment, survey: &Survey<'_>, measured:
     }
     if has_progressed {
         deployment.note_progress();
+    }
+    if survey.count(|slot| slot.unhealthy.is_some()) == 0 {
+        deployment.verdict.take_if(|verdict| verdict.reason() == VerdictReason::Unhealthy);
     }
     let is_overdue = deployment.failure().is_some_and(|verdict| verdict.reason() == VerdictReason::Deadline);
     // A new leader has no samples at first, which says nothing against an earlier verdict.

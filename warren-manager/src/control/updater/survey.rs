@@ -22,22 +22,31 @@ pub(super) struct SurveyedSlot<'a> {
     pub(super) has_begun: bool,
     /// The new container that serves.
     pub(super) serving: Option<&'a Container>,
-    /// Whether a new container serves, or has completed its task.
+    /// Whether a new container serves, has completed its task, or is accepted although it stays unhealthy.
     pub(super) is_ready: bool,
+    /// The new container that stays unhealthy.
+    pub(super) unhealthy: Option<&'a Container>,
     pub(super) old_serves: bool,
     /// The number of old containers that should run, or are being stopped on a node that is not down.
     pub(super) old: usize,
 }
 
 impl<'a> Survey<'a> {
-    pub(super) fn new(view: &'a ServiceView<'a>, policy: &'a UpdatePolicy, slots: &'a [Slot<'a>]) -> Self {
+    pub(super) fn new(
+        view: &'a ServiceView<'a>,
+        policy: &'a UpdatePolicy,
+        slots: &'a [Slot<'a>],
+        deployment: &Deployment,
+    ) -> Self {
         let is_awaited = |slot: &Slot<'_>| {
             !slot.is_postponed(view) || slot.pinned.is_some_and(|node| (view.standing)(node).health == Health::Unknown)
         };
         // A deployment that can update no slot has not succeeded.
         let awaits_all = !slots.iter().any(is_awaited);
         let awaited = slots.iter().filter(|slot| awaits_all || is_awaited(slot));
-        Self { view, policy, slots: awaited.map(|slot| SurveyedSlot::new(view, slot)).collect() }
+        // Otherwise a service whose health check never succeeds could not be updated, nor a rollback to it end.
+        let accepts_unhealthy = deployment.served == 0 || deployment.restores.is_some();
+        Self { view, policy, slots: awaited.map(|slot| SurveyedSlot::new(view, slot, accepts_unhealthy)).collect() }
     }
 
     pub(super) fn count(&self, is_counted: impl Fn(&SurveyedSlot<'_>) -> bool) -> usize {
@@ -61,15 +70,17 @@ impl<'a> Survey<'a> {
 }
 
 impl<'a> SurveyedSlot<'a> {
-    fn new(view: &ServiceView<'_>, slot: &'a Slot<'a>) -> Self {
+    fn new(view: &ServiceView<'_>, slot: &'a Slot<'a>, accepts_unhealthy: bool) -> Self {
         let is_new = |container: &Container| container.revision.number == slot.target;
         let old = slot.containers.iter().filter(|it| !is_new(it) && (it.is_live() || view.is_leaving(it)));
         let serving = slot.live().rfind(|container| is_new(container) && view.may_serve(container));
+        let unhealthy = slot.live().find(|container| is_new(container) && container.stays_unhealthy());
         Self {
             slot,
             has_begun: slot.containers.iter().any(|it| is_new(it) && it.desired == Desired::Running),
             serving,
-            is_ready: serving.is_some() || slot.has_completed(view),
+            is_ready: serving.is_some() || slot.has_completed(view) || (accepts_unhealthy && unhealthy.is_some()),
+            unhealthy,
             old_serves: slot.live().any(|container| !is_new(container) && view.may_serve(container)),
             old: old.count(),
         }

@@ -3,7 +3,7 @@
 use warren_proto::v1::{DeploymentAction, DeploymentPhase, VerdictOutcome, VerdictReason};
 
 use super::*;
-use crate::state::Deployment;
+use crate::state::{Deployment, Readiness};
 
 /// Milliseconds between two rounds. Starting, draining and stopping a container take one round each.
 const TICK: u64 = 250;
@@ -46,6 +46,7 @@ impl Rig {
     }
 
     /// Changes the image. `huge` fits on no node, `slow` is pulled for ever, and `brief` fails once it is ready.
+    /// `sick` is unhealthy, and `done` exits with 0 before it is ready.
     pub(super) fn update(&mut self, image: &str) {
         self.extremes = (0, usize::MAX);
         self.edit(|web| {
@@ -133,10 +134,14 @@ impl Rig {
             let state = match it.revision.spec.image.as_str() {
                 _ if it.desired == Desired::Removed => ContainerState::Shutdown,
                 "slow" => ContainerState::Preparing,
+                "done" => ContainerState::Complete,
                 "brief" if it.status.serves() => ContainerState::Failed,
                 _ => ContainerState::Running,
             };
-            (state != it.status.state).then(|| observe(it.id.as_str(), node.as_str(), state, world.now))
+            (state != it.status.state).then(|| match it.revision.spec.image.as_str() {
+                "sick" | "done" => unhealthy(it, state, world.now),
+                _ => observe(it.id.as_str(), node.as_str(), state, world.now),
+            })
         });
         let reports: Vec<_> = reports.collect();
         apply(&mut world.state, reports);
@@ -156,4 +161,13 @@ impl Rig {
         }
         (self.world.now - began) / 1000
     }
+}
+
+/// Returns the report that a container is unhealthy and not ready.
+pub(super) fn unhealthy(container: &Container, state: ContainerState, now: u64) -> Change {
+    let mut report = observe(container.id.as_str(), container.node.as_ref().expect("a node").as_str(), state, now);
+    let Change::Observe { status, .. } = &mut report else { unreachable!() };
+    (status.health, status.health_message) = (v1::Health::Unhealthy, "no answer".to_owned());
+    status.readiness = Some(Readiness { ipv4: false, ipv6: false, message: String::new(), since: Timestamp(now) });
+    report
 }
