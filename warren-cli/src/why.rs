@@ -165,8 +165,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     }
     if let Some(remark) = &remark {
         let name = owner.as_ref().and_then(|owner| owner.spec.as_ref()).map_or("", |spec| &spec.name);
-        let cause = rollback_cause(client, owner.as_ref()).await.unwrap_or_default();
-        say!("{name}: {}\n", output::printable(&format!("{remark}{cause}")));
+        say!("{name}: {}\n", output::printable(remark));
     }
     if stories.is_empty() {
         let is_global = spec.is_some_and(|spec| matches!(spec.mode, Some(v1::service_spec::Mode::Global(_))));
@@ -207,17 +206,6 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         print_findings(&report);
     }
     Ok(())
-}
-
-/// Returns the failure that a service's latest deployment rolls back, as a clause to append.
-async fn rollback_cause(client: &ClientArguments, service: Option<&v1::Service>) -> Option<String> {
-    let service = service?;
-    let rollback = service.deployment.as_ref().filter(|latest| latest.restores_revision != 0)?;
-    let request = v1::ListServiceRevisionsRequest { service: service.id.clone() };
-    let revisions = client.deployments().await.ok()?.list_service_revisions(request).await.ok()?.into_inner().revisions;
-    let abandoned = revisions.into_iter().find(|revision| revision.number + 1 == rollback.to_revision)?;
-    let verdict = abandoned.deployment.filter(deployment::is_worse)?.verdict?;
-    Some(format!("; revision {} failed: {}", abandoned.number, verdict.message))
 }
 
 fn print_findings(report: &v1::GetFindingsResponse) {
