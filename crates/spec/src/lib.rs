@@ -5,6 +5,8 @@ mod architecture;
 mod capability;
 mod controller;
 mod duration;
+mod extra_host;
+pub mod files;
 mod image;
 mod lease;
 mod name;
@@ -21,9 +23,10 @@ pub use architecture::architecture;
 pub use capability::{CAPABILITIES, capability};
 pub use controller::{Controller, Controllers};
 pub use duration::{coarse, not_ready_after};
+pub use extra_host::{ExtraHost, InvalidExtraHost};
 pub use image::{ImageName, InvalidImageName, Reference, is_digest};
 pub use lease::{LEASE, LEASES, lease};
-pub use name::{short_id, slot};
+pub use name::{is_alias, is_network_name, short_id, slot};
 pub use path::{absolute, inside};
 pub use policy::{DEFAULT_CAPABILITIES, NotAllowed, Policy};
 pub use secret::secret_name;
@@ -55,4 +58,4 @@ pub const MAX_SECRET: usize = 500 << 10;
 pub const MAX_OBJECTS: usize = 10_000;
 
 /// Maximum number of ports of a service.
-pub const MAX_PORTS: usize = 256;
+pub const MAX_PORTS: usize = 1024;

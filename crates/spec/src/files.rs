@@ -1,0 +1,8 @@
+//! The blob of a mounted file or directory: an uncompressed tar archive, which the client packs and nodes unpack.
+
+/// Name of the only top-level entry, which is the file or directory.
+pub const ROOT: &str = "content";
+/// Maximum size of all files together, in bytes. Each container gets a copy of them before it starts.
+pub const MAX_BYTES: u64 = 256 << 20;
+/// Maximum number of files, directories and links.
+pub const MAX_ENTRIES: usize = 100_000;
