@@ -23,10 +23,12 @@ use warren_telemetry::{
 };
 
 use crate::{
+    blobs::Blobs,
     conditions::{Finding, check_disks, watch_containerd, watch_disks},
     directory::Directory,
     dns::{self, Resolver},
     exec::Execs,
+    files::ProjectFiles,
     findings::Recorder,
     health,
     ingress::{self, Ingress},
@@ -197,6 +199,9 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     let secrets = Secrets::start(&options.secrets_dir, (&options.data_dir, options.cache_secrets), |id| {
         connected.contains_key(id)
     })?;
+    let managers = Managers::new(options.data_dir.clone(), node_id.clone(), options.socket.clone());
+    let blobs = Blobs::new(managers.clone());
+    let files = ProjectFiles::open(&options.data_dir.join("files"), blobs.clone(), |id| connected.contains_key(id));
     let resolver = Resolver::new(options.dns.clone())?;
     let registries = Registries::new(options.registries.clone()).map_err(runtime::Error::from)?;
     let images = Images::new(containerd.clone(), registries).with_eviction(!options.keep_images.is_zero());
@@ -243,6 +248,8 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
             directory: directory.clone(),
             network: network.clone(),
             images: images.clone(),
+            blobs,
+            files: files.clone(),
             checks: checks.clone(),
             secrets,
             logs: logs.clone(),
@@ -275,6 +282,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     tasks.spawn(network.clone().run(shutdown.clone()));
     tasks.spawn(ingress.clone().run(shutdown.clone()));
     tasks.spawn(images.collect(options.keep_images, shutdown.clone()));
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(files.collect()));
     tasks.spawn(resolver.clone().run(directory.clone(), network.clone(), shutdown.clone()));
     let link = SessionStatus::new();
     let (daemon, disk) = (Finding::default(), Finding::default());
@@ -293,7 +301,6 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
         health: Checks::default(),
         ready: ready(&probing, (&daemon, &disk), &link, &network, &resolver),
     };
-    let managers = Managers::new(options.data_dir.clone(), node_id.clone(), options.socket.clone());
     tasks.spawn(shutdown.clone().run_until_cancelled_owned(managers.clone().renew()));
     let session = session::Options {
         managers,

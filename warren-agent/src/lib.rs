@@ -14,16 +14,18 @@
 //! | [`session`] | session with a manager |
 //! | `stats`, `findings` | resource usage of containers and the node; the last minutes of measurements |
 //! | [`tasks`] | containers: assignments, life cycle and status |
-//! | [`logs`], `health`, `readiness`, [`secrets`], `exec`, [`dns`], [`ingress`] | services for containers |
+//! | [`logs`], `health`, `readiness`, [`secrets`], `files`, `exec`, [`dns`], [`ingress`] | services for containers |
 //! | `conditions`, [`node`] | conditions and description of the node |
-//! | [`volumes`], [`network`], [`membership`] | volumes, networking, cluster membership |
+//! | [`volumes`], [`network`] | volumes, networking |
 //! | [`runtime`] | containerd |
+//! | [`blobs`], [`membership`] | pushed blobs, cluster membership |
 //! | [`probes`], `lease`, `cgroup`, `disk` | kernel probes, leases, cgroups, file systems |
 //! | [`directory`] | the node's copy of the cluster's services, nodes and ingresses |
 //! | [`host`] | paths of the host's file systems |
 
 pub mod agent;
 mod attribution;
+pub mod blobs;
 mod cgroup;
 pub mod cli;
 mod conditions;
@@ -31,6 +33,7 @@ pub mod directory;
 mod disk;
 pub mod dns;
 mod exec;
+mod files;
 mod findings;
 mod health;
 pub mod host;

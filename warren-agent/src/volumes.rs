@@ -3,6 +3,7 @@
 //! deleted.
 
 mod archive;
+mod bind_sources;
 mod staging;
 mod transfer;
 
@@ -26,6 +27,8 @@ use crate::{
     disk,
     runtime::{self, VolumePath, unfinished},
 };
+pub(crate) use archive::unpack_project_files;
+pub(crate) use bind_sources::create_bind_source;
 
 /// Why a volume cannot be provided.
 #[derive(Debug, thiserror::Error)]

@@ -24,6 +24,7 @@ use futures::stream::BoxStream;
 use http::{Account, Client, Failure, Mismatch};
 use lru::LruCache;
 use retry::Retries;
+use warren_image::json::not_json;
 use warren_spec::{ImageName, Reference};
 
 /// Total timeout of fetching a manifest.
@@ -135,19 +136,6 @@ impl Error {
     }
 }
 
-/// Maximum number of characters of a parser's message, which quotes the document.
-const QUOTED: usize = 160;
-
-/// Formats a parser's error about an untrusted document, with at most a short quote from it.
-#[must_use]
-pub fn not_json(error: &serde_json::Error) -> String {
-    let description = error.to_string();
-    match description.char_indices().nth(QUOTED) {
-        Some((end, _)) => format!("{}\u{2026} (line {}, column {})", &description[..end], error.line(), error.column()),
-        None => description,
-    }
-}
-
 /// Returns the innermost cause of an error: the others only say that a request failed, and repeat its URL.
 fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
@@ -166,6 +154,27 @@ pub struct Manifest {
     pub media_type: String,
     /// JSON.
     pub bytes: Bytes,
+}
+
+impl Manifest {
+    /// Determines the media type of a manifest or index with this digest.
+    ///
+    /// # Errors
+    ///
+    /// Why it cannot be parsed.
+    pub fn parse(digest: String, bytes: Bytes) -> Result<Self, String> {
+        #[derive(serde::Deserialize)]
+        #[serde(rename_all = "camelCase")]
+        struct Typed {
+            media_type: Option<String>,
+            manifests: Option<serde::de::IgnoredAny>,
+        }
+        let typed: Typed = serde_json::from_slice(&bytes).map_err(|error| not_json(&error))?;
+        // Optional in OCI: a document with `manifests` is an index, others are manifests.
+        let media_type =
+            typed.media_type.unwrap_or_else(|| ACCEPTED[usize::from(typed.manifests.is_none())].to_owned());
+        Ok(Self { digest, media_type, bytes })
+    }
 }
 
 /// A blob that is being downloaded.
@@ -417,17 +426,7 @@ impl Repository {
     pub async fn manifest_at(&self, reference: &str) -> Result<Manifest, Error> {
         let request = || within(MANIFEST_TIMEOUT, self.client.manifest(self.image.repository(), reference));
         let (bytes, digest) = self.retrying(request).await.map_err(|failure| self.failed(failure))?;
-        #[derive(serde::Deserialize)]
-        #[serde(rename_all = "camelCase")]
-        struct Typed {
-            media_type: Option<String>,
-            manifests: Option<serde::de::IgnoredAny>,
-        }
-        let typed: Typed = serde_json::from_slice(&bytes).map_err(|error| self.unusable(not_json(&error)))?;
-        // Optional in OCI: a document with `manifests` is an index, others are manifests.
-        let media_type =
-            typed.media_type.unwrap_or_else(|| ACCEPTED[usize::from(typed.manifests.is_none())].to_owned());
-        Ok(Manifest { digest, media_type, bytes })
+        Manifest::parse(digest, bytes).map_err(|why| self.unusable(why))
     }
 
     /// Host and port of the registry or mirror.
@@ -484,15 +483,6 @@ impl Repository {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn errors_quote_only_the_start_of_invalid_manifests() {
-        let document = format!("{{\"manifests\": \"{}\"}}", "x".repeat(1 << 20));
-        let error = serde_json::from_str::<std::collections::HashMap<String, Vec<u8>>>(&document).expect_err("no list");
-        let description = not_json(&error);
-        assert!(description.starts_with("invalid type: string \"xxx") && description.len() < 250, "{description}");
-        assert!(description.ends_with("(line 1, column 1048592)"), "{description}");
-    }
 
     #[test]
     fn only_loopback_registries_are_trusted_without_tls() {

@@ -62,8 +62,24 @@ impl Managers {
     ///
     /// When the node's certificate is not valid, or its files cannot be used.
     pub(crate) fn any(&self) -> Result<Route, Error> {
-        let local = || Ok(Route { dialer: Dialer::socket(&self.socket)?, is_local: true });
-        let Some((admission, credentials)) = self.load()? else { return local() };
+        let Some((credentials, addresses)) = self.addresses()? else { return self.local_route() };
+        let leader = self.leader().take();
+        let address = self.round().next(addresses, leader);
+        self.route(&address, &credentials)
+    }
+
+    /// Returns the ways to all managers: the socket first, the others in random order. Has no effect on [`Self::any`],
+    /// and the same errors.
+    pub(crate) fn all(&self) -> Result<Vec<Dialer>, Error> {
+        let Some((credentials, mut addresses)) = self.addresses()? else { return Ok(vec![self.local_route()?.dialer]) };
+        addresses.shuffle(&mut rand::rng());
+        addresses.sort_by_key(|address| address != SOCKET);
+        addresses.iter().map(|address| Ok(self.route(address, &credentials)?.dialer)).collect()
+    }
+
+    /// Returns the node's certificate and the managers' addresses; `None` if it can only use the socket.
+    fn addresses(&self) -> Result<Option<(Credentials, Vec<String>)>, Error> {
+        let Some((admission, credentials)) = self.load()? else { return Ok(None) };
         let id = credentials.identity().id;
         if id != self.node_id {
             return Err(Error::Renamed(id));
@@ -76,15 +92,21 @@ impl Managers {
             (Admission::Enrolled, Ok(())) => {
                 read_managers(&self.data_dir).into_iter().flatten().chain([SOCKET.to_owned()]).collect()
             }
-            (Admission::Enrolled, Err(_)) => return local(),
+            (Admission::Enrolled, Err(_)) => return Ok(None),
         };
-        let leader = self.leader().take();
-        let address = self.round().next(addresses, leader);
+        Ok(Some((credentials, addresses)))
+    }
+
+    fn route(&self, address: &str, credentials: &Credentials) -> Result<Route, Error> {
         if address == SOCKET {
-            local()
+            self.local_route()
         } else {
-            Ok(Route { dialer: Dialer::new(&address, &credentials)?, is_local: false })
+            Ok(Route { dialer: Dialer::new(address, credentials)?, is_local: false })
         }
+    }
+
+    fn local_route(&self) -> Result<Route, Error> {
+        Ok(Route { dialer: Dialer::socket(&self.socket)?, is_local: true })
     }
 
     /// Returns the node's certificate. `warren cluster join` may have written one since the last call.

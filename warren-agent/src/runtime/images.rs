@@ -20,7 +20,7 @@ use super::{
     Containerd, Error, LocalImage,
     client::MAX_MESSAGE,
     keyed::Keyed,
-    pull::{Progress, pull},
+    pull::{ImageHome, Progress, pull},
 };
 
 /// Maximum number of concurrent pulls per registry. A slow registry does not delay others.
@@ -46,8 +46,8 @@ pub struct ImageRequest {
     pub digest: Option<String>,
     /// When to pull from a registry.
     pub policy: PullPolicy,
-    /// Credentials for the registry.
-    pub credentials: Credentials,
+    /// Where it is pulled from.
+    pub home: ImageHome,
     /// Whether the node restarts a container by itself. While no manager can be reached, the registry often cannot be
     /// either, so it is not asked whether a tag has moved.
     pub is_restart: bool,
@@ -70,7 +70,7 @@ struct SharedPull {
 }
 
 /// Running pulls by image and credentials, so that no caller is refused because of another's credentials.
-type Pulls = HashMap<(String, Credentials), SharedPull>;
+type Pulls = HashMap<(String, Option<Credentials>), SharedPull>;
 
 /// State of an image on this node.
 enum Here {
@@ -142,13 +142,15 @@ impl Images {
             Here::Unusable(why) => unusable = Some(why),
             Here::Absent => {}
         }
-        if wanted.policy == PullPolicy::Never {
-            return Err(unusable.unwrap_or_else(|| Error::NoSuchImage(wanted.name.to_string())));
+        if matches!(wanted.home, ImageHome::Registry(_)) {
+            if wanted.policy == PullPolicy::Never {
+                return Err(unusable.unwrap_or_else(|| Error::NoSuchImage(wanted.name.to_string())));
+            }
+            if let Some(digest) = &wanted.digest {
+                self.note_digest(&wanted.name, digest).await?;
+            }
         }
-        if let Some(digest) = &wanted.digest {
-            self.note_digest(&wanted.name, digest).await?;
-        }
-        let mut pulling = self.begin(&name, &wanted.credentials);
+        let mut pulling = self.begin(&name, &wanted.home);
         loop {
             let (come, all) = pulling.progress.bytes();
             watch(come, all);
@@ -191,6 +193,7 @@ impl Images {
     /// Whether the image that this node has under a tag may be used for it. A tag from a registry may have moved, so
     /// the registry is asked. Without its answer, the image is used unless this node knows that the tag has moved.
     async fn is_current(&self, wanted: &ImageRequest, image: &LocalImage) -> Result<bool, Error> {
+        let Some(credentials) = wanted.home.credentials() else { return Ok(false) };
         if wanted.policy == PullPolicy::Never || wanted.is_restart {
             return Ok(true);
         }
@@ -201,7 +204,7 @@ impl Images {
         if is_imported && !always {
             return Ok(true);
         }
-        let resolve = self.registries.resolve(&wanted.name, &wanted.credentials);
+        let resolve = self.registries.resolve(&wanted.name, credentials);
         let Ok(resolved) = tokio::time::timeout(RESOLVE_TIMEOUT, resolve).await else {
             tracing::warn!(image = image.name, "could not resolve a tag in time");
             return Ok(!always);
@@ -255,9 +258,9 @@ impl Images {
     }
 
     /// Joins the running pull of this image, or starts one.
-    fn begin(&self, name: &ImageName, credentials: &Credentials) -> Pulling {
+    fn begin(&self, name: &ImageName, home: &ImageHome) -> Pulling {
         let mut pulls = self.pulls.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = (name.to_string(), credentials.clone());
+        let key = (name.to_string(), home.credentials().cloned());
         // A pull that is being cancelled cannot be joined.
         if let Some(known) = pulls.get(&key)
             && let Some(interest) = known.interest.upgrade()
@@ -274,18 +277,17 @@ impl Images {
             interest: Arc::downgrade(&pulling.interest),
         };
         pulls.insert(key.clone(), known);
-        let (images, name, credentials) = (self.clone(), name.clone(), credentials.clone());
+        let (images, name, home) = (self.clone(), name.clone(), home.clone());
         let progress = pulling.progress.clone();
         tokio::spawn(async move {
-            let gate = images.gate(name.registry());
+            let gate = images.gate(home.host(&name));
             // The semaphore is never closed.
             let turn = cancelled.run_until_cancelled(gate.acquire()).await;
             let pulled = match turn {
                 Some(_) => {
                     let Self { containerd, registries, .. } = &images;
                     let make_room = |missing: u64| images.make_room(missing.saturating_mul(EXPANSION));
-                    let attempt =
-                        || pull(containerd, registries, (&name, &credentials), &progress, make_room, &cancelled);
+                    let attempt = || pull(containerd, registries, (&name, &home), &progress, make_room, &cancelled);
                     images.with_room(attempt).await
                 }
                 None => Err(Error::Cancelled),

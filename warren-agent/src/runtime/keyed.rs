@@ -8,13 +8,13 @@ use std::{
 
 /// Locks by key. A lock exists as long as a caller holds it or waits for it. Cheap to clone.
 #[derive(Debug)]
-pub(super) struct Keyed<T>(Arc<Mutex<HashMap<String, Weak<KeyLock<T>>>>>);
+pub(crate) struct Keyed<T>(Arc<Mutex<HashMap<String, Weak<KeyLock<T>>>>>);
 
 /// The lock of a key, and state that its holder shares with those that wait.
 #[derive(Debug, Default)]
-pub(super) struct KeyLock<T> {
+pub(crate) struct KeyLock<T> {
     /// Fair: the caller that has waited longest is next.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    pub(crate) turn: tokio::sync::Mutex<()>,
     pub(super) shared: T,
 }
 
@@ -32,7 +32,7 @@ impl<T> Default for Keyed<T> {
 
 impl<T: Default> Keyed<T> {
     /// Returns the lock of a key.
-    pub(super) fn slot(&self, key: &str) -> Arc<KeyLock<T>> {
+    pub(crate) fn slot(&self, key: &str) -> Arc<KeyLock<T>> {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(slot) = slots.get(key).and_then(Weak::upgrade) {
             return slot;

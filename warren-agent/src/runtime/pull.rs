@@ -1,5 +1,7 @@
-//! Pulls images from a registry into containerd's content store. Each blob is transferred once, even if several images
-//! need it, and an interrupted transfer is resumed.
+//! Pulls images from a registry or the managers into containerd's content store. Each blob is transferred once, even if
+//! several images need it, and an interrupted transfer is resumed.
+
+mod origin;
 
 use std::{
     collections::HashMap,
@@ -14,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
-use warren_registry::{Blob, Credentials, Manifest, Registries, Repository};
+use warren_registry::{Manifest, Registries};
 use warren_spec::ImageName;
 
 use super::{
@@ -24,6 +26,9 @@ use super::{
     manifest::{self, Entry, Source, VisitedDocument},
     transfer::Transfer,
 };
+use crate::blobs::{BlobError, REREADS};
+pub use origin::ImageHome;
+use origin::{BlobOrigin, FoundImage};
 
 /// Maximum number of layers of an image that are transferred concurrently.
 const PARALLEL: usize = 3;
@@ -77,25 +82,21 @@ impl Part<'_> {
 ///
 /// # Errors
 ///
-/// If no registry has the image for this platform, or content does not match its digest. [`Error::Cancelled`] if
+/// If the image is not found for this platform, or content does not match its digest. [`Error::Cancelled`] if
 /// `cancelled` is triggered.
 pub(super) async fn pull<F: Future<Output = ()>>(
     containerd: &Containerd,
     registries: &Registries,
-    (name, credentials): (&ImageName, &Credentials),
+    (name, home): (&ImageName, &ImageHome),
     progress: &Progress,
     make_room: impl FnOnce(u64) -> F,
     cancelled: &CancellationToken,
 ) -> Result<(), Error> {
-    let found = cancelled.run_until_cancelled(registries.find(name, credentials)).await;
-    let (repository, target) = found.ok_or(Error::Cancelled)??;
+    let found = cancelled.run_until_cancelled(home.find(registries, name)).await.ok_or(Error::Cancelled)??;
     // The lease protects the content from garbage collection until the image's name does.
     let leased = containerd.with_lease().await?;
-    // A mirror may have an image's manifest but not all of its blobs.
-    let origin = registries.origin(name, credentials)?;
     let room = Room::of(&leased).await;
-    let repositories = [&repository, &origin];
-    let puller = Puller { containerd: &leased, room, repositories, name, progress, target: &target };
+    let puller = Puller { containerd: &leased, room, found, name, progress };
     let pulled = cancelled.run_until_cancelled(puller.pull(make_room)).await.unwrap_or(Err(Error::Cancelled));
     leased.end_lease().await;
     pulled
@@ -104,27 +105,24 @@ pub(super) async fn pull<F: Future<Output = ()>>(
 struct Puller<'a> {
     containerd: &'a Containerd,
     room: Room,
-    /// The repository that has the manifest, and that of the registry itself. They differ if the first is a mirror.
-    repositories: [&'a Repository; 2],
+    found: FoundImage,
     name: &'a ImageName,
     progress: &'a Progress,
-    target: &'a Manifest,
 }
 
 impl Source for Puller<'_> {
     async fn manifest(&self, entry: &Entry) -> Result<Option<Bytes>, Error> {
-        if entry.digest == self.target.digest {
-            return Ok(Some(self.target.bytes.clone()));
+        let FoundImage { target, origin, fallback } = &self.found;
+        if entry.digest == target.digest {
+            return Ok(Some(target.bytes.clone()));
         }
-        let [first, origin] = self.repositories;
-        let mut manifest = first.manifest_at(&entry.digest).await;
-        if manifest.is_err() && first.is_mirror() {
-            manifest = origin.manifest_at(&entry.digest).await;
+        let mut manifest = origin.document(&entry.digest).await;
+        if let (Err(_), Some(registry)) = (&manifest, fallback) {
+            manifest = registry.document(&entry.digest).await;
         }
         match manifest {
-            Ok(manifest) => Ok(Some(manifest.bytes)),
-            Err(warren_registry::Error::NotFound { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
+            Err(Error::Registry(warren_registry::Error::NotFound { .. })) => Ok(None),
+            other => other.map(Some),
         }
     }
 
@@ -143,7 +141,7 @@ enum Attempt {
 
 impl Puller<'_> {
     async fn pull<F: Future<Output = ()>>(&self, make_room: impl FnOnce(u64) -> F) -> Result<(), Error> {
-        let Manifest { digest, media_type, bytes } = self.target.clone();
+        let Manifest { digest, media_type, bytes } = self.found.target.clone();
         let target = Entry::new(media_type, digest, bytes.len() as u64);
         let name = self.name.to_string();
         // Reads the configuration before the layers, which may be large, to detect an image for another platform early.
@@ -167,21 +165,21 @@ impl Puller<'_> {
         for VisitedDocument { entry, bytes, labels } in chosen.path.into_iter().rev() {
             self.containerd.write_blob(&entry.digest, bytes.len() as u64, labels, io::Cursor::new(bytes)).await?;
         }
-        self.containerd.put_image(&name, target.descriptor()).await
+        self.containerd.put_image(&name, manifest::descriptor(&target)).await
     }
 
     async fn pull_blob(&self, blob: &Entry, progress: &Progress) -> Result<(), Error> {
-        let [first, origin] = self.repositories;
-        match self.pull_blob_from(first, blob, progress).await {
-            Err(Error::Registry(error)) if first.is_mirror() => {
-                tracing::warn!(mirror = first.host(), %error, "mirror failed; asking the registry");
-                self.pull_blob_from(origin, blob, progress).await
+        let FoundImage { origin, fallback, .. } = &self.found;
+        match (self.pull_blob_from(origin, blob, progress).await, fallback) {
+            (Err(Error::Registry(error)), Some(registry)) => {
+                tracing::warn!(mirror = origin.host(), %error, "mirror failed; asking the registry");
+                self.pull_blob_from(registry, blob, progress).await
             }
-            other => other,
+            (other, _) => other,
         }
     }
 
-    async fn pull_blob_from(&self, from: &Repository, blob: &Entry, progress: &Progress) -> Result<(), Error> {
+    async fn pull_blob_from(&self, from: &BlobOrigin, blob: &Entry, progress: &Progress) -> Result<(), Error> {
         let slot = self.containerd.transfers().slot(&blob.digest);
         let mut part = Part { progress, bytes: 0 };
         loop {
@@ -214,12 +212,13 @@ impl Puller<'_> {
     /// Transfers a blob, and resumes after interruptions.
     async fn transfer(
         &self,
-        from: &Repository,
+        from: &BlobOrigin,
         blob: &Entry,
         transfer: &Transfer,
         part: &mut Part<'_>,
     ) -> Result<Attempt, Error> {
         let mut interruptions = 0;
+        let mut rereads = 0..REREADS;
         loop {
             let opened = self.containerd.open_ingest(&blob.digest, blob.size, |written| part.is_at(written)).await?;
             let Some(mut ingest) = opened else {
@@ -248,7 +247,10 @@ impl Puller<'_> {
                     tracing::debug!(digest = blob.digest, %error, "a transfer was interrupted; resuming");
                     tokio::time::sleep(RETRY).await;
                 }
-                Err(error @ Error::Registry(_)) => {
+                Err(Error::Pushed(BlobError::Damaged(_))) if rereads.next().is_some() => {
+                    self.containerd.abort_ingest(ingest).await;
+                }
+                Err(error @ (Error::Registry(_) | Error::Pushed(BlobError::Damaged(_)))) => {
                     // The next attempt must not resume from this content.
                     self.containerd.abort_ingest(ingest).await;
                     return Err(error);
@@ -261,7 +263,7 @@ impl Puller<'_> {
     /// Copies the part of a blob that an ingest does not have yet.
     async fn copy(
         &self,
-        from: &Repository,
+        from: &BlobOrigin,
         blob: &Entry,
         ingest: &mut Ingest,
         transfer: &Transfer,
@@ -273,12 +275,12 @@ impl Puller<'_> {
         if ingest.offset() == blob.size && blob.size > 0 {
             return Ok(Attempt::Done);
         }
-        let Blob { stream, offset } = from.blob(&blob.digest, ingest.offset()).await?;
+        let (stream, offset) = from.blob(&blob.digest, ingest.offset()).await?;
         if offset == 0 {
             ingest.restart();
         }
         // Data that is already available is combined.
-        let mut chunks = stream.ready_chunks(64);
+        let mut chunks = stream.ready_chunks(from.batch());
         // Time and offset at which the transfer was last fast enough.
         let mut quick = (Instant::now(), ingest.offset());
         let mut polled_at = Instant::now();
@@ -302,37 +304,36 @@ impl Puller<'_> {
             }
         }
         if ingest.offset() < blob.size {
-            let why = format!("{} ended after {} of {} bytes", blob.digest, ingest.offset(), blob.size);
-            return Err(from.interrupted(why).into());
+            return Err(from.wrong_size(&blob.digest, ingest.offset(), blob.size));
         }
         Ok(Attempt::Done)
     }
 
     async fn store(
-        from: &Repository,
+        from: &BlobOrigin,
         blob: &Entry,
         ingest: &mut Ingest,
-        ready: Vec<io::Result<Bytes>>,
+        ready: Vec<Result<Bytes, Error>>,
     ) -> Result<(), Error> {
         let mut data = Vec::with_capacity(ready.iter().flatten().map(Bytes::len).sum());
         let mut broken = None;
         for chunk in ready {
             match chunk {
-                Ok(chunk) => data.extend(chunk),
+                Ok(chunk) => data.extend_from_slice(&chunk),
                 Err(error) => {
                     // Later errors would only report that the data ended early.
-                    broken = Some(from.broken(&blob.digest, &error));
+                    broken = Some(error);
                     break;
                 }
             }
         }
-        if ingest.offset() + data.len() as u64 > blob.size {
-            let why = format!("{} has more bytes than the {} that its manifest says", blob.digest, blob.size);
-            return Err(from.unusable(why).into());
+        let received = ingest.offset() + data.len() as u64;
+        if received > blob.size {
+            return Err(from.wrong_size(&blob.digest, received, blob.size));
         }
         for data in data.chunks(CHUNK) {
             ingest.write(data.to_vec()).await?;
         }
-        broken.map_or(Ok(()), |error| Err(error.into()))
+        broken.map_or(Ok(()), Err)
     }
 }

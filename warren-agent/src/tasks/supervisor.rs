@@ -19,7 +19,9 @@ use super::{
     worker::{Beginning, LOST, NodeSettings, Registrar, Shared, Spawned, StopOptions, Worker},
 };
 use crate::{
+    blobs::Blobs,
     directory::Directory,
+    files::ProjectFiles,
     health::Checks,
     host::HostPaths,
     lease::{self, Leases},
@@ -48,6 +50,10 @@ pub struct Options {
     pub network: Network,
     /// Pulls and unpacks images.
     pub images: Images,
+    /// Reads what was pushed to the managers.
+    pub blobs: Blobs,
+    /// Project files that containers mount.
+    pub(crate) files: ProjectFiles,
     /// Runs health checks.
     pub(crate) checks: Checks,
     /// Secrets and configs.
@@ -181,6 +187,8 @@ impl Supervisor {
             directory: options.directory,
             network: options.network,
             images: options.images,
+            blobs: options.blobs,
+            files: options.files,
             checks: options.checks,
             secrets: options.secrets,
             logs: options.logs,
@@ -347,6 +355,7 @@ impl Supervisor {
             }
             return;
         }
+        self.shared.files.keep(&assignment);
         self.shared.board.set_owner(&id, &assignment.service_name, assignment.slot);
         if let Some(status) = cached {
             self.shared.board.update(&id, |known| *known = status.clone());
@@ -460,6 +469,7 @@ impl Supervisor {
             self.alone.forget(&id);
             self.leased.remove(&id);
             self.expired.remove(&id);
+            self.shared.files.release(&id);
             self.shared.board.forget(&id);
             self.shared.directory.forget(&id);
             block_in_place(|| self.shared.cache.remove(&id));

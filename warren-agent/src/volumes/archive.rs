@@ -8,6 +8,7 @@
 
 mod entry;
 mod pack;
+mod project;
 mod reader;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ use std::{
 };
 
 pub(super) use pack::pack;
+pub(crate) use project::unpack_project_files;
 pub(super) use unpack::unpack;
 
 /// Deepest nesting of directories. Each level takes a file descriptor while it is read or deleted.

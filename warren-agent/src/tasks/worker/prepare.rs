@@ -1,5 +1,7 @@
 //! From an assignment to a process: image, volumes, network, containerd's record, task.
 
+mod mounts;
+
 use std::{
     collections::{BTreeMap, HashMap},
     time::{Duration, Instant},
@@ -8,13 +10,15 @@ use std::{
 use tokio::task::block_in_place;
 use warren_proto::v1;
 use warren_registry::Credentials;
+use warren_rollout::container::DOWNLOADING;
 use warren_spec::{ImageName, InvalidImageName, Stack};
 
 use super::{Ending, PULL_PROGRESS_INTERVAL, Phase, RETRY, RuntimePhase, Worker, label, now};
 use crate::{
+    files::create_mount_points,
     lease,
     network::EtcMount,
-    runtime::{self, ContainerOptions, ImageRequest, LocalImage, NetworkNamespace, VolumePath},
+    runtime::{self, ContainerOptions, ImageHome, ImageRequest, LocalImage, NetworkNamespace, VolumePath},
 };
 
 /// Converts an error of pulling or unpacking an image to the end of its container.
@@ -45,7 +49,7 @@ where
 }
 
 impl Worker {
-    fn stack(&self) -> Stack {
+    pub(super) fn stack(&self) -> Stack {
         Stack::split(self.service()).0
     }
 
@@ -57,6 +61,9 @@ impl Worker {
         let image = removing.run_until_cancelled(self.image(&spec)).await.unwrap_or(Err(Ending::Cancelled))?;
         self.note_in_memory(|status| status.image_digest = image.target().to_owned());
         self.unpack(&image).await?;
+        removing.run_until_cancelled(self.fetch_files(&spec)).await.unwrap_or(Err(Ending::Cancelled))?;
+        self.create_bind_sources(&spec)?;
+        self.resolve_check(&image.health_check);
         if spec.stop_signal.is_empty()
             && let Some(signal) = image.config.stop_signal().as_deref().and_then(warren_spec::signal)
         {
@@ -85,8 +92,10 @@ impl Worker {
             network,
             files,
             secrets,
-            env: env.map(|values| (self.shared.node.env_helper.clone(), values)),
+            helper: self.shared.node.env_helper.clone(),
+            env,
             volumes,
+            copies: self.copy_files(&spec, rootfs.user()).await?,
             apparmor_profile: self.shared.node.apparmor.profile(&spec).await,
             spec,
             resources: assignment.resources.unwrap_or_default(),
@@ -96,6 +105,9 @@ impl Worker {
             pids_limit: self.shared.node.pids_limit,
             absent_controllers: self.shared.node.absent_controllers,
         };
+        if !options.copies.is_empty() {
+            block_in_place(|| create_mount_points(&options)).map_err(ending)?;
+        }
         retry(|| self.shared.containerd.create_container(&image, &rootfs, &options, labels.clone())).await?;
         let readiness = self.readiness();
         let (service, signal) = (&assignment.service_name, self.stop.signal);
@@ -118,8 +130,13 @@ impl Worker {
         let began = Instant::now();
         let name: ImageName =
             spec.image.parse().map_err(|error: InvalidImageName| Ending::Rejected(error.to_string()))?;
+        let home = if spec.image_pushed {
+            ImageHome::Managers(self.shared.blobs.clone())
+        } else {
+            ImageHome::Registry(self.credentials(spec, &name)?)
+        };
         let wanted = ImageRequest {
-            credentials: self.credentials(spec, &name)?,
+            home,
             name,
             digest: Some(spec.image_digest.clone()).filter(|digest| !digest.is_empty()),
             policy: spec.pull_policy(),
@@ -130,7 +147,7 @@ impl Worker {
             let megabytes = |bytes: u64| bytes as f64 / 1e6;
             let message = match all {
                 0 => "pulling the image".to_owned(),
-                all => format!("pulling the image: {:.1} of {:.1} MB", megabytes(come), megabytes(all)),
+                all => format!("{DOWNLOADING}{:.1} of {:.1} MB", megabytes(come), megabytes(all)),
             };
             // Limited, because each report is an entry of the managers' Raft log.
             if all == 0 || last_report.elapsed() >= PULL_PROGRESS_INTERVAL {
@@ -139,7 +156,7 @@ impl Worker {
             }
         };
         let image = self.shared.images.ensure(&wanted, watch).await.map_err(|error| {
-            let is_pull = matches!(error, runtime::Error::Shared(_));
+            let is_pull = matches!(error, runtime::Error::Shared(_)) && !spec.image_pushed;
             match ending(error) {
                 // Imported images have `localhost` as their registry. So report that the image was not imported, rather
                 // than that the pull failed.
@@ -196,19 +213,23 @@ impl Worker {
         let files = self.shared.network.files();
         let hostname = runtime::hostname(&self.id, spec);
         let unwritten = |error| Ending::Failed(format!("network: writing its files: {error}"));
+        let mut with_own_hosts = spec.clone();
         let (namespace, addresses) = match spec.network() {
             v1::NetworkMode::Host => {
-                let files = block_in_place(|| files.of_the_node(&self.id, &self.stack())).map_err(unwritten)?;
+                let files = block_in_place(|| files.of_the_node(&self.id, &self.stack(), spec)).map_err(unwritten)?;
                 return Ok((NetworkNamespace::Node, files));
             }
+            v1::NetworkMode::None if !spec.network_of.is_empty() => return self.join_network(spec).await,
             v1::NetworkMode::None => (NetworkNamespace::Empty, Vec::new()),
             v1::NetworkMode::Cluster | v1::NetworkMode::Unspecified => {
-                let attached = self.shared.network.attach(&self.id, self.service()).await;
-                let attachment = attached.map_err(|error| Ending::Failed(format!("network: {error}")))?;
+                let failed = |error| Ending::Failed(format!("network: {error}"));
+                let attachment = self.shared.network.attach(&self.id, self.service()).await.map_err(failed)?;
+                let own_hosts = self.shared.network.prepare_names(self.service(), &attachment, spec).await;
+                with_own_hosts.extra_hosts.extend(own_hosts.map_err(failed)?);
                 (NetworkNamespace::Path(attachment.namespace), attachment.addresses)
             }
         };
-        let written = block_in_place(|| files.write(&self.id, &self.stack(), &hostname, &addresses));
+        let written = block_in_place(|| files.write(&self.id, &self.stack(), &hostname, &addresses, &with_own_hosts));
         let files = written.map_err(unwritten)?;
         self.note_in_memory(|status| status.addresses = addresses.iter().map(ToString::to_string).collect());
         self.took(RuntimePhase::Network, began.elapsed());

@@ -49,7 +49,7 @@ fn decompressed<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> 
     })
 }
 
-fn extract(root: &File, entry: &TarEntry, content: &mut impl Read) -> io::Result<()> {
+pub(super) fn extract(root: &File, entry: &TarEntry, content: &mut impl Read) -> io::Result<()> {
     let (parent, name) = resolve(root, &entry.path)?;
     let path = pinned(&parent).join(name);
     // A directory's entry precedes those of its children. Putting its time back after each of them needs no list of all
@@ -75,7 +75,7 @@ fn extract(root: &File, entry: &TarEntry, content: &mut impl Read) -> io::Result
     if matches!(entry.kind, TarKind::HardLink(_)) { Ok(()) } else { set_attributes(&path, entry) }
 }
 
-fn components(path: &[u8]) -> impl Iterator<Item = &OsStr> {
+pub(super) fn components(path: &[u8]) -> impl Iterator<Item = &OsStr> {
     path.split(|byte| *byte == b'/').map(OsStr::from_bytes).filter(|name| !name.is_empty() && *name != ".")
 }
 

@@ -1,0 +1,60 @@
+//! Creates mount points in read-only copies, where the container runtime cannot.
+
+use std::{
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, chmodat, mkdirat, mknodat, openat2},
+    io::Errno,
+};
+
+use crate::runtime::{self, ContainerOptions};
+
+/// Creates what is missing for the mounts that are nested in a container's read-only copies.
+pub(crate) fn create_mount_points(options: &ContainerOptions) -> Result<(), runtime::Error> {
+    for outer in super::mounts(&options.spec).into_iter().filter(|mount| mount.read_only) {
+        let Some(copy) = options.copies.get(&outer.target).filter(|copy| copy.is_dir()) else { continue };
+        for inner in options.mounts()? {
+            let Ok(path) = inner.destination().strip_prefix(&outer.target) else { continue };
+            let bound = inner.source().as_ref().filter(|_| inner.typ().as_deref() == Some("bind"));
+            create(copy, path, bound.is_none_or(|source| source.is_dir())).map_err(|error| {
+                let target = inner.destination().display();
+                runtime::Error::BadSpec(format!("mount {target}: cannot be placed in {}: {error}", outer.source))
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Creates an empty file or directory at a relative path in `copy`, with its parents, unless something is there.
+pub(super) fn create(copy: &Path, path: &Path, is_directory: bool) -> io::Result<()> {
+    let copy = File::open(copy)?;
+    let (mut reached, mut names) = (PathBuf::from("."), path.iter().peekable());
+    while let Some(name) = names.next() {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let parent = loop {
+            match openat2(&copy, &reached, flags, Mode::empty(), ResolveFlags::BENEATH) {
+                // A link leads out of the copy. The runtime resolves it in the container.
+                Err(Errno::XDEV) => return Ok(()),
+                // Something was mounted or renamed on the node meanwhile.
+                Err(Errno::AGAIN) => {}
+                opened => break opened?,
+            }
+        };
+        let created = if is_directory || names.peek().is_some() {
+            mkdirat(&parent, name, Mode::empty())
+        } else {
+            mknodat(&parent, name, FileType::RegularFile, Mode::empty(), 0)
+        };
+        match created {
+            Ok(()) => chmodat(&parent, name, Mode::from_raw_mode(0o755), AtFlags::empty())?,
+            Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+        reached.push(name);
+    }
+    Ok(())
+}

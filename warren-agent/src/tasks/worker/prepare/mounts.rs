@@ -1,0 +1,60 @@
+//! Provides what a container mounts, apart from volumes and secrets: project files, and new directories of the node.
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    path::{Path, PathBuf},
+    pin::pin,
+};
+
+use tokio::{task::block_in_place, time::timeout};
+use warren_proto::v1;
+
+use super::{Ending, PULL_PROGRESS_INTERVAL, Worker};
+use crate::{files, volumes::create_bind_source};
+
+fn about(mount: &v1::Mount, error: impl Display) -> String {
+    format!("mount {}: {error}", mount.target)
+}
+
+impl Worker {
+    /// Fetches the project files that the node lacks.
+    pub(super) async fn fetch_files(&self, spec: &v1::ContainerSpec) -> Result<(), Ending> {
+        for mount in files::mounts(spec) {
+            let mut fetch = pin!(self.shared.files.fetch(&mount.digest));
+            // Only a slow fetch is reported, because each report is an entry of the managers' Raft log.
+            let fetched = match timeout(PULL_PROGRESS_INTERVAL, &mut fetch).await {
+                Ok(fetched) => fetched,
+                Err(_) => {
+                    self.note(|status| status.message = format!("fetching {} from the managers", mount.source));
+                    fetch.await
+                }
+            };
+            fetched.map_err(|error| Ending::Failed(about(mount, error)))?;
+        }
+        Ok(())
+    }
+
+    /// Makes the container's copies of its project files, and returns them by their path in the container.
+    pub(super) async fn copy_files(
+        &self,
+        spec: &v1::ContainerSpec,
+        owner: (u32, u32),
+    ) -> Result<BTreeMap<String, PathBuf>, Ending> {
+        let mut copies = BTreeMap::new();
+        for mount in files::mounts(spec) {
+            let copy = self.shared.files.copy(&self.id, &mount.digest, owner).await;
+            copies.insert(mount.target.clone(), copy.map_err(|error| Ending::Failed(about(mount, error)))?);
+        }
+        Ok(copies)
+    }
+
+    /// Creates the missing directories of bind mounts that ask for it.
+    pub(super) fn create_bind_sources(&self, spec: &v1::ContainerSpec) -> Result<(), Ending> {
+        for mount in spec.mounts.iter().filter(|mount| mount.r#type() == v1::MountType::Bind && mount.create_source) {
+            let created = block_in_place(|| create_bind_source(Path::new(&mount.source), &self.shared.node.policy));
+            created.map_err(|why| Ending::Rejected(about(mount, why)))?;
+        }
+        Ok(())
+    }
+}
