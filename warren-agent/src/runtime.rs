@@ -10,9 +10,9 @@ mod content;
 mod defaults;
 mod events;
 mod exec;
+mod export;
 mod image;
 mod images;
-mod json;
 mod keyed;
 mod layers;
 mod manifest;
@@ -31,8 +31,9 @@ pub use events::watch_starts;
 pub(crate) use exec::{Execution, Streams};
 pub use image::LocalImage;
 pub use images::{ImageRequest, Images};
+pub(crate) use keyed::Keyed;
 pub use oci_runtime::OciRuntime;
-pub use pull::Progress;
+pub use pull::{ImageHome, Progress};
 pub(crate) use rootfs::unfinished;
 pub use rootfs::{RootFs, VolumePath};
 pub use spec::{ContainerOptions, NetworkNamespace};
@@ -43,6 +44,7 @@ pub use task::{FoundContainer, TaskState, all_containers};
 use std::{io, path::PathBuf, sync::Arc};
 
 use containerd_client::tonic::{self, Code};
+use warren_image::json;
 
 /// Label of a container's record in containerd with the name of its service.
 pub const SERVICE_LABEL: &str = "warren.service";
@@ -73,6 +75,9 @@ pub enum Error {
     /// A registry request failed.
     #[error(transparent)]
     Registry(#[from] warren_registry::Error),
+    /// The managers did not deliver a blob of a pushed image.
+    #[error(transparent)]
+    Pushed(#[from] crate::blobs::BlobError),
     /// The operation was cancelled.
     #[error("cancelled")]
     Cancelled,
@@ -106,6 +111,16 @@ pub enum Error {
     },
 }
 
+impl From<warren_image::Error> for Error {
+    fn from(error: warren_image::Error) -> Self {
+        match error {
+            warren_image::Error::BadImage { what, why } => Self::BadImage { what, why },
+            warren_image::Error::NoRoom(why) => Self::NoRoom(why),
+            warren_image::Error::Io { action, path, cause } => Self::Io { action, path, source: cause },
+        }
+    }
+}
+
 impl Error {
     fn call(action: &'static str) -> impl FnOnce(tonic::Status) -> Self {
         move |status| Self::Call { action, status: Box::new(status) }
@@ -125,6 +140,7 @@ impl Error {
         match self {
             Self::Unavailable { .. } | Self::NoRoom(_) => true,
             Self::Registry(error) => error.is_transient(),
+            Self::Pushed(error) => error.is_transient(),
             Self::Shared(error) => error.is_transient(),
             Self::Call { status, .. } => {
                 matches!(status.code(), Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::Internal)

@@ -1,74 +1,37 @@
 //! Selects the manifest of an image for this machine's platform. Images come from many builders: indexes may be nested,
-//! list entries that are not images, omit platforms, or have the wrong media type. So the kind of a document is
-//! determined by its fields.
+//! list entries that are not images, omit platforms, or have the wrong media type.
 
 use std::collections::HashMap;
 
 use bytes::Bytes;
 use containerd_client::types::Descriptor;
 use serde::{Deserialize, de::DeserializeOwned};
+use warren_image::{ANY_LAYER, Manifest, fallback_architecture};
+pub(super) use warren_image::{Document, Entry, MAX_DOCUMENT};
 
 use super::{Error, defaults::ImageDefaults, json};
 
 /// Maximum number of documents that are read to find an image, and maximum depth of nested indexes. Builders nest once.
 const MAX_DOCUMENTS: usize = 64;
 const MAX_DEPTH: usize = 4;
-/// Maximum size of an index, manifest or configuration, in bytes. They are read into memory. Those of real images are
-/// smaller by orders of magnitude.
-pub(super) const MAX_DOCUMENT: u64 = 4 << 20;
-/// Maximum number of layers of an image, which is the limit of overlayfs.
-const MAX_LAYERS: usize = 500;
 
-/// Media types of image configurations. A manifest with a configuration of another type is an artifact.
-const CONFIGURATIONS: [&str; 2] =
-    ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
-
-/// Media type of layers whose compression containerd detects from their content.
-pub(super) const ANY_LAYER: &str = "application/vnd.docker.image.rootfs.diff.tar";
-
-/// A reference to a blob. Sizes are bytes.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(super) struct Entry {
-    #[serde(default, rename = "mediatype")]
-    pub(super) media_type: String,
-    pub(super) digest: String,
-    pub(super) size: u64,
-    platform: Option<Platform>,
-    pub(super) annotations: Option<HashMap<String, String>>,
+/// Returns a reference as containerd takes it.
+pub(super) fn descriptor(entry: &Entry) -> Descriptor {
+    Descriptor {
+        media_type: entry.media_type.clone(),
+        digest: entry.digest.clone(),
+        size: i64::try_from(entry.size).unwrap_or(i64::MAX),
+        ..Default::default()
+    }
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-struct Platform {
-    #[serde(default)]
-    architecture: String,
-    #[serde(default)]
-    os: String,
-    variant: Option<String>,
-}
-
-impl Entry {
-    /// Creates a reference without a platform.
-    pub(super) fn new(media_type: String, digest: String, size: u64) -> Self {
-        Self { media_type, digest, size, ..Self::default() }
-    }
-
-    pub(super) fn descriptor(&self) -> Descriptor {
-        Descriptor {
-            media_type: self.media_type.clone(),
-            digest: self.digest.clone(),
-            size: i64::try_from(self.size).unwrap_or(i64::MAX),
-            ..Default::default()
+/// Returns the descriptor with which a layer is unpacked. As with Docker, it may be compressed without saying so.
+pub(super) fn layer_descriptor(layer: &Entry) -> Descriptor {
+    match layer.media_type.as_str() {
+        "" | "application/vnd.oci.image.layer.v1.tar" => {
+            Descriptor { media_type: ANY_LAYER.to_owned(), ..descriptor(layer) }
         }
-    }
-
-    /// Returns the descriptor with which a layer is unpacked. As with Docker, it may be compressed without saying so.
-    pub(super) fn layer(&self) -> Descriptor {
-        match self.media_type.as_str() {
-            "" | "application/vnd.oci.image.layer.v1.tar" => {
-                Descriptor { media_type: ANY_LAYER.to_owned(), ..self.descriptor() }
-            }
-            _ => self.descriptor(),
-        }
+        _ => descriptor(layer),
     }
 }
 
@@ -77,78 +40,9 @@ pub(super) fn label(kind: &str) -> String {
     format!("containerd.io/gc.ref.content.{kind}")
 }
 
-/// A manifest: the configuration and layers of an image.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Manifest {
-    pub(super) config: Entry,
-    pub(super) layers: Vec<Entry>,
-}
-
-impl Manifest {
-    /// Returns the size of all layers as transferred, in bytes.
-    pub(super) fn size(&self) -> u64 {
-        self.layers.iter().fold(0, |sum, layer| sum.saturating_add(layer.size))
-    }
-
-    pub(super) fn labels(&self) -> HashMap<String, String> {
-        let layers = self.layers.iter().enumerate().map(|(i, layer)| (label(&format!("l.{i}")), layer.digest.clone()));
-        layers.chain([(label("config"), self.config.digest.clone())]).collect()
-    }
-}
-
-/// A document to which the digest of an image, or of an entry of an index, refers.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Document {
-    Index(Vec<Entry>),
-    Manifest(Manifest),
-}
-
-impl Document {
-    /// Returns its default media type, for references that have none.
-    pub(super) fn media_type(&self) -> &'static str {
-        match self {
-            Self::Index(_) => "application/vnd.oci.image.index.v1+json",
-            Self::Manifest(_) => "application/vnd.oci.image.manifest.v1+json",
-        }
-    }
-
-    /// Parses a document.
-    ///
-    /// # Errors
-    ///
-    /// A description of the problem, if it is neither an index nor a manifest or is invalid.
-    pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
-        #[derive(Deserialize)]
-        struct Raw {
-            #[serde(rename = "schemaversion")]
-            schema_version: Option<u32>,
-            manifests: Option<Vec<Entry>>,
-            config: Option<Entry>,
-            layers: Option<Vec<Entry>>,
-        }
-        let raw: Raw = json::parse(bytes).map_err(|why| format!("its manifest cannot be read: {why}"))?;
-        let checked = |entries: Vec<Entry>| match entries.iter().find(|entry| !warren_spec::is_digest(&entry.digest)) {
-            Some(bad) => Err(format!("its manifest refers to {:?}, which is not a supported digest", bad.digest)),
-            None => Ok(entries),
-        };
-        match (raw.manifests, raw.config) {
-            // Another program may read it as the other kind, and run something else than was checked.
-            (Some(_), Some(_)) => Err("its manifest is an index and an image at once".to_owned()),
-            (Some(manifests), _) => Ok(Self::Index(checked(manifests)?)),
-            (None, Some(config)) => {
-                let config = checked(vec![config])?.remove(0);
-                let layers = raw.layers.as_ref().map_or(0, Vec::len);
-                if layers > MAX_LAYERS {
-                    return Err(format!("it has {layers} layers; the maximum is {MAX_LAYERS}"));
-                }
-                Ok(Self::Manifest(Manifest { config, layers: checked(raw.layers.unwrap_or_default())? }))
-            }
-            (None, None) if raw.schema_version == Some(1) => {
-                Err("its manifest is of Docker's schema 1, which is not supported".to_owned())
-            }
-            (None, None) => Err("its manifest has neither a config nor a list of manifests".to_owned()),
-        }
-    }
+pub(super) fn labels(manifest: &Manifest) -> HashMap<String, String> {
+    let layers = manifest.layers.iter().enumerate().map(|(i, layer)| (label(&format!("l.{i}")), layer.digest.clone()));
+    layers.chain([(label("config"), manifest.config.digest.clone())]).collect()
 }
 
 /// The fields of an image's configuration that are needed here.
@@ -180,7 +74,9 @@ impl Configuration {
         let non_empty = |word: &Option<String>| word.as_deref().map(str::to_lowercase).filter(|word| !word.is_empty());
         let (os, architecture) = (non_empty(&self.os), non_empty(&self.architecture));
         let machine = machine();
-        let runs = |own: &String| [Some(machine), fallback(machine)].contains(&Some(warren_spec::architecture(own)));
+        let runs = |own: &String| {
+            [Some(machine), fallback_architecture(machine)].contains(&Some(warren_spec::architecture(own)))
+        };
         if os.as_ref().is_none_or(|os| os == "linux") && architecture.as_ref().is_none_or(runs) {
             return Ok(());
         }
@@ -192,16 +88,6 @@ impl Configuration {
 /// This machine's architecture as images name it.
 fn machine() -> &'static str {
     warren_spec::architecture(std::env::consts::ARCH)
-}
-
-/// Returns the older architecture that most machines of an architecture can run too. containerd also accepts it if an
-/// image has nothing better.
-fn fallback(machine: &str) -> Option<&'static str> {
-    match machine {
-        "amd64" => Some("386"),
-        "arm64" => Some("arm"),
-        _ => None,
-    }
 }
 
 /// Returns how well an entry of an index matches this machine: lower is better, `None` is no match.
@@ -219,7 +105,7 @@ fn fit(entry: &Entry, machine: &str) -> Option<u32> {
         // An image for the fallback architecture: this machine runs all of its variants, so the newest and fastest
         // comes first.
         let variant = platform.variant.as_deref().unwrap_or_default().trim_start_matches('v').parse::<u32>();
-        return (Some(architecture) == fallback(machine)).then(|| 200 - variant.unwrap_or(0).min(50));
+        return (Some(architecture) == fallback_architecture(machine)).then(|| 200 - variant.unwrap_or(0).min(50));
     }
     // The variant that every such machine runs comes first.
     Some(match platform.variant.as_deref() {
@@ -305,7 +191,7 @@ pub(super) async fn choose(source: &impl Source, image: &str, target: Entry) -> 
             }
             Ok(Document::Manifest(manifest)) => match image_of(source, &manifest).await? {
                 Ok(configuration) => {
-                    let passed = VisitedDocument { entry, bytes, labels: manifest.labels() };
+                    let passed = VisitedDocument { entry, bytes, labels: labels(&manifest) };
                     let path = path.into_iter().chain([passed]).collect();
                     return Ok(Chosen { path, manifest, configuration });
                 }
@@ -320,8 +206,8 @@ pub(super) async fn choose(source: &impl Source, image: &str, target: Entry) -> 
 /// Reads the configuration of a manifest. The inner error is the reason why it is not an image for this machine's
 /// platform.
 async fn image_of(source: &impl Source, manifest: &Manifest) -> Result<Result<Configuration, String>, Error> {
-    let kind = &manifest.config.media_type;
-    if !kind.is_empty() && !CONFIGURATIONS.contains(&kind.as_str()) {
+    if !manifest.is_image() {
+        let kind = &manifest.config.media_type;
         return Ok(Err(format!("it is an artifact with a config of type {kind}, not an image")));
     }
     if manifest.config.size > MAX_DOCUMENT {
@@ -344,6 +230,8 @@ mod tests {
     use sha2::{Digest as _, Sha256};
 
     use super::*;
+
+    const CONFIGURATION: &str = "application/vnd.oci.image.config.v1+json";
 
     #[derive(Default)]
     struct Blobs(HashMap<String, Bytes>);
@@ -369,7 +257,7 @@ mod tests {
 
         fn image(&mut self, config: &Value) -> Value {
             let mut config = self.put(config);
-            config["mediaType"] = json!(CONFIGURATIONS[0]);
+            config["mediaType"] = json!(CONFIGURATION);
             self.put(&json!({ "schemaVersion": 2, "config": config, "layers": [] }))
         }
 
@@ -404,7 +292,7 @@ mod tests {
         warren_fuzz::fuzz(&[manifest.as_bytes(), index.as_bytes(), configuration.as_bytes()], |bytes| {
             match Document::parse(bytes) {
                 Ok(Document::Index(entries)) => drop(fitting(entries, machine())),
-                Ok(Document::Manifest(manifest)) => assert!(manifest.labels().len() <= MAX_LAYERS + 1),
+                Ok(Document::Manifest(manifest)) => assert!(labels(&manifest).len() <= warren_image::MAX_LAYERS + 1),
                 Err(why) => assert!(why.len() < 4096, "{} bytes", why.len()),
             }
             match parse_json::<Configuration>("it", bytes) {
@@ -421,7 +309,7 @@ mod tests {
         let good = blobs.image(&json!({ "os": "linux", "architecture": own, "rootfs": { "diff_ids": [] } }));
         let alien = blobs.image(&json!({ "os": "linux", "architecture": "s390x", "rootfs": {} }));
         let blank = blobs.image(&json!({ "os": "", "architecture": "", "config": null, "rootfs": null }));
-        let older_word = fallback(own).unwrap_or(own);
+        let older_word = fallback_architecture(own).unwrap_or(own);
         let older =
             blobs.image(&json!({ "os": "linux", "architecture": older_word, "rootfs": { "diff_ids": [] }, "a": 1 }));
         let silent = blobs.image(&json!({ "rootfs": { "type": "layers" } }));
@@ -481,7 +369,7 @@ mod tests {
         let large = json!({ "digest": format!("sha256:{}", "1".repeat(64)), "size": MAX_DOCUMENT + 1 });
         let verbose = blobs.put(&json!({
             "schemaVersion": 2,
-            "config": { "mediaType": CONFIGURATIONS[0], "digest": good["digest"], "size": 3_u64 << 30 },
+            "config": { "mediaType": CONFIGURATION, "digest": good["digest"], "size": 3_u64 << 30 },
         }));
         let odd = blobs.put(&json!({ "schemaVersion": 2, "manifests": [{ "digest": "../../etc/passwd", "size": 1 }] }));
         let old = blobs.put(&json!({ "schemaVersion": 1, "fsLayers": [] }));

@@ -1,79 +1,48 @@
-//! Random access to the files in a tar archive. One that is compressed or comes from a pipe can only be read in order,
-//! so its files are copied to a temporary file first.
+//! Random access to the files in a tar archive or a directory. An archive that is compressed or comes from a pipe can
+//! only be read in order, so its files are copied to a temporary file first.
 
 use std::{
     collections::HashMap,
     fs::File,
     io::{self, BufReader, Read, Seek as _},
-    os::{
-        fd::AsFd as _,
-        unix::fs::{FileExt as _, FileTypeExt as _},
-    },
+    os::{fd::AsFd as _, unix::fs::FileTypeExt as _},
     path::{Component, Path, PathBuf},
     sync::Arc,
 };
 
-use crate::{
-    disk,
-    runtime::{Error, manifest::MAX_DOCUMENT},
-};
+use crate::{Error, MAX_DOCUMENT, Member};
 
 /// Maximum number of files, which is more than a thousand images have.
 const MAX_FILES: usize = 100_000;
 
-/// A reader of one file of an archive.
-#[derive(Clone)]
-pub(super) enum Member {
-    Stored { file: Arc<File>, offset: u64, size: u64 },
-    Generated(io::Cursor<Vec<u8>>),
-}
-
 /// The files of an archive, by their paths.
-pub(super) struct Archive {
+#[derive(Debug, Default)]
+pub(super) struct Files {
     name: String,
+    /// Where the files are, if the archive is unpacked.
+    directory: Option<PathBuf>,
     members: HashMap<PathBuf, Member>,
     /// Docker stores a layer once, and links to it wherever else it occurs.
     links: HashMap<PathBuf, PathBuf>,
 }
 
-impl Member {
-    /// Returns its size in bytes, if nothing has been read.
-    pub(super) fn size(&self) -> u64 {
-        match self {
-            Self::Stored { size, .. } => *size,
-            Self::Generated(bytes) => bytes.get_ref().len() as u64,
-        }
-    }
-}
-
-impl Read for Member {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        match self {
-            Self::Stored { file, offset, size } => {
-                let most = buffer.len().min(usize::try_from(*size).unwrap_or(usize::MAX));
-                let read = file.read_at(&mut buffer[..most], *offset)?;
-                if read == 0 && most > 0 {
-                    return Err(io::Error::other("the archive is truncated"));
-                }
-                (*offset, *size) = (*offset + read as u64, *size - read as u64);
-                Ok(read)
-            }
-            Self::Generated(bytes) => bytes.read(buffer),
-        }
-    }
-}
-
-impl Archive {
-    /// Opens a file, or standard input for `-`.
+impl Files {
     pub(super) fn open(path: &Path) -> Result<Self, Error> {
-        let (name, opened) = if path.as_os_str() == "-" {
-            ("standard input".to_owned(), io::stdin().as_fd().try_clone_to_owned().map(File::from))
+        let failed = |cause| Error::Io { action: "reading", path: path.to_owned(), cause };
+        let name = path.display().to_string();
+        if name == "-" {
+            Self::of_file("standard input", io::stdin().as_fd().try_clone_to_owned().map_err(failed)?.into())
+        } else if path.is_dir() {
+            Ok(Self { name, directory: Some(path.to_owned()), ..Self::default() })
         } else {
-            (path.display().to_string(), File::open(path))
-        };
-        let mut archive = Self { name, members: HashMap::new(), links: HashMap::new() };
-        let failed = |source| Error::Io { action: "reading", path: path.to_owned(), source };
-        let file = Arc::new(opened.map_err(failed)?);
+            Self::of_file(&name, File::open(path).map_err(failed)?)
+        }
+    }
+
+    pub(super) fn of_file(name: &str, file: File) -> Result<Self, Error> {
+        let mut archive = Self { name: name.to_owned(), ..Self::default() };
+        let failed = |cause| Error::Io { action: "reading", path: name.into(), cause };
+        let file = Arc::new(file);
         let kind = file.metadata().map_err(failed)?.file_type();
         if !(kind.is_file() || kind.is_fifo() || kind.is_socket()) {
             return Err(archive.bad("it is not a regular file or a pipe"));
@@ -81,10 +50,13 @@ impl Archive {
         let mut magic = Vec::new();
         (&*file).take(4).read_to_end(&mut magic).map_err(failed)?;
         let stream = BufReader::new(magic.as_slice().chain(&*file));
-        let unsupported = |tool| format!("it is compressed with {tool}: use `{tool} -dc FILE | warren image import -`");
+        let unsupported = |tool| format!("it is compressed with {tool}: use `{tool} -dc FILE | warren image ... -`");
         match magic.as_slice() {
             [] => return Err(archive.bad("it is empty")),
             [0x1f, 0x8b, ..] => archive.spool(flate2::bufread::MultiGzDecoder::new(stream))?,
+            #[cfg(not(feature = "zstd"))]
+            [0x28, 0xb5, 0x2f, 0xfd] => return Err(archive.bad(unsupported("zstd"))),
+            #[cfg(feature = "zstd")]
             [0x28, 0xb5, 0x2f, 0xfd] => archive.spool(zstd::Decoder::with_buffer(stream).map_err(failed)?)?,
             [0xfd, b'7', b'z', b'X'] => return Err(archive.bad(unsupported("xz"))),
             [b'B', b'Z', b'h', _] => return Err(archive.bad(unsupported("bzip2"))),
@@ -101,17 +73,16 @@ impl Archive {
     fn spool(&mut self, stream: impl Read) -> Result<(), Error> {
         /// Most that is read after the archive's end, so that the writer of a pipe can finish its padding.
         const MAX_PADDING: u64 = 1 << 20;
-        // Not /tmp, which is often in memory.
-        let directory = PathBuf::from(std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into()));
-        let failed = |source| Error::Io { action: "extracting the archive to", path: directory.clone(), source };
+        let directory = temporary_directory();
+        let failed = |cause| Error::Io { action: "extracting the archive to", path: directory.clone(), cause };
         let file = Arc::new(tempfile::tempfile_in(&directory).map_err(failed)?);
         let mut tar = tar::Archive::new(stream);
         self.list(tar.entries(), &file, |entry| {
-            if disk::is_tight(&directory, entry.size()) {
+            if !has_room(&file, entry.size()) {
                 return Err(Error::NoRoom(format!("{} is too full to extract it: set TMPDIR", directory.display())));
             }
             let offset = (&*file).stream_position().map_err(failed)?;
-            io::copy(entry, &mut &*file).map_err(failed)?;
+            io::copy(&mut BufReader::with_capacity(128 << 10, entry), &mut &*file).map_err(failed)?;
             Ok(offset)
         })?;
         io::copy(&mut tar.into_inner().take(MAX_PADDING), &mut io::sink()).map_err(|error| self.bad(error))?;
@@ -136,7 +107,7 @@ impl Archive {
             let path = normalized(&entry.path().map_err(invalid)?);
             let kind = entry.header().entry_type();
             if kind.is_file() {
-                let member = Member::Stored { file: Arc::clone(file), size: entry.size(), offset: locate(&mut entry)? };
+                let member = Member::stored(Arc::clone(file), locate(&mut entry)?, entry.size());
                 self.members.insert(path, member);
             } else if let Some(target) = entry.link_name().map_err(invalid)? {
                 let target = if kind.is_symlink() { path.with_file_name(&*target) } else { target.into_owned() };
@@ -156,13 +127,18 @@ impl Archive {
     }
 
     pub(super) fn has(&self, name: &str) -> bool {
-        self.member(name).is_ok()
+        !matches!(self.member(name), Err(Error::BadImage { .. }))
     }
 
     pub(super) fn member(&self, name: &str) -> Result<Member, Error> {
         let path = normalized(Path::new(name));
         let member = self.members.get(&path).or_else(|| self.members.get(self.links.get(&path)?));
-        member.cloned().ok_or_else(|| self.bad(format!("{name} is missing")))
+        if let Some(member) = member {
+            return Ok(member.clone());
+        }
+        let path = self.directory.as_ref().map(|directory| directory.join(path)).filter(|path| path.is_file());
+        let path = path.ok_or_else(|| self.bad(format!("{name} is missing")))?;
+        File::open(&path).and_then(Member::of_file).map_err(|cause| Error::Io { action: "reading", path, cause })
     }
 
     pub(super) fn insert(&mut self, name: &str, member: Member) {
@@ -179,6 +155,20 @@ impl Archive {
         member.read_to_end(&mut bytes).map_err(|error| self.bad(error))?;
         Ok(bytes)
     }
+}
+
+/// Returns the directory for large temporary files. By default it is not /tmp, which is often in memory.
+#[must_use]
+pub fn temporary_directory() -> PathBuf {
+    std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into()).into()
+}
+
+/// Whether a file can grow by `bytes` and leave 200 MiB, or a tenth of a small file system, to others.
+fn has_room(file: &File, bytes: u64) -> bool {
+    rustix::fs::fstatvfs(file).map_or(true, |found| {
+        let [free, all] = [found.f_bavail, found.f_blocks].map(|blocks| blocks.saturating_mul(found.f_frsize));
+        free.saturating_sub(bytes) >= (all / 10).min(200 << 20)
+    })
 }
 
 /// Resolves `.` and `..` in a path, relative to the archive's root.

@@ -8,14 +8,30 @@ use serde_json::{Map, Value};
 
 /// Maximum number of objects with members in a document: each takes a hundred times more memory than text.
 const MAX_OBJECTS: usize = 20_000;
+/// Maximum number of characters of a parser's message, which quotes the document.
+const QUOTED: usize = 160;
 
 /// Parses a document into a type whose fields are named in lower case.
-pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+///
+/// # Errors
+///
+/// A description of the problem.
+pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     let text = String::from_utf8_lossy(bytes);
     let mut parser = serde_json::Deserializer::from_str(&text);
-    let value = Normalizer { objects: &Cell::new(0) }.deserialize(&mut parser);
+    let value = Normalizer { objects: &Cell::new(0), is_set_of_paths: false }.deserialize(&mut parser);
     let parsed = value.and_then(|value| parser.end().and_then(|()| serde_json::from_value(value)));
-    parsed.map_err(|error| warren_registry::not_json(&error))
+    parsed.map_err(|error| not_json(&error))
+}
+
+/// Formats a parser's error about an untrusted document, with at most a short quote from it.
+#[must_use]
+pub fn not_json(error: &serde_json::Error) -> String {
+    let description = error.to_string();
+    match description.char_indices().nth(QUOTED) {
+        Some((end, _)) => format!("{}\u{2026} (line {}, column {})", &description[..end], error.line(), error.column()),
+        None => description,
+    }
 }
 
 fn insert(object: &mut Map<String, Value>, key: String, value: Value) {
@@ -34,6 +50,8 @@ fn insert(object: &mut Map<String, Value>, key: String, value: Value) {
 #[derive(Clone, Copy)]
 struct Normalizer<'a> {
     objects: &'a Cell<usize>,
+    /// Whether the keys are data, which stays as it is, and the values mean nothing.
+    is_set_of_paths: bool,
 }
 
 impl<'de> DeserializeSeed<'de> for Normalizer<'_> {
@@ -54,8 +72,15 @@ impl<'de> Visitor<'de> for Normalizer<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Value, A::Error> {
         let mut object = Map::new();
         while let Some(key) = members.next_key::<String>()? {
+            if self.is_set_of_paths {
+                members.next_value::<de::IgnoredAny>()?;
+                object.insert(key, Map::new().into());
+                continue;
+            }
             // Go folds the long s too, which is in lower case already.
-            insert(&mut object, key.to_lowercase().replace('ſ', "s"), members.next_value_seed(self)?);
+            let key = key.to_lowercase().replace('ſ', "s");
+            let value = members.next_value_seed(Self { is_set_of_paths: key == "volumes", ..self })?;
+            insert(&mut object, key, value);
         }
         self.objects.set(self.objects.get() + usize::from(!object.is_empty()));
         if self.objects.get() > MAX_OBJECTS {
@@ -96,6 +121,15 @@ impl<'de> Visitor<'de> for Normalizer<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn errors_quote_only_the_start_of_invalid_manifests() {
+        let document = format!("{{\"manifests\": \"{}\"}}", "x".repeat(1 << 20));
+        let error = serde_json::from_str::<std::collections::HashMap<String, Vec<u8>>>(&document).expect_err("no list");
+        let description = not_json(&error);
+        assert!(description.starts_with("invalid type: string \"xxx") && description.len() < 250, "{description}");
+        assert!(description.ends_with("(line 1, column 1048592)"), "{description}");
+    }
 
     #[test]
     fn documents_are_read_as_go_reads_them() {

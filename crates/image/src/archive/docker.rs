@@ -1,17 +1,11 @@
 //! Docker's archive format, as `docker save` before version 25, Podman, skopeo, Jib and kaniko write it:
 //! `manifest.json` lists the files of each image, without digests.
 
-use std::io;
-
 use serde::Deserialize;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
-use super::{
-    NAME, blob_path,
-    files::{Archive, Member},
-};
-use crate::runtime::{Error, json::parse, manifest::ANY_LAYER};
+use super::{NAME, blob_path, files::Files};
+use crate::{ANY_LAYER, Error, Member, digest_of, json::parse};
 
 const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 const CONFIGURATION: &str = "application/vnd.docker.container.image.v1+json";
@@ -26,16 +20,23 @@ struct SavedImage {
 }
 
 /// Adds the files of an OCI image layout with the same images. The same archive gives the same digests on every node.
-pub(super) fn add_layout(archive: &mut Archive) -> Result<(), Error> {
+pub(super) fn add_layout(archive: &mut Files) -> Result<(), Error> {
     let images: Vec<SavedImage> = parse(&archive.read("manifest.json")?)
         .map_err(|why| archive.bad(format!("its manifest.json cannot be read: {why}")))?;
     let mut manifests = Vec::new();
     for image in images {
-        let mut add_file = |name: &str, media_type: &str| add_blob(archive.member(name)?, media_type, archive);
-        let config = add_file(&image.config, CONFIGURATION)?;
-        let layers = image.layers.iter().map(|layer| add_file(layer, ANY_LAYER)).collect::<Result<Vec<_>, _>>()?;
+        let config = add_blob(archive.member(&image.config)?, None, CONFIGURATION, archive)?;
+        let configuration: Value = parse(&archive.read(&image.config)?).unwrap_or_default();
+        let mut layers = Vec::new();
+        for (i, layer) in image.layers.iter().enumerate() {
+            let layer = archive.member(layer)?;
+            // The configuration has the digests of the uncompressed layers, which therefore need not be read.
+            let diff_id = configuration["rootfs"]["diff_ids"][i].as_str().filter(|id| id.starts_with("sha256:"));
+            let digest = diff_id.filter(|_| layer.is_tar());
+            layers.push(add_blob(layer, digest, ANY_LAYER, archive)?);
+        }
         let manifest = json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers });
-        let mut entry = add_blob(generated(&manifest), MANIFEST, archive)?;
+        let mut entry = add_blob(generated(&manifest), None, MANIFEST, archive)?;
         if image.names.is_empty() {
             manifests.push(entry.clone());
         }
@@ -49,14 +50,16 @@ pub(super) fn add_layout(archive: &mut Archive) -> Result<(), Error> {
 }
 
 fn generated(document: &Value) -> Member {
-    Member::Generated(io::Cursor::new(document.to_string().into_bytes()))
+    document.to_string().into_bytes().into()
 }
 
-/// Adds a file under its digest, and returns its descriptor.
-fn add_blob(member: Member, media_type: &str, archive: &mut Archive) -> Result<Value, Error> {
-    let mut hasher = Sha256::new();
-    let size = io::copy(&mut member.clone(), &mut hasher).map_err(|error| archive.bad(error))?;
-    let digest = format!("sha256:{:x}", hasher.finalize());
+/// Adds a file under its digest, which is computed unless it is known, and returns its descriptor.
+fn add_blob(member: Member, digest: Option<&str>, media_type: &str, archive: &mut Files) -> Result<Value, Error> {
+    let digest = match digest {
+        Some(digest) => digest.to_owned(),
+        None => digest_of(member.clone()).map_err(|error| archive.bad(error))?,
+    };
+    let size = member.size();
     archive.insert(&blob_path(&digest), member);
     Ok(json!({ "mediaType": media_type, "digest": digest, "size": size }))
 }
