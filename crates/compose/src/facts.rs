@@ -1,0 +1,140 @@
+//! What a translation must know beyond the project's text.
+
+use std::{collections::BTreeMap, fmt, path::PathBuf};
+
+use warren_proto::v1::{self, object::Spec};
+
+/// What to look up for a project's [`Facts`].
+#[derive(Clone, Debug, Default)]
+pub struct Needs {
+    /// Absolute paths of the project that are mounted, each with the relative paths in it that other mounts hide.
+    pub sources: BTreeMap<PathBuf, Vec<PathBuf>>,
+    /// Files of secrets and configs, each with whether it is a path of the project.
+    pub values: BTreeMap<PathBuf, bool>,
+    /// Images that are not built, each with the name of its registry secret, which may be empty.
+    pub images: BTreeMap<String, String>,
+    /// Images to build, by repository.
+    pub builds: BTreeMap<String, Build>,
+}
+
+/// The answers to [`Needs`], and the stack as it is.
+#[derive(Clone, Default)]
+pub struct Facts {
+    /// What is at each mounted path.
+    pub sources: BTreeMap<PathBuf, Source>,
+    /// The content of each file, or why it cannot be read.
+    pub values: BTreeMap<PathBuf, Result<Vec<u8>, String>>,
+    /// What images declare, including built ones.
+    pub images: BTreeMap<String, v1::InspectImageResponse>,
+    /// The image to run for each repository. Without an entry, the translation is only good for a dry run.
+    pub builds: BTreeMap<String, String>,
+    /// The objects that the stack has.
+    pub deployed: Vec<v1::Object>,
+}
+
+/// What is at a mounted path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// A file.
+    File {
+        /// Digest of its blob.
+        digest: String,
+    },
+    /// A directory with content.
+    Directory {
+        /// Digest of its blob.
+        digest: String,
+    },
+    /// A directory without content.
+    Empty,
+    /// Nothing.
+    Absent,
+    /// Something that cannot be sent, and why.
+    Unusable(String),
+}
+
+/// How to build an image.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Build {
+    /// The service's name in the project.
+    pub service: String,
+    /// The service's `image`, which can be run instead.
+    pub image: Option<String>,
+    /// An absolute path, or a URL.
+    pub context: String,
+    /// A path that is absolute or relative to the context.
+    pub dockerfile: Option<String>,
+    /// The text of the Dockerfile.
+    pub dockerfile_inline: Option<String>,
+    /// The stage to build.
+    pub target: Option<String>,
+    /// Network mode of `RUN` instructions.
+    pub network: Option<String>,
+    /// Values of `ARG` instructions.
+    pub args: BTreeMap<String, String>,
+    /// Labels of the image.
+    pub labels: BTreeMap<String, String>,
+    /// Further contexts, by name.
+    pub additional_contexts: BTreeMap<String, String>,
+    /// Like `linux/amd64`. Default: those of the cluster.
+    pub platforms: Vec<String>,
+    /// Like `db=192.0.2.7`.
+    pub extra_hosts: Vec<String>,
+    /// `default`, or `ID=PATH`.
+    pub ssh: Vec<String>,
+    /// Secrets of `RUN` instructions, by id.
+    pub secrets: BTreeMap<String, BuildSecret>,
+    /// Size of /dev/shm, in bytes.
+    pub shm_size: Option<i64>,
+    /// Whether cached layers are ignored.
+    pub no_cache: bool,
+    /// Whether base images are pulled again.
+    pub pull: bool,
+}
+
+/// A secret of a build.
+#[derive(Clone, PartialEq, Eq)]
+pub enum BuildSecret {
+    /// The file with its value.
+    File(PathBuf),
+    /// Its value.
+    Value(String),
+}
+
+impl Facts {
+    /// Returns what an image declares, if that is known.
+    pub(crate) fn image(&self, name: &str) -> Option<&v1::InspectImageResponse> {
+        self.images.get(name).filter(|image| image.unavailable.is_empty())
+    }
+
+    pub(crate) fn deployed_service(&self, name: &str) -> Option<&v1::ServiceSpec> {
+        self.deployed.iter().find_map(|object| match &object.spec {
+            Some(Spec::Service(service)) if service.name == name => Some(service),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn deployed_container(&self, service: &str) -> Option<&v1::ContainerSpec> {
+        self.deployed_service(service)?.container.as_ref()
+    }
+
+    pub(crate) fn deployed_volumes(&self) -> impl Iterator<Item = &v1::CreateVolumeRequest> {
+        self.deployed.iter().filter_map(|object| match &object.spec {
+            Some(Spec::Volume(volume)) => Some(volume),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn deployed_volume(&self, name: &str) -> Option<&v1::CreateVolumeRequest> {
+        self.deployed_volumes().find(|volume| volume.name == name)
+    }
+}
+
+impl fmt::Debug for BuildSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::File(path) => f.debug_tuple("File").field(path).finish(),
+            Self::Value(_) => f.debug_tuple("Value").finish_non_exhaustive(),
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Which image a service runs, and how it is built.
+
+use warren_proto::v1;
+use warren_spec::ImageName;
+
+use crate::{
+    context::{Context, Draft},
+    facts::{Build, BuildSecret},
+    field::Field,
+    secrets,
+};
+
+pub(crate) fn translate<'a>(context: &mut Context<'a>, draft: &mut Draft<'a>) {
+    let source = draft.source.clone();
+    let image = source.text("image").unwrap_or_default();
+    let policy = source.text("pull_policy").unwrap_or_default();
+    draft.container.registry_secret = source.text("x-warren.registry_secret").unwrap_or_default();
+
+    if let Some((name, service, section)) = builder(context, draft, &image) {
+        let repository = format!("localhost/{}-{}", context.output.stack, context.service_name(name));
+        let built = context.facts.builds.get(&repository).cloned();
+        draft.is_unbuilt = built.is_none();
+        draft.container.image = built.unwrap_or_else(|| stand_in(context, draft, &repository));
+        let build = build(context, name, &service, &section);
+        context.needs.builds.insert(repository, build);
+    } else {
+        let secret = context.needs.images.entry(image.clone()).or_default();
+        if secret.is_empty() {
+            secret.clone_from(&draft.container.registry_secret);
+        }
+        draft.container.image = image;
+    }
+
+    let is_pushed = context.facts.image(&draft.container.image).is_some_and(|image| image.pushed);
+    let is_tag = !draft.container.image.contains('@');
+    let is_refreshed =
+        matches!(policy.as_str(), "always" | "refresh" | "daily" | "weekly") || policy.starts_with("every_");
+    if is_tag && (is_pushed || is_refreshed) {
+        context.output.resolve_images.push(draft.spec.name.clone());
+    }
+    if policy == "never" && !is_pushed && !draft.is_unbuilt {
+        draft.container.set_pull_policy(v1::PullPolicy::Never);
+    }
+}
+
+/// Returns the service that builds a service's image, with its name and its `build`. Under Docker, services can run
+/// what another one has built and tagged.
+fn builder<'a>(context: &Context<'a>, draft: &Draft<'a>, image: &str) -> Option<(&'a str, Field<'a>, Field<'a>)> {
+    if let Some(section) = draft.source.get("build") {
+        return Some((draft.name, draft.source.clone(), section));
+    }
+    let wanted: ImageName = image.parse().ok()?;
+    context.all_services().find_map(|(name, other)| {
+        let tag = other.text("image").unwrap_or_else(|| format!("{}-{name}", context.project.name));
+        let section = other.get("build")?;
+        (tag.parse::<ImageName>().ok()? == wanted).then_some((name, other, section))
+    })
+}
+
+/// Returns the image for the plan of a service that has not been built.
+fn stand_in(context: &Context<'_>, draft: &mut Draft<'_>, repository: &str) -> String {
+    let deployed = context.facts.deployed_container(&draft.spec.name).map(|container| &container.image);
+    if let Some(image) = deployed.filter(|image| image.split('@').next() == Some(repository)) {
+        draft.notes.push("builds its image, and replaces its containers if that has changed".to_owned());
+        return image.clone();
+    }
+    draft.notes.push("builds its image".to_owned());
+    format!("{repository}@sha256:{:064}", 0)
+}
+
+fn build(context: &Context<'_>, name: &str, service: &Field<'_>, section: &Field<'_>) -> Build {
+    for (_, other) in section.entries("additional_contexts") {
+        if other.to_text().starts_with("service:") {
+            other.refuse("the image of a service cannot be a context: make it a stage of this Dockerfile");
+        }
+    }
+    let platforms = section.texts("platforms");
+    Build {
+        service: name.to_owned(),
+        image: service.text("image"),
+        context: section.text("context").unwrap_or_else(|| context.project.directory.display().to_string()),
+        dockerfile: section.text("dockerfile"),
+        dockerfile_inline: section.text("dockerfile_inline"),
+        target: section.text("target"),
+        network: section.text("network"),
+        args: section.text_map("args"),
+        labels: section.text_map("labels"),
+        additional_contexts: section.text_map("additional_contexts"),
+        platforms: service.text("platform").map_or(platforms, |platform| vec![platform]),
+        extra_hosts: section.texts("extra_hosts"),
+        ssh: section.texts("ssh"),
+        secrets: section.items("secrets").iter().filter_map(|secret| build_secret(context, secret)).collect(),
+        shm_size: section.integer("shm_size"),
+        no_cache: section.is_true("no_cache"),
+        pull: section.is_true("pull"),
+    }
+}
+
+fn build_secret(context: &Context<'_>, reference: &Field<'_>) -> Option<(String, BuildSecret)> {
+    let name = reference.text("source").unwrap_or_default();
+    let definition = context.definition("secrets", &name, reference)?;
+    let secret = match definition.text("file") {
+        Some(file) => BuildSecret::File(file.into()),
+        None => {
+            let why = "a build cannot read the cluster's secrets: define this one with file or environment";
+            let field = reference.require(definition.get("environment"), why)?;
+            BuildSecret::Value(secrets::variable(context, "secrets", &name, &field)?)
+        }
+    };
+    Some((reference.text("target").unwrap_or(name), secret))
+}

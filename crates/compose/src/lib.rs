@@ -1,0 +1,31 @@
+//! Translates a Compose project into the objects of one stack. It does no I/O.
+//!
+//! [`needs`] says which files, images and builds a project refers to. The caller looks them up, and passes these
+//! [`Facts`] to [`translate()`]. Every key is translated, warned about or refused; docs/compose-keys.md says which.
+//! Values are left to the manager's validation, whose errors [`Translation::locate`] traces back to their keys.
+
+mod container;
+mod context;
+mod deploy;
+mod facts;
+mod field;
+mod image;
+mod ingress;
+mod keys;
+mod lifecycle;
+mod mounts;
+mod names;
+mod network;
+mod ports;
+mod report;
+mod secrets;
+#[cfg(test)]
+mod tests;
+mod traefik;
+mod translate;
+mod volumes;
+
+pub use facts::{Build, BuildSecret, Facts, Needs, Source};
+pub use names::{PROJECT_LABEL, SERVICE_LABEL, service_names, stack_name};
+pub use report::{Diagnostic, Note, Origin, Translation};
+pub use translate::{needs, translate};

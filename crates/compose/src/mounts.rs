@@ -1,0 +1,301 @@
+//! A service's mounts. What is deployed as a volume never stops being one unannounced.
+
+use std::path::{Path, PathBuf};
+
+use warren_proto::v1::{self, MountType, ObjectKind};
+
+use crate::{
+    context::{Context, Draft},
+    facts::Source,
+    field::Field,
+    names::clean_path,
+    volumes,
+};
+
+const TYPES: [(&str, MountType); 3] =
+    [("volume", MountType::Volume), ("bind", MountType::Bind), ("tmpfs", MountType::Tmpfs)];
+const AS_VOLUME: &str = "x-warren.volumes";
+const AS_FILES: &str = "x-warren.files";
+
+/// How all services together use a path of the project.
+#[derive(Default)]
+struct PathUsage {
+    as_volume: bool,
+    as_files: bool,
+    /// A directory above it that is mounted too.
+    parent: Option<String>,
+    /// The paths in it that other mounts hide wherever it is mounted.
+    covered: Option<Vec<PathBuf>>,
+}
+
+pub(crate) fn translate(context: &mut Context<'_>, draft: &mut Draft<'_>) {
+    let source = draft.source.clone();
+    for field in source.items("volumes") {
+        if let Some(mount) = mount(context, draft, &field) {
+            add(draft, mount, &field);
+        }
+    }
+    for field in source.items("tmpfs") {
+        add(draft, tmpfs(&field), &field);
+    }
+    for field in source.items("volumes_from") {
+        volumes_from(context, draft, &field);
+    }
+    image_volumes(context, draft);
+
+    let own = source.items("volumes");
+    for listed in [AS_VOLUME, AS_FILES].into_iter().flat_map(|key| source.items(key)) {
+        if !own.iter().any(|mount| project_path(context, mount).is_some() && is_named_by(mount, &listed)) {
+            listed.refuse("no directory of the project is mounted there: give the path in the container");
+        }
+    }
+}
+
+fn add(draft: &mut Draft<'_>, mount: v1::Mount, field: &Field<'_>) {
+    draft.trace(&format!("container.mounts[{}]", draft.container.mounts.len()), field);
+    draft.container.mounts.push(mount);
+}
+
+fn new_mount(kind: MountType, source: String) -> v1::Mount {
+    v1::Mount { r#type: kind.into(), source, ..Default::default() }
+}
+
+fn target(mount: &Field<'_>) -> String {
+    clean_path(&mount.text("target").unwrap_or_default())
+}
+
+fn is_mounted(draft: &Draft<'_>, target: &str) -> bool {
+    draft.container.mounts.iter().any(|mount| mount.target == target)
+}
+
+fn is_named_by(mount: &Field<'_>, listed: &Field<'_>) -> bool {
+    listed.to_text().trim_end_matches('/') == target(mount)
+}
+
+/// Returns the source of a mount, if that is a path of the project.
+fn project_path<'a>(context: &Context<'_>, mount: &Field<'a>) -> Option<&'a Path> {
+    mount.node.get("source").filter(|source| context.is_project_path(source))?.as_path()
+}
+
+fn mount(context: &mut Context<'_>, draft: &mut Draft<'_>, field: &Field<'_>) -> Option<v1::Mount> {
+    let (source, target, read_only) = (field.text("source"), target(field), field.is_true("read_only"));
+    let mount = match (field.choice("type", &TYPES)?, source) {
+        (MountType::Volume, Some(key)) => new_mount(MountType::Volume, volumes::named(context, &key, field)?),
+        (MountType::Volume, None) => anonymous(context, draft, &target, field)?,
+        (MountType::Bind, source) => bind(context, draft, field, &field.require(source, "has no source")?)?,
+        _ => v1::Mount {
+            size_bytes: field.integer("tmpfs.size").unwrap_or(0),
+            mode: field.integer("tmpfs.mode").unwrap_or(0),
+            ..new_mount(MountType::Tmpfs, String::new())
+        },
+    };
+    Some(v1::Mount { target, read_only, ..mount })
+}
+
+fn bind(context: &mut Context<'_>, draft: &mut Draft<'_>, field: &Field<'_>, source: &str) -> Option<v1::Mount> {
+    let source = clean_path(source);
+    if [&source, &target(field)].iter().any(|path| path.ends_with("/docker.sock") || path.ends_with("/podman.sock")) {
+        field.refuse("Warren has no Docker socket: remove the mount, or the service if it needs Docker's API");
+        return None;
+    }
+    let create_source = field.boolean("bind.create_host_path").unwrap_or_else(|| field.get("bind").is_some());
+    if let Some(path) = project_path(context, field) {
+        return project_mount(context, draft, field, path);
+    }
+    if source == "/var/run" || warren_spec::inside(&source, "/var/lib/docker") {
+        field.warn("is mounted, but Warren's containers cannot be found through Docker's socket or files");
+    } else if !field.is_true("read_only") {
+        draft.notes.push(format!("mounts {source} of whichever node it runs on"));
+    }
+    Some(v1::Mount { create_source, ..new_mount(MountType::Bind, source) })
+}
+
+/// Decides whether a path of the project travels or becomes a volume. The result is the same for all its mounts.
+fn project_mount(
+    context: &mut Context<'_>,
+    draft: &mut Draft<'_>,
+    field: &Field<'_>,
+    path: &Path,
+) -> Option<v1::Mount> {
+    let shown = relative(path, &context.project.directory);
+    let PathUsage { as_volume, as_files, parent, covered } = usage(context, path);
+    if !as_volume {
+        context.needs.sources.insert(path.to_owned(), covered.unwrap_or_default());
+    }
+    let name = volumes::directory_name(&shown);
+    let is_deployed = context.facts.deployed_volume(&name).is_some();
+    let stays = is_deployed && !as_files;
+    let refuse = |why: String| field.require(None, &why);
+    let reason = match context.facts.sources.get(path) {
+        _ if as_volume && as_files => return refuse(format!("is in both {AS_VOLUME} and {AS_FILES}: choose one")),
+        _ if as_volume => "whose content is not sent",
+        Some(Source::Directory { .. } | Source::Unusable(_)) if stays => {
+            let advice = format!("to send it instead, add {} to {AS_FILES}", target(field));
+            field.warn(format!("{shown} is deployed as volume {name}, so its content here is not sent: {advice}"));
+            "as before"
+        }
+        Some(Source::File { digest } | Source::Directory { digest }) => {
+            if is_deployed {
+                draft.notes.push(format!("mounts {shown} instead of volume {name}, which keeps its data"));
+            }
+            if !field.is_true("read_only") {
+                draft.notes.push(format!("gets a copy of {shown}: what a container writes there is lost when it ends"));
+            }
+            context.output.blobs.insert(digest.clone());
+            return Some(v1::Mount { digest: digest.clone(), ..new_mount(MountType::Files, shown) });
+        }
+        Some(Source::Unusable(why)) => return refuse(why.clone()),
+        None => return refuse(format!("{shown} was not read")),
+        Some(Source::Empty | Source::Absent) if as_files => {
+            return refuse(format!("{shown} has no files: add some, or remove it from {AS_FILES}"));
+        }
+        Some(Source::Absent) if !stays && field.boolean("bind.create_host_path") == Some(false) => {
+            return refuse(format!("{shown} does not exist, and create_host_path is false: create it"));
+        }
+        Some(Source::Absent) => {
+            if path.extension().is_some_and(|extension| extension != "d") {
+                field.warn(format!(
+                    "{shown} does not exist, so it becomes a directory: create it if it should be a file"
+                ));
+            }
+            "which does not exist"
+        }
+        Some(Source::Empty) => "which is empty",
+    };
+    if let Some(parent) = parent {
+        field.warn(format!("{shown} becomes a volume of its own, whose content the mounts of {parent} do not have"));
+    }
+    context.note(ObjectKind::Volume, &name, format!("stands for {shown}, {reason}"));
+    Some(new_mount(MountType::Volume, volumes::directory(context, &shown, field)))
+}
+
+fn usage(context: &Context<'_>, path: &Path) -> PathUsage {
+    let mut usage = PathUsage::default();
+    for (_, service) in context.all_services() {
+        let mounts = service.items("volumes");
+        for (mount, source) in mounts.iter().filter_map(|mount| Some((mount, project_path(context, mount)?))) {
+            if source == path {
+                let is_in = |key| service.items(key).iter().any(|listed| is_named_by(mount, listed));
+                usage.as_volume |= is_in(AS_VOLUME);
+                usage.as_files |= is_in(AS_FILES);
+                let prefix = format!("{}/", target(mount));
+                let below = mounts.iter().filter_map(|other| target(other).strip_prefix(&prefix).map(PathBuf::from));
+                usage.covered =
+                    Some(below.filter(|it| usage.covered.as_ref().is_none_or(|all| all.contains(it))).collect());
+            } else if path.starts_with(source) {
+                usage.parent = Some(relative(source, &context.project.directory));
+            }
+        }
+    }
+    usage
+}
+
+/// Returns a path like `./data` or `../files`, which is the same wherever the project is checked out.
+fn relative(path: &Path, directory: &Path) -> String {
+    let shared = path.iter().zip(directory).take_while(|(one, other)| one == other).count();
+    let mut relative: PathBuf = match directory.iter().count() - shared {
+        0 => ".".into(),
+        levels => std::iter::repeat_n("..", levels).collect(),
+    };
+    relative.extend(path.iter().skip(shared));
+    relative.display().to_string()
+}
+
+/// Returns the mount for a path at which Docker gives each container a volume of its own.
+fn anonymous(context: &mut Context<'_>, draft: &Draft<'_>, target: &str, field: &Field<'_>) -> Option<v1::Mount> {
+    if !draft.has_several_containers() {
+        return Some(new_mount(MountType::Volume, volumes::anonymous(context, draft, target, field)));
+    }
+    if volumes::deployed_anonymous(context, draft).iter().any(|deployed| deployed == target) {
+        let name = volumes::anonymous_name(draft, target);
+        field.refuse(format!(
+            "{target} is in volume {name}, which only one replica can use: run one, mount a named volume there, or do \
+             without it (for a VOLUME, set x-warren.image_volumes: false)"
+        ));
+    } else {
+        field.warn(format!(
+            "{target} gets no volume, since replicas would share it: what they write there is lost when they end"
+        ));
+    }
+    draft.container.read_only.then(|| new_mount(MountType::Tmpfs, String::new()))
+}
+
+/// Adds anonymous volumes for the image's VOLUME instructions.
+fn image_volumes(context: &mut Context<'_>, draft: &mut Draft<'_>) {
+    let field = draft.source.peek("image").unwrap_or_else(|| draft.source.clone());
+    let deployed = volumes::deployed_anonymous(context, draft);
+    let mut targets = match context.facts.images.get(&draft.container.image) {
+        _ if draft.source.boolean("x-warren.image_volumes") == Some(false) => Vec::new(),
+        Some(image) if image.unavailable.is_empty() => image.volumes.iter().map(|path| clean_path(path)).collect(),
+        Some(image) => {
+            field.warn(format!("cannot be inspected, so its VOLUMEs get no new volumes: {}", image.unavailable));
+            deployed.clone()
+        }
+        None => deployed.clone(),
+    };
+    targets.sort();
+    // Images with systemd declare /sys/fs/cgroup.
+    targets.retain(|target| !warren_spec::inside(target, "/sys"));
+    for target in targets {
+        if !is_mounted(draft, &target)
+            && let Some(mount) = anonymous(context, draft, &target, &field)
+        {
+            add(draft, v1::Mount { target, ..mount }, &field);
+        }
+    }
+    for target in deployed {
+        let name = volumes::anonymous_name(draft, &target);
+        if draft.container.mounts.iter().all(|mount| mount.source != name) {
+            draft.notes.push(format!("no longer mounts volume {name} at {target}; the volume keeps its data"));
+        }
+    }
+}
+
+fn volumes_from(context: &mut Context<'_>, draft: &mut Draft<'_>, field: &Field<'_>) {
+    let text = field.to_text();
+    let (name, access) = text.split_once(':').unwrap_or((&text, "rw"));
+    let Some(other) = context.service(name).filter(|other| other.node.get("volumes_from").is_none()) else {
+        return field.refuse("must be a service without volumes_from: mount named volumes instead");
+    };
+    field.warn(format!("does not include anonymous volumes of {name}, or its image's VOLUMEs: share named volumes"));
+    for shared in other.items("volumes").iter().filter(|shared| shared.node.get("source").is_some()) {
+        if !is_mounted(draft, &target(shared))
+            && let Some(mount) = mount(context, draft, shared)
+        {
+            add(draft, v1::Mount { read_only: mount.read_only || access == "ro", ..mount }, field);
+        }
+    }
+}
+
+/// Translates an entry like `/run:size=16m,mode=1750`.
+fn tmpfs(field: &Field<'_>) -> v1::Mount {
+    let text = field.to_text();
+    let (target, options) = text.split_once(':').unwrap_or((&text, ""));
+    let mut mount = v1::Mount { target: clean_path(target), ..new_mount(MountType::Tmpfs, String::new()) };
+    let mut has_owner = false;
+    for option in options.split(',') {
+        match option.split_once('=').unwrap_or((option, "")) {
+            ("" | "rw" | "nosuid" | "nodev", "") => {}
+            ("exec" | "noexec", "") => mount.executable = option == "exec",
+            ("uid" | "gid", id) if id != "0" => has_owner = true,
+            ("ro", "") => mount.read_only = true,
+            ("size", size) => mount.size_bytes = field.require(bytes(size), "size must be like 64m").unwrap_or(0),
+            ("mode", mode) => {
+                mount.mode = field.require(u32::from_str_radix(mode, 8).ok(), "mode must be like 1777").unwrap_or(0);
+            }
+            _ => field.warn(format!("the option {option} is ignored")),
+        }
+    }
+    if has_owner {
+        field.warn("uid, gid and mode are ignored: all users of the container can write to it");
+        mount.mode = 0;
+    }
+    mount
+}
+
+/// Parses a size as tmpfs(5) has it.
+fn bytes(text: &str) -> Option<i64> {
+    let digits = text.trim_end_matches(char::is_alphabetic);
+    let power = ["", "k", "m", "g", "t"].iter().position(|unit| unit.eq_ignore_ascii_case(&text[digits.len()..]))?;
+    digits.parse::<i64>().ok()?.checked_mul(1 << (10 * power))
+}

@@ -1,0 +1,115 @@
+use v1::MountType::{self, Bind, Files, Volume};
+
+use super::*;
+use crate::{Source, needs};
+
+// Spelled out, because deployed stacks depend on them.
+const DIRECTORY: &str = "data-c2bbd0a0";
+const ANONYMOUS: &str = "web-data-1897052f";
+
+fn mounts(translation: &Translation) -> Vec<(MountType, &str)> {
+    container(translation, "web").mounts.iter().map(|mount| (mount.r#type(), mount.source.as_str())).collect()
+}
+
+fn filled() -> Source {
+    Source::Directory { digest: "sha256:1".into() }
+}
+
+fn data(source: Source, deployed: &[v1::Object]) -> Facts {
+    Facts { sources: [("/srv/shop/data".into(), source)].into(), deployed: deployed.into(), ..Default::default() }
+}
+
+fn image_with_volume() -> Facts {
+    let image = v1::InspectImageResponse { volumes: vec!["/data/".into()], ..Default::default() };
+    Facts { images: [("app".into(), image)].into(), ..Default::default() }
+}
+
+#[test]
+fn paths_of_the_project_travel_and_others_are_the_nodes() {
+    let project = web("volumes: ['.:/app', '../files:/b:ro', '/srv/shop/c:/c:ro', '/srv/shop2/:/app/cache:ro']");
+    let sources = needs(&project).sources;
+    assert_eq!(sources[Path::new("/srv/shop")], [Path::new("cache")]);
+    let facts = Facts { sources: sources.into_keys().map(|path| (path, filled())).collect(), ..Default::default() };
+    let translation = accepted_with(&project, &facts);
+    assert_eq!(mounts(&translation), [(Files, "."), (Files, "../files"), (Files, "./c"), (Bind, "/srv/shop2")]);
+    assert!(container(&translation, "web").mounts[3].create_source);
+    assert_eq!(Vec::from_iter(&translation.blobs), ["sha256:1"]);
+    assert!(matches!(&translation.notes[..], [note] if note.text.contains("is lost")));
+}
+
+#[test]
+fn a_directory_that_is_deployed_as_a_volume_stays_one() {
+    let project = web("volumes: ['./data:/data']");
+    let first = accepted_with(&project, &data(Source::Absent, &[]));
+    assert_eq!(mounts(&first), [(Volume, DIRECTORY)]);
+    assert_eq!(first.notes[0].text, "stands for ./data, which does not exist");
+    for source in [filled(), Source::Unusable("permission denied".into())] {
+        let later = accepted_with(&project, &data(source, &first.objects));
+        assert_eq!(later.objects, first.objects);
+        assert_eq!(keys(&later.warnings), ["volumes[0]"]);
+    }
+
+    let forced = web("volumes: ['./data:/data'], x-warren: {files: [/data]}");
+    assert_eq!(mounts(&accepted_with(&forced, &data(filled(), &first.objects))), [(Files, "./data")]);
+    let forced = web("volumes: ['./data:/data'], x-warren: {volumes: [/data]}");
+    assert_eq!(mounts(&accepted_with(&forced, &data(filled(), &[]))), [(Volume, DIRECTORY)]);
+}
+
+#[test]
+fn the_images_volumes_stay_while_the_registry_is_down() {
+    let first = accepted_with(&web(""), &image_with_volume());
+    assert_eq!(mounts(&first), [(Volume, ANONYMOUS)]);
+    let after_down = &first.objects[..1];
+    for deployed in [&first.objects[..], after_down] {
+        let image = v1::InspectImageResponse { unavailable: "timeout".into(), ..Default::default() };
+        let facts = Facts { images: [("app".into(), image)].into(), deployed: deployed.into(), ..Default::default() };
+        assert_eq!(accepted_with(&web(""), &facts).objects, first.objects);
+    }
+    assert_eq!(mounts(&accepted_with(&web("volumes: ['/a:/data']"), &image_with_volume())), [(Bind, "/a")]);
+}
+
+#[test]
+fn replicas_neither_share_an_anonymous_volume_nor_lose_it_silently() {
+    let mut facts = image_with_volume();
+    let several = accepted_with(&web("scale: 2"), &facts);
+    assert_eq!((mounts(&several), keys(&several.warnings)), (vec![], vec!["image"]));
+
+    facts.deployed = accepted_with(&web(""), &facts).objects;
+    assert!(facts.deployed_volume(ANONYMOUS).unwrap().exclusive);
+    assert_eq!(keys(&translate(&web("scale: 2"), &facts).refusals), ["image"]);
+    let without = accepted_with(&web("scale: 2, x-warren: {image_volumes: false}"), &facts);
+    assert!(without.notes[0].text.starts_with("no longer mounts"));
+}
+
+#[test]
+fn named_volumes_are_defined_once() {
+    let translation = accepted(&project(
+        "volumes: {a: {driver_opts: {type: none, o: bind, device: /mnt/a/}}, b: {external: true, name: old}}
+services:
+  db: {image: db, volumes: ['a:/a', 'b:/b']}
+  web: {image: app, volumes_from: ['db:ro']}",
+    ));
+    let [Spec::Volume(a), Spec::External(_), _, _] = Vec::from_iter(specs(&translation))[..] else {
+        panic!("{:?}", translation.objects);
+    };
+    assert_eq!(a.driver_options, [("type".into(), "bind".into()), ("device".into(), "/mnt/a".into())].into());
+    assert_eq!(mounts(&translation), [(Volume, "a"), (Volume, "old")]);
+    assert!(container(&translation, "web").mounts.iter().all(|mount| mount.read_only));
+}
+
+#[test]
+fn secrets_and_configs_have_composes_paths_and_modes() {
+    let project = project(
+        "secrets: {key: {file: key.txt}}
+configs: {site: {content: text}}
+services: {web: {image: app, configs: [site], secrets: [key, {source: key, target: /etc/key, mode: 0440, uid: '7'}]}}",
+    );
+    let facts = |value| Facts { values: [("/srv/shop/key.txt".into(), value)].into(), ..Default::default() };
+    let translation = accepted_with(&project, &facts(Ok(b"value".into())));
+    let container = container(&translation, "web");
+    let files = container.secrets.iter().chain(&container.configs).map(|it| (&*it.target, it.mode, &*it.user));
+    assert_eq!(Vec::from_iter(files), [("key", 0o444, ""), ("/etc/key", 0o440, "7"), ("/site", 0o444, "")]);
+    let values = specs(&translation).filter_map(|it| if let Spec::Secret(it) = it { Some(&it.data[..]) } else { None });
+    assert_eq!(Vec::from_iter(values), [&b"value"[..], b"text"]);
+    assert_eq!(keys(&translate(&project, &facts(Err("no such file".into()))).refusals), ["secrets.key.file"]);
+}

@@ -1,0 +1,112 @@
+//! The volumes of a stack: named ones, those for directories of the project, and anonymous ones.
+
+use std::collections::BTreeMap;
+
+use warren_proto::v1::{self, ObjectKind, object::Spec};
+
+use crate::{
+    context::{Context, Draft, origins},
+    field::Field,
+    names::{self, PROJECT_LABEL},
+};
+
+/// Label of an anonymous volume with its path in the container.
+const TARGET_LABEL: &str = "warren.io/compose-target";
+
+/// Adds a volume that the project defines, and returns its name.
+pub(crate) fn named(context: &mut Context<'_>, key: &str, user: &Field<'_>) -> Option<String> {
+    let definition = context.definition("volumes", key, user)?;
+    let name = context.defined_name(key, &definition);
+    for (other_key, other) in context.root.entries("volumes") {
+        if context.defined_name(other_key, &other) == name && other.text("name") != definition.text("name") {
+            definition.refuse(format!("would share the volume {name:?} with volumes.{other_key}: rename one of them"));
+        }
+    }
+    let name = names::object(&name);
+    if definition.is_true("external") {
+        context.add(Spec::External(v1::ObjectName::new(ObjectKind::Volume, &name)), &definition, Vec::new());
+        return Some(name);
+    }
+    definition.choice("driver", &[("local", ())]);
+    let labels = definition.text_map("labels");
+    if let Some(field) = definition.get("labels")
+        && context
+            .facts
+            .deployed_volume(&name)
+            .is_some_and(|deployed| deployed.labels.iter().filter(|(name, _)| *name != PROJECT_LABEL).ne(&labels))
+    {
+        field.ignore("the labels of an existing volume cannot change");
+    }
+    let volume = v1::CreateVolumeRequest { name, labels, driver_options: options(&definition), ..Default::default() };
+    Some(add(context, volume, &definition))
+}
+
+/// Returns the options of the driver `local`. Docker passes them to mount(2), for which a bind is not a type.
+fn options(definition: &Field<'_>) -> BTreeMap<String, String> {
+    let mut options = definition.text_map("driver_opts");
+    let flags = options.get("o").cloned().unwrap_or_default();
+    let (binds, others): (Vec<_>, Vec<_>) = flags.split(',').partition(|flag| matches!(*flag, "bind" | "rbind"));
+    if !binds.is_empty() {
+        options.insert("type".to_owned(), "bind".to_owned());
+        options.remove("o");
+        for flag in others.into_iter().filter(|flag| !matches!(*flag, "" | "rw" | "defaults")) {
+            match flag {
+                "ro" => definition.refuse("a bind cannot have the option ro: mount the volume with :ro instead"),
+                _ => definition.warn(format!("the option {flag} is ignored for a bind")),
+            }
+        }
+        if let Some(device) = options.get_mut("device").filter(|device| device.starts_with('/')) {
+            *device = names::clean_path(device);
+        }
+    }
+    options.retain(|_, value| !value.is_empty());
+    options
+}
+
+/// Returns the name of the volume for a directory like `./data`.
+pub(crate) fn directory_name(path: &str) -> String {
+    names::hashed(path, path)
+}
+
+/// Adds the volume for a directory like `./data`, and returns its name.
+pub(crate) fn directory(context: &mut Context<'_>, path: &str, user: &Field<'_>) -> String {
+    add(context, v1::CreateVolumeRequest { name: directory_name(path), ..Default::default() }, user)
+}
+
+/// Returns the name of the anonymous volume at a path of a service's container.
+pub(crate) fn anonymous_name(draft: &Draft<'_>, target: &str) -> String {
+    let last = target.rsplit('/').next().unwrap_or_default();
+    names::hashed(&format!("{}-{last}", draft.name), &format!("{}:{target}", draft.name))
+}
+
+/// Adds an anonymous volume, and returns its name.
+pub(crate) fn anonymous(context: &mut Context<'_>, draft: &Draft<'_>, target: &str, user: &Field<'_>) -> String {
+    let name = anonymous_name(draft, target);
+    context.note(ObjectKind::Volume, &name, format!("holds {target} of {}", draft.name));
+    let labels = [(TARGET_LABEL.to_owned(), target.to_owned())];
+    // Exclusive, so that `service scale` cannot make replicas share it either.
+    add(context, v1::CreateVolumeRequest { name, labels: labels.into(), exclusive: true, ..Default::default() }, user)
+}
+
+/// Returns the paths at which a service has anonymous volumes, or had them before it was removed.
+pub(crate) fn deployed_anonymous(context: &Context<'_>, draft: &Draft<'_>) -> Vec<String> {
+    let candidates: Vec<_> = match context.facts.deployed_container(&draft.spec.name) {
+        Some(container) => container.mounts.iter().map(|mount| (&mount.source, &mount.target)).collect(),
+        None => {
+            context.facts.deployed_volumes().filter_map(|it| Some((&it.name, it.labels.get(TARGET_LABEL)?))).collect()
+        }
+    };
+    let own = candidates.into_iter().filter(|(name, target)| **name == anonymous_name(draft, target));
+    own.map(|(_, target)| target.clone()).collect()
+}
+
+fn add(context: &mut Context<'_>, mut volume: v1::CreateVolumeRequest, source: &Field<'_>) -> String {
+    // These cannot change, and `volume restore` creates a volume without them.
+    if let Some(deployed) = context.facts.deployed_volume(&volume.name) {
+        volume.labels.clone_from(&deployed.labels);
+        volume.exclusive = deployed.exclusive;
+    }
+    let name = volume.name.clone();
+    context.add(Spec::Volume(volume), source, origins(source, &[("driver_options", "driver_opts")]));
+    name
+}
