@@ -1,5 +1,4 @@
 //! Access control: authenticates and authorises calls, forwards them to the leader, and issues members' certificates.
 
 pub(crate) mod front;
-pub(crate) mod peers;
 pub(crate) mod signing;

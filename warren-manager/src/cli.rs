@@ -12,6 +12,7 @@ use warren_telemetry::cli::TelemetryArguments;
 
 use crate::{
     api::acme,
+    blobs::BlobOptions,
     control::liveness,
     core::Networks,
     messages::validate::Policy,
@@ -206,6 +207,7 @@ impl ManagerArguments {
             },
             registries: self.registries.options(),
             acme: control.acme(),
+            blobs: BlobOptions::default(),
             networks: Networks {
                 containers: control.container_network,
                 services: control.service_network,

@@ -14,6 +14,8 @@
 //! | `agents` | sessions of nodes' agents: assignments and reports |
 //! | `access` | authorization, forwarding to the leader, members' certificates |
 //! | `error` | errors of API calls |
+//! | `blobs` | pushed images and files: their storage and replication |
+//! | `peers` | connections to the other managers |
 //! | `telemetry` | metrics of the cluster, and its live events |
 //! | `messages` | validation and conversion of the API's messages |
 //! | [`control`] | liveness of nodes, reconciler and scheduler |
@@ -27,6 +29,7 @@
 mod access;
 mod agents;
 pub mod api;
+mod blobs;
 mod caller;
 pub mod cli;
 pub mod clock;
@@ -38,12 +41,14 @@ mod error;
 pub mod ids;
 mod messages;
 mod metrics;
+mod peers;
 pub mod process;
 pub mod state;
 mod store;
 mod telemetry;
 mod trust;
 
+pub use blobs::{BlobError, BlobOptions, BlobStorage};
 pub use caller::as_root;
 pub use messages::validate::Policy;
 pub use process::{Error, Options, hostname, identity, run, socket_of};

@@ -32,16 +32,17 @@ use warren_telemetry::{
 use crate::{
     access::{
         front::Front,
-        peers::Peers,
         signing::{self, Signed},
     },
     api::acme,
     api::digests::RegistryResolver,
+    blobs::{BlobOptions, BlobStorage},
     clock::{Environment as _, System},
     control::liveness,
     core::{self, Core, Networks, Seams},
     data::{backup, data_dir, formation},
     messages::validate::Policy,
+    peers::Peers,
     state::{InvalidNetwork, State},
     trust::{
         lock,
@@ -84,6 +85,8 @@ pub struct Options {
     pub policy: Policy,
     /// How image registries are reached.
     pub registries: warren_registry::Options,
+    /// How pushed images and files are kept.
+    pub blobs: BlobOptions,
     /// The ACME server for the certificates of ingresses.
     pub acme: acme::Options,
     /// Networks of a new cluster.
@@ -260,6 +263,11 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
         environment: Arc::new(System),
         storage: Arc::new(Files::new(options.data_dir.join(data_dir::RAFT))),
         transport: Arc::new(peers.clone()),
+        blobs: Some(BlobStorage {
+            directory: options.data_dir.join(data_dir::BLOBS),
+            peers: Peers::new(credentials.clone()),
+            options: options.blobs,
+        }),
     };
     let meters = Meters::new(&own_identity(id), &[Emitter::Manager, Emitter::Agent, Emitter::Both]);
     meters.add_source(Arc::new(ProcessSource));

@@ -6,7 +6,7 @@ use tempfile::TempDir;
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Streaming, transport::Channel};
-use warren_manager::{Options, Policy, api::acme, control::liveness, core::Networks};
+use warren_manager::{BlobOptions, Options, Policy, api::acme, control::liveness, core::Networks};
 use warren_pki::Dialer;
 use warren_proto::v1::{
     self, agent_message, certificates_client::CertificatesClient, containers_client::ContainersClient,
@@ -48,6 +48,7 @@ impl Manager {
             },
             policy: Policy::default(),
             acme: acme::Options::default(),
+            blobs: BlobOptions::default(),
             networks: Networks::default(),
             registries: warren_registry::Options::default(),
             telemetry: warren_telemetry::Options::default(),
@@ -626,4 +627,24 @@ async fn a_volume_transfer_names_an_agent_that_is_too_old() {
     let backup = api.backup_volume(v1::BackupVolumeRequest { volume: "data".to_owned() }).await;
     let refused = backup.expect("a stream").into_inner().message().await.expect_err("refused");
     assert!(refused.message().contains("on node old: the node's agent is too old"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_is_listed_before_its_containers_are_assigned() {
+    let manager = Manager::start().await;
+    let mut agent = Agent::connect(&manager, "node1").await;
+    let mut listed = Vec::new();
+    for name in (0..10).map(|i| format!("web{i}")) {
+        manager.create(&name, 1).await;
+        loop {
+            let message = tokio::time::timeout(Duration::from_secs(60), agent.incoming.next()).await;
+            match message.expect("in time").expect("open").expect("a message").message {
+                Some(manager_message::Message::Network(update)) => listed.extend(update.services),
+                Some(manager_message::Message::Assignments(assignments)) if !assignments.changed.is_empty() => break,
+                _ => {}
+            }
+        }
+        assert!(listed.iter().any(|service| service.name == name), "{name}");
+    }
+    manager.stop().await;
 }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Status, client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 use warren_manager::{
-    Options, Policy, Vault,
+    BlobOptions, Options, Policy, Vault,
     api::acme,
     control::liveness,
     core::Networks,
@@ -82,6 +82,7 @@ impl Manager {
             },
             policy: Policy::default(),
             acme: acme::Options::default(),
+            blobs: BlobOptions::default(),
             networks: Networks::default(),
             registries: warren_registry::Options::default(),
             telemetry: warren_telemetry::Options::default(),
@@ -213,7 +214,8 @@ fn is_turned_away(answer: &Result<(), Status>, code: Code) -> bool {
 /// Methods for callers without a certificate, for all members, for nodes, and for managers. All others are for
 /// operators and root.
 const EVERYBODY: [&str; 2] = ["/warren.v1.Cluster/JoinCluster", "/grpc.health.v1.Health/Check"];
-const MEMBERS: [&str; 5] = [
+const MEMBERS: [&str; 6] = [
+    "/warren.v1.Blobs/ReadBlob",
     "/grpc.health.v1.Health/Watch",
     "/warren.v1.Cluster/GetClusterInfo",
     "/warren.v1.Cluster/RequestCertificate",
@@ -229,7 +231,14 @@ const NODES: [&str; 7] = [
     "/warren.v1.Dispatcher/ServeExec",
     "/warren.v1.Dispatcher/ServeTransfer",
 ];
-const MANAGERS: [&str; 2] = ["/warren.v1.Cluster/EnterManager", "/warren.v1.Raft/Exchange"];
+const MANAGERS: [&str; 6] = [
+    "/warren.v1.BlobCopies/FindCopies",
+    "/warren.v1.BlobCopies/GetLatestRevision",
+    "/warren.v1.BlobCopies/MakeCopies",
+    "/warren.v1.BlobCopies/ReadCopy",
+    "/warren.v1.Cluster/EnterManager",
+    "/warren.v1.Raft/Exchange",
+];
 
 #[tokio::test]
 async fn each_role_can_call_only_its_methods() {

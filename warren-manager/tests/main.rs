@@ -2,6 +2,7 @@
 
 mod api;
 mod authorization;
+mod blobs;
 #[expect(unreachable_pub, reason = "it is part of a library, too")]
 #[path = "../../tests/src/ports.rs"]
 mod ports;

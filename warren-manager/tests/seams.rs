@@ -196,6 +196,7 @@ impl Manager {
             environment: Arc::new(environment),
             storage: Arc::new(disk.clone()),
             transport: Arc::new(Disconnected),
+            blobs: None,
         };
         let shutdown = CancellationToken::new();
         let core = Core::start(settings, seams, &meters, shutdown.clone()).await.expect("the manager starts");

@@ -121,8 +121,12 @@ async fn run(hardware: Hardware, seed: u64, shared: Shared) -> turmoil::Result {
     };
     // Seeded differently for each start, so that generated ids differ.
     let dice = AtomicU64::new(seed ^ (id << 48) ^ (start << 56));
-    let seams =
-        Seams { environment: Arc::new(Machine { dice, skew }), storage: Arc::new(disk), transport: Arc::new(Wires) };
+    let seams = Seams {
+        environment: Arc::new(Machine { dice, skew }),
+        storage: Arc::new(disk),
+        transport: Arc::new(Wires),
+        blobs: None,
+    };
     let shutdown = CancellationToken::new();
     let core = match Core::start(settings, seams, &meters, shutdown.clone()).await {
         Ok(core) => core,

@@ -20,7 +20,14 @@ pub(crate) fn is_invalid(version: u32) -> bool {
 /// Returns the request that applies a version, and prunes what only other versions have.
 pub(crate) fn request(stack: &str, version: u32, request_id: String) -> v1::ApplyRequest {
     let objects = objects(stack, version).into_iter().map(|spec| v1::Object { spec: Some(spec) }).collect();
-    v1::ApplyRequest { stack: stack.to_owned(), objects, dry_run: false, prune: true, prune_volumes: true, request_id }
+    v1::ApplyRequest {
+        stack: stack.to_owned(),
+        objects,
+        prune: true,
+        prune_volumes: true,
+        request_id,
+        ..Default::default()
+    }
 }
 
 /// Returns the objects of a version. The worker, its config and its volume have one of three names each.

@@ -30,9 +30,9 @@ use warren_proto::{Method, v1::Access};
 use warren_raft::Node;
 
 use crate::{
-    access::peers::Peers,
     caller::{Caller, ROOT},
     ids::{NodeId, OperatorId},
+    peers::Peers,
     state::State,
     telemetry::leads,
 };
@@ -83,10 +83,11 @@ fn is_local(path: &str) -> bool {
     path.starts_with("/grpc.") || Method::of(path).is_some_and(|method| method.local)
 }
 
-/// Whether a method streams volumes. It is forwarded on a connection of its own: a slow reader would use up the flow
-/// control window of the shared one, and so stall all other calls.
+/// Whether a method streams volumes or blobs. It is forwarded on a connection of its own: a slow reader would use up
+/// the flow control window of the shared one, and so stall all other calls.
 fn is_bulk(path: &str) -> bool {
-    path.starts_with("/warren.v1.VolumeTransfers/") || path == "/warren.v1.Dispatcher/ServeTransfer"
+    path.starts_with("/warren.v1.VolumeTransfers/")
+        || matches!(path, "/warren.v1.Dispatcher/ServeTransfer" | "/warren.v1.Blobs/PushBlob")
 }
 
 /// Whether another manager forwarded this request.

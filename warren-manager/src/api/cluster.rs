@@ -141,7 +141,7 @@ impl cluster_server::Cluster for ClusterApi {
         // This read fails without a quorum, which is then all that there is to report.
         let state = self.0.store.read().await.map_err(super::status)?;
         let status = self.0.store.raft().status();
-        let checks = health::checks(
+        let mut checks = health::checks(
             (&status, self.0.liveness.leads_for()),
             &state,
             self.0.environment.now(),
@@ -150,6 +150,10 @@ impl cluster_server::Cluster for ClusterApi {
             |ingress| problems::of(ingress, &state, &self.0),
             |certificate| problems::of_certificate(certificate, &state, &self.0.vault, self.0.environment.now()),
         );
+        if let Some(blobs) = &self.0.blobs {
+            let needed = state.needed_blobs();
+            checks.extend(health::blobs(&state, &needed, &blobs.survey(&needed).await));
+        }
         Ok(Response::new(v1::GetClusterHealthResponse { checks }))
     }
 

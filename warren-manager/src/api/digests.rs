@@ -7,14 +7,21 @@ use std::{
     time::Duration,
 };
 
-use tokio::time::Instant;
+use tokio::{sync::Mutex as AsyncMutex, time::Instant};
+use warren_image::Declarations;
 use warren_registry::{Credentials, Error, Registries};
 use warren_spec::{ImageName, Reference};
+
+use crate::blobs::documents;
 
 /// Timeout of a registry, after which nodes resolve the tag themselves.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// Timeout of a registry whose answer a change cannot do without.
 const MAX_WAIT_REQUIRED: Duration = Duration::from_secs(20);
+/// Timeout of reading what an image declares.
+pub(super) const MAX_WAIT_INSPECTION: Duration = Duration::from_secs(10);
+/// Number of images whose declarations are cached.
+const CACHED_DECLARATIONS: usize = 256;
 
 /// Resolves an image's tag to a digest. This is a trait because simulations have no registries.
 #[tonic::async_trait]
@@ -32,6 +39,24 @@ pub trait DigestResolver: Send + Sync + fmt::Debug + 'static {
     ///
     /// Also if no registry could be reached.
     async fn required_digest(&self, image: &ImageName, credentials: &Credentials) -> Result<String, Error>;
+
+    /// Returns the digest, and what the image declares for an architecture.
+    ///
+    /// # Errors
+    ///
+    /// Also if no registry could be reached.
+    async fn inspect(
+        &self,
+        image: &ImageName,
+        _: &Credentials,
+        _architecture: &str,
+    ) -> Result<(String, Declarations), Error> {
+        Err(disabled(image))
+    }
+}
+
+fn disabled(image: &ImageName) -> Error {
+    Error::Unavailable { registry: image.registry().to_owned(), why: "registries are disabled".to_owned() }
 }
 
 /// A resolver that leaves all tags to the nodes.
@@ -45,7 +70,7 @@ impl DigestResolver for NoRegistries {
     }
 
     async fn required_digest(&self, image: &ImageName, _: &Credentials) -> Result<String, Error> {
-        Err(Error::Unavailable { registry: image.registry().to_owned(), why: "registries are disabled".to_owned() })
+        Err(disabled(image))
     }
 }
 
@@ -56,13 +81,15 @@ pub struct RegistryResolver {
     registries: Registries,
     /// When each of these registries timed out.
     slow: Mutex<HashMap<String, Instant>>,
+    /// By digest and architecture. Registries limit the downloads of manifests, but not the requests for digests.
+    declared: AsyncMutex<HashMap<(String, String), Declarations>>,
 }
 
 impl RegistryResolver {
     /// Creates a resolver that uses these registries.
     #[must_use]
     pub fn new(registries: Registries) -> Self {
-        Self { registries, slow: Mutex::default() }
+        Self { registries, slow: Mutex::default(), declared: AsyncMutex::default() }
     }
 
     fn slow(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
@@ -75,6 +102,27 @@ impl RegistryResolver {
         let mut slow = self.slow();
         slow.retain(|_, since| since.elapsed() < AGAIN);
         slow.contains_key(registry)
+    }
+
+    async fn declarations(
+        &self,
+        image: &ImageName,
+        credentials: &Credentials,
+        architecture: &str,
+    ) -> Result<(String, Declarations), Error> {
+        let digest = self.registries.resolve(image, credentials).await?;
+        let key = (digest.clone(), architecture.to_owned());
+        if let Some(declarations) = self.declared.lock().await.get(&key) {
+            return Ok((digest, declarations.clone()));
+        }
+        let (repository, manifest) = self.registries.find(&image.at(&digest), credentials).await?;
+        let declarations = documents::declarations(&repository, manifest.bytes.into(), architecture).await?;
+        let mut declared = self.declared.lock().await;
+        if declared.len() >= CACHED_DECLARATIONS {
+            declared.clear();
+        }
+        declared.insert(key, declarations.clone());
+        Ok((digest, declarations))
     }
 }
 
@@ -121,6 +169,23 @@ impl DigestResolver for RegistryResolver {
             Err(Error::Unavailable { registry: image.registry().to_owned(), why })
         })
     }
+
+    async fn inspect(
+        &self,
+        image: &ImageName,
+        credentials: &Credentials,
+        architecture: &str,
+    ) -> Result<(String, Declarations), Error> {
+        let registry = image.registry().to_owned();
+        if !self.is_slow(&registry) {
+            let declarations = self.declarations(image, credentials, architecture);
+            if let Ok(answer) = tokio::time::timeout(MAX_WAIT_INSPECTION, declarations).await {
+                return answer;
+            }
+            self.slow().insert(registry.clone(), Instant::now());
+        }
+        Err(Error::Unavailable { registry, why: "no answer in time".to_owned() })
+    }
 }
 
 #[cfg(test)]
@@ -138,5 +203,15 @@ mod tests {
         }
         let took = began.elapsed();
         assert!((MAX_WAIT..MAX_WAIT * 2).contains(&took), "{took:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_inspection_gives_up_on_a_silent_registry() {
+        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let image: ImageName = format!("{}/a:1", silent.local_addr().expect("bound")).parse().expect("a name");
+        let asking = RegistryResolver::new(Registries::new(warren_registry::Options::default()).expect("no files"));
+        let began = Instant::now();
+        let error = asking.inspect(&image, &Credentials::Anonymous, "amd64").await.expect_err("nobody answers");
+        assert!(error.is_transient() && began.elapsed() < MAX_WAIT_INSPECTION * 2, "{error}");
     }
 }

@@ -1,16 +1,20 @@
 //! The cluster's health checks.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use warren_proto::v1;
 use warren_raft::Status;
 
 use crate::{
+    blobs::Sizes,
     clock::Timestamp,
     control::liveness::{Condition, Health},
     ids::NodeId,
     messages::convert,
-    state::{Container, ContainerState, Desired, Ingress, Service, State, TlsCertificate},
+    state::{Container, ContainerState, Desired, Digest, Ingress, Service, State, TlsCertificate},
 };
 
 /// How many log entries a manager may lag behind before this is reported.
@@ -47,6 +51,39 @@ pub(super) fn checks(
     let unheard = state.nodes().filter(|node| health(&node.id) == Health::Unknown).count();
     let more = [objects("ingresses", ingresses, unheard), objects("certificates", certificates, 0)];
     checks.into_iter().chain(more.into_iter().flatten()).collect()
+}
+
+/// Checks that the answering managers, whose `copies` are given, have all `needed` blobs; `None` if there are none.
+/// Lost blobs that only a rollback would need are counted, but are no failure: nobody may be able to push them again.
+pub(super) fn blobs(
+    state: &State,
+    needed: &BTreeSet<Digest>,
+    copies: &BTreeMap<u64, Sizes>,
+) -> Option<v1::ClusterCheck> {
+    let found: BTreeSet<_> = copies.values().flat_map(Sizes::keys).collect();
+    let mut troubles = Vec::new();
+    let mut report = |what: String, blob: &Digest| {
+        troubles.push(format!("{what} needs blob {blob}, which no answering manager has (push it again)"));
+    };
+    for service in state.services() {
+        if let Some((blob, source)) = state.blobs_of(&service.spec.container).find(|(blob, _)| !found.contains(blob)) {
+            report(format!("{source} of {}", service.qualified_name()), &blob);
+        }
+    }
+    for (name, named) in state.image_tags() {
+        let content = state.image_content(named.digest.as_str());
+        if let Some(blob) = content.and_then(|content| content.blobs.iter().find(|blob| !found.contains(blob))) {
+            report(format!("image {name}"), blob);
+        }
+    }
+    let only_earlier = troubles.is_empty() && found.len() < needed.len();
+    for (id, own) in copies.iter().filter(|(_, own)| own.len() < found.len()) {
+        let hostname = state.manager(*id).map_or("", |manager| manager.hostname.as_str());
+        troubles.push(format!("manager {id} ({hostname}) has yet to copy {}", found.len() - own.len()));
+    }
+    let rest = if only_earlier { ", and only earlier revisions may need the others" } else { "" };
+    let well = format!("{} of {} are available{rest}", found.len(), needed.len());
+    (!needed.is_empty()).then(|| check("blobs", well, 0, &troubles))
 }
 
 /// Checks that objects of a kind, given with their problems, have none; `None` if there are no objects. `unheard` is

@@ -19,6 +19,8 @@ const CHECKED_FORMAT: u32 = 4;
 const FILE: &str = "manager.json";
 /// Directory of the log and snapshots, in the data directory.
 pub(crate) const RAFT: &str = "raft";
+/// Directory of pushed images and files, in the data directory.
+pub(crate) const BLOBS: &str = "blobs";
 
 /// Why the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]

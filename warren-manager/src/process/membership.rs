@@ -10,8 +10,8 @@ use warren_raft::{Member, Node};
 
 use super::{Error, Options, hostname};
 use crate::{
-    access::peers::Peers,
     data::formation,
+    peers::Peers,
     state::{SCHEMA_17, State},
 };
 

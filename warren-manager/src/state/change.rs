@@ -7,9 +7,10 @@ use warren_spec::Stack;
 
 use super::{
     ADMITTED_HOSTNAMES, Availability, CERTIFICATES, Certification, Cluster, Container, DRAINING, Deployment,
-    DeploymentStage, Expected, INGRESSES, Ingress, JobChange, JoinToken, Manager, NODES_DOWN, NewContainer, Node,
-    OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase, SCHEMA_17, Sealed, SealedAuthority, Secret,
-    Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
+    DeploymentStage, Expected, INGRESSES, ImageChange, Ingress, JobChange, JoinToken, Manager, NODES_DOWN,
+    NewContainer, Node, OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase, SCHEMA_17, Sealed,
+    SealedAuthority, Secret, Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume,
+    schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -205,6 +206,8 @@ pub enum Change {
         /// The certificate.
         id: CertificateId,
     },
+    /// Changes the pushed images.
+    Image(ImageChange),
     /// Records that an `Apply` has had the objects with these ids, so that a later one may prune them. Unknown ids are
     /// ignored.
     MarkApplied(Vec<String>),
@@ -356,6 +359,7 @@ impl Change {
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
             Self::RebalanceService { id: _, moved: _ }
+            | Self::Image(_)
             | Self::Job(..)
             | Self::MarkApplied(_)
             | Self::RollBack(_)

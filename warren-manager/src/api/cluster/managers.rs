@@ -59,8 +59,8 @@ impl ClusterApi {
         Ok(())
     }
 
-    /// Checks that a manager can be removed or demoted without losing the quorum. If it leads, it hands over the
-    /// leadership and the call fails with `NotLeader`; the caller then retries with the successor.
+    /// Checks that a manager can be removed or demoted without losing the quorum or a blob. If it leads, it hands over
+    /// the leadership and the call fails with `NotLeader`; the caller then retries with the successor.
     pub(super) async fn prepare_removal(&self, id: u64) -> Result<(), Error> {
         let raft = self.0.store.raft();
         let deadline = tokio::time::Instant::now() + ANSWER_TIMEOUT;
@@ -83,6 +83,9 @@ impl ClusterApi {
             tokio::time::sleep(Duration::from_millis(50)).await;
         };
         if id != status.id {
+            if let Some(blobs) = &self.0.blobs {
+                blobs.take_over(id).await?;
+            }
             return Ok(());
         }
         raft.transfer_leadership().await.map_err(store::Error::from)?;

@@ -1,6 +1,9 @@
-//! Decides which digest a service's image has, and when its registry is asked.
+//! Decides which digest a service's image has, and when its registry is asked; checks that its blobs were pushed.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::Arc,
+};
 
 use warren_proto::v1;
 use warren_registry::Credentials;
@@ -9,8 +12,9 @@ use zeroize::Zeroizing;
 
 use crate::{
     api::{Context, Error},
+    blobs::BlobError,
     messages::validate::Invalid,
-    state::{ServiceSpec, State},
+    state::{Change, Record as _, ServiceSpec, State},
 };
 
 const IMAGE: &str = "spec.container.image";
@@ -32,10 +36,12 @@ pub(in crate::api) struct Digests {
 }
 
 impl Digests {
-    /// Sets the digest of a spec's image. That of `before` is kept for the same image, except by a restart and, with
-    /// the pull policy `Always`, by a change that replaces the containers. `login` opens a secret by name.
+    /// Sets the digest of a spec's image, and whether it was pushed: a pushed name comes before a registry's. Those of
+    /// `before` are kept for the same image, except by a restart and, with the pull policy `Always`, by a change that
+    /// replaces the containers. `login` opens a secret by name.
     pub(in crate::api) fn pin(
         &mut self,
+        state: &State,
         spec: &mut ServiceSpec,
         before: Option<&ServiceSpec>,
         restart: bool,
@@ -43,12 +49,20 @@ impl Digests {
     ) -> Result<(), Error> {
         let image = |spec: &ServiceSpec| spec.container.image.parse::<ImageName>();
         let before = before.filter(|before| image(before) == image(spec));
-        let current = before.map(|before| before.container.image_digest.clone());
-        Arc::make_mut(&mut spec.container).image_digest = current.unwrap_or_default();
+        let current = before.map(|before| (before.container.image_digest.clone(), before.container.image_pushed));
+        set_image(spec, current.unwrap_or_default());
         let always = spec.container.pull_policy() == v1::PullPolicy::Always;
-        if before.is_none_or(|before| restart || (always && before.must_replace_containers(spec))) {
-            let digest = self.digest(spec, before.is_some(), login)?;
-            Arc::make_mut(&mut spec.container).image_digest = digest.unwrap_or_default();
+        if before.is_some_and(|before| !(restart || (always && before.must_replace_containers(spec)))) {
+            return Ok(());
+        }
+        if let Some(digest) = image(spec).ok().and_then(|image| state.pushed_digest(&image)) {
+            set_image(spec, (digest.to_string(), true));
+            return Ok(());
+        }
+        match self.digest(spec, before.is_some(), login) {
+            // Its pushed name was deleted. Unless a registry has that name, the service keeps its image.
+            Ok(None) | Err(_) if spec.container.image_pushed => {}
+            digest => set_image(spec, (digest?.unwrap_or_default(), false)),
         }
         Ok(())
     }
@@ -112,6 +126,11 @@ impl Digests {
     }
 }
 
+fn set_image(spec: &mut ServiceSpec, digest_and_is_pushed: (String, bool)) {
+    let container = Arc::make_mut(&mut spec.container);
+    (container.image_digest, container.image_pushed) = digest_and_is_pushed;
+}
+
 /// Opens the secret that a service names for its registry.
 pub(in crate::api) fn stored_login(
     context: &Context,
@@ -134,12 +153,35 @@ pub(in crate::api) async fn pinned(
     before: Option<&ServiceSpec>,
     restart: bool,
 ) -> Result<ServiceSpec, Error> {
+    // A new leader may not have applied the latest push yet. The caller of an update has read the state already.
+    let state = if before.is_some() { context.store.view() } else { context.store.read().await? };
     let mut digests = Digests::default();
     loop {
-        digests.pin(&mut spec, before, restart, |name| stored_login(context, &context.store.view(), stack, name))?;
+        digests.pin(&state, &mut spec, before, restart, |name| stored_login(context, &state, stack, name))?;
         if digests.is_complete() {
             return Ok(spec);
         }
         digests.resolve(context).await;
     }
+}
+
+/// Returns when a majority of the managers holds the blobs that these changes add to services. A service whose blobs
+/// were lost can still be scaled or changed otherwise.
+pub(in crate::api) async fn require_blobs(context: &Context, changes: &[Change]) -> Result<(), Error> {
+    let Some(blobs) = &context.blobs else { return Ok(()) };
+    let (state, mut users) = (context.store.view(), BTreeMap::new());
+    for change in changes {
+        let Change::PutService { service, .. } = change else { continue };
+        let known = state.service(&service.id).into_iter().flat_map(|known| state.blobs_of(&known.spec.container));
+        let known: BTreeSet<_> = known.map(|(blob, _)| blob).collect();
+        let added = state.blobs_of(&service.spec.container).filter(|(blob, _)| !known.contains(blob));
+        users.extend(added.map(|(blob, source)| (blob, format!("{source} of {}", service.label()))));
+    }
+    let added = users.keys().cloned().collect();
+    blobs.confirm(&added).await.map_err(|error| match &error {
+        BlobError::Missing(blob) if users.contains_key(blob) => {
+            Error::Precondition(format!("{}: {error}", users[blob]))
+        }
+        _ => error.into(),
+    })
 }

@@ -82,6 +82,18 @@ fn any_service() -> impl Strategy<Value = Service> {
     })
 }
 
+fn image_change() -> impl Strategy<Value = ImageChange> {
+    let digest = (0..2).prop_map(|number| Digest::from_hex(&format!("{number:064}")).expect("a digest"));
+    prop_oneof![
+        (id("app:", 2), digest.clone()).prop_map(|(name, digest)| {
+            let content = ImageContent { blobs: [digest.clone()].into(), ..ImageContent::default() };
+            ImageChange::Put { name, digest, content }
+        }),
+        id("app:", 2).prop_map(ImageChange::Delete),
+        (digest, 0u64..100).prop_map(|(digest, seen)| ImageChange::Expire { digests: [digest].into(), seen }),
+    ]
+}
+
 /// Changes of objects that users and operators create.
 fn object_change() -> impl Strategy<Value = Change> {
     let sealed = || Sealed { key: String::new(), value: String::new() };
@@ -184,6 +196,7 @@ fn object_change() -> impl Strategy<Value = Change> {
             .prop_map(|(id, is_down)| Change::SetNodeDown { id: id.as_str().into(), is_down }),
         1 => (node_id.clone(), any::<bool>())
             .prop_map(|(id, supports_stacks)| Change::SetStackSupport { id: id.as_str().into(), supports_stacks }),
+        1 => image_change().prop_map(Change::Image),
         2 => prop::collection::vec("[sxvi][012]", 1..6).prop_map(Change::MarkApplied),
         1 => node_id.prop_map(|id| Change::DeleteNode { id: id.as_str().into() }),
     ]
@@ -367,6 +380,7 @@ fn kind_of(change: &Change) -> usize {
         Change::RebalanceService { .. } => 39,
         Change::RenameManager { .. } => 40,
         Change::EnrollNode { .. } => 41,
+        Change::Image(_) => 52,
         Change::MarkApplied(_) => 42,
         Change::SetStackSupport { .. } => 43,
         Change::RollBack(_) => 44,
@@ -394,7 +408,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..52).collect());
+    assert_eq!(kinds, (0..53).collect());
 }
 
 proptest! {

@@ -1,4 +1,4 @@
-//! Connections to the other managers, for Raft messages and for calls that are forwarded to the leader.
+//! Connections to the other managers, for Raft messages, for blobs, and for calls that are forwarded to the leader.
 
 use std::{
     collections::HashMap,
