@@ -67,6 +67,12 @@ pub(crate) enum Error {
     Pki(#[from] warren_pki::Error),
     #[error("{0}")]
     Usage(String),
+    #[error("{0}")]
+    Builder(String),
+    #[error("{0}")]
+    NoLocalImage(String),
+    #[error(transparent)]
+    Image(#[from] warren_image::Error),
     #[error("no ingress has a rule for {0}: requests get status 404, or a TLS error if the host has no certificate")]
     NoRule(String),
     #[error("no ingress forwards this TCP port")]
@@ -180,7 +186,7 @@ impl Error {
                 _ => 1,
             },
             Self::NotLocked | Self::Unhealthy => 1,
-            Self::NoSuchManager(_) | Self::NoRule(_) | Self::NoTcpIngress => 3,
+            Self::NoSuchManager(_) | Self::NoRule(_) | Self::NoTcpIngress | Self::NoLocalImage(_) => 3,
             Self::SeveralManagers(_) => 2,
             Self::NotEmpty { .. }
             | Self::NotReady { .. }
@@ -192,6 +198,8 @@ impl Error {
             | Self::Running { .. }
             | Self::NoExitCode { .. }
             | Self::Copy(_)
+            | Self::Builder(_)
+            | Self::Image(_)
             | Self::Io(_)
             | Self::File { .. }
             | Self::Json(_)

@@ -20,11 +20,24 @@ pub(crate) struct PlanArguments {
 
 impl PlanArguments {
     pub(crate) fn show(self, plan: &v1::Plan) -> Result<(), Error> {
+        self.show_with_notes(plan, |_| Vec::new())
+    }
+
+    /// Like [`Self::show`]. `notes` returns those of an object's effects that are printed also if it is no dry run.
+    pub(crate) fn show_with_notes(
+        self,
+        plan: &v1::Plan,
+        notes: impl Fn(&v1::PlannedObject) -> Vec<String>,
+    ) -> Result<(), Error> {
         if output::print_structured(self.format.format, plan)? {
             return Ok(());
         }
-        for line in plan.objects.iter().flat_map(|object| lines(object, self.dry_run)) {
-            say!("{}", printable(&line));
+        for object in &plan.objects {
+            let mut lines = lines(object, self.dry_run);
+            if !self.dry_run && object.action() != PlanAction::Keep {
+                lines.extend(notes(object).iter().map(|note| format!("  {note}")));
+            }
+            lines.iter().for_each(|line| say!("{}", printable(line)));
         }
         Ok(())
     }

@@ -134,7 +134,8 @@ pub(crate) struct Arguments {
     /// Name, ID or unique ID prefix
     #[arg(add = complete::services())]
     service: String,
-    /// Condition to wait for [default: ready, or ended if the restart policy is never or on-failure]
+    /// Condition to wait for [default: ready, or ended if the restart policy is never or on-failure and the readiness
+    /// is not `settled`]
     #[arg(long = "for", value_name = "WHAT")]
     until: Option<Until>,
     /// Timeout: a number of seconds, or 90s, 5m [default: no limit]
@@ -150,7 +151,10 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let service = service::get(client, &arguments.service).await?;
     let policy = service.spec.as_ref().and_then(|spec| spec.restart).unwrap_or_default();
     let may_end = matches!(policy.condition(), RestartCondition::Never | RestartCondition::OnFailure);
-    let until = arguments.until.unwrap_or(if may_end { Until::Ended } else { Until::Ready });
+    // A service from a Compose file is meant to keep running, whatever its restart policy.
+    let container = service.spec.as_ref().and_then(|spec| spec.container.as_ref());
+    let is_server = container.is_some_and(|it| it.readiness() == v1::ReadinessCondition::Settled);
+    let until = arguments.until.unwrap_or(if may_end && !is_server { Until::Ended } else { Until::Ready });
     let timeout = arguments.timeout.map(Duration::from_secs);
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     match until {
@@ -272,6 +276,16 @@ async fn container_ends(
         }
         tokio::time::sleep(RETRY).await;
     }
+}
+
+/// Waits until the containers are removed of the services and jobs that a plan has deleted.
+pub(crate) async fn removed(client: &ClientArguments, plan: &v1::Plan, wait: RemovalArguments) -> Result<(), Error> {
+    let deadline = Instant::now() + Duration::from_secs(wait.timeout);
+    let mut follower = retry_while_unavailable(Some(deadline), async || Follower::start(client, "").await).await?;
+    let objects = plan.objects.iter().filter(|it| matches!(it.kind(), ObjectKind::Service | ObjectKind::Job));
+    let deleted: BTreeSet<_> = objects.filter(|it| it.action() != PlanAction::Keep).map(|it| &it.name).collect();
+    follower.containers.retain(|_, container| deleted.contains(&container.service_name));
+    gone(client, vec![(format!("stack {}", client.stack()), follower)], wait).await
 }
 
 /// Waits for all of these services at once until their containers are removed.
