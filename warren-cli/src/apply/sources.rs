@@ -80,6 +80,10 @@ fn read(files: &[PathBuf], purpose: Purpose) -> Result<Vec<Source>, Error> {
         let bytes = input::read(file, bytes_left).map_err(failed)?;
         bytes_left -= bytes.len();
         let text = warren_input::decode(&bytes).map_err(|error| failed(error.into()))?;
+        if is_compose_file(&text) {
+            let (file, command) = (file.display(), if purpose == Purpose::Delete { "down" } else { "up" });
+            return Err(Error::Usage(format!("{file} is a Compose file: use `warren compose {command} -f {file}`")));
+        }
         // As a failed template leaves it.
         if purpose == Purpose::Prune && documents(&text).next().is_none() && files.len() > 1 {
             return Err(Error::Usage(format!(
@@ -102,6 +106,12 @@ fn read(files: &[PathBuf], purpose: Purpose) -> Result<Vec<Source>, Error> {
         return Err(Error::Usage(format!("nothing to {verb}: the files given with -f contain no YAML document")));
     }
     Ok(sources)
+}
+
+/// Returns whether a text has the top-level keys of a Compose file, and is no manifest.
+fn is_compose_file(text: &str) -> bool {
+    let has = |key| text.lines().any(|line| line.starts_with(key));
+    (has("services:") || has("include:")) && !has("apiVersion:") && !has("kind:") && !has("{")
 }
 
 /// Adds the manifests of a directory to `files`, sorted by name.
