@@ -1,70 +1,37 @@
-//! `warren image ...`: works on this node's containerd, not on the cluster.
+//! `warren image ...`: the images that were pushed to the cluster, and those of this node.
 
-use std::{io::IsTerminal as _, path::PathBuf};
+#[cfg(feature = "node")]
+mod local;
+mod push;
 
 use clap::{Args, Subcommand};
-use warren_agent::runtime::{self, Containerd, ImageRequest, Images};
-use warren_proto::v1::PullPolicy;
-use warren_registry::{Credentials, Registries, cli::RegistryArguments};
-use warren_spec::ImageName;
+use warren_proto::v1;
 
 use crate::{
-    error::{Error, NodeError},
-    output::{self, FormatArguments, say},
+    client::ClientArguments,
+    error::Error,
+    filter::ListArguments,
+    objects::{image, request_id},
+    output::{self, say},
+    stats::bytes,
 };
-
-#[derive(Args, Debug)]
-pub(crate) struct Daemon {
-    /// containerd socket.
-    #[arg(long, env = "WARREN_CONTAINERD_SOCKET", default_value = "/run/containerd/containerd.sock")]
-    containerd_socket: PathBuf,
-    /// containerd namespace.
-    #[arg(long, env = "WARREN_CONTAINERD_NAMESPACE", default_value = "warren")]
-    containerd_namespace: String,
-}
-
-impl Daemon {
-    async fn connect(&self) -> Result<Containerd, Error> {
-        Ok(runtime::connect(&self.containerd_socket, &self.containerd_namespace).await?)
-    }
-
-    async fn images(&self, registries: &RegistryArguments) -> Result<Images, Error> {
-        let registries = Registries::new(registries.options()).map_err(runtime::Error::from)?;
-        Ok(Images::new(self.connect().await?, registries))
-    }
-}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Import images from an OCI or Docker archive.
-    Import {
-        /// Tar file, optionally compressed with gzip or zstd; - is standard input.
-        file: PathBuf,
-        /// Name of the image, if the archive has only one [default: the name in the archive]
-        #[arg(long)]
-        name: Option<String>,
-        #[command(flatten)]
-        daemon: Daemon,
-    },
-    /// Pull an image from its registry.
-    Pull {
-        /// Image name, with a tag or digest.
-        image: String,
-        /// File with registry credentials: user:password, or a Docker config.json.
-        #[arg(long, value_name = "FILE")]
-        credentials: Option<PathBuf>,
-        #[command(flatten)]
-        registries: RegistryArguments,
-        #[command(flatten)]
-        daemon: Daemon,
-    },
+    /// Push an image to the cluster, whose nodes then need no registry for it.
+    ///
+    /// Only the layers that the managers lack are sent. An interrupted push resumes where it stopped.
+    Push(push::PushArguments),
+    #[cfg(feature = "node")]
+    #[command(flatten)]
+    Local(local::LocalCommand),
     /// List images.
     #[command(alias = "list")]
     Ls {
         #[command(flatten)]
-        daemon: Daemon,
+        scope: ImageScope,
         #[command(flatten)]
-        format: FormatArguments,
+        list: ListArguments,
     },
     /// Remove images by name; layers that containers use stay.
     Rm {
@@ -72,82 +39,54 @@ pub(crate) enum Command {
         #[arg(required = true)]
         images: Vec<String>,
         #[command(flatten)]
-        daemon: Daemon,
+        scope: ImageScope,
     },
 }
 
-fn parse(name: &str) -> Result<ImageName, Error> {
-    name.parse().map_err(|error: warren_spec::InvalidImageName| Error::Usage(error.to_string()))
+#[derive(Args, Debug)]
+pub(crate) struct ImageScope {
+    /// Use the images that were pushed to the cluster, instead of this node's.
+    #[arg(long, required = cfg!(not(feature = "node")))]
+    cluster: bool,
+    #[cfg(feature = "node")]
+    #[command(flatten)]
+    daemon: local::Daemon,
 }
 
-pub(crate) async fn run(command: Command) -> Result<(), Error> {
+pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
     match command {
-        Command::Import { file, name, daemon } => {
-            let name = name.as_deref().map(parse).transpose()?;
-            // Checked before connecting to containerd: a misspelt path is the more likely error.
-            if file.as_os_str() != "-" {
-                std::fs::metadata(&file).map_err(|error| Error::File { path: file.clone(), source: error })?;
-            }
-            for image in runtime::import(&daemon.connect().await?, &file, name.as_ref()).await? {
-                say!("{image}");
-            }
-            Ok(())
-        }
-        Command::Pull { image, credentials, registries, daemon } => {
-            let name = parse(&image)?;
-            let credentials = match credentials {
-                Some(path) => {
-                    let bytes = crate::input::read(&path, warren_input::MAX_FILE)
-                        .map_err(|error| Error::File { path, source: error })?;
-                    Credentials::parse(&bytes, &name).map_err(runtime::Error::from)?
-                }
-                None => Credentials::Anonymous,
-            };
-            let images = daemon.images(&registries).await?;
-            let wanted =
-                ImageRequest { name, digest: None, policy: PullPolicy::Always, credentials, is_restart: false };
-            let shown = std::io::stderr().is_terminal();
-            let pulled = images
-                .ensure(&wanted, |come, all| {
-                    if shown && all > 0 {
-                        eprint!("\r{:.1} of {:.1} MB ", come as f64 / 1e6, all as f64 / 1e6);
-                    }
-                })
-                .await;
-            if shown {
-                eprint!("\r");
-            }
-            say!("{} {}", wanted.name, pulled?.target());
-            Ok(())
-        }
-        Command::Ls { daemon, format } => {
-            let images = daemon.images(&RegistryArguments::default()).await?.all().await?;
-            let entry = |(name, digest): &(String, String)| serde_json::json!({"name": name, "digest": digest});
-            if output::print_structured(format.format, &images.iter().map(entry).collect::<Vec<_>>())? {
-                return Ok(());
-            }
-            output::table(["NAME", "DIGEST"], images.into_iter().map(|(name, digest)| [name, digest]));
-            Ok(())
-        }
-        Command::Rm { images, daemon } => {
-            let here = daemon.images(&RegistryArguments::default()).await?;
-            let mut outcome = Ok(());
-            for image in images {
-                // Tries the name as given, then the full name that it stands for.
-                let mut removed = here.remove(&image).await;
-                if let (Err(runtime::Error::NoSuchImage(_)), Ok(name)) = (&removed, parse(&image)) {
-                    let whole = here.remove(&name.to_string()).await;
-                    removed = whole.map_err(|_| runtime::Error::NoSuchImage(image.clone()));
-                }
-                if removed.is_ok() {
-                    say!("{image} removed");
-                }
-                outcome = outcome.and(removed.map_err(|error| match error {
-                    runtime::Error::NoSuchImage(name) => NodeError::NoImage(name),
-                    error => error.into(),
-                }));
-            }
-            Ok(outcome?)
-        }
+        Command::Push(arguments) => push::run(arguments, client).await,
+        #[cfg(feature = "node")]
+        Command::Local(command) => local::run(command).await,
+        #[cfg(feature = "node")]
+        Command::Ls { scope, list } if !scope.cluster => local::list(&scope.daemon, &list).await,
+        #[cfg(feature = "node")]
+        Command::Rm { images, scope } if !scope.cluster => local::remove(&scope.daemon, images).await,
+        Command::Ls { list, .. } => list_pushed(client, &list).await,
+        Command::Rm { images, .. } => remove_pushed(client, images).await,
     }
+}
+
+async fn list_pushed(client: &ClientArguments, list: &ListArguments) -> Result<(), Error> {
+    let images = list.apply(image::list(client).await?)?;
+    if output::print_structured(list.format(), &images)? {
+        return Ok(());
+    }
+    let rows = images.into_iter().map(|image| {
+        let digest = image.digest.trim_start_matches("sha256:").chars().take(12).collect();
+        let architectures = output::joined(&image.architectures, ", ");
+        [image.name, digest, architectures, bytes(image.size_bytes), output::ago(image.pushed_at.as_ref())]
+    });
+    output::table(["NAME", "DIGEST", "ARCHITECTURES", "SIZE", "PUSHED"], rows);
+    Ok(())
+}
+
+async fn remove_pushed(client: &ClientArguments, names: Vec<String>) -> Result<(), Error> {
+    let mut api = client.images().await?;
+    let mut outcomes = Vec::new();
+    for name in names {
+        let removed = api.delete_image(v1::DeleteImageRequest { name: name.clone(), request_id: request_id() }).await;
+        outcomes.push(removed.map(|_| say!("{name} removed")).map_err(image::refused));
+    }
+    Error::all(outcomes)
 }

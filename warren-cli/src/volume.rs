@@ -1,7 +1,6 @@
 //! `warren volume ...`
 
 mod destination;
-mod progress;
 mod transfer;
 
 use std::path::PathBuf;

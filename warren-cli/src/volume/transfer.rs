@@ -17,12 +17,13 @@ use warren_proto::v1::{
     self, backup_volume_response as backup, move_volume_response as moving, restore_volume_request as restore,
 };
 
-use super::{destination::BackupDestination, progress::TransferMeter};
+use super::destination::BackupDestination;
 use crate::{
     client::ClientArguments,
     error::Error,
     objects::{request_id, stack::refused},
     output::{self, say},
+    progress::TransferMeter,
     stats::bytes,
     terminal,
 };

@@ -1,0 +1,39 @@
+//! When a push is tried again.
+
+use std::time::Duration;
+
+use tonic::Code;
+
+use crate::{error::Error, output};
+
+/// Retries in a row without progress. They take at least half a minute, which covers an election and a restart.
+const MAX_RETRIES: u32 = 20;
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(2);
+
+/// A series of failed attempts.
+#[derive(Debug, Default)]
+pub(super) struct Retries {
+    count: u32,
+}
+
+impl Retries {
+    /// Waits for the next attempt, or returns the error if there is none.
+    pub(super) async fn wait(&mut self, error: Error) -> Result<(), Error> {
+        if !is_interruption(&error) || self.count == MAX_RETRIES {
+            return Err(error);
+        }
+        if self.count == 0 {
+            let why = if let Error::Broken { why } = error { why } else { error.to_string() };
+            output::warn(&format!("the push was interrupted, retrying: {why}"));
+        }
+        tokio::time::sleep(MAX_BACKOFF.min(MIN_BACKOFF * (1 << self.count))).await;
+        self.count += 1;
+        Ok(())
+    }
+}
+
+fn is_interruption(error: &Error) -> bool {
+    // The leader lacks the bytes before the offset, or has found them damaged.
+    error.is_transient() || matches!(error, Error::Refused(status) if status.code() == Code::Aborted)
+}
