@@ -118,6 +118,16 @@ impl Facts {
         self.deployed_service(service)?.container.as_ref()
     }
 
+    /// Whether a service has the files of a path like `./site`.
+    pub(crate) fn has_deployed_files(&self, path: &str) -> bool {
+        self.deployed.iter().any(|object| match &object.spec {
+            Some(Spec::Service(v1::ServiceSpec { container: Some(container), .. })) => {
+                container.mounts.iter().any(|mount| mount.r#type() == v1::MountType::Files && mount.source == path)
+            }
+            _ => false,
+        })
+    }
+
     pub(crate) fn deployed_volumes(&self) -> impl Iterator<Item = &v1::CreateVolumeRequest> {
         self.deployed.iter().filter_map(|object| match &object.spec {
             Some(Spec::Volume(volume)) => Some(volume),

@@ -160,6 +160,6 @@ impl<'a> Field<'a> {
         let text = self.text(path)?;
         let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
         let meaning = choices.iter().find(|(word, _)| *word == text).map(|(_, meaning)| *meaning);
-        self.get(path)?.require(meaning, &format!("{text:?} is not supported: use one of {}", words.join(", ")))
+        self.get(path)?.require(meaning, &format!("{text:?} is not supported: use {}", words.join(" or ")))
     }
 }

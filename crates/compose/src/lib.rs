@@ -26,6 +26,6 @@ mod translate;
 mod volumes;
 
 pub use facts::{Build, BuildSecret, Facts, Needs, Source};
-pub use names::{PROJECT_LABEL, SERVICE_LABEL, service_names, stack_name};
+pub use names::{PROJECT_LABEL, SERVICE_LABEL, stack_name};
 pub use report::{Diagnostic, Note, Origin, Translation};
-pub use translate::{needs, translate};
+pub use translate::{external_objects, needs, translate};

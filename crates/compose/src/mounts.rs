@@ -22,6 +22,7 @@ const AS_FILES: &str = "x-warren.files";
 struct PathUsage {
     as_volume: bool,
     as_files: bool,
+    is_written: bool,
     /// A directory above it that is mounted too.
     parent: Option<String>,
     /// The paths in it that other mounts hide wherever it is mounted.
@@ -81,6 +82,9 @@ fn mount(context: &mut Context<'_>, draft: &mut Draft<'_>, field: &Field<'_>) ->
     let (source, target, read_only) = (field.text("source"), target(field), field.is_true("read_only"));
     let mount = match (field.choice("type", &TYPES)?, source) {
         (MountType::Volume, Some(key)) => new_mount(MountType::Volume, volumes::named(context, &key, field)?),
+        (MountType::Volume, None) if target.contains(':') => {
+            field.require(None, "Compose reads a single letter as a Windows drive: give the volume a longer name")?
+        }
         (MountType::Volume, None) => anonymous(context, draft, &target, field)?,
         (MountType::Bind, source) => bind(context, draft, field, &field.require(source, "has no source")?)?,
         _ => v1::Mount {
@@ -118,13 +122,14 @@ fn project_mount(
     path: &Path,
 ) -> Option<v1::Mount> {
     let shown = relative(path, &context.project.directory);
-    let PathUsage { as_volume, as_files, parent, covered } = usage(context, path);
+    let PathUsage { as_volume, as_files, is_written, parent, covered } = usage(context, path);
     if !as_volume {
         context.needs.sources.insert(path.to_owned(), covered.unwrap_or_default());
     }
     let name = volumes::directory_name(&shown);
     let is_deployed = context.facts.deployed_volume(&name).is_some();
-    let stays = is_deployed && !as_files;
+    let had_files = context.facts.has_deployed_files(&shown);
+    let stays = is_deployed && is_written && !as_files && !had_files;
     let refuse = |why: String| field.require(None, &why);
     let reason = match context.facts.sources.get(path) {
         _ if as_volume && as_files => return refuse(format!("is in both {AS_VOLUME} and {AS_FILES}: choose one")),
@@ -134,12 +139,15 @@ fn project_mount(
             field.warn(format!("{shown} is deployed as volume {name}, so its content here is not sent: {advice}"));
             "as before"
         }
-        Some(Source::File { digest } | Source::Directory { digest }) => {
-            if is_deployed {
+        Some(source @ (Source::File { digest } | Source::Directory { digest })) => {
+            if is_deployed && !had_files {
                 draft.notes.push(format!("mounts {shown} instead of volume {name}, which keeps its data"));
             }
             if !field.is_true("read_only") {
                 draft.notes.push(format!("gets a copy of {shown}: what a container writes there is lost when it ends"));
+                if !as_files && matches!(source, Source::Directory { .. }) {
+                    warn_if_data(context, draft, field);
+                }
             }
             context.output.blobs.insert(digest.clone());
             return Some(v1::Mount { digest: digest.clone(), ..new_mount(MountType::Files, shown) });
@@ -148,6 +156,10 @@ fn project_mount(
         None => return refuse(format!("{shown} was not read")),
         Some(Source::Empty | Source::Absent) if as_files => {
             return refuse(format!("{shown} has no files: add some, or remove it from {AS_FILES}"));
+        }
+        Some(Source::Empty | Source::Absent) if had_files => {
+            let advice = format!("restore them, or add {} to {AS_VOLUME}", target(field));
+            return refuse(format!("{shown} is deployed with files, but has none here: {advice}"));
         }
         Some(Source::Absent) if !stays && field.boolean("bind.create_host_path") == Some(false) => {
             return refuse(format!("{shown} does not exist, and create_host_path is false: create it"));
@@ -169,6 +181,18 @@ fn project_mount(
     Some(new_mount(MountType::Volume, volumes::directory(context, &shown, field)))
 }
 
+/// Warns if a writable copy is mounted where the image keeps its data.
+fn warn_if_data(context: &Context<'_>, draft: &Draft<'_>, field: &Field<'_>) {
+    let target = target(field);
+    let mut declared = context.facts.image(&draft.container.image).into_iter().flat_map(|image| &image.volumes);
+    if declared.any(|volume| warren_spec::inside(&target, &clean_path(volume))) {
+        field.warn(format!(
+            "the image keeps data in {target}, but changes to this copy are lost when the container ends: add \
+             {target} to {AS_VOLUME} to keep them, or to {AS_FILES} to confirm"
+        ));
+    }
+}
+
 fn usage(context: &Context<'_>, path: &Path) -> PathUsage {
     let mut usage = PathUsage::default();
     for (_, service) in context.all_services() {
@@ -178,6 +202,7 @@ fn usage(context: &Context<'_>, path: &Path) -> PathUsage {
                 let is_in = |key| service.items(key).iter().any(|listed| is_named_by(mount, listed));
                 usage.as_volume |= is_in(AS_VOLUME);
                 usage.as_files |= is_in(AS_FILES);
+                usage.is_written |= !mount.is_true("read_only");
                 let prefix = format!("{}/", target(mount));
                 let below = mounts.iter().filter_map(|other| target(other).strip_prefix(&prefix).map(PathBuf::from));
                 usage.covered =

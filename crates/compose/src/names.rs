@@ -26,8 +26,7 @@ pub fn stack_name(project_name: &str) -> Stack {
 }
 
 /// Returns Warren's name for each service. Those of inactive profiles count, so that a profile renames nothing.
-#[must_use]
-pub fn service_names(project: &Project) -> BTreeMap<String, String> {
+pub(crate) fn service_names(project: &Project) -> BTreeMap<String, String> {
     let disabled = project.disabled.keys().map(String::as_str);
     let all = project.services().map(|(name, _)| name).chain(disabled);
     let wanted: Vec<_> = all.map(|name| (name, slug(name))).collect();

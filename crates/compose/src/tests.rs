@@ -87,6 +87,7 @@ fn what_cannot_work_or_would_be_widened_is_refused() {
         ("restart: sometimes", "restart"),
         ("network_mode: 'container:other'", "network_mode"),
         ("security_opt: ['seccomp:strict.json']", "security_opt[0]"),
+        ("volumes: ['d:/data']", "volumes[0]"),
         ("tmpfs: ['/run:size=much']", "tmpfs[0]"),
         ("volumes: [{type: volume, target: /a, volume: {subpath: b}}]", "volumes[0].volume.subpath"),
         ("x-warren: shop.example.com", "x-warren"),

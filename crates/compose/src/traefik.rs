@@ -110,7 +110,7 @@ impl<'a> Labels<'a> {
                 | ["http", "middlewares", _, "redirectscheme", ..]
                 | ["http", "services", _, "loadbalancer", "server", "port"] => None,
                 _ => {
-                    unused.push(label);
+                    unused.push(label.clone());
                     None
                 }
             };

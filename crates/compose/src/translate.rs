@@ -77,7 +77,18 @@ pub fn needs(project: &Project) -> Needs {
 /// Translates a project. It continues after a refusal, to report all of them.
 #[must_use]
 pub fn translate(project: &Project, facts: &Facts) -> Translation {
-    run(project, facts).1
+    let (_, mut translation) = run(project, facts);
+    if !translation.refusals.is_empty() {
+        translation.objects.clear();
+    }
+    translation
+}
+
+/// Returns the volumes, secrets and configs that a project uses but does not own, even if it cannot be deployed.
+#[must_use]
+pub fn external_objects(project: &Project) -> Vec<v1::ObjectName> {
+    let specs = run(project, &Facts::default()).1.objects.into_iter().filter_map(|object| object.spec);
+    specs.filter(|spec| matches!(spec, Spec::External(_))).map(|spec| spec.name()).collect()
 }
 
 fn run(project: &Project, facts: &Facts) -> (Needs, Translation) {
@@ -90,9 +101,6 @@ fn run(project: &Project, facts: &Facts) -> (Needs, Translation) {
     let Context { needs, mut output, .. } = context;
     output.warnings.extend(journal.warnings.take());
     output.refusals.extend(journal.refusals.take());
-    if !output.refusals.is_empty() {
-        output.objects.clear();
-    }
     (needs, output)
 }
 

@@ -44,6 +44,10 @@ pub(crate) fn named(context: &mut Context<'_>, key: &str, user: &Field<'_>) -> O
 /// Returns the options of the driver `local`. Docker passes them to mount(2), for which a bind is not a type.
 fn options(definition: &Field<'_>) -> BTreeMap<String, String> {
     let mut options = definition.text_map("driver_opts");
+    if let Some(size) = definition.get("driver_opts.size") {
+        size.ignore("volumes have no quota");
+        options.remove("size");
+    }
     let flags = options.get("o").cloned().unwrap_or_default();
     let (binds, others): (Vec<_>, Vec<_>) = flags.split(',').partition(|flag| matches!(*flag, "bind" | "rbind"));
     if !binds.is_empty() {

@@ -300,7 +300,11 @@ const NETWORK: &[Row] = &[
 const VOLUME: &[Row] = &[
     ("name", Implicit, "its name in the stack. Default: its key. Stacks share no volumes"),
     ("external", Translated, "it must exist in the stack"),
-    ("driver driver_opts", Translated, "`local`, also for NFS, tmpfs and binds; others are refused"),
+    (
+        "driver driver_opts",
+        Translated,
+        "`local`, also for NFS, tmpfs and binds; others are refused. `size` gives a warning",
+    ),
     ("labels", Translated, "set when it is created"),
 ];
 

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::{service_names, stack_name};
+use crate::names::{service_names, stack_name};
 
 #[test]
 fn a_renamed_service_is_reached_by_all_its_names() {

@@ -84,16 +84,16 @@ fn replicas_neither_share_an_anonymous_volume_nor_lose_it_silently() {
 #[test]
 fn named_volumes_are_defined_once() {
     let translation = accepted(&project(
-        "volumes: {a: {driver_opts: {type: none, o: bind, device: /mnt/a/}}, b: {external: true, name: old}}
+        "volumes: {own: {driver_opts: {type: none, o: bind, size: 1g, device: /mnt/a/}}, other: {external: true, name: old}}
 services:
-  db: {image: db, volumes: ['a:/a', 'b:/b']}
+  db: {image: db, volumes: ['own:/a', 'other:/b']}
   web: {image: app, volumes_from: ['db:ro']}",
     ));
     let [Spec::Volume(a), Spec::External(_), _, _] = Vec::from_iter(specs(&translation))[..] else {
         panic!("{:?}", translation.objects);
     };
     assert_eq!(a.driver_options, [("type".into(), "bind".into()), ("device".into(), "/mnt/a".into())].into());
-    assert_eq!(mounts(&translation), [(Volume, "a"), (Volume, "old")]);
+    assert_eq!(mounts(&translation), [(Volume, "own"), (Volume, "old")]);
     assert!(container(&translation, "web").mounts.iter().all(|mount| mount.read_only));
 }
 
@@ -112,4 +112,31 @@ services: {web: {image: app, configs: [site], secrets: [key, {source: key, targe
     let values = specs(&translation).filter_map(|it| if let Spec::Secret(it) = it { Some(&it.data[..]) } else { None });
     assert_eq!(Vec::from_iter(values), [&b"value"[..], b"text"]);
     assert_eq!(keys(&translate(&project, &facts(Err("no such file".into()))).refusals), ["secrets.key.file"]);
+}
+
+#[test]
+fn read_only_files_travel_once_they_exist_and_must_not_vanish() {
+    let project = web("volumes: ['./data:/data:ro']");
+    let first = accepted_with(&project, &data(Source::Empty, &[]));
+    let second = accepted_with(&project, &data(filled(), &first.objects));
+    assert_eq!(mounts(&second), [(Files, "./data")]);
+    assert_eq!(keys(&translate(&project, &data(Source::Absent, &second.objects)).refusals), ["volumes[0]"]);
+}
+
+#[test]
+fn a_writable_copy_of_the_images_data_is_warned_about() {
+    let facts = Facts { images: image_with_volume().images, ..data(filled(), &[]) };
+    let warnings = |text| accepted_with(&web(text), &facts).warnings.len();
+    assert_eq!(warnings("volumes: ['./data:/data/db']"), 1);
+    assert_eq!(warnings("volumes: ['./data:/data'], x-warren: {files: [/data]}"), 0);
+    assert_eq!(warnings("volumes: ['./data:/app']"), 0);
+}
+
+#[test]
+fn a_refused_project_still_names_its_external_objects() {
+    let project = project(
+        "volumes: {own: {}, other: {external: true, name: old}}
+services: {web: {image: app, gpus: all, volumes: ['own:/a', 'other:/b']}}",
+    );
+    assert_eq!(crate::external_objects(&project), [v1::ObjectName::new(v1::ObjectKind::Volume, "old")]);
 }
