@@ -88,7 +88,11 @@ fn spec(name: &str, replicas: i64) -> v1::ServiceSpec {
     v1::ServiceSpec {
         name: name.to_owned(),
         mode: Some(Mode::Replicated(v1::Replicated { replicas })),
-        container: Some(v1::ContainerSpec { image: "demo".to_owned(), ..Default::default() }),
+        container: Some(v1::ContainerSpec {
+            image: "demo".to_owned(),
+            pull_policy: v1::PullPolicy::Never.into(),
+            ..Default::default()
+        }),
         ..Default::default()
     }
 }
@@ -633,6 +637,13 @@ async fn a_volume_transfer_names_an_agent_that_is_too_old() {
 async fn a_service_is_listed_before_its_containers_are_assigned() {
     let manager = Manager::start().await;
     let mut agent = Agent::connect(&manager, "node1").await;
+    let sender = agent.sender.clone();
+    tokio::spawn(async move {
+        let message = Some(agent_message::Message::Heartbeat(v1::Heartbeat::default()));
+        while sender.send(v1::AgentMessage { message: message.clone() }).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    });
     let mut listed = Vec::new();
     for name in (0..10).map(|i| format!("web{i}")) {
         manager.create(&name, 1).await;
