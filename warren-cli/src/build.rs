@@ -14,7 +14,7 @@ use crate::{
     client::ClientArguments,
     error::Error,
     objects::image::parse_name,
-    output::printable,
+    output::{printable, warn},
     push::{self, Engine, PlannedImage},
 };
 
@@ -64,7 +64,14 @@ pub(crate) async fn build(
         let exported = engine.export(&own_tag, &name).await;
         // A tag that is left over does no harm.
         let _ = engine.run(&["rmi", &own_tag]).await;
-        image.merge(exported?);
+        let built = exported?;
+        // Some versions of Podman and Buildah answer with another platform's image from their cache.
+        if let Some(wanted) = platform.split('/').nth(1).map(warren_spec::architecture)
+            && let Some(other) = built.platforms().find(|built| !built.runs_on(wanted))
+        {
+            warn(&format!("building {what} gave an image for {}: check FROM, or use --no-cache", other.architecture));
+        }
+        image.merge(built);
     }
     let (digest, _) = image.content();
     Ok(push::publish(client, &name.at(&digest), &image).await?.name)

@@ -47,6 +47,7 @@ struct PushAttempt<'a> {
 /// `what`. Interruptions are retried, with any manager.
 pub(crate) async fn upload(client: &ClientArguments, what: &str, blobs: &[Blob]) -> Result<(), Error> {
     let (mut retries, mut reached, mut left) = (Retries::default(), false, u64::MAX);
+    let mut concurrency = CONCURRENCY;
     loop {
         let outcome = async {
             let api = client.blobs().await?;
@@ -56,7 +57,7 @@ pub(crate) async fn upload(client: &ClientArguments, what: &str, blobs: &[Blob])
                 retries = Retries::default();
             }
             tokio::select! {
-                outcome = attempt.run(what, blobs.len()) => outcome,
+                outcome = attempt.run(what, blobs.len(), concurrency) => outcome,
                 error = renew(attempt.api.clone(), blobs) => Err(error),
             }
         };
@@ -64,6 +65,8 @@ pub(crate) async fn upload(client: &ClientArguments, what: &str, blobs: &[Blob])
             Err(error) if reached => retries.wait(error).await?,
             outcome => return outcome,
         }
+        // On a very slow link, blobs that share it might not complete one message before the next interruption.
+        concurrency = 1;
     }
 }
 
@@ -96,7 +99,7 @@ impl<'a> PushAttempt<'a> {
         self.missing.iter().fold(0, |sum, (blob, offset)| sum.saturating_add(blob.size.saturating_sub(*offset)))
     }
 
-    async fn run(&self, what: &str, all: usize) -> Result<(), Error> {
+    async fn run(&self, what: &str, all: usize, concurrency: usize) -> Result<(), Error> {
         if self.missing.is_empty() {
             return Ok(());
         }
@@ -107,7 +110,7 @@ impl<'a> PushAttempt<'a> {
         };
         eprintln!("pushing {what}: {} of {all} blobs, {}{resumed}", self.missing.len(), bytes(self.left()));
         let blobs = stream::iter(self.missing.iter().copied().map(Ok));
-        let mut sending = pin!(blobs.try_for_each_concurrent(CONCURRENCY, |(blob, offset)| self.send(blob, offset)));
+        let mut sending = pin!(blobs.try_for_each_concurrent(concurrency, |(blob, offset)| self.send(blob, offset)));
         let mut meter = TransferMeter::new(Some(self.left()));
         let is_terminal = io::stderr().is_terminal();
         let interval = if is_terminal { progress::INTERVAL } else { LOG_INTERVAL };
