@@ -15,7 +15,7 @@ const PROGRAMS: [&str; 6] =
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// Any of containers, hundred, network, names, observe, probes, ingress, packets, raft, scale, apply, scrapes,
-    /// agents, failover, updates, deployments, memory.
+    /// agents, failover, updates, deployments, push, memory.
     sections: Vec<String>,
 }
 

@@ -12,6 +12,7 @@ mod network;
 mod observe;
 mod peers;
 mod probes;
+mod push;
 mod scale;
 mod updates;
 
@@ -39,7 +40,7 @@ use warren_tests::{DnsServer, Transport, World, ask, image_name, until};
 fn main() {
     /// Name, function, and the programs that it needs.
     type Section = (&'static str, fn(), &'static [&'static str]);
-    const SECTIONS: [Section; 17] = [
+    const SECTIONS: [Section; 18] = [
         ("containers", containers, &["containerd", "runc"]),
         ("hundred", hundred::measure, &["containerd", "crun", "dockerd"]),
         ("network", network::measure, &["containerd", "iptables", "/usr/lib/cni/bridge"]),
@@ -56,6 +57,7 @@ fn main() {
         ("failover", failover::measure, &["containerd", "dockerd"]),
         ("updates", updates::measure, &["containerd", "dockerd", "docker-compose"]),
         ("deployments", deployments::measure, &["containerd", "dockerd"]),
+        ("push", push::measure, &["containerd", "skopeo", "docker-registry"]),
         ("memory", memory, &["containerd"]),
     ];
     let wanted: Vec<String> = std::env::args().skip(1).collect();
@@ -376,10 +378,14 @@ fn scrape(port: u16, accept: &str, encoding: &str) -> (Vec<u8>, f64) {
 }
 
 fn resident_mib(pid: u32) -> f64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let kib =
-        status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.trim().strip_suffix("kB")?.trim().parse().ok());
-    kib.map_or(f64::NAN, |kib: f64| kib / 1024.0)
+    memory_mib(pid, "VmRSS:").unwrap_or(f64::NAN)
+}
+
+/// Reads a field of a running process's status.
+fn memory_mib(pid: u32, field: &str) -> Option<f64> {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let kib = status.lines().find_map(|line| line.strip_prefix(field)?.trim().strip_suffix("kB")?.trim().parse().ok());
+    kib.map(|kib: f64| kib / 1024.0)
 }
 
 /// Measures the memory of an idle manager and an idle agent with three containers.

@@ -220,6 +220,7 @@ async fn manager(directory: &Path, id: u64, here: &Here) -> Core {
         founding: (id == 1).then(Founding::default),
     };
     let seams = Seams {
+        blobs: None,
         environment: Arc::new(System),
         storage: Arc::new(Files::new(directory.join(format!("m{id}")))),
         transport: Arc::new(here.clone()),

@@ -1,0 +1,101 @@
+//! Benchmark of `warren image push` to one manager, against `skopeo copy` to `docker-registry`. Both read the same OCI
+//! layout, whose layers neither compresses again, and both use TLS.
+
+use std::{
+    fs,
+    process::Command,
+    time::{Duration, Instant},
+};
+
+use warren_tests::{ImageLayout, Process, Registry, RegistryOptions, World, cluster::login_arguments, find};
+
+use crate::{SCRIPT, median, ms};
+
+const MB: u64 = 1_000_000;
+const NAME: &str = "localhost/web";
+const FIRST_PUSHES: usize = 3;
+/// Pushes of a changed layer after each first one.
+const CHANGES: usize = 5;
+
+pub(crate) fn measure() {
+    durations();
+    println!("peak resident memory in MiB, of a push and the start of its container");
+    println!("  {:42}  {:>8} {:>8} {:>8}", "", "client", "manager", "agent");
+    for size in [200, 800] {
+        let [client, manager, agent] = peaks(size * MB);
+        println!("  {:42}  {client:8.1} {manager:8.1} {agent:8.1}", format!("one layer of {size} MB"));
+    }
+    println!();
+}
+
+fn operator(world: &World) -> Command {
+    let mut command = World::binary("warren");
+    command.arg("--identity").arg(world.path("identity"));
+    command
+}
+
+fn log_in(world: &World) {
+    let invitation = world.warren(&["operator", "create", "bench"]).succeeded();
+    let _ = World::run(operator(world).args(login_arguments(&invitation))).succeeded();
+}
+
+fn timed(command: &mut Command) -> f64 {
+    // Neither waits for the disk to write what was there before.
+    rustix::fs::sync();
+    let began = Instant::now();
+    let _ = World::run(command).succeeded();
+    ms(began.elapsed())
+}
+
+fn durations() {
+    let mut world = World::empty("bench-push");
+    world.start_manager();
+    log_in(&world);
+    let registry = Registry::start(&world, "registry", RegistryOptions { tls: true, ..RegistryOptions::default() });
+    let push = |image: ImageLayout| {
+        let path = image.save(NAME);
+        let mut skopeo = Command::new(find("skopeo"));
+        skopeo.args(["copy", "--quiet", "--preserve-digests", "--dest-tls-verify=false"]);
+        skopeo.args([format!("oci:{path}"), format!("docker://{}/web", registry.host)]);
+        (timed(&mut skopeo), timed(operator(&world).args(["image", "push", &path])))
+    };
+    let demo = ImageLayout::new(&world);
+    push(demo.clone());
+    let (mut first, mut changed) = (Vec::new(), Vec::new());
+    for _ in 0..FIRST_PUSHES {
+        let base = demo.with_file("system", 120 * MB).with_file("runtime", 50 * MB).with_file("libraries", 30 * MB);
+        first.push(push(base.with_file("code", MB)));
+        changed.extend((0..CHANGES).map(|_| push(base.with_file("code", MB))));
+    }
+    for (what, samples) in [("for the first time", first), ("with a changed layer of 1 MB", changed)] {
+        println!("push an image of 200 MB {what}, median of {}, in turns", samples.len());
+        let (mut skopeo, mut warren): (Vec<_>, Vec<_>) = samples.into_iter().unzip();
+        let (skopeo, warren) = (median(&mut skopeo), median(&mut warren));
+        println!("  skopeo copy to docker-registry              {skopeo:8.1} ms");
+        println!("  warren image push                           {warren:8.1} ms   {:.2} of skopeo", warren / skopeo);
+    }
+}
+
+/// Returns the peak memory of client, manager and agent, each in a new process.
+fn peaks(size: u64) -> [f64; 3] {
+    let world = World::with_warren("bench-push");
+    log_in(&world);
+    let image = ImageLayout::new(&world).with_file("data", size);
+    let path = image.save(NAME);
+    let mut push = Process::start("push", operator(&world).args(["image", "push", &path]), world.directory.path());
+    let mut client = None;
+    while push.is_running() {
+        client = peak_mib(&push).or(client);
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    assert!(push.wait().success());
+    fs::remove_file(image.top_layer()).expect("writable");
+    let _ =
+        world.warren(&["service", "create", "web", "--image", NAME, "--wait", "--", "sh", "-c", SCRIPT]).succeeded();
+    let [manager, agent] = [&world.manager, &world.agent].map(|process| peak_mib(process.as_ref()?));
+    [client, manager, agent].map(|peak| peak.expect("it ran"))
+}
+
+fn peak_mib(process: &Process) -> Option<f64> {
+    crate::memory_mib(process.id(), "VmHWM:")
+}
