@@ -34,7 +34,9 @@ impl Base<'_> {
 
     pub(crate) fn resolve_service(self, service: &mut Node, reader: &mut Reader) -> Result<(), Error> {
         for pattern in ["env_file.*.path", "label_file.*", "develop.watch.*.path"] {
-            self.resolve_all(service, pattern, reader)?;
+            for path in service.find_mut(pattern).into_iter().filter(|path| path.as_str() != Some("")) {
+                self.resolve(path, reader)?;
+            }
         }
         for pattern in ["build.context", "build.additional_contexts.*"] {
             for context in service.find_mut(pattern) {

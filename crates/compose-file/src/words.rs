@@ -25,7 +25,7 @@ pub(crate) fn split(command: &str) -> Result<Words, &'static str> {
                     other => other,
                 };
             }
-            ('"' | '\'', _) if closing.is_none_or(|closing| closing == c) => {
+            ('"' | '\'', _) if !in_backticks && closing.is_none_or(|closing| closing == c) => {
                 closing = closing.xor(Some(c));
                 word.get_or_insert_default();
                 continue;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag};
+use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, StrInput, Tag};
 
 use crate::{
     error::{Error, Location},
@@ -12,11 +12,15 @@ use crate::{
     scalar,
 };
 
+/// How often [`repair`] may parse a file.
+const MAX_REPAIRS: usize = 64;
+
 /// Parses the documents of a file, except empty ones.
 pub(crate) fn parse(source: &Source, reader: &mut Reader) -> Result<Vec<Node>, Error> {
     // Compose's parser descends from libyaml.
     let options = granit_parser::options! { block_scalar_eof_without_line_feed: true };
-    let parser = Parser::new_from_str_with_options(&source.text, options);
+    let text = repair(source.text.clone());
+    let parser = Parser::new_from_str_with_options(&text, options);
     let mut builder = Builder { parser, source, reader, anchors: BTreeMap::new() };
     let mut documents = Vec::new();
     while let Some(document) = builder.node(0)? {
@@ -27,6 +31,20 @@ pub(crate) fn parse(source: &Source, reader: &mut Reader) -> Result<Vec<Node>, E
         }
     }
     Ok(documents)
+}
+
+/// Rewrites what Compose accepts although YAML forbids it: `[wget, -O, -]` and `"text"#comment`. No line moves.
+fn repair(mut text: String) -> String {
+    for _ in 0..MAX_REPAIRS {
+        let Some(error) = Parser::new_from_str(&text).find_map(Result::err) else { break };
+        let (at, valid) = match (error.kind(), text.char_indices().nth(error.marker().index())) {
+            (ErrorKind::PlainScalarStartsWithDashFlowIndicator, Some((at, '-'))) => (at, "'-'"),
+            (ErrorKind::CommentNotSeparated, Some((at, '#'))) => (at, " #"),
+            _ => break,
+        };
+        text.replace_range(at..=at, valid);
+    }
+    text
 }
 
 struct Builder<'a> {

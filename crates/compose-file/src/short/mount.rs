@@ -10,6 +10,10 @@ use crate::{
 /// `[SOURCE:]TARGET[:OPTIONS]`.
 pub(crate) fn mount(node: &Node, reader: &mut Reader) -> Result<Option<Value>, Error> {
     let Some(text) = node.as_str() else { return Ok(None) };
+    // Compose takes this for a target, even the `:` that two unset variables leave.
+    if matches!(text.len(), 1 | 2) {
+        return Ok(Some(node.map_here([("type", "volume".into()), ("target", text.into())])));
+    }
     let (source, target, options) = match sections(text).as_deref() {
         Some(&[target]) => ("", target, ""),
         Some(&[source, target]) => (source, target, ""),
