@@ -109,28 +109,29 @@ impl EtcFiles {
         let resolver = RESOLVER.to_string();
         let has_resolver =
             others.iter().any(|line| line.split_whitespace().take(2).eq(["nameserver", resolver.as_str()]));
-        if stack.is_default() || !(has_resolver || domains.clone().any(is_domain)) {
+        if stack.is_default() || !(has_resolver || domains.iter().copied().any(is_domain)) {
             return None;
         }
         let own = search_domain(stack, &self.domain);
-        let search: Vec<_> = [own.as_str()].into_iter().chain(domains.filter(|domain| !is_domain(domain))).collect();
+        let search: Vec<_> =
+            [own.as_str()].into_iter().chain(domains.into_iter().filter(|domain| !is_domain(domain))).collect();
         // The resolver takes this container for the node. The option keeps glibc from trying the bare name last.
         Some(format!("{}\nsearch {}\noptions no-tld-query\n", others.join("\n"), search.join(" ")))
     }
 }
 
 /// Returns the search domains of a `resolv.conf`, and its other lines.
-fn split_search(resolv_conf: &str) -> (impl Iterator<Item = &str> + Clone, Vec<&str>) {
+fn split_search(resolv_conf: &str) -> (Vec<&str>, Vec<&str>) {
     let is_search = |line: &&str| matches!(line.split_whitespace().next(), Some("search" | "domain"));
     let (searches, others): (Vec<_>, Vec<_>) = resolv_conf.lines().partition(is_search);
     let domains = searches.last().copied().unwrap_or_default().split_whitespace().skip(1);
-    (domains, others)
+    (domains.collect(), others)
 }
 
 /// Appends to the search domains of a `resolv.conf`. Returns `None` if it needs no change.
 fn searching_also(further: &[String], resolv_conf: &str) -> Option<String> {
     let (domains, others) = split_search(resolv_conf);
-    let search: Vec<_> = domains.chain(further.iter().map(String::as_str)).collect();
+    let search: Vec<_> = domains.into_iter().chain(further.iter().map(String::as_str)).collect();
     (!further.is_empty()).then(|| format!("{}\nsearch {}\n", others.join("\n"), search.join(" ")))
 }
 

@@ -22,9 +22,8 @@ pub(super) struct ImageDefaults {
     working_dir: Option<String>,
     #[serde(rename = "stopsignal")]
     stop_signal: Option<String>,
-    // Not typed: most services do not use these, and must run whatever they contain.
+    // Not typed: most services do not use it, and must run whatever it contains.
     healthcheck: Value,
-    shell: Value,
 }
 
 #[derive(Debug, Deserialize)]
@@ -37,9 +36,9 @@ enum CommandLine {
 impl ImageDefaults {
     /// Returns the image's `HEALTHCHECK`. What is missing or invalid is not set.
     pub(super) fn health_check(&self) -> v1::HealthCheck {
-        let words = |value: &Value| CommandLine::deserialize(value).map(CommandLine::words).unwrap_or_default();
-        let (test, shell) = (words(&self.healthcheck["test"]), words(&self.shell));
-        let shell = if shell.is_empty() { vec!["/bin/sh".to_owned(), "-c".to_owned()] } else { shell };
+        let test = Vec::<String>::deserialize(&self.healthcheck["test"]).unwrap_or_default();
+        // Docker does not pass the image's `SHELL` on to containers, so checks are written for this one.
+        let shell = ["/bin/sh", "-c"].map(str::to_owned);
         let command = match test.split_first().filter(|(_, command)| !command.is_empty()) {
             Some((kind, command)) if kind == "CMD" => Some(command.to_vec()),
             Some((kind, command)) if kind == "CMD-SHELL" => Some([shell.as_slice(), command].concat()),
@@ -109,17 +108,16 @@ mod tests {
     }
 
     #[test]
-    fn the_health_check_runs_in_the_images_shell() {
+    fn the_health_check_is_read_as_docker_reads_it() {
         let runs = |command: &[&str]| json!({ "image": { "command": command } });
-        for (check, shell, expected) in [
-            (json!({ "Test": ["CMD-SHELL", "a b"] }), Value::Null, runs(&["/bin/sh", "-c", "a b"])),
-            (json!({ "Test": ["CMD-SHELL", "a b"] }), json!(["bash", "-ec"]), runs(&["bash", "-ec", "a b"])),
-            (json!({ "Test": ["CMD", "a", "b"], "Interval": 30 }), json!(["bash"]), runs(&["a", "b"])),
-            (json!({ "Test": ["NONE"], "StartPeriod": 2_000_000_000 }), Value::Null, json!({ "startPeriod": "2s" })),
-            (json!({ "Test": ["CMD"], "Timeout": -1, "Retries": 2 }), Value::Null, json!({ "retries": 2 })),
-            (json!("none"), json!(1), json!({})),
+        for (check, expected) in [
+            (json!({ "Test": ["CMD-SHELL", "a b"] }), runs(&["/bin/sh", "-c", "a b"])),
+            (json!({ "Test": ["CMD", "a", "b"], "Interval": 30 }), runs(&["a", "b"])),
+            (json!({ "Test": ["NONE"], "StartPeriod": 2_000_000_000 }), json!({ "startPeriod": "2s" })),
+            (json!({ "Test": ["CMD"], "Timeout": -1, "Retries": 2 }), json!({ "retries": 2 })),
+            (json!("none"), json!({})),
         ] {
-            let config = json!({ "Healthcheck": check, "Shell": shell }).to_string();
+            let config = json!({ "Healthcheck": check, "Shell": ["bash", "-c"] }).to_string();
             assert_eq!(json!(parse::<ImageDefaults>(config.as_bytes()).expect("valid").health_check()), expected);
         }
     }
