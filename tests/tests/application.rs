@@ -33,10 +33,10 @@ const CLIENTS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// An image layer of programs with their shared libraries, and of other files.
-struct Layer(tar::Builder<Vec<u8>>, BTreeSet<PathBuf>);
+pub(crate) struct Layer(tar::Builder<Vec<u8>>, BTreeSet<PathBuf>);
 
 impl Layer {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let mut archive = tar::Builder::new(Vec::new());
         // containerd does not support sparse files in layers.
         archive.sparse(false);
@@ -44,7 +44,7 @@ impl Layer {
     }
 
     /// Adds a program with its libraries; `to` is its path in the image.
-    fn program(&mut self, from: &Path, to: &str) {
+    pub(crate) fn program(&mut self, from: &Path, to: &str) {
         let linked = Command::new("ldd").arg(from).output().expect("ldd");
         for line in String::from_utf8_lossy(&linked.stdout).lines() {
             let words = line.split_whitespace();
@@ -81,7 +81,7 @@ impl Layer {
         self.0.append_data(&mut header, relative(Path::new(path)), content.as_bytes()).expect("appended");
     }
 
-    fn finished(self) -> Vec<u8> {
+    pub(crate) fn finished(self) -> Vec<u8> {
         self.0.into_inner().expect("written")
     }
 }
@@ -91,7 +91,7 @@ fn relative(path: &Path) -> &Path {
 }
 
 /// The newest PostgreSQL on this machine: its directory of programs, and that of its shared files.
-fn postgres() -> (PathBuf, PathBuf) {
+pub(crate) fn postgres() -> (PathBuf, PathBuf) {
     let all = fs::read_dir("/usr/lib/postgresql").expect("postgresql is missing: run `cargo xtask setup --tests`");
     let newest = all.flatten().map(|entry| entry.file_name()).max().expect("a version");
     (Path::new("/usr/lib/postgresql").join(&newest), Path::new("/usr/share/postgresql").join(newest))

@@ -275,8 +275,8 @@ fn a_node_reports_why_its_ingress_fails() {
 }
 
 /// An ACME server that resolves all hosts to this machine.
-struct Acme {
-    api: u16,
+pub(crate) struct Acme {
+    pub(crate) api: u16,
     management: u16,
     /// Ports of the DNS server, and of the API that changes its records.
     dns: u16,
@@ -288,7 +288,7 @@ struct Acme {
 }
 
 impl Acme {
-    fn new(world: &World) -> Self {
+    pub(crate) fn new(world: &World) -> Self {
         let certificate = rcgen::generate_simple_self_signed(["localhost", "acme.example"].map(str::to_owned))
             .expect("a certificate");
         let authority = world.path("acme.pem").display().to_string();
@@ -298,7 +298,7 @@ impl Acme {
     }
 
     /// Builds the command of a manager that reaches the ACME server at `port`.
-    fn manager_command(&self, world: &World, port: u16) -> Command {
+    pub(crate) fn manager_command(&self, world: &World, port: u16) -> Command {
         let mut manager = world.manager_command();
         manager.args(["--acme-directory", &format!("https://localhost:{port}/dir"), "--acme-ca", &self.authority]);
         manager
@@ -306,7 +306,7 @@ impl Acme {
 
     /// Starts the server and its DNS server, and waits until it answers. Also returns the file with the certificate of
     /// its CA.
-    fn start(&self, world: &World, more_settings: serde_json::Value) -> ([Process; 2], String) {
+    pub(crate) fn start(&self, world: &World, more_settings: serde_json::Value) -> ([Process; 2], String) {
         let mut names = Command::new("pebble-challtestsrv");
         names.args(["-http01", "", "-https01", "", "-tlsalpn01", "", "-defaultIPv4", "127.0.0.1", "-defaultIPv6", ""]);
         let (dns, management) = (format!("127.0.0.1:{}", self.dns), format!("127.0.0.1:{}", self.names));
