@@ -48,10 +48,10 @@ pub(crate) fn pass_through(
     Ok(())
 }
 
-/// Replaces the `env_file` and `label_file` of the service at `key` with entries of `environment` and `labels`, whose
-/// own entries stay.
+/// Reads the `env_file` and `label_file` of the service at `key` into `environment` and `labels`, whose own entries
+/// stay. As in Compose, `env_file` is then removed, but `label_file` is not.
 pub(crate) fn inline(key: &str, service: &mut Node, reader: &mut Reader) -> Result<(), Error> {
-    let (env_files, label_files) = (service.remove("env_file"), service.remove("label_file"));
+    let env_files = service.remove("env_file");
     let (mut environment, mut labels) = (Assignments::new(), Assignments::new());
 
     let own = service.get("environment");
@@ -68,7 +68,7 @@ pub(crate) fn inline(key: &str, service: &mut Node, reader: &mut Reader) -> Resu
             Some(other) => return Err(other.expected("`raw`")).within("env_file.format").within(key),
         }
     }
-    for file in label_files.iter().flat_map(Node::items) {
+    for file in service.items_of("label_file") {
         let source = reader.read(Path::new(file.require_str()?), Some(&file.location));
         dotenv::parse(&source.within("label_file").within(key)?, &|_| None, &mut labels, reader)?;
     }
