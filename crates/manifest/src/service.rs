@@ -44,6 +44,10 @@ macro_rules! workload {
                 command: Option<Vec<String>> => container.command,
                 /// Replaces the image's command.
                 args: Option<Vec<String>> => container.args,
+                /// Whether the image's entrypoint is ignored although there is no `command`.
+                no_entrypoint: Option<bool> => container.no_entrypoint,
+                /// Whether standard input stays open.
+                stdin_open: Option<bool> => container.stdin_open,
                 /// Environment variables, as `{PORT: 80}`, `[{name: PORT, value: 80}]` or `["PORT=80"]`.
                 env: Option<Env> => container.env,
                 /// Labels of the containers.
@@ -52,6 +56,8 @@ macro_rules! workload {
                 working_dir: Option<String> => container.working_dir,
                 /// `USER` or `USER:GROUP`, by name or ID. Default: the image's.
                 user: Option<String> => container.user,
+                /// Further groups of the user, by name or ID.
+                groups: Option<Vec<String>> => container.groups,
                 /// Default: the first 12 characters of the container's ID.
                 hostname: Option<String> => container.hostname,
                 /// Whether the root file system is read-only.
@@ -78,6 +84,18 @@ macro_rules! workload {
                 stop_timeout: Option<Duration> => container.stop_timeout,
                 /// Default: `cluster`, where each container has its own address.
                 network: Option<Network> => container.network,
+                /// With `network: none`, a service in `dependsOn` whose network namespace the container joins.
+                network_of: Option<String> => container.network_of,
+                /// Services of a stack can connect to each other if they share a network. Default: `[default]`.
+                networks: Option<Vec<String>> => networks,
+                /// Whether containers cannot connect to addresses outside the cluster's network.
+                internal: Option<bool> => internal,
+                /// Entries for /etc/hosts, like `db=192.0.2.7` or `node=host-gateway`.
+                extra_hosts: Option<Vec<String>> => container.extra_hosts,
+                /// Further search domains for DNS.
+                dns_search: Option<Vec<String>> => container.dns_search,
+                /// Whether the resolver also answers at 127.0.0.11, and the service's own names lead to the container.
+                docker_dns: Option<bool> => container.docker_dns,
                 /// Secrets, by default as files in /run/secrets.
                 secrets: Option<Vec<OrWords<SecretMount>>> => container.secrets,
                 /// Configs, by default as files in /run/configs.
@@ -90,6 +108,8 @@ macro_rules! workload {
                 volumes: Option<Vec<OrWords<VolumeMount>>>,
                 /// File systems in memory, like `/tmp:size=64M`.
                 tmpfs: Option<Vec<OrWords<Tmpfs>>>,
+                /// Size of /dev/shm. Default: 64M.
+                shm_size: Option<Bytes> => container.shm_size_bytes,
                 /// CPU, memory and processes of each container.
                 resources: Option<Resources> => resources,
                 /// Conditions that nodes must meet, like `node.labels.disk==ssd`.
@@ -109,7 +129,11 @@ macro_rules! workload {
             fn read_shared(&self, spec: &mut v1::ServiceSpec) -> Result<(), Invalid> {
                 let container = spec.container.get_or_insert_default();
                 for mount in read_at(".volumes", &self.volumes)?.unwrap_or_default() {
-                    let kind = if mount.source.starts_with('/') { MountType::Bind } else { MountType::Volume };
+                    let kind = match mount.source.starts_with('/') {
+                        _ if !mount.digest.is_empty() => MountType::Files,
+                        true => MountType::Bind,
+                        false => MountType::Volume,
+                    };
                     container.mounts.push(v1::Mount { r#type: kind.into(), ..mount });
                 }
                 for mount in read_at(".tmpfs", &self.tmpfs)?.unwrap_or_default() {
@@ -148,6 +172,8 @@ workload! {
         ports: Option<PortList> => ports,
         /// Whether its name resolves to a virtual address (`vip`, the default) or to its containers (`dnsrr`).
         endpoint_mode: Option<EndpointMode> => endpoint_mode,
+        /// Further DNS names within its stack.
+        aliases: Option<Vec<String>> => aliases,
         /// Containers of other stacks that may connect: `STACK`, `STACK/SERVICE` or `"*"`. Default: none.
         allow_from: Option<Vec<String>> => allow_from,
         /// Periodic check, like `http://:8080/health`. Unhealthy containers are replaced.
@@ -156,6 +182,8 @@ workload! {
         restart_policy: Option<OrWords<RestartPolicy>> => restart,
         /// When a container gets requests. Default: when it listens and is healthy.
         readiness: Option<Readiness> => container.readiness,
+        /// Whether running containers get requests while none is ready.
+        serve_unready: Option<bool> => serve_unready,
         /// Time after which a container that is not ready has failed. Default: 5m.
         ready_timeout: Option<Duration> => container.ready_timeout,
         /// Time for requests in progress before the stop signal. Default: 1s, or 6s with `dnsrr` or a named port.
@@ -238,7 +266,12 @@ keywords! { enum Network for v1::NetworkMode, default Cluster { Cluster = "clust
 keywords! { enum Overlap for v1::OverlapPolicy { Skip = "skip", Allow = "allow", Replace = "replace" } }
 keywords! { enum Missed for v1::MissedRunPolicy { RunOnce = "run-once", Skip = "skip" } }
 keywords! {
-    enum Readiness for v1::ReadinessCondition { Listening = "listening", Running = "running", Health = "health" }
+    enum Readiness for v1::ReadinessCondition {
+        Listening = "listening",
+        Running = "running",
+        Health = "health",
+        Settled = "settled",
+    }
 }
 keywords! {
     enum PullPolicy for v1::PullPolicy, default IfNotPresent {
@@ -265,6 +298,7 @@ impl Irregular for ServiceSpec {
         (".replicated", ".replicas"),
         (".global", ".mode"),
         (".container.image_digest", ".image"),
+        (".container.image_pushed", ".image"),
         (".container.mounts", ".volumes"),
         (".container.pids_limit", ".resources.pids"),
     ];

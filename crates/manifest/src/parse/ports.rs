@@ -95,7 +95,7 @@ mod tests {
         for wrong in ["", "80", "80:x", "70000:80", "80:80/sctp", "target=80,mode=mesh", "target=80,colour=red"] {
             assert!(ports(wrong).is_err(), "{wrong:?}");
         }
-        for wrong in ["1-3:80", "3-1:3-1", "1-257:1-257", "localhost:80:80", "127.0.0.1::80", "127.0.0.1:80"] {
+        for wrong in ["1-3:80", "3-1:3-1", "1-1025:1-1025", "localhost:80:80", "127.0.0.1::80", "127.0.0.1:80"] {
             assert!(ports(wrong).is_err(), "{wrong:?}");
         }
     }

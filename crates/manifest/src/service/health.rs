@@ -18,7 +18,7 @@ shape! {
         endpoint: Option<String>,
         /// Headers of an HTTP check.
         headers: Option<Pairs>,
-        /// Command of an `exec` check.
+        /// Command of an `exec` check, or what replaces that of an `image` check.
         command: Option<Vec<String>>,
         /// Default: 10s.
         interval: Option<Duration> => interval,
@@ -28,6 +28,8 @@ shape! {
         retries: Option<u32> => retries,
         /// Time after the start in which failures do not count.
         start_period: Option<Duration> => start_period,
+        /// Whether an unhealthy container keeps running.
+        keep_unhealthy: Option<bool> => keep_unhealthy,
     }
 }
 
@@ -38,6 +40,7 @@ enum CheckType {
     Https,
     Tcp,
     Grpc,
+    Image,
     #[default]
     Exec,
 }
@@ -49,8 +52,23 @@ impl CheckType {
             Self::Https => "https",
             Self::Tcp => "tcp",
             Self::Grpc => "grpc",
+            Self::Image => "image",
             Self::Exec => "exec",
         }
+    }
+}
+
+impl HealthCheck {
+    fn at_endpoint(&self, headers: Pairs) -> Result<Check, Invalid> {
+        let invalid = |why: String| Invalid::new(".endpoint", why);
+        let endpoint = self.endpoint.as_deref().unwrap_or_default();
+        // Checks always connect to the container itself, so the endpoint's host is ignored.
+        let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
+        let (_, port) = rest.split_once(':').ok_or_else(|| invalid(format!("{endpoint:?} has no port")))?;
+        Ok(match parse::health(&format!("{}://:{port}", self.r#type.scheme())).map_err(invalid)? {
+            Check::Http(check) => Check::Http(v1::HttpCheck { headers, ..check }),
+            check => check,
+        })
     }
 }
 
@@ -58,6 +76,7 @@ impl Irregular for HealthCheck {
     const PATHS: &[(&str, &str)] = &[
         (".check", ".type"),
         (".exec", ".command"),
+        (".image", ".command"),
         (".http.headers", ".headers"),
         (".http", ".endpoint"),
         (".tcp", ".endpoint"),
@@ -69,18 +88,11 @@ impl Irregular for HealthCheck {
         if !headers.is_empty() && !matches!(self.r#type, CheckType::Http | CheckType::Https) {
             return Err(Invalid::new(".headers", "headers are only for checks of type http and https"));
         }
-        if self.r#type == CheckType::Exec {
-            proto.check = Some(Check::Exec(v1::ExecCheck { command: self.command.clone().unwrap_or_default() }));
-            return Ok(());
-        }
-        let invalid = |why: String| Invalid::new(".endpoint", why);
-        let endpoint = self.endpoint.as_deref().unwrap_or_default();
-        // Checks always connect to the container itself, so the endpoint's host is ignored.
-        let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
-        let (_, port) = rest.split_once(':').ok_or_else(|| invalid(format!("{endpoint:?} has no port")))?;
-        proto.check = Some(match parse::health(&format!("{}://:{port}", self.r#type.scheme())).map_err(invalid)? {
-            Check::Http(check) => Check::Http(v1::HttpCheck { headers, ..check }),
-            check => check,
+        let command = self.command.clone().unwrap_or_default();
+        proto.check = Some(match self.r#type {
+            CheckType::Exec => Check::Exec(v1::ExecCheck { command }),
+            CheckType::Image => Check::Image(v1::ImageCheck { command }),
+            _ => self.at_endpoint(headers)?,
         });
         Ok(())
     }
@@ -95,6 +107,10 @@ impl Irregular for HealthCheck {
             Some(Check::Grpc(grpc)) if grpc.service.is_empty() => (CheckType::Grpc, grpc.port, String::new()),
             Some(Check::Grpc(grpc)) => (CheckType::Grpc, grpc.port, format!("/{}", grpc.service)),
             Some(Check::Exec(exec)) => return self.command.write_from(&exec.command),
+            Some(Check::Image(image)) => {
+                self.r#type = CheckType::Image;
+                return self.command.write_from(&image.command);
+            }
             None => return,
         };
         (self.r#type, self.endpoint) = (kind, Some(format!("{}://localhost:{port}{path}", kind.scheme())));

@@ -17,6 +17,10 @@ shape! {
         /// Path in the container.
         target: String => target,
         read_only: Option<bool> => read_only,
+        /// Whether a directory is created if the node has nothing at this path.
+        create_source: Option<bool> => create_source,
+        /// Digest of files that `warren compose up` has pushed. The source is then their path in the project.
+        digest: Option<String> => digest,
     }
 }
 
@@ -28,6 +32,8 @@ shape! {
         size: Option<Bytes> => size_bytes,
         /// Permission bits in octal. Default: 1777.
         mode: Option<FileMode> => mode,
+        /// Whether programs on it can be run.
+        executable: Option<bool> => executable,
         read_only: Option<bool> => read_only,
     }
 }

@@ -63,6 +63,28 @@ spec:
     promotion: manual
 ---
 apiVersion: warren.io/v1
+kind: Service
+metadata: {name: composed}
+spec:
+  image: a
+  noEntrypoint: true
+  stdinOpen: true
+  groups: [audio, "44"]
+  networkOf: vpn
+  networks: [front]
+  internal: true
+  aliases: [my_app]
+  extraHosts: [node=host-gateway]
+  dnsSearch: [example.org]
+  shmSize: 1G
+  dockerDns: true
+  tmpfs: [{target: /run, executable: true}]
+  readiness: settled
+  serveUnready: true
+  healthCheck: {type: image, command: ["true"], keepUnhealthy: true}
+  volumes: [{source: ./a, target: /a, digest: "sha256:0"}, {source: /b, target: /b, createSource: true}]
+---
+apiVersion: warren.io/v1
 kind: Job
 metadata: {name: report}
 spec:

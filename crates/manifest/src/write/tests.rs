@@ -51,7 +51,7 @@ fn manifests_have_every_field_of_the_api() {
         !*is_set && !field.ends_with("Request.request_id") && !field.ends_with("Request.stack")
     });
     // The manager resolves the digest, and manifests put IDs into `user` and `group`.
-    let expected = ["ContainerSpec.image_digest", "SecretMount.gid", "SecretMount.uid"];
+    let expected = ["ContainerSpec.image_digest", "ContainerSpec.image_pushed", "SecretMount.gid", "SecretMount.uid"];
     assert_eq!(
         Vec::from_iter(is_set.into_keys()),
         expected,
