@@ -2,8 +2,10 @@
 
 mod certificate;
 mod container;
+mod health;
 mod ingress;
 mod job;
+mod network;
 mod rollout;
 
 use std::{
@@ -16,7 +18,7 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use warren_proto::v1;
-use warren_spec::{AllowedClient, LEASES, MAX_PORTS};
+use warren_spec::{LEASES, MAX_PORTS};
 
 pub(crate) use self::{
     certificate::certificate_spec,
@@ -197,7 +199,7 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
     faults.take(constraints(&spec.constraints));
     faults.take(spec.placement.iter().try_for_each(rollout::placement));
     faults.take(rollout::depends_on(&spec.depends_on));
-    faults.take(allow_from(&spec.allow_from));
+    faults.take(network::check(&spec));
     faults.end()?;
     with_defaults(spec).try_into().map_err(|why: &str| Invalid::new("spec.constraints", why))
 }
@@ -253,17 +255,20 @@ fn readiness(container: &mut v1::ContainerSpec, ports: &[v1::Port]) -> Result<()
     }
 }
 
-const MAX_ALLOWED_CLIENTS: usize = 256;
+/// Maximum number of entries in each list of a service, such as mounts and devices.
+const MAX_LIST: usize = 256;
 
-/// Validates the clients of other stacks that a service allows. They need not exist, so stacks can be applied in any order.
-fn allow_from(entries: &[String]) -> Result<(), Invalid> {
-    if entries.len() > MAX_ALLOWED_CLIENTS {
-        return invalid("spec.allow_from", format!("are more than {MAX_ALLOWED_CLIENTS}"));
+/// Validates a list of texts. `fault` returns why one is invalid.
+fn entries<E: ToString>(
+    field: &'static str,
+    list: &[String],
+    fault: impl Fn(&str) -> Option<E>,
+) -> Result<(), Invalid> {
+    if list.len() > MAX_LIST {
+        return invalid(field, format!("are more than {MAX_LIST}"));
     }
-    for (i, entry) in entries.iter().enumerate() {
-        entry.parse::<AllowedClient>().map_err(|why| Invalid::new(format!("spec.allow_from[{i}]"), why.to_string()))?;
-    }
-    Ok(())
+    let first = list.iter().enumerate().find_map(|(i, entry)| Some((i, fault(entry)?)));
+    first.map_or(Ok(()), |(i, why)| invalid(format!("{field}[{i}]"), why.to_string()))
 }
 
 const MAX_CONSTRAINTS: usize = 32;

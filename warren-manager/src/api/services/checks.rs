@@ -27,6 +27,8 @@ pub(in crate::api) fn check(
     check_schema(state, spec)?;
     check_kind(state, stack, spec, before)?;
     check_strategy(state, stack, spec)?;
+    check_networks(stack, spec)?;
+    check_shared_network(state, stack, spec)?;
     check_variables(context, state, stack, spec)?;
     check_names(state, stack, spec, before)?;
     check_hostname(state, stack, spec, before)?;
@@ -58,6 +60,33 @@ fn check_strategy(state: &State, stack: &Stack, spec: &ServiceSpec) -> Result<()
             Err(Invalid::new("spec.update_config.strategy", why))
         }
         _ => Ok(()),
+    }
+}
+
+/// Checks that isolation is enforced wherever it is asked for: agents of earlier versions run the stack `default`.
+fn check_networks(stack: &Stack, spec: &ServiceSpec) -> Result<(), Invalid> {
+    if stack.is_default() && (spec.internal || !spec.networks.is_empty()) {
+        let field = if spec.internal { "spec.internal" } else { "spec.networks" };
+        return Err(Invalid::new(field, "needs a stack other than default"));
+    }
+    Ok(())
+}
+
+/// Checks that a service can join the network namespace of another, and that others can still join its own.
+fn check_shared_network(state: &State, stack: &Stack, spec: &ServiceSpec) -> Result<(), Invalid> {
+    const FIELD: &str = "spec.container.network_of";
+    const OWNER: &str = "must be a service with one replica and a network of its own";
+    if let Some(owner) = state.service_named(stack, &spec.container.network_of) {
+        if !owner.spec.can_have_guests() {
+            return Err(Invalid::new(FIELD, format!("{:?} {OWNER}", owner.spec.name)));
+        }
+        if !spec.is_single() && spec.mode != Mode::Job {
+            return Err(Invalid::new(FIELD, "is only for a job, or a service with one replica"));
+        }
+    }
+    match state.guests_of(stack, &spec.name).next().filter(|_| !spec.can_have_guests()) {
+        Some(guest) => Err(Invalid::new("spec", format!("{OWNER}, because {} joins that network", guest.spec.name))),
+        None => Ok(()),
     }
 }
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 
 use warren_proto::v1;
-use warren_spec::{ImageName, Policy, User};
+use warren_spec::{ExtraHost, ImageName, Policy, User};
 
-use super::{Faults, Invalid, MAX_TEXT, MAX_TIMEOUT, invalid, limited, text};
-use crate::messages::convert;
+use super::{Faults, Invalid, MAX_LIST, MAX_TEXT, entries, health, invalid, limited, text};
 
 /// Maximum length of a hostname, the same as that of a DNS label.
 const MAX_HOSTNAME: usize = 63;
@@ -18,8 +17,8 @@ const MAX_LABEL: usize = 4096;
 const TMPFS_SIZES: std::ops::RangeInclusive<i64> = 4096..=1 << 50;
 /// The bits that chmod(1) sets.
 const MAX_MODE: u32 = 0o7777;
-/// Maximum number of entries in each list of a container, such as mounts and devices.
-const MAX_LIST: usize = 256;
+/// The kernel's limit for a path (PATH_MAX).
+const MAX_PATH: usize = 4096;
 /// Maximum number of environment variables. Runtimes search all of them to set each one.
 const MAX_VARIABLES: usize = 9_000;
 
@@ -48,9 +47,10 @@ pub(super) fn check(spec: Option<v1::ContainerSpec>, policy: &Policy) -> Result<
         devices(&spec),
         mounts(&spec),
         network(&spec),
+        lists(&spec),
         secrets(&spec),
         allowed(&spec, policy),
-        spec.health_check.as_ref().map_or(Ok(()), health),
+        spec.health_check.as_ref().map_or(Ok(()), health::check),
     ] {
         faults.take(checked);
     }
@@ -76,6 +76,8 @@ fn process(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
     if let Some(error) = spec.user.parse::<User>().err().filter(|_| !spec.user.is_empty()) {
         need(false, "spec.container.user", error.to_string());
     }
+    let is_size = spec.shm_size_bytes == 0 || TMPFS_SIZES.contains(&spec.shm_size_bytes);
+    need(is_size, "spec.container.shm_size_bytes", "is not between 4096 bytes and 1 PiB".to_owned());
     let is_limit = (0..=MAX_PIDS).contains(&spec.pids_limit);
     need(is_limit, "spec.container.pids_limit", format!("{} is not between 0 and {MAX_PIDS}", spec.pids_limit));
     for (field, names) in [
@@ -96,6 +98,21 @@ fn each<T>(items: impl IntoIterator<Item = T>, mut check: impl FnMut(T) -> Resul
         faults.take(check(item));
     }
     faults.end()
+}
+
+/// Validates the groups, and the entries of /etc/hosts and /etc/resolv.conf.
+fn lists(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
+    entries("spec.container.extra_hosts", &spec.extra_hosts, |it| it.parse::<ExtraHost>().err())?;
+    entries("spec.container.groups", &spec.groups, not_a_principal)?;
+    entries("spec.container.dns_search", &spec.dns_search, |it| {
+        (!warren_spec::is_alias(&it.trim_end_matches('.').to_ascii_lowercase()))
+            .then(|| format!("{it:?} is not a domain"))
+    })
+}
+
+/// Returns why a text cannot name a user or group.
+fn not_a_principal(text: &str) -> Option<String> {
+    (text.contains(':') || text.parse::<User>().is_err()).then(|| format!("{text:?} is neither a name nor a number"))
 }
 
 fn sysctls(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
@@ -314,8 +331,8 @@ fn secrets(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
                 return invalid(field("mode"), "is more than 0777");
             }
             for (name, principal) in [("user", &mount.user), ("group", &mount.group)] {
-                if !principal.is_empty() && (principal.contains(':') || principal.parse::<User>().is_err()) {
-                    return invalid(field(name), format!("{principal:?} is neither a name nor a number"));
+                if let Some(why) = not_a_principal(principal).filter(|_| !principal.is_empty()) {
+                    return invalid(field(name), why);
                 }
             }
             if v1::OnUpdate::try_from(mount.on_update).is_err() {
@@ -329,63 +346,6 @@ fn secrets(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
         faults.take(checked);
     }
     faults.end()
-}
-
-fn health(check: &v1::HealthCheck) -> Result<(), Invalid> {
-    use v1::health_check::Check;
-
-    let field = |name: &str| format!("spec.container.health_check.{name}");
-    let port = |kind: &str, port: u32| match port {
-        1..=65535 => Ok(()),
-        _ => invalid(field(&format!("{kind}.port")), format!("{port} is not between 1 and 65535")),
-    };
-    match &check.check {
-        None => return invalid(field("check"), "is missing: http, tcp, exec or grpc"),
-        Some(Check::Http(http)) => {
-            port("http", http.port)?;
-            let plain = |text: &str| text.bytes().all(|byte| (0x21..0x7f).contains(&byte));
-            if !http.path.is_empty() && (!http.path.starts_with('/') || !plain(&http.path)) {
-                return invalid(field("http.path"), format!("{:?} is not a path of a URL", http.path));
-            }
-            let is_token =
-                |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-            let bad = |(name, value): &(&String, &String)| !is_token(name) || value.contains(|c: char| c.is_control());
-            if let Some((name, _)) = http.headers.iter().find(bad) {
-                return invalid(field("http.headers"), format!("{name:?} or its value is not valid in an HTTP header"));
-            }
-        }
-        Some(Check::Tcp(tcp)) => port("tcp", tcp.port)?,
-        Some(Check::Grpc(grpc)) => port("grpc", grpc.port)?,
-        Some(Check::Exec(exec)) => {
-            if exec.command.is_empty() || exec.command.iter().any(|word| word.contains('\0')) {
-                return invalid(field("exec.command"), "is missing, or has NUL bytes");
-            }
-            // The kernel would refuse to run it, and the container would be replaced for ever.
-            let longest = warren_spec::MAX_STRING;
-            if exec.command.iter().any(|word| word.len() > longest) {
-                return invalid(field("exec.command"), format!("has a word of more than {longest} bytes"));
-            }
-            if exec.command.iter().map(String::len).sum::<usize>() > MAX_TEXT {
-                return invalid(field("exec.command"), format!("is longer than {MAX_TEXT} bytes"));
-            }
-        }
-    }
-    for (name, wire) in
-        [("interval", &check.interval), ("timeout", &check.timeout), ("start_period", &check.start_period)]
-    {
-        let Some(wire) = wire else { continue };
-        let duration = convert::duration(wire);
-        if wire.seconds < 0 || wire.nanos < 0 || duration > MAX_TIMEOUT {
-            return invalid(field(name), "is not between 0 and a day");
-        }
-        if name != "start_period" && !duration.is_zero() && duration < std::time::Duration::from_millis(100) {
-            return invalid(field(name), "is less than 100 ms");
-        }
-    }
-    if check.retries > 100 {
-        return invalid(field("retries"), "is more than 100");
-    }
-    Ok(())
 }
 
 fn network(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
@@ -416,7 +376,9 @@ fn mounts(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
         if !warren_spec::absolute(target) || target == "/" {
             return invalid(field("target"), format!("{target:?} is not an absolute path other than /"));
         }
-        if NOT_TARGETS.iter().any(|own| warren_spec::inside(target, own)) {
+        // Monitoring agents mount the node's /sys. The policy decides whether they may.
+        let is_nodes_sys = mount.r#type() == v1::MountType::Bind && warren_spec::inside(target, "/sys");
+        if !is_nodes_sys && NOT_TARGETS.iter().any(|own| warren_spec::inside(target, own)) {
             return invalid(field("target"), format!("{target:?} is reserved for the kernel's file systems"));
         }
         // A bind mount at /dev is allowed, so that a container can get the node's devices.
@@ -438,9 +400,24 @@ fn mounts(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
             v1::MountType::Volume if !warren_spec::secret_name(&mount.source) => {
                 return invalid(field("source"), format!("{:?} is not a volume's name", mount.source));
             }
-            v1::MountType::Tmpfs | v1::MountType::Bind | v1::MountType::Volume => {}
+            v1::MountType::Files if !mount.digest.starts_with("sha256:") || !warren_spec::is_digest(&mount.digest) => {
+                return invalid(field("digest"), format!("{:?} is not a SHA-256 digest", mount.digest));
+            }
+            v1::MountType::Files if mount.source.len() > MAX_PATH || mount.source.contains(char::is_control) => {
+                return invalid(field("source"), format!("is longer than {MAX_PATH} bytes or unprintable"));
+            }
+            v1::MountType::Tmpfs | v1::MountType::Bind | v1::MountType::Volume | v1::MountType::Files => {}
+        }
+        if !mount.digest.is_empty() && kind != v1::MountType::Files {
+            return invalid(field("digest"), "is only for pushed files");
+        }
+        if mount.create_source && kind != v1::MountType::Bind {
+            return invalid(field("create_source"), "is only for a directory of the node");
         }
         let is_tmpfs = kind == v1::MountType::Tmpfs;
+        if mount.executable && !is_tmpfs {
+            return invalid(field("executable"), "is only for a tmpfs");
+        }
         if mount.size_bytes != 0 && (!is_tmpfs || !TMPFS_SIZES.contains(&mount.size_bytes)) {
             return invalid(field("size_bytes"), "is only for a tmpfs, and at least 4096 bytes");
         }
