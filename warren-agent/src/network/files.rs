@@ -1,7 +1,8 @@
 //! Writes the containers' `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`.
 
 use std::{
-    fs, io,
+    fs,
+    io::{self, Read as _},
     net::{IpAddr, Ipv4Addr},
     path::PathBuf,
 };
@@ -15,6 +16,8 @@ use super::{RESOLVER, pool::node_address};
 
 const HOSTS: &str = "/etc/hosts";
 const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// Bytes that are read of a container's hosts, which it can write to.
+const MAX_HOSTS: u64 = 1 << 20;
 
 /// Containers' `/etc/hosts`, `/etc/hostname` and `/etc/resolv.conf`, in one directory per container.
 #[derive(Clone, Debug)]
@@ -58,10 +61,23 @@ impl EtcFiles {
         files.into_iter().map(|(target, text)| self.store(container, target, &text)).collect()
     }
 
+    /// Returns the files of a container that joins the network of `owner`. It shares the owner's `resolv.conf`, which VPN
+    /// clients rewrite, and gets a copy of its hosts.
+    pub(crate) fn of_guest(&self, container: &str, hostname: &str, owner: &str) -> io::Result<Vec<EtcMount>> {
+        let mut hosts = Vec::new();
+        fs::File::open(self.path(owner, HOSTS))?.take(MAX_HOSTS).read_to_end(&mut hosts)?;
+        let hosts = format!("{}\n127.0.0.1\t{hostname}\n", String::from_utf8_lossy(&hosts).trim_end());
+        let hostname = self.store(container, "/etc/hostname", &format!("{hostname}\n"))?;
+        Ok(vec![self.store(container, HOSTS, &hosts)?, hostname, (self.path(owner, RESOLV_CONF), RESOLV_CONF)])
+    }
+
+    fn path(&self, container: &str, target: &str) -> PathBuf {
+        self.directory.join(container).join(target.trim_start_matches("/etc/"))
+    }
+
     fn store(&self, container: &str, target: &'static str, text: &str) -> io::Result<EtcMount> {
-        let directory = self.directory.join(container);
-        fs::create_dir_all(&directory)?;
-        let path = directory.join(target.trim_start_matches("/etc/"));
+        fs::create_dir_all(self.directory.join(container))?;
+        let path = self.path(container, target);
         fs::write(&path, text)?;
         Ok((path, target))
     }

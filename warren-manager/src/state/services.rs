@@ -115,6 +115,7 @@ pub(crate) enum StopFirst<'a> {
     HostNetwork,
     NodePort(u32),
     Lease,
+    SharedNetwork,
     ExclusiveVolume(&'a str),
     Requested,
     WritesVolume(&'a str),
@@ -128,6 +129,7 @@ impl fmt::Display for StopFirst<'_> {
             Self::HostNetwork => f.write_str("it uses the host network"),
             Self::NodePort(port) => write!(f, "it publishes port {port} in host mode"),
             Self::Lease => f.write_str("it has a lease"),
+            Self::SharedNetwork => f.write_str("it shares its network namespace"),
             Self::ExclusiveVolume(name) => write!(f, "volume {name} is exclusive"),
             Self::Requested => f.write_str("its update order is stop-first"),
             Self::WritesVolume(name) => write!(f, "it writes to volume {name}"),
@@ -144,7 +146,7 @@ pub(super) fn differences(old: &ServiceSpec, new: &ServiceSpec) -> String {
         ["name"] => Some(format!("name {} -> {}", old.name, new.name)),
         ["replicated" | "global", ..] => Some(format!("replicas {} -> {}", old.mode, new.mode)),
         ["container", "image"] => Some(format!("image {} -> {}", old.container.image, new.container.image)),
-        ["container", "image_digest"] | [] => None,
+        ["container", "image_digest" | "image_pushed"] | [] => None,
         ["update_config", field, ..] => Some(format!("update {field}")),
         [field, ..] => Some(field.replace('_', " ")),
     };
@@ -220,11 +222,14 @@ impl State {
             }),
         };
         let is_exclusive = |name: &&str| self.volume_named(stack, name).is_some_and(|volume| volume.exclusive);
+        let shares_network =
+            !spec.container.network_of.is_empty() || self.guests_of(stack, &spec.name).next().is_some();
         by_order
             .or_else(|| needed_volumes(&spec.container).find(is_exclusive).map(StopFirst::ExclusiveVolume))
             .or_else(|| spec.node_ports().next().map(|port| StopFirst::NodePort(port.host_port)))
             .or((spec.container.network() == v1::NetworkMode::Host).then_some(StopFirst::HostNetwork))
             .or(spec.container.lease.and(Some(StopFirst::Lease)))
+            .or(shares_network.then_some(StopFirst::SharedNetwork))
             .or((self.schema() < DRAINING).then_some(StopFirst::OldManagers))
     }
 
