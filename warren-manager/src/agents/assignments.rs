@@ -63,7 +63,7 @@ impl Assigned {
             None => self.ended.contains(&container.id),
         };
         let node = state.node(container.node.as_ref()?)?;
-        let may_restart = has_it && node.can_run(container.stack());
+        let may_restart = has_it && node.can_run(container.stack(), &container.revision.spec);
         let service = state.service(&container.service).filter(|_| may_restart && !has_lost_port(state, container))?;
         reconciler::next_try(service, container, moment)
     }

@@ -118,6 +118,7 @@ fn of_service(state: &State, service: &Service, condition: DependencyCondition) 
         true => Reach::Reached,
         false if is_idle && current.iter().filter(|it| it.status.state.is_failure()).any(is_final) => Reach::Failed,
         false if is_overdue => Reach::Failed,
+        false if !is_idle && current.iter().all(|it| it.stays_unhealthy()) => Reach::Failed,
         false => Reach::NotYet,
     }
 }

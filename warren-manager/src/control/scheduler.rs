@@ -27,6 +27,7 @@ pub use self::refusal::Refusal;
 use self::{
     refusal::{count, explain, words},
     replicas::Replicas,
+    suitability::Suitability,
 };
 use crate::{
     clock::Timestamp,
@@ -36,9 +37,11 @@ use crate::{
 };
 
 mod by_slot;
+mod linked;
 pub(crate) mod rebalance;
 mod refusal;
 mod replicas;
+mod suitability;
 #[cfg(test)]
 mod tests;
 mod topology;
@@ -155,8 +158,10 @@ struct Wanted {
     /// The controllers that enforce its limits.
     controllers: Controllers,
     has_address: bool,
+    suitability: Suitability,
     ports: Vec<(u32, &'static str)>,
     volumes: Vec<Arc<Volume>>,
+    linked: Vec<Arc<Volume>>,
     revision: Arc<Revision>,
 }
 
@@ -171,8 +176,10 @@ impl Wanted {
                 Controller::Pids => container.revision.spec.pids_limit > 0,
             }),
             has_address: has_address(container),
+            suitability: Suitability::new(state, container),
             ports: host_ports(container),
             volumes: state.mounted_volumes(container).cloned().collect(),
+            linked: linked::volumes(state, container),
             revision: Arc::clone(&container.revision),
         }
     }
@@ -219,8 +226,8 @@ impl Candidate {
         if let Some(absent) = wanted.controllers.first_shared(self.absent_controllers) {
             return Some(Refusal::Controller(absent));
         }
-        if !self.node.can_run(&wanted.revision.stack) {
-            Some(Refusal::Stacks)
+        if let Some(unsuitable) = wanted.suitability.refuses(&self.node) {
+            Some(unsuitable)
         } else if let Some(lacking) = self.lacks(wanted.reservations) {
             Some(lacking)
         } else if wanted.has_address && self.addresses >= ADDRESSES {
@@ -231,6 +238,8 @@ impl Candidate {
             Some(Refusal::VolumeLocked)
         } else if wanted.volumes.iter().any(|volume| claims.place(volume).is_some_and(|at| *at != self.node.id)) {
             Some(Refusal::Volume)
+        } else if wanted.linked.iter().find_map(|volume| claims.place(volume)).is_some_and(|at| *at != self.node.id) {
+            Some(Refusal::LinkedVolume)
         } else if wanted.volumes.iter().any(|volume| volume.exclusive && claims.held.contains(&volume.id)) {
             Some(Refusal::VolumeHeld)
         } else {

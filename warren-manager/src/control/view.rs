@@ -54,7 +54,7 @@ impl<'a> ServiceView<'a> {
     /// Whether a node would also run it. A global service's container is created for a node that would not, and stays
     /// pending to show the reason.
     pub(super) fn can_take_over(&self, node: &Node) -> bool {
-        self.accepts_container(node) && node.can_run(&self.service.stack)
+        self.accepts_container(node) && node.can_run(&self.service.stack, &self.service.spec.container)
     }
 
     fn is_taken_somewhere(&self) -> bool {

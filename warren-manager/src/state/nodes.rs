@@ -4,9 +4,12 @@ use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use warren_proto::{fields, v1};
 use warren_spec::Stack;
 
-use super::{Amounts, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, State, Table, events::EventDraft};
+use super::{
+    Amounts, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, State, Table, events::EventDraft, secret_mounts_mut,
+};
 use crate::{clock::Timestamp, ids::NodeId};
 
 /// A machine with an agent.
@@ -91,9 +94,9 @@ impl Node {
         if *supports_stacks { SCHEMA_17 } else { OLDEST_WRITTEN_SCHEMA }
     }
 
-    /// Whether its agent can run containers of this stack.
-    pub(crate) fn can_run(&self, stack: &Stack) -> bool {
-        self.supports_stacks || stack.is_default()
+    /// Whether its agent can run containers of this stack and spec.
+    pub(crate) fn can_run(&self, stack: &Stack, spec: &v1::ContainerSpec) -> bool {
+        self.supports_stacks || runs_on_any_agent(stack, spec)
     }
 
     /// Returns the value of a label set by operators or, if the name begins with [`AGENT_LABELS`], of one from the
@@ -164,6 +167,14 @@ pub struct Probes {
     pub dns: bool,
     /// Why a probe does not work; empty if both do.
     pub message: String,
+}
+
+/// Whether agents that do not support stacks can run such containers. They would ignore the fields of schema 17.
+pub(crate) fn runs_on_any_agent(stack: &Stack, spec: &v1::ContainerSpec) -> bool {
+    let mut spec = spec.clone();
+    // Managers select the value of a version.
+    secret_mounts_mut(&mut spec).for_each(|(_, mount)| mount.version = 0);
+    stack.is_default() && fields::since(&spec).0 < SCHEMA_17
 }
 
 impl State {
@@ -284,7 +295,8 @@ impl State {
     pub(super) fn set_stack_support(&mut self, id: &NodeId, supports_stacks: bool) {
         let Some(known) = self.node(id) else { return };
         let node = Node { supports_stacks, ..Node::clone(known) };
-        let exposed = self.containers_on(id).filter(|it| it.holds_resources() && !node.can_run(it.stack()));
+        let exposed =
+            self.containers_on(id).filter(|it| it.holds_resources() && !node.can_run(it.stack(), &it.revision.spec));
         for container in exposed.map(|container| container.id.clone()).collect::<Vec<_>>() {
             self.want_removed(&container);
         }

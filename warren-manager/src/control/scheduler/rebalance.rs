@@ -121,7 +121,7 @@ fn movable<'a>(
     if service.spec.mode == Mode::Global {
         return Err(Immovable::Global);
     }
-    if service.spec.mode == Mode::Job || service.spec.restart.condition() == RestartCondition::Never {
+    if service.spec.runs_once() {
         return Err(Immovable::RunsOnce);
     }
     let mut by_node = BTreeMap::<&NodeId, Vec<_>>::new();

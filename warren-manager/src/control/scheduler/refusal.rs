@@ -27,6 +27,12 @@ pub enum Refusal {
     Controller(Controller),
     /// The container is not in the stack `default`, and the node's agent cannot isolate it.
     Stacks,
+    /// The container has settings that the node's agent does not know.
+    Settings,
+    /// The pushed image is for other architectures.
+    Architecture,
+    /// The container whose network namespace it joins does not run on the node.
+    SharedNetwork,
     /// Too little CPU is left.
     Cpu,
     /// Too little memory is left.
@@ -39,6 +45,8 @@ pub enum Refusal {
     VolumeLocked,
     /// A volume's data is on another node.
     Volume,
+    /// A volume that must be on the container's node, although only others mount it, is on another node.
+    LinkedVolume,
     /// An exclusive volume is in use by another container.
     VolumeHeld,
     /// The node has as many replicas of the service as this limit allows.
@@ -59,12 +67,15 @@ impl Refusal {
             Self::Constraint(_) => "constraint",
             Self::Controller(_) => "controller",
             Self::Stacks => "stacks",
+            Self::Settings => "settings",
+            Self::Architecture => "architecture",
+            Self::SharedNetwork => "shared_network",
             Self::Memory => "memory",
             Self::Cpu => "cpu",
             Self::Addresses => "addresses",
             Self::Port => "port",
             Self::VolumeLocked => "volume_locked",
-            Self::Volume => "volume",
+            Self::Volume | Self::LinkedVolume => "volume",
             Self::VolumeHeld => "volume_held",
             Self::MaxPerNode(_) => "max_per_node",
         }
@@ -88,12 +99,16 @@ impl Refusal {
                 return format!("cannot enforce the limit without the cgroup controller {}", absent.name());
             }
             Self::Stacks => "its agent is too old for stacks",
+            Self::Settings => "its agent is too old for these settings",
+            Self::Architecture => "the image is for another architecture",
+            Self::SharedNetwork => return format!("not running {}, whose network it joins", revision.spec.network_of),
             Self::Memory => "not enough memory left",
             Self::Cpu => "not enough CPU left",
             Self::Addresses => "no container address left",
             Self::Port => "a host port is taken",
             Self::VolumeLocked => "a volume is being restored or moved",
             Self::Volume => "a volume is on another node",
+            Self::LinkedVolume => "a service that shares its volumes or network has a volume on another node",
             Self::VolumeHeld => "an exclusive volume is used by another container",
             Self::MaxPerNode(max) => return format!("at the placement.maxPerNode of {max}"),
         };

@@ -252,6 +252,33 @@ fn an_agent_without_stacks_gets_only_containers_of_the_default_stack() {
 }
 
 #[test]
+fn a_container_gets_no_agent_that_would_ignore_its_settings() {
+    let mut state = nodes();
+    let mut web = plain("default", "web");
+    Arc::make_mut(&mut web.spec.container).no_entrypoint = true;
+    apply(&mut state, [downgrade("a"), downgrade("b"), put(web)]);
+    let plan = placements(&mut state);
+    assert!(matches!(&plan.refusals[..], [(_, why, _)] if why.contains("too old for these settings")), "{plan:?}");
+}
+
+#[test]
+fn volumes_that_a_later_service_combines_get_the_same_node() {
+    for (combined, node_count) in [("", 2), ("one two", 1)] {
+        let mut state = nodes();
+        apply(&mut state, ["one", "two"].map(|name| create_volume("prod", name)));
+        for (name, replicas, volumes) in [("db", 1, "one"), ("app", 1, "two"), ("backup", 0, combined)] {
+            let mut service = Service { stack: stack("prod"), ..service(name, name, replicas) };
+            let r#type = v1::MountType::Volume.into();
+            let mount = |source: &str| v1::Mount { r#type, source: source.to_owned(), ..Default::default() };
+            Arc::make_mut(&mut service.spec.container).mounts = volumes.split_whitespace().map(mount).collect();
+            apply(&mut state, [put(service)]);
+        }
+        let placed = placements(&mut state).assignments;
+        assert_eq!((placed.len(), BTreeSet::from_iter(placed.iter().map(|it| &it.1)).len()), (2, node_count));
+    }
+}
+
+#[test]
 fn containers_of_stacks_leave_a_downgraded_node_and_are_not_given_up_for_it() {
     let mut state = nodes();
     apply(&mut state, ["default", "prod"].map(|of| put(plain(of, "db"))));
