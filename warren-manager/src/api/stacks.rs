@@ -128,10 +128,11 @@ impl stacks_server::Stacks for Stacks {
             if prune.is_some() && state.schema() < SCHEMA_17 {
                 return Err(Invalid::unsupported("prune").into());
             }
+            planner.resolve_images(&request.resolve_images);
             violations::check(state, &stack, &objects, &planner.apply(&objects, prune))?;
             let own = objects.iter().filter(|spec| !matches!(spec, Spec::External(_))).map(Spec::name);
             planner.record(own, RevisionSource::Apply(Caller::current().map(|caller| caller.actor())));
-            Ok(())
+            planner.start_ended(|index| request.start_ended && !matches!(objects[index], Spec::External(_)))
         };
         let plan = self.1.run(&stack, &request.request_id, request.dry_run, plan).await?;
         Ok(Response::new(plan.unwrap_or_else(|| self.repeated(&stack, names))))

@@ -1,7 +1,7 @@
 //! `depends_on` in the objects that are applied and deleted together.
 
 use serde_json::json;
-use warren_proto::v1::object::Spec;
+use warren_proto::v1::{self, jobs_client::JobsClient, object::Spec};
 
 use super::{fields, objects::*, pruning, request, steps};
 use crate::seams::Manager;
@@ -27,4 +27,19 @@ async fn prune_deletes_dependants_first_and_keeps_what_remaining_ones_need() {
     assert_eq!(steps(&plan), "Unchanged b, Keep a, Keep migrate");
     let plan = manager.send(pruning("", &[service("c")])).await.expect("pruned");
     assert_eq!(steps(&plan), "Create c, Delete b, Delete a, Delete migrate");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopped_migration_runs_again_only_on_request_and_makes_no_revision() {
+    let manager = Manager::current().await;
+    let objects = [depending("web", "migrate"), job("migrate", "one")];
+    manager.apply("", &objects).await;
+    let stop = v1::StopJobRequest { job: "migrate".to_owned(), ..Default::default() };
+    JobsClient::new(manager.direct()).stop_job(stop).await.expect("stopped");
+    for (start_ended, effects) in [(false, ""), (true, "runs once"), (true, "")] {
+        let plan = manager.send(v1::ApplyRequest { start_ended, ..request("", &objects) }).await.expect("applied");
+        assert_eq!(plan.objects[1].effects.concat(), effects);
+    }
+    let history = manager.stacks().list_stack_revisions(v1::ListStackRevisionsRequest::default()).await;
+    assert_eq!(history.expect("listed").get_ref().revisions.len(), 1);
 }

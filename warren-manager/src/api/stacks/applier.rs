@@ -13,7 +13,10 @@ use warren_spec::Stack;
 
 use super::planner::Planner;
 use crate::{
-    api::{Context, Error, services::images::Digests},
+    api::{
+        Context, Error,
+        services::images::{self, Digests},
+    },
     caller::Caller,
     messages::validate::{self, Invalid},
     state::{self, Change, DRAINING, Origin, Transaction},
@@ -68,6 +71,7 @@ impl Applier {
                 objects.iter_mut().filter(|it| it.action() == PlanAction::Create).for_each(|it| it.id.clear());
                 return Ok(Some(v1::Plan { objects, planned_at, revision: 0 }));
             }
+            images::require_blobs(context, &changes).await?;
             match self.commit(transactions, turn, began).await {
                 Err(store::Error::Rejected(_)) if attempt < ATTEMPTS => attempt += 1,
                 committed => return Ok(Some(v1::Plan { objects, planned_at, revision: committed? })),

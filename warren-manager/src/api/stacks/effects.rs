@@ -167,7 +167,7 @@ impl Outcome<'_> {
 }
 
 /// Returns a phrase like `starts 2 containers`, unless there are none.
-fn containers(verb: &str, count: u32) -> Option<String> {
+pub(super) fn containers(verb: &str, count: u32) -> Option<String> {
     (count > 0).then(|| format!("{verb} {count} container{}", if count == 1 { "" } else { "s" }))
 }
 

@@ -14,7 +14,8 @@ pub(super) fn object(object: Object<'_>, vault: &Vault) -> Result<v1::Object, Er
     let spec = match object {
         Object::Service(service) => {
             let mut spec = service.spec.to_proto();
-            spec.container.get_or_insert_default().image_digest.clear();
+            let container = spec.container.get_or_insert_default();
+            (container.image_digest, container.image_pushed) = Default::default();
             Spec::Service(spec)
         }
         Object::Ingress(ingress) => Spec::Ingress(ingress.spec.clone()),

@@ -1,5 +1,6 @@
 //! Plans the changes of a stack, by making them on a copy of the state. It does no I/O.
 
+mod ended;
 mod rollback;
 
 use std::{
@@ -49,6 +50,8 @@ pub(in crate::api) struct Planner<'a> {
     /// `before` with all of `changes`.
     after: State,
     digests: &'a mut Digests,
+    /// The services and jobs whose tags are resolved again.
+    resolved: BTreeSet<String>,
     changes: Vec<Change>,
     /// The objects of the request, in the order of the plan: by [`rank`] and index.
     applied: BTreeMap<(ObjectKind, usize), v1::PlannedObject>,
@@ -62,13 +65,18 @@ impl<'a> Planner<'a> {
         before: &'a State,
         digests: &'a mut Digests,
     ) -> Self {
-        let (changes, applied, deleted) = Default::default();
-        Self { context, stack, before, after: before.clone(), digests, changes, applied, deleted }
+        let (resolved, changes, applied, deleted) = Default::default();
+        Self { context, stack, before, after: before.clone(), digests, resolved, changes, applied, deleted }
     }
 
     /// Returns the state that the plan starts from.
     pub(super) fn before(&self) -> &'a State {
         self.before
+    }
+
+    /// Makes [`Self::apply`] resolve the tags of these services and jobs again.
+    pub(super) fn resolve_images(&mut self, names: &[String]) {
+        self.resolved.extend(names.iter().cloned());
     }
 
     /// Creates and updates objects, and with `prune` deletes the other applied ones. If any is refused, the plan must
@@ -248,7 +256,8 @@ impl<'a> Planner<'a> {
             Some(value) => Ok(Zeroizing::new(value.to_vec())),
             None => images::stored_login(self.context, self.before, self.stack, name),
         };
-        self.digests.pin(&mut spec, known.map(|known| &known.spec), false, login)?;
+        let resolves = self.resolved.contains(&spec.name);
+        self.digests.pin(self.before, &mut spec, known.map(|known| &known.spec), resolves, login)?;
         Ok(match known {
             Some(known) if known.spec.is_equivalent(&spec) => None,
             Some(known) => Some(changes::update(self.context, known, spec, known.version, false)),
