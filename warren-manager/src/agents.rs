@@ -31,7 +31,7 @@ use crate::{
     trust::vault::Vault,
 };
 use assignments::Assigned;
-use directory::Directory;
+use directory::{Directory, Followed};
 pub(crate) use draining::Confirmations;
 pub(crate) use relay::{Relay, TransferCall};
 use reports::Reports;
@@ -66,6 +66,7 @@ pub(crate) struct Dispatcher {
     metrics: Arc<ManagerMetrics>,
     reports: Reports,
     directory: watch::Receiver<Directory>,
+    followed: watch::Receiver<Followed>,
     managers: watch::Receiver<v1::ManagerList>,
     vault: Vault,
     relay: Relay,
@@ -88,7 +89,7 @@ impl Dispatcher {
     ) -> Self {
         let reports = Reports::start(store.clone());
         let (directory, followed) = directory::keep(&store, liveness.clone(), leads.clone());
-        let confirmations = Confirmations::new(liveness.clone(), followed);
+        let confirmations = Confirmations::new(liveness.clone(), followed.clone());
         tokio::spawn(draining::run(store.clone(), directory.clone(), confirmations.clone(), leads.clone()));
         Self {
             managers: follow_managers(store.raft().clone()),
@@ -98,6 +99,7 @@ impl Dispatcher {
             metrics,
             reports,
             directory,
+            followed,
             vault,
             relay,
             leads,
@@ -166,7 +168,7 @@ impl Dispatcher {
     ) {
         let mut state = self.store.watch();
         let mut period = self.liveness.period();
-        let mut directory = self.directory.clone();
+        let (mut directory, mut followed) = (self.directory.clone(), self.followed.clone());
         let mut managers = self.managers.clone();
         // The agent asks for the managers when its session begins.
         managers.mark_unchanged();
@@ -188,9 +190,22 @@ impl Dispatcher {
             }
             let (revision, now) = (view.assignments_revision(&node), self.store.now());
             // Most changes of the cluster concern other nodes.
-            if (sent_revision.replace(revision) != Some(revision) || assigned.next_at().is_some_and(|at| at <= now))
-                && let Some(message) = assigned.next(&view, &node, self.moment(now), |secret| self.open(secret))
-            {
+            let is_due =
+                sent_revision.replace(revision) != Some(revision) || assigned.next_at().is_some_and(|at| at <= now);
+            let assignments =
+                is_due.then(|| assigned.next(&view, &node, self.moment(now), |secret| self.open(secret))).flatten();
+            let needed = assignments.as_ref().map_or(0, |message| directory::revision_for(message, &view));
+            if followed.wait_for(|(reflected, _)| *reflected >= needed).await.is_err() {
+                return;
+            }
+            let known = directory.borrow_and_update().clone();
+            for part in known.updates_since(position) {
+                if to.send(Ok(wrap(manager_message::Message::Network(part)))).await.is_err() {
+                    return;
+                }
+            }
+            position = Some(known.position());
+            if let Some(message) = assignments {
                 trace_dispatch(&message, &view, now);
                 if to.send(Ok(wrap(manager_message::Message::Assignments(message)))).await.is_err() {
                     return;
@@ -212,13 +227,6 @@ impl Dispatcher {
                     return;
                 }
             }
-            let known = directory.borrow_and_update().clone();
-            for part in known.updates_since(position) {
-                if to.send(Ok(wrap(manager_message::Message::Network(part)))).await.is_err() {
-                    return;
-                }
-            }
-            position = Some(known.position());
             let until_next = assigned.next_at().map(|at| at.since(self.store.now()));
             tokio::select! {
                 changed = state.changed() => if changed.is_err() { return },

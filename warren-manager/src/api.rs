@@ -2,6 +2,7 @@
 //! calls.
 
 pub mod acme;
+mod blobs;
 mod certificates;
 mod cluster;
 mod containers;
@@ -10,6 +11,7 @@ pub mod digests;
 mod events;
 mod exec;
 mod health;
+mod images;
 mod ingresses;
 mod jobs;
 mod layer;
@@ -28,12 +30,14 @@ mod stacks;
 mod stats;
 mod volumes;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use tonic::codec::CompressionEncoding;
 use warren_proto::v1::{
-    self, certificates_server::CertificatesServer, cluster_server::ClusterServer, containers_server::ContainersServer,
-    deployments_server::DeploymentsServer, dispatcher_server::DispatcherServer, events_server::EventsServer,
-    exec_server::ExecServer, ingresses_server::IngressesServer, jobs_server::JobsServer, lock_server::LockServer,
+    self, blob_copies_server::BlobCopiesServer, blobs_server::BlobsServer, certificates_server::CertificatesServer,
+    cluster_server::ClusterServer, containers_server::ContainersServer, deployments_server::DeploymentsServer,
+    dispatcher_server::DispatcherServer, events_server::EventsServer, exec_server::ExecServer,
+    images_server::ImagesServer, ingresses_server::IngressesServer, jobs_server::JobsServer, lock_server::LockServer,
     logs_server::LogsServer, nodes_server::NodesServer, operators_server::OperatorsServer, raft_server::RaftServer,
     secrets_server::SecretsServer, services_server::ServicesServer, stacks_server::StacksServer,
     stats_server::StatsServer, volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
@@ -45,18 +49,22 @@ pub(crate) use volumes::transfers::Transfers;
 
 pub use crate::error::{Error, status};
 use crate::{
-    access::peers::MAX_MESSAGE,
     agents::{Confirmations, Dispatcher, Relay},
     api::digests::DigestResolver,
+    blobs::BlobStore,
     clock::Environment,
     control::{liveness::Liveness, verdict::Verdicts},
     messages::{convert, validate::Policy},
     metrics::ManagerMetrics,
+    peers::MAX_MESSAGE,
     state::{Service, State},
     store::Store,
     telemetry::feed::Feed,
     trust::vault::Vault,
 };
+
+/// How long a call waits for all nodes that are not down to send requests to the ready containers.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Shared dependencies of the API's services.
 #[derive(Clone, Debug)]
@@ -75,6 +83,8 @@ pub struct Context {
     pub registries: Arc<dyn DigestResolver>,
     /// Decrypts secrets.
     pub vault: Vault,
+    /// Pushed images and files; `None` in a simulation.
+    pub(crate) blobs: Option<BlobStore>,
     /// Which changes of the network directory the nodes have applied.
     pub(crate) confirmations: Confirmations,
     /// How the new containers of deployments compare with the old ones.
@@ -171,6 +181,13 @@ pub(crate) fn router(
         )
         .add_service(DispatcherServer::new(dispatcher))
         .add_service(health.max_decoding_message_size(MAX_NEWCOMER));
+    if let Some(store) = &context.blobs {
+        let blobs = BlobsServer::new(blobs::Blobs::new(context.clone(), store.clone()));
+        routes
+            .add_service(blobs.accept_compressed(CompressionEncoding::Gzip))
+            .add_service(BlobCopiesServer::new(blobs::copies::BlobCopies(context.clone(), store.clone())))
+            .add_service(ImagesServer::new(images::Images(context.clone(), store.clone())));
+    }
     // The reflection service adds its own descriptors.
     let [own, health, _] = DESCRIPTORS;
     let reflection = tonic_reflection::server::Builder::configure()

@@ -17,6 +17,7 @@ use crate::{
         acme::{self, Issuer},
         digests::DigestResolver,
     },
+    blobs::{BlobStorage, BlobStore, Upkeep},
     clock::Environment,
     control::{
         controller::Controller,
@@ -44,6 +45,8 @@ pub struct Seams {
     pub storage: Arc<dyn Storage>,
     /// Connections to other managers.
     pub transport: Arc<dyn Transport>,
+    /// Storage of pushed images and files. Without it, nothing can be pushed.
+    pub blobs: Option<BlobStorage>,
 }
 
 impl std::fmt::Debug for Seams {
@@ -122,7 +125,7 @@ impl Core {
         meters: &Meters,
         shutdown: CancellationToken,
     ) -> Result<Self, Error> {
-        let Seams { environment, storage, transport } = seams;
+        let Seams { environment, storage, transport, blobs } = seams;
         let metrics = Arc::new(ManagerMetrics::new(meters));
         let raft_options = warren_raft::Options {
             id: settings.id,
@@ -173,6 +176,7 @@ impl Core {
             policy: settings.policy,
             registries: settings.registries,
             vault: settings.vault,
+            blobs: blobs.map(|storage| BlobStore::new(storage, store.clone())),
             confirmations: dispatcher.confirmations(),
             verdicts: verdicts.clone(),
         };
@@ -201,6 +205,9 @@ impl Core {
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(transfers.clean_up()));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(reconcile_members(store.clone(), settings.id)));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(log_manager_changes(store.raft().clone())));
+        if let Some(blobs) = context.blobs {
+            tasks.spawn(shutdown.clone().run_until_cancelled_owned(Upkeep::new(blobs).run()));
+        }
         let raising = raise_schema(store.clone(), settings.id, settings.newest_schema);
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(raising));
         tasks.spawn(count_leader_changes(raft, Arc::clone(&metrics), shutdown));

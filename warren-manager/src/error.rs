@@ -6,7 +6,7 @@ use warren_proto::{
     v1::Cause,
 };
 
-use crate::{messages::validate::Invalid, state::Rejection, store, trust::vault};
+use crate::{blobs::BlobError, messages::validate::Invalid, state::Rejection, store, trust::vault};
 
 /// The error of an API call.
 #[derive(Debug, thiserror::Error)]
@@ -62,6 +62,9 @@ pub enum Error {
     /// A secret could not be encrypted or decrypted.
     #[error(transparent)]
     Vault(#[from] vault::Error),
+    /// A blob could not be stored or read.
+    #[error(transparent)]
+    Blob(#[from] BlobError),
     /// The state could not be read or written.
     #[error(transparent)]
     Store(#[from] store::Error),
@@ -126,6 +129,7 @@ impl From<Error> for Status {
             Error::TooOld(_) => Self::out_of_range(message),
             Error::TooOften(_) => Self::resource_exhausted(message),
             Error::Refused(_) => Self::permission_denied(message),
+            Error::Blob(error) => error.into(),
             Error::Vault(_) | Error::Pki(_) => Self::internal(message),
             Error::Store(store::Error::Rejected(Rejection::NameTaken(_))) => Self::already_exists(message),
             Error::Store(store::Error::Rejected(Rejection::Exists(_))) => Self::already_exists(message),

@@ -14,6 +14,7 @@ mod containers;
 mod dependencies;
 mod deployments;
 mod events;
+mod images;
 mod ingresses;
 mod issuers;
 mod jobs;
@@ -30,6 +31,7 @@ mod revisions;
 mod rollback;
 mod secrets;
 mod services;
+mod shared_networks;
 mod snapshot;
 mod spec;
 mod stack_history;
@@ -56,12 +58,15 @@ pub use containers::{Container, ContainerChange, ContainerState, Desired, NewCon
 use deployments::Trigger;
 pub use deployments::{Deployment, DeploymentProgress, DeploymentStage};
 pub use events::{Actor, Event, Origin};
+pub(crate) use images::NamedImage;
+pub use images::{Digest, ImageChange, ImageContent, InvalidDigest};
 pub use ingresses::Ingress;
 pub use jobs::{JobChange, Run, RunOutcome};
 pub use machine::{Machine, encode};
 pub use managers::{JoinToken, Manager, TokenRole};
 use network::Numbers;
 pub use network::{ClusterNetwork, InvalidNetwork, NetworkV6};
+pub(crate) use nodes::runs_on_any_agent;
 pub use nodes::{AGENT_LABELS, Availability, Description, Node, Probes};
 pub use operators::{Invitation, Operator};
 use queues::QueueKey;
@@ -147,6 +152,8 @@ pub struct State {
     ingresses: Table<Ingress>,
     #[serde(default)]
     certificates: Table<TlsCertificate>,
+    #[serde(default, skip_serializing_if = "images::PushedImages::is_empty")]
+    images: images::PushedImages,
     /// Ids of the objects that an `Apply` has had, which a later one may prune.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     applied: OrdSet<String>,

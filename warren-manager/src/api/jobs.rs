@@ -59,6 +59,7 @@ impl Jobs {
     /// Commits changes, and returns their revision: for a repeated request, that of the first one.
     async fn write(&self, request_id: String, changes: Vec<Change>) -> Result<u64, Error> {
         validate::request_id(&request_id)?;
+        images::require_blobs(&self.0, &changes).await?;
         Ok(self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?)
     }
 

@@ -6,17 +6,14 @@ pub(super) mod checks;
 pub(super) mod images;
 mod old_clients;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 
 use tonic::{Request, Response, Status, Streaming};
 use warren_proto::v1::{self, services_server};
 use warren_spec::Stack;
 
 use super::{
-    Context, Error, lookup,
+    CONFIRMATION_TIMEOUT, Context, Error, lookup,
     pages::{self, page},
     rebalance,
     stacks::{applier::Applier, support},
@@ -33,6 +30,7 @@ impl Services {
     async fn write(&self, request_id: String, change: Change, began: Instant) -> Result<(), Error> {
         validate::request_id(&request_id)?;
         let changes = rebalance::with_moves(&self.0, change);
+        images::require_blobs(&self.0, &changes).await?;
         self.0.store.transact_timed(&Transaction { request_id, changes, ..Transaction::default() }, began).await?;
         Ok(())
     }
@@ -146,12 +144,10 @@ impl services_server::Services for Services {
         &self,
         request: Request<v1::GetServiceRequest>,
     ) -> Result<Response<v1::GetServiceResponse>, Status> {
-        /// With `applied`, how long to wait for all nodes that are not down to confirm the network directory.
-        const MAX_WAIT: Duration = Duration::from_secs(3);
         let v1::GetServiceRequest { service, applied } = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
         if applied {
-            self.0.confirmations.applied(&self.0.store, state.revision(), MAX_WAIT).await;
+            self.0.confirmations.applied(&self.0.store, state.revision(), CONFIRMATION_TIMEOUT).await;
         }
         let service = self.shown(&service)?;
         Ok(Response::new(v1::GetServiceResponse { service: Some(service) }))

@@ -51,7 +51,7 @@ impl State {
     /// Returns the revision to which a rollback returns by default: the one that an active deployment replaces, or else
     /// the last that was in service with other content than the current one.
     pub(crate) fn rollback_target<'a>(&'a self, service: &'a Service) -> Option<&'a Arc<Revision>> {
-        if let Some(active) = self.deployment(&service.id).filter(|it| it.is_active() && it.restores.is_none()) {
+        if let Some(active) = self.active_deployment(&service.id).filter(|it| it.restores.is_none()) {
             return self.kept_revision(&service.id, active.from);
         }
         let previous = |later: &&Arc<Revision>| {

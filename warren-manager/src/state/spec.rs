@@ -76,6 +76,13 @@ impl DerefMut for ServiceSpec {
 }
 
 impl ServiceSpec {
+    /// Whether its containers do a task that Warren must not repeat unasked. With the readiness condition `Settled`,
+    /// the restart condition `Never` has Docker's meaning instead: a server that is not restarted if it exits.
+    pub(crate) fn runs_once(&self) -> bool {
+        let is_server = self.mode != Mode::Job && self.container.readiness() == v1::ReadinessCondition::Settled;
+        self.restart.condition() == v1::RestartCondition::Never && !is_server
+    }
+
     /// Returns the whole message.
     #[must_use]
     pub fn to_proto(&self) -> v1::ServiceSpec {
@@ -142,7 +149,8 @@ impl ServiceSpec {
 
     /// Returns the first volume or directory of their node to which its containers can write.
     pub(super) fn written_mount(&self) -> Option<&v1::Mount> {
-        self.container.mounts.iter().find(|mount| mount.r#type() != v1::MountType::Tmpfs && !mount.read_only)
+        let is_private = |mount: &v1::Mount| matches!(mount.r#type(), v1::MountType::Tmpfs | v1::MountType::Files);
+        self.container.mounts.iter().find(|mount| !is_private(mount) && !mount.read_only)
     }
 
     /// Returns the ports published in host mode: on each node, only one container can publish each of them.

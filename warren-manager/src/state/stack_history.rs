@@ -230,7 +230,7 @@ impl State {
 
     fn is_unfinished(&self, service: &Service) -> bool {
         let awaits_success = service.spec.runs_on_change() && self.job_state(service) != JobRunState::Succeeded;
-        awaits_success || self.deployment(&service.id).is_some_and(|it| it.is_active() && it.is_trial)
+        awaits_success || self.active_deployment(&service.id).is_some_and(|it| it.is_trial)
     }
 
     fn recorded(&self, object: Object<'_>) -> RecordedObject {

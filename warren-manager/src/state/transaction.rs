@@ -70,6 +70,7 @@ impl State {
             transaction.changes.iter().try_for_each(|change| match change {
                 Change::PutService { service, .. } | Change::RestoreService { service } => {
                     next.check_ports(service)?;
+                    next.check_image(service)?;
                     next.check_dependencies(service)?;
                     check_dependants(&service.id)
                 }
@@ -152,6 +153,7 @@ impl State {
                 self.put_certificate(certificate, secret.as_deref(), *expected)?
             }
             Change::DeleteCertificate { id } => self.delete_certificate(id)?,
+            Change::Image(change) => return self.change_images(change),
             Change::MarkApplied(ids) => {
                 self.mark_applied(ids);
                 return Ok(None);

@@ -10,7 +10,7 @@ use warren_rollout::{
 };
 
 use crate::{
-    api::{Context, Error, containers, jobs, lookup},
+    api::{CONFIRMATION_TIMEOUT, Context, Error, containers, jobs, lookup},
     control::dependencies,
     ids::ServiceId,
     messages::validate::Invalid,
@@ -19,8 +19,6 @@ use crate::{
 
 /// Maximum time for which a call is held.
 const MAX_WAIT: Duration = Duration::from_secs(30);
-/// How long to wait for all nodes that are not down to send requests to the ready containers.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a held call is judged although its service is unchanged: its nodes and dependencies matter too.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between two looks of a held call at the state, however often that changes.
