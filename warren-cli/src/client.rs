@@ -7,12 +7,12 @@ use tokio::sync::OnceCell;
 use tonic::transport::Channel;
 use warren_pki::Dialer;
 use warren_proto::v1::{
-    self, certificates_client::CertificatesClient, cluster_client::ClusterClient, containers_client::ContainersClient,
-    deployments_client::DeploymentsClient, events_client::EventsClient, exec_client::ExecClient,
-    ingresses_client::IngressesClient, jobs_client::JobsClient, lock_client::LockClient, logs_client::LogsClient,
-    nodes_client::NodesClient, operators_client::OperatorsClient, secrets_client::SecretsClient,
-    services_client::ServicesClient, stacks_client::StacksClient, stats_client::StatsClient,
-    volume_transfers_client::VolumeTransfersClient, volumes_client::VolumesClient,
+    self, blobs_client::BlobsClient, certificates_client::CertificatesClient, cluster_client::ClusterClient,
+    containers_client::ContainersClient, deployments_client::DeploymentsClient, events_client::EventsClient,
+    exec_client::ExecClient, images_client::ImagesClient, ingresses_client::IngressesClient, jobs_client::JobsClient,
+    lock_client::LockClient, logs_client::LogsClient, nodes_client::NodesClient, operators_client::OperatorsClient,
+    secrets_client::SecretsClient, services_client::ServicesClient, stacks_client::StacksClient,
+    stats_client::StatsClient, volume_transfers_client::VolumeTransfersClient, volumes_client::VolumesClient,
 };
 use warren_spec::Stack;
 
@@ -198,6 +198,11 @@ impl ClientArguments {
         Ok(configuration.ok_or(Error::NoHomeDirectory)?.join("warren"))
     }
 
+    /// Returns whether managers are reached through the network, and not through a Unix socket.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.given_socket().is_none() && matches!(self.identity().and_then(|path| Login::load(&path)), Ok(Some(_)))
+    }
+
     pub(crate) async fn channel(&self) -> Result<Channel, Error> {
         match self.manager.as_deref() {
             Some(address) if address.starts_with("unix:") => socket(address).await,
@@ -250,6 +255,14 @@ impl ClientArguments {
 
     pub(crate) async fn nodes(&self) -> Result<NodesClient<Channel>, Error> {
         Ok(NodesClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
+    pub(crate) async fn blobs(&self) -> Result<BlobsClient<Channel>, Error> {
+        Ok(BlobsClient::new(self.channel().await?))
+    }
+
+    pub(crate) async fn images(&self) -> Result<ImagesClient<Channel>, Error> {
+        Ok(ImagesClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn operators(&self) -> Result<OperatorsClient<Channel>, Error> {

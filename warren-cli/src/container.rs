@@ -17,7 +17,7 @@ use crate::{
     filter::ListArguments,
     logs::{self, LogArguments},
     objects::{
-        container::{get, has_ended, list_some, name_of, state_name, status, why_not_ready},
+        container::{get, has_ended, image_cell, list_some, name_of, state_name, status, why_not_ready},
         node,
     },
     output::{self, Format, FormatArguments, say},
@@ -211,7 +211,7 @@ async fn show(client: &ClientArguments, containers: &[v1::Container], format: Fo
         [
             output::short(&container.id),
             name_of(&container.service_name, container.slot),
-            container.spec.as_ref().map(|spec| spec.image.clone()).unwrap_or_default(),
+            container.spec.as_ref().map(image_cell).unwrap_or_default(),
             node.map_or_else(|| "-".to_owned(), |node| hostname(node)),
             state,
             output::ago(status.changed_at.as_ref()),

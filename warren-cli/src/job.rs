@@ -13,7 +13,7 @@ use crate::{
     error::Error,
     filter::ListArguments,
     logs::{self, LogArguments},
-    objects::{job, request_id, stack::refused},
+    objects::{container::image_cell, job, request_id, stack::refused},
     output::{self, Format, FormatArguments, say},
 };
 
@@ -140,7 +140,7 @@ async fn ls(client: &ClientArguments, wanted: &ListArguments) -> Result<(), Erro
             output::ago(last.and_then(|run| run.created_at.as_ref())),
             schedule(&spec.job.unwrap_or_default()),
             or_dash(output::left(job.next_run_at.as_ref()).map(|left| format!("in {}", warren_spec::coarse(left)))),
-            spec.container.unwrap_or_default().image,
+            image_cell(&spec.container.unwrap_or_default()),
         ]
     };
     let header = ["ID", "NAME", "STATE", "EXIT", "LAST RUN", "SCHEDULE", "NEXT RUN", "IMAGE"];

@@ -3,10 +3,12 @@
 //! Lists are tables for people and JSON for programs; errors are one sentence on stderr. Exit codes are in [`error`].
 
 mod apply;
+mod build;
 mod certificate;
 mod client;
 mod cluster;
 mod complete;
+mod compose;
 mod container;
 mod copy;
 mod delete;
@@ -14,9 +16,9 @@ mod error;
 mod events;
 mod exec;
 mod export;
+mod files;
 mod filter;
 mod flags;
-#[cfg(feature = "node")]
 mod image;
 mod ingress;
 mod input;
@@ -31,6 +33,8 @@ mod operator;
 mod options;
 mod output;
 mod plan;
+mod progress;
+mod push;
 #[cfg(feature = "node")]
 #[cfg(test)]
 mod released;
@@ -86,6 +90,8 @@ enum Command {
     /// Run a manager and an agent in one process.
     #[cfg(feature = "node")]
     Up(Box<up::Arguments>),
+    /// Run a Compose project as a stack, which is named after the project.
+    Compose(Box<compose::Arguments>),
     /// Apply YAML manifests: create missing objects and update those that differ.
     Apply(apply::Arguments),
     /// Delete the objects that YAML manifests describe.
@@ -150,8 +156,7 @@ enum Command {
     /// The cluster stores the latest 10,000 changes. Events of containers, and those of the health and conditions of
     /// nodes, are kept only in the leader's memory and are lost when the leader changes.
     Events(events::Arguments),
-    /// Manage this node's images.
-    #[cfg(feature = "node")]
+    /// Manage images: those pushed to the cluster, and this node's.
     #[command(subcommand)]
     Image(image::Command),
     /// Show client and manager versions.
@@ -291,6 +296,7 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
     match arguments.command {
         #[cfg(feature = "node")]
         Command::Up(up) => up::run(*up).await,
+        Command::Compose(arguments) => compose::run(*arguments, &client).await,
         Command::Apply(arguments) => apply::run(arguments, &client).await,
         Command::Delete(arguments) => delete::run(arguments, &client).await,
         Command::Export(arguments) => export::run(arguments, &client).await,
@@ -312,8 +318,7 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
         Command::Login(arguments) => login::login(&arguments, &client.identity()?).await,
         Command::Logout => login::logout(&client.identity()?),
         Command::Events(arguments) => events::run(arguments, &client).await,
-        #[cfg(feature = "node")]
-        Command::Image(command) => image::run(command).await,
+        Command::Image(command) => image::run(command, &client).await,
         Command::Version { format } => version(&client, format.format).await,
         Command::Completion { shell } => {
             let shells = clap_complete::env::Shells::builtins();

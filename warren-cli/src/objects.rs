@@ -3,6 +3,7 @@
 pub(crate) mod certificate;
 pub(crate) mod container;
 pub(crate) mod deployment;
+pub(crate) mod image;
 pub(crate) mod ingress;
 pub(crate) mod job;
 pub(crate) mod node;

@@ -173,7 +173,7 @@ async fn ls(client: &ClientArguments, wanted: &ListArguments) -> Result<(), Erro
             mode(spec.mode.as_ref()),
             format!("{}/{}{}", status.ready, status.desired, uncounted(&status)),
             format!("{}/{}{}", status.updated, status.desired, mixed_images(&status)),
-            spec.container.unwrap_or_default().image,
+            objects::container::image_cell(&spec.container.unwrap_or_default()),
             output::ago(service.created_at.as_ref()),
         ]
     };

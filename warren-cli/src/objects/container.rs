@@ -12,6 +12,14 @@ use crate::{
     error::Error,
 };
 
+/// Returns an image's name for a table. A digest in the name of a pushed image, as builds have, is shortened.
+pub(crate) fn image_cell(spec: &v1::ContainerSpec) -> String {
+    match spec.image.split_once("@sha256:").filter(|_| spec.image_pushed) {
+        Some((repository, digest)) => format!("{repository}@{}", warren_spec::short_id(digest)),
+        None => spec.image.clone(),
+    }
+}
+
 pub(crate) async fn get(client: &ClientArguments, container: String) -> Result<v1::Container, Error> {
     let request = v1::GetContainerRequest { container: client.qualify(&container) };
     Ok(client.containers().await?.get_container(request).await?.into_inner().container.unwrap_or_default())

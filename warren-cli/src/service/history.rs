@@ -9,7 +9,7 @@ use crate::{
     complete,
     error::Error,
     filter::ListArguments,
-    objects::{deployment, request_id, stack::refused},
+    objects::{container::image_cell, deployment, request_id, stack::refused},
     output::{self, printable, say},
     plan,
     wait::{self, WaitArguments},
@@ -61,7 +61,7 @@ async fn history(client: &ClientArguments, service: &str, wanted: &ListArguments
             format!("{}{}", revision.number, if revision.current { " (current)" } else { "" }),
             output::ago(revision.created_at.as_ref()),
             revision.actor.map_or_else(|| "-".to_owned(), |actor| actor.id),
-            revision.spec.and_then(|spec| spec.container).unwrap_or_default().image,
+            image_cell(&revision.spec.and_then(|spec| spec.container).unwrap_or_default()),
             revision.deployment.as_ref().map_or_else(|| "-".to_owned(), deployment::summary),
         ];
         (cells, revision.changes.iter().map(plan::change).collect())
