@@ -168,6 +168,12 @@ warren image ls --containerd-socket $DIRECTORY/none.sock
 warren image rm nothing --containerd-socket $CONTAINERD
 warren image import $DIRECTORY/demo.tar --name localhost/copy:1 --containerd-socket $CONTAINERD
 warren image rm localhost/copy:1 --containerd-socket $CONTAINERD
+warren image push $DIRECTORY/none.tar
+warren image push nothing --from containerd --containerd-socket $CONTAINERD
+warren image push $DIRECTORY/demo.tar --name localhost/pushed:1
+warren image ls --cluster | sed -E 's/[0-9a-f]{12} +[a-z0-9]+/HASH  ARCHITECTURE/'
+warren image ls --cluster --filter colour=red
+warren image rm --cluster localhost/pushed:1 nothing
 warren image pull $REGISTRY/demo:1 --containerd-socket $CONTAINERD
 warren events --type service --format json | head -1
 warren events --type colour
@@ -294,6 +300,20 @@ warren delete -f $DIRECTORY/b.yaml --stack shop
 warren stack rm shop --volumes --wait
 warren stack rm shop
 warren stack rm
+
+printf 'name: blog\nservices:\n  web: {image: $IMAGE, init: true, command: sh -c "echo hello; exec httpd -f", volumes: [data:/data]}\nvolumes: {data: {}}' > $DIRECTORY/blog.yaml
+warren compose config -f $DIRECTORY/blog.yaml
+warren compose config -f $DIRECTORY/blog.yaml nothing
+warren compose up -f $DIRECTORY/blog.yaml --dry-run
+warren compose up -f $DIRECTORY/blog.yaml --wait --timeout 300 2> $DIRECTORY/progress
+warren compose up -f $DIRECTORY/blog.yaml nothing
+warren compose ps -p blog
+warren compose ps -p blog nothing
+warren compose logs -p blog
+warren compose logs -p blog nothing
+warren compose down -p blog nothing
+warren compose down -p blog
+warren compose down -p blog -v
 
 warren --manager unix:///nonexistent/warren.sock service ls
 warren --manager unix:///nonexistent/warren.sock cluster info

@@ -186,7 +186,7 @@ fn a_running_migration_is_progress_and_a_failed_one_ends_the_wait() {
     assert!(warren(&world, &["service", "ls"]).stderr.contains("web: waits for job migrate"));
     assert!(warren(&world, &["why", "web"]).succeeded().contains("web: waits for job migrate"));
     // A timeout that is given is a total.
-    let said = apply(&world, &stack("sleep 64"), &["--timeout", "1"]).failed(1);
+    let said = apply(&world, &stack("sleep 75"), &["--timeout", "1"]).failed(1);
     assert!(said.contains("service web is not ready after") && said.contains("waits for job migrate"), "{said}");
     std::thread::scope(|scope| {
         let stalled = scope.spawn(|| create(&world, "big", &["--reserve-memory", "900G"], EXIT_ON_SIGTERM));

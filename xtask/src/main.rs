@@ -5,6 +5,8 @@ mod architecture;
 mod bench;
 mod build_ebpf;
 mod collector;
+mod compose;
+mod conda;
 mod containerd;
 mod debian;
 mod dist;
@@ -49,6 +51,8 @@ enum Command {
     Platforms,
     /// Test an upgrade of a running cluster from an earlier release or commit.
     Upgrade(upgrade::Arguments),
+    /// Read and plan a folder of Compose projects, without running them.
+    Compose(compose::Arguments),
     /// Render dashboards and alerts from deploy/mixin.
     Mixin,
     /// Build packages: an archive, a .deb, an .rpm, the agent's container image and its Helm chart.
@@ -71,6 +75,7 @@ fn main() -> ExitCode {
         Command::Kernels(arguments) => kernels::run(arguments),
         Command::Platforms => platforms::run(),
         Command::Upgrade(arguments) => upgrade::run(arguments),
+        Command::Compose(arguments) => compose::run(arguments),
         Command::Mixin => mixin::run(),
         Command::Dist(arguments) => dist::run(arguments),
         Command::Install(arguments) => dist::install(arguments),

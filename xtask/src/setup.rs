@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 
 use crate::{
     architecture::Architecture,
-    build_ebpf, containerd,
+    build_ebpf, conda, containerd,
     debian::Archive,
     run::{cargo, find, install, install_missing, output, step, tool_directory},
 };
@@ -49,7 +49,7 @@ const TOOLS: [Tool; 9] = [
     tool("git", "git", "names the commit a binary is built from"),
 ];
 
-const TEST_TOOLS: [Tool; 31] = [
+const TEST_TOOLS: [Tool; 33] = [
     tool("shellcheck", "shellcheck", "lints shell scripts"),
     tool("prometheus", "prometheus", "scrapes Warren in tests"),
     tool("promtool", "prometheus", "checks metrics in tests"),
@@ -76,6 +76,8 @@ const TEST_TOOLS: [Tool; 31] = [
     tool("haproxy", "haproxy", "gets the same requests as the ingress"),
     tool("dockerd", "docker.io", "runs containers that the agent observes in tests"),
     tool("podman", "podman", "runs containers that the agent observes in tests"),
+    tool("buildah", "buildah", "builds images in tests"),
+    tool("skopeo", "skopeo", "writes archives in tests, and is compared with `warren image push`"),
     tool("crun", "crun", "is an alternative OCI runtime in tests"),
     tool("rpm", "rpm", "installs the .rpm in a test"),
     tool("swtpm", "swtpm", "is a machine's TPM in tests"),
@@ -130,6 +132,7 @@ pub(crate) fn tools(arguments: Arguments) -> Result<()> {
         install_nextest()?;
         WHEELS.iter().chain([&NFPM]).try_for_each(unpack)?;
         install_helm()?;
+        conda::COMPOSE.unpack()?;
         install_kubernetes_validate()?;
         // That of Debian 12 does not receive OTLP.
         unpack_package("victoria-metrics", ("trixie", "victoria-metrics"))?;
