@@ -55,7 +55,7 @@ pub(super) struct Arguments {
     builder: BuildArguments,
     /// When to pull images from registries [default: each service's pull_policy]
     #[arg(long, value_name = "WHEN")]
-    pull: Option<Pull>,
+    pull: Option<PullOverride>,
     #[command(flatten)]
     plan: PlanArguments,
     #[command(flatten)]
@@ -63,7 +63,7 @@ pub(super) struct Arguments {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Pull {
+enum PullOverride {
     /// Resolve all tags again, and update the services whose image has changed
     Always,
     /// Keep the digests that are deployed
@@ -96,7 +96,9 @@ pub(super) async fn run(
     let deployed = Deployed::fetch(client, &project.name).await?;
     deployed.check_available(client.given_stack().is_some())?;
     let needs = warren_compose::needs(&project);
-    let (facts, packed) = facts::read_files(&project.directory, &needs);
+    let (mut facts, packed) = facts::read_files(&project.directory, &needs);
+    facts.is_default_stack = deployed.stack.is_default();
+    facts.resolves_tags = arguments.pull.map(|pull| matches!(pull, PullOverride::Always));
     let client = client.in_stack(deployed.stack.clone());
     let mut up = Up { arguments, client, project, deployed, facts, warned: HashSet::new() };
 
@@ -118,7 +120,11 @@ pub(super) async fn run(
         up.push_files(&request.translation, &packed).await?;
     }
     let plan = request.explain(up.apply(&request, dry_run).await?);
-    arguments.plan.show_with_notes(&plan, |object| request.notes(object))?;
+    arguments.plan.show_with_notes(&plan, |object| match object.action() {
+        // What has ended starts again, although it is unchanged.
+        v1::PlanAction::Unchanged => object.effects.clone(),
+        _ => request.notes(object),
+    })?;
     if dry_run { Ok(()) } else { wait::planned(&up.client, &plan, arguments.wait).await }
 }
 
@@ -195,24 +201,19 @@ impl Up<'_> {
                 output::warn(&warning);
             }
         }
-        if let Some(pull) = self.arguments.pull {
-            self.override_pull_policy(&mut translation, pull);
+        if matches!(self.arguments.pull, Some(PullOverride::Never)) {
+            self.forbid_pulls(&mut translation);
         }
         ProjectRequest::new(translation, &self.project, &self.deployed, self.scope())
     }
 
-    /// Applies `--pull` to the services whose images are in registries.
-    fn override_pull_policy(&self, translation: &mut Translation, pull: Pull) {
+    /// Applies `--pull never` to the services whose images are in registries.
+    fn forbid_pulls(&self, translation: &mut Translation) {
         for object in &mut translation.objects {
-            if let Some(Spec::Service(v1::ServiceSpec { name, container: Some(container), .. })) = &mut object.spec
+            if let Some(Spec::Service(v1::ServiceSpec { container: Some(container), .. })) = &mut object.spec
                 && self.facts.images.get(&container.image).is_some_and(|image| !image.pushed)
             {
-                translation.resolve_images.retain(|other| other != name);
-                match pull {
-                    Pull::Always => translation.resolve_images.push(name.clone()),
-                    Pull::Missing => {}
-                    Pull::Never => container.set_pull_policy(v1::PullPolicy::Never),
-                }
+                container.set_pull_policy(v1::PullPolicy::Never);
             }
         }
     }
