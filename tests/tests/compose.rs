@@ -111,7 +111,7 @@ services:
     // With Docker's default of `restart`, only `up` starts it again.
     let _ = project.warren("container kill shop/my-app-1").succeeded();
     until("it has ended", || project.containers("my_app")[0]["status"]["exitCode"].as_i64());
-    starts(2);
+    assert!(starts(2).contains("restarts 1 container"));
 
     assert_eq!(project.changes("down"), ["service my-app removed"]);
     assert_eq!(world.tasks(), [], "`down` waits");
@@ -168,6 +168,13 @@ fn refusals_name_key_and_line_and_come_before_builds() {
     assert!(error(project.compose("up"), 1).contains("missing"));
     assert!(world.path("buildah").exists());
     let _ = project.warren("stack inspect shop").failed(3);
+
+    project.write("missing", "one");
+    assert_eq!(project.changes("up"), ["service web created"]);
+    assert!(project.changes("up").is_empty());
+    project.write("missing", "two");
+    assert!(project.changes("up --no-build").is_empty());
+    assert_eq!(project.changes("up"), ["service web updated"]);
 }
 
 #[test]

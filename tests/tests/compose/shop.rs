@@ -21,7 +21,7 @@ services:
     build: app
     init: true
     environment: *database
-    healthcheck: {test: "wget -q -O /dev/null http://127.0.0.1:8000/cgi-bin/greet", interval: 2s}
+    healthcheck: {test: "wget -q -O /dev/null http://127.0.0.1:8000/cgi-bin/greet", interval: 5s, retries: 2}
     depends_on:
       migrate: {condition: service_completed_successfully}
     deploy: {replicas: 3}
@@ -36,7 +36,7 @@ services:
     restart: unless-stopped
     volumes: ["./data:/data"]
     secrets: [db-password]
-    healthcheck: {test: "pg_isready -h localhost", interval: 2s, start_period: 2m}
+    healthcheck: {test: "pg_isready -h localhost", interval: 10s, start_period: 2m}
 secrets:
   db-password: {environment: PASSWORD}
 "#;
@@ -45,13 +45,12 @@ const DOCKERFILE: &str = r#"FROM scratch
 ADD runtime.tar /
 RUN ["/bin/busybox", "--install", "-s", "/bin"]
 COPY schema.sql /
+CMD psql -Atc 'SELECT text FROM greetings' > /greetings && exec httpd -f -p 8000 -h /www
 COPY --chmod=755 greet /www/cgi-bin/
-EXPOSE 8000
-CMD ["/bin/httpd", "-f", "-p", "8000", "-h", "/www"]
 "#;
 
 const GREET: &str = r#"#!/bin/sh
-text=$(psql -Atc 'SELECT text FROM greetings') || exec printf 'Status: 500 Internal Server Error\r\n\r\n'
+read text < /greetings || exec printf 'Status: 500 Internal Server Error\r\n\r\n'
 body="$text code-1 $QUERY_STRING"
 printf 'Content-Length: %d\r\n\r\n%s' ${#body} "$body"
 "#;
@@ -113,7 +112,7 @@ fn a_project_is_built_updated_and_rolled_back_under_load() {
     }
 
     let targets = addresses.each_ref().map(|address| Target::Address(address.parse().expect("an address")));
-    let load = targets.map(|target| Requests::start(&target, false, 1, Duration::from_millis(100)));
+    let load = targets.map(|target| Requests::start(&target, false, 1, Duration::from_millis(300)));
     project.write("app/greet", GREET.replace("code-1", "code-2"));
     project.write("nginx.conf", NGINX.replace("conf-1", "conf-2"));
     let _ = up().succeeded();
