@@ -56,8 +56,6 @@ pub(crate) enum SourceKind {
 #[derive(Debug)]
 pub(crate) struct Packed {
     pub(crate) digest: String,
-    /// Size of the blob, in bytes.
-    pub(crate) size: u64,
     pub(crate) blob: tempfile::NamedTempFile,
     /// What containers will not find in it.
     pub(crate) warnings: Vec<String>,

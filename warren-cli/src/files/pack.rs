@@ -57,8 +57,7 @@ impl ProjectPath {
         entries.iter().try_for_each(|entry| self.append(entry, &mut archive))?;
         archive.into_inner().and_then(|mut file| file.flush()).map_err(failed)?;
         let digest = blob.reopen().and_then(warren_image::digest_of).map_err(failed)?;
-        let size = blob.as_file().metadata().map_err(failed)?.len();
-        Ok(Packed { digest, size, blob, warnings })
+        Ok(Packed { digest, blob, warnings })
     }
 
     fn list(&self, path: &Path, covered: &[PathBuf], list: &mut PackList) -> Result<(), FilesError> {
