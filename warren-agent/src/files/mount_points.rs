@@ -13,6 +13,8 @@ use rustix::{
 
 use crate::runtime::{self, ContainerOptions};
 
+const DEFAULT_MODE: u32 = 0o755;
+
 /// Creates what is missing for the mounts that are nested in a container's read-only copies.
 pub(crate) fn create_mount_points(options: &ContainerOptions) -> Result<(), runtime::Error> {
     for outer in super::mounts(&options.spec).into_iter().filter(|mount| mount.read_only) {
@@ -20,7 +22,10 @@ pub(crate) fn create_mount_points(options: &ContainerOptions) -> Result<(), runt
         for inner in options.mounts()? {
             let Ok(path) = inner.destination().strip_prefix(&outer.target) else { continue };
             let bound = inner.source().as_ref().filter(|_| inner.typ().as_deref() == Some("bind"));
-            create(copy, path, bound.is_none_or(|source| source.is_dir())).map_err(|error| {
+            // runc gives a tmpfs the mode of an existing mount point instead of its own.
+            let mode = inner.options().iter().flatten().find_map(|option| option.strip_prefix("mode="));
+            let mode = mode.and_then(|mode| u32::from_str_radix(mode, 8).ok()).unwrap_or(DEFAULT_MODE);
+            create(copy, path, bound.is_none_or(|source| source.is_dir()), mode).map_err(|error| {
                 let target = inner.destination().display();
                 runtime::Error::BadSpec(format!("mount {target}: cannot be placed in {}: {error}", outer.source))
             })?;
@@ -30,7 +35,7 @@ pub(crate) fn create_mount_points(options: &ContainerOptions) -> Result<(), runt
 }
 
 /// Creates an empty file or directory at a relative path in `copy`, with its parents, unless something is there.
-pub(super) fn create(copy: &Path, path: &Path, is_directory: bool) -> io::Result<()> {
+pub(super) fn create(copy: &Path, path: &Path, is_directory: bool, mode: u32) -> io::Result<()> {
     let copy = File::open(copy)?;
     let (mut reached, mut names) = (PathBuf::from("."), path.iter().peekable());
     while let Some(name) = names.next() {
@@ -49,8 +54,9 @@ pub(super) fn create(copy: &Path, path: &Path, is_directory: bool) -> io::Result
         } else {
             mknodat(&parent, name, FileType::RegularFile, Mode::empty(), 0)
         };
+        let mode = if names.peek().is_some() { DEFAULT_MODE } else { mode };
         match created {
-            Ok(()) => chmodat(&parent, name, Mode::from_raw_mode(0o755), AtFlags::empty())?,
+            Ok(()) => chmodat(&parent, name, Mode::from_raw_mode(mode), AtFlags::empty())?,
             Err(Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
         }

@@ -71,7 +71,7 @@ fn mount_points_are_created_only_within_the_copy() {
         symlink(target, copy.join(link)).expect("linked");
     }
     for (path, is_directory) in [("a/b", true), ("in/c/file", false), ("up/x", true), ("out/y", false)] {
-        mount_points::create(&copy, Path::new(path), is_directory).expect(path);
+        mount_points::create(&copy, Path::new(path), is_directory, 0o755).expect(path);
     }
     assert!(copy.join("a/b").is_dir() && copy.join("a/c/file").is_file());
     assert_eq!(names(directory.path()).collect::<Vec<_>>(), ["copy"]);
