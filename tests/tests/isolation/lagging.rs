@@ -11,7 +11,7 @@ use warren_agent::{
 use warren_proto::v1;
 use warren_tests::{ExternalHost, World, run, until};
 
-use super::probe::{connect, echoes, inside, pings, reaches, udp, udp_socket, unlimit_icmp};
+use super::probe::{connect, echoes, inside, pings, reaches, tcp, udp, udp_socket, unlimit_icmp};
 
 const ADDRESSES: [&str; 2] = [ExternalHost::HERE, ExternalHost::THERE];
 
@@ -178,10 +178,12 @@ fn networks_hold_before_a_container_is_listed_and_after_its_service_is_deleted()
         addresses: vec![ADDRESSES[at].parse().expect("an address")],
     });
     let check = || {
-        let reached = |client| [&db, &api, &web, &own_node, &other_node].map(|server| reaches(client, server));
-        assert_eq!(reached(&api), [true, true, true, false, false]);
-        assert_eq!(reached(&web), [false, true, true, true, true]);
+        let reached = |client| [&db, &api, &web, &other_node].map(|server| reaches(client, server));
+        assert_eq!(reached(&api), [true, true, true, false]);
+        assert_eq!(reached(&web), [false, true, true, true]);
         assert_eq!(reached(&unknown)[..3], [false; 3]);
+        // Not with UDP, which the node would answer from another of its addresses.
+        assert_eq!([&api, &web].map(|client| tcp(client, &own_node, own_node.addresses[0]).is_some()), [false, true]);
         assert!(reaches(&own_node, &api) && !reaches(&web, &unknown));
     };
     check();

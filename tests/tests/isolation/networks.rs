@@ -4,7 +4,7 @@
 use std::{
     fs,
     io::{Read as _, Write as _},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     path::Path,
 };
 
@@ -15,7 +15,7 @@ use warren_tests::{EXIT_ON_SIGTERM, ExternalHost, Inside, World, image_name, que
 
 use super::{
     attachment,
-    probe::{TIMEOUT, connect, echoes, inside, reaches, udp_socket, unlimit_icmp},
+    probe::{TIMEOUT, connect, echoes, inside, reaches, tcp, udp_socket, unlimit_icmp},
     wait_until_open,
 };
 
@@ -88,8 +88,9 @@ fn a_project_finds_its_names_and_keeps_its_networks_apart() {
     };
     let fetch = "wget -qO /dev/null http://db/hostname 2>&1 && echo reached; echo done";
     let job = |name| workload("Job", name, 1, json!({"networks": [name], "dependsOn": {"db": "ready"}}), fetch);
-    let first =
-        "nslookup -type=a my_db. && httpd -p web:80 -h /etc && wget -qO- http://web/hostname && echo bound; echo done";
+    // `httpd` binds only to numeric addresses.
+    let first = "exec 2>&1; nslookup -type=a my_db. && set -- $(grep -w web /etc/hosts) && httpd -p $1:80 -h /etc && \
+                 wget -qO- http://web/hostname && echo bound; echo done";
     let api = service("api", 1, json!({"networks": ["front", "back"]}), "");
     let web = service("web", 1, json!({"networks": ["front"]}), first);
     apply(&world, &[web, api, job("front"), job("back"), db_in("back"), ingress("db")]);
@@ -100,14 +101,16 @@ fn a_project_finds_its_names_and_keeps_its_networks_apart() {
         assert!(log.contains(expected), "{name}: {log}");
     }
 
-    let [web, api, db] = ["shop/web", "shop/api", "shop/db"].map(|service| attachment(&world, service));
+    let [mut web, api, db] = ["shop/web", "shop/api", "shop/db"].map(|service| attachment(&world, service));
+    // It listens only on IPv4.
+    web.addresses.retain(IpAddr::is_ipv4);
     for (client, server) in [(&web, &api), (&api, &web), (&api, &db), (&db, &api), (&db, &db)] {
         wait_until_open(client, server, true);
         assert!(reaches(client, server), "at ports that no service declares");
     }
     assert!(!reaches(&web, &db) && !reaches(&db, &web));
     let outside = Attachment { addresses: vec![at(ExternalHost::HERE, 0).ip()], ..this_node() };
-    assert_eq!([reaches(&db, &outside), reaches(&api, &outside)], [false, true]);
+    assert_eq!([&db, &api].map(|client| tcp(client, &outside, outside.addresses[0]).is_some()), [false, true]);
     assert_eq!(ask_as_nginx(&db, "outside.test").metadata.response_code, ResponseCode::NXDomain);
 
     let [in_api, in_db] = ["shop/api", "shop/db"].map(|service| Inside::only(&world, service));
