@@ -13,6 +13,7 @@ use warren_compose::{Build, BuildSecret};
 use crate::{
     client::ClientArguments,
     error::Error,
+    files::ProjectPath,
     objects::image::parse_name,
     output::{printable, warn},
     push::{self, Engine, PlannedImage},
@@ -106,7 +107,7 @@ async fn platforms(client: &ClientArguments, build: &Build) -> Result<Vec<String
 }
 
 /// Returns the builder's command without platform, tags and context.
-fn build_command(engine: Engine, arguments: &BuildArguments, build: &Build) -> io::Result<Command> {
+fn build_command(engine: Engine, arguments: &BuildArguments, build: &Build) -> Result<Command, Error> {
     let mut command = engine.command();
     command.arg("build");
     if engine != Engine::Docker {
@@ -123,9 +124,18 @@ fn build_command(engine: Engine, arguments: &BuildArguments, build: &Build) -> i
         let context = Path::new(&build.context);
         command.arg("--file").arg(if context.is_absolute() { context.join(dockerfile) } else { dockerfile.into() });
     }
-    for (flag, pairs) in
-        [("build-arg", &build.args), ("label", &build.labels), ("build-context", &build.additional_contexts)]
-    {
+    for (name, value) in &build.args {
+        // `--build-arg NAME` asks for the value in the user's own environment.
+        if arguments.build_args.contains(name) && env::var_os(name).is_some() {
+            continue;
+        }
+        if is_credential(name) {
+            command.arg(format!("--build-arg={name}")).env(name, value);
+        } else {
+            command.arg(format!("--build-arg={name}={value}"));
+        }
+    }
+    for (flag, pairs) in [("label", &build.labels), ("build-context", &build.additional_contexts)] {
         command.args(pairs.iter().map(|(name, value)| format!("--{flag}={name}={value}")));
     }
     for (flag, values) in [
@@ -143,6 +153,11 @@ fn build_command(engine: Engine, arguments: &BuildArguments, build: &Build) -> i
     for (i, (id, secret)) in build.secrets.iter().enumerate() {
         match secret {
             BuildSecret::File(path) => command.arg(format!("--secret=id={id},src={}", path.display())),
+            BuildSecret::ProjectFile { project, path } => {
+                let file = ProjectPath::resolve(project, path)
+                    .map_err(|error| Error::Builder(format!("build secret {id} of {}: {error}", build.service)))?;
+                command.arg(format!("--secret=id={id},src={}", file.path().display()))
+            }
             // Other users can see the arguments of a command, but not its environment.
             BuildSecret::Value(value) => {
                 let variable = format!("WARREN_BUILD_SECRET_{i}");
@@ -153,12 +168,59 @@ fn build_command(engine: Engine, arguments: &BuildArguments, build: &Build) -> i
     Ok(command)
 }
 
+/// Whether a build argument is named like a credential, and can be in the builder's environment without configuring
+/// the builder or the programs that it runs.
+fn is_credential(name: &str) -> bool {
+    const WORDS: [&str; 4] = ["TOKEN", "PASS", "SECRET", "KEY"];
+    const RESERVED: [&str; 11] = [
+        "LD_",
+        "DYLD_",
+        "DOCKER_",
+        "BUILDKIT_",
+        "BUILDX_",
+        "BUILDAH_",
+        "PODMAN_",
+        "CONTAINER",
+        "GIT_CONFIG",
+        "GIT_SSL",
+        "WARREN_",
+    ];
+    let name = name.to_ascii_uppercase();
+    WORDS.iter().any(|word| name.contains(word))
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+        && !RESERVED.iter().any(|prefix| name.starts_with(prefix))
+        && !["ASKPASS", "KEYLOG", "PASSWORD_STORE", "KEYPROVIDER"].iter().any(|word| name.contains(word))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn words(command: &Command) -> String {
         command.as_std().get_args().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn credentials_among_the_arguments_go_through_the_environment() {
+        let args = ["GIT_ASKPASS", "NPM_TOKEN", "PATH"].map(|name| (name.to_owned(), "x".to_owned())).into();
+        let build = Build { args, ..Build::default() };
+        let command = build_command(Engine::Docker, &BuildArguments::default(), &build).expect("a command");
+        assert_eq!(words(&command), "build --build-arg=GIT_ASKPASS=x --build-arg=NPM_TOKEN --build-arg=PATH=x");
+        assert!(
+            command.as_std().get_envs().any(|(name, value)| name == "NPM_TOKEN" && value.is_some_and(|it| it == "x"))
+        );
+    }
+
+    #[test]
+    fn a_secret_cannot_be_a_link_out_of_the_project() {
+        let project = tempfile::tempdir().expect("a directory");
+        let outside = tempfile::NamedTempFile::new().expect("a file");
+        let path = project.path().join("token");
+        std::os::unix::fs::symlink(outside.path(), &path).expect("a link");
+        let secret = BuildSecret::ProjectFile { project: project.path().to_owned(), path };
+        let build = Build { secrets: [("token".to_owned(), secret)].into(), ..Build::default() };
+        let error = build_command(Engine::Docker, &BuildArguments::default(), &build).expect_err("a refusal");
+        assert!(error.to_string().contains("leads out of the project"), "{error}");
     }
 
     #[test]

@@ -33,6 +33,8 @@ pub(crate) struct Draft<'a> {
     pub(crate) container: v1::ContainerSpec,
     /// Whether the image only stands in for one that has yet to be built.
     pub(crate) is_unbuilt: bool,
+    /// Whether it keeps its deployed image from a registry, whose tag may name another one by now.
+    pub(crate) keeps_image: bool,
     pub(crate) notes: Vec<String>,
     pub(crate) origins: Vec<(String, Origin)>,
 }
@@ -52,12 +54,17 @@ impl<'a> Context<'a> {
     pub(crate) fn draft(&self, name: &'a str, source: Field<'a>) -> Draft<'a> {
         let spec = v1::ServiceSpec { name: self.service_name(name), labels: self.labels(name), ..Default::default() };
         let (container, notes, origins) = Default::default();
-        Draft { name, source, spec, container, is_unbuilt: false, notes, origins }
+        Draft { name, source, spec, container, is_unbuilt: false, keeps_image: false, notes, origins }
     }
 
     /// Returns Warren's name for a service of the project.
     pub(crate) fn service_name(&self, name: &str) -> String {
         self.service_names.get(name).map_or(name, String::as_str).to_owned()
+    }
+
+    /// Returns the repository of the image that a service builds.
+    pub(crate) fn repository(&self, service: &str) -> String {
+        format!("localhost/{}-{}", self.output.stack, self.service_name(service))
     }
 
     /// Whether Warren has this name for a service of the project.

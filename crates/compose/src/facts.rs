@@ -7,7 +7,7 @@ use warren_proto::v1::{self, object::Spec};
 /// What to look up for a project's [`Facts`].
 #[derive(Clone, Debug, Default)]
 pub struct Needs {
-    /// Absolute paths of the project that are mounted, each with the relative paths in it that other mounts hide.
+    /// Absolute paths of the project that are mounted, each with the relative paths in it that are not sent.
     pub sources: BTreeMap<PathBuf, Vec<PathBuf>>,
     /// Files of secrets and configs, each with whether it is a path of the project.
     pub values: BTreeMap<PathBuf, bool>,
@@ -22,6 +22,8 @@ pub struct Needs {
 pub struct Facts {
     /// What is at each mounted path.
     pub sources: BTreeMap<PathBuf, Source>,
+    /// The mounted directories that hold a database, each with the name of the file that shows it.
+    pub databases: BTreeMap<PathBuf, &'static str>,
     /// The content of each file, or why it cannot be read.
     pub values: BTreeMap<PathBuf, Result<Vec<u8>, String>>,
     /// What images declare, including built ones.
@@ -30,6 +32,10 @@ pub struct Facts {
     pub builds: BTreeMap<String, String>,
     /// The objects that the stack has.
     pub deployed: Vec<v1::Object>,
+    /// Whether the project is deployed to the stack `default`.
+    pub is_default_stack: bool,
+    /// Whether the tags of registries are resolved again. Default: as each service's `pull_policy` says.
+    pub resolves_tags: Option<bool>,
 }
 
 /// What is at a mounted path.
@@ -97,6 +103,13 @@ pub struct Build {
 pub enum BuildSecret {
     /// The file with its value.
     File(PathBuf),
+    /// A file with its value, to which no link may lead out of the project.
+    ProjectFile {
+        /// The project's directory.
+        project: PathBuf,
+        /// The file.
+        path: PathBuf,
+    },
     /// Its value.
     Value(String),
 }
@@ -118,14 +131,16 @@ impl Facts {
         self.deployed_service(service)?.container.as_ref()
     }
 
+    pub(crate) fn deployed_mounts(&self) -> impl Iterator<Item = &v1::Mount> {
+        self.deployed.iter().flat_map(|object| match &object.spec {
+            Some(Spec::Service(v1::ServiceSpec { container: Some(container), .. })) => container.mounts.as_slice(),
+            _ => &[],
+        })
+    }
+
     /// Whether a service has the files of a path like `./site`.
     pub(crate) fn has_deployed_files(&self, path: &str) -> bool {
-        self.deployed.iter().any(|object| match &object.spec {
-            Some(Spec::Service(v1::ServiceSpec { container: Some(container), .. })) => {
-                container.mounts.iter().any(|mount| mount.r#type() == v1::MountType::Files && mount.source == path)
-            }
-            _ => false,
-        })
+        self.deployed_mounts().any(|mount| mount.r#type() == v1::MountType::Files && mount.source == path)
     }
 
     pub(crate) fn deployed_volumes(&self) -> impl Iterator<Item = &v1::CreateVolumeRequest> {
@@ -143,7 +158,7 @@ impl Facts {
 impl fmt::Debug for BuildSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::File(path) => f.debug_tuple("File").field(path).finish(),
+            Self::File(path) | Self::ProjectFile { path, .. } => f.debug_tuple("File").field(path).finish(),
             Self::Value(_) => f.debug_tuple("Value").finish_non_exhaustive(),
         }
     }

@@ -17,7 +17,7 @@ pub(crate) fn translate<'a>(context: &mut Context<'a>, draft: &mut Draft<'a>) {
     draft.container.registry_secret = source.text("x-warren.registry_secret").unwrap_or_default();
 
     if let Some((name, service, section)) = builder(context, draft, &image) {
-        let repository = format!("localhost/{}-{}", context.output.stack, context.service_name(name));
+        let repository = context.repository(name);
         let built = context.facts.builds.get(&repository).cloned();
         draft.is_unbuilt = built.is_none();
         draft.container.image = built.unwrap_or_else(|| stand_in(context, draft, &repository));
@@ -35,7 +35,10 @@ pub(crate) fn translate<'a>(context: &mut Context<'a>, draft: &mut Draft<'a>) {
     let is_tag = !draft.container.image.contains('@');
     let is_refreshed =
         matches!(policy.as_str(), "always" | "refresh" | "daily" | "weekly") || policy.starts_with("every_");
-    if is_tag && (is_pushed || is_refreshed) {
+    let is_resolved = is_tag && (is_pushed || context.facts.resolves_tags.unwrap_or(is_refreshed));
+    let deployed = context.facts.deployed_container(&draft.spec.name);
+    draft.keeps_image = !is_resolved && !is_pushed && deployed.is_some_and(|it| it.image == draft.container.image);
+    if is_resolved {
         context.output.resolve_images.push(draft.spec.name.clone());
     }
     if policy == "never" && !is_pushed && !draft.is_unbuilt {
@@ -100,6 +103,9 @@ fn build_secret(context: &Context<'_>, reference: &Field<'_>) -> Option<(String,
     let name = reference.text("source").unwrap_or_default();
     let definition = context.definition("secrets", &name, reference)?;
     let secret = match definition.text("file") {
+        Some(file) if definition.node.get("file").is_some_and(|file| context.is_project_path(file)) => {
+            BuildSecret::ProjectFile { project: context.project.directory.clone(), path: file.into() }
+        }
         Some(file) => BuildSecret::File(file.into()),
         None => {
             let why = "a build cannot read the cluster's secrets: define this one with file or environment";

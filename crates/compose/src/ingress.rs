@@ -28,7 +28,10 @@ pub(crate) fn translate<'a>(context: &mut Context<'a>, draft: &mut Draft<'a>) {
     let (labels, mut routes) = (Labels::of(&source), own_routes(&source));
     let is_requested = !routes.is_empty();
     if !is_requested {
-        routes = labels.routes(context.all_services());
+        routes = labels.routes(|host| {
+            let mut others = context.all_services().filter(|(name, _)| *name != draft.name);
+            others.find(|(name, other)| loses_router(context, name, other, host)).map(|(name, _)| name)
+        });
     } else if let Some(label) = labels.first() {
         label.warn("x-warren replaces Traefik's rules and middlewares: to confirm, set x-warren.traefik: false");
     }
@@ -40,6 +43,12 @@ pub(crate) fn translate<'a>(context: &mut Context<'a>, draft: &mut Draft<'a>) {
         Err(why) if is_requested => return first.source.refuse(format!("the service cannot have an ingress: {why}")),
         Err(why) => return first.source.warn(format!("the service gets no ingress: {why}")),
     };
+
+    if !is_requested && !labels.is_explicitly_enabled() {
+        first
+            .source
+            .warn("is published, although Traefik may not have exposed it: set traefik.enable to true or false");
+    }
 
     let has_certificate = source.peek("x-warren.certificate").is_some();
     // A password must not travel in plain text by default.
@@ -68,11 +77,27 @@ pub(crate) fn translate<'a>(context: &mut Context<'a>, draft: &mut Draft<'a>) {
     add(context, draft, name, &plain, None);
 }
 
+/// Whether a service has a router for a host that does not become part of an ingress.
+fn loses_router(context: &Context<'_>, name: &str, service: &Field<'_>, host: &str) -> bool {
+    let labels = Labels::of(service);
+    if !labels.may_match(host) {
+        return false;
+    }
+    let Some(routes) = labels.plain_routes() else { return true };
+    let image =
+        context.facts.builds.get(&context.repository(name)).map(String::as_str).or(service.node.str_of("image"));
+    let has_port = routes.iter().all(|route| route.port.is_some())
+        || ["x-warren.port", "ports", "expose"].iter().any(|key| service.peek(key).is_some())
+        || image.and_then(|image| context.facts.images.get(image)).is_none_or(|image| !image.tcp_ports.is_empty())
+        || deployed_port(context, name).is_some();
+    !has_port || matches!(service.node.str_of("network_mode"), Some("host" | "none"))
+}
+
 fn own_routes<'a>(service: &Field<'a>) -> Vec<Route<'a>> {
     let hosts = service.items("x-warren.host").into_iter().chain(service.items("x-warren.hosts"));
     let route = |source: Field<'a>| Route {
         host: non_empty(&source).to_ascii_lowercase(),
-        path: service.text("x-warren.path").unwrap_or_else(|| "/".to_owned()),
+        path: service.get("x-warren.path").map_or_else(|| "/".to_owned(), |path| non_empty(&path)),
         path_type: v1::PathType::Prefix,
         port: None,
         source,
@@ -80,7 +105,7 @@ fn own_routes<'a>(service: &Field<'a>) -> Vec<Route<'a>> {
     hosts.map(route).collect()
 }
 
-/// Refuses an empty value, as from an unset variable: to the manager it would mean all hosts, or no login.
+/// Refuses an empty value, as from an unset variable: to the manager it would mean all hosts or paths, or no login.
 fn non_empty(field: &Field<'_>) -> String {
     if field.node.as_str() == Some("") {
         field.refuse("is empty: give it a value, or remove it");
@@ -117,10 +142,11 @@ fn port(context: &Context<'_>, draft: &Draft<'_>, route: &Route<'_>, is_requeste
     let declared = draft.spec.ports.iter().filter(|port| port.protocol() == v1::Protocol::Tcp);
     let mut ports: BTreeSet<_> = declared.map(|port| port.container_port).collect();
     if ports.is_empty() {
+        let deployed = deployed_port(context, draft.name);
         match context.facts.image(&draft.container.image) {
-            Some(image) => ports.extend(&image.tcp_ports),
+            Some(image) if !draft.keeps_image || deployed.is_none() => ports.extend(&image.tcp_ports),
             // The translation after the build corrects this one.
-            None => ports.extend(deployed_port(context, draft).or(draft.is_unbuilt.then_some(HTTP_PORT))),
+            _ => ports.extend(deployed.or(draft.is_unbuilt.then_some(HTTP_PORT))),
         }
     }
     match ports.first() {
@@ -131,9 +157,9 @@ fn port(context: &Context<'_>, draft: &Draft<'_>, route: &Route<'_>, is_requeste
     }
 }
 
-fn deployed_port(context: &Context<'_>, draft: &Draft<'_>) -> Option<u32> {
+fn deployed_port(context: &Context<'_>, service: &str) -> Option<u32> {
     context.facts.deployed.iter().find_map(|object| match &object.spec {
-        Some(Spec::Ingress(ingress)) if ingress.labels.get(SERVICE_LABEL)? == draft.name => {
+        Some(Spec::Ingress(ingress)) if ingress.labels.get(SERVICE_LABEL)? == service => {
             ingress.all_backends().next().map(|backend| backend.port)
         }
         _ => None,

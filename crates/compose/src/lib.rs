@@ -9,6 +9,7 @@ mod context;
 mod deploy;
 mod facts;
 mod field;
+mod host_paths;
 mod image;
 mod ingress;
 mod keys;

@@ -8,7 +8,7 @@ use crate::{
     context::{Context, Draft},
     facts::Source,
     field::Field,
-    names::clean_path,
+    names::{clean_path, overlap},
     volumes,
 };
 
@@ -16,6 +16,7 @@ const TYPES: [(&str, MountType); 3] =
     [("volume", MountType::Volume), ("bind", MountType::Bind), ("tmpfs", MountType::Tmpfs)];
 const AS_VOLUME: &str = "x-warren.volumes";
 const AS_FILES: &str = "x-warren.files";
+const SQLITE_EXTENSIONS: [&str; 4] = ["db", "db3", "sqlite", "sqlite3"];
 
 /// How all services together use a path of the project.
 #[derive(Default)]
@@ -23,9 +24,11 @@ struct PathUsage {
     as_volume: bool,
     as_files: bool,
     is_written: bool,
+    /// How many services mount it.
+    services: usize,
     /// A directory above it that is mounted too.
     parent: Option<String>,
-    /// The paths in it that other mounts hide wherever it is mounted.
+    /// The paths in it that other mounts hide wherever it is mounted, or that are listed as volumes.
     covered: Option<Vec<PathBuf>>,
 }
 
@@ -52,12 +55,12 @@ pub(crate) fn translate(context: &mut Context<'_>, draft: &mut Draft<'_>) {
     }
 }
 
-fn add(draft: &mut Draft<'_>, mount: v1::Mount, field: &Field<'_>) {
+pub(crate) fn add(draft: &mut Draft<'_>, mount: v1::Mount, field: &Field<'_>) {
     draft.trace(&format!("container.mounts[{}]", draft.container.mounts.len()), field);
     draft.container.mounts.push(mount);
 }
 
-fn new_mount(kind: MountType, source: String) -> v1::Mount {
+pub(crate) fn new_mount(kind: MountType, source: String) -> v1::Mount {
     v1::Mount { r#type: kind.into(), source, ..Default::default() }
 }
 
@@ -108,8 +111,6 @@ fn bind(context: &mut Context<'_>, draft: &mut Draft<'_>, field: &Field<'_>, sou
     }
     if source == "/var/run" || warren_spec::inside(&source, "/var/lib/docker") {
         field.warn("is mounted, but Warren's containers cannot be found through Docker's socket or files");
-    } else if !field.is_true("read_only") {
-        draft.notes.push(format!("mounts {source} of whichever node it runs on"));
     }
     Some(v1::Mount { create_source, ..new_mount(MountType::Bind, source) })
 }
@@ -122,7 +123,7 @@ fn project_mount(
     path: &Path,
 ) -> Option<v1::Mount> {
     let shown = relative(path, &context.project.directory);
-    let PathUsage { as_volume, as_files, is_written, parent, covered } = usage(context, path);
+    let PathUsage { as_volume, as_files, is_written, services, parent, covered } = usage(context, path);
     if !as_volume {
         context.needs.sources.insert(path.to_owned(), covered.unwrap_or_default());
     }
@@ -137,6 +138,9 @@ fn project_mount(
         Some(Source::Directory { .. } | Source::Unusable(_)) if stays => {
             let advice = format!("to send it instead, add {} to {AS_FILES}", target(field));
             field.warn(format!("{shown} is deployed as volume {name}, so its content here is not sent: {advice}"));
+            if let Some(parent) = &parent {
+                field.warn(format!("{shown} is still sent as part of {parent}: add {} to {AS_VOLUME}", target(field)));
+            }
             "as before"
         }
         Some(source @ (Source::File { digest } | Source::Directory { digest })) => {
@@ -145,8 +149,11 @@ fn project_mount(
             }
             if !field.is_true("read_only") {
                 draft.notes.push(format!("gets a copy of {shown}: what a container writes there is lost when it ends"));
-                if !as_files && matches!(source, Source::Directory { .. }) {
-                    warn_if_data(context, draft, field);
+                if !as_files {
+                    match source {
+                        Source::Directory { .. } => check_copied_directory(context, draft, field, path, services),
+                        _ => check_copied_file(field, path),
+                    }
                 }
             }
             context.output.blobs.insert(digest.clone());
@@ -181,25 +188,40 @@ fn project_mount(
     Some(new_mount(MountType::Volume, volumes::directory(context, &shown, field)))
 }
 
-/// Warns if a writable copy is mounted where the image keeps its data.
-fn warn_if_data(context: &Context<'_>, draft: &Draft<'_>, field: &Field<'_>) {
+/// Objects to a writable copy of a directory whose changes seem to matter. `services` is how many mount it.
+fn check_copied_directory(context: &Context<'_>, draft: &Draft<'_>, field: &Field<'_>, path: &Path, services: usize) {
     let target = target(field);
-    let mut declared = context.facts.image(&draft.container.image).into_iter().flat_map(|image| &image.volumes);
-    if declared.any(|volume| warren_spec::inside(&target, &clean_path(volume))) {
+    let lost = "changes to this copy are lost when the container ends";
+    let advice = format!("add {target} to {AS_VOLUME} for a volume, which starts empty, or to {AS_FILES} to confirm");
+    let declared = context.facts.image(&draft.container.image).into_iter().flat_map(|image| &image.volumes);
+    if let Some(marker) = context.facts.databases.get(path) {
+        field.refuse(format!("holds a database (it has {marker}), but {lost}: {advice}"));
+    } else if let Some(volume) = declared.map(|it| clean_path(it)).find(|volume| overlap(&target, volume)) {
+        field.warn(format!("the image keeps data in {volume}, but {lost}: {advice}"));
+    } else if services > 1 {
+        field.warn(format!("other services mount it too, but do not see changes to this copy: {advice}"));
+    }
+}
+
+/// Warns about a writable copy of a file that is named like an SQLite database.
+fn check_copied_file(field: &Field<'_>, path: &Path) {
+    if path.extension().is_some_and(|extension| SQLITE_EXTENSIONS.iter().any(|it| extension.eq_ignore_ascii_case(it))) {
         field.warn(format!(
-            "the image keeps data in {target}, but changes to this copy are lost when the container ends: add \
-             {target} to {AS_VOLUME} to keep them, or to {AS_FILES} to confirm"
+            "looks like a database, but changes to this copy are lost when the container ends: keep it in a volume, \
+             or add {} to {AS_FILES} to confirm",
+            target(field)
         ));
     }
 }
 
 fn usage(context: &Context<'_>, path: &Path) -> PathUsage {
-    let mut usage = PathUsage::default();
+    let (mut usage, mut volumes_below) = (PathUsage::default(), Vec::new());
     for (_, service) in context.all_services() {
         let mounts = service.items("volumes");
+        usage.services += usize::from(mounts.iter().any(|mount| project_path(context, mount) == Some(path)));
         for (mount, source) in mounts.iter().filter_map(|mount| Some((mount, project_path(context, mount)?))) {
+            let is_in = |key| service.items(key).iter().any(|listed| is_named_by(mount, listed));
             if source == path {
-                let is_in = |key| service.items(key).iter().any(|listed| is_named_by(mount, listed));
                 usage.as_volume |= is_in(AS_VOLUME);
                 usage.as_files |= is_in(AS_FILES);
                 usage.is_written |= !mount.is_true("read_only");
@@ -209,9 +231,12 @@ fn usage(context: &Context<'_>, path: &Path) -> PathUsage {
                     Some(below.filter(|it| usage.covered.as_ref().is_none_or(|all| all.contains(it))).collect());
             } else if path.starts_with(source) {
                 usage.parent = Some(relative(source, &context.project.directory));
+            } else if is_in(AS_VOLUME) {
+                volumes_below.extend(source.strip_prefix(path).map(Path::to_owned));
             }
         }
     }
+    usage.covered.get_or_insert_default().extend(volumes_below);
     usage
 }
 
@@ -237,6 +262,11 @@ fn anonymous(context: &mut Context<'_>, draft: &Draft<'_>, target: &str, field: 
             "{target} is in volume {name}, which only one replica can use: run one, mount a named volume there, or do \
              without it (for a VOLUME, set x-warren.image_volumes: false)"
         ));
+    } else if is_in_project_mount(context, draft, target) {
+        field.warn(format!(
+            "{target} gets no volume, since replicas would share it, so the project's directory hides what the image \
+             has there: run one replica, or do not mount the directory"
+        ));
     } else {
         field.warn(format!(
             "{target} gets no volume, since replicas would share it: what they write there is lost when they end"
@@ -245,13 +275,21 @@ fn anonymous(context: &mut Context<'_>, draft: &Draft<'_>, target: &str, field: 
     draft.container.read_only.then(|| new_mount(MountType::Tmpfs, String::new()))
 }
 
+fn is_in_project_mount(context: &Context<'_>, draft: &Draft<'_>, path: &str) -> bool {
+    let mounts = draft.source.items("volumes");
+    mounts.iter().any(|mount| project_path(context, mount).is_some() && warren_spec::inside(path, &target(mount)))
+}
+
 /// Adds anonymous volumes for the image's VOLUME instructions.
 fn image_volumes(context: &mut Context<'_>, draft: &mut Draft<'_>) {
     let field = draft.source.peek("image").unwrap_or_else(|| draft.source.clone());
     let deployed = volumes::deployed_anonymous(context, draft);
     let mut targets = match context.facts.images.get(&draft.container.image) {
         _ if draft.source.boolean("x-warren.image_volumes") == Some(false) => Vec::new(),
-        Some(image) if image.unavailable.is_empty() => image.volumes.iter().map(|path| clean_path(path)).collect(),
+        Some(image) if image.unavailable.is_empty() => {
+            let kept = deployed.iter().filter(|_| draft.keeps_image);
+            image.volumes.iter().chain(kept).map(|path| clean_path(path)).collect()
+        }
         Some(image) => {
             field.warn(format!("cannot be inspected, so its VOLUMEs get no new volumes: {}", image.unavailable));
             deployed.clone()
@@ -261,10 +299,19 @@ fn image_volumes(context: &mut Context<'_>, draft: &mut Draft<'_>) {
     targets.sort();
     // Images with systemd declare /sys/fs/cgroup.
     targets.retain(|target| !warren_spec::inside(target, "/sys"));
+    let running = context.facts.deployed_container(&draft.spec.name);
+    let running = running.filter(|_| draft.keeps_image && !draft.has_several_containers());
     for target in targets {
-        if !is_mounted(draft, &target)
-            && let Some(mount) = anonymous(context, draft, &target, &field)
-        {
+        if is_mounted(draft, &target) {
+            continue;
+        }
+        // A new volume would replace the container, which may have data at that path.
+        if running.is_some_and(|container| container.mounts.iter().all(|mount| mount.target != target)) {
+            field.warn(format!(
+                "has the VOLUME {target}, but is deployed without it, so data there is lost when the container ends: \
+                 save the data, and add {target} to the service's volumes"
+            ));
+        } else if let Some(mount) = anonymous(context, draft, &target, &field) {
             add(draft, v1::Mount { target, ..mount }, &field);
         }
     }

@@ -1,7 +1,7 @@
 //! Maps Compose's names and paths to those that Warren allows. Deployed volumes are found by these names: a change here
 //! detaches them.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use sha2::{Digest as _, Sha256};
 use warren_compose_file::Project;
@@ -77,4 +77,9 @@ pub(crate) fn clean_path(path: &str) -> String {
         }
     }
     format!("/{}", components.join("/"))
+}
+
+/// Whether one of two clean paths is, or contains, the other.
+pub(crate) fn overlap(one: &str, other: &str) -> bool {
+    Path::new(one).starts_with(other) || Path::new(other).starts_with(one)
 }

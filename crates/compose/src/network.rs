@@ -82,7 +82,9 @@ fn networks(context: &Context<'_>, draft: &mut Draft<'_>) {
         let mut attachments = context.all_services().filter_map(|(_, other)| other.node.get("networks"));
         attachments.all(|networks| networks.entries().any(|(name, _)| name == key))
     };
-    if draft.spec.networks.iter().any(is_shared) || !draft.has_own_network() {
+    // Other names are kept where possible: services that are deployed at different times must agree on them.
+    let may_omit = draft.spec.networks == ["default"] || context.facts.is_default_stack;
+    if (may_omit && draft.spec.networks.iter().any(is_shared)) || !draft.has_own_network() {
         draft.spec.networks.clear();
     }
 }

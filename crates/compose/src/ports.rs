@@ -8,7 +8,10 @@ use std::{
 use warren_proto::v1::{self, Protocol, PublishMode};
 use warren_spec::MAX_PORTS;
 
-use crate::{context::Draft, field::Field};
+use crate::{
+    context::{Context, Draft},
+    field::Field,
+};
 
 const PROTOCOLS: [(&str, Protocol); 2] = [("tcp", Protocol::Tcp), ("udp", Protocol::Udp)];
 
@@ -31,6 +34,27 @@ pub(crate) fn translate(draft: &mut Draft<'_>) {
     }
     for field in source.items("expose") {
         expose(draft, &field);
+    }
+}
+
+/// Declares the ports of the image's EXPOSE for a service that has no others, so that updates wait for it to listen.
+pub(crate) fn declare_exposed(context: &Context<'_>, draft: &mut Draft<'_>) {
+    // The image does not tell on which ports other services in its network listen, which ingresses may use.
+    let mode = format!("service:{}", draft.name);
+    let has_guests = context.all_services().any(|(_, other)| other.node.str_of("network_mode") == Some(&mode));
+    if draft.is_job() || !draft.has_own_network() || has_guests || !draft.spec.ports.is_empty() {
+        return;
+    }
+    let deployed = context.facts.deployed_service(&draft.spec.name).map(|service| &service.ports);
+    // Other ports cannot have come from the image.
+    let deployed = deployed.filter(|ports| ports.iter().all(|it| it.host_port == 0 && it.protocol() != Protocol::Udp));
+    let numbers = match context.facts.image(&draft.container.image) {
+        Some(image) if !draft.keeps_image || deployed.is_none() => image.tcp_ports.clone(),
+        _ => deployed.into_iter().flatten().map(|port| port.container_port).collect(),
+    };
+    let source = draft.source.clone();
+    for number in numbers {
+        declare(draft, number, Protocol::Tcp, &source);
     }
 }
 

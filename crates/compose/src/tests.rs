@@ -97,6 +97,7 @@ fn what_cannot_work_or_would_be_widened_is_refused() {
         ("x-warren: {host: a.org}, ports: ['80:80']", "x-warren.host"),
         ("x-warren: {host: a.org, port: 70000}, expose: [80]", "x-warren.port"),
         ("x-warren: {host: a.org, port: 80, basic_auth_secret: ''}", "x-warren.basic_auth_secret"),
+        ("x-warren: {host: a.org, port: 80, path: ''}", "x-warren.path"),
         ("x-warren: {image_volumes: never}", "x-warren.image_volumes"),
         ("x-warren: {volumes: [/data]}", "x-warren.volumes[0]"),
     ] {
@@ -121,7 +122,8 @@ fn what_has_no_effect_is_warned_about() {
 
 #[test]
 fn fields_of_objects_lead_back_to_their_keys() {
-    let translation = accepted(&web("ports: ['81-82:1', '81:2'], tmpfs: /run, volumes: ['/a:/a'], ulimits: {no: 1}"));
+    let translation =
+        accepted(&web("ports: ['81-82:1', '81:2'], tmpfs: /run, volumes: ['/a:/a:ro'], ulimits: {no: 1}"));
     for (field, key) in [
         ("ports[0].host_port", "services.web.ports[1]"),
         ("container.mounts[1].target", "services.web.tmpfs[0]"),

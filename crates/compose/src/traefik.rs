@@ -56,9 +56,19 @@ impl<'a> Labels<'a> {
         self.0.values().next()
     }
 
-    /// Returns the routes, or warns why there are none. `services` are all those of the project.
-    pub(crate) fn routes(&self, services: impl Iterator<Item = (&'a str, Field<'a>)>) -> Vec<Route<'a>> {
-        match self.read().and_then(|reading| reading.check_hosts(services)) {
+    /// Whether Traefik exposes the service even with `exposedByDefault=false`.
+    pub(crate) fn is_explicitly_enabled(&self) -> bool {
+        self.0.contains_key("traefik.enable")
+    }
+
+    /// Returns the routes, unless a label rules out an ingress. Warns of nothing.
+    pub(crate) fn plain_routes(&self) -> Option<Vec<Route<'a>>> {
+        self.read().ok().map(|reading| reading.routes)
+    }
+
+    /// Returns the routes, or warns why there are none. `guard` finds a service with an untranslated router for a host.
+    pub(crate) fn routes(&self, guard: impl Fn(&str) -> Option<&'a str>) -> Vec<Route<'a>> {
+        match self.read().and_then(|reading| reading.check_hosts(guard)) {
             Ok(Reading { routes, unused }) => {
                 for label in unused {
                     label.ignore("the ingress takes only hosts, paths and ports from Traefik's labels");
@@ -72,9 +82,15 @@ impl<'a> Labels<'a> {
         }
     }
 
-    fn has_host(&self, host: &str) -> bool {
+    /// Whether a router names a host, or is not limited to the hosts that it names.
+    pub(crate) fn may_match(&self, host: &str) -> bool {
+        let matches = |alternative: &str| {
+            !alternative.contains("host(")
+                || alternative.contains("!host(")
+                || alternative.split(QUOTES).any(|part| part == host)
+        };
         let rules = self.0.keys().filter(|name| name.starts_with(ROUTERS) && name.ends_with(".rule"));
-        rules.filter_map(|name| self.text(name)).any(|rule| rule.split(QUOTES).any(|part| part == host))
+        rules.filter_map(|name| self.text(name)).any(|rule| rule.split("||").any(matches))
     }
 
     fn text(&self, name: &str) -> Option<String> {
@@ -154,12 +170,9 @@ impl<'a> Labels<'a> {
 
 impl<'a> Reading<'a> {
     /// Checks that the routes would not get requests that an untranslated router of another service guards.
-    fn check_hosts(self, services: impl Iterator<Item = (&'a str, Field<'a>)>) -> Result<Self, Obstacle<'a>> {
-        for (name, service) in services {
-            let labels = Labels::of(&service);
-            if let Some(route) = self.routes.iter().find(|route| labels.has_host(&route.host))
-                && labels.read().is_err()
-            {
+    fn check_hosts(self, guard: impl Fn(&str) -> Option<&'a str>) -> Result<Self, Obstacle<'a>> {
+        for route in &self.routes {
+            if let Some(name) = guard(&route.host) {
                 return Err((route.source.clone(), format!("it shares {} with {name}, which gets none", route.host)));
             }
         }

@@ -9,7 +9,7 @@ use crate::{
     deploy,
     facts::{Facts, Needs},
     field::{Field, Journal},
-    image, ingress, keys, lifecycle, mounts, network, ports,
+    host_paths, image, ingress, keys, lifecycle, mounts, network, ports,
     report::Translation,
     secrets,
 };
@@ -114,8 +114,10 @@ fn service<'a>(context: &mut Context<'a>, name: &'a str, source: Field<'a>) {
     network::translate(context, &mut draft);
     ports::translate(&mut draft);
     mounts::translate(context, &mut draft);
+    host_paths::translate(context, &mut draft);
     secrets::translate(context, &mut draft);
     ingress::translate(context, &mut draft);
+    ports::declare_exposed(context, &mut draft);
 
     let Draft { source, spec, container, notes, origins, .. } = draft;
     for note in notes {

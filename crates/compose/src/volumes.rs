@@ -104,7 +104,8 @@ pub(crate) fn deployed_anonymous(context: &Context<'_>, draft: &Draft<'_>) -> Ve
     own.map(|(_, target)| target.clone()).collect()
 }
 
-fn add(context: &mut Context<'_>, mut volume: v1::CreateVolumeRequest, source: &Field<'_>) -> String {
+/// Adds a volume, and returns its name.
+pub(crate) fn add(context: &mut Context<'_>, mut volume: v1::CreateVolumeRequest, source: &Field<'_>) -> String {
     // These cannot change, and `volume restore` creates a volume without them.
     if let Some(deployed) = context.facts.deployed_volume(&volume.name) {
         volume.labels.clone_from(&deployed.labels);

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    iter,
+    fs, iter,
     path::{Path, PathBuf},
 };
 
@@ -17,12 +17,23 @@ use crate::{
     input,
 };
 
+/// Files that only the data directory of a database has.
+const DATABASE_MARKERS: [&str; 5] = ["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger", "mastlog.ldf"];
+/// How many levels of subdirectories are searched for them. PostgreSQL's image uses `18/docker`.
+const MARKER_DEPTH: usize = 2;
+
 /// Reads the files that a project names. Also returns the packed ones, by digest.
 pub(super) fn read_files(project: &Path, needs: &Needs) -> (Facts, BTreeMap<String, Packed>) {
     let (mut facts, mut packed) = (Facts::default(), BTreeMap::new());
     for (path, covered) in &needs.sources {
         let source =
             source(project, path, covered, &mut packed).unwrap_or_else(|error| Source::Unusable(sentence(&error)));
+        if matches!(source, Source::Directory { .. }) {
+            // A directory that is mounted itself is judged at that mount.
+            let skip =
+                |below: &Path| needs.sources.contains_key(below) || covered.iter().any(|it| path.join(it) == below);
+            facts.databases.extend(database_marker(path, MARKER_DEPTH, &skip).map(|marker| (path.clone(), marker)));
+        }
         facts.sources.insert(path.clone(), source);
     }
     for (path, &is_of_project) in &needs.values {
@@ -53,6 +64,16 @@ fn source(
     })
 }
 
+/// Returns the name of a file that shows a database in a directory, or up to `depth` levels below it.
+fn database_marker(directory: &Path, depth: usize, skip: &dyn Fn(&Path) -> bool) -> Option<&'static str> {
+    DATABASE_MARKERS.into_iter().find(|marker| directory.join(marker).is_file()).or_else(|| {
+        let depth = depth.checked_sub(1)?;
+        let entries = fs::read_dir(directory).ok()?.flatten();
+        let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).map(|entry| entry.path());
+        below.filter(|path| !skip(path)).find_map(|path| database_marker(&path, depth, skip))
+    })
+}
+
 fn value(path: &Path) -> Result<Vec<u8>, String> {
     input::read(path, warren_spec::MAX_SECRET).map_err(|error| format!("cannot read {}: {error}", path.display()))
 }
@@ -78,4 +99,23 @@ pub(super) async fn inspect(
         }
     };
     try_join_all(images.into_iter().map(inspect)).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_database_is_found_unless_it_is_left_out() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let project = directory.path();
+        fs::create_dir_all(project.join("18/docker")).expect("a directory");
+        fs::write(project.join("18/docker/PG_VERSION"), "18").expect("a file");
+        let marker = |covered| {
+            let needs = Needs { sources: [(project.to_owned(), covered)].into(), ..Needs::default() };
+            read_files(project, &needs).0.databases.remove(project)
+        };
+        assert_eq!(marker(Vec::new()), Some("PG_VERSION"));
+        assert_eq!(marker(vec!["18".into()]), None);
+    }
 }

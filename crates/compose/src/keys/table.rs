@@ -78,7 +78,7 @@ const SERVICE: &[Row] = &[
     ("domainname", Warned, "write the full name in `hostname`"),
     ("env_file extends label_file profiles", Implicit, "applied when the project is read"),
     ("environment group_add init read_only shm_size stdin_open", Translated, "as in Docker"),
-    ("expose", Translated, "ports that a new container is given time to listen on"),
+    ("expose", Translated, "ports that a new container is given time to listen on. Default: the image's EXPOSE"),
     ("external_links", Warned, "services of other stacks are reached as `SERVICE.STACK.warren`"),
     ("gpus", Refused, "list the GPU's files in `devices`"),
     (
@@ -268,7 +268,11 @@ const EXTENSION: &[Row] = &[
     ("registry_secret", Translated, "name of a secret of the stack, with the [login for the registry](images.md)"),
     ("schedule time_zone", Translated, "makes it a [scheduled job](jobs.md#schedules)"),
     ("volumes", Translated, "paths in the container whose project directory becomes a volume, even if it has content"),
-    ("files", Translated, "paths in the container whose project directory is sent, even if it is deployed as a volume"),
+    (
+        "files",
+        Translated,
+        "paths in the container whose project directory is sent, even if it is deployed as a volume or holds a database",
+    ),
     (
         "image_volumes",
         Translated,

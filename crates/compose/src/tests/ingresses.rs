@@ -61,6 +61,7 @@ fn a_service_in_the_network_of_another_is_reached_through_that_one() {
 #[test]
 fn plain_routers_become_an_ingress() {
     let translation = labelled(&[
+        "enable=true",
         "http.routers.plain.rule=Host(`a.org`)",
         "http.routers.plain.middlewares=upgrade@docker",
         "http.middlewares.upgrade.redirectScheme.scheme=https",
@@ -108,4 +109,29 @@ fn a_path_that_another_service_guards_is_not_opened() {
   web: {image: app, expose: [81], labels: ['traefik.http.routers.web.rule=Host(`a.org`)']}",
     ));
     assert_eq!(routes(&translation), ["https://blog.a.org/ blog:81"]);
+}
+
+#[test]
+fn a_host_is_not_opened_if_another_router_for_it_is_lost() {
+    let facts = Facts { images: [("app".into(), v1::InspectImageResponse::default())].into(), ..Default::default() };
+    for (rule, keys, count) in [
+        ("Host(`a.org`) && Path(`/admin`)", "expose: [81]", 2),
+        ("Host(`a.org`) && Path(`/admin`)", "expose: [81], network_mode: host", 0),
+        ("Host(`a.org`) && Path(`/admin`)", "", 0),
+        ("PathPrefix(`/admin`)", "expose: [81]", 0),
+        ("Host(`b.org`) || HostRegexp(`.+`)", "expose: [81]", 0),
+    ] {
+        let project = project(&format!(
+            "services:
+  admin: {{image: app, labels: ['traefik.http.routers.admin.rule={rule}'], {keys}}}
+  web: {{image: app, expose: [81], labels: ['traefik.http.routers.web.rule=Host(`a.org`)']}}"
+        ));
+        assert_eq!(routes(&accepted_with(&project, &facts)).len(), count, "{rule} {keys}");
+    }
+}
+
+#[test]
+fn a_router_that_is_not_explicitly_enabled_is_warned_about() {
+    let warnings = labelled(&["http.routers.web.rule=Host(`a.org`)"]).warnings;
+    assert!(matches!(&warnings[..], [warning] if warning.message.contains("traefik.enable")));
 }

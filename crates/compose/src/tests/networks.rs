@@ -54,3 +54,11 @@ services:
     assert_eq!(db.ports[0].host_port, 0);
     assert_eq!(keys(&translation.warnings), ["services.db.ports[0]", "services.proxy.hostname"]);
 }
+
+#[test]
+fn a_network_that_all_share_keeps_its_name() {
+    let project = project("networks: {app: {}}\nservices: {web: {image: app, networks: [app]}}");
+    assert_eq!(service(&accepted(&project), "web").networks, ["app"]);
+    let facts = Facts { is_default_stack: true, ..Default::default() };
+    assert_eq!(service(&accepted_with(&project, &facts), "web").networks.len(), 0);
+}

@@ -65,7 +65,7 @@ fn the_images_volumes_stay_while_the_registry_is_down() {
         let facts = Facts { images: [("app".into(), image)].into(), deployed: deployed.into(), ..Default::default() };
         assert_eq!(accepted_with(&web(""), &facts).objects, first.objects);
     }
-    assert_eq!(mounts(&accepted_with(&web("volumes: ['/a:/data']"), &image_with_volume())), [(Bind, "/a")]);
+    assert_eq!(mounts(&accepted_with(&web("volumes: ['/a:/data:ro']"), &image_with_volume())), [(Bind, "/a")]);
 }
 
 #[test]
@@ -139,4 +139,89 @@ fn a_refused_project_still_names_its_external_objects() {
 services: {web: {image: app, gpus: all, volumes: ['own:/a', 'other:/b']}}",
     );
     assert_eq!(crate::external_objects(&project), [v1::ObjectName::new(v1::ObjectKind::Volume, "old")]);
+}
+
+#[test]
+fn a_writable_copy_of_a_database_needs_confirmation() {
+    let facts = Facts { databases: [("/srv/shop/data".into(), "PG_VERSION")].into(), ..data(filled(), &[]) };
+    assert_eq!(keys(&translate(&web("volumes: ['./data:/db']"), &facts).refusals), ["volumes[0]"]);
+    accepted_with(&web("volumes: ['./data:/db:ro']"), &facts);
+    accepted_with(&web("volumes: ['./data:/db'], x-warren: {files: [/db]}"), &facts);
+}
+
+#[test]
+fn copies_that_lose_or_hide_data_are_warned_about() {
+    let mut facts = data(filled(), &[]);
+    facts.sources.insert("/srv/shop/a.sqlite3".into(), Source::File { digest: "sha256:2".into() });
+    facts.images.insert("db".into(), v1::InspectImageResponse { volumes: vec!["/a/db".into()], ..Default::default() });
+    for (services, expected) in [
+        ("a: {image: db, volumes: ['./data:/a']}", "keeps data in /a/db"),
+        ("a: {image: app, volumes: ['./a.sqlite3:/a']}", "looks like a database"),
+        ("a: {image: app, volumes: ['./data:/a']}, b: {image: app, volumes: ['./data:/b:ro']}", "other services"),
+        ("a: {image: app, scale: 2, volumes: [/app/node_modules, './data:/app']}", "hides what the image has"),
+    ] {
+        let warnings = accepted_with(&project(&format!("services: {{{services}}}")), &facts).warnings;
+        assert!(matches!(&warnings[..], [warning] if warning.message.contains(expected)), "{services}: {warnings:?}");
+    }
+}
+
+#[test]
+fn a_directory_that_is_listed_as_a_volume_is_not_sent_with_its_parent() {
+    let project = project(
+        "services:
+  db: {image: db, volumes: ['./data:/db'], x-warren: {volumes: [/db]}}
+  web: {image: app, volumes: ['.:/app']}",
+    );
+    assert_eq!(needs(&project).sources[Path::new("/srv/shop")], [Path::new("data")]);
+}
+
+#[test]
+fn volumes_and_ports_follow_a_tag_only_if_the_service_does() {
+    let facts = |volume: &str, port, pushed, deployed: &[v1::Object]| {
+        let image = v1::InspectImageResponse {
+            volumes: vec![volume.into()],
+            tcp_ports: vec![port],
+            pushed,
+            ..Default::default()
+        };
+        Facts { images: [("app".into(), image)].into(), deployed: deployed.into(), ..Default::default() }
+    };
+    let (inspected, uninspected) = (accepted_with(&web(""), &facts("/old", 81, false, &[])), accepted(&web("")));
+    for deployed in [inspected.objects, uninspected.objects] {
+        let moved = |pushed| facts("/data", 82, pushed, &deployed);
+        let kept = accepted_with(&web(""), &moved(false));
+        assert_eq!((&kept.objects, keys(&kept.warnings)), (&deployed, vec!["image"]));
+        let pulled = Facts { resolves_tags: Some(true), ..moved(false) };
+        for (text, facts) in [("", moved(true)), ("", pulled), ("pull_policy: always", moved(false))] {
+            let followed = accepted_with(&web(text), &facts);
+            assert_eq!(mounts(&followed), [(Volume, ANONYMOUS)]);
+            assert_eq!(service(&followed, "web").ports[0].container_port, 82);
+        }
+    }
+}
+
+#[test]
+fn services_with_data_in_host_paths_share_a_node() {
+    let text = "services:
+  writer: {image: app, platform: linux/amd64, volumes: ['/mnt/a/b:/a']}
+  reader: {image: app, volumes: ['/mnt/a:/a:ro']}
+  other: {image: app, volumes: ['/mnt/ab:/a:ro', '/run/dbus:/b']}
+  placed: {image: app, volumes: ['/mnt/c:/a'], deploy: {placement: {constraints: [node.hostname==one]}}}
+  web: {image: app, volumes: ['/mnt/d:/a'], scale: 2}";
+    let translation = accepted(&project(text));
+    let is_tied =
+        |name| container(&translation, name).mounts.iter().any(|it| it.source == "host-paths" && it.read_only);
+    assert_eq!(["writer", "reader", "other", "placed", "web"].map(is_tied), [true, true, false, false, false]);
+    assert_eq!(keys(&translation.warnings), ["volumes"]);
+
+    let user = "user: {image: app, volumes: ['host-paths:/a']}";
+    let taken = accepted(&project(&format!("volumes: {{host-paths: {{}}}}\n{text}\n  {user}")));
+    assert!(container(&taken, "writer").mounts[1].source.starts_with("host-paths-"));
+}
+
+#[test]
+fn the_file_of_a_build_secret_is_confined_to_the_project() {
+    let project = project("secrets: {key: {file: ./key}}\nservices: {web: {build: {context: ., secrets: [key]}}}");
+    let expected = crate::BuildSecret::ProjectFile { project: "/srv/shop".into(), path: "/srv/shop/key".into() };
+    assert_eq!(needs(&project).builds["localhost/shop-web"].secrets["key"], expected);
 }
