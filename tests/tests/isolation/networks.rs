@@ -74,7 +74,6 @@ fn ask_as_nginx(client: &Attachment, name: &str) -> Message {
     Message::from_vec(&answer[..length]).expect("a DNS message")
 }
 
-/// The kind of moby/moby#37623 and TeamPiped/Piped-Docker#34.
 #[test]
 fn a_project_finds_its_names_and_keeps_its_networks_apart() {
     let (world, other, _second) = start_two_nodes("networks", &[]);
@@ -140,7 +139,6 @@ fn a_project_finds_its_names_and_keeps_its_networks_apart() {
     wait_until_open(&web, &db, true);
 }
 
-/// The kind of moby/moby#35451.
 #[test]
 fn an_unready_container_gets_connections_only_while_none_is_ready() {
     let world = World::with_warren("unready");
