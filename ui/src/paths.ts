@@ -1,0 +1,27 @@
+// Addresses of pages.
+
+/** The API leaves the name of the default stack empty. */
+export function stackName(stack: string): string {
+  return stack || "default";
+}
+
+export function stackPath(stack: string): string {
+  return `/stacks/${encodeURIComponent(stackName(stack))}`;
+}
+
+export function servicePath(stack: string, name: string, tab?: string): string {
+  return `${stackPath(stack)}/services/${encodeURIComponent(name)}${tab ? `/${tab}` : ""}`;
+}
+
+export function nodePath(id: string): string {
+  return `/nodes/${encodeURIComponent(id)}`;
+}
+
+/** Returns the decoded segments of a path; `undefined` if its encoding is invalid. */
+export function segments(path: string): string[] | undefined {
+  try {
+    return path.split("/").filter(Boolean).map(decodeURIComponent);
+  } catch {
+    return undefined;
+  }
+}
