@@ -2,6 +2,7 @@
 
 mod deletions;
 mod dependencies;
+mod edits;
 mod objects;
 mod plans;
 mod refusals;
