@@ -1,0 +1,59 @@
+// The changes that the page can make to a service.
+
+import type { Client } from "@connectrpc/connect";
+
+import { DeploymentAction, type Deployments, type ServiceRevision } from "#proto/rollout";
+import type { Service } from "#proto/service";
+import { mayPromote, stages } from "./summary";
+
+/** Long enough for a registry to resolve a tag. */
+const TIMEOUT_MS = 60_000;
+
+export type Action =
+  /** `replicas` is as typed. */
+  | { kind: "scale"; replicas: string }
+  | { kind: "restart" }
+  | { kind: "promote" }
+  /** Without `to`, the manager chooses the revision. */
+  | { kind: "rollback"; to?: ServiceRevision };
+
+/** Asks the user to confirm an action. Roles that may not act have no such function. */
+export type Propose = (action: Action) => void;
+
+/** Whether an action would no longer do what it meant when the user saw the service. */
+export function isStale(action: Action, seen: Service, now: Service): boolean {
+  const isRevised = seen.revision !== now.revision;
+  switch (action.kind) {
+    case "promote":
+      return (
+        isRevised || !now.deployment || !mayPromote(now.deployment) || stages(seen).current !== stages(now).current
+      );
+    case "rollback":
+      return isRevised && action.to === undefined;
+    default:
+      return false;
+  }
+}
+
+/** Performs an action, and returns the manager's warnings. */
+export async function perform(
+  client: Client<typeof Deployments>,
+  action: Action,
+  target: { service: string; requestId: string },
+): Promise<string[]> {
+  const options = { timeoutMs: TIMEOUT_MS };
+  switch (action.kind) {
+    case "scale":
+      await client.scaleService({ ...target, replicas: Number(action.replicas) }, options);
+      return [];
+    case "restart":
+      await client.restartService(target, options);
+      return [];
+    case "promote": {
+      const response = await client.steerDeployment({ ...target, action: DeploymentAction.PROMOTE }, options);
+      return response.unconfirmedNodes.map((node) => `node ${node} may still divide the traffic as before`);
+    }
+    case "rollback":
+      return (await client.rollbackService({ ...target, revision: action.to?.number }, options)).warnings;
+  }
+}

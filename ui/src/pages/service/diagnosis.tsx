@@ -1,0 +1,82 @@
+// Why a service is not well: what its containers and its measurements say.
+
+import type { VNode } from "preact";
+
+import type { Service } from "#proto/service";
+import { api } from "../../api";
+import { Card } from "../../components/layout";
+import { Notice, Status } from "../../components/states";
+import { count, duration, seconds } from "../../format";
+import { useNow, useQuery } from "../../live";
+import { servicePath } from "../../paths";
+import { containerState } from "../../status";
+import { FindingList } from "./findings";
+import { lastOutput, listContainers } from "./queries";
+import { explain, groupReplicas, isTroubled, replicaName, witness } from "./replicas";
+import { remarks } from "./summary";
+
+const REFRESH_MS = 5000;
+/** Number of replicas that are explained here. */
+const SHOWN = 5;
+
+export function Diagnosis({ service }: { service: Service }): VNode {
+  const report = useQuery(api.stats.getFindings, { service: service.id }, REFRESH_MS);
+  const listing = useQuery(listContainers, service.id);
+  const now = useNow(1000) / 1000;
+
+  const troubled = groupReplicas(listing.data?.containers ?? []).filter((replica) => isTroubled(replica, now));
+  const shown = troubled.slice(0, SHOWN);
+  const more = troubled.length - shown.length + (listing.data?.omitted ?? 0);
+  // Replicas mostly fail alike, so one output is enough.
+  const quoted = shown.find(witness);
+  const output = useQuery(lastOutput, quoted && witness(quoted)?.id, REFRESH_MS).data;
+
+  const findings = report.data?.services[0]?.findings ?? [];
+  const window = report.data?.window && duration(seconds(report.data.window));
+  const error = listing.error ?? report.error;
+  const isLoading = !error && !(report.data && listing.data);
+  return (
+    <Card title="Findings" hint={window && `in the last ${window}`}>
+      {error && <Notice tone="warn">Findings may be missing: {error.rawMessage}</Notice>}
+      <ul class="findings" aria-busy={isLoading}>
+        {shown.map((replica) => {
+          const { tone } = containerState(replica.latest);
+          return (
+            <li key={replica.key}>
+              <Status tone={tone === "ok" ? "warn" : tone}>
+                <span>
+                  <strong>{replicaName(replica.latest)}</strong> {explain(replica, now, service.spec?.restart)}
+                </span>
+              </Status>
+              {replica === quoted && output && (
+                <pre role="group" aria-label="Last output" tabIndex={0}>
+                  {output}
+                </pre>
+              )}
+            </li>
+          );
+        })}
+        {more > 0 && (
+          <li>
+            <a href={servicePath(service.stack, service.spec?.name ?? "", "containers")}>and {count(more)} more</a>
+          </li>
+        )}
+        {remarks(service).map((remark) => (
+          <li key={remark}>
+            <Status tone="idle">{remark}</Status>
+          </li>
+        ))}
+        {!error && troubled.length + findings.length === 0 && (
+          <li>
+            {isLoading ? (
+              <span class="muted loading">Loading…</span>
+            ) : (
+              <Status tone="ok">The measurements show no problem.</Status>
+            )}
+          </li>
+        )}
+      </ul>
+      <FindingList findings={findings} gaps={report.data?.gaps} />
+    </Card>
+  );
+}

@@ -1,0 +1,153 @@
+// Follows the logs of a service or container.
+
+import type { VNode } from "preact";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+
+import { api } from "../../api";
+import { useFilter } from "../../components/filter";
+import { Empty, Notice, Status } from "../../components/states";
+import { bytes, count } from "../../format";
+import { isTransient, useStream } from "../../live";
+import { useParameter } from "../../router";
+import { useBatches } from "./batches";
+import { CAPACITY, LogBuffer, plainText, type Line } from "./log-buffer";
+import "./logs.css";
+
+/** Number of lines that are drawn, and that each "Show earlier lines" adds. */
+const PAGE = 300;
+/** The distance from the end, in pixels, that still counts as the end. */
+const SLACK = 8;
+
+interface LogViewProps {
+  /** An id or a qualified name, like `container`. One of them is required. */
+  service?: string;
+  container?: string;
+  /** The more there are, the fewer past lines are requested of each. */
+  replicas?: number;
+}
+
+export function LogView(props: LogViewProps): VNode {
+  return <Follower key={props.service ?? props.container} {...props} />;
+}
+
+function Follower({ service, container, replicas = 1 }: LogViewProps): VNode {
+  const [buffer] = useState(() => new LogBuffer());
+  const [batch, changed] = useBatches();
+  const firstTail = Math.ceil(CAPACITY / Math.max(replicas, 10));
+  const error = useStream(
+    (options) => api.logs.streamLogs({ service, container, follow: true, ...buffer.resume(firstTail) }, options),
+    (response) => {
+      buffer.add(response);
+      changed();
+    },
+    [],
+  );
+
+  const filter = useFilter("Filter lines");
+  const [replica, setReplica] = useParameter("replica");
+  // While paused, the stream goes on into the buffer and the page stands still.
+  const [paused, setPaused] = useState<{ lines: Line[]; limit: number }>();
+  const live = useMemo(() => buffer.lines(), [batch]);
+  const { lines, limit } = paused ?? { lines: live, limit: PAGE };
+
+  // The pane is a reversed column: its scroll position is 0 at the end, where it stays while lines are added.
+  const pane = useRef<HTMLDivElement>(null);
+  const pause = () => setPaused((before) => before ?? { lines, limit });
+  const follow = () => {
+    pane.current?.scrollTo(0, 0);
+    setPaused(undefined);
+  };
+  useLayoutEffect(() => {
+    buffer.setFilter((line) => (replica === "" || line.replica === replica) && filter.matches(plainText(line)));
+    changed();
+    follow();
+  }, [filter.text, replica]);
+
+  const shown = lines.slice(-limit);
+  const width = (of: (line: Line) => string) => `${Math.max(0, ...shown.map((line) => of(line).length))}ch`;
+  return (
+    <div class="card logs">
+      <div class="row logs-head">
+        {filter.input}
+        {service !== undefined && <ReplicaPicker names={buffer.replicas} value={replica} onChange={setReplica} />}
+        <div class="row end">
+          <span class="muted small">
+            {live.length === CAPACITY && "latest "}
+            {count(live.length, "line")}
+          </span>
+          <span role="status">
+            <Status tone={paused ? "idle" : error ? "warn" : "ok"}>
+              {paused ? "Paused" : error ? "Interrupted" : "Following"}
+            </Status>
+          </span>
+          <button onClick={paused ? follow : pause}>{paused ? "Follow" : "Pause"}</button>
+        </div>
+      </div>
+      {error && <Notice tone={isTransient(error) ? "warn" : "bad"}>{error.rawMessage}</Notice>}
+      <div
+        ref={pane}
+        class="logs-pane"
+        role="log"
+        aria-label="Log lines"
+        aria-live="off"
+        tabIndex={0}
+        onScroll={({ currentTarget }) => (currentTarget.scrollTop < -SLACK ? pause() : setPaused(undefined))}
+      >
+        <div style={{ "--replica": width((line) => line.replica), "--node": width((line) => line.node) }}>
+          {lines.length > limit && (
+            <button onClick={() => setPaused({ lines, limit: limit + PAGE })}>Show earlier lines</button>
+          )}
+          {shown.map((line) => (
+            <Row key={line.key} line={line} />
+          ))}
+          {lines.length === 0 && (
+            <Empty title={filter.text || replica ? "No line matches" : "No output yet"}>
+              What containers write to stdout and stderr appears here as it is written.
+            </Empty>
+          )}
+        </div>
+      </div>
+    </div>
+  );
+}
+
+function ReplicaPicker(props: { names: Set<string>; value: string; onChange: (name: string) => void }): VNode {
+  const { names, value, onChange } = props;
+  const options = useMemo(
+    () =>
+      [...new Set(["", value, ...names])].sort(new Intl.Collator("en", { numeric: true }).compare).map((name) => (
+        <option key={name} value={name}>
+          {name || "All replicas"}
+        </option>
+      )),
+    [names.size, value],
+  );
+  return (
+    <select aria-label="Replica" value={value} onChange={(event) => onChange(event.currentTarget.value)}>
+      {options}
+    </select>
+  );
+}
+
+function Row({ line }: { line: Line }): VNode {
+  return useMemo(() => {
+    const date = new Date(Number(line.time / 1_000_000n));
+    return (
+      <div class={line.stderr ? "log-line stderr" : "log-line"}>
+        <time title={date.toString()}>
+          {date.toTimeString().slice(0, 8)}.{String(date.getMilliseconds()).padStart(3, "0")}{" "}
+        </time>
+        <span class="log-replica" title={`${line.stderr ? "stderr" : "stdout"} of container ${line.containerId}`}>
+          {line.replica}{" "}
+        </span>
+        <span class="log-node">{line.node} </span>
+        <span class="log-text">
+          {line.spans.map(({ text, color, bold }) =>
+            color || bold ? <span class={`ansi-${color ?? "plain"} ${bold ? "ansi-bold" : ""}`}>{text}</span> : text,
+          )}
+          {line.omittedBytes > 0 && <span class="badge">… {bytes(line.omittedBytes)} more</span>}
+        </span>
+      </div>
+    );
+  }, [line]);
+}
