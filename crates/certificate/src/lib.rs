@@ -8,7 +8,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use rustls::{
     InconsistentKeys, RootCertStore,
     crypto::ring::sign::any_supported_type,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    pki_types::{
+        CertificateDer, PrivateKeyDer,
+        pem::{self, PemObject as _},
+    },
     server::{WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::CertifiedKey,
 };
@@ -45,9 +48,19 @@ fn invalid(error: &dyn std::fmt::Display) -> Error {
     Error::Invalid(error.to_string())
 }
 
+/// Describes damaged PEM without quoting it: a line may be a whole private key that has lost its line breaks.
+fn damaged(error: pem::Error) -> Error {
+    match error {
+        pem::Error::IllegalSectionStart { .. } | pem::Error::MissingSectionEnd { .. } => {
+            invalid(&"a BEGIN or END line is missing, or is not a line of its own")
+        }
+        other => invalid(&other),
+    }
+}
+
 /// Reads all certificates, at least one. Each counts once: one file may have been given as both chain and key.
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let mut all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().map_err(|it| invalid(&it))?;
+    let mut all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>().map_err(damaged)?;
     let mut seen = BTreeSet::new();
     all.retain(|certificate| seen.insert(certificate.to_vec()));
     if all.is_empty() { Err(Error::NoCertificate) } else { Ok(all) }
@@ -142,6 +155,18 @@ mod tests {
     use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
 
     use super::*;
+
+    #[test]
+    fn errors_do_not_quote_a_key_without_line_breaks() {
+        let key = KeyPair::generate().expect("a key").serialize_pem();
+        for line_break in [" ", "\\n"] {
+            let error = Certificate::read(key.replace('\n', line_break).as_bytes()).expect_err("damaged");
+            assert_eq!(
+                error.to_string(),
+                "it cannot be used: a BEGIN or END line is missing, or is not a line of its own"
+            );
+        }
+    }
 
     #[test]
     fn certificate_and_key_are_read_in_any_order() {
