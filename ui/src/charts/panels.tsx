@@ -1,0 +1,131 @@
+// The charts that several pages show.
+
+import type { ComponentChildren, VNode } from "preact";
+
+import { Notice } from "../components/states";
+import { bytes, count, duration, percent, rate } from "../format";
+import type { PanelProps } from "./chart";
+import { Heatmap } from "./heatmap";
+import { peak, shares } from "./series";
+import { TimeChart } from "./time-chart";
+import { timelineOf } from "./timeline";
+
+const MAX_GAPS = 3;
+const NO_REQUESTS = { empty: "No requests through an ingress in this window", command: "warren apply -f ingress.yaml" };
+const NO_CONTAINERS = { empty: "No containers measured in this window", command: "warren apply -f FILE" };
+
+/** Arranges charts, and explains once what is missing from them. */
+export function Charts({ history, children }: PanelProps & { children: ComponentChildren }): VNode {
+  const gaps = history.data ? timelineOf(history.data).gaps : [];
+  return (
+    <div class="charts">
+      {history.error && !history.data && <Notice tone="warn">{history.error.rawMessage}</Notice>}
+      <div class="charts-grid">{children}</div>
+      {gaps.length > 0 && (
+        <p class="chart-gap muted small">
+          <span class="chart-hatch" />
+          {gaps
+            .slice(0, MAX_GAPS)
+            .map(({ sentence }) => sentence)
+            .join(" ")}
+          {gaps.length > MAX_GAPS && ` And ${count(gaps.length - MAX_GAPS, "later gap")}.`}
+        </p>
+      )}
+    </div>
+  );
+}
+
+export function CpuPanel({ history }: PanelProps): VNode {
+  return (
+    <TimeChart
+      history={history}
+      title="CPU"
+      hint="of all containers"
+      lines={({ cpuCores }) => [{ label: "of a core", color: "--series-1", values: cpuCores }]}
+      format={percent}
+      floor={0.01}
+      {...NO_CONTAINERS}
+    />
+  );
+}
+
+export function MemoryPanel({ history }: PanelProps): VNode {
+  return (
+    <TimeChart
+      history={history}
+      title="Memory"
+      hint="of all containers"
+      lines={({ memoryBytes }) => [{ label: "working set", color: "--series-2", values: memoryBytes }]}
+      format={bytes}
+      floor={2 ** 20}
+      binary
+      {...NO_CONTAINERS}
+    />
+  );
+}
+
+export function RequestsPanel({ history }: PanelProps): VNode {
+  return (
+    <TimeChart
+      history={history}
+      title="Requests"
+      hint="through the ingress"
+      lines={({ requestRate, requestFailureRate }) =>
+        [
+          { label: "total", color: "--series-1", values: requestRate },
+          { label: "failed", color: "--bad", values: requestFailureRate },
+        ].filter(({ values }) => peak(values) > 0)
+      }
+      format={rate}
+      floor={0.2}
+      {...NO_REQUESTS}
+    />
+  );
+}
+
+export function ErrorsPanel({ history }: PanelProps): VNode {
+  return (
+    <TimeChart
+      history={history}
+      title="Errors"
+      hint="share that failed"
+      lines={(data) => [
+        { label: "requests", color: "--bad", values: shares(data.requestFailureRate, data.requestRate) },
+        { label: "connects", color: "--series-1", values: shares(data.connectFailureRate, data.connectRate) },
+        { label: "DNS", color: "--series-2", values: shares(data.dnsFailureRate, data.dnsQueryRate) },
+      ]}
+      format={percent}
+      floor={0.01}
+      empty="No requests, connects or DNS lookups in this window"
+    />
+  );
+}
+
+export function LatencyPanel({ history }: PanelProps): VNode {
+  return (
+    <TimeChart
+      history={history}
+      title="Latency"
+      hint="of requests"
+      lines={({ requestTimes }) => [
+        { label: "p50", color: "--series-2", values: requestTimes?.p50 ?? [] },
+        { label: "p99", color: "--series-1", values: requestTimes?.p99 ?? [] },
+      ]}
+      format={duration}
+      {...NO_REQUESTS}
+    />
+  );
+}
+
+export function DnsPanel({ history }: PanelProps): VNode {
+  return (
+    <Heatmap
+      history={history}
+      title="DNS lookup time"
+      hint="query to answer"
+      times={history.data?.dnsTimes}
+      noun="lookup"
+      empty="No DNS lookups in this window"
+    />
+  );
+}
