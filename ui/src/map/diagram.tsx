@@ -1,0 +1,143 @@
+// The picture of a service map. Edges are SVG; vertices and labels lie over them as HTML, which can shorten text.
+
+import type { Point } from "@dagrejs/dagre";
+import type { VNode } from "preact";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
+
+import { useWidth } from "../charts/width";
+import { Status } from "../components/states";
+import { count } from "../format";
+import { ends, failures, traffic, type Edge, type Vertex } from "./graph";
+import { arrange, ARROW, linkKey, VERTEX, type Size } from "./layout";
+
+/** Below this width in pixels, traffic flows downwards. */
+const NARROW = 640;
+const MARGIN = 18;
+/** Text must stay legible: a map that is still too wide scrolls. */
+const MIN_SCALE = 0.8;
+
+const sized = ({ width, height }: Size, scale = 1) => ({ width: `${width * scale}px`, height: `${height * scale}px` });
+const placed = ({ x, y }: Point) => ({ left: `${x}px`, top: `${y}px` });
+
+export function VertexBox({ vertex: { name, detail, href, tone, findings } }: { vertex: Vertex }): VNode {
+  return (
+    <a
+      class={`map-vertex ${tone ?? "map-peer"}`}
+      style={sized(VERTEX)}
+      href={href}
+      data-name={name}
+      title={[`${name}: ${detail}`, ...findings].join("\n")}
+    >
+      <strong class="truncate">{name}</strong>
+      {tone ? (
+        <Status tone={tone}>
+          <span class="truncate">{detail}</span>
+        </Status>
+      ) : (
+        <span class="truncate">{detail}</span>
+      )}
+      {findings.length > 0 && <span class="badge warn">{count(findings.length, "finding")}</span>}
+    </a>
+  );
+}
+
+/** `edges` must not be empty. */
+export function Diagram({ edges }: { edges: Edge[] }): VNode {
+  const frame = useRef<HTMLDivElement>(null);
+  const width = useWidth(frame);
+  const vertical = (width || innerWidth) < NARROW;
+  const links = edges.map(({ figures }) => figures);
+  const layout = useMemo(() => arrange(links, vertical), [links.map(linkKey).sort().join(), vertical]);
+  const scale = Math.max(MIN_SCALE, Math.min((width - 2 * MARGIN) / layout.width, 1));
+  useLayoutEffect(() => {
+    if (vertical) frame.current?.scrollTo((frame.current.scrollWidth - width) / 2, 0);
+  }, [vertical, width]);
+
+  const vertices = new Map([...ends(edges)].map((vertex) => [vertex.id, vertex]));
+  const [pointed, setPointed] = useState("");
+  const routed = edges.toReversed().flatMap((edge) => {
+    const key = linkKey(edge.figures);
+    const route = layout.routes.get(key);
+    const marked = edge.source.id === pointed || edge.target.id === pointed;
+    return route
+      ? [
+          {
+            ...edge,
+            ...route,
+            key,
+            look: marked && edge.tone === "ok" ? "busy" : edge.tone,
+            faded: vertices.has(pointed) && !marked,
+          },
+        ]
+      : [];
+  });
+
+  return (
+    <div
+      class="map-frame"
+      ref={frame}
+      style={{ padding: `${MARGIN}px` }}
+      role="group"
+      aria-label="Diagram"
+      tabIndex={0}
+    >
+      <div class="map-extent" style={sized(layout, scale)}>
+        <div class="map-sheet" style={{ scale: String(scale) }}>
+          <svg width={layout.width} height={layout.height} aria-hidden="true">
+            {["ok", "busy", "warn", "bad", "idle"].map((tone) => (
+              <marker
+                key={tone}
+                id={`map-arrow-${tone}`}
+                class={tone}
+                orient="auto"
+                markerUnits="userSpaceOnUse"
+                overflow="visible"
+              >
+                <path d={`M-1,-4.5 L${ARROW - 1},0 L-1,4.5 Z`} />
+              </marker>
+            ))}
+            {routed.map(({ key, path, look, faded, figures }) => (
+              <path
+                key={key}
+                class={`map-line ${look}`}
+                d={path}
+                opacity={faded ? 0.25 : 1}
+                stroke-width={Math.min(1.1 + 0.8 * Math.log10(1 + figures.rate), 4)}
+                marker-end={`url(#map-arrow-${look})`}
+              />
+            ))}
+          </svg>
+          {[...layout.vertices].map(([id, centre]) => {
+            const vertex = vertices.get(id);
+            const [enter, leave] = [() => setPointed(id), () => setPointed("")];
+            return (
+              <div
+                key={id}
+                style={placed(centre)}
+                onPointerEnter={enter}
+                onPointerLeave={leave}
+                onFocusIn={enter}
+                onFocusOut={leave}
+              >
+                {vertex && <VertexBox vertex={vertex} />}
+              </div>
+            );
+          })}
+          {routed.map(({ key, label, look, source, target, figures }) => (
+            <div
+              key={key}
+              class={`map-edge ${look}`}
+              style={placed(label)}
+              data-from={source.name}
+              data-to={target.name}
+              title={`${source.name} → ${target.name}`}
+            >
+              <span class="visually-hidden">{`${source.name} to ${target.name}: `}</span>
+              {traffic(figures)} <strong>{failures(figures)}</strong>
+            </div>
+          ))}
+        </div>
+      </div>
+    </div>
+  );
+}

@@ -1,0 +1,51 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+
+import { ServiceFindingsSchema } from "#proto/findings";
+import { GetServiceMapResponseSchema, MapEdgeSchema, MapVertexKind } from "#proto/history";
+import { ServiceSchema } from "#proto/service";
+import { capped, ends, failures, graphOf, LIMITS, traffic } from "./graph";
+
+/** 1,000 services, the first 900 in a chain. Connects of s800 fail; s700 and s990 have a finding. */
+function drawn(rateOf: (index: number) => number) {
+  const names = Array.from({ length: 1000 }, (_, index) => `s${index}`);
+  const map = create(GetServiceMapResponseSchema, {
+    vertices: names.map((name) => ({ id: name, name, kind: MapVertexKind.SERVICE })),
+    edges: names
+      .slice(1, 900)
+      .map((to, index) => ({ from: `s${index}`, to, rate: rateOf(index), failureShare: index === 800 ? 0.5 : 0 })),
+  });
+  const status = { desired: 1, running: 1, ready: 1, updated: 1 };
+  const services = names.map((name) => create(ServiceSchema, { spec: { name }, status }));
+  const findings = ["s700", "s990"].map((name) => create(ServiceFindingsSchema, { name, findings: [{}] }));
+  return capped(graphOf(map, { services, findings, jobs: [] }));
+}
+
+test("of 1,000 services the worst are drawn, whatever the rates", () => {
+  const { edges, unconnected } = drawn((index) => index);
+  assert.deepEqual(
+    edges.slice(0, 3).map(({ source }) => source.name),
+    ["s800", "s699", "s700"],
+  );
+  assert.equal(ends(edges).size, LIMITS.vertices);
+  assert.deepEqual([unconnected[0]?.name, unconnected.length], ["s990", LIMITS.unconnected]);
+  assert.deepEqual(ends(drawn((index) => 1000 - index).edges), ends(edges));
+});
+
+test("a label tells connects from a pool, and names the cause of failures", () => {
+  const label = (figures: MessageInitShape<typeof MapEdgeSchema>) =>
+    [traffic, failures].map((describe) => describe(create(MapEdgeSchema, figures)));
+  assert.deepEqual(label({ rate: 12, times: { p50: 85e-6 } }), ["12/s · 85 µs", ""]);
+  assert.deepEqual(label({ sentBytesRate: 1024, receivedBytesRate: 1024 }), ["2 KiB/s", ""]);
+  assert.deepEqual(label({ idle: true }), ["idle", ""]);
+  assert.deepEqual(label({ rate: 2, failureShare: 1, failures: { refused: 9n, timeout: 0n } }), [
+    "2/s",
+    "100 % refused",
+  ]);
+  assert.deepEqual(label({ rate: 2, failureShare: 1, failures: { refused: 9n, timeout: 1n } }), [
+    "2/s",
+    "100 % failed",
+  ]);
+});

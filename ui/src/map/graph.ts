@@ -1,0 +1,132 @@
+// What a service map says, and which part of it is drawn.
+
+import type { ServiceFindings } from "#proto/findings";
+import { MapVertexKind, type GetServiceMapResponse, type MapEdge, type MapVertex } from "#proto/history";
+import type { Service } from "#proto/service";
+import type { Tone } from "../components/states";
+import { bytes, duration, percent, rate } from "../format";
+import { servicePath } from "../paths";
+import { replicaCount, serviceState } from "../status";
+
+/** More cannot be read, and the time for the layout grows faster than the map. */
+export const LIMITS = { vertices: 24, edges: 40, unconnected: 16 };
+/** The share of failures from which an edge is red. */
+const BAD_SHARE = 0.05;
+const SEVERITY: Record<Tone, number> = { bad: 2, warn: 1, busy: 0, ok: 0, idle: 0 };
+const SPECIAL_PEERS = new Map([
+  ["external", "unnamed addresses"],
+  ["localhost", "loopback"],
+  ["other", "further peers"],
+]);
+
+export interface Vertex {
+  id: string;
+  name: string;
+  detail: string;
+  href?: string;
+  /** Only the stack's own services have one. */
+  tone?: Tone;
+  /** The messages of its ongoing findings. */
+  findings: string[];
+}
+
+export interface Edge {
+  source: Vertex;
+  target: Vertex;
+  tone: Tone;
+  figures: MapEdge;
+}
+
+export interface ServiceGraph {
+  /** Both are sorted with the worst first. */
+  edges: Edge[];
+  unconnected: Vertex[];
+}
+
+/** What the rest of the API knows about the stack. */
+export interface Members {
+  services: readonly Service[];
+  findings: readonly ServiceFindings[];
+  jobs: readonly string[];
+}
+
+function describer(members: Members): (vertex: MapVertex) => Vertex {
+  const services = new Map(members.services.map((service) => [service.spec?.name, service]));
+  const findings = new Map(members.findings.map((service) => [service.name, service.findings]));
+  return ({ id, kind, name, stack }) => {
+    const plain = (detail: string, href?: string) => ({ id, name, detail, href, findings: [] });
+    if (kind === MapVertexKind.INGRESS) return plain("HTTP requests", "/ingresses");
+    if (kind === MapVertexKind.FOREIGN_SERVICE) return plain(`in stack ${stack}`, servicePath(stack, name));
+    if (kind !== MapVertexKind.SERVICE) return plain(SPECIAL_PEERS.get(name) ?? "outside the cluster");
+    const service = services.get(name);
+    if (service === undefined) return members.jobs.includes(name) ? plain("job", "/jobs") : plain("service");
+    const { label, tone } = serviceState(service);
+    return {
+      ...plain(`${replicaCount(service)} ${label}`, servicePath(stack, name)),
+      tone,
+      findings: (findings.get(name) ?? []).filter(({ overFor }) => !overFor).map(({ message }) => message),
+    };
+  };
+}
+
+function toneOf({ failureShare, idle }: MapEdge): Tone {
+  if (failureShare > 0) return failureShare >= BAD_SHARE ? "bad" : "warn";
+  return idle ? "idle" : "ok";
+}
+
+function severity({ tone = "idle", findings }: Vertex): number {
+  return Math.max(SEVERITY[tone], Math.min(findings.length, 1));
+}
+
+/** Rates take no part in the order: they change all the time, and the drawn part would change with them. */
+function worstFirst(a: Edge, b: Edge): number {
+  const by = (rank: (edge: Edge) => number) => rank(b) - rank(a);
+  return (
+    by(({ tone }) => SEVERITY[tone]) ||
+    by(({ source, target }) => Math.max(severity(source), severity(target))) ||
+    by(({ figures }) => Number(!figures.idle)) ||
+    by(({ target }) => Number(target.tone !== undefined))
+  );
+}
+
+export function graphOf(map: GetServiceMapResponse, members: Members): ServiceGraph {
+  const vertices = new Map(map.vertices.map(describer(members)).map((vertex) => [vertex.id, vertex]));
+  const edges = map.edges.flatMap((figures): Edge[] => {
+    const [source, target] = [vertices.get(figures.from), vertices.get(figures.to)];
+    return source && target ? [{ source, target, figures, tone: toneOf(figures) }] : [];
+  });
+  const connected = ends(edges);
+  const unconnected = [...vertices.values()].filter((vertex) => vertex.tone && !connected.has(vertex));
+  return { edges: edges.sort(worstFirst), unconnected: unconnected.sort((a, b) => severity(b) - severity(a)) };
+}
+
+export function ends(edges: readonly Edge[]): Set<Vertex> {
+  return new Set(edges.flatMap(({ source, target }) => [source, target]));
+}
+
+/** Returns the worst part of a graph that is within `LIMITS`. */
+export function capped(graph: ServiceGraph): ServiceGraph {
+  const edges: Edge[] = [];
+  const vertices = new Set<Vertex>();
+  for (const edge of graph.edges) {
+    if (edges.length === LIMITS.edges) break;
+    const added = [edge.source, edge.target].filter((vertex) => !vertices.has(vertex));
+    if (vertices.size + added.length > LIMITS.vertices) continue;
+    for (const vertex of added) vertices.add(vertex);
+    edges.push(edge);
+  }
+  return { edges, unconnected: graph.unconnected.slice(0, LIMITS.unconnected) };
+}
+
+/** Describes an edge's use, like "12/s · 85 µs". A pool of open connections has bytes, but no rate. */
+export function traffic(edge: MapEdge): string {
+  if (edge.idle) return "idle";
+  if (edge.rate === 0) return `${bytes(edge.sentBytesRate + edge.receivedBytesRate)}/s`;
+  return edge.times ? `${rate(edge.rate)} · ${duration(edge.times.p50)}` : rate(edge.rate);
+}
+
+/** Describes an edge's failures, like "20 % refused". Empty if it has none. */
+export function failures(edge: MapEdge): string {
+  const causes = Object.keys(edge.failures).filter((cause) => edge.failures[cause] !== 0n);
+  return edge.failureShare > 0 ? `${percent(edge.failureShare)} ${causes.length === 1 ? causes.join() : "failed"}` : "";
+}

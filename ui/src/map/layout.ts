@@ -1,0 +1,135 @@
+// Where the vertices and edges of a map go. It takes no figures, so a map moves only when its edges come or go.
+//
+// dagre assigns ranks and lanes from left to right. A vertical map is the same with x and y exchanged.
+
+import { Graph, layout, type EdgeLabel, type GraphLabel, type NodeLabel, type Point } from "@dagrejs/dagre";
+
+export interface Size {
+  width: number;
+  height: number;
+}
+
+export const VERTEX: Size = { width: 148, height: 50 };
+export const LABEL: Size = { width: 96, height: 34 };
+/** Between a vertex and the label of its edge to itself. */
+const LOOP = 18;
+/** The length of an arrowhead, for which a path leaves room. */
+export const ARROW = 8;
+
+export interface Link {
+  from: string;
+  to: string;
+}
+
+export interface Route {
+  /** SVG path data. */
+  path: string;
+  label: Point;
+}
+
+export interface Layout extends Size {
+  /** Centres by id, in reading order. */
+  vertices: Map<string, Point>;
+  /** By `linkKey`. */
+  routes: Map<string, Route>;
+}
+
+export function linkKey({ from, to }: Link): string {
+  return JSON.stringify([from, to]);
+}
+
+/** A link on its way through the ranks between its ends. */
+interface Lane extends Link {
+  via: Point[];
+  label: Point;
+}
+
+function pointOf({ x = 0, y = 0 }: Partial<Point> = {}): Point {
+  return { x, y };
+}
+
+/** Returns the points of Bézier curves through `points` that are level at both ends and never overshoot. */
+function smooth(points: Point[]): Point[] {
+  const slope = (a?: Point, b?: Point) => (a && b ? (b.y - a.y) / (b.x - a.x) : 0);
+  const tangent = (index: number) => {
+    const [before, after] = [slope(points[index - 1], points[index]), slope(points[index], points[index + 1])];
+    return before * after > 0 ? Math.sign(before) * 1.6 * Math.min(Math.abs(before), Math.abs(after)) : 0;
+  };
+  return points.flatMap((to, index) => {
+    const from = points[index - 1];
+    if (from === undefined) return [to];
+    const reach = (to.x - from.x) * 0.45;
+    return [
+      { x: from.x + reach, y: from.y + reach * tangent(index - 1) },
+      { x: to.x - reach, y: to.y - reach * tangent(index) },
+      to,
+    ];
+  });
+}
+
+/** Returns where a lane meets a vertex. Those on one side are spread out in an order in which they do not cross. */
+function port(lane: Lane, lanes: Lane[], id: string, centre: Point, box: Size): Point {
+  const next = ({ from, via }: Lane) => pointOf(via.at(from === id ? 0 : -1));
+  const side = (other: Lane) => Math.sign(next(other).x - centre.x);
+  const neighbours = lanes
+    .filter((other) => (other.from === id || other.to === id) && side(other) === side(lane))
+    .sort((a, b) => next(a).y - next(b).y);
+  return {
+    x: centre.x + side(lane) * (box.width / 2 + (lane.to === id ? ARROW : 0)),
+    y: centre.y + box.height * ((neighbours.indexOf(lane) + 1) / (neighbours.length + 1) - 0.5),
+  };
+}
+
+export function arrange(unordered: readonly Link[], vertical: boolean): Layout {
+  const turn = ({ x, y }: Point) => (vertical ? { x: y, y: x } : { x, y });
+  const turnSize = ({ width = 0, height = 0 }: Partial<Size>) =>
+    vertical ? { width: height, height: width } : { width, height };
+  const [box, label] = [turnSize(VERTEX), turnSize(LABEL)];
+  const sorted = unordered.toSorted((a, b) => (linkKey(a) < linkKey(b) ? -1 : 1));
+  const links = sorted.filter(({ from, to }) => from !== to);
+  const loops = sorted.filter(({ from, to }) => from === to).map(({ from }) => from);
+  const ids = [...new Set(sorted.flatMap(({ from, to }) => [from, to]))];
+  // dagre keeps names as the keys of objects, where "constructor" is taken.
+  const name = (id: string) => `v${ids.indexOf(id)}`;
+
+  const graph = new Graph<GraphLabel, NodeLabel, EdgeLabel>();
+  graph.setGraph({ rankdir: "LR", ranksep: 52, nodesep: 24, edgesep: 8 });
+  for (const id of ids) {
+    graph.setNode(name(id), { ...box, height: box.height + (loops.includes(id) ? 2 * (LOOP + label.height) : 0) });
+  }
+  for (const { from, to } of links) graph.setEdge(name(from), name(to), { ...label, labelpos: "c" });
+  layout(graph);
+
+  const centre = (id: string) => pointOf(graph.node(name(id)));
+  const lanes = links.map(({ from, to }): Lane => {
+    const edge = graph.edge(name(from), name(to));
+    const half = (Math.sign(centre(to).x - centre(from).x) * box.width) / 2;
+    // Ranks of labels and of vertices alternate. A lane is level while it passes vertices.
+    const via = (edge.points ?? [])
+      .slice(1, -1)
+      .flatMap(({ x, y }, rank) => (rank % 2 === 0 ? [x] : [x - half, x + half]).map((x) => ({ x, y })));
+    return { from, to, via, label: pointOf(edge) };
+  });
+
+  const routes = new Map<string, Route>();
+  const route = (link: Link, curve: Point[], at: Point) => {
+    const points = curve.map(turn).map(({ x, y }) => `${x.toFixed(1)},${y.toFixed(1)}`);
+    routes.set(linkKey(link), { path: `M${points.join(" ").replace(" ", " C")}`, label: turn(at) });
+  };
+  for (const lane of lanes) {
+    const end = (id: string) => port(lane, lanes, id, centre(id), box);
+    route(lane, smooth([end(lane.from), ...lane.via, end(lane.to)]), lane.label);
+  }
+  for (const id of loops) {
+    const above = (dx: number, dy: number) => ({ x: centre(id).x + dx, y: centre(id).y - box.height / 2 - dy });
+    const [dx, dy] = [box.width / 5, LOOP + label.height / 2];
+    route(
+      { from: id, to: id },
+      [above(dx, 0), above(dx, 1.3 * dy), above(-dx, 1.3 * dy), above(-dx, ARROW)],
+      above(0, dy),
+    );
+  }
+
+  const inOrder = ids.toSorted((a, b) => centre(a).x - centre(b).x || centre(a).y - centre(b).y);
+  return { ...turnSize(graph.graph()), vertices: new Map(inOrder.map((id) => [id, turn(centre(id))])), routes };
+}

@@ -1,0 +1,123 @@
+// A stack: its service map, what is wrong with it, its traffic and its services.
+
+import { Code } from "@connectrpc/connect";
+import type { VNode } from "preact";
+
+import type { GetFindingsResponse, ServiceFindings } from "#proto/findings";
+import { ObjectKind, type Stack } from "#proto/stack";
+import { api, list } from "../api";
+import { useHistory } from "../charts/history";
+import { Charts, DnsPanel, LatencyPanel, RequestsPanel } from "../charts/panels";
+import { WindowPicker } from "../charts/window";
+import { Card, Page } from "../components/layout";
+import { Empty, Loaded, Notice } from "../components/states";
+import { count } from "../format";
+import { isTransient, useQuery, type Query } from "../live";
+import { ServiceMap } from "../map/service-map";
+import { servicePath } from "../paths";
+import { ServiceTable } from "./service-table";
+import { FindingList } from "./service/findings";
+import "./stack.css";
+
+/** Each request for findings is passed on to every node. */
+const FINDINGS_MS = 10_000;
+const MAX_SERVICES_WITH_FINDINGS = 8;
+
+export function StackPage({ stack }: { stack: string }): VNode {
+  const { data, error } = useQuery(api.stacks.getStack, { stack });
+  const head = { title: stack, trail: [{ title: "Stacks", href: "/stacks" }] };
+  if (error && !isTransient(error)) {
+    return (
+      <Page {...head}>
+        {error.code === Code.NotFound ? (
+          <Empty title="There is no such stack" command="warren apply -f FILE --stack NAME" />
+        ) : (
+          <Notice tone="bad">{error.rawMessage}</Notice>
+        )}
+      </Page>
+    );
+  }
+  return (
+    <Page {...head} summary={data?.stack && summary(data.stack)} actions={<WindowPicker />}>
+      <Contents stack={stack} jobs={namesOf(data?.stack, ObjectKind.JOB)} />
+    </Page>
+  );
+}
+
+function namesOf(stack: Stack | undefined, kind: ObjectKind): string[] {
+  return stack?.objects.filter((object) => object.kind === kind).map(({ name }) => name) ?? [];
+}
+
+function summary(stack: Stack): string {
+  const services = count(namesOf(stack, ObjectKind.SERVICE).length, "service");
+  const { ready = 0, desired = 0 } = stack.status ?? {};
+  return desired === 0 ? services : `${services} · ${count(ready)} of ${count(desired, "container")} ready`;
+}
+
+function Contents({ stack, jobs }: { stack: string; jobs: string[] }): VNode {
+  const services = useQuery(list.services, { stack });
+  const findings = useQuery(api.stats.getFindings, { stack }, FINDINGS_MS);
+  return (
+    <>
+      <ServiceMap
+        stack={stack}
+        members={{ services: services.data ?? [], findings: findings.data?.services ?? [], jobs }}
+      />
+      <Findings stack={stack} query={findings} jobs={jobs} />
+      <Traffic stack={stack} />
+      <Card title="Services" flush>
+        <Loaded query={services}>
+          {(all) =>
+            all.length > 0 ? (
+              <ServiceTable services={all} stack={stack} />
+            ) : (
+              <Empty title="No services" command="warren apply -f FILE --stack NAME" />
+            )
+          }
+        </Loaded>
+      </Card>
+    </>
+  );
+}
+
+function Findings({ stack, query, jobs }: { stack: string; query: Query<GetFindingsResponse>; jobs: string[] }): VNode {
+  const isOngoing = ({ findings }: ServiceFindings) => findings.some(({ overFor }) => !overFor);
+  const affected = (query.data?.services ?? [])
+    .filter(({ findings }) => findings.length > 0)
+    .sort((a, b) => Number(isOngoing(b)) - Number(isOngoing(a)));
+  const omitted = affected.length - MAX_SERVICES_WITH_FINDINGS;
+  return (
+    <Card title="Findings" hint="of the last 5 min">
+      <Loaded query={query}>
+        {({ gaps }) => (
+          <>
+            {affected.length === 0 && <p class="muted">The measurements show no problems.</p>}
+            <div class="stack-findings">
+              {affected.slice(0, MAX_SERVICES_WITH_FINDINGS).map(({ name, findings }) => (
+                <div key={name}>
+                  <a class="truncate" href={jobs.includes(name) ? "/jobs" : servicePath(stack, name)}>
+                    {name}
+                  </a>
+                  <FindingList findings={findings} />
+                </div>
+              ))}
+            </div>
+            {omitted > 0 && <p class="muted">And {count(omitted, "more service")} with findings.</p>}
+            <FindingList findings={[]} gaps={gaps} />
+          </>
+        )}
+      </Loaded>
+    </Card>
+  );
+}
+
+function Traffic({ stack }: { stack: string }): VNode {
+  const history = useHistory({ stack });
+  return (
+    <Charts history={history}>
+      <RequestsPanel history={history} />
+      <LatencyPanel history={history} />
+      <DnsPanel history={history} />
+    </Charts>
+  );
+}
