@@ -1,7 +1,7 @@
 //! Ids: 25 random characters of a-z and 0-9, so that a short prefix identifies an object.
 
 /// Length of an id: 25 characters of base 36 hold 128 bits.
-const LEN: usize = 25;
+pub(crate) const LEN: usize = 25;
 const ALPHABET: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
 pub(crate) fn encode(mut value: u128) -> String {

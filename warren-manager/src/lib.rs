@@ -20,6 +20,7 @@
 //! | `messages` | validation and conversion of the API's messages |
 //! | [`control`] | liveness of nodes, reconciler and scheduler |
 //! | `store` | reads and writes of the state |
+//! | `confinement` | what a deployer may change |
 //! | `caller`, `metrics` | the caller of a request; the manager's metrics |
 //! | [`data`] | a manager's data directory: create, join, back up, restore |
 //! | `trust` | encryption of secrets, autolock, parameters of a new cluster |
@@ -33,6 +34,7 @@ mod blobs;
 mod caller;
 pub mod cli;
 pub mod clock;
+mod confinement;
 pub mod control;
 pub mod core;
 pub mod data;

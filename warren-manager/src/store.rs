@@ -10,6 +10,7 @@ use warren_raft::Node;
 use crate::{
     caller::Caller,
     clock::{Environment, Timestamp},
+    confinement::{self, Denial},
     metrics::ManagerMetrics,
     state::{self, Change, Expected, Origin, Rejection, Reply, State, Transaction},
 };
@@ -27,6 +28,9 @@ pub enum Error {
     /// The state rejected the transaction.
     #[error("{0}")]
     Rejected(Rejection),
+    /// The caller may not make one of the changes.
+    #[error(transparent)]
+    Denied(#[from] Denial),
     /// The command or its reply could not be encoded.
     #[error("a transaction could not be encoded: {0}")]
     Encoding(#[from] serde_json::Error),
@@ -98,8 +102,9 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// If it is rejected, or cannot be committed.
+    /// If the caller may not make it, if it is rejected, or if it cannot be committed.
     pub async fn transact(&self, transaction: &Transaction) -> Result<u64, Error> {
+        confinement::check(&self.view(), &transaction.changes)?;
         let command = match Caller::current().filter(|_| transaction.origin.is_none()) {
             Some(caller) => {
                 let origin = Some(Origin { actor: caller.actor(), at: self.environment.now() });

@@ -35,8 +35,7 @@ use self::{
 use super::{Context, secrets::Secrets};
 use crate::{
     clock::Timestamp,
-    messages::validate::ACME_ACCOUNT,
-    state::{Certification, Change, Expected, Secret, State, Transaction},
+    state::{ACME_ACCOUNT, Certification, Change, Expected, Secret, State, Transaction},
 };
 
 /// Interval between checks if no ingress or certificate changes.

@@ -69,10 +69,11 @@ fn owner(state: &State, reference: &str) -> Result<Owner, Error> {
     let (stack, name) = Stack::split(reference);
     let of_secret =
         |stack: &Stack, name: &str| Owner::all(state).find(|it| it.stack() == stack && it.secret_name() == name);
+    let is_visible = lookup::Scope::visible().includes(&stack);
     let found = match (of_secret(&stack, name), state.ingress_named(&stack, name)) {
-        (Some(owner), _) => Some(owner),
-        (None, Some(ingress)) => ingress.certificate().and_then(|name| of_secret(&stack, name)),
-        (None, None) => lookup::find::<TlsCertificate>(state, reference).map(|it| of_secret(&it.stack, &it.name))?,
+        (Some(owner), _) if is_visible => Some(owner),
+        (None, Some(ingress)) if is_visible => ingress.certificate().and_then(|name| of_secret(&stack, name)),
+        _ => lookup::find::<TlsCertificate>(state, reference).map(|it| of_secret(&it.stack, &it.name))?,
     };
     found.ok_or_else(|| {
         Error::Precondition(format!(

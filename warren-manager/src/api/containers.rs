@@ -34,7 +34,9 @@ enum Owners {
 }
 
 impl Owners {
-    fn new(state: &State, service: &str, scope: Scope) -> Result<Self, Error> {
+    fn new(state: &State, service: &str, stack: &str, all_stacks: bool) -> Result<Self, Error> {
+        // A reference has its own stack.
+        let scope = Scope::new(stack, all_stacks || !service.is_empty())?;
         Ok(match service {
             "" => Self::Stacks(scope),
             service => Self::Service(lookup::find::<Service>(state, service)?.id.clone()),
@@ -89,7 +91,7 @@ fn limit_pending(containers: &mut Vec<&Arc<Container>>, max: usize) -> usize {
 impl Containers {
     async fn list(&self, request: v1::ListContainersRequest) -> Result<v1::ListContainersResponse, Error> {
         let state = self.0.store.read().await?;
-        let owners = Owners::new(&state, &request.service, Scope::new(&request.stack, request.all_stacks)?)?;
+        let owners = Owners::new(&state, &request.service, &request.stack, request.all_stacks)?;
         let node = (!request.node.is_empty()).then(|| lookup::node(&state, &request.node)).transpose()?;
         let mut containers: Vec<_> = match (&owners, &node) {
             (_, Some(node)) => state.containers_on(&node.id).collect(),
@@ -207,7 +209,7 @@ impl containers_server::Containers for Containers {
     ) -> Result<Response<Self::WatchContainersStream>, Status> {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
-        let owners = Owners::new(&state, &request.service, Scope::new(&request.stack, request.all_stacks)?)?;
+        let owners = Owners::new(&state, &request.service, &request.stack, request.all_stacks)?;
         let (sender, receiver) = mpsc::channel(QUEUE);
         let mut revision = request.since_revision;
         let first = if revision == 0 {

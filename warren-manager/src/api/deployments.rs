@@ -1,5 +1,6 @@
 //! gRPC service `Deployments`: follows, steers and undoes the changes of services.
 
+mod edits;
 mod history;
 mod rollout;
 
@@ -100,6 +101,20 @@ impl deployments_server::Deployments for Deployments {
         request: Request<v1::UpdateServiceImageRequest>,
     ) -> Result<Response<v1::UpdateServiceResponse>, Status> {
         Ok(Response::new(v1::UpdateServiceResponse { service: Some(self.update_image(request.into_inner()).await?) }))
+    }
+
+    async fn scale_service(
+        &self,
+        request: Request<v1::ScaleServiceRequest>,
+    ) -> Result<Response<v1::UpdateServiceResponse>, Status> {
+        Ok(Response::new(edits::scale(&self.1, request.into_inner()).await?))
+    }
+
+    async fn restart_service(
+        &self,
+        request: Request<v1::RestartServiceRequest>,
+    ) -> Result<Response<v1::UpdateServiceResponse>, Status> {
+        Ok(Response::new(edits::restart(&self.1, request.into_inner()).await?))
     }
 
     async fn rollback_service(

@@ -6,9 +6,8 @@ use tokio::sync::{broadcast::error::RecvError, mpsc};
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, events_server};
-use warren_spec::Stack;
 
-use super::{Context, lookup};
+use super::{Context, lookup::Scope};
 use crate::{
     messages::validate::Invalid,
     telemetry::feed::{Feed, REMEMBERED},
@@ -25,11 +24,15 @@ fn is_asked_for(types: &[String], event: &v1::Event) -> bool {
     types.is_empty() || types.iter().any(|asked| event.r#type.starts_with(asked.as_str()))
 }
 
-/// Whether an event is about an object of a stack, and not, for example, about a node.
-fn is_in(stack: &Stack, event: &v1::Event) -> bool {
+/// Whether an event is about an object of these stacks. Callers that are confined to some stacks also see the nodes.
+fn is_in(scope: &Scope, event: &v1::Event) -> bool {
     const KINDS: [&str; 9] =
         ["certificate.", "config.", "container.", "deployment.", "ingress.", "job.", "secret.", "service.", "volume."];
-    event.stack == stack.to_proto() && KINDS.iter().any(|kind| event.r#type.starts_with(kind))
+    match scope {
+        Scope::Everything => true,
+        Scope::Granted(_) if event.r#type.starts_with("node.") => true,
+        _ => scope.includes_named(&event.stack) && KINDS.iter().any(|kind| event.r#type.starts_with(kind)),
+    }
 }
 
 /// Returns the oldest revision that a client can continue from, if events after `since` have already been discarded.
@@ -58,7 +61,7 @@ impl events_server::Events for Events {
         request: Request<v1::StreamEventsRequest>,
     ) -> Result<Response<Self::StreamEventsStream>, Status> {
         let v1::StreamEventsRequest { event_types, follow, since_revision, tail, stack } = request.into_inner();
-        let stack = (!stack.is_empty()).then(|| lookup::stack(&stack)).transpose()?;
+        let scope = Scope::new(&stack, stack.is_empty())?;
         if event_types.len() > MAX_TYPES {
             let why = format!("are more than {MAX_TYPES}");
             return Err(super::Error::from(Invalid::new("event_types", why)).into());
@@ -74,9 +77,7 @@ impl events_server::Events for Events {
         }
         let mut leads = self.1.leads();
         let (sender, receiver) = mpsc::channel(QUEUE);
-        let wanted = move |event: &Arc<v1::Event>| {
-            is_asked_for(&event_types, event) && stack.as_ref().is_none_or(|stack| is_in(stack, event))
-        };
+        let wanted = move |event: &Arc<v1::Event>| is_asked_for(&event_types, event) && is_in(&scope, event);
         tokio::spawn(async move {
             // New events are sent regardless of their revision: an event that changes no state, such as a node going
             // silent, has the same revision as the one before.

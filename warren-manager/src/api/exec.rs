@@ -10,6 +10,7 @@ use super::{Context, Error, lookup};
 use crate::{
     agents::Relay,
     caller::Caller,
+    confinement,
     ids::NodeId,
     messages::validate::Invalid,
     state::{ContainerState, State},
@@ -58,6 +59,8 @@ impl Exec {
     /// Finds the container, which must be running, and its node.
     fn find(state: &State, start: v1::ExecStart) -> Result<(NodeId, v1::ExecStart), Error> {
         let container = lookup::container(state, &start.container)?;
+        let protected = confinement::protected(state, container.stack());
+        protected.check_service(&container.service, "run commands in this container or signal it")?;
         match &container.node {
             Some(node) if container.status.state == ContainerState::Running => {
                 let start = v1::ExecStart { container: container.id.to_string(), ..start };

@@ -8,6 +8,7 @@ use std::{
 use warren_proto::v1;
 use warren_raft::Status;
 
+use super::lookup::Scope;
 use crate::{
     blobs::Sizes,
     clock::Timestamp,
@@ -29,6 +30,7 @@ const STUCK: Duration = Duration::from_secs(30);
 const NAMED: usize = 5;
 
 /// Runs all checks at `now`. Only the leader has the data for them; `leads_for` is how long it has been leading.
+/// Objects count only if the caller may see them.
 pub(super) fn checks(
     (status, leads_for): (&Status, Duration),
     state: &State,
@@ -38,15 +40,20 @@ pub(super) fn checks(
     of_ingress: impl Fn(&Ingress) -> Vec<String>,
     of_certificate: impl Fn(&TlsCertificate) -> Vec<String>,
 ) -> Vec<v1::ClusterCheck> {
+    let scope = Scope::visible();
     let checks = [
         managers(status, leads_for, state),
         nodes(state, &health, &conditions),
-        services(state, now, &health, &conditions),
+        services(state, &scope, now, &health, &conditions),
     ];
-    let ingresses =
-        state.ingresses().map(|it| (format!("ingress {}", it.stack.qualify(&it.spec.name)), of_ingress(it)));
-    let certificates =
-        state.certificates().map(|it| (format!("certificate {}", it.stack.qualify(&it.name)), of_certificate(it)));
+    let ingresses = state
+        .ingresses()
+        .filter(|it| scope.includes(&it.stack))
+        .map(|it| (format!("ingress {}", it.stack.qualify(&it.spec.name)), of_ingress(it)));
+    let certificates = state
+        .certificates()
+        .filter(|it| scope.includes(&it.stack))
+        .map(|it| (format!("certificate {}", it.stack.qualify(&it.name)), of_certificate(it)));
     // Nodes run the ingresses, and report their problems.
     let unheard = state.nodes().filter(|node| health(&node.id) == Health::Unknown).count();
     let more = [objects("ingresses", ingresses, unheard), objects("certificates", certificates, 0)];
@@ -60,6 +67,10 @@ pub(super) fn blobs(
     needed: &BTreeSet<Digest>,
     copies: &BTreeMap<u64, Sizes>,
 ) -> Option<v1::ClusterCheck> {
+    // The message has digests of all stacks.
+    if !Scope::visible().is_everything() {
+        return None;
+    }
     let found: BTreeSet<_> = copies.values().flat_map(Sizes::keys).collect();
     let mut troubles = Vec::new();
     let mut report = |what: String, blob: &Digest| {
@@ -186,6 +197,7 @@ fn nodes(
 /// Checks that every service has its desired number of containers that are ready or have completed.
 fn services(
     state: &State,
+    scope: &Scope,
     now: Timestamp,
     health: impl Fn(&NodeId) -> Health,
     conditions: impl Fn(&NodeId) -> Vec<Condition>,
@@ -197,7 +209,8 @@ fn services(
     }
     let (mut whole, mut unknown) = (0, 0);
     let mut troubles = Vec::new();
-    for service in state.services_without_jobs() {
+    let services = || state.services_without_jobs().filter(|it| scope.includes(&it.stack));
+    for service in services() {
         let status = convert::status(service, state, &health);
         if let Some(trouble) = service_trouble(service, &status, state, now) {
             troubles.push(trouble);
@@ -212,7 +225,7 @@ fn services(
     }
     troubles.sort();
     let not_yet = if unknown == 0 { String::new() } else { format!(", {unknown} on nodes not heard from yet") };
-    let well = format!("{whole} of {} have all their containers{not_yet}", state.services_without_jobs().count());
+    let well = format!("{whole} of {} have all their containers{not_yet}", services().count());
     check("services", well, unknown, &troubles)
 }
 
@@ -326,10 +339,10 @@ mod tests {
             &mut state,
             [observe("c1", "a", ContainerState::Running, 2), observe("c2", "a", ContainerState::Complete, 2)],
         );
-        let found = services(&state, Timestamp(9), |_| Health::Ready, |_| vec![]);
+        let found = services(&state, &Scope::Everything, Timestamp(9), |_| Health::Ready, |_| vec![]);
         assert!(!found.ok);
         assert_eq!(found.message, "1 of 2 have all their containers; web has 1 of 2 containers ready");
-        let found = services(&state, Timestamp(9), |_| Health::Down, |_| vec![]);
+        let found = services(&state, &Scope::Everything, Timestamp(9), |_| Health::Down, |_| vec![]);
         assert_eq!(
             found.message, "1 of 2 have all their containers; web has 0 of 2 containers ready",
             "nobody knows of it"
@@ -357,7 +370,7 @@ mod tests {
         // A new leader has not heard from any node.
         let found = super::nodes(&state, |_| Health::Unknown, |_| vec![]);
         assert_eq!((found.ok, found.unknown, &*found.message), (false, true, "0 of 7 are ready, 7 not heard from yet"));
-        let found = services(&state, Timestamp(9), |_| Health::Unknown, |_| vec![]);
+        let found = services(&state, &Scope::Everything, Timestamp(9), |_| Health::Unknown, |_| vec![]);
         assert_eq!(found.message, "1 of 2 have all their containers; web has 0 of 2 containers ready");
     }
 
@@ -395,7 +408,8 @@ mod tests {
             (Any, [(Running, 0), (Failed, 0)], false),
             (Any, [(Running, 0), (Complete, 0)], false),
         ] {
-            let found = services(&slot(restart, &history), Timestamp(9), |_| Health::Ready, |_| vec![]);
+            let found =
+                services(&slot(restart, &history), &Scope::Everything, Timestamp(9), |_| Health::Ready, |_| vec![]);
             assert_eq!(found.ok, ok, "{restart:?} {history:?}: {}", found.message);
         }
     }
@@ -408,7 +422,7 @@ mod tests {
             let mut status = crate::state::Status::new(ContainerState::Failed, "", Timestamp(3));
             (status.started_at, status.exit_code) = (Some(Timestamp(1)), exit_code);
             apply(&mut state, [Change::Observe { id: "c1".into(), node: "a".into(), status: Box::new(status) }]);
-            let found = services(&state, Timestamp(9), |_| Health::Ready, |_| vec![]);
+            let found = services(&state, &Scope::Everything, Timestamp(9), |_| Health::Ready, |_| vec![]);
             assert_eq!(found.ok, ok, "{}", found.message);
         }
     }
@@ -416,13 +430,13 @@ mod tests {
     #[test]
     fn a_service_is_not_ok_on_a_node_that_is_silent_or_cut_off() {
         let state = slot(v1::RestartCondition::Any, &[(ContainerState::Running, 0)]);
-        let found = services(&state, Timestamp(9), |_| Health::Unknown, |_| vec![]);
+        let found = services(&state, &Scope::Everything, Timestamp(9), |_| Health::Unknown, |_| vec![]);
         assert_eq!((found.ok, found.unknown), (false, true));
         let found = objects("ingresses", [("site".to_owned(), vec![])].into_iter(), 1).expect("a check");
         assert_eq!((found.ok, found.unknown), (false, true));
         let failed =
             Condition { kind: "network_failed".to_owned(), message: String::new(), since: Timestamp(1), blocks: true };
-        let found = services(&state, Timestamp(9), |_| Health::NotReady, |_| vec![failed.clone()]);
+        let found = services(&state, &Scope::Everything, Timestamp(9), |_| Health::NotReady, |_| vec![failed.clone()]);
         assert_eq!((found.ok, found.unknown), (false, false));
         assert!(found.message.ends_with("web may be unreachable on a, whose network has failed"), "{}", found.message);
     }

@@ -1,5 +1,7 @@
 //! gRPC service `Images`: names, lists and deletes pushed images, and inspects any image.
 
+use std::collections::BTreeSet;
+
 use tonic::{Request, Response, Status};
 use warren_image::Declarations;
 use warren_proto::v1::{self, images_server};
@@ -19,6 +21,7 @@ use crate::{
         BlobError, BlobStore,
         documents::{self, DocumentSource as _},
     },
+    confinement,
     messages::validate::{self, Invalid},
     state::{Change, Digest, ImageChange, NamedImage, SCHEMA_17, State, Transaction},
 };
@@ -99,7 +102,7 @@ impl images_server::Images for Images {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(Error::from)?;
         let (images, next_page_token) = page(
-            state.image_names(),
+            visible_names(&state),
             |(name, _)| String::clone(name),
             (request.page_size, &request.page_token),
             |(name, named)| Ok(shown(&state, name, named)),
@@ -121,6 +124,9 @@ impl images_server::Images for Images {
     ) -> Result<Response<v1::InspectImageResponse>, Status> {
         let request = request.into_inner();
         let image = parse_name(&request.name)?;
+        if let Some(grant) = confinement::current() {
+            confinement::images::check_use(&grant, &image).map_err(Error::from)?;
+        }
         let state = self.0.store.read().await.map_err(Error::from)?;
         let (pushed, architecture) = (state.pushed_digest(&image), node_architecture(&state));
         let inspected = if let Some(digest) = pushed {
@@ -149,6 +155,19 @@ impl images_server::Images for Images {
             Err(unavailable) => v1::InspectImageResponse { unavailable, ..Default::default() },
         }))
     }
+}
+
+/// Returns the names that belong to the caller's stacks, or that their services use. Whoever knows the digest of an
+/// image can run it.
+fn visible_names(state: &State) -> impl Iterator<Item = (&String, &NamedImage)> {
+    let scope = lookup::Scope::visible();
+    let services = state.services().filter(|it| it.spec.container.image_pushed && scope.includes(&it.stack));
+    let images = services.filter_map(|it| it.spec.container.image.parse::<ImageName>().ok());
+    let used: BTreeSet<_> = images.map(|image| image.to_string()).collect();
+    let owner = |name: &str| confinement::images::owner(&name.parse().ok()?);
+    state.image_names().filter(move |(name, _)| {
+        scope.is_everything() || used.contains(*name) || owner(name).is_some_and(|stack| scope.includes(&stack))
+    })
 }
 
 /// Returns the architecture of one of the nodes, the same one each time.

@@ -73,6 +73,19 @@ fn incomplete(mut missing: Vec<MissingLogs>) -> Option<Status> {
     (!parts.is_empty()).then(|| Status::unavailable(format!("cannot read the logs {}", parts.join("; "))))
 }
 
+/// Whether the caller may ask the nodes for the logs of a deleted container. Its id does not tell its stack.
+fn may_read_gone(state: &State, reference: &str) -> bool {
+    let scope = lookup::Scope::visible();
+    scope.is_everything() || slot_of(state, reference).is_some_and(|(service, _)| scope.includes(&service.stack))
+}
+
+/// Returns the service and the slot that a name like `prod/web-1` stands for.
+fn slot_of(state: &State, reference: &str) -> Option<(Arc<Service>, u32)> {
+    let (stack, name) = Stack::split(reference);
+    let (service, slot) = warren_spec::slot(name)?;
+    Some((Arc::clone(state.service_named(&stack, service)?), slot))
+}
+
 /// Names a container as tables do, with its short id.
 fn label(container: &Container) -> String {
     let (service, id) = (&container.service_name, warren_spec::short_id(container.id.as_str()));
@@ -183,9 +196,7 @@ impl Logs {
     /// and slot.
     async fn pass_gone(self, request: v1::StreamLogsRequest, to: LogSender) {
         let (state, name) = (self.0.store.view(), request.container.clone());
-        let (stack, within) = Stack::split(&name);
-        let slot = warren_spec::slot(within)
-            .and_then(|(service, slot)| Some((Arc::clone(state.service_named(&stack, service)?), slot)));
+        let slot = slot_of(&state, &name);
         let asked = state.nodes().map(|node| self.clone().pass_gone_of(node.id.clone(), slot.clone(), &request, &to));
         let outcomes = futures::future::join_all(asked).await;
         if outcomes.contains(&Some(true)) || to.is_closed() {
@@ -356,7 +367,7 @@ impl logs_server::Logs for Logs {
             }
             ("", container) => match lookup::container(&state, container) {
                 Ok(container) => Whose::Container(container.id.clone()),
-                Err(Error::NotFound { .. }) => {
+                Err(Error::NotFound { .. }) if may_read_gone(&state, container) => {
                     tokio::spawn(self.clone().pass_gone(request, sender));
                     return Ok(responses);
                 }

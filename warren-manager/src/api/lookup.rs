@@ -1,5 +1,8 @@
 //! Finds objects by name, id, or a unique prefix of an id. Names and prefixes are within a stack: `STACK/` before them
 //! selects another one than `default`.
+//!
+//! This is where reads are confined to the caller's stacks. The caller is known only in the task of its request: a
+//! handler resolves the request first, and passes ids or a [`Scope`] to the tasks and streams that it starts.
 
 use std::{borrow::Borrow, sync::Arc};
 
@@ -8,29 +11,82 @@ use warren_spec::{InvalidStack, Stack};
 
 use super::Error;
 use crate::{
-    ids::NodeId,
+    confinement,
+    ids::{self, NodeId},
     messages::validate::Invalid,
-    state::{Container, ContainerState, Desired, Node, Record, Secret, Service, State, kind_name},
+    state::{Container, ContainerState, Desired, Grant, Node, Record, Secret, Service, State, kind_name},
 };
 
-/// Parses the field `stack` of a request.
+/// Parses the field `stack` of a request, and checks that the caller has access to that stack.
 pub(super) fn stack(name: &str) -> Result<Stack, Error> {
+    let stack = parse_stack(name)?;
+    check_stack(&stack)?;
+    Ok(stack)
+}
+
+/// Checks that the caller has access to a stack.
+fn check_stack(stack: &Stack) -> Result<(), Error> {
+    Ok(confinement::current().map_or(Ok(()), |grant| confinement::check_stack(&grant, stack))?)
+}
+
+fn parse_stack(name: &str) -> Result<Stack, Error> {
     name.parse().map_err(|error: InvalidStack| Invalid::new("stack", error.to_string()).into())
 }
 
-/// The stacks that a request is about: one, or all.
+/// The stacks that a request is about: one, or all that its caller may see.
 #[derive(Clone, Debug)]
-pub(super) struct Scope(Option<Stack>);
+pub(super) enum Scope {
+    One(Stack),
+    Granted(Grant),
+    Everything,
+}
 
 impl Scope {
     /// Parses the fields `stack` and `all_stacks` of a request.
     pub(super) fn new(name: &str, all_stacks: bool) -> Result<Self, Error> {
-        Ok(Self(Some(stack(name)?).filter(|_| !all_stacks)))
+        if all_stacks { parse_stack(name).map(|_| Self::visible()) } else { stack(name).map(Self::One) }
+    }
+
+    /// Returns all stacks that the caller may see.
+    pub(super) fn visible() -> Self {
+        confinement::current().filter(|grant| !grant.covers_all()).map_or(Self::Everything, Self::Granted)
+    }
+
+    pub(super) fn is_everything(&self) -> bool {
+        matches!(self, Self::Everything)
     }
 
     pub(super) fn includes(&self, stack: &Stack) -> bool {
-        self.0.as_ref().is_none_or(|own| own == stack)
+        match self {
+            Self::One(own) => own == stack,
+            Self::Granted(grant) => grant.covers(stack),
+            Self::Everything => true,
+        }
     }
+
+    /// Like [`Self::includes`], for a stack as messages and labels name it.
+    pub(super) fn includes_named(&self, name: &str) -> bool {
+        self.is_everything() || name.parse().is_ok_and(|stack| self.includes(&stack))
+    }
+}
+
+/// Hides the outcome of a search, unless it is an object that the caller may see or concerns one of its stacks. The
+/// error is the same whether or not another stack has such an object.
+fn confined<T>(
+    kind: &'static str,
+    reference: &str,
+    found: Result<Arc<T>, Error>,
+    stack_of: fn(&T) -> &Stack,
+) -> Result<Arc<T>, Error> {
+    let (stack, name) = Stack::split(reference);
+    if Scope::visible().includes(found.as_deref().map_or(&stack, stack_of)) {
+        return found;
+    }
+    // A complete id needs no stack, and may be that of a deleted object of the caller.
+    if name.len() != ids::LEN {
+        check_stack(&stack)?;
+    }
+    Err(Error::NotFound { kind, name: reference.to_owned() })
 }
 
 /// Returns the candidate whose id is `reference` or, if there is only one in its stack, begins with it. A candidate is
@@ -61,12 +117,13 @@ where
     R: Record<Id: AsRef<str> + From<String>, Name: Borrow<str>>,
 {
     let (table, (stack, name)) = (R::table(state), Stack::split(reference));
-    if let Some(record) = table.named(reference).or_else(|| table.named(stack.qualify(name).as_str())) {
-        return Ok(Arc::clone(record));
-    }
-    let following = table.starting_at(name.to_owned().into());
-    let candidates = following.map(|record| (record.id().as_ref(), record.stack(), record));
-    by_id(R::KIND, reference, candidates.take_while(|(id, ..)| id.starts_with(name)))
+    let named = table.named(reference).or_else(|| table.named(stack.qualify(name).as_str()));
+    let by_id = || {
+        let following = table.starting_at(name.to_owned().into());
+        let candidates = following.map(|record| (record.id().as_ref(), record.stack(), record));
+        by_id(R::KIND, reference, candidates.take_while(|(id, ..)| id.starts_with(name)))
+    };
+    confined(R::KIND, reference, named.cloned().map_or_else(by_id, Ok), R::stack)
 }
 
 /// Finds a job. `find::<Service>` finds both services and jobs.
@@ -74,23 +131,27 @@ pub(super) fn job(state: &State, reference: &str) -> Result<Arc<Service>, Error>
     match find::<Service>(state, reference) {
         Ok(job) if job.spec.job.is_some() => Ok(job),
         Err(Error::Ambiguous { name, .. }) => Err(Error::Ambiguous { kind: "job or service", name }),
+        Err(refused @ Error::Refused(_)) => Err(refused),
         _ => Err(Error::NotFound { kind: "job", name: reference.to_owned() }),
     }
 }
 
 pub(super) fn secret(state: &State, kind: v1::SecretKind, reference: &str) -> Result<Arc<Secret>, Error> {
     let (stack, name) = Stack::split(reference);
-    if let Some(secret) = state.secret_named(&stack, kind, name) {
-        return Ok(Arc::clone(secret));
-    }
+    let named = state.secret_named(&stack, kind, name);
     let of_kind = state.secrets().filter(|secret| secret.kind == kind);
-    by_id(kind_name(kind), reference, of_kind.map(|secret| (secret.id.as_str(), &secret.stack, secret)))
+    let by_id = || by_id(kind_name(kind), reference, of_kind.map(|secret| (secret.id.as_str(), &secret.stack, secret)));
+    confined(kind_name(kind), reference, named.cloned().map_or_else(by_id, Ok), Secret::stack)
 }
 
 /// Finds a container by its id, by a unique prefix of it, or by service and slot. Of several containers in a slot, this
 /// returns the one that the slot's DNS name resolves to: the latest that serves, else the latest that runs, else the
 /// latest.
 pub(super) fn container(state: &State, reference: &str) -> Result<Arc<Container>, Error> {
+    confined("container", reference, any_container(state, reference), Container::stack)
+}
+
+fn any_container(state: &State, reference: &str) -> Result<Arc<Container>, Error> {
     let (stack, name) = Stack::split(reference);
     if let Some((service, slot)) = warren_spec::slot(name)
         && let Some(service) = state.service_named(&stack, service)

@@ -19,6 +19,7 @@ use super::{
     stacks::{applier::Applier, support},
 };
 use crate::{
+    confinement,
     messages::validate,
     state::{Change, Expected, Service, Transaction},
 };
@@ -74,7 +75,9 @@ impl Services {
         }
         let known = known?;
         checks::check(&self.0, &state, &known.stack, &spec, Some(&known.spec))?;
-        let spec = images::pinned(&self.0, &known.stack, spec, Some(&known.spec), request.restart).await?;
+        // A deployer may be able to move the tag in its registry.
+        let resolves = request.restart && !confinement::protected(&state, &known.stack).has_service(&known.id);
+        let spec = images::pinned(&self.0, &known.stack, spec, Some(&known.spec), resolves).await?;
         let change = changes::update(&self.0, &known, spec, request.version, request.restart);
         self.write(request.request_id, change, began).await?;
         self.shown(known.id.as_str())

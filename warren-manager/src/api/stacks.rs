@@ -22,11 +22,8 @@ use super::{Context, Error, lookup, pages::page};
 use crate::{
     caller::Caller,
     clock::Timestamp,
-    messages::{
-        convert,
-        validate::{ACME_ACCOUNT, Invalid},
-    },
-    state::{Object, RevisionSource, SCHEMA_17, State},
+    messages::{convert, validate::Invalid},
+    state::{ACME_ACCOUNT, Object, RevisionSource, SCHEMA_17, State},
 };
 
 #[derive(Clone, Debug)]
@@ -225,7 +222,8 @@ impl stacks_server::Stacks for Stacks {
     ) -> Result<Response<v1::ListStacksResponse>, Status> {
         let request = request.into_inner();
         let state = self.0.store.read().await.map_err(super::status)?;
-        let mut stacks = Vec::from_iter(state.stacks());
+        let scope = lookup::Scope::visible();
+        let mut stacks: Vec<_> = state.stacks().into_iter().filter(|(stack, _)| scope.includes(stack)).collect();
         stacks.sort_by_key(|&(stack, _)| stack.as_str());
         let (stacks, next_page_token) = page(
             stacks,

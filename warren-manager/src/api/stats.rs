@@ -8,6 +8,7 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, stats_server};
+use warren_spec::Stack;
 
 use super::{Context, Error, lookup};
 use crate::{
@@ -33,6 +34,8 @@ const AGAIN: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 struct Filter {
     scope: lookup::Scope,
+    /// The stacks whose series the caller may see. The request does not select among those.
+    visible: lookup::Scope,
     service: Option<ServiceId>,
     container: Option<ContainerId>,
     node: Option<NodeId>,
@@ -43,7 +46,7 @@ impl Filter {
         // A reference has its own stack.
         let has_reference = !request.service.is_empty() || !request.container.is_empty();
         let scope = lookup::Scope::new(&request.stack, request.all_stacks || has_reference)?;
-        let mut filter = Self { scope, service: None, container: None, node: None };
+        let mut filter = Self { scope, visible: lookup::Scope::visible(), service: None, container: None, node: None };
         if !request.service.is_empty() {
             filter.service = Some(lookup::find::<Service>(state, &request.service)?.id.clone());
         }
@@ -65,9 +68,19 @@ impl Filter {
         Ok(filter)
     }
 
+    /// Whether the caller may see a series. One without a service is about the node.
+    fn is_visible(&self, series: &v1::Series) -> bool {
+        match (series.labels.get("stack"), series.labels.get("service")) {
+            (Some(stack), _) => self.visible.includes_named(stack),
+            (None, Some(service)) => self.visible.includes(&Stack::split(service).0),
+            (None, None) => true,
+        }
+    }
+
     /// Adds the names of node and services, and removes containers that were not requested.
     fn complete(&self, state: &State, node: &NodeId, mut stats: v1::StreamStatsResponse) -> v1::StreamStatsResponse {
         if let Some(stats) = &mut stats.node {
+            stats.series.retain(|series| self.is_visible(series));
             stats.node_id = node.to_string();
             stats.hostname = state.node(node).map(|node| node.description.hostname.clone()).unwrap_or_default();
         }

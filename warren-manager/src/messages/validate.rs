@@ -25,7 +25,7 @@ pub(crate) use self::{
     ingress::{backends, ingress_spec},
 };
 use crate::state::{
-    AGENT_LABELS, Amounts, ClusterNetwork, Constraint, Description, NodeAttribute, ServiceSpec, duration,
+    ACME_ACCOUNT, AGENT_LABELS, Amounts, ClusterNetwork, Constraint, Description, NodeAttribute, ServiceSpec, duration,
     protocol_name, with_defaults,
 };
 
@@ -125,8 +125,6 @@ impl Policy {
 }
 
 const MAX_NAME: usize = 63;
-/// Name of the secret with the key of the cluster's ACME account.
-pub(crate) const ACME_ACCOUNT: &str = "acme-account";
 const MAX_REPLICAS: i64 = 100_000;
 /// Maximum size in bytes of all arguments and variables, and of all labels. They must fit into a process's arguments
 /// and a Raft log entry.

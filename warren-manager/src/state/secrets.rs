@@ -9,6 +9,9 @@ use warren_spec::Stack;
 use super::{Expected, Record, Rejection, Sealed, State, Table, events::EventDraft, schema_of};
 use crate::{clock::Timestamp, ids::SecretId};
 
+/// Name of the secret with the key of the cluster's ACME account.
+pub(crate) const ACME_ACCOUNT: &str = "acme-account";
+
 /// A secret or config: a small file or environment variable for containers.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Secret {

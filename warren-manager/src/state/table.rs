@@ -112,7 +112,7 @@ impl<R: Record> Table<R> {
         keys.filter_map(|(_, ids)| self.get(ids.get_min()?))
     }
 
-    pub(super) fn get(&self, id: &R::Id) -> Option<&Arc<R>> {
+    pub(crate) fn get(&self, id: &R::Id) -> Option<&Arc<R>> {
         self.records.get(id)
     }
 

@@ -13,6 +13,7 @@ use zeroize::Zeroizing;
 use crate::{
     api::{Context, Error},
     blobs::BlobError,
+    confinement,
     messages::validate::Invalid,
     state::{Change, Record as _, ServiceSpec, State},
 };
@@ -138,6 +139,10 @@ pub(in crate::api) fn stored_login(
     stack: &Stack,
     name: &str,
 ) -> Result<Login, Error> {
+    // The value is sent to a registry before any change is checked.
+    if confinement::current().is_some() {
+        confinement::check_own_secret(stack, v1::SecretKind::Secret, name)?;
+    }
     let secret = state.secret_named(stack, v1::SecretKind::Secret, name).ok_or_else(|| {
         let why = format!("there is no secret {:?}", stack.qualify(name));
         Invalid::new(REGISTRY_SECRET, why).with_cause(v1::Cause::UnknownReference)

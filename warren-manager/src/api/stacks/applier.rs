@@ -18,6 +18,7 @@ use crate::{
         services::images::{self, Digests},
     },
     caller::Caller,
+    confinement,
     messages::validate::{self, Invalid},
     state::{self, Change, DRAINING, Origin, Transaction},
     store,
@@ -66,6 +67,8 @@ impl Applier {
                 continue;
             }
             let (changes, mut objects) = planned?;
+            // The store sees neither a dry run, nor the caller of a commit in another task.
+            confinement::check(&state, &changes)?;
             let transactions = self.transactions(&changes, attempt_id(request_id, attempt), state.schema())?;
             if dry_run {
                 objects.iter_mut().filter(|it| it.action() == PlanAction::Create).for_each(|it| it.id.clear());

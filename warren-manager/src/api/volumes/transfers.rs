@@ -27,6 +27,7 @@ use crate::{
     agents::Relay,
     api::{Context, Error, lookup, status},
     caller::Caller,
+    confinement,
     ids::NodeId,
     messages::validate::Invalid,
     state::{Change, Origin, Record as _, SCHEMA_17, State, Transaction, TransferStep, Volume},
@@ -78,6 +79,7 @@ impl Transfers {
     async fn find(&self, reference: &str) -> Result<(State, Arc<Volume>), Error> {
         let state = self.context.store.read().await?;
         let volume = lookup::find::<Volume>(&state, reference)?;
+        confinement::protected(&state, &volume.stack).check_volume(&volume)?;
         rules::check_type(&volume)?;
         if self.is_running(&volume) {
             let why = format!("{} is being restored or moved: wait until that has ended", volume.label());
