@@ -35,12 +35,12 @@ use warren_agent::probes::{OBJECT, program_names};
 use warren_agent_ebpf::abi::Config;
 use warren_proto::v1;
 use warren_raft::{Disconnected, Files, Freeze, Node, Options, Profile, StateMachine, Unobserved};
-use warren_tests::{DnsServer, Transport, World, ask, image_name, until};
+use warren_tests::{DnsServer, Transport, World, ask, image_name, run_scenario, until};
 
 fn main() {
     /// Name, function, and the programs that it needs.
     type Section = (&'static str, fn(), &'static [&'static str]);
-    const SECTIONS: [Section; 18] = [
+    const SECTIONS: [Section; 19] = [
         ("containers", containers, &["containerd", "runc"]),
         ("hundred", hundred::measure, &["containerd", "crun", "dockerd"]),
         ("network", network::measure, &["containerd", "iptables", "/usr/lib/cni/bridge"]),
@@ -58,6 +58,7 @@ fn main() {
         ("updates", updates::measure, &["containerd", "dockerd", "docker-compose"]),
         ("deployments", deployments::measure, &["containerd", "dockerd"]),
         ("push", push::measure, &["containerd", "skopeo", "docker-registry"]),
+        ("ui", ui, &["containerd", "node", "chromium"]),
         ("memory", memory, &["containerd"]),
     ];
     let wanted: Vec<String> = std::env::args().skip(1).collect();
@@ -386,6 +387,11 @@ fn memory_mib(pid: u32, field: &str) -> Option<f64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let kib = status.lines().find_map(|line| line.strip_prefix(field)?.trim().strip_suffix("kB")?.trim().parse().ok());
     kib.map(|kib: f64| kib / 1024.0)
+}
+
+/// Measures the web UI's size, its time to first content, and what it costs a manager.
+fn ui() {
+    assert!(run_scenario(1, "bench.ts", &[]).success(), "ui/tests/bench.ts failed");
 }
 
 /// Measures the memory of an idle manager and an idle agent with three containers.

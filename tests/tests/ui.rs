@@ -1,0 +1,32 @@
+//! The web UI in Chromium. The checks are in ui/tests; `UI_ASSETS` names a directory to test instead of the embedded pages.
+
+use warren_tests::run_scenario;
+
+fn check(nodes: usize, script: &str) {
+    assert!(run_scenario(nodes, script, &[]).success(), "ui/tests/{script} failed");
+}
+
+#[test]
+fn a_link_opens_one_session_and_empty_pages_say_what_fills_them() {
+    check(1, "empty.ts");
+}
+
+#[test]
+fn pages_show_what_the_kernel_sees_and_outlive_the_leader() {
+    check(3, "in-use.ts");
+}
+
+#[test]
+fn remote_operators_act_by_role_and_markup_stays_text() {
+    check(1, "operators.ts");
+}
+
+#[test]
+fn pages_work_with_a_thousand_services() {
+    check(1, "thousand.ts");
+}
+
+#[test]
+fn every_page_is_accessible_in_each_theme_and_width() {
+    check(3, "appearance.ts");
+}

@@ -1,0 +1,131 @@
+/** The pages of the demo shop on three nodes, before and after its leader is killed. */
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { card, signIn, visit } from "./harness/browser";
+import { counts, fitsPhone, isAccessible, scenario, shows, tabTo } from "./harness/checks";
+import { cluster, eventually, leader, logIn, rootOn, warren } from "./harness/cluster";
+import { allPages } from "./harness/pages";
+import { killOne, openShop, startCanary } from "./shop/shop";
+
+const WEB = "/stacks/shop/services/web";
+
+await openShop();
+await warren("service scale web 2 --stack shop --wait --timeout 300");
+await killOne("cart", "KILL");
+await startCanary();
+const operator = await logIn("ada", "--role admin");
+const page = await signIn(operator);
+const main = page.getByRole("main");
+const pages = new Map(await allPages("shop", "web"));
+
+const edge = (from: string, to: string) => page.locator(`.map-edge[data-from="${from}"][data-to="${to}"]`);
+const chart = (name: string) => page.getByRole("figure", { name, exact: true });
+
+/** Whether a canvas has a pixel in one of the heatmaps' colours. Runs in the page. */
+function hasHeat(canvas: HTMLCanvasElement): boolean {
+  const legend = canvas.closest("figure")?.querySelectorAll(".chart-shades b") ?? [];
+  const shades = new Set([...legend].map((shade) => getComputedStyle(shade).backgroundColor));
+  const pixels = canvas.getContext("2d")?.getImageData(0, 0, canvas.width, canvas.height).data ?? [];
+  for (let at = 0; at < pixels.length; at += 4) {
+    if (pixels[at + 3] === 255 && shades.has(`rgb(${pixels.slice(at, at + 3).join(", ")})`)) return true;
+  }
+  return false;
+}
+
+scenario("a cluster in use", () => {
+  test("lists show the cluster's objects, and fit a phone", async () => {
+    const expected = {
+      overview: ["node-0", "node-1", "node-2", /Needs attention.*web/],
+      stacks: [/shop .*7 services/, "analytics"],
+      services: ["catalog", "reports", "MiB"],
+      nodes: ["node-0", "node-1", "node-2", "leader"],
+      node: [/zone=eu-\d/, /[a-z]-\d running/],
+      ingresses: ["storefront", "api.shop.example.com", "shop-tls"],
+      jobs: [/migrate .*succeeded/, "*/2 * * * *"],
+      volumes: [/db-data .*node-\d/],
+      events: ["deployment.", "container."],
+    };
+    for (const [name, texts] of Object.entries(expected)) {
+      await visit(page, pages.get(name) ?? assert.fail(name));
+      await shows(main, ...texts);
+      await fitsPhone(page);
+      if (name === "overview") await isAccessible(page);
+    }
+  });
+
+  test("the map has the connections that the services make, and marks those that fail", async () => {
+    await visit(page, "/stacks/shop");
+    const calls = {
+      web: ["catalog", "cart", "checkout"],
+      catalog: ["cache", "db"],
+      cart: ["cache"],
+      checkout: ["db", "payments"],
+    };
+    for (const [from, targets] of Object.entries(calls)) {
+      for (const to of targets) await shows(edge(from, to), /\d\/s.*\d [µm]s/);
+    }
+    await shows(edge("payments", "api.bank.example"), /\d % refused/);
+    await counts(edge("web", "db"), 0);
+    await isAccessible(page);
+    await fitsPhone(page);
+    await tabTo(page.locator('a.map-vertex[data-name="payments"]'));
+    await page.keyboard.press("Enter");
+    await shows(card(page, "Findings"), "api.bank.example");
+  });
+
+  test("a service has findings, charts, heatmaps, and its canary against the old containers", async () => {
+    await page.emulateMedia({ colorScheme: "dark" });
+    await visit(page, `${WEB}?window=15m`);
+    await shows(card(page, "Findings"), "recomendations");
+    await shows(card(page, /failing/i), "recomendations");
+    await shows(card(page, "Deployment"), /canary/i, "25 %", "Promote");
+    await shows(page.getByRole("table", { name: "New against old" }), /requests.* of [1-9].* of [1-9]/i);
+    for (const name of ["Requests", "Latency", "Memory"])
+      await shows(chart(name).locator(".chart-readout strong"), /[1-9]/);
+    for (const name of ["Create time", "Start time", "Stop time", "DNS lookup time"]) {
+      await eventually(async () =>
+        assert(await chart(name).locator("canvas").evaluate(hasHeat), `${name} has no cell`),
+      );
+    }
+    await tabTo(chart("Requests").getByRole("slider"));
+    await page.keyboard.press("ArrowLeft");
+    await shows(chart("DNS lookup time").locator(".chart-cursor"), /\d:\d\d/);
+    await isAccessible(page);
+    await fitsPhone(page);
+  });
+
+  test("its tabs have timelines, differences, and the logs of all replicas", async () => {
+    await main.getByRole("link", { name: "Containers", exact: true }).click();
+    await shows(
+      page.getByRole("table", { name: /^Timeline of web-/ }),
+      /create .*s kernel/,
+      /start process .*s kernel/,
+    );
+    await fitsPhone(page);
+    await main.getByRole("link", { name: "Revisions", exact: true }).click();
+    await shows(main.locator("del"), "shop:2.4.0");
+    await shows(main.locator("ins"), "shop:2.5.0");
+    await fitsPhone(page);
+    await main.getByRole("link", { name: "Logs", exact: true }).click();
+    await shows(page.getByRole("log"), /web-1 node-\d INFO GET/, /web-2 node-\d INFO GET/);
+    await fitsPhone(page);
+  });
+
+  test("open pages go on after the leader is killed, and name the gap", async () => {
+    const old = await leader();
+    const survivor = rootOn(cluster.machines.find((it) => it !== old) ?? assert.fail("there is one machine"));
+    const local = await signIn(survivor);
+    await visit(local, `${WEB}?window=15m`);
+    process.kill(old.managerPid, "SIGKILL");
+
+    await eventually(() => warren("service scale web 5 --stack shop", survivor));
+    await shows(local.getByRole("main"), "of 5 ready");
+    await shows(local.locator(".chart-gap"), /leader/);
+    await shows(local.getByRole("figure", { name: "Requests" }).locator(".chart-readout strong"), /[1-9]/);
+    await shows(main, "of 5 ready");
+    await shows(page.getByRole("log"), /web-5 node-\d INFO GET/);
+    await shows(page.getByRole("banner"), "Live");
+  });
+});
