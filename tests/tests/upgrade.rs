@@ -46,6 +46,10 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     let before = (world.tasks(), starts(&world));
     assert_eq!((before.0.len(), before.1), (2, 2.0));
 
+    if managers[0].info().expect("it answers")["schema"].as_u64() < Some(17) {
+        assert!(world.warren(&["ui"]).failed(2).contains("until all managers run this version"));
+    }
+
     // Managers first, one at a time. Both releases write and read the log meanwhile.
     for one in 0..managers.len() {
         managers[one].stop();

@@ -5,7 +5,7 @@ use std::{env, path::PathBuf, sync::Arc};
 use clap::Args;
 use tokio::sync::OnceCell;
 use tonic::transport::Channel;
-use warren_pki::Dialer;
+use warren_pki::{Credentials, Dialer, Identity};
 use warren_proto::v1::{
     self, blobs_client::BlobsClient, certificates_client::CertificatesClient, cluster_client::ClusterClient,
     containers_client::ContainersClient, deployments_client::DeploymentsClient, events_client::EventsClient,
@@ -201,6 +201,12 @@ impl ClientArguments {
     /// Returns whether managers are reached through the network, and not through a Unix socket.
     pub(crate) fn is_remote(&self) -> bool {
         self.given_socket().is_none() && matches!(self.identity().and_then(|path| Login::load(&path)), Ok(Some(_)))
+    }
+
+    /// Returns the operator that a connection would be made as; `None` for a Unix socket.
+    pub(crate) fn operator(&self) -> Option<Identity> {
+        let directory = self.identity().ok().filter(|_| self.given_socket().is_none())?;
+        Some(Credentials::load(&directory).ok()??.identity())
     }
 
     pub(crate) async fn channel(&self) -> Result<Channel, Error> {

@@ -97,6 +97,8 @@ pub(crate) enum Error {
     NoSuchManager(String),
     #[error("{0:?} has several managers: give the number of one (`warren cluster info`)")]
     SeveralManagers(String),
+    #[error("cannot listen on 127.0.0.1:{port}: {source}; choose another --port")]
+    Listen { port: u16, source: std::io::Error },
     #[error("autolock is off: enable it with `warren cluster autolock on`")]
     NotLocked,
     #[error("the cluster is degraded")]
@@ -175,6 +177,11 @@ impl Error {
                 6
             }
             Self::LoggedIn { .. } => 5,
+            Self::Listen { source, .. } => match source.kind() {
+                std::io::ErrorKind::AddrInUse => 7,
+                std::io::ErrorKind::PermissionDenied => 6,
+                _ => 1,
+            },
             Self::NoHomeDirectory => 2,
             Self::BadAddress(_) | Self::Usage(_) | Self::Pki(_) => 2,
             Self::Refused(status) | Self::Object { status, .. } => match status.code() {
