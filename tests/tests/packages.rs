@@ -170,6 +170,8 @@ fn cargo_install_gives_kernel_timings_and_an_ingress() {
     install.arg("--root").arg(root.path()).arg("--target-dir").arg(target);
     let installed = install.env_remove("RUSTC_WORKSPACE_WRAPPER").output().expect("cargo runs");
     assert!(installed.status.success(), "{}", String::from_utf8_lossy(&installed.stderr));
+    let program = root.path().join("bin/warren").display().to_string();
+    assert_eq!(run("grep", &["--quiet", "assets/main-", &program]).code, 0, "it lacks the pages of the web UI");
     for version in CONTAINERD_VERSIONS {
         up_times_a_pulled_container(&root.path().join("bin/warren"), version);
     }

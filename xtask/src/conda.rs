@@ -1,6 +1,6 @@
-//! Fetches programs from conda-forge that need no other package, and so no conda client.
+//! Fetches pinned packages from conda-forge, without a conda client.
 
-use std::{env, fs, process::Command};
+use std::{env, fs, path::Path, process::Command};
 
 use anyhow::{Result, ensure};
 
@@ -11,31 +11,33 @@ use crate::{
 
 /// A build of a package for x86-64.
 pub(crate) struct CondaPackage {
-    /// The program in its `bin`.
-    program: &'static str,
-    /// Its directory among the tools, which tests know too.
-    directory: &'static str,
     /// The name of its archive, without `.conda`.
-    build: &'static str,
-    sha256: &'static str,
+    pub(crate) build: &'static str,
+    pub(crate) sha256: &'static str,
 }
 
 /// What `warren compose config` is compared with. Debian 12 has version 1.
-pub(crate) const COMPOSE: CondaPackage = CondaPackage {
-    program: "docker-compose",
-    directory: "compose-5.5.1",
+const COMPOSE: CondaPackage = CondaPackage {
     build: "docker-compose-5.5.1-hfc2019e_0",
     sha256: "3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0",
 };
 
+/// Unpacks Docker Compose among the tools, where tests expect it, unless it is there.
+pub(crate) fn unpack_compose() -> Result<()> {
+    let directory = tool_directory("compose-5.5.1");
+    let (program, package) = (directory.join("docker-compose"), directory.join("package"));
+    if Architecture::HOST != Architecture::Amd64 || program.exists() {
+        return Ok(());
+    }
+    COMPOSE.unpack(&package)?;
+    fs::rename(package.join("bin/docker-compose"), program)?;
+    Ok(fs::remove_dir_all(package)?)
+}
+
 impl CondaPackage {
-    /// Unpacks the program among the tools, unless it is there. `CONDA_CHANNEL_ALIAS` names a mirror, as for conda.
-    pub(crate) fn unpack(&self) -> Result<()> {
-        let Self { program, build, sha256, .. } = self;
-        let directory = tool_directory(self.directory);
-        if Architecture::HOST != Architecture::Amd64 || directory.join(program).exists() {
-            return Ok(());
-        }
+    /// Adds its files to a directory. `CONDA_CHANNEL_ALIAS` names a mirror, as for conda.
+    pub(crate) fn unpack(&self, directory: &Path) -> Result<()> {
+        let Self { build, sha256 } = self;
         install_missing(&[("curl", "curl"), ("python3", "python3"), ("zstd", "zstd")])?;
         let download = directory.join("download");
         fs::create_dir_all(&download)?;
@@ -54,8 +56,8 @@ impl CondaPackage {
         ensure!(sum.starts_with(sha256), "{archive} does not have the checksum {sha256}");
 
         capture(&mut command("python3", &["-m", "zipfile", "--extract", &archive, "."]))?;
-        capture(&mut command("tar", &["--extract", "--no-same-owner", "--file", &format!("pkg-{build}.tar.zst")]))?;
-        fs::rename(download.join("bin").join(program), directory.join(program))?;
+        let files = format!("pkg-{build}.tar.zst");
+        capture(&mut command("tar", &["--extract", "--no-same-owner", "--file", &files, "--directory", ".."]))?;
         Ok(fs::remove_dir_all(&download)?)
     }
 }

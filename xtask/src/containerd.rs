@@ -4,7 +4,7 @@ use std::{env, ffi::OsString};
 
 use anyhow::Result;
 
-use crate::run::tool_directory;
+use crate::{node, run::tool_directory};
 
 /// A series of containerd's releases.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -29,9 +29,9 @@ impl Version {
         }
     }
 
-    /// Returns a `PATH` on which its daemon, shim and `ctr` come first.
+    /// Returns a `PATH` for tests on which its daemon, shim and `ctr` come first.
     pub(crate) fn path(self) -> Result<OsString> {
-        let rest = env::var_os("PATH").unwrap_or_default();
+        let rest = node::path()?;
         let own = tool_directory(self.source().1).join("usr/bin");
         Ok(env::join_paths([own].into_iter().chain(env::split_paths(&rest)))?)
     }

@@ -12,7 +12,7 @@ use anyhow::{Result, bail};
 use self::dependencies::Dependencies;
 use crate::{
     architecture::Architecture,
-    build_ebpf,
+    build_ebpf, build_ui,
     run::{PACKAGED, build, capture, find, step, target, took, workspace},
     setup,
     system::System,
@@ -45,6 +45,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     if !arguments.no_build {
         setup::run(setup::Arguments { tests: false, bench: false })?;
         build_ebpf::run()?;
+        build_ui::run()?;
         let programs = PROGRAMS.map(|(program, _)| program);
         step("building Warren", &mut build(architecture.cargo()?, &arguments.profile, programs))?;
     }

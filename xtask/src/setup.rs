@@ -13,12 +13,13 @@ use crate::{
     architecture::Architecture,
     build_ebpf, conda, containerd,
     debian::Archive,
+    node,
     run::{cargo, find, install, install_missing, output, step, tool_directory},
 };
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Also install tools for tests: containerd 1.6, 1.7 and 2, Prometheus, dnsmasq, an OTLP collector, helm and others.
+    /// Also install tools for tests: containerd 1.6, 1.7 and 2, Prometheus, dnsmasq, an OTLP collector, Chromium and others.
     #[arg(long)]
     pub(crate) tests: bool,
     /// Also install what the benchmarks compare with: Docker, unbound, HAProxy, Caddy, cAdvisor, the CNI plugins.
@@ -49,7 +50,7 @@ const TOOLS: [Tool; 9] = [
     tool("git", "git", "names the commit a binary is built from"),
 ];
 
-const TEST_TOOLS: [Tool; 33] = [
+const TEST_TOOLS: [Tool; 35] = [
     tool("shellcheck", "shellcheck", "lints shell scripts"),
     tool("prometheus", "prometheus", "scrapes Warren in tests"),
     tool("promtool", "prometheus", "checks metrics in tests"),
@@ -79,6 +80,8 @@ const TEST_TOOLS: [Tool; 33] = [
     tool("buildah", "buildah", "builds images in tests"),
     tool("skopeo", "skopeo", "writes archives in tests, and is compared with `warren image push`"),
     tool("crun", "crun", "is an alternative OCI runtime in tests"),
+    tool("chromium", "chromium", "shows the web UI in tests"),
+    tool("/usr/share/fonts/opentype/inter/Inter-Regular.otf", "fonts-inter", "is the font of its screenshots"),
     tool("rpm", "rpm", "installs the .rpm in a test"),
     tool("swtpm", "swtpm", "is a machine's TPM in tests"),
     tool("/usr/lib/x86_64-linux-gnu/libtss2-esys.so.0", "libtss2-esys-3.0.2-0", "accesses the TPM in tests"),
@@ -102,6 +105,7 @@ const PROTOBUF_TYPES: &str = "/usr/include/google/protobuf/timestamp.proto";
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     tools(arguments)?;
     build_ebpf::setup()?;
+    node::setup()?;
     println!("==> this machine has all that Warren needs");
     Ok(())
 }
@@ -132,7 +136,7 @@ pub(crate) fn tools(arguments: Arguments) -> Result<()> {
         install_nextest()?;
         WHEELS.iter().chain([&NFPM]).try_for_each(unpack)?;
         install_helm()?;
-        conda::COMPOSE.unpack()?;
+        conda::unpack_compose()?;
         install_kubernetes_validate()?;
         // That of Debian 12 does not receive OTLP.
         unpack_package("victoria-metrics", ("trixie", "victoria-metrics"))?;

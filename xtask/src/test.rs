@@ -10,7 +10,7 @@ use anyhow::Result;
 
 use crate::{
     architecture::Architecture,
-    build_ebpf, collector, containerd, fuzz, kernels,
+    build_ebpf, build_ui, collector, containerd, fuzz, kernels, node,
     run::{both, build_tests, nextest, print_step_times, step},
     setup, sim, upgrade,
 };
@@ -48,7 +48,7 @@ fn everything(arguments: &Arguments) -> Result<()> {
         lint::formatting()?;
     }
     setup::run(setup::Arguments { tests: false, bench: false })?;
-    let build = || build_ebpf::run().and_then(|()| build_tests());
+    let build = || both(build_ebpf::run, build_ui::run).and_then(|_| build_tests());
     both(build, || setup::tools(setup::Arguments { tests: true, bench: false }))?;
     if arguments.containerd.is_some() {
         return end_to_end(arguments);
@@ -63,6 +63,7 @@ fn everything(arguments: &Arguments) -> Result<()> {
         sim::run(sim::Arguments { seeds, first: 1, seed: None, scenario: Some(name.to_owned()) })
     };
     both(unit, || SEEDS.into_iter().try_for_each(simulate))?;
+    step("unit tests of the web UI", node::command("npm")?.args(["test", "--silent"]))?;
     end_to_end(arguments)?;
     if arguments.all {
         fuzz::ingress()?;
@@ -78,7 +79,7 @@ fn everything(arguments: &Arguments) -> Result<()> {
 /// Runs the end-to-end tests. .config/nextest.toml says which of them are slow, and which run in parallel.
 fn end_to_end(arguments: &Arguments) -> Result<()> {
     let mut tests = nextest("e2e");
-    tests.args(["--filterset", "package(warren-tests)"]);
+    tests.args(["--filterset", "package(warren-tests)"]).env("PATH", node::path()?);
     if arguments.all {
         collector::build()?;
         tests.arg("--ignore-default-filter").env(upgrade::VARIABLE, upgrade::build(upgrade::LATEST_RELEASE)?);

@@ -11,6 +11,7 @@ use serde_json::Value;
 use warren_ebpf_build::Compiler;
 
 use crate::{
+    node,
     run::{BUILD_TESTS, capture, cargo, cargo_for_tests, step, workspace},
     setup,
 };
@@ -35,7 +36,7 @@ pub(super) fn formatting() -> Result<()> {
     step("formatting", cargo().args(["fmt", "--all", "--check"]))
 }
 
-/// Lints Rust, Python and shell code. The tests must have been built.
+/// Lints Rust, TypeScript, Python and shell code. The tests and the web UI must have been built.
 pub(super) fn all() -> Result<()> {
     rust()?;
     step(
@@ -48,6 +49,9 @@ pub(super) fn all() -> Result<()> {
             .env("RUSTC_BOOTSTRAP", "1")
             .env("CARGO_TARGET_DIR", workspace().join("target/ebpf-lints")),
     )?;
+    for (what, script) in [("types of the web UI", "check"), ("lints of the web UI", "lint")] {
+        step(what, node::command("npm")?.args(["run", "--silent", script]))?;
+    }
     scripts()
 }
 
