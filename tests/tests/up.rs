@@ -76,6 +76,11 @@ fn up_builds_its_programs_shows_durations_and_leaves_nothing_behind() {
     assert_eq!([timed(" running ", 2), timed("demo-1 ", 3), timed(" DNS ", 1)], [3, 1, 1], "{log}");
     let answer = curl(&["--header", "Host: demo.localhost", "http://127.0.0.1/"]).succeeded();
     assert!(answer.starts_with("hello from "), "{answer}");
+    let (ui, token) = log.split_whitespace().find_map(|word| word.split_once("/#token=")).expect("the web UI's link");
+    let page = curl(&[ui]).succeeded();
+    assert!(page.contains("/assets/main-"), "{page}");
+    let session = curl(&["--header", &format!("Origin: {ui}"), "--data", token, &format!("{ui}/session")]).succeeded();
+    assert!(session.contains("\"key\""), "{session}");
     let (_, text) = world.get(world.manager_port, "/metrics").expect("metrics");
     assert!(text.contains("warren_services_total 1"));
     let log = world.path("up.log");

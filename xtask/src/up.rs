@@ -12,6 +12,7 @@ mod demo;
 
 use std::{
     fs,
+    io::{BufRead as _, BufReader},
     net::{SocketAddr, TcpListener},
     os::unix::{net::UnixStream, process::CommandExt as _},
     path::{Path, PathBuf},
@@ -28,7 +29,7 @@ use rustix::{
 use serde_json::Value;
 
 use crate::{
-    build_ebpf,
+    build_ebpf, build_ui,
     network::Before,
     run::{both, build, cargo, find, step, target},
     setup,
@@ -116,6 +117,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<()> {
         directory,
         containerd: None,
         manager_and_agent: None,
+        ui: None,
         made_socket_directory,
         network: Before::record(),
     };
@@ -128,13 +130,16 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<()> {
     outcome
 }
 
-/// Installs what is missing, and builds the eBPF programs and Warren.
+/// Installs what is missing, and builds the eBPF programs, the web UI and Warren.
 fn build_programs(profile: &str) -> Result<()> {
     setup::tools(setup::Arguments { tests: false, bench: false })?;
     // Only the agent needs the eBPF programs, and their toolchain often keeps just one processor busy.
     // Not --quiet: the first build takes minutes.
     let ingress = || step("building the ingress", &mut build(cargo(), profile, ["warren-ingress"]));
     both(ingress, || build_ebpf::setup().and_then(|()| build_ebpf::run()))?;
+    if let Err(error) = build_ui::run() {
+        say!("warning: continuing without building the web UI: {error:#}");
+    }
     step("building Warren", &mut build(cargo(), profile, ["warren"]))
 }
 
@@ -150,6 +155,7 @@ struct Up {
     directory: PathBuf,
     containerd: Option<(Child, PathBuf)>,
     manager_and_agent: Option<Child>,
+    ui: Option<Child>,
     /// Whether the socket's directory was created by this run.
     made_socket_directory: bool,
     network: Before,
@@ -238,10 +244,24 @@ impl Up {
         child.with_context(|| format!("{name} cannot be started"))
     }
 
-    fn warren(&self, arguments: &[&str]) -> Result<String> {
+    /// Starts `warren ui`, and returns its link.
+    fn start_ui(&mut self) -> Result<String> {
+        let log = self.directory.join("ui.log");
+        let mut command = self.client(&["ui", "--no-browser"]);
+        command.process_group(0).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(fs::File::create(&log)?);
+        let output = self.ui.insert(command.spawn()?).stdout.take();
+        let link = output.and_then(|output| BufReader::new(output).lines().next()).transpose()?;
+        link.with_context(|| format!("the web UI did not start:\n{}", fs::read_to_string(log).unwrap_or_default()))
+    }
+
+    fn client(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.warren);
         command.args(["--manager", &format!("unix://{}", self.arguments.socket.display())]).args(arguments);
-        let output = command.output()?;
+        command
+    }
+
+    fn warren(&self, arguments: &[&str]) -> Result<String> {
+        let output = self.client(arguments).output()?;
         if !output.status.success() {
             bail!("warren {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
         }
@@ -298,6 +318,9 @@ impl Up {
     }
 
     fn clean_up(&mut self) -> Result<()> {
+        if let Some(child) = self.ui.take() {
+            end(child);
+        }
         let runs = self.runs();
         // Delete the services through the manager if it answers in time. Remaining containers are killed below.
         let listed = if runs { self.warren(&["service", "ls", "--format", "json"]) } else { Ok(String::new()) };

@@ -31,7 +31,8 @@ pub(super) fn run(up: &mut Up, interrupted: &mpsc::Receiver<()>) -> Result<()> {
         // They reach the manager with the agent's next report. After a timeout, those that have arrived are shown.
         up.wait("the timings", || has_all_timings(up))?;
     }
-    introduce(up);
+    let link = up.start_ui()?;
+    introduce(up, &link);
     match missing_probes {
         Some(why) => say!("The kernel measures nothing on this machine ({why}). Press Ctrl-C to stop and clean up.\n"),
         None => say!("Timings measured in the kernel (press Ctrl-C to stop and clean up):\n"),
@@ -78,7 +79,7 @@ fn deploy(up: &Up) -> Result<()> {
 }
 
 /// Prints the endpoints and some commands to try.
-fn introduce(up: &Up) {
+fn introduce(up: &Up, link: &str) {
     let Arguments { metrics_port, agent_metrics_port, socket, ingress_addr, name, .. } = &up.arguments;
     let warren = match socket.to_str() {
         Some("/run/warren/warren.sock") => up.warren.display().to_string(),
@@ -87,6 +88,8 @@ fn introduce(up: &Up) {
     let port = if ingress_addr.port() == 80 { String::new() } else { format!(":{}", ingress_addr.port()) };
     say!(
         "\nWarren is up.\n\n  \
+         web UI         {link}\n                 \
+         (works once; for another link, run {warren} ui)\n  \
          demo           http://{HOST}{port}/\n  \
          metrics        http://127.0.0.1:{metrics_port}/metrics (manager, every node's kernel timings)\n                 \
          http://127.0.0.1:{agent_metrics_port}/metrics (agent)\n  \
