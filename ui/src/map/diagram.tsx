@@ -19,7 +19,7 @@ const MIN_SCALE = 0.8;
 const sized = ({ width, height }: Size, scale = 1) => ({ width: `${width * scale}px`, height: `${height * scale}px` });
 const placed = ({ x, y }: Point) => ({ left: `${x}px`, top: `${y}px` });
 
-export function VertexBox({ vertex: { name, detail, href, tone, findings } }: { vertex: Vertex }): VNode {
+export function VertexBox({ vertex: { name, detail, href, tone, replicas, findings } }: { vertex: Vertex }): VNode {
   return (
     <a
       class={`map-vertex ${tone ?? "map-peer"}`}
@@ -28,7 +28,9 @@ export function VertexBox({ vertex: { name, detail, href, tone, findings } }: { 
       data-name={name}
       title={[`${name}: ${detail}`, ...findings].join("\n")}
     >
-      <strong class="truncate">{name}</strong>
+      <span class="map-name">
+        <strong class="truncate">{name}</strong> {replicas}
+      </span>
       {tone ? (
         <Status tone={tone}>
           <span class="truncate">{detail}</span>
@@ -50,7 +52,8 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
   const layout = useMemo(() => arrange(links, vertical), [links.map(linkKey).sort().join(), vertical]);
   const scale = Math.max(MIN_SCALE, Math.min((width - 2 * MARGIN) / layout.width, 1));
   useLayoutEffect(() => {
-    if (vertical) frame.current?.scrollTo((frame.current.scrollWidth - width) / 2, 0);
+    const [entry] = layout.vertices.values();
+    if (entry) frame.current?.scrollTo(MARGIN + entry.x * scale - width / 2, 0);
   }, [vertical, width]);
 
   const vertices = new Map([...ends(edges)].map((vertex) => [vertex.id, vertex]));

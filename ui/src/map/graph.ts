@@ -6,7 +6,7 @@ import type { Service } from "#proto/service";
 import type { Tone } from "../components/states";
 import { bytes, duration, percent, rate } from "../format";
 import { servicePath } from "../paths";
-import { replicaCount, serviceState } from "../status";
+import { serviceState } from "../status";
 
 /** More cannot be read, and the time for the layout grows faster than the map. */
 export const LIMITS = { vertices: 24, edges: 40, unconnected: 16 };
@@ -24,8 +24,9 @@ export interface Vertex {
   name: string;
   detail: string;
   href?: string;
-  /** Only the stack's own services have one. */
+  /** Only the stack's own services have these two. */
   tone?: Tone;
+  replicas?: string;
   /** The messages of its ongoing findings. */
   findings: string[];
 }
@@ -62,7 +63,8 @@ function describer(members: Members): (vertex: MapVertex) => Vertex {
     if (service === undefined) return members.jobs.includes(name) ? plain("job", "/jobs") : plain("service");
     const { label, tone } = serviceState(service);
     return {
-      ...plain(`${replicaCount(service)} ${label}`, servicePath(stack, name)),
+      ...plain(label, servicePath(stack, name)),
+      replicas: service.status && `${service.status.ready}/${service.status.desired}`,
       tone,
       findings: (findings.get(name) ?? []).filter(({ overFor }) => !overFor).map(({ message }) => message),
     };

@@ -15,6 +15,8 @@ export const LABEL: Size = { width: 96, height: 34 };
 const LOOP = 18;
 /** The length of an arrowhead, for which a path leaves room. */
 export const ARROW = 8;
+/** About as many links are laid out in all attempts together. */
+const EFFORT = 72;
 
 export interface Link {
   from: string;
@@ -80,15 +82,15 @@ function port(lane: Lane, lanes: Lane[], id: string, centre: Point, box: Size): 
   };
 }
 
-export function arrange(unordered: readonly Link[], vertical: boolean): Layout {
+/** The cost is how far all lanes move sideways, which is also what makes them cross. */
+function attempt(all: readonly Link[], vertical: boolean): Layout & { cost: number } {
   const turn = ({ x, y }: Point) => (vertical ? { x: y, y: x } : { x, y });
   const turnSize = ({ width = 0, height = 0 }: Partial<Size>) =>
     vertical ? { width: height, height: width } : { width, height };
   const [box, label] = [turnSize(VERTEX), turnSize(LABEL)];
-  const sorted = unordered.toSorted((a, b) => (linkKey(a) < linkKey(b) ? -1 : 1));
-  const links = sorted.filter(({ from, to }) => from !== to);
-  const loops = sorted.filter(({ from, to }) => from === to).map(({ from }) => from);
-  const ids = [...new Set(sorted.flatMap(({ from, to }) => [from, to]))];
+  const links = all.filter(({ from, to }) => from !== to);
+  const loops = all.filter(({ from, to }) => from === to).map(({ from }) => from);
+  const ids = [...new Set(all.flatMap(({ from, to }) => [from, to]))];
   // dagre keeps names as the keys of objects, where "constructor" is taken.
   const name = (id: string) => `v${ids.indexOf(id)}`;
 
@@ -116,9 +118,12 @@ export function arrange(unordered: readonly Link[], vertical: boolean): Layout {
     const points = curve.map(turn).map(({ x, y }) => `${x.toFixed(1)},${y.toFixed(1)}`);
     routes.set(linkKey(link), { path: `M${points.join(" ").replace(" ", " C")}`, label: turn(at) });
   };
+  let cost = 0;
   for (const lane of lanes) {
     const end = (id: string) => port(lane, lanes, id, centre(id), box);
-    route(lane, smooth([end(lane.from), ...lane.via, end(lane.to)]), lane.label);
+    const points = [end(lane.from), ...lane.via, end(lane.to)];
+    route(lane, smooth(points), lane.label);
+    cost += points.reduce((sum, { y }, index) => sum + Math.abs(y - (points[index - 1]?.y ?? y)), 0);
   }
   for (const id of loops) {
     const above = (dx: number, dy: number) => ({ x: centre(id).x + dx, y: centre(id).y - box.height / 2 - dy });
@@ -131,5 +136,14 @@ export function arrange(unordered: readonly Link[], vertical: boolean): Layout {
   }
 
   const inOrder = ids.toSorted((a, b) => centre(a).x - centre(b).x || centre(a).y - centre(b).y);
-  return { ...turnSize(graph.graph()), vertices: new Map(inOrder.map((id) => [id, turn(centre(id))])), routes };
+  return { ...turnSize(graph.graph()), vertices: new Map(inOrder.map((id) => [id, turn(centre(id))])), routes, cost };
+}
+
+/** dagre's result depends much on the order of its input, so this takes the best of a few. `links` must not be empty. */
+export function arrange(links: readonly Link[], vertical: boolean): Layout {
+  const sorted = links.toSorted((a, b) => (linkKey(a) < linkKey(b) ? -1 : 1));
+  const attempts = Math.min(sorted.length, Math.ceil(EFFORT / sorted.length));
+  return Array.from({ length: attempts }, (_, index) => Math.floor((index * sorted.length) / attempts))
+    .map((first) => attempt([...sorted.slice(first), ...sorted.slice(0, first)], vertical))
+    .reduce((best, next) => (next.cost < best.cost ? next : best));
 }
