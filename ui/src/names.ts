@@ -1,0 +1,30 @@
+// What objects are called, as in the CLI.
+
+import type { Node } from "#proto/node";
+
+export function shortId(id: string): string {
+  return id.slice(0, 12);
+}
+
+export function nameOf({ spec }: { spec?: { name: string } }): string {
+  return spec?.name ?? "";
+}
+
+/** Like "shop/web". Names in the default stack stand alone. */
+export function qualified(stack: string, name: string): string {
+  return stack === "" ? name : `${stack}/${name}`;
+}
+
+/** A node whose agent has never connected has only an id. */
+export function nodeName(node: Node): string {
+  return node.description?.hostname || shortId(node.id);
+}
+
+export function containerName({ serviceName, slot }: { serviceName: string; slot: number }): string {
+  return slot === 0 ? serviceName : `${serviceName}-${slot}`;
+}
+
+/** Shortens the digest in an image's name. */
+export function imageName(image = ""): string {
+  return image.replace(/@sha256:(.*)/, (_, digest: string) => `@${shortId(digest)}`);
+}
