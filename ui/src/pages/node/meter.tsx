@@ -1,0 +1,41 @@
+// How much of a node's CPU and memory is taken.
+
+import type { VNode } from "preact";
+
+import type { Node } from "#proto/node";
+import { bytes, count, percent, UNKNOWN } from "../../format";
+import "./meter.css";
+
+const NEARLY_FULL = 0.9;
+
+interface MeterProps {
+  node: Node;
+  used: number | undefined;
+  label?: string;
+}
+
+export function CpuMeter({ node, used, label }: MeterProps): VNode {
+  const total = Number(node.description?.resources?.cpuMillis ?? 0) / 1000;
+  const share = (used ?? NaN) / total;
+  return <Meter label={label} share={share} text={`${percent(share)} of ${count(total, "core")}`} />;
+}
+
+export function MemoryMeter({ node, used, label }: MeterProps): VNode {
+  const total = Number(node.description?.resources?.memoryBytes ?? 0);
+  return <Meter label={label} share={(used ?? NaN) / total} text={`${bytes(used)} of ${bytes(total)}`} />;
+}
+
+function Meter({ label, share, text }: { label?: string; share: number; text: string }): VNode {
+  const isKnown = Number.isFinite(share);
+  return (
+    <div class="meter small">
+      {label && <span class="muted">{label}</span>}
+      <span>{isKnown ? text : UNKNOWN}</span>
+      <div class="meter-track">
+        {isKnown && share > 0 && (
+          <div class={share < NEARLY_FULL ? "busy" : "warn"} style={{ width: `${100 * share}%` }} />
+        )}
+      </div>
+    </div>
+  );
+}
