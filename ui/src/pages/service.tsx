@@ -12,7 +12,7 @@ import { Empty, Loaded, Notice, Status } from "../components/states";
 import { count } from "../format";
 import { useQuery } from "../live";
 import { servicePath, stackPath } from "../paths";
-import { serviceState } from "../status";
+import { deploymentState, serviceState } from "../status";
 import type { Action, Propose } from "./service/actions";
 import { Confirmation } from "./service/confirmation";
 import { ContainersTab } from "./service/containers";
@@ -21,7 +21,6 @@ import { Diagnosis } from "./service/diagnosis";
 import { LogView } from "./service/logs";
 import { RevisionsTab } from "./service/revisions";
 import { Signals } from "./service/signals";
-import { isNoteworthy } from "./service/summary";
 
 const TABS = { "": "Overview", containers: "Containers", logs: "Logs", revisions: "Revisions" };
 
@@ -141,7 +140,7 @@ function Tab({ service, stack, name, tab, propose }: Address & { service: Servic
     case "":
       return (
         <>
-          {deployment && isNoteworthy(deployment, Date.now() / 1000) && (
+          {deployment && deploymentState(deployment, Date.now()) && (
             <DeploymentCard service={service} deployment={deployment} propose={propose} />
           )}
           <Diagnosis service={service} />

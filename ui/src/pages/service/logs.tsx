@@ -1,5 +1,6 @@
 // Follows the logs of a service or container.
 
+import type { CallOptions } from "@connectrpc/connect";
 import type { VNode } from "preact";
 import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 
@@ -17,6 +18,8 @@ import "./logs.css";
 const PAGE = 300;
 /** The distance from the end, in pixels, that still counts as the end. */
 const SLACK = 8;
+/** Number of lines that are read without a break. */
+const BURST = 500;
 
 interface LogViewProps {
   /** An id or a qualified name, like `container`. One of them is required. */
@@ -30,18 +33,35 @@ export function LogView(props: LogViewProps): VNode {
   return <Follower key={props.service ?? props.container} {...props} />;
 }
 
-function Follower({ service, container, replicas = 1 }: LogViewProps): VNode {
-  const [buffer] = useState(() => new LogBuffer());
-  const [batch, changed] = useBatches();
-  const firstTail = Math.ceil(CAPACITY / Math.max(replicas, 10));
+/** Streams into `buffer`, and calls `changed` for each line. */
+function useLogStream({ service, container, replicas = 1 }: LogViewProps, buffer: LogBuffer, changed: () => void) {
+  const [hasEnded, setEnded] = useState(false);
+  async function* open(options: CallOptions) {
+    if (hasEnded) return;
+    const range = buffer.resume(Math.ceil(CAPACITY / Math.max(replicas, 10)));
+    let received = 0;
+    for await (const response of api.logs.streamLogs({ service, container, follow: true, ...range }, options)) {
+      yield response;
+      // In a flood the next line is always there, and the page would never get to handle input.
+      if (++received % BURST === 0) await new Promise((resolve) => setTimeout(resolve));
+    }
+    setEnded(container !== undefined && !options.signal?.aborted);
+  }
   const error = useStream(
-    (options) => api.logs.streamLogs({ service, container, follow: true, ...buffer.resume(firstTail) }, options),
+    open,
     (response) => {
       buffer.add(response);
       changed();
     },
     [],
   );
+  return { error, hasEnded };
+}
+
+function Follower(props: LogViewProps): VNode {
+  const [buffer] = useState(() => new LogBuffer());
+  const [batch, changed] = useBatches();
+  const { error, hasEnded } = useLogStream(props, buffer, changed);
 
   const filter = useFilter("Filter lines");
   const [replica, setReplica] = useParameter("replica");
@@ -69,18 +89,22 @@ function Follower({ service, container, replicas = 1 }: LogViewProps): VNode {
     <div class="card logs">
       <div class="row logs-head">
         {filter.input}
-        {service !== undefined && <ReplicaPicker names={buffer.replicas} value={replica} onChange={setReplica} />}
+        {props.service && <ReplicaPicker names={buffer.replicas} value={replica} onChange={setReplica} />}
         <div class="row end">
           <span class="muted small">
             {live.length === CAPACITY && "latest "}
             {count(live.length, "line")}
           </span>
           <span role="status">
-            <Status tone={paused ? "idle" : error ? "warn" : "ok"}>
-              {paused ? "Paused" : error ? "Interrupted" : "Following"}
-            </Status>
+            {error ? (
+              <Status tone="warn">Interrupted</Status>
+            ) : (
+              <Status tone={hasEnded || paused ? "idle" : "ok"}>
+                {hasEnded ? "Ended" : paused ? "Paused" : "Following"}
+              </Status>
+            )}
           </span>
-          <button onClick={paused ? follow : pause}>{paused ? "Follow" : "Pause"}</button>
+          {!hasEnded && <button onClick={paused ? follow : pause}>{paused ? "Follow" : "Pause"}</button>}
         </div>
       </div>
       {error && <Notice tone={isTransient(error) ? "warn" : "bad"}>{error.rawMessage}</Notice>}
@@ -101,7 +125,7 @@ function Follower({ service, container, replicas = 1 }: LogViewProps): VNode {
             <Row key={line.key} line={line} />
           ))}
           {lines.length === 0 && (
-            <Empty title={filter.text || replica ? "No line matches" : "No output yet"}>
+            <Empty title={filter.text || replica ? "No line matches" : "No output"}>
               What containers write to stdout and stderr appears here as it is written.
             </Empty>
           )}

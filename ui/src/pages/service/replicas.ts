@@ -2,7 +2,8 @@
 
 import { ContainerState, Health, type Container } from "#proto/container";
 import { RestartCondition, type RestartPolicy } from "#proto/service";
-import { duration, seconds, word } from "../../format";
+import { duration, seconds } from "../../format";
+import { containerMessage, hasEnded } from "../../status";
 
 /** A failure after this many seconds begins a new series: `HEALTHY_AFTER` in crates/rollout. */
 const HEALTHY_AFTER = 30;
@@ -38,10 +39,6 @@ function stateOf(container: Container): ContainerState {
   return container.status?.state ?? ContainerState.NEW;
 }
 
-export function hasEnded(container: Container): boolean {
-  return stateOf(container) >= ContainerState.COMPLETE;
-}
-
 /** Agents of earlier versions report only health. */
 function isReady({ status }: Container): boolean {
   if (status?.state !== ContainerState.RUNNING) return false;
@@ -70,12 +67,6 @@ export function witness(replica: Replica): Container | undefined {
   return hasRun && replica.latest.silentNode === undefined ? it : undefined;
 }
 
-export function describeFailure(container: Container): string {
-  const { message, exitCode, oomKilled } = container.status ?? {};
-  const exit = exitCode === undefined ? word(ContainerState, stateOf(container)) : `exited with code ${exitCode}`;
-  return (message || exit) + (oomKilled ? " (out of memory)" : "");
-}
-
 /** Whether the restart policy leaves a failed container without a successor. */
 function isFinal({ status, failures }: Container, policy: RestartPolicy): boolean {
   const ran = status?.startedAt && status.finishedAt ? seconds(status.finishedAt) - seconds(status.startedAt) : 0;
@@ -89,8 +80,7 @@ function describeState(it: Container): string {
     const { hostname, down } = it.silentNode;
     return `is on ${hostname}, which ${down ? "is down" : "has not been heard from yet"}: its state is unknown`;
   }
-  if (!hasEnded(it) && it.desiredState === ContainerState.DRAINING)
-    return "gets no new connections, and is stopped soon";
+  if (!hasEnded(it) && it.desiredState === ContainerState.DRAINING) return "is draining, and stops soon";
   if (!hasEnded(it) && it.desiredState === ContainerState.REMOVED) return "is being stopped";
   switch (stateOf(it)) {
     case ContainerState.PENDING:
@@ -101,7 +91,7 @@ function describeState(it: Container): string {
       return "is being started";
     case ContainerState.RUNNING:
       if (isReady(it)) return "is ready";
-      return because("is running, but not ready", it.status?.readiness?.message || it.status?.healthMessage);
+      return because("is running, but not ready", containerMessage(it) || it.status?.healthMessage);
     case ContainerState.COMPLETE:
       return "has completed";
     case ContainerState.SHUTDOWN:
@@ -111,7 +101,7 @@ function describeState(it: Container): string {
     case ContainerState.REJECTED:
       return because(
         it.failures > 0 ? `failed ${it.failures + 1} times in a row, last` : "failed",
-        describeFailure(it),
+        containerMessage(it),
       );
     default:
       return "waits for its node";
@@ -129,6 +119,6 @@ export function explain(replica: Omit<Replica, "key">, now: number, policy?: Res
   }
   const failed = lastFailure(replica);
   const times = latest.failures === 1 ? "once" : `${latest.failures} times in a row`;
-  if (failed) clauses.push(`failed ${times} before, last: ${describeFailure(failed)}`);
+  if (failed) clauses.push(`failed ${times} before, last: ${containerMessage(failed)}`);
   return clauses.join("; ");
 }

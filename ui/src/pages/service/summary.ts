@@ -1,11 +1,9 @@
 // What the record of a service says about it and its latest deployment.
 
-import { DeploymentPhase, DeploymentStrategy, VerdictOutcome, type Deployment } from "#proto/deployment";
+import { DeploymentPhase, DeploymentStrategy, type Deployment } from "#proto/deployment";
 import type { Service } from "#proto/service";
-import { count, seconds } from "../../format";
+import { count } from "../../format";
 
-/** For how many seconds the overview shows a rollback that has ended. */
-const RECENT = 24 * 3600;
 /** The default of `UpdateConfig.canary_steps`. */
 const CANARY_STEPS = [10, 50];
 
@@ -33,12 +31,6 @@ export function remarks(service: Service): string[] {
   }
   if (mixedImages) found.push("Its containers run different images under one name.");
   return found;
-}
-
-/** Whether a deployment is in progress, has made the service worse, or is a recent rollback. `now` is in seconds. */
-export function isNoteworthy({ endedAt, restoresRevision, verdict }: Deployment, now: number): boolean {
-  if (endedAt === undefined) return true;
-  return restoresRevision > 0 ? now - seconds(endedAt) < RECENT : verdict?.outcome === VerdictOutcome.WORSE;
 }
 
 export function mayPromote({ phase, paused }: Deployment): boolean {

@@ -3,7 +3,8 @@
 import { ContainerState, type Container } from "#proto/container";
 import type { Event } from "#proto/event";
 import { seconds } from "../../format";
-import { createdAt, describeFailure, hasEnded } from "./replicas";
+import { containerMessage, hasEnded } from "../../status";
+import { createdAt } from "./replicas";
 
 /** A step is slow if it exceeds the typical time by both this factor and this difference, as in `warren why`. */
 const SLOW = { factor: 2, difference: 0.1 };
@@ -95,8 +96,8 @@ export function milestones(container: Container, events: readonly Event[]): Mile
   const endedAt = finishedAt ?? changedAt;
   if (endedAt && hasEnded(container)) {
     const at = seconds(endedAt);
-    if (state === ContainerState.FAILED) addIfMissing("failed", at, describeFailure(container));
-    else if (state === ContainerState.REJECTED) addIfMissing("rejected", at, describeFailure(container));
+    if (state === ContainerState.FAILED) addIfMissing("failed", at, containerMessage(container));
+    else if (state === ContainerState.REJECTED) addIfMissing("rejected", at, containerMessage(container));
     else addIfMissing(state === ContainerState.COMPLETE ? "completed" : "stopped", at);
   }
   return found.sort((a, b) => a.after - b.after);
