@@ -7,6 +7,7 @@ mod liveness;
 mod registration;
 mod requests;
 mod sent;
+mod usage;
 
 use std::{sync::Arc, time::Duration};
 
@@ -87,6 +88,8 @@ impl std::fmt::Debug for Options {
     }
 }
 
+/// Heartbeat period if the manager names none.
+const DEFAULT_PERIOD: Duration = Duration::from_secs(2);
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// Interval between listings of all containers, in case an event was missed.
@@ -234,9 +237,7 @@ struct Opened {
     channel: Channel,
     whereabouts: Whereabouts,
     dispatcher: DispatcherClient<Channel>,
-    period: Duration,
-    /// Whether telemetry snapshots may be incremental.
-    takes_increments: bool,
+    welcome: v1::Welcome,
 }
 
 impl Session<'_> {
@@ -271,9 +272,9 @@ impl Session<'_> {
         let mut dispatcher = DispatcherClient::new(channel.clone()).max_decoding_message_size(MAX_MESSAGE);
         let incoming = dispatcher.session(ReceiverStream::new(outgoing)).await?;
         let mut incoming = incoming.into_inner();
-        let (period, takes_increments) =
+        let welcome =
             tokio::time::timeout(WELCOME_TIMEOUT, welcome(&mut incoming)).await.unwrap_or(Err(Ended::NoWelcome))?;
-        Ok(Opened { sender, incoming, channel, whereabouts, dispatcher, period, takes_increments })
+        Ok(Opened { sender, incoming, channel, whereabouts, dispatcher, welcome })
     }
 
     async fn try_run(
@@ -282,7 +283,8 @@ impl Session<'_> {
         supervisor: &mut Supervisor,
         backoff: &mut Duration,
     ) -> Result<std::convert::Infallible, Ended> {
-        let Opened { sender, mut incoming, channel, whereabouts, dispatcher, mut period, takes_increments } = opened;
+        let Opened { sender, mut incoming, channel, whereabouts, dispatcher, welcome } = opened;
+        let mut period = positive(welcome.heartbeat_period, DEFAULT_PERIOD);
         let mut sent_conditions = self.conditions();
         send(&sender, agent_message::Message::Conditions(sent_conditions.clone())).await?;
         self.link.up();
@@ -295,6 +297,10 @@ impl Session<'_> {
         // In a task of its own, so that the node does not seem to be down while containerd is slow to respond.
         let _heartbeats =
             AbortOnDropHandle::new(tokio::spawn(heartbeats(sender.clone(), periods, Arc::clone(&message_sent))));
+        let _usage = welcome.usage_interval.map(|interval| {
+            let reports = usage::report(sender.clone(), self.board.clone(), positive(Some(interval), period));
+            AbortOnDropHandle::new(tokio::spawn(reports))
+        });
         let mut sent_telemetry = SentTelemetry::default();
         let (leased, shortest) = watch::channel(supervisor.shortest_lease());
         let renewals = renew_leases(self.options.leases.clone(), dispatcher, self.options.node_id.clone(), shortest);
@@ -355,7 +361,7 @@ impl Session<'_> {
                 }
                 () = sleep_until(next_snapshot) => {
                     next_snapshot = Instant::now() + self.options.telemetry_interval.max(period);
-                    for part in sent_telemetry.next(self.collect().await, takes_increments) {
+                    for part in sent_telemetry.next(self.collect().await, welcome.incremental_telemetry) {
                         let (epoch, taken_at) = (self.options.epoch.clone(), Some(tasks::now()));
                         let snapshot = v1::TelemetrySnapshot { epoch, taken_at, ..part };
                         send(&sender, agent_message::Message::Telemetry(snapshot)).await?;
@@ -483,13 +489,10 @@ async fn send(to: &mpsc::Sender<v1::AgentMessage>, message: agent_message::Messa
     to.send(v1::AgentMessage { message: Some(message) }).await.map_err(|_| Ended::Closed)
 }
 
-/// Waits for the welcome message. Returns the heartbeat period, and whether telemetry snapshots may be incremental.
-async fn welcome(from: &mut Streaming<v1::ManagerMessage>) -> Result<(Duration, bool), Ended> {
-    const DEFAULT: Duration = Duration::from_secs(2);
+/// Waits for the welcome message.
+async fn welcome(from: &mut Streaming<v1::ManagerMessage>) -> Result<v1::Welcome, Ended> {
     match from.message().await?.and_then(|message| message.message) {
-        Some(manager_message::Message::Welcome(welcome)) => {
-            Ok((positive(welcome.heartbeat_period, DEFAULT), welcome.incremental_telemetry))
-        }
+        Some(manager_message::Message::Welcome(welcome)) => Ok(welcome),
         _ => Err(Ended::NoWelcome),
     }
 }

@@ -37,6 +37,22 @@ pub(crate) fn read(running: &[RunningContainer], sources: &[Arc<dyn Source>]) ->
     v1::StreamStatsResponse { node: Some(v1::NodeStats { series, ..of_node() }), containers }
 }
 
+/// Like [`read`], but only the CPU time and the memory in use, which takes fewer files.
+pub(crate) fn cpu_and_memory(running: &[RunningContainer]) -> v1::StreamStatsResponse {
+    let hierarchies = Hierarchies::of_this_process();
+    let containers = running.iter().filter_map(|container| {
+        let (cpu_usage_nanos, memory) = hierarchies.cpu_and_memory(&cgroups_of(container)?);
+        let (container_id, (memory_bytes, _)) = (container.id.clone(), memory.unwrap_or_default());
+        Some(v1::ContainerStats { container_id, cpu_usage_nanos, memory_bytes, ..Default::default() })
+    });
+    v1::StreamStatsResponse { node: Some(of_node()), containers: containers.collect() }
+}
+
+/// Returns a container's `/proc/PID/cgroup`, unless the PID belongs to another process by now.
+fn cgroups_of(container: &RunningContainer) -> Option<String> {
+    fs::read_to_string(format!("/proc/{}/cgroup", container.pid)).ok().filter(|cgroups| cgroups.contains(&container.id))
+}
+
 fn of_node() -> v1::NodeStats {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let (cpus, cpu_usage_nanos) = processors(&stat);
@@ -70,11 +86,7 @@ fn processors(stat: &str) -> (u32, u64) {
 
 fn of_container(container: &RunningContainer, hierarchies: &Hierarchies) -> Option<v1::ContainerStats> {
     let proc = format!("/proc/{}", container.pid);
-    let cgroups = fs::read_to_string(format!("{proc}/cgroup")).ok()?;
-    // The PID belongs to another process by now.
-    if !cgroups.contains(&container.id) {
-        return None;
-    }
+    let cgroups = cgroups_of(container)?;
     let own_network = fs::read_link(format!("{proc}/ns/net")).ok() != fs::read_link("/proc/self/ns/net").ok();
     let dev = if own_network { fs::read_to_string(format!("{proc}/net/dev")).ok() } else { None };
     let (received, sent) = dev.map(|dev| traffic(&dev)).unzip();
