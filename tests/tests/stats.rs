@@ -8,6 +8,8 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
+use warren_pki::Dialer;
+use warren_proto::v1::{self, history_client::HistoryClient};
 use warren_tests::{Inside, Terminal, World, dns_query_script, image_name, until, until_within};
 
 /// Samples the usage of containers once and returns a row for each.
@@ -80,6 +82,16 @@ fn container_stats_match_kernel_counters() {
     };
     let before = cpu();
     assert!(before > 0.1, "{before}");
+    // So does the leader's history.
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let dialer = Dialer::socket(world.path("w.sock")).expect("a path");
+    until("the leader has the usage", || {
+        let request = v1::ListServiceUsageRequest::default();
+        let usage = runtime.block_on(async { HistoryClient::new(dialer.lazy()).list_service_usage(request).await });
+        let services = usage.expect("it answers").into_inner().services;
+        let of = |name: &str| services.iter().find(|service| service.name == name);
+        ((0.1..0.6).contains(&of("busy")?.cpu_cores?) && (32e6..60e6).contains(&of("fat")?.memory_bytes?)).then_some(())
+    });
     // The counter of a slot continues when its container is killed and replaced.
     let _ = world.warren(&["container", "kill", "busy-1"]).succeeded();
     until("it is replaced", || (Inside::all(&world, "busy").first()?.id != busy.id).then_some(()));

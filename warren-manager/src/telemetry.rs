@@ -14,7 +14,9 @@ use warren_proto::v1;
 use warren_telemetry::{Meters, Series, SeriesSet, Source, build::BuildInfo};
 
 use crate::{
+    clock::Timestamp,
     control::liveness::{CONDITIONS, Liveness},
+    history::Readings,
     ids::NodeId,
     messages::convert,
     metrics::{ManagerMetrics, deployments},
@@ -47,9 +49,11 @@ pub(crate) enum NotAccepted {
 }
 
 impl Snapshot {
-    /// Adds series as long as there is room. Returns whether there was room for all.
-    fn add(&mut self, series: impl Iterator<Item = Series>) -> bool {
-        series.fold(true, |had_room, series| self.series.insert(series, MAX_MEMORY_SIZE) & had_room)
+    /// Adds series as long as there is room, and removes the others from the list. Returns whether there was room for all.
+    fn add(&mut self, series: &mut Vec<Series>) -> bool {
+        let offered = series.len();
+        series.retain(|series| self.series.insert(series.clone(), MAX_MEMORY_SIZE));
+        series.len() == offered
     }
 }
 
@@ -94,7 +98,7 @@ impl Collected {
         }
     }
 
-    /// Stores a telemetry snapshot that was received in a session.
+    /// Stores a telemetry snapshot that was received in a session, and passes what it has stored to `record`.
     ///
     /// # Errors
     ///
@@ -106,29 +110,32 @@ impl Collected {
         node: &NodeId,
         hostname: &str,
         snapshot: v1::TelemetrySnapshot,
+        record: impl FnOnce(Readings),
     ) -> Result<(), NotAccepted> {
         let sent = snapshot.series.len();
         let known = snapshot.series.into_iter().filter_map(Series::from_proto);
-        let series: Vec<_> = known.map(|series| series.with_label("node", hostname)).collect();
+        let mut series: Vec<_> = known.map(|series| series.with_label("node", hostname)).collect();
         let all_known = series.len() == sent;
-        let series = series.into_iter();
         let received = Instant::now();
         let mut snapshots = self.snapshots();
         let room = match snapshots.by_node.get_mut(node) {
             Some(before) if before.session > session => return Err(NotAccepted::Unknown),
             Some(before) if snapshot.incremental && before.session == session => {
                 (before.received, before.term) = (received, term);
-                before.add(series)
+                before.add(&mut series)
             }
             _ if snapshot.incremental => return Err(NotAccepted::Unknown),
             _ => {
                 let hostname = hostname.to_owned();
                 let mut snapshot = Snapshot { hostname, received, term, session, series: SeriesSet::default() };
-                let room = snapshot.add(series);
+                let room = snapshot.add(&mut series);
                 snapshots.by_node.insert(node.clone(), snapshot);
                 room
             }
         };
+        // With the lock held: readings of two sessions that are out of order would look like a reset.
+        let taken_at = snapshot.taken_at.map(|at| Timestamp::from_proto(&at).0);
+        record(Readings { epoch: snapshot.epoch, taken_at, is_incremental: snapshot.incremental, series });
         match (room, all_known) {
             (false, _) => Err(NotAccepted::TooMuch),
             (true, false) => Err(NotAccepted::Unknown),
@@ -381,7 +388,7 @@ mod tests {
     #[test]
     fn telemetry_increments_apply_only_within_their_session() {
         let (collected, node) = (Collected::default(), NodeId::from("n"));
-        let accept = |session, snapshot| collected.accept(1, session, &node, "host", snapshot).is_ok();
+        let accept = |session, snapshot| collected.accept(1, session, &node, "host", snapshot, drop).is_ok();
         let is = |counts: &[(&str, f64)]| {
             let expected = counts.iter().map(|(program, count)| ((*program).to_owned(), *count)).collect();
             assert_eq!(known(&collected, &node), expected);
@@ -407,7 +414,7 @@ mod tests {
     async fn a_hostname_has_the_age_of_its_newest_node() {
         let collected = Collected::default();
         for node in (0..20).map(|number| NodeId::from(format!("n{number}"))) {
-            assert_eq!(collected.accept(1, collected.opened(&node), &node, "host", snapshot(&[], false)), Ok(()));
+            assert_eq!(collected.accept(1, collected.opened(&node), &node, "host", snapshot(&[], false), drop), Ok(()));
             tokio::time::advance(Duration::from_secs(1)).await;
             let ages: Vec<_> = collected.latest(1).into_iter().map(|(hostname, (age, _))| (hostname, age)).collect();
             assert_eq!(ages, [("host".to_owned(), Duration::from_secs(1))]);
@@ -418,9 +425,9 @@ mod tests {
     fn a_leader_exports_no_counts_of_an_earlier_term() {
         let (collected, node) = (Collected::default(), NodeId::from("n"));
         let session = collected.opened(&node);
-        assert_eq!(collected.accept(1, session, &node, "host", snapshot(&[("a", 1)], false)), Ok(()));
+        assert_eq!(collected.accept(1, session, &node, "host", snapshot(&[("a", 1)], false), drop), Ok(()));
         assert_eq!((collected.latest(1).len(), collected.latest(3).len()), (1, 0));
-        assert_eq!(collected.accept(3, session, &node, "host", snapshot(&[], true)), Ok(()));
+        assert_eq!(collected.accept(3, session, &node, "host", snapshot(&[], true), drop), Ok(()));
         assert_eq!(collected.latest(3).len(), 1, "the session has outlived the election");
     }
 
@@ -432,7 +439,7 @@ mod tests {
         let counts =
             |range: std::ops::Range<usize>| names[range].iter().map(|name| (name.as_str(), 1)).collect::<Vec<_>>();
         let accept = |counts: &[(&str, u64)], incremental| {
-            collected.accept(1, session, &node, "host", snapshot(counts, incremental))
+            collected.accept(1, session, &node, "host", snapshot(counts, incremental), drop)
         };
         assert_eq!(accept(&counts(0..20_000), false), Ok(()));
         let memory_size = || collected.snapshots().by_node[&node].series.memory_size();

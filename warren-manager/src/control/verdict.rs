@@ -5,6 +5,7 @@
 mod comparison;
 mod crashes;
 mod evidence;
+mod figures;
 mod judge;
 #[cfg(test)]
 mod tests;
@@ -20,7 +21,7 @@ use self::evidence::{Evidence, Subject};
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId, ServiceId},
-    state::{Deployment, State},
+    state::{Container, Deployment, State},
 };
 
 /// The evidence on the deployments that are being judged. Cheap to clone.
@@ -34,14 +35,17 @@ impl Verdicts {
         let none = Evidence::new(subject(deployment), [], deployment.started_at);
         let all = self.lock();
         let evidence = all.get(&service.id).filter(|evidence| evidence.subject == none.subject).unwrap_or(&none);
-        let dropped = evidence.originals.values().filter(|original| state.container(&original.id).is_none());
-        let containers: Vec<_> = state.containers_of(&service.id).chain(dropped).map(Arc::as_ref).collect();
         judge::judge(
             evidence,
-            &containers,
+            &containers(state, &service.id, evidence),
             service.spec.update_policy().failure_threshold_percent,
             &deployment.accepted,
         )
+    }
+
+    /// Returns the counts behind the verdict on a service's deployment, while it is being judged.
+    pub(crate) fn figures(&self, state: &State, service: &ServiceId) -> Option<v1::CompareRevisionsResponse> {
+        self.lock().get(service).map(|evidence| figures::figures(evidence, &containers(state, service, evidence)))
     }
 
     /// Keeps evidence on exactly these deployments. Returns whether one of them had none yet.
@@ -83,6 +87,12 @@ impl Verdicts {
         // A panic loses counts, and missing counts decide nothing.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns a service's containers, and the original ones that the state has dropped.
+fn containers<'a>(state: &'a State, service: &'a ServiceId, evidence: &'a Evidence) -> Vec<&'a Container> {
+    let dropped = evidence.originals.values().filter(|original| state.container(&original.id).is_none());
+    state.containers_of(service).chain(dropped).map(Arc::as_ref).collect()
 }
 
 fn subject(deployment: &Deployment) -> Subject {

@@ -142,6 +142,16 @@ impl Comparison {
         }
     }
 
+    /// Returns a cohort's counts. For the old one, these are from the periods that it shares with the new one, if any.
+    pub(super) fn counted(mut self, cohort: Cohort) -> Ratio {
+        self.end_period();
+        match cohort {
+            Cohort::New => self.together.sum.new + self.alone.sum.new,
+            Cohort::Old if self.together.sum.old.count > 0.0 => self.together.sum.old,
+            Cohort::Old => self.earlier.unwrap_or_default(),
+        }
+    }
+
     /// Concludes from all counts so far. `threshold` is the difference between the shares that is tolerated.
     pub(super) fn conclude(mut self, threshold: f64) -> Compared {
         self.end_period();

@@ -19,10 +19,9 @@ pub(super) fn compare(
     threshold: f64,
     events: impl Fn(&Container) -> u64,
 ) -> Option<(f64, f64)> {
-    let is_recent = |it: &Container| it.status.finished_at.is_none_or(|at| subject.started_at.since(at) < LOOK_BACK);
     let [(new, new_share), (old, old_share)] = [Cohort::New, Cohort::Old].map(|cohort| {
         let (mut count, mut slots) = (0.0, BTreeMap::<_, bool>::new());
-        for container in containers.iter().filter(|it| subject.cohort(it) == Some(cohort) && is_recent(it)) {
+        for container in containers.iter().filter(|it| counts_for(subject, cohort, it)) {
             let events = events(container);
             count += events as f64;
             *slots.entry((container.slot, &container.pinned)).or_default() |= events > 0;
@@ -30,6 +29,12 @@ pub(super) fn compare(
         (count, slots.values().filter(|is_hit| **is_hit).count() as f64 / slots.len().max(1) as f64)
     });
     (new >= MIN_EVENTS && new_share > 2.0 * old_share + threshold).then_some((new, old))
+}
+
+/// Whether a container's events count for a cohort.
+pub(super) fn counts_for(subject: Subject, cohort: Cohort, container: &Container) -> bool {
+    let is_recent = container.status.finished_at.is_none_or(|at| subject.started_at.since(at) < LOOK_BACK);
+    subject.cohort(container) == Some(cohort) && is_recent
 }
 
 /// Returns how often a container has failed. One that was lost with its node has no exit code, and is not to blame.

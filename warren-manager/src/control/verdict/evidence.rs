@@ -7,6 +7,7 @@ use warren_proto::v1;
 use super::comparison::{Cohort, Comparison, MIN_SAMPLES, Ratio};
 use crate::{
     clock::Timestamp,
+    history::Tally,
     ids::{ContainerId, NodeId},
     state::{Container, State},
 };
@@ -19,6 +20,8 @@ const QUERY_LAG: Duration = Duration::from_secs(3);
 /// A slow request takes twice as long as this quantile of the old containers' requests, and this much longer.
 const USUAL_QUANTILE: f64 = 0.9;
 const MIN_SLOWDOWN: Duration = Duration::from_millis(50);
+/// Samples have `2^SCALE` buckets for each power of two.
+const SCALE: i32 = 3;
 /// Indices of the buckets from 1 µs to 1024 s.
 const BUCKETS: Range<i32> = -160..80;
 
@@ -40,7 +43,9 @@ pub(super) struct Evidence {
     pub(super) latency: Latency,
     pub(super) dns_queries: Comparison,
     pub(super) connects: Comparison,
-    since: Timestamp,
+    /// By cohort. They are shown, and decide nothing.
+    pub(super) request_times: [Tally; 2],
+    pub(super) since: Timestamp,
     sampled: BTreeMap<ContainerId, Sampled>,
 }
 
@@ -101,6 +106,7 @@ impl Evidence {
             latency: Latency { slow: Comparison::incoming(), limit: None, usual: Durations::new() },
             dns_queries: Comparison::outgoing(),
             connects: Comparison::outgoing(),
+            request_times: Default::default(),
             since: now,
             sampled: BTreeMap::new(),
         }
@@ -123,6 +129,7 @@ impl Evidence {
             added.retain(|index, _| BUCKETS.contains(index));
             for (index, count) in &mut added {
                 *count = count.saturating_sub(durations.insert(*index, *count).unwrap_or(0));
+                self.request_times[cohort as usize].observe(SCALE, *index, *count);
             }
             let is_warm = requests.count > 0 && now.since(*sampled.first_request_at.get_or_insert(now)) >= WARM_UP;
             if cohort == Cohort::Old || is_warm {
@@ -205,7 +212,7 @@ impl Latency {
 
 /// Returns the seconds at which a bucket begins.
 fn lower_bound(index: i32) -> f64 {
-    (f64::from(index) / 8.0).exp2()
+    (f64::from(index) / f64::from(1 << SCALE)).exp2()
 }
 
 fn slower_than(limit: f64, durations: &Durations) -> Ratio {

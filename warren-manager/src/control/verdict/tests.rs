@@ -109,6 +109,23 @@ fn failures_decide_if_they_last_and_exceed_the_threshold() {
 }
 
 #[test]
+fn figures_show_new_beside_old() {
+    let mut trial = Trial::new(REQUESTS, (5000, 7));
+    let both = |trial: &Trial| {
+        let all = figures::figures(&trial.evidence, &trial.containers.iter().collect::<Vec<_>>());
+        [all.old_revision.unwrap(), all.new_revision.unwrap()]
+    };
+    let requests = |trial: &Trial| both(trial).map(|it| it.requests.map(|it| (it.count, it.failures)).unwrap());
+    assert_eq!(requests(&trial), [(5000, 7), IDLE]);
+    trial.millis[NEW] = 300.0;
+    trial.containers.push(failed(3, Some(1)));
+    trial.run(3, GOOD, (10, 4));
+    assert_eq!(requests(&trial), [(300, 0), (30, 12)], "the same seconds of both");
+    assert_eq!(both(&trial).map(|it| (it.revision, it.container_failures)), [(2, 0), (3, 1)]);
+    assert_eq!(both(&trial).map(|it| (it.request_times.unwrap().p50 * 100.0).round()), [1.0, 30.0]);
+}
+
+#[test]
 fn missing_data_never_decides() {
     for (old, new, message) in [
         (IDLE, IDLE, "no traffic to compare"),

@@ -1,0 +1,38 @@
+//! The evidence on a deployment as numbers, new beside old.
+
+use warren_proto::v1;
+
+use super::{
+    comparison::{Cohort, Comparison},
+    crashes,
+    evidence::Evidence,
+};
+use crate::state::Container;
+
+/// Returns the figures of both cohorts. `containers` are those of the service, including the ended ones.
+pub(super) fn figures(evidence: &Evidence, containers: &[&Container]) -> v1::CompareRevisionsResponse {
+    let subject = evidence.subject;
+    let of = |cohort: Cohort, revision| {
+        let attempts = |comparison: &Comparison| {
+            let counted = comparison.clone().counted(cohort);
+            Some(v1::Attempts { count: counted.count as u64, failures: counted.failures as u64 })
+        };
+        let members = || containers.iter().copied().filter(|it| crashes::counts_for(subject, cohort, it));
+        v1::RevisionFigures {
+            revision,
+            requests: attempts(&evidence.requests),
+            slow_requests: attempts(&evidence.latency.slow),
+            request_times: evidence.request_times[cohort as usize].summary(),
+            dns_queries: attempts(&evidence.dns_queries),
+            connects: attempts(&evidence.connects),
+            container_failures: members().map(crashes::failures).sum(),
+            oom_kills: members().map(|it| evidence.oom_kills(it)).fold(0, u64::saturating_add),
+        }
+    };
+    v1::CompareRevisionsResponse {
+        old_revision: Some(of(Cohort::Old, subject.from)),
+        new_revision: Some(of(Cohort::New, subject.to)),
+        since: Some(evidence.since.to_proto()),
+        slow_limit: evidence.latency.limit.unwrap_or(0.0),
+    }
+}

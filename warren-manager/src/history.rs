@@ -1,0 +1,104 @@
+//! The measurements of the last day, in the leader's memory; see ADR 47.
+//!
+//! Nodes report cumulative values. [`baselines`] turns them into increases, [`recording`] attributes those to services
+//! and notes which times they cover, and [`archive`] keeps them by step. An [`Excerpt`] answers queries. Only this file
+//! reads a clock, and nothing runs between reports and queries.
+
+mod archive;
+mod baselines;
+mod charts;
+mod coverage;
+mod excerpt;
+mod frames;
+mod map;
+mod recording;
+mod tally;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::{
+    ops::RangeInclusive,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+use warren_proto::v1;
+
+pub(crate) use self::{archive::Entity, baselines::Readings, tally::Tally};
+use self::{
+    archive::Tier,
+    excerpt::Excerpt,
+    recording::{Present, Recording},
+};
+use crate::{clock::Timestamp, ids::NodeId, store::Store};
+
+/// The bound on the memory of all steps, in bytes. A day of 1,000 busy services fits.
+const MAX_MEMORY_SIZE: usize = 64 << 20;
+/// The windows that can be read.
+pub(crate) const WINDOWS: RangeInclusive<Duration> =
+    Duration::from_millis(Tier::Fine.step())..=Duration::from_millis(Tier::Coarse.retention());
+
+/// A manager's history. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct History {
+    recording: Arc<Mutex<Recording>>,
+    store: Store,
+    /// The history's clock begins at the wall clock's time, and follows the monotonic clock from there.
+    began: (Timestamp, Instant),
+    is_founder: bool,
+}
+
+impl History {
+    /// Creates an empty history. `is_founder` says that the cluster is new, so that it has no past to miss.
+    pub(crate) fn new(store: Store, is_founder: bool) -> Self {
+        let recording = Arc::new(Mutex::new(Recording::new(MAX_MEMORY_SIZE)));
+        Self { recording, began: (store.now(), Instant::now()), store, is_founder }
+    }
+
+    /// Returns how often nodes are to report their usage. Like the heartbeat period, it grows with the cluster.
+    pub(crate) fn usage_interval(heartbeat_period: Duration) -> Duration {
+        (3 * heartbeat_period).clamp(Duration::from_secs(5), Duration::from_millis(coverage::MAX_PAUSE / 2))
+    }
+
+    /// Records a node's telemetry.
+    pub(crate) fn add_telemetry(&self, node: &NodeId, readings: Readings) {
+        self.with(|recording, present| {
+            if let Some(node) = present.state.node(node) {
+                recording.add_telemetry(present, node, readings);
+            }
+        });
+    }
+
+    /// Records the CPU and memory of a node and its containers.
+    pub(crate) fn add_usage(&self, node: &NodeId, stats: v1::StreamStatsResponse) {
+        self.with(|recording, present| {
+            if let Some(node) = present.state.node(node) {
+                recording.add_usage(present, node, stats);
+            }
+        });
+    }
+
+    /// Reads one of the [`WINDOWS`].
+    pub(crate) fn read<T>(&self, window: Duration, read: impl FnOnce(&Excerpt<'_>) -> T) -> T {
+        let (id, window) = (self.store.raft().status().id, window.as_millis() as u64);
+        self.with(|recording, present| {
+            let leader = present.state.manager(id).map_or("", |manager| manager.hostname.as_str());
+            read(&Excerpt { recording, present, window, leader, is_founder: self.is_founder })
+        })
+    }
+
+    fn with<T>(&self, action: impl FnOnce(&mut Recording, Present<'_>) -> T) -> T {
+        let (state, term) = (self.store.view(), self.store.raft().status().term);
+        // A panic loses a part of one report.
+        let mut recording = self.recording.lock().unwrap_or_else(PoisonError::into_inner);
+        // The clock is read with the lock held, so that the recording never sees it go back.
+        let Timestamp(now) = self.began.0.after(self.began.1.elapsed());
+        // In whole seconds, so that steps do not jitter from one response to the next.
+        let shift = (self.store.now().0 as i64 - now as i64) / 1000 * 1000;
+        let present = Present { state: &state, now, shift };
+        recording.lead(present, term);
+        action(&mut recording, present)
+    }
+}

@@ -1,0 +1,168 @@
+//! Answers `GetHistory`: rates and histograms, step by step.
+
+use std::{cmp::Reverse, ops::Range, time::Duration};
+
+use warren_proto::v1;
+
+use super::{
+    archive::{Entity, Millis, Tier},
+    coverage::Spans,
+    excerpt::{Excerpt, includes},
+    tally::{Count, Tally, Topic},
+};
+
+const MAX_FAILING_NAMES: usize = 20;
+/// Reported seconds of a step below which its rates are unknown.
+const MIN_SECONDS: f64 = 1.0;
+/// The same for usage. Nodes begin to report at different times, which would show as a dip in a flat line of memory.
+const MIN_USAGE_SECONDS: f64 = 10.0;
+
+/// The tallies of one topic, by step.
+#[derive(Debug)]
+struct Chart {
+    all: Vec<Tally>,
+    /// Without the latest time, which only some nodes have reported.
+    settled: Vec<Tally>,
+    /// The reported time of `settled`; NaN if there is too little.
+    seconds: Vec<f64>,
+}
+
+impl Excerpt<'_> {
+    /// Returns the sum of the entities' histories. A node cannot be summed with others.
+    pub(crate) fn charts(&self, entities: &[Entity]) -> v1::GetHistoryResponse {
+        let (recording, now) = (self.recording, self.present.now);
+        let is_node = matches!(entities, [Entity::Node(_)]);
+        let settled = if is_node { 0 } else { recording.settled(now, |node| &node.telemetry) };
+        let chart = |topic: Topic, reported| self.chart(entities, &topic, reported, settled, MIN_SECONDS);
+        let requests = chart(Topic::Requests, &recording.with_telemetry);
+        let queries = chart(Topic::Queries, &recording.with_probes);
+        let connects = chart(Topic::Peer(Box::default()), &recording.with_probes);
+
+        let settled = recording.settled(now, |node| &node.usage);
+        let mut usage = self.chart(entities, &Topic::Usage, &recording.with_usage, settled, MIN_USAGE_SECONDS);
+        if is_node {
+            let seconds = usage.settled.iter().map(|tally| tally[Count::ReportedMillis] as f64 / 1e3);
+            usage.seconds = seconds.map(|seconds| at_least(MIN_SECONDS, seconds)).collect();
+        } else if self.lacks_usage(entities) {
+            let empty = usage.seconds.iter_mut().zip(&usage.settled).filter(|(_, tally)| tally.is_empty());
+            empty.for_each(|(seconds, _)| *seconds = f64::NAN);
+        }
+        let times = |topic| durations(&self.tallies(entities, &topic));
+        v1::GetHistoryResponse {
+            start: Some(self.present.wall_time(self.span().start).to_proto()),
+            step: Some(Duration::from_millis(self.tier().step()).into()),
+            steps: self.steps().count() as u32,
+            cpu_cores: usage.rates(|tally| tally[Count::CpuMicros] as f64 / 1e6),
+            memory_bytes: usage.rates(|tally| tally[Count::KibSeconds] as f64 * 1024.0),
+            request_rate: requests.rates(Tally::attempts),
+            request_failure_rate: requests.rates(Tally::failures),
+            dns_query_rate: queries.rates(Tally::attempts),
+            dns_failure_rate: queries.rates(Tally::failures),
+            connect_rate: connects.rates(Tally::attempts),
+            connect_failure_rate: connects.rates(Tally::failures),
+            create_times: Some(times(Topic::Creates)),
+            start_times: Some(times(Topic::Starts)),
+            ready_times: Some(times(Topic::Readiness)),
+            stop_times: Some(times(Topic::Stops)),
+            dns_times: Some(durations(&queries.all)),
+            request_times: Some(durations(&requests.all)),
+            connect_times: Some(durations(&connects.all)),
+            failing_names: self.failing_names(entities),
+            gaps: self.gaps(entities),
+        }
+    }
+
+    /// Whether the entities had containers on a node that reports no usage, as those with an earlier agent do.
+    fn lacks_usage(&self, entities: &[Entity]) -> bool {
+        let lacking = self.recording.nodes.iter().filter(|(_, reporter)| reporter.usage.last_at.is_none());
+        let mut nodes = lacking.filter_map(|(node, _)| self.present.state.node(node));
+        nodes.any(|node| self.matters_until(node, entities, self.present.now) > self.span().start)
+    }
+
+    /// Returns the sums of all topics of a kind, by step.
+    fn tallies(&self, entities: &[Entity], kind: &Topic) -> Vec<Tally> {
+        let (first, mut tallies) = (self.steps().start, vec![Tally::default(); self.steps().count()]);
+        for entity in entities {
+            for (step, (column, amount)) in self.recording.archive.read(entity, kind, self.tier(), first) {
+                tallies[(step - first) as usize].add(column, amount);
+            }
+        }
+        tallies
+    }
+
+    fn chart(
+        &self,
+        entities: &[Entity],
+        kind: &Topic,
+        reported: &Spans,
+        settled_at: Millis,
+        min_seconds: f64,
+    ) -> Chart {
+        let (length, fine, start) = (self.tier().step(), Tier::Fine.step(), self.span().start);
+        let all = self.tallies(entities, kind);
+        let mut settled = all.clone();
+        for entity in entities {
+            let unsettled = self.recording.archive.read(entity, kind, Tier::Fine, settled_at.max(start) / fine);
+            for (step, (column, amount)) in unsettled {
+                settled[((step * fine - start) / length) as usize].subtract(column, amount);
+            }
+        }
+        let silences = self.silences(entities);
+        let is_silent =
+            |span: &Range<Millis>| silences.iter().any(|(it, _)| it.start < span.end && span.start < it.end);
+        let seconds = self.steps().zip(&settled).map(|(step, tally)| {
+            let span = self.kept().start.max(step * length)..settled_at.min((step + 1) * length);
+            // All that happened may have happened on the silent node.
+            let is_unknown = tally.is_empty() && is_silent(&span);
+            if is_unknown { f64::NAN } else { at_least(min_seconds, reported.seconds_within(span)) }
+        });
+        let seconds = seconds.collect();
+        Chart { all, settled, seconds }
+    }
+
+    fn failing_names(&self, entities: &[Entity]) -> Vec<v1::FailingName> {
+        let mut names = Vec::new();
+        for service in self.present.state.services().filter(|it| includes(entities, &it.stack, &it.id)) {
+            for (topic, tally, at) in self.sums(service, |topic| matches!(topic, Topic::Name { .. })) {
+                let Topic::Name { name, reason } = topic else { continue };
+                names.push(v1::FailingName {
+                    name: name.to_string(),
+                    reason: reason.to_string(),
+                    count: tally[Count::Failed],
+                    stack: service.stack.to_string(),
+                    service: service.spec.name.clone(),
+                    last_failed_at: Some(self.present.wall_time(at - at % Tier::Fine.step()).to_proto()),
+                });
+            }
+        }
+        names.sort_by_key(|name| Reverse(name.count));
+        names.truncate(MAX_FAILING_NAMES);
+        names
+    }
+}
+
+impl Chart {
+    fn rates(&self, amount: impl Fn(&Tally) -> f64) -> Vec<f32> {
+        self.settled.iter().zip(&self.seconds).map(|(tally, seconds)| (amount(tally) / seconds) as f32).collect()
+    }
+}
+
+fn at_least(min: f64, seconds: f64) -> f64 {
+    if seconds >= min { seconds } else { f64::NAN }
+}
+
+fn durations(tallies: &[Tally]) -> v1::DurationHistory {
+    let (mut history, mut whole) = (v1::DurationHistory::default(), Tally::default());
+    for (step, tally) in (0..).zip(tallies) {
+        for (bucket, count) in tally.buckets() {
+            history.steps.push(step);
+            history.buckets.push(bucket);
+            history.counts.push(count.try_into().unwrap_or(u32::MAX));
+        }
+        let (p50, p99) = tally.summary().map_or((f64::NAN, f64::NAN), |it| (it.p50, it.p99));
+        history.p50.push(p50 as f32);
+        history.p99.push(p99 as f32);
+        whole.merge(tally);
+    }
+    whole.summary().map(|summary| v1::DurationHistory { summary: Some(summary), ..history }).unwrap_or_default()
+}

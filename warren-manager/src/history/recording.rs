@@ -1,0 +1,232 @@
+//! Adds the nodes' reports to the archive, and notes which times they cover.
+
+use std::collections::BTreeMap;
+
+use warren_proto::v1;
+
+use super::{
+    archive::{Archive, Entity, Increases, Millis, Tier},
+    baselines::{Baselines, Readings, service_of},
+    coverage::{Cadence, GRACE, MAX_PAUSE, Spans},
+    tally::{Count, Tally, Topic},
+};
+use crate::{
+    clock::Timestamp,
+    ids::{ContainerId, NodeId},
+    state::{Node, Service, State},
+};
+
+/// Messages that a node makes within this time are parts of one snapshot. Snapshots are at least a second apart.
+const PART_INTERVAL: Millis = 500;
+
+/// The cluster and the clocks at the time of a report or a query.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Present<'a> {
+    pub(super) state: &'a State,
+    pub(super) now: Millis,
+    /// Milliseconds by which the wall clock is ahead of the history's.
+    pub(super) shift: i64,
+}
+
+/// All that a manager remembers of the nodes' reports.
+#[derive(Debug)]
+pub(super) struct Recording {
+    pub(super) archive: Archive,
+    pub(super) nodes: BTreeMap<NodeId, Reporter>,
+    /// The times for which some node has reported telemetry, telemetry with kernel probes, and usage.
+    pub(super) with_telemetry: Spans,
+    pub(super) with_probes: Spans,
+    pub(super) with_usage: Spans,
+    /// The times that are lost because this manager did not lead.
+    pub(super) not_leading: Spans,
+    /// The end of the last of them.
+    leads_since: Millis,
+    /// The Raft term in which it was last seen to lead, and when.
+    led: Option<(u64, Millis)>,
+    swept_at: Millis,
+}
+
+/// What a node has last reported.
+#[derive(Debug, Default)]
+pub(super) struct Reporter {
+    pub(super) telemetry: Cadence,
+    pub(super) baselines: Baselines,
+    taken_at: Option<u64>,
+    pub(super) usage: Cadence,
+    pub(super) machine: Consumption,
+    pub(super) containers: BTreeMap<ContainerId, Consumption>,
+    silences: Spans,
+}
+
+/// The latest usage of a container or a machine.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Consumption {
+    cpu_micros: u64,
+    /// Unknown until there are two readings.
+    pub(super) cpu_cores: Option<f64>,
+    pub(super) memory_bytes: u64,
+}
+
+// === impl Present ===
+
+impl Present<'_> {
+    pub(super) fn wall_time(self, time: Millis) -> Timestamp {
+        Timestamp(time).shifted(self.shift)
+    }
+
+    pub(super) fn own_time(self, time: Timestamp) -> Millis {
+        time.shifted(-self.shift).0
+    }
+}
+
+// === impl Recording ===
+
+impl Recording {
+    pub(super) fn new(max_size: usize) -> Self {
+        Self {
+            archive: Archive::new(max_size),
+            nodes: BTreeMap::new(),
+            with_telemetry: Spans::default(),
+            with_probes: Spans::default(),
+            with_usage: Spans::default(),
+            not_leading: Spans::default(),
+            leads_since: 0,
+            led: None,
+            swept_at: 0,
+        }
+    }
+
+    /// Notes that this manager leads. Call it before each report and query.
+    ///
+    /// A manager that is elected again keeps what it has, and the nodes' counters make up for a short interruption.
+    pub(super) fn lead(&mut self, Present { state, now, .. }: Present<'_>, term: u64) {
+        let before = self.led.replace((term, now));
+        if before.is_none_or(|(known, at)| known != term && now - at > MAX_PAUSE) {
+            self.not_leading.push(before.map_or(0, |(_, at)| at)..now);
+            self.leads_since = now;
+        }
+        if now - self.swept_at >= Tier::Coarse.step() {
+            self.swept_at = now;
+            self.nodes.retain(|node, _| state.node(node).is_some());
+            self.archive.sweep(now, |entity| match entity {
+                Entity::Service(service) => state.service(service).is_some(),
+                Entity::Node(node) => state.node(node).is_some(),
+                Entity::Cluster | Entity::Stack(_) => true,
+            });
+        }
+    }
+
+    /// Records telemetry. A node's first snapshot only sets the values from which increases are counted.
+    pub(super) fn add_telemetry(&mut self, present: Present<'_>, node: &Node, readings: Readings) {
+        let (Present { state, now, .. }, expected_since) = (present, self.expected_since(present, node));
+        let reporter = self.nodes.entry(node.id.clone()).or_default();
+        let taken_at = readings.taken_at.unwrap_or(now);
+        let is_part = reporter.taken_at.replace(taken_at).is_some_and(|at| at.abs_diff(taken_at) < PART_INTERVAL)
+            && readings.is_incremental
+            && reporter.telemetry.current(now).is_some();
+        if !is_part && let Some(since) = reporter.telemetry.advance(now) {
+            add_silence(&mut reporter.silences, since.max(expected_since), now);
+        }
+        let mut increases = Increases::new();
+        reporter.baselines.advance(readings, now, |labels, topic, tally| {
+            if let Some(service) = service_of(state, labels) {
+                credit(&mut increases, service, topic, tally);
+            }
+        });
+        let Some(span) = reporter.telemetry.span.as_ref().map(|span| span.start..now) else { return };
+        self.archive.add(&span, increases);
+        if !reporter.baselines.lacks_probes {
+            self.with_probes.push(span.clone());
+        }
+        self.with_telemetry.push(span);
+    }
+
+    /// Records the CPU and memory of a node and its containers.
+    pub(super) fn add_usage(&mut self, present: Present<'_>, node: &Node, stats: v1::StreamStatsResponse) {
+        let (Present { state, now, .. }, expected_since) = (present, self.expected_since(present, node));
+        let reporter = self.nodes.entry(node.id.clone()).or_default();
+        let has_reported = reporter.usage.last_at.is_some();
+        if let Some(since) = reporter.usage.advance(now).filter(|_| has_reported) {
+            add_silence(&mut reporter.silences, since.max(expected_since), now);
+        }
+        let span = reporter.usage.span.clone().unwrap_or(now..now);
+        let (elapsed, mut increases) = (now - span.start, Increases::new());
+
+        let machine = stats.node.unwrap_or_default();
+        let mut tally = reporter.machine.advance(machine.cpu_usage_nanos, machine.memory_bytes, elapsed);
+        tally.add(Count::ReportedMillis as usize, elapsed);
+        increases.insert(Entity::Node(node.id.clone()), [(Topic::Usage, tally)].into());
+
+        let known = std::mem::take(&mut reporter.containers);
+        for stats in stats.containers {
+            let id = ContainerId::from(stats.container_id);
+            let Some(container) = state.container(&id).filter(|it| it.node.as_ref() == Some(&node.id)) else {
+                continue;
+            };
+            let Some(service) = state.service(&container.service) else { continue };
+            let is_new = container.status.started_at.is_none_or(|at| present.own_time(at) + GRACE >= span.start);
+            let cpu_micros = if is_new { 0 } else { stats.cpu_usage_nanos / 1000 };
+            let mut latest = known.get(&id).copied().unwrap_or(Consumption { cpu_micros, ..Consumption::default() });
+            let tally = latest.advance(stats.cpu_usage_nanos, stats.memory_bytes, elapsed);
+            credit(&mut increases, service, Topic::Usage, &tally);
+            reporter.containers.insert(id, latest);
+        }
+        if !span.is_empty() {
+            self.archive.add(&span, increases);
+            self.with_usage.push(span);
+        }
+    }
+
+    /// Returns the times in which a node did not report to this manager although it led.
+    pub(super) fn silences(&self, present: Present<'_>, node: &Node) -> Spans {
+        let unheard = Reporter::default();
+        let Reporter { telemetry, usage, silences, .. } = self.nodes.get(&node.id).unwrap_or(&unheard);
+        let mut silences = silences.clone();
+        // Earlier agents report no usage, and its interval is only known from the second report.
+        let expected = [telemetry].into_iter().chain(usage.span.is_some().then_some(usage));
+        for overdue in expected.filter(|cadence| cadence.current(present.now).is_none()) {
+            let since = overdue.last_at.unwrap_or(0).max(self.expected_since(present, node));
+            add_silence(&mut silences, since, present.now);
+        }
+        silences
+    }
+
+    /// Returns the end of the last fine step that all nodes have reported in full, other than the silent ones.
+    pub(super) fn settled(&self, now: Millis, cadence: fn(&Reporter) -> &Cadence) -> Millis {
+        let slowest = self.nodes.values().filter_map(|node| cadence(node).current(now)).min().unwrap_or(now);
+        slowest - slowest % Tier::Fine.step()
+    }
+
+    fn expected_since(&self, present: Present<'_>, node: &Node) -> Millis {
+        self.leads_since.max(present.own_time(node.created_at))
+    }
+}
+
+// === impl Consumption ===
+
+impl Consumption {
+    /// Replaces the reading, and returns what was used since the previous one.
+    fn advance(&mut self, cpu_nanos: u64, memory_bytes: u64, elapsed: Millis) -> Tally {
+        let cpu_micros = cpu_nanos / 1000;
+        // The counter begins at zero when a container restarts or a machine boots.
+        let used = cpu_micros.checked_sub(self.cpu_micros).unwrap_or(cpu_micros);
+        *self = Self { cpu_micros, cpu_cores: (elapsed > 0).then(|| used as f64 / 1e3 / elapsed as f64), memory_bytes };
+        Tally::of(&[(Count::CpuMicros, used), (Count::KibSeconds, (memory_bytes >> 10).saturating_mul(elapsed) / 1000)])
+    }
+}
+
+fn add_silence(silences: &mut Spans, since: Millis, now: Millis) {
+    if since + GRACE < now {
+        silences.push(since..now);
+    }
+}
+
+/// Adds a tally to a service and, without names, to its stack and the cluster.
+fn credit(increases: &mut Increases, service: &Service, topic: Topic, tally: &Tally) {
+    let mut add = |entity, topic| increases.entry(entity).or_default().entry(topic).or_default().merge(tally);
+    if !matches!(topic, Topic::Name { .. } | Topic::Streams) {
+        add(Entity::Cluster, topic.unnamed());
+        add(Entity::Stack(service.stack.clone()), topic.unnamed());
+    }
+    add(Entity::Service(service.id.clone()), topic);
+}

@@ -1,0 +1,88 @@
+//! What is missing is unknown, and has a cause.
+
+use warren_proto::v1::HistoryGapCause::{self, LeaderChanged, MemoryBound, NodeSilent};
+
+use super::*;
+
+impl Scene {
+    /// Lets nodes report every ten seconds. `a` has counted ten requests per second, whether it reported or not.
+    fn run(&mut self, seconds: u64, nodes: &[&str]) {
+        for _ in 0..seconds / 10 {
+            let count = (self.after(10 * SECOND).now - START) / 100;
+            for node in nodes {
+                self.send(node, false, &[responses("200", if *node == "a" { count } else { 0 })]);
+            }
+        }
+    }
+}
+
+/// Returns the gaps in seconds from the start, other than the one before it.
+fn gaps(charts: &v1::GetHistoryResponse) -> Vec<(HistoryGapCause, &str, i64, i64)> {
+    assert_eq!((charts.gaps[0].cause(), charts.gaps[0].from), (LeaderChanged, charts.start));
+    let seconds = |time: Option<pbjson_types::Timestamp>| time.unwrap().seconds - (START / SECOND) as i64;
+    charts.gaps[1..].iter().map(|it| (it.cause(), it.hostname.as_str(), seconds(it.from), seconds(it.to))).collect()
+}
+
+#[test]
+fn a_silent_node_leaves_a_gap_for_its_services() {
+    let mut scene = Scene::new();
+    scene.run(60, &["a", "b"]);
+    scene.run(60, &["b"]);
+    assert_eq!(gaps(&scene.charts("web", HOUR)), [(NodeSilent, "a", 60, 120)]);
+    scene.run(60, &["a", "b"]);
+    let web = scene.charts("web", HOUR);
+    assert_eq!((outline(&web.request_rate).as_str(), gaps(&web)), ("? 10 ?", vec![]), "a short one is filled");
+
+    scene.run(300, &["b"]);
+    scene.run(60, &["a", "b"]);
+    let (web, db) = (scene.charts("web", HOUR), scene.charts("db", HOUR));
+    assert_eq!((outline(&web.request_rate).as_str(), gaps(&web)), ("? 10 ? 10 ?", vec![(NodeSilent, "a", 180, 490)]));
+    assert_eq!((outline(&db.request_rate).as_str(), gaps(&db)), ("? 0 ?", vec![]));
+}
+
+#[test]
+fn a_leader_that_is_elected_again_keeps_its_past() {
+    let mut scene = Scene::new();
+    for absence in [0, 30, 600] {
+        scene.after(absence * SECOND).term += 1;
+        scene.run(60, &["a", "b"]);
+    }
+    let web = scene.charts("web", HOUR);
+    assert_eq!(outline(&web.request_rate), "? 10 ? 10 ?");
+    assert_eq!(gaps(&web), [(LeaderChanged, "m", 150, 760)]);
+}
+
+#[test]
+fn setting_the_clock_moves_the_past_along() {
+    let mut scene = Scene::new();
+    for shift in [0, DAY as i64, -(DAY as i64)] {
+        scene.shift = shift;
+        scene.run(60, &["a", "b"]);
+        let web = scene.charts("web", HOUR);
+        assert_eq!((outline(&web.request_rate).as_str(), gaps(&web)), ("? 10 ?", vec![]));
+        assert_eq!(web.start, Some(Timestamp(scene.now - HOUR).shifted(shift).to_proto()));
+    }
+}
+
+#[test]
+fn the_memory_bound_shortens_the_past() {
+    let mut scene = Scene { recording: Recording::new(5000), ..Scene::new() };
+    scene.run(3000, &["a", "b"]);
+    let web = scene.charts("web", HOUR);
+    let kept = web.request_rate.iter().filter(|rate| !rate.is_nan()).count() as i64;
+    assert_eq!(outline(&web.request_rate), "? 10 ?");
+    assert_eq!(gaps(&web), [(MemoryBound, "", 10, 3000 - 10 * kept)]);
+    assert_eq!(gaps(&scene.charts("web", DAY)), [], "the day takes less memory, and stays");
+}
+
+#[test]
+fn what_a_node_does_not_measure_is_unknown() {
+    let mut scene = Scene::new();
+    for _ in 0..20 {
+        scene.report(&[Series::new("warren_probes_absent", &[("reason", "disabled")], Measurement::Gauge(1.0))]);
+        scene.used("b", "db", 0, 1024);
+    }
+    let web = scene.charts("web", HOUR);
+    assert_eq!([web.request_rate, web.dns_query_rate, web.cpu_cores].map(|it| outline(&it)), ["? 0 ?", "?", "?"]);
+    assert_eq!(outline(&scene.charts("db", HOUR).cpu_cores), "? 0 ?");
+}
