@@ -1,10 +1,12 @@
 //! Generates the messages, their canonical JSON form, gRPC clients and servers, and what the options in the `.proto`
-//! files say: access rules, and reflection on specs.
+//! files say: access rules, redaction for viewers, and reflection on specs.
 
 use std::{collections::BTreeMap, env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
 use heck::{ToKebabCase as _, ToSnakeCase as _, ToUpperCamelCase as _};
-use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, Value};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor, Value,
+};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -12,6 +14,8 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 const DIRECTORY: &str = "warren/v1";
 /// Messages that implement `fields::Reflect`, as do all within them.
 const SPECS: [&str; 3] = ["ServiceSpec", "IngressSpec", "TLSCertificateSpec"];
+/// The message that has values of specs as text. Its implementation of `Redact` is not generated.
+const DIFFERENCE: &str = "FieldChange";
 
 fn main() -> Result<()> {
     println!("cargo:rerun-if-changed=warren");
@@ -30,6 +34,7 @@ fn main() -> Result<()> {
     fs::write(out.join("confidential.rs"), confidential.iter().map(debug_without_fields).collect::<String>())?;
     fs::write(out.join("methods.rs"), methods(&pool)?)?;
     fs::write(out.join("reflect.rs"), reflection(&pool)?)?;
+    fs::write(out.join("redact.rs"), redaction(&pool)?)?;
     tonic_prost_build::configure()
         .compile_well_known_types(true)
         .extern_path(".google.protobuf", "::pbjson_types")
@@ -46,6 +51,14 @@ fn option(options: &DynamicMessage, name: &str) -> Option<Value> {
 
 fn flag(options: &DynamicMessage, name: &str) -> bool {
     option(options, name) == Some(Value::Bool(true))
+}
+
+/// Returns the Rust name of the enum value that a method's option has, unless it is unspecified.
+fn variant(method: &MethodDescriptor, name: &str) -> Option<String> {
+    let number = option(&method.options(), name)?.as_enum_number().filter(|number| *number != 0)?;
+    let kind = method.parent_pool().get_extension_by_name(&format!("warren.v1.{name}"))?.kind();
+    let kind = kind.as_enum()?;
+    Some(kind.get_value(number)?.name().to_upper_camel_case().replacen(kind.name(), "", 1))
 }
 
 /// Returns the schema that the option `name` of a field or of an enum's value must state.
@@ -68,18 +81,26 @@ fn debug_without_fields(message: &MessageDescriptor) -> String {
 
 /// Returns the Rust code of an array of all methods, sorted by path.
 fn methods(pool: &DescriptorPool) -> Result<String> {
-    let levels = pool.get_enum_by_name("warren.v1.Access").ok_or("there is no enum Access")?;
     let mut methods = BTreeMap::new();
     for service in pool.services() {
         for method in service.methods() {
             let path = format!("/{}/{}", service.full_name(), method.name());
-            let number = option(&method.options(), "access").and_then(|access| access.as_enum_number());
-            let Some(access) = number.filter(|number| *number != 0).and_then(|number| levels.get_value(number)) else {
+            let Some(access) = variant(&method, "access") else {
                 return Err(format!("{path} does not say who may call it: `option (access) = ACCESS_...;`").into());
             };
-            let access = access.name().trim_start_matches("ACCESS_").to_upper_camel_case();
+            let role = variant(&method, "role");
+            if role.is_some() != matches!(access.as_str(), "Operators" | "Members") {
+                return Err(
+                    format!("{path} needs `option (role)` if, and only if, it is for operators or members").into()
+                );
+            }
+            let role = role.as_deref().unwrap_or("Unspecified");
+            let redact = redacted_response(&method).map_or("None".to_owned(), |response| {
+                format!("Some(redaction::redact_encoded::<v1::{}>)", response.name().to_upper_camel_case())
+            });
             let local = flag(&method.options(), "local");
-            let code = format!("Method {{ path: {path:?}, access: v1::Access::{access}, local: {local} }},\n");
+            let callers = format!("access: v1::Access::{access}, role: v1::OperatorRole::{role}");
+            let code = format!("Method {{ path: {path:?}, {callers}, redact: {redact}, local: {local} }},\n");
             methods.insert(path, code);
         }
     }
@@ -116,6 +137,67 @@ fn reflection(pool: &DescriptorPool) -> Result<String> {
         implementations.insert(name, code);
     }
     Ok(implementations.into_values().collect())
+}
+
+fn is_sensitive(field: &FieldDescriptor) -> bool {
+    ["sensitive", "confidential"].iter().any(|name| flag(&field.options(), name))
+}
+
+/// Returns the paths, as names of fields, from a message to all that is redacted within it.
+fn sensitive_paths(message: &MessageDescriptor) -> Vec<Vec<String>> {
+    let of_field = |field: FieldDescriptor| {
+        let within = match item_kind(&field) {
+            _ if is_sensitive(&field) => vec![Vec::new()],
+            Kind::Message(inner) => sensitive_paths(&inner),
+            _ => Vec::new(),
+        };
+        within.into_iter().map(move |path| [vec![field.name().to_owned()], path].concat())
+    };
+    if message.name() == DIFFERENCE { vec![Vec::new()] } else { message.fields().flat_map(of_field).collect() }
+}
+
+/// Returns the type of a method's response, if viewers get it and it needs redaction.
+fn redacted_response(method: &MethodDescriptor) -> Option<MessageDescriptor> {
+    let response = method.output();
+    (variant(method, "role")? == "Viewer" && !sensitive_paths(&response).is_empty()).then_some(response)
+}
+
+/// Returns the Rust code of the implementations of `Redact`, and of the paths of the sensitive fields of specs.
+fn redaction(pool: &DescriptorPool) -> Result<String> {
+    let mut pending = Vec::new();
+    for service in pool.services() {
+        pending.extend(service.methods().filter_map(|method| redacted_response(&method)));
+    }
+    let mut implementations = BTreeMap::new();
+    while let Some(message) = pending.pop() {
+        let mut steps = String::new();
+        for field in message.fields() {
+            let name = field.name();
+            match item_kind(&field) {
+                _ if is_sensitive(&field) && field.is_map() => {
+                    let except = option(&field.options(), "except_keys");
+                    let except: Vec<_> =
+                        except.iter().filter_map(Value::as_str).flat_map(str::split_whitespace).collect();
+                    writeln!(steps, "redact_map(&mut self.r#{name}, &{except:?});")?;
+                }
+                _ if is_sensitive(&field) => writeln!(steps, "self.r#{name}.redact();")?,
+                Kind::Message(inner) if !sensitive_paths(&inner).is_empty() => {
+                    writeln!(steps, "{}.for_each(Redact::redact);", items(&field, true))?;
+                    pending.extend((inner.name() != DIFFERENCE).then_some(inner));
+                }
+                _ => {}
+            }
+        }
+        let name = message.name().to_upper_camel_case();
+        let code = format!("impl Redact for v1::{name} {{ fn redact(&mut self) {{ {steps} }} }}\n");
+        implementations.insert(name, code);
+    }
+    let mut code: String = implementations.into_values().collect();
+    let specs = pool.all_messages().filter(|message| SPECS.contains(&message.name()));
+    let paths = specs.flat_map(|spec| sensitive_paths(&spec)).map(|path| [vec!["spec".to_owned()], path].concat());
+    let paths: Vec<_> = paths.map(|path| format!("&{path:?}")).collect();
+    writeln!(code, "const SENSITIVE_PATHS: &[&[&str]] = &[{}];", paths.join(", "))?;
+    Ok(code)
 }
 
 /// Returns the type of a field's items: for a map, that of its values.

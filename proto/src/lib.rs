@@ -4,6 +4,7 @@
 pub mod details;
 pub mod fields;
 mod objects;
+pub mod redaction;
 
 /// Version 1 of the API.
 pub mod v1 {
@@ -25,6 +26,10 @@ pub struct Method {
     pub path: &'static str,
     /// Clients that may call it.
     pub access: v1::Access,
+    /// The lowest role with which an operator may call it. Unspecified if `access` is not about operators.
+    pub role: v1::OperatorRole,
+    /// Rewrites a response for a viewer; `None` if viewers may not call it, or its responses have nothing to hide.
+    pub redact: Option<redaction::Redactor>,
     /// Whether each manager answers it from its own data.
     pub local: bool,
 }
