@@ -8,12 +8,21 @@ use warren_connections::client;
 use warren_pki::Role;
 
 use crate::{
+    clock::Timestamp,
     ids::{NodeId, OperatorId},
-    state::{Actor, State},
+    state::{Actor, Grant, Operator, State},
 };
 
 /// Id of callers at a manager's Unix socket. No operator has this id.
 pub(crate) const ROOT: &str = "root";
+
+/// Why a call of a former member is ended.
+pub(crate) const REMOVED: &str = "you were removed from this cluster";
+
+/// Explains why the token and the certificates of an expired operator are refused.
+pub(crate) fn expired(Operator { name, .. }: &Operator) -> String {
+    format!("the access of operator {name} has expired: ask an admin for a new token")
+}
 
 /// The caller of an API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +35,8 @@ pub(crate) struct Caller {
     pub name: String,
     /// The client's `IP:PORT`; any other text for callers at the socket.
     pub address: String,
+    /// The operator's permissions when the call began. It does not restrict other callers: their `role` does.
+    pub grant: Grant,
 }
 
 tokio::task_local! {
@@ -41,6 +52,7 @@ pub fn as_root<B>(mut request: Request<B>) -> Request<B> {
         id: root(),
         name: root(),
         address: String::new(),
+        grant: Grant::ADMIN,
     });
     request
 }
@@ -64,14 +76,41 @@ impl Caller {
 
     /// Returns the caller as the actor of a change.
     pub(crate) fn actor(&self) -> Actor {
-        let role = self.role.map_or("", Role::name).to_owned();
+        let role = match self.role {
+            Some(Role::Admin) => self.grant.role.to_string(),
+            role => role.map_or("", Role::name).to_owned(),
+        };
         Actor { id: self.name.clone(), role, address: self.address.clone() }
     }
 
     pub(crate) fn new(state: &State, role: Option<Role>, id: &str, address: String) -> Self {
         let operator = (role == Some(Role::Admin)).then(|| state.operator(&OperatorId::from(id))).flatten();
         let name = operator.map_or(id, |operator| &operator.name).to_owned();
-        Self { role, id: id.to_owned(), name, address }
+        let grant = operator.map_or(Grant::ADMIN, |operator| operator.grant.clone());
+        Self { role, id: id.to_owned(), name, address, grant }
+    }
+
+    /// Whether this is an operator with a certificate.
+    pub(crate) fn is_operator(&self) -> bool {
+        self.role == Some(Role::Admin) && !self.is_root()
+    }
+
+    /// Checks that an operator still has the permissions with which the call began. Returns when they expire.
+    ///
+    /// # Errors
+    ///
+    /// If the operator was removed, has expired, or has another grant.
+    pub(crate) fn check_grant(&self, state: &State, now: Timestamp) -> Result<Option<Timestamp>, Status> {
+        if !self.is_operator() {
+            return Ok(None);
+        }
+        let why = match state.operator(&OperatorId::from(self.id.as_str())) {
+            None => REMOVED.to_owned(),
+            Some(operator) if operator.has_expired(now) => expired(operator),
+            Some(operator) if operator.grant != self.grant => format!("your role was changed to {}", operator.grant),
+            Some(operator) => return Ok(operator.expires_at),
+        };
+        Err(Status::permission_denied(why))
     }
 
     /// Whether this is root at a manager's socket.

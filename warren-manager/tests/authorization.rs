@@ -1,5 +1,8 @@
 //! Tests access control by calling every served method as every kind of caller.
 
+mod roles;
+mod viewers;
+
 use std::{
     error::Error as _,
     path::Path,
@@ -51,20 +54,30 @@ fn authority(directory: &Path, cluster: &str) -> Authority {
 
 impl Manager {
     async fn start() -> Self {
-        Self::start_as(|_, _, _| ()).await
+        Self::start_as(SCHEMA, |_, _, _| ()).await
     }
 
     /// Starts a manager, after `before` has prepared its data directory.
-    async fn start_as(before: impl FnOnce(&Path, &Authority, &str)) -> Self {
+    async fn start_as(schema: u32, before: impl FnOnce(&Path, &Authority, &str)) -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let data_dir = directory.path().join("data");
         let founded = formation::init(&data_dir, "here").expect("founded");
         let authority = authority(&data_dir, &founded.cluster_id);
         before(&data_dir, &authority, &founded.cluster_id);
+        Self::serve(directory, founded.worker_token, authority, founded.cluster_id, schema).await
+    }
+
+    async fn serve(
+        directory: TempDir,
+        worker_token: Token,
+        authority: Authority,
+        cluster: String,
+        schema: u32,
+    ) -> Self {
         let address = format!("127.0.0.1:{}", free_port());
         let options = Options {
             hostname: "machine".to_owned(),
-            data_dir,
+            data_dir: directory.path().join("data"),
             listen_addr: address.parse().expect("an address"),
             advertise_addr: None,
             bootstrap: false,
@@ -74,7 +87,7 @@ impl Manager {
             snapshot_after: 1000,
             snapshot_after_bytes: 64 << 20,
             profile: warren_raft::Profile::Lan,
-            newest_schema: SCHEMA,
+            newest_schema: schema,
             liveness: liveness::HeartbeatOptions {
                 heartbeat: Duration::from_secs(1),
                 tolerated: 3,
@@ -95,7 +108,6 @@ impl Manager {
             outcome.expect("the manager starts");
         });
         serving.await.expect("the manager serves");
-        let (worker_token, cluster) = (founded.worker_token, founded.cluster_id);
         Self { directory, address, worker_token, authority, cluster, shutdown, task }
     }
 
@@ -137,6 +149,7 @@ impl Manager {
         let asked = v1::JoinClusterRequest {
             secret: token.secret(),
             certificate_request: request.pem().to_owned(),
+            schema: SCHEMA,
             taken: not.iter().map(|role| i32::from(*role)).collect(),
             ..Default::default()
         };
@@ -145,7 +158,7 @@ impl Manager {
     }
 
     async fn invite(&self, name: &str) -> Token {
-        let request = v1::CreateOperatorRequest { name: name.to_owned(), lifetime: None };
+        let request = v1::CreateOperatorRequest { name: name.to_owned(), ..Default::default() };
         let made = OperatorsClient::new(self.root()).create_operator(request).await.expect("invited").into_inner();
         assert_eq!(made.managers, [self.address.as_str()]);
         made.token.parse().expect("a token")
@@ -397,7 +410,7 @@ async fn an_operator_has_remote_access_until_removed() {
     let mut root = OperatorsClient::new(manager.root());
     for (name, code) in [("ada", Code::AlreadyExists), ("root", Code::InvalidArgument), ("a b", Code::InvalidArgument)]
     {
-        let again = v1::CreateOperatorRequest { name: name.to_owned(), lifetime: None };
+        let again = v1::CreateOperatorRequest { name: name.to_owned(), ..Default::default() };
         assert_eq!(root.create_operator(again).await.expect_err(name).code(), code, "{name}");
     }
 
@@ -405,6 +418,7 @@ async fn an_operator_has_remote_access_until_removed() {
     let brief = v1::CreateOperatorRequest {
         name: "eve".to_owned(),
         lifetime: Some(pbjson_types::Duration { seconds: 0, nanos: 1_000_000 }),
+        ..Default::default()
     };
     let _ = root.create_operator(brief.clone()).await.expect("invited");
     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -413,7 +427,7 @@ async fn an_operator_has_remote_access_until_removed() {
     // Her changes are recorded under her name.
     let channel = manager.dial(&ada);
     let mut operators = OperatorsClient::new(channel.clone());
-    let invited = v1::CreateOperatorRequest { name: "bob".to_owned(), lifetime: None };
+    let invited = v1::CreateOperatorRequest { name: "bob".to_owned(), ..Default::default() };
     let _ = operators.create_operator(invited).await.expect("she may");
     let follow = v1::StreamEventsRequest { follow: true, ..Default::default() };
     let mut events = EventsClient::new(channel.clone()).stream_events(follow).await.expect("she may").into_inner();
@@ -462,7 +476,7 @@ async fn an_operator_has_remote_access_until_removed() {
 #[tokio::test]
 async fn a_manager_replaces_its_expired_certificate() {
     let year = Duration::from_secs(365 * 24 * 3600);
-    let manager = Manager::start_as(|directory, authority, cluster| {
+    let manager = Manager::start_as(SCHEMA, |directory, authority, cluster| {
         let identity = Identity { cluster: cluster.to_owned(), role: Role::Manager, id: "1".to_owned() };
         let request = CertificateRequest::new().expect("a request");
         let then = SystemTime::now() - year;

@@ -4,6 +4,7 @@
 //! Any manager accepts any call. Calls that only the leader can answer are forwarded to it with the caller's identity,
 //! as raw bytes and as they arrive, streams included, so followers need not understand them.
 
+mod redaction;
 mod until;
 
 use std::{
@@ -30,12 +31,14 @@ use warren_proto::{Method, v1::Access};
 use warren_raft::Node;
 
 use crate::{
-    caller::{Caller, ROOT},
+    caller::{Caller, REMOVED, ROOT},
+    clock::{Environment as _, System},
     ids::{NodeId, OperatorId},
     peers::Peers,
-    state::State,
+    state::{OperatorRole, State},
     telemetry::leads,
 };
+use redaction::redacted;
 use until::until_over;
 
 /// Header with the original caller's identity, set when a manager forwards a call to another.
@@ -57,10 +60,32 @@ const ANONYMOUS_TIMEOUT: Duration = Duration::from_secs(20);
 /// Delay between a change of the state and the check whether open streams belong to removed members.
 const MEMBERS_CHECK_DELAY: Duration = Duration::from_secs(1);
 
-/// Methods with which a caller may remove itself. These calls end by themselves and are never cut off.
+/// Methods with which a caller may remove itself. These calls end by themselves and are never cut off: their
+/// handlers check the caller again.
 const REMOVALS: [&str; 2] = ["/warren.v1.Cluster/RemoveManager", "/warren.v1.Operators/DeleteOperator"];
 
-/// Whether a caller may call a method. Operators may call unknown methods, which then fail with `Unimplemented`.
+/// Checks that a caller may call a method.
+fn authorize(caller: &Caller, path: &str) -> Result<(), Status> {
+    if !may(caller, path) {
+        return Err(match caller.role {
+            None => Status::unauthenticated("this needs a client certificate of the cluster"),
+            Some(_) => Status::permission_denied(format!("the role {} may not call this", caller.actor().role)),
+        });
+    }
+    if caller.grant.is_admin() || path.starts_with("/grpc.") {
+        return Ok(());
+    }
+    let method = Method::of(path).ok_or_else(|| Status::unimplemented("this manager does not know the method"))?;
+    match OperatorRole::from_proto(method.role) {
+        Some(needed) if caller.grant.role < needed => {
+            let (own, name) = (caller.grant.role, path.rsplit('/').next().unwrap_or(path));
+            Err(Status::permission_denied(format!("the role {own} may not call {name}: it needs the role {needed}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Whether a method is for this kind of caller. Unknown methods are for operators, and fail with `Unimplemented`.
 fn may(caller: &Caller, path: &str) -> bool {
     let role = caller.role;
     let access = match path {
@@ -103,7 +128,7 @@ fn is_member(state: &State, role: Role, id: &str) -> bool {
         Role::Manager if state.cluster().is_none() => true,
         Role::Manager => id.parse().is_ok_and(|id| state.manager(id).is_some()),
         Role::Worker => state.is_admitted(&NodeId::from(id)),
-        Role::Admin => state.operator(&OperatorId::from(id)).is_some_and(|operator| operator.invitation.is_none()),
+        Role::Admin => state.operator(&OperatorId::from(id)).is_some_and(|operator| operator.invited_until().is_none()),
     }
 }
 
@@ -194,8 +219,8 @@ impl Front {
         Ok((Caller::new(&state, Some(identity.role), &identity.id, address), false))
     }
 
-    /// Resolves, with the status to send, when a call must be cut off: its caller was removed, or has exceeded a limit
-    /// for clients without a certificate. `None` for calls that are never cut off.
+    /// Resolves, with the status to send, when a call must be cut off: its caller was removed, has lost its grant, or
+    /// has exceeded a limit for clients without a certificate. `None` for calls that are never cut off.
     fn over(&self, caller: &Caller, extensions: &http::Extensions, path: &str) -> Option<BoxFuture<'static, Status>> {
         if path.starts_with("/warren.v1.Raft/") || caller.is_root() && extensions.get::<Peer>().is_none() {
             return None;
@@ -222,7 +247,32 @@ impl Front {
         let connected = extensions.get::<Peer>().and_then(|peer| peer.identity.as_ref());
         let connected = connected.map(|identity| (identity.role, identity.id.clone()));
         let own = caller.role.filter(|_| !caller.is_root()).map(|role| (role, caller.id.clone()));
-        Some(self.until_removed(connected.into_iter().chain(own).collect()))
+        let removed = self.until_removed(connected.into_iter().chain(own).collect());
+        if !caller.is_operator() {
+            return Some(removed);
+        }
+        let either = futures::future::select(removed, self.until_grant_ends(caller.clone()));
+        Some(Box::pin(async move { either.await.factor_first().0 }))
+    }
+
+    /// Resolves when an operator's grant changes or expires.
+    fn until_grant_ends(&self, caller: Caller) -> BoxFuture<'static, Status> {
+        let (state, mut members) = (self.state.clone(), self.members.clone());
+        Box::pin(async move {
+            loop {
+                members.mark_unchanged();
+                let now = System.now();
+                let checked = caller.check_grant(&state.borrow(), now);
+                let left = match checked {
+                    Ok(expiry) => expiry.map_or(Duration::MAX, |at| at.since(now)),
+                    Err(status) => return status,
+                };
+                tokio::select! {
+                    Ok(()) = members.changed() => {}
+                    () = tokio::time::sleep(left) => {}
+                }
+            }
+        })
     }
 
     /// Resolves when one of the callers is no longer a member. There are thousands of sessions, so they share one watch
@@ -234,7 +284,7 @@ impl Front {
                 members.mark_unchanged();
                 let is_in = |(role, id): &(Role, String)| is_member(&state.borrow(), *role, id);
                 if !callers.iter().all(is_in) {
-                    return Status::permission_denied("you were removed from this cluster");
+                    return Status::permission_denied(REMOVED);
                 }
                 if members.changed().await.is_err() {
                     // The manager is shutting down, which ends all calls.
@@ -344,13 +394,12 @@ where
                 Err(status) => return Ok(status.into_http()),
             };
             let path = request.uri().path();
-            if !may(&caller, path) {
-                let status = match caller.role {
-                    None => Status::unauthenticated("this needs a client certificate of the cluster"),
-                    Some(role) => Status::permission_denied(format!("the role {role} may not call this")),
-                };
+            let granted = caller.check_grant(&front.state.borrow(), System.now());
+            if let Err(status) = granted.and_then(|_| authorize(&caller, path)) {
                 return Ok(status.into_http());
             }
+            let redact =
+                Method::of(path).filter(|_| caller.grant.role == OperatorRole::Viewer).and_then(|it| it.redact);
             let (over, is_local) = (front.over(&caller, request.extensions(), path), is_local(path));
             let is_bulk = is_bulk(path);
             let answer = async {
@@ -358,7 +407,11 @@ where
                 Ok(match leader {
                     Ok(None) => {
                         request.extensions_mut().insert(caller.clone());
-                        caller.during(inner.call(request)).await?
+                        let response = caller.during(inner.call(request)).await?;
+                        match redact {
+                            Some(redact) => redacted(redact, response),
+                            None => response,
+                        }
                     }
                     // Two managers with each other as the leader would forward the call forever.
                     Ok(Some(_)) if passed_on => Status::unavailable("the leader has changed").into_http(),

@@ -157,6 +157,16 @@ impl cluster_server::Cluster for ClusterApi {
         Ok(Response::new(v1::GetClusterHealthResponse { checks }))
     }
 
+    async fn get_revision(
+        &self,
+        _request: Request<v1::GetRevisionRequest>,
+    ) -> Result<Response<v1::GetRevisionResponse>, Status> {
+        // Pages poll this, so it asks no other manager. A stale answer only delays their next read.
+        let state = self.0.store.view();
+        let leader = state.manager(self.0.store.raft().status().id).map(|manager| manager.hostname.clone());
+        Ok(Response::new(v1::GetRevisionResponse { revision: state.revision(), leader: leader.unwrap_or_default() }))
+    }
+
     async fn generate_join_token(
         &self,
         request: Request<v1::GenerateJoinTokenRequest>,
@@ -219,6 +229,7 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<v1::RemoveManagerRequest>,
     ) -> Result<Response<v1::RemoveManagerResponse>, Status> {
+        caller(&request)?.check_grant(&self.0.store.view(), self.0.environment.now())?;
         self.remove(request.into_inner().id).await?;
         Ok(Response::new(v1::RemoveManagerResponse {}))
     }

@@ -230,8 +230,23 @@ fn wire_timing(timing: Timing) -> v1::Timing {
 /// clients.
 const MAX_WORDS: usize = 1024;
 
+/// What precedes and follows the name of a program that cannot be started, in the errors of runc and crun.
+const PROGRAM_QUOTES: [(&str, &str); 2] = [("exec: \"", "\": "), ("executable file `", "` ")];
+
+/// Removes the arguments from a runtime's error about a program whose name is a whole command line. They may contain a
+/// password, and viewers read the error in statuses and events.
+fn without_arguments(words: String) -> String {
+    let shortened = PROGRAM_QUOTES.iter().find_map(|(open, close)| {
+        let (before, rest) = words.split_once(open)?;
+        let (program, _) = rest.split(close).next()?.split_once([' ', '=', '\\', '\t', '\n'])?;
+        Some(format!("{before}cannot execute \"{program} ...\": a command's first item must be only the program"))
+    });
+    shortened.unwrap_or(words)
+}
+
 /// Truncates an agent's message.
-fn beginning(mut words: String) -> String {
+fn beginning(words: String) -> String {
+    let mut words = without_arguments(words);
     if words.len() > MAX_WORDS {
         words.truncate(words.floor_char_boundary(MAX_WORDS));
         words.push('\u{2026}');
@@ -483,6 +498,20 @@ mod tests {
     use crate::messages::validate;
 
     /// Fuzzes the messages that agents, joining machines and operators send.
+    #[test]
+    fn errors_of_runtimes_quote_no_arguments() {
+        for error in [
+            r#"start: exec: "db --key 7": executable file not found in $PATH"#,
+            r#"start: exec: "db=7/8": stat db=7/8: no such file or directory"#,
+            "start: executable file `db --key 7` not found in $PATH",
+        ] {
+            let expected = r#"start: cannot execute "db ...": a command's first item must be only the program"#;
+            assert_eq!(beginning(error.to_owned()), expected);
+        }
+        let plain = r#"start: exec: "db": executable file not found in $PATH"#;
+        assert_eq!(beginning(plain.to_owned()), plain);
+    }
+
     #[test]
     fn arbitrary_input_is_parsed_or_rejected() {
         let status = v1::ContainerStatus {

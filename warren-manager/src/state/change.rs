@@ -7,7 +7,7 @@ use warren_spec::Stack;
 
 use super::{
     ADMITTED_HOSTNAMES, Availability, CERTIFICATES, Certification, Cluster, Container, DRAINING, Deployment,
-    DeploymentStage, Expected, INGRESSES, ImageChange, Ingress, JobChange, JoinToken, Manager, NODES_DOWN,
+    DeploymentStage, Expected, Grant, INGRESSES, ImageChange, Ingress, JobChange, JoinToken, Manager, NODES_DOWN,
     NewContainer, Node, OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase, SCHEMA_17, Sealed,
     SealedAuthority, Secret, Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume,
     schema_of,
@@ -93,6 +93,17 @@ pub enum Change {
         id: OperatorId,
         /// Hash of the invitation's secret.
         hash: String,
+    },
+    /// Changes what an operator may do. One that stops being an admin loses its tokens as by a removal.
+    UpdateOperator {
+        /// The operator.
+        id: OperatorId,
+        /// The permissions that the writer saw. Rejected if the operator has others.
+        from: Grant,
+        /// The new permissions.
+        to: Grant,
+        /// The new end of the operator's access; `None` leaves it unchanged.
+        expires_at: Option<Timestamp>,
     },
     /// Removes an operator, and revokes the join tokens and unused invitations that the operator created.
     DeleteOperator {
@@ -317,7 +328,6 @@ impl Change {
         // compile until its schema has been decided.
         const _: fn(Manager) = |Manager { id: _, hostname: _, created_at: _, voter: _ }| {};
         const _: fn(JoinToken) = |JoinToken { hash: _, role: _, created_at: _, expires_at: _ }| {};
-        const _: fn(Operator) = |Operator { id: _, name: _, created_at: _, invitation: _ }| {};
         const _: fn(Cluster) = |Cluster { id: _, created_at: _, network: _, authority: _, lock: _, rotation: _ }| {};
         const _: fn(Ingress) =
             |Ingress { id: _, version: _, stack: _, created_at: _, updated_at: _, spec: _, certification: _ }| {};
@@ -393,6 +403,8 @@ impl Change {
             Self::PutSecret { secret, expected: _ } => secret.since(),
             Self::CreateVolume(volume) => volume.since(),
             Self::TransferVolume { id: _, version: _, step: _ } => SCHEMA_17,
+            Self::CreateOperator(operator) => operator.since(),
+            Self::UpdateOperator { id: _, from: _, to: _, expires_at: _ } => SCHEMA_17,
             Self::PutNode(node) => node.since(),
             Self::Create(new) if new.beside.is_some() => DRAINING,
             Self::Observe { id: _, node: _, status } => status.since(),
@@ -409,7 +421,6 @@ impl Change {
             | Self::AdmitNode { id: _, hostname: _ }
             | Self::PutToken(_)
             | Self::RevokeTokens { role: TokenRole::Manager | TokenRole::Worker }
-            | Self::CreateOperator(_)
             | Self::AdmitOperator { id: _, hash: _ }
             | Self::DeleteOperator { id: _ }
             | Self::DeleteService { id: _, expected: _, ports_stay: _ }

@@ -35,10 +35,13 @@ impl State {
         self.operators().filter(move |operator| self.issuers.get(operator.id.as_str()) == Some(issuer))
     }
 
-    /// Records the issuer, if the event has one. Rejected if that operator was removed during the call.
+    /// Records the issuer, if the event has one. Rejected if that operator was removed or demoted during the call.
     pub(super) fn record_issuer(&mut self, event: &Event) -> Result<(), Rejection> {
         let Some(name) = issuer_name(event).filter(|_| self.schema() >= SCHEMA_17) else { return Ok(()) };
         let issuer = self.operator_named(name).ok_or_else(|| Rejection::NotFound(format!("operator {name:?}")))?;
+        if !issuer.grant.is_admin() {
+            return Err(Rejection::Conflict(format!("operator {name:?}")));
+        }
         self.issuers.insert(event.id.clone(), issuer.id.clone());
         self.prune_issuers();
         Ok(())
@@ -65,11 +68,20 @@ impl State {
         self.prune_issuers();
     }
 
-    /// Revokes the join tokens and unused invitations that an operator created. Returns their number.
+    /// Revokes the join tokens and usable invitations that an operator created. Returns their number.
     pub(super) fn revoke_issued_by(&mut self, issuer: &OperatorId) -> usize {
         let count = |state: &Self| state.tokens().count() + state.operators().count();
         let before = count(self);
-        let is_issued = |id: &str| self.issuers.get(id) == Some(issuer);
+        // An operator with a reusable token goes with its issuer, and may have issued tokens itself.
+        let (mut pending, mut revoked) = (vec![issuer.clone()], BTreeSet::new());
+        while let Some(id) = pending.pop() {
+            if revoked.insert(id.clone()) {
+                pending.extend(
+                    self.operators_invited_by(&id).filter(|it| it.has_reusable_token()).map(|it| it.id.clone()),
+                );
+            }
+        }
+        let is_issued = |id: &str| self.issuers.get(id).is_some_and(|issuer| revoked.contains(issuer));
         self.tokens.retain(|token| !is_issued(token_id(token)));
         self.operators.retain(|operator| operator.invitation.is_none() || !is_issued(operator.id.as_str()));
         self.prune_issuers();

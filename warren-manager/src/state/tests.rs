@@ -422,8 +422,20 @@ fn tokens_expire_or_are_revoked_by_role() {
 }
 
 fn invited(id: &str, name: &str) -> Operator {
-    let invitation = Invitation { hash: format!("hash of {id}"), expires_at: Timestamp(10) };
-    Operator { id: id.into(), name: name.to_owned(), created_at: Timestamp(1), invitation: Some(invitation) }
+    let invitation = Invitation { hash: format!("hash of {id}"), expires_at: Timestamp(10), is_reusable: false };
+    Operator {
+        id: id.into(),
+        name: name.to_owned(),
+        created_at: Timestamp(1),
+        invitation: Some(invitation),
+        grant: Grant::ADMIN,
+        expires_at: None,
+    }
+}
+
+fn demote_operator(id: &str) -> Change {
+    let to = Grant { role: OperatorRole::Viewer, ..Grant::ADMIN };
+    Change::UpdateOperator { id: id.into(), from: Grant::ADMIN, to, expires_at: None }
 }
 
 fn admit_operator(id: &str) -> Change {

@@ -134,6 +134,7 @@ impl State {
             Change::RevokeTokens { role } => self.revoke_tokens(*role),
             Change::CreateOperator(operator) => self.create_operator(operator)?,
             Change::AdmitOperator { id, hash } => self.admit_operator(id, hash)?,
+            Change::UpdateOperator { id, from, to, expires_at } => self.update_operator(id, from, to, *expires_at)?,
             Change::DeleteOperator { id } => self.delete_operator(id)?,
             Change::PutService { service, expected } => self.put_service(service, *expected)?,
             Change::DeleteService { id, expected, ports_stay } => self.delete_service(id, *expected, *ports_stay)?,

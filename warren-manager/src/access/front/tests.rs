@@ -12,14 +12,19 @@ use super::*;
 use crate::{
     clock::Timestamp,
     state::{
-        Change, Machine, Operator,
+        Change, Grant, Machine, Operator,
         tests::{apply, founded},
     },
 };
 
+fn admin(id: &str, name: &str) -> Operator {
+    let (id, name) = (id.into(), name.to_owned());
+    Operator { id, name, created_at: Timestamp(1), invitation: None, grant: Grant::ADMIN, expires_at: None }
+}
+
 fn with_operator() -> State {
     let mut state = founded();
-    let operator = Operator { id: "o".into(), name: "ada".to_owned(), created_at: Timestamp(1), invitation: None };
+    let operator = admin("o", "ada");
     apply(&mut state, [Change::CreateOperator(operator)]);
     state
 }
@@ -133,7 +138,7 @@ async fn a_removed_operator_is_disconnected() {
     let (front, follower, news) = front(directory.path(), state.clone()).await;
     let mut out = front.until_removed(vec![(Role::Admin, "o".to_owned())]);
     assert!(timeout(Duration::from_millis(50), &mut out).await.is_err(), "they are a member");
-    let other = Operator { id: "p".into(), name: "bob".to_owned(), created_at: Timestamp(1), invitation: None };
+    let other = admin("p", "bob");
     apply(&mut state, [Change::CreateOperator(other)]);
     news.send_replace(state.clone());
     assert!(timeout(MEMBERS_CHECK_DELAY * 2, &mut out).await.is_err(), "it is about somebody else");

@@ -60,7 +60,12 @@ impl ClusterApi {
         let new = Authority::generate(&cluster, signing::system_time(self.0.environment.now()))?;
         let key = self.0.vault.seal_authority(&cluster, &new.key_pem())?;
         let new = SealedAuthority { certificate: new.certificate_pem().to_owned(), key };
-        Ok(self.change(vec![Change::BeginRotation(new)]).await?)
+        // The rotation would wait for expired operators, which cannot confirm anything.
+        let now = self.0.environment.now();
+        let expired = state.operators().filter(|operator| operator.invitation.is_none() && operator.has_expired(now));
+        let mut changes: Vec<_> = expired.map(|operator| Change::DeleteOperator { id: operator.id.clone() }).collect();
+        changes.push(Change::BeginRotation(new));
+        Ok(self.change(changes).await?)
     }
 
     pub(super) async fn confirm(&self, caller: &Caller, request: v1::ConfirmAuthoritiesRequest) -> Result<(), Error> {

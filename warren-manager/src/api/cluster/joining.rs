@@ -7,6 +7,7 @@ use super::{ClusterApi, shown};
 use crate::{
     access::signing::{self, Invited, Signed},
     api::{Error, nodes},
+    caller,
     ids::NodeId,
     messages::validate::{self, Invalid},
     state::{ADMITTED_HOSTNAMES, Change, JoinToken, Manager, OLDEST_WRITTEN_SCHEMA, TokenRole},
@@ -67,7 +68,7 @@ impl ClusterApi {
                     let id = state.next_manager();
                     let manager = Manager { id, hostname: request.hostname.clone(), created_at: now, voter: true };
                     let admitted = (Role::Manager, id.to_string());
-                    (v1::Role::Manager, Change::AdmitManager(manager), admitted)
+                    (v1::Role::Manager, Some(Change::AdmitManager(manager)), admitted)
                 }
                 Some(_) => {
                     let own = NodeId::from(request.node_id.as_str());
@@ -76,12 +77,14 @@ impl ClusterApi {
                     let admitted = (Role::Worker, id.to_string());
                     let knows = state.schema() >= ADMITTED_HOSTNAMES;
                     let hostname = if knows { request.hostname.clone() } else { String::new() };
-                    (v1::Role::Worker, Change::AdmitNode { id, hostname }, admitted)
+                    (v1::Role::Worker, Some(Change::AdmitNode { id, hostname }), admitted)
                 }
                 None => {
-                    let id = state.invited(&hash, now).ok_or_else(refused)?.id.clone();
+                    let operator = state.invited(&hash, now).ok_or_else(refused)?;
+                    let id = operator.id.clone();
                     let admitted = (Role::Admin, id.to_string());
-                    (v1::Role::Admin, Change::AdmitOperator { id, hash: hash.clone() }, admitted)
+                    let used_up = Change::AdmitOperator { id, hash: hash.clone() };
+                    (v1::Role::Admin, (!operator.has_reusable_token()).then_some(used_up), admitted)
                 }
             };
             if request.taken().any(|taken| taken == role) {
@@ -91,6 +94,7 @@ impl ClusterApi {
             if role == v1::Role::Manager && reads < state.schema() {
                 return Err(too_old("this manager", reads, state.schema()));
             }
+            let Some(change) = change else { return Ok(admitted) };
             match self.change(vec![change]).await {
                 Err(store::Error::Rejected(crate::state::Rejection::Conflict(_))) => {}
                 other => return other.map(|()| admitted).map_err(Error::from),
@@ -102,11 +106,11 @@ impl ClusterApi {
     pub(super) async fn join(&self, request: v1::JoinClusterRequest) -> Result<v1::JoinClusterResponse, Error> {
         // Requests without a valid token are rejected before they cause any work.
         let state = self.0.store.read().await?;
-        let known = Token::read_secret(&request.secret).map(|secret| secret.hash());
-        if !known
-            .is_ok_and(|hash| state.token(&hash).is_some() || state.invited(&hash, self.0.environment.now()).is_some())
-        {
-            return Err(refused());
+        let hash = Token::read_secret(&request.secret).map_err(|_| refused())?.hash();
+        let now = self.0.environment.now();
+        if state.token(&hash).is_none() && state.invited(&hash, now).is_none() {
+            let expired = state.operator_with_token(&hash).filter(|operator| operator.has_expired(now));
+            return Err(expired.map_or_else(refused, |operator| Error::Refused(caller::expired(operator))));
         }
         check_hostname(&request.hostname)?;
         // An invalid certificate request must not lead to an admission.

@@ -237,6 +237,7 @@ fn cluster_change() -> impl Strategy<Value = Change> {
         }),
         operator_id.clone().prop_map(|id| Change::CreateOperator(invited(&id, &format!("name of {id}")))),
         operator_id.clone().prop_map(|id| admit_operator(&id)),
+        operator_id.clone().prop_map(|id| demote_operator(&id)),
         operator_id.prop_map(|id| Change::DeleteOperator { id: id.as_str().into() }),
     ]
 }
@@ -391,6 +392,7 @@ fn kind_of(change: &Change) -> usize {
         Change::CreateEarlier { .. } => 49,
         Change::MoveDeployment { .. } => 50,
         Change::During(..) => 51,
+        Change::UpdateOperator { .. } => 53,
     }
 }
 
@@ -408,7 +410,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..53).collect());
+    assert_eq!(kinds, (0..54).collect());
 }
 
 proptest! {

@@ -64,3 +64,23 @@ fn an_operator_who_was_removed_during_the_call_issues_nothing() {
         assert_eq!(apply_as(&mut state, "ada", vec![change]), Err(Rejection::NotFound("operator \"ada\"".to_owned())));
     }
 }
+
+#[test]
+fn a_demotion_revokes_reusable_tokens_and_what_was_issued_with_them() {
+    let mut state = founded();
+    apply(&mut state, [Change::RaiseSchema(SCHEMA)]);
+    let mut ci = invited("ci", "ci");
+    ci.invitation.as_mut().expect("invited").is_reusable = true;
+    for (actor, changes) in [
+        ("root", vec![invite("ada"), admit_operator("ada")]),
+        ("ada", vec![Change::CreateOperator(ci)]),
+        ("ci", vec![token("m", TokenRole::Manager), invite("bob")]),
+        ("root", vec![demote_operator("ada")]),
+    ] {
+        apply_as(&mut state, actor, changes).expect("accepted");
+    }
+    assert_eq!((state.tokens().count(), state.operators().count()), (0, 1));
+    let conflict = Err(Rejection::Conflict("operator \"ada\"".to_owned()));
+    assert_eq!(apply_as(&mut state, "ada", vec![invite("eve")]), conflict, "a call that began before");
+    assert_eq!(apply_as(&mut state, "root", vec![demote_operator("ada")]), conflict, "an update of an outdated grant");
+}
