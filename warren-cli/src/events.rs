@@ -116,7 +116,7 @@ fn line(event: &v1::Event) {
         Some(v1::Actor { id, role, address }) => {
             let who = match (role.as_str(), id.as_str()) {
                 ("", _) => "a new member".to_owned(),
-                ("admin", id) => id.to_owned(),
+                ("admin" | "deployer" | "viewer", id) => id.to_owned(),
                 (role, id) => format!("{role} {}", output::short(id)),
             };
             if address.is_empty() { format!("by {who}") } else { format!("by {who} at {address}") }

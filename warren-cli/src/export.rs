@@ -4,7 +4,7 @@ use std::io;
 
 use clap::Args;
 use warren_manifest::{Object, to_yaml};
-use warren_proto::v1;
+use warren_proto::{redaction::HIDDEN, v1};
 
 use crate::{client::ClientArguments, error::Error, objects, output, stack::StackArgument};
 
@@ -33,6 +33,9 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     objects.clone().for_each(warn_of_earlier_values);
     // All or nothing: `apply --prune` of a part would remove the rest.
     let documents: Vec<_> = objects.map(to_yaml).collect::<Result<_, _>>().map_err(io::Error::other)?;
+    if documents.iter().any(|document| document.contains(HIDDEN)) {
+        output::warn(&format!("a viewer gets {HIDDEN} in place of some values: do not apply these manifests"));
+    }
     // Further line breaks at the end belong to a value.
     if let Some(text) = documents.join("---\n").strip_suffix('\n') {
         output::document(text);
