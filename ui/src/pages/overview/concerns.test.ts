@@ -27,11 +27,18 @@ test("the worst comes first, and a thousand services are one group", () => {
   const snapshot = {
     services: Array.from({ length: 1000 }, () => short),
     nodes: [create(NodeSchema, { conditions: [{}] }), create(NodeSchema, { status: NodeStatus.DOWN })],
+    findings: [
+      create(ServiceFindingsSchema, {
+        stack: "shop",
+        name: "web",
+        findings: [{ kind: FindingKind.REQUEST_FAILURES, share: 1 }],
+      }),
+    ],
     certificates: [create(TLSCertificateSchema, { notAfter: {}, problems: ["it has expired"] })],
   };
   assert.deepEqual(
     concernsOf(snapshot, 1).map(({ tone, kind, concerns }) => `${tone}: ${concerns.length} ${kind}`),
-    ["bad: 1 nodes", "bad: 1 certificates", "warn: 1 nodes", "warn: 1000 services"],
+    ["bad: 1 nodes", "bad: 1 findings", "bad: 1 certificates", "warn: 1 nodes", "warn: 1000 services"],
   );
 });
 
@@ -54,7 +61,7 @@ test("a crashing service stays in the list until it is stable", () => {
   assert.deepEqual(lines({ services: [short], containers: retried(ContainerState.STARTING) }), crashed);
   const running = { services: [healthy], containers: retried(ContainerState.RUNNING) };
   assert.deepEqual(lines(running), ["not stable yet | shop/web | web-1 restarted after 1 failure"]);
-  assert.deepEqual(lines(running, 1030), []);
+  assert.deepEqual(lines(running, 1060), []);
 });
 
 test("a rollback is listed for a day, and an ordinary deployment is not", () => {
@@ -82,4 +89,13 @@ test("a job has failed until a later run ends otherwise", () => {
     lines({ jobs: [create(JobSchema, { spec: { name: "report" }, runs: [failed, { state }] })] });
   assert.deepEqual(then(JobRunState.RUNNING), ["job failed | report | run 1: exited with code 2"]);
   assert.deepEqual(then(JobRunState.SUCCEEDED), []);
+});
+
+test("a replacement that finds no node is listed although the old container serves", () => {
+  const status = { state: ContainerState.PENDING, message: "no suitable node", changedAt: { seconds: 999n } };
+  const snapshot = { services: [healthy], containers: [create(ContainerSchema, { ...REPLICA, status })] };
+  assert.deepEqual(lines(snapshot), []);
+  assert.deepEqual(lines(snapshot, 1030), [
+    "rollout stuck | shop/web | old containers still serve; web-1: no suitable node",
+  ]);
 });

@@ -31,8 +31,10 @@ import {
 } from "../../status";
 import { newestFirst, withoutReplaced, workloadPath } from "../workloads";
 
-/** As in the managers' health check: how long the replacement of a failed container must run to count as stable. */
-const STABLE_AFTER_SECONDS = 30;
+/** How long the replacement of a failed container must serve. It outlasts the 30 s of the managers' health check. */
+const STABLE_AFTER_SECONDS = 60;
+/** As in that check: how long a new container may wait for a node. */
+const STUCK_AFTER_SECONDS = 30;
 
 /** What is known of the cluster. Each part may be missing. */
 export interface Snapshot {
@@ -110,8 +112,12 @@ function aboutService(service: Service): Pick<Concern, "subject" | "href"> {
 function ofService(service: Service, containers: Container[], nowMs: number): Concern[] {
   const about = aboutService(service);
   if (lacksReplicas(service)) {
-    const detail = [`${replicaCount(service)} ready`, whyShort(service, containers)].filter(Boolean).join("; ");
+    const detail = [`${replicaCount(service)} ready`, obstacle(service, containers)].filter(Boolean).join("; ");
     return [{ ...about, ...serviceState(service), detail }];
+  }
+  if (withoutReplaced(containers).some((it) => isStuck(it, service, nowMs))) {
+    const detail = `old containers still serve; ${obstacle(service, containers)}`;
+    return [{ ...about, label: "rollout stuck", tone: "warn", detail }];
   }
   // Between two crashes, a service has all its replicas.
   const restarted = containers.find((it) => isUnstable(it, nowMs));
@@ -123,13 +129,20 @@ function ofService(service: Service, containers: Container[], nowMs: number): Co
   return [{ ...about, label: "different images", tone: "warn", detail: "runs different images under one name" }];
 }
 
-function isUnstable(container: Container, nowMs: number): boolean {
-  if (container.failures === 0 || hasEnded(container)) return false;
-  const startedAt = container.status?.startedAt;
-  return !startedAt || nowMs / 1000 - seconds(startedAt) < STABLE_AFTER_SECONDS;
+function isStuck({ status, revision }: Container, { deployment }: Service, nowMs: number): boolean {
+  if (!status?.changedAt) return false;
+  if (status.state === ContainerState.PENDING) return nowMs / 1000 - seconds(status.changedAt) > STUCK_AFTER_SECONDS;
+  return status.state >= ContainerState.FAILED && revision === deployment?.toRevision && !deployment.endedAt;
 }
 
-function whyShort(service: Service, containers: Container[]): string {
+function isUnstable(container: Container, nowMs: number): boolean {
+  if (container.failures === 0 || hasEnded(container)) return false;
+  const since = container.status?.readiness?.since ?? container.status?.startedAt;
+  return !since || nowMs / 1000 - seconds(since) < STABLE_AFTER_SECONDS;
+}
+
+/** Says why the container that is doing worst does not serve. */
+function obstacle(service: Service, containers: Container[]): string {
   const wanted = withoutReplaced(containers).filter((it) => it.desiredState === ContainerState.RUNNING);
   const [worst] = worstFirst(
     wanted.filter((it) => containerState(it).tone !== "ok"),
@@ -159,11 +172,15 @@ function ofFindings({ findings = [], services, jobs }: Snapshot): Concern[] {
   const known = services && new Set([...services, ...(jobs ?? [])].map((it) => qualified(it.stack, nameOf(it))));
   return findings.flatMap(({ stack, name, findings }): Concern[] => {
     const subject = qualified(stack, name);
-    const [worst, ...others] = findings.filter((it) => !it.overFor);
+    const ongoing = findings.filter((it) => !it.overFor);
+    const [worst, ...others] = ongoing;
     if (!worst || known?.has(subject) === false) return [];
     const label = word(FindingKind, worst.kind).replace(/\b(cpu|dns|oom)\b/, (it) => it.toUpperCase());
     const detail = worst.message + (others.length > 0 ? `; and ${count(others.length, "more finding")}` : "");
-    return [{ subject, href: workloadPath(jobs, stack, name), label, tone: "warn", detail }];
+    const failsMostRequests = ongoing.some((it) => it.kind === FindingKind.REQUEST_FAILURES && it.share > 0.5);
+    return [
+      { subject, href: workloadPath(jobs, stack, name), label, tone: failsMostRequests ? "bad" : "warn", detail },
+    ];
   });
 }
 
