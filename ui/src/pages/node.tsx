@@ -68,7 +68,7 @@ export function NodePage({ id }: { id: string }): VNode {
 function useStats({ id, status }: Node): Map<string, Usage> {
   const [[before, now], setReports] = useState<(StreamStatsResponse | undefined)[]>([]);
   const error = useStream(
-    (options) => api.stats.streamStats({ node: id, interval: { seconds: 2n }, ...ALL_STACKS }, options),
+    (options) => api.stats.streamStats({ node: id, ...ALL_STACKS }, options),
     (report) => setReports(([, last]) => [last, report]),
     [id, status],
   );
@@ -133,7 +133,7 @@ function NodeCharts({ id }: { id: string }): VNode {
   return (
     <>
       <div class="row">
-        <h2>Use by containers</h2>
+        <h2>History</h2>
         <div class="end">
           <WindowPicker />
         </div>

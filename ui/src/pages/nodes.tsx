@@ -37,13 +37,13 @@ export function NodesPage(): VNode {
     { title: "Address", cell: (it) => <code>{it.description?.address || UNKNOWN}</code>, minor: true },
     { title: "Agent", cell: (it) => it.description?.agentVersion || UNKNOWN, minor: true },
     {
-      title: "CPU of containers",
+      title: "CPU",
       cell: (it) => <CpuMeter node={it} used={byId.get(it.id)?.cpuCores} />,
       sort: (it) => byId.get(it.id)?.cpuCores ?? -1,
       minor: true,
     },
     {
-      title: "Memory of containers",
+      title: "Memory",
       cell: (it) => <MemoryMeter node={it} used={byId.get(it.id)?.memoryBytes} />,
       sort: (it) => byId.get(it.id)?.memoryBytes ?? -1,
       minor: true,

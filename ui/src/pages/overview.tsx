@@ -32,10 +32,7 @@ export function OverviewPage(): VNode {
     <Page title="Overview">
       <Attention nodes={nodes} services={services} containers={containers} jobs={jobs} />
       <KeyFigures nodes={nodes.data} services={services.data} usage={totalUsage(usage.data?.services)} />
-      <div class="row">
-        <h2>Nodes</h2>
-        <span class="muted small">and what their containers use</span>
-      </div>
+      <h2>Nodes</h2>
       <Loaded query={nodes}>
         {(data) => <NodeCards nodes={data} usage={usage.data?.nodes} containers={containers.data} jobs={jobs.data} />}
       </Loaded>
@@ -71,8 +68,11 @@ function KeyFigures({ nodes, services, usage }: { nodes?: Node[]; services?: Ser
         ["Replicas ready", tally(services, (it) => it.status?.ready, wanted)],
         ["Requests", rate(usage.requestRate)],
         ["Errors", percent(usage.requestFailureShare)],
-        ["CPU", usage.cpuCores === undefined ? UNKNOWN : [percent(usage.cpuCores), <small> of a core</small>]],
-        ["Memory", bytes(usage.memoryBytes)],
+        [
+          "CPU of containers",
+          usage.cpuCores === undefined ? UNKNOWN : [percent(usage.cpuCores), <small> of a core</small>],
+        ],
+        ["Memory of containers", bytes(usage.memoryBytes)],
       ]}
     />
   );
@@ -83,7 +83,7 @@ function ClusterCharts(): VNode {
   return (
     <>
       <div class="row">
-        <h2>Traffic and use</h2>
+        <h2>All services</h2>
         <div class="end">
           <WindowPicker />
         </div>

@@ -16,7 +16,8 @@ interface MeterProps {
 
 export function CpuMeter({ node, used, label }: MeterProps): VNode {
   const total = Number(node.description?.resources?.cpuMillis ?? 0) / 1000;
-  const share = (used ?? NaN) / total;
+  // Reports that arrive unevenly can put a busy node just above all its cores.
+  const share = Math.min(used ?? NaN, total) / total;
   return <Meter label={label} share={share} text={`${percent(share)} of ${count(total, "core")}`} />;
 }
 
