@@ -116,7 +116,7 @@ function Progress({
   deployment: { weight, startedAt, endedAt, deadline },
 }: DeploymentProps): VNode {
   const facts: [string, ComponentChildren][] = [
-    ["Traffic to the new", !endedAt && (weight === undefined ? "equal per container" : `${weight} %`)],
+    ["Share of traffic", !endedAt && (weight === undefined ? "equal per container" : `${weight} %`)],
     ["Up to date", status && `${status.updated} of ${status.desired}`],
     ["Started", <Ago at={startedAt} />],
     ["Ended", endedAt && <Ago at={endedAt} />],

@@ -5,6 +5,8 @@ import { Status } from "../../components/states";
 import { ago, seconds } from "../../format";
 import "./findings.css";
 
+const GAPS_NAMED = 10;
+
 interface FindingListProps {
   findings: readonly Finding[];
   gaps?: readonly MeasurementGap[];
@@ -13,8 +15,6 @@ interface FindingListProps {
 /** Lists what the measurements show, and then which of them are missing. */
 export function FindingList({ findings, gaps = [] }: FindingListProps): VNode | null {
   if (findings.length + gaps.length === 0) return null;
-  const nodesByCause = new Map<string, string[]>();
-  for (const { message, hostname } of gaps) nodesByCause.set(message, [...(nodesByCause.get(message) ?? []), hostname]);
   return (
     <ul class="findings">
       {findings.map(({ message, overFor }, i) => (
@@ -27,13 +27,22 @@ export function FindingList({ findings, gaps = [] }: FindingListProps): VNode | 
           </Status>
         </li>
       ))}
-      {[...nodesByCause].map(([cause, nodes]) => (
-        <li key={cause} class="muted">
-          <Status tone="idle">
-            Measurements of {nodes.join(", ")} are missing: {cause}
-          </Status>
+      {gaps.length > 0 && (
+        <li class="muted">
+          <Status tone="idle">Measurements are incomplete: {describeGaps(gaps)}.</Status>
         </li>
-      ))}
+      )}
     </ul>
   );
+}
+
+/** The message about a node that has answered continues its name, like "runs without the kernel probes". */
+function describeGaps(gaps: readonly MeasurementGap[]): string {
+  const named = gaps
+    .slice(0, GAPS_NAMED)
+    .map(({ hostname, message, window }) =>
+      window ? `${hostname} ${message}` : `${hostname} has sent none (${message})`,
+    );
+  if (gaps.length > named.length) named.push(`and ${gaps.length - named.length} more`);
+  return named.join("; ");
 }

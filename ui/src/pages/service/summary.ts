@@ -24,7 +24,8 @@ export function remarks(service: Service): string[] {
   const { desired = 0, ready = 0, updated = 0, mixedImages } = service.status ?? {};
   const found = [];
   if (service.unmetDependency || desired === 0) found.push(whyNoContainers(service));
-  if (updated < ready) {
+  const isDeploying = service.deployment && !service.deployment.endedAt;
+  if (updated < ready && !isDeploying) {
     found.push(
       `An earlier revision than ${service.revision} still runs in ${ready - updated} of ${count(desired, "replica")}.`,
     );
