@@ -6,7 +6,7 @@ import { useEffect, useId } from "preact/hooks";
 import { Store, useStore } from "../store";
 import "./chart.css";
 import type { HistoryQuery } from "./history";
-import { INSET, Plot, type Drawing } from "./plot";
+import { INSET, Plot, type Drawing, type Line } from "./plot";
 import { clock, contains, middle, type Span, type Timeline } from "./timeline";
 
 /** The time that the user points at. */
@@ -15,8 +15,7 @@ const cursor = new Store<number | undefined>(undefined);
 export interface Reading {
   label: string;
   value: string;
-  /** That of its line. */
-  color?: string;
+  line?: Line;
 }
 
 export interface ChartContent {
@@ -38,7 +37,7 @@ export interface PanelProps {
 export interface ChartProps extends PanelProps {
   title: string;
   /** What is measured. */
-  hint: string;
+  hint?: string;
   /** Shown if nothing was measured in the window, with the command that would change that. */
   empty: string;
   command?: string;
@@ -117,9 +116,9 @@ function Body({ title, timeline, drawing, columns, read, description }: ChartCon
   return (
     <>
       <div class="chart-readout">
-        {readings.map(({ label, value, color }) => (
+        {readings.map(({ label, value, line }) => (
           <span key={label}>
-            {color && <i style={{ background: `var(${color})` }} />}
+            {line && <i style={{ borderTop: `2px ${line.stroke ?? "solid"} var(${line.color})` }} />}
             <strong>{value}</strong> {label}
           </span>
         ))}

@@ -6,13 +6,13 @@ import { Notice } from "../components/states";
 import { bytes, count, duration, percent, rate } from "../format";
 import type { PanelProps } from "./chart";
 import { Heatmap } from "./heatmap";
-import { peak, shares } from "./series";
+import { peak, shares, whereKnown } from "./series";
 import { TimeChart } from "./time-chart";
 import { timelineOf } from "./timeline";
 
 const MAX_GAPS = 3;
 const NO_REQUESTS = { empty: "No requests through an ingress in this window", command: "warren apply -f ingress.yaml" };
-const NO_CONTAINERS = { empty: "No containers measured in this window", command: "warren apply -f FILE" };
+const NO_CONTAINERS = { empty: "Nothing was measured in this window", command: "warren apply -f FILE" };
 
 /** Arranges charts, and explains once what is missing from them. */
 export function Charts({ history, children }: PanelProps & { children: ComponentChildren }): VNode {
@@ -40,7 +40,6 @@ export function CpuPanel({ history }: PanelProps): VNode {
     <TimeChart
       history={history}
       title="CPU"
-      hint="of all containers"
       lines={({ cpuCores }) => [{ label: "of a core", color: "--series-1", values: cpuCores }]}
       format={percent}
       floor={0.01}
@@ -54,8 +53,7 @@ export function MemoryPanel({ history }: PanelProps): VNode {
     <TimeChart
       history={history}
       title="Memory"
-      hint="of all containers"
-      lines={({ memoryBytes }) => [{ label: "working set", color: "--series-2", values: memoryBytes }]}
+      lines={({ memoryBytes }) => [{ label: "in use", color: "--series-2", values: memoryBytes }]}
       format={bytes}
       floor={2 ** 20}
       binary
@@ -91,8 +89,13 @@ export function ErrorsPanel({ history }: PanelProps): VNode {
       hint="share that failed"
       lines={(data) => [
         { label: "requests", color: "--bad", values: shares(data.requestFailureRate, data.requestRate) },
-        { label: "connects", color: "--series-1", values: shares(data.connectFailureRate, data.connectRate) },
-        { label: "DNS", color: "--series-2", values: shares(data.dnsFailureRate, data.dnsQueryRate) },
+        {
+          label: "connects",
+          stroke: "dashed",
+          color: "--series-1",
+          values: shares(data.connectFailureRate, data.connectRate),
+        },
+        { label: "DNS", stroke: "dotted", color: "--series-2", values: shares(data.dnsFailureRate, data.dnsQueryRate) },
       ]}
       format={percent}
       floor={0.01}
@@ -101,15 +104,16 @@ export function ErrorsPanel({ history }: PanelProps): VNode {
   );
 }
 
+/** A step whose rate is still unknown has only its first few requests, and its p99 would dip. */
 export function LatencyPanel({ history }: PanelProps): VNode {
   return (
     <TimeChart
       history={history}
       title="Latency"
       hint="of requests"
-      lines={({ requestTimes }) => [
-        { label: "p50", color: "--series-2", values: requestTimes?.p50 ?? [] },
-        { label: "p99", color: "--series-1", values: requestTimes?.p99 ?? [] },
+      lines={({ requestTimes, requestRate }) => [
+        { label: "p50", color: "--series-2", values: whereKnown(requestTimes?.p50 ?? [], requestRate) },
+        { label: "p99", color: "--series-1", values: whereKnown(requestTimes?.p99 ?? [], requestRate) },
       ]}
       format={duration}
       {...NO_REQUESTS}

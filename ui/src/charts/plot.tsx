@@ -10,12 +10,16 @@ import { clock, divide, middle, type Timeline } from "./timeline";
 import { useWidth } from "./width";
 
 /** Room for the axes in pixels. It is fixed, so that the times of charts line up. */
-export const INSET = { top: 8, right: 4, bottom: 22, left: 52 };
+export const INSET = { top: 8, right: 4, bottom: 22, left: 56 };
+
+const DASHES = { solid: [], dashed: [5, 3], dotted: [1.5, 2] };
 
 export interface Line {
   label: string;
   /** A custom property, like `--series-1`. */
   color: string;
+  /** Tells lines that cross apart without their colours. */
+  stroke?: keyof typeof DASHES;
   /** One for each step. */
   values: readonly number[];
 }
@@ -76,8 +80,10 @@ function options(props: () => PlotProps): Omit<uPlot.Options, "width" | "height"
     ],
     series: [
       {},
-      ...props().lines.map(({ color }, index): uPlot.Series => ({
+      ...props().lines.map(({ color, stroke = "solid" }, index): uPlot.Series => ({
         width: 1.5,
+        pxAlign: false,
+        dash: DASHES[stroke].map((length) => length * uPlot.pxRatio),
         stroke: () => token(color),
         fill: (plot) => fade(plot, token(color)),
         points: {

@@ -25,6 +25,11 @@ export function shares(parts: readonly number[], wholes: readonly number[]): num
   return wholes.map((whole, index) => (parts[index] ?? NaN) / whole);
 }
 
+/** Keeps the values of the steps in which `others` is known. */
+export function whereKnown(values: readonly number[], others: readonly number[]): number[] {
+  return values.map((value, index) => (Number.isFinite(others[index]) ? value : NaN));
+}
+
 /** Returns at most five round values from zero to `top` or beyond; `binary` for bytes. */
 export function roundTicks(top: number, binary = false): number[] {
   const least = (top || 1) / 4;

@@ -30,10 +30,10 @@ function contentOf(history: GetHistoryResponse, props: TimeChartProps): ChartCon
     drawing: { lines, ticks, range: [0, peak(ticks)], tickLabel: (tick) => (tick === 0 ? "0" : format(tick)) },
     columns: divide(timeline, timeline.step),
     read: (step) =>
-      lines.map(({ label, color, values }) => ({
-        label,
-        color,
-        value: format(step === undefined ? latest(values) : values[step]),
+      lines.map((line) => ({
+        line,
+        label: line.label,
+        value: format(step === undefined ? latest(line.values) : line.values[step]),
       })),
     description: lines.map(describe).join(" "),
   };

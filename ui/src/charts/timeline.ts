@@ -27,17 +27,16 @@ export function clock(time: number): string {
 function explain(gap: HistoryGap): Gap {
   const [from, to] = [gap.from ? seconds(gap.from) : 0, gap.to ? seconds(gap.to) : 0];
   const because = (label: string, sentence: string) => ({ from, to, label, sentence });
-  const period = `from ${clock(from)} to ${clock(to)}`;
   switch (gap.cause) {
     case HistoryGapCause.CLUSTER_CREATED:
       return because("no data", `The cluster was created at ${clock(to)}.`);
     case HistoryGapCause.LEADER_CHANGED:
       return because(
         "no data",
-        `No data ${period}, when ${gap.hostname || "this manager"} became the leader: only the leader keeps the history.`,
+        `No data before ${clock(to)}, when ${gap.hostname || "this manager"} became the leader: only the leader keeps the history.`,
       );
     default:
-      return because("incomplete", `Incomplete ${period}: ${gap.message}.`);
+      return because("incomplete", `Incomplete from ${clock(from)} to ${clock(to)}: ${gap.message}.`);
   }
 }
 

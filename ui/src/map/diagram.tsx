@@ -6,24 +6,24 @@ import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 
 import { useWidth } from "../charts/width";
 import { Status } from "../components/states";
-import { count } from "../format";
 import { ends, failures, traffic, type Edge, type Vertex } from "./graph";
-import { arrange, ARROW, linkKey, VERTEX, type Size } from "./layout";
+import { arrange, ARROW, linkKey, NARROW, WIDE, type Size } from "./layout";
 
 /** Below this width in pixels, traffic flows downwards. */
-const NARROW = 640;
-const MARGIN = 18;
+const MIN_WIDE = 640;
+const MARGIN = 16;
 /** Text must stay legible: a map that is still too wide scrolls. */
-const MIN_SCALE = 0.8;
+const MIN_SCALE = 0.75;
 
 const sized = ({ width, height }: Size, scale = 1) => ({ width: `${width * scale}px`, height: `${height * scale}px` });
 const placed = ({ x, y }: Point) => ({ left: `${x}px`, top: `${y}px` });
 
-export function VertexBox({ vertex: { name, detail, href, tone, replicas, findings } }: { vertex: Vertex }): VNode {
+export function VertexBox({ vertex, size = WIDE.vertex }: { vertex: Vertex; size?: Size }): VNode {
+  const { name, detail, href, tone, replicas, findings } = vertex;
   return (
     <a
       class={`map-vertex ${tone ?? "map-peer"}`}
-      style={sized(VERTEX)}
+      style={sized(size)}
       href={href}
       data-name={name}
       title={[`${name}: ${detail}`, ...findings].join("\n")}
@@ -38,7 +38,11 @@ export function VertexBox({ vertex: { name, detail, href, tone, replicas, findin
       ) : (
         <span class="truncate">{detail}</span>
       )}
-      {findings.length > 0 && <span class="badge warn">{count(findings.length, "finding")}</span>}
+      {findings.length > 0 && (
+        <span class="badge warn">
+          {findings.length} <span class="minor">{findings.length === 1 ? "finding" : "findings"}</span>
+        </span>
+      )}
     </a>
   );
 }
@@ -47,14 +51,15 @@ export function VertexBox({ vertex: { name, detail, href, tone, replicas, findin
 export function Diagram({ edges }: { edges: Edge[] }): VNode {
   const frame = useRef<HTMLDivElement>(null);
   const width = useWidth(frame);
-  const vertical = (width || innerWidth) < NARROW;
+  const shape = (width || innerWidth) < MIN_WIDE ? NARROW : WIDE;
   const links = edges.map(({ figures }) => figures);
-  const layout = useMemo(() => arrange(links, vertical), [links.map(linkKey).sort().join(), vertical]);
+  const layout = useMemo(() => arrange(links, shape), [links.map(linkKey).sort().join(), shape]);
   const scale = Math.max(MIN_SCALE, Math.min((width - 2 * MARGIN) / layout.width, 1));
   useLayoutEffect(() => {
-    const [entry] = layout.vertices.values();
-    if (entry) frame.current?.scrollTo(MARGIN + entry.x * scale - width / 2, 0);
-  }, [vertical, width]);
+    // A map that scrolls opens at its worst edge.
+    const worst = links[0] && layout.routes.get(linkKey(links[0]));
+    if (worst) frame.current?.scrollTo(MARGIN + worst.label.x * scale - width / 2, 0);
+  }, [shape, width]);
 
   const vertices = new Map([...ends(edges)].map((vertex) => [vertex.id, vertex]));
   const [pointed, setPointed] = useState("");
@@ -79,13 +84,13 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
     <div
       class="map-frame"
       ref={frame}
-      style={{ padding: `${MARGIN}px` }}
+      style={{ paddingInline: `${MARGIN}px` }}
       role="group"
       aria-label="Diagram"
       tabIndex={0}
     >
       <div class="map-extent" style={sized(layout, scale)}>
-        <div class="map-sheet" style={{ scale: String(scale) }}>
+        <div class={shape.vertical ? "map-sheet map-vertical" : "map-sheet"} style={{ scale: String(scale) }}>
           <svg width={layout.width} height={layout.height} aria-hidden="true">
             {["ok", "busy", "warn", "bad", "idle"].map((tone) => (
               <marker
@@ -105,7 +110,7 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
                 class={`map-line ${look}`}
                 d={path}
                 opacity={faded ? 0.25 : 1}
-                stroke-width={Math.min(1.1 + 0.8 * Math.log10(1 + figures.rate), 4)}
+                stroke-width={Math.min(1.4 + 0.8 * Math.log10(1 + figures.rate), 4)}
                 marker-end={`url(#map-arrow-${look})`}
               />
             ))}
@@ -122,7 +127,7 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
                 onFocusIn={enter}
                 onFocusOut={leave}
               >
-                {vertex && <VertexBox vertex={vertex} />}
+                {vertex && <VertexBox vertex={vertex} size={shape.vertex} />}
               </div>
             );
           })}
@@ -136,7 +141,8 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
               title={`${source.name} → ${target.name}`}
             >
               <span class="visually-hidden">{`${source.name} to ${target.name}: `}</span>
-              {traffic(figures)} <strong>{failures(figures)}</strong>
+              {traffic(figures).join(shape.vertical ? "\n" : " · ")}
+              <strong>{failures(figures)}</strong>
             </div>
           ))}
         </div>

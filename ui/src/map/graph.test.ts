@@ -36,8 +36,8 @@ test("of 1,000 services the worst are drawn, whatever the rates", () => {
 
 test("a label tells connects from a pool, and names the cause of failures", () => {
   const label = (figures: MessageInitShape<typeof MapEdgeSchema>) =>
-    [traffic, failures].map((describe) => describe(create(MapEdgeSchema, figures)));
-  assert.deepEqual(label({ rate: 12, times: { p50: 85e-6 } }), ["12/s · 85 µs", ""]);
+    [traffic, failures].flatMap((describe) => describe(create(MapEdgeSchema, figures)));
+  assert.deepEqual(label({ rate: 12, times: { p50: 85e-6 } }), ["12/s", "85 µs", ""]);
   assert.deepEqual(label({ sentBytesRate: 1024, receivedBytesRate: 1024 }), ["2 KiB/s", ""]);
   assert.deepEqual(label({ idle: true }), ["idle", ""]);
   assert.deepEqual(label({ rate: 2, failureShare: 1, failures: { refused: 9n, timeout: 0n } }), [

@@ -120,11 +120,11 @@ export function capped(graph: ServiceGraph): ServiceGraph {
   return { edges, unconnected: graph.unconnected.slice(0, LIMITS.unconnected) };
 }
 
-/** Describes an edge's use, like "12/s · 85 µs". A pool of open connections has bytes, but no rate. */
-export function traffic(edge: MapEdge): string {
-  if (edge.idle) return "idle";
-  if (edge.rate === 0) return `${bytes(edge.sentBytesRate + edge.receivedBytesRate)}/s`;
-  return edge.times ? `${rate(edge.rate)} · ${duration(edge.times.p50)}` : rate(edge.rate);
+/** Describes an edge's use, like "12/s" and "85 µs". A pool of open connections has bytes, but no rate. */
+export function traffic(edge: MapEdge): string[] {
+  if (edge.idle) return ["idle"];
+  if (edge.rate === 0) return [`${bytes(edge.sentBytesRate + edge.receivedBytesRate)}/s`];
+  return edge.times ? [rate(edge.rate), duration(edge.times.p50)] : [rate(edge.rate)];
 }
 
 /** Describes an edge's failures, like "20 % refused". Empty if it has none. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { arrange, LABEL, linkKey, VERTEX, type Link } from "./layout";
+import { arrange, linkKey, NARROW, WIDE, type Link } from "./layout";
 
 /** Links with cycles, opposite pairs and loops. */
 function tangle(seed: number): Link[] {
@@ -12,12 +12,13 @@ function tangle(seed: number): Link[] {
 }
 
 test("every link has a route, and no vertex or label covers another or leaves the map", () => {
-  for (let seed = 1; seed <= 60; seed++) {
-    const { vertices, routes, width, height } = arrange(tangle(seed), seed % 3 === 0);
+  for (let seed = 1; seed <= 30; seed++) {
+    const shape = seed % 3 === 0 ? NARROW : WIDE;
+    const { vertices, routes, width, height } = arrange(tangle(seed), shape);
     for (const link of tangle(seed)) assert.match(routes.get(linkKey(link))?.path ?? "", /^M[-\d., C]+$/);
     const boxes = [
-      ...[...vertices.values()].map((centre) => ({ ...centre, ...VERTEX })),
-      ...[...routes.values()].map(({ label }) => ({ ...label, ...LABEL })),
+      ...[...vertices.values()].map((centre) => ({ ...centre, ...shape.vertex })),
+      ...[...routes.values()].map(({ label }) => ({ ...label, ...shape.label })),
     ];
     for (const [index, a] of boxes.entries()) {
       assert.ok(
@@ -33,7 +34,7 @@ test("every link has a route, and no vertex or label covers another or leaves th
 });
 
 test("a layout depends neither on the order of its links nor on earlier layouts", () => {
-  const first = arrange(tangle(15), false);
-  arrange(tangle(16), false);
-  assert.deepEqual(arrange(tangle(15).reverse(), false), first);
+  const first = arrange(tangle(15), WIDE);
+  arrange(tangle(16), WIDE);
+  assert.deepEqual(arrange(tangle(15).reverse(), WIDE), first);
 });

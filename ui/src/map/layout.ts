@@ -9,8 +9,28 @@ export interface Size {
   height: number;
 }
 
-export const VERTEX: Size = { width: 148, height: 50 };
-export const LABEL: Size = { width: 96, height: 34 };
+/** The direction of traffic, and sizes in pixels. */
+export interface Shape {
+  vertical: boolean;
+  vertex: Size;
+  label: Size;
+  /** Between the vertices of a rank. */
+  spacing: number;
+}
+
+export const WIDE: Shape = {
+  vertical: false,
+  vertex: { width: 148, height: 50 },
+  label: { width: 96, height: 34 },
+  spacing: 24,
+};
+export const NARROW: Shape = {
+  vertical: true,
+  vertex: { width: 116, height: 50 },
+  label: { width: 56, height: 64 },
+  spacing: 8,
+};
+
 /** Between a vertex and the label of its edge to itself. */
 const LOOP = 18;
 /** The length of an arrowhead, for which a path leaves room. */
@@ -83,11 +103,12 @@ function port(lane: Lane, lanes: Lane[], id: string, centre: Point, box: Size): 
 }
 
 /** The cost is how far all lanes move sideways, which is also what makes them cross. */
-function attempt(all: readonly Link[], vertical: boolean): Layout & { cost: number } {
+function attempt(all: readonly Link[], shape: Shape): Layout & { cost: number } {
+  const { vertical, spacing } = shape;
   const turn = ({ x, y }: Point) => (vertical ? { x: y, y: x } : { x, y });
   const turnSize = ({ width = 0, height = 0 }: Partial<Size>) =>
     vertical ? { width: height, height: width } : { width, height };
-  const [box, label] = [turnSize(VERTEX), turnSize(LABEL)];
+  const [box, label] = [turnSize(shape.vertex), turnSize(shape.label)];
   const links = all.filter(({ from, to }) => from !== to);
   const loops = all.filter(({ from, to }) => from === to).map(({ from }) => from);
   const ids = [...new Set(all.flatMap(({ from, to }) => [from, to]))];
@@ -95,7 +116,7 @@ function attempt(all: readonly Link[], vertical: boolean): Layout & { cost: numb
   const name = (id: string) => `v${ids.indexOf(id)}`;
 
   const graph = new Graph<GraphLabel, NodeLabel, EdgeLabel>();
-  graph.setGraph({ rankdir: "LR", ranksep: 52, nodesep: 24, edgesep: 8 });
+  graph.setGraph({ rankdir: "LR", ranksep: 52, nodesep: spacing, edgesep: spacing / 4 });
   for (const id of ids) {
     graph.setNode(name(id), { ...box, height: box.height + (loops.includes(id) ? 2 * (LOOP + label.height) : 0) });
   }
@@ -140,10 +161,10 @@ function attempt(all: readonly Link[], vertical: boolean): Layout & { cost: numb
 }
 
 /** dagre's result depends much on the order of its input, so this takes the best of a few. `links` must not be empty. */
-export function arrange(links: readonly Link[], vertical: boolean): Layout {
+export function arrange(links: readonly Link[], shape: Shape): Layout {
   const sorted = links.toSorted((a, b) => (linkKey(a) < linkKey(b) ? -1 : 1));
-  const attempts = Math.min(sorted.length, Math.ceil(EFFORT / sorted.length));
+  const attempts = Math.min(sorted.length, Math.floor(EFFORT / sorted.length) || 1);
   return Array.from({ length: attempts }, (_, index) => Math.floor((index * sorted.length) / attempts))
-    .map((first) => attempt([...sorted.slice(first), ...sorted.slice(0, first)], vertical))
+    .map((first) => attempt([...sorted.slice(first), ...sorted.slice(0, first)], shape))
     .reduce((best, next) => (next.cost < best.cost ? next : best));
 }

@@ -29,7 +29,7 @@ export function ServiceMap({ stack, members }: { stack: string; members: Members
   return (
     <Card
       title="Service map"
-      hint="TCP connects per second and median connect time, measured in the kernel; from the ingress, requests"
+      hint="Rate and median time of TCP connects, as the kernel sees them, and of the ingress’s requests"
       actions={<Picker choice={VIEWS} />}
       flush
     >

@@ -2,8 +2,9 @@
 
 import { Code } from "@connectrpc/connect";
 import type { VNode } from "preact";
+import { useState } from "preact/hooks";
 
-import type { GetFindingsResponse, ServiceFindings } from "#proto/findings";
+import type { Finding, GetFindingsResponse } from "#proto/findings";
 import { ObjectKind, type Stack } from "#proto/stack";
 import { api, list } from "../api";
 import { useHistory } from "../charts/history";
@@ -50,8 +51,10 @@ function namesOf(stack: Stack | undefined, kind: ObjectKind): string[] {
 
 function summary(stack: Stack): string {
   const services = count(namesOf(stack, ObjectKind.SERVICE).length, "service");
-  const { ready = 0, desired = 0 } = stack.status ?? {};
-  return desired === 0 ? services : `${services} · ${count(ready)} of ${count(desired, "container")} ready`;
+  const { ready = 0, desired = 0, unknown = 0 } = stack.status ?? {};
+  if (desired === 0) return services;
+  const unreported = unknown > 0 ? `, ${count(unknown)} unknown` : "";
+  return `${services} · ${count(ready)} of ${count(desired, "container")} ready${unreported}`;
 }
 
 function Contents({ stack, jobs }: { stack: string; jobs: string[] }): VNode {
@@ -81,23 +84,32 @@ function Contents({ stack, jobs }: { stack: string; jobs: string[] }): VNode {
 }
 
 function Findings({ stack, query, jobs }: { stack: string; query: Query<GetFindingsResponse>; jobs: string[] }): VNode {
-  const isOngoing = ({ findings }: ServiceFindings) => findings.some(({ overFor }) => !overFor);
-  const affected = (query.data?.services ?? [])
+  const [withPast, setWithPast] = useState(false);
+  const services = query.data?.services ?? [];
+  const past = services.flatMap(({ findings }) => findings.filter(({ overFor }) => overFor)).length;
+  const isOngoing = (findings: Finding[]) => findings.some(({ overFor }) => !overFor);
+  const affected = services
+    .map(({ name, findings }) => ({ name, findings: findings.filter(({ overFor }) => withPast || !overFor) }))
     .filter(({ findings }) => findings.length > 0)
-    .sort((a, b) => Number(isOngoing(b)) - Number(isOngoing(a)));
+    .sort((a, b) => Number(isOngoing(b.findings)) - Number(isOngoing(a.findings)));
+  const toggle = (
+    <button class="quiet small stack-past" onClick={() => setWithPast(!withPast)}>
+      {withPast ? "Hide" : "Show"} {count(past, "past finding")}
+    </button>
+  );
   const omitted = affected.length - MAX_SERVICES_WITH_FINDINGS;
   return (
-    <Card title="Findings" hint="of the last 5 min">
+    <Card title="Findings" hint="from the last 5 min" actions={past > 0 && toggle}>
       <Loaded query={query}>
         {({ gaps }) => (
           <>
-            {affected.length === 0 && <p class="muted">The measurements show no problems.</p>}
+            {affected.length === 0 && gaps.every(({ window }) => window) && (
+              <p class="muted">The measurements show no ongoing problem.</p>
+            )}
             <div class="stack-findings">
               {affected.slice(0, MAX_SERVICES_WITH_FINDINGS).map(({ name, findings }) => (
                 <div key={name}>
-                  <a class="truncate" href={jobs.includes(name) ? "/jobs" : servicePath(stack, name)}>
-                    {name}
-                  </a>
+                  <a href={jobs.includes(name) ? "/jobs" : servicePath(stack, name)}>{name}</a>
                   <FindingList findings={findings} />
                 </div>
               ))}
