@@ -91,7 +91,9 @@ impl DnsHook {
 
     async fn call(&self, action: &str, name: &str, value: &str) -> Result<(), String> {
         let url = format!("{}/{action}", self.url.trim_end_matches('/'));
-        let failure = |why: String| format!("--acme-dns-hook: {url}: {why}");
+        // Viewers read the failure, so it lacks what may be a user and a password.
+        let shown = url.rsplit('@').next().unwrap_or_default();
+        let failure = |why: String| format!("--acme-dns-hook: {shown}: {why}");
         let mut client = client::builder(&url);
         if !url.starts_with("https:") {
             // A proxy could read the credentials. No CA certificates are needed, and this machine may have none.
