@@ -19,6 +19,7 @@
 //! | `telemetry` | metrics of the cluster, and its live events |
 //! | `messages` | validation and conversion of the API's messages |
 //! | [`control`] | liveness of nodes, reconciler and scheduler |
+//! | `history` | the measurements of the last day |
 //! | `store` | reads and writes of the state |
 //! | `confinement` | what a deployer may change |
 //! | `caller`, `metrics` | the caller of a request; the manager's metrics |
@@ -39,6 +40,7 @@ pub mod control;
 pub mod core;
 pub mod data;
 mod error;
+mod history;
 #[macro_use]
 pub mod ids;
 mod messages;

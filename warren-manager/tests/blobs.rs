@@ -1,6 +1,6 @@
 //! Tests the gRPC services `Blobs` and `Images`, on managers with real disks and connections.
 
-mod host;
+pub(crate) mod host;
 mod images;
 mod pushes;
 mod replicas;
@@ -90,12 +90,12 @@ fn applying(name: &str, replicas: u32, mut container: Value) -> v1::ApplyRequest
 }
 
 #[track_caller]
-fn assert_fails<T: std::fmt::Debug>(outcome: Result<T, Status>, code: Code, words: &str) {
+pub(crate) fn assert_fails<T: std::fmt::Debug>(outcome: Result<T, Status>, code: Code, words: &str) {
     let status = outcome.expect_err(words);
     assert!(status.code() == code && status.message().contains(words), "{status}");
 }
 
-async fn until(what: &str, mut check: impl AsyncFnMut() -> bool) {
+pub(crate) async fn until(what: &str, mut check: impl AsyncFnMut() -> bool) {
     let met = async {
         while !check().await {
             tokio::time::sleep(Duration::from_millis(20)).await;

@@ -3,6 +3,8 @@
 mod api;
 mod authorization;
 mod blobs;
+mod deployers;
+mod history;
 #[expect(unreachable_pub, reason = "it is part of a library, too")]
 #[path = "../../tests/src/ports.rs"]
 mod ports;

@@ -116,7 +116,8 @@ fn check_port(state: &State, stack: &Stack, port: &v1::Port) -> Result<(), Denia
     }
     let mut published = state.services_publishing(number).filter(|it| it.stack == *stack).flat_map(|it| &it.spec.ports);
     let mut forwarded = state.ingresses().filter(|it| it.stack == *stack).flat_map(|it| &it.spec.tcp);
-    if published.any(|own| (own.host_port, protocol_name(own)) == (number, protocol))
+    let has_address = |own: &v1::Port| own.host_ip.is_empty() || own.host_ip == port.host_ip;
+    if published.any(|own| (own.host_port, protocol_name(own)) == (number, protocol) && has_address(own))
         || forwarded.any(|own| (own.port, "tcp") == (number, protocol))
     {
         return Ok(());

@@ -7,27 +7,27 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use warren_manager::{BlobOptions, Options, data::formation, state::SCHEMA};
 use warren_pki::{Credentials, Dialer, Request};
-use warren_proto::v1::{self, cluster_client::ClusterClient};
+use warren_proto::v1::{self, cluster_client::ClusterClient, operators_client::OperatorsClient};
 
 use super::{digest, until};
 use crate::ports::free_port;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Does nothing in the background, so that tests see what calls do by themselves.
-pub(super) const PASSIVE: BlobOptions = BlobOptions { reserve: 0, lease: HOUR, interval: HOUR };
+pub(crate) const PASSIVE: BlobOptions = BlobOptions { reserve: 0, lease: HOUR, interval: HOUR };
 pub(super) const ACTIVE: BlobOptions = BlobOptions { interval: Duration::from_millis(50), ..PASSIVE };
 /// Deletes at once what the state does not need.
 pub(super) const COLLECTING: BlobOptions = BlobOptions { lease: Duration::ZERO, ..ACTIVE };
 pub(super) const FULL: BlobOptions = BlobOptions { reserve: u64::MAX, ..PASSIVE };
 
-pub(super) struct Host {
+pub(crate) struct Host {
     options: Options,
     running: Option<(CancellationToken, thread::JoinHandle<()>)>,
     _directory: TempDir,
 }
 
 impl Host {
-    fn new(newest_schema: u32) -> Self {
+    fn new() -> Self {
         let directory = tempfile::tempdir().expect("a directory");
         let options = Options {
             hostname: "machine".to_owned(),
@@ -41,7 +41,7 @@ impl Host {
             snapshot_after: 3,
             snapshot_after_bytes: 64 << 20,
             profile: warren_raft::Profile::Lan,
-            newest_schema,
+            newest_schema: SCHEMA,
             liveness: Default::default(),
             policy: Default::default(),
             acme: Default::default(),
@@ -54,19 +54,24 @@ impl Host {
     }
 
     /// Creates a cluster.
-    pub(super) async fn found() -> Self {
+    pub(crate) async fn found() -> Self {
         Self::of_schema(SCHEMA).await
     }
 
     pub(super) async fn of_schema(schema: u32) -> Self {
-        let mut host = Self::new(schema);
+        Self::with(|options| options.newest_schema = schema).await
+    }
+
+    pub(crate) async fn with(configure: impl FnOnce(&mut Options)) -> Self {
+        let mut host = Self::new();
+        configure(&mut host.options);
         host.restart(PASSIVE).await;
         host
     }
 
     /// Adds a voter to its cluster.
-    pub(super) async fn add_manager(&self, blobs: BlobOptions) -> Self {
-        let (mut host, (joined, key)) = (Self::new(SCHEMA), self.admit(v1::Role::Manager).await);
+    pub(crate) async fn add_manager(&self, blobs: BlobOptions) -> Self {
+        let (mut host, (joined, key)) = (Self::new(), self.admit(v1::Role::Manager).await);
         formation::set_up_joined(&host.options.data_dir, &joined, &key.key_pem()).expect("set up");
         host.restart(blobs).await;
         let votes = |manager: &v1::Manager| manager.voter && manager.id.to_string() == joined.id;
@@ -80,15 +85,30 @@ impl Host {
     }
 
     /// Admits a node, and returns its id and its connection.
-    pub(super) async fn add_node(&self) -> (String, Channel) {
+    pub(crate) async fn add_node(&self) -> (String, Channel) {
         let (joined, key) = self.admit(v1::Role::Worker).await;
+        (joined.id.clone(), self.dial(&joined, &key))
+    }
+
+    /// Creates an operator, and returns its connection.
+    pub(crate) async fn add_operator(&self, request: v1::CreateOperatorRequest) -> Channel {
+        let created = OperatorsClient::new(self.root()).create_operator(request).await.expect("created");
+        let (joined, key) = self.redeem(&created.get_ref().token).await;
+        self.dial(&joined, &key)
+    }
+
+    fn dial(&self, joined: &v1::JoinClusterResponse, key: &Request) -> Channel {
         let credentials = Credentials::new(&key.key_pem(), &joined.certificate, &joined.authorities).expect("valid");
-        (joined.id, Dialer::new(&self.options.listen_addr.to_string(), &credentials).expect("an address").lazy())
+        Dialer::new(&self.options.listen_addr.to_string(), &credentials).expect("an address").lazy()
     }
 
     async fn admit(&self, role: v1::Role) -> (v1::JoinClusterResponse, Request) {
         let wanted = v1::GenerateJoinTokenRequest { role: role.into(), lifetime: None };
         let token = self.cluster().generate_join_token(wanted).await.expect("generated").into_inner().token;
+        self.redeem(&token).await
+    }
+
+    async fn redeem(&self, token: &str) -> (v1::JoinClusterResponse, Request) {
         let key = Request::new().expect("a key");
         let request = v1::JoinClusterRequest {
             secret: token.parse::<warren_pki::Token>().expect("a token").secret(),
@@ -113,7 +133,7 @@ impl Host {
         serving.await.expect("the manager serves");
     }
 
-    pub(super) async fn stop(&mut self) {
+    pub(crate) async fn stop(&mut self) {
         if let Some((shutdown, thread)) = self.running.take() {
             shutdown.cancel();
             until("it stops", async || thread.is_finished()).await;
@@ -121,7 +141,7 @@ impl Host {
     }
 
     /// Waits until all managers answer a leader.
-    pub(super) async fn settle(&self) {
+    pub(crate) async fn settle(&self) {
         until("the managers are healthy", async || self.check("managers").await.ok).await;
     }
 
@@ -131,7 +151,7 @@ impl Host {
         health.into_iter().flat_map(|it| it.into_inner().checks).find(|it| it.name == name).unwrap_or_default()
     }
 
-    pub(super) fn root(&self) -> Channel {
+    pub(crate) fn root(&self) -> Channel {
         Dialer::socket(&self.options.socket).expect("a path").lazy()
     }
 
