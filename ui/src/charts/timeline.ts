@@ -24,25 +24,26 @@ export function clock(time: number): string {
   return new Date(time * 1000).toTimeString().slice(0, 8);
 }
 
-function explain(gap: HistoryGap): Gap {
+function explain(gap: HistoryGap, start: number): Gap {
   const [from, to] = [gap.from ? seconds(gap.from) : 0, gap.to ? seconds(gap.to) : 0];
   const because = (label: string, sentence: string) => ({ from, to, label, sentence });
+  const period = from > start ? `from ${clock(from)} to ${clock(to)}` : `before ${clock(to)}`;
   switch (gap.cause) {
     case HistoryGapCause.CLUSTER_CREATED:
       return because("no data", `The cluster was created at ${clock(to)}.`);
     case HistoryGapCause.LEADER_CHANGED:
       return because(
         "no data",
-        `No data before ${clock(to)}, when ${gap.hostname || "this manager"} became the leader: only the leader keeps the history.`,
+        `No data ${period}, when ${gap.hostname || "this manager"} became the leader: only the leader keeps the history.`,
       );
     default:
-      return because("incomplete", `Incomplete from ${clock(from)} to ${clock(to)}: ${gap.message}.`);
+      return because("incomplete", `Incomplete ${period}: ${gap.message}.`);
   }
 }
 
 export function timelineOf(history: GetHistoryResponse): Timeline {
   const [from, step] = [history.start ? seconds(history.start) : 0, history.step ? seconds(history.step) : 1];
-  return { from, to: from + history.steps * step, step, gaps: history.gaps.map(explain) };
+  return { from, to: from + history.steps * step, step, gaps: history.gaps.map((gap) => explain(gap, from)) };
 }
 
 /** Divides a timeline at the multiples of `length`, so that a column keeps its contents as the window moves on. */

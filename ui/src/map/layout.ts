@@ -117,9 +117,8 @@ function attempt(all: readonly Link[], shape: Shape): Layout & { cost: number } 
 
   const graph = new Graph<GraphLabel, NodeLabel, EdgeLabel>();
   graph.setGraph({ rankdir: "LR", ranksep: 52, nodesep: spacing, edgesep: spacing / 4 });
-  for (const id of ids) {
-    graph.setNode(name(id), { ...box, height: box.height + (loops.includes(id) ? 2 * (LOOP + label.height) : 0) });
-  }
+  const withLoop = { width: Math.max(box.width, label.width), height: box.height + 2 * (LOOP + label.height) };
+  for (const id of ids) graph.setNode(name(id), { ...(loops.includes(id) ? withLoop : box) });
   for (const { from, to } of links) graph.setEdge(name(from), name(to), { ...label, labelpos: "c" });
   layout(graph);
 
