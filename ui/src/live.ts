@@ -18,6 +18,8 @@ document.addEventListener("visibilitychange", () => visible.set(!document.hidden
 const changes = new Store(0);
 /** Counts the changes of leader. A stream from a former leader may stay open and silent. */
 const elections = new Store(0);
+/** Why no leader answers. A stream cannot tell, because `warren ui` sends its headers before it reaches a manager. */
+const outage = new Store<ConnectError | undefined>(undefined);
 
 /** Has all queries of the state read again. */
 export function refresh(): void {
@@ -122,12 +124,13 @@ export function useStream<T>(
   }
 
   useLoop(round, [useStore(elections), ...inputs]);
-  return error;
+  return useStore(outage) ?? error;
 }
 
 /** Follows the state's revision, which drives all other queries. Used once. */
 export function useRevision(): Query<{ leader: string }> {
   const query = useQuery(api.cluster.getRevision, {}, 1000);
+  useEffect(() => outage.set(query.error), [query.error]);
   const before = useRef(query.data);
   useEffect(() => {
     const [old, now] = [before.current, query.data];

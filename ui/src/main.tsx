@@ -1,3 +1,4 @@
+import "./charts/locale";
 import "./style/tokens.css";
 import "./style/base.css";
 import "./style/shell.css";

@@ -13,6 +13,10 @@ export function servicePath(stack: string, name: string, tab?: string): string {
   return `${stackPath(stack)}/services/${encodeURIComponent(name)}${tab ? `/${tab}` : ""}`;
 }
 
+export function jobPath(stack: string, name: string): string {
+  return `/jobs?job=${encodeURIComponent(`${stackName(stack)}/${name}`)}`;
+}
+
 export function nodePath(id: string): string {
   return `/nodes/${encodeURIComponent(id)}`;
 }

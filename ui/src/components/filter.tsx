@@ -10,9 +10,9 @@ export interface Filter {
   matches: (...texts: string[]) => boolean;
 }
 
-/** The page's search box. */
-export function useFilter(label: string): Filter {
-  const [text, setText] = useParameter("filter");
+/** A search box. A second one on a page needs a `parameter` of its own. */
+export function useFilter(label: string, parameter = "filter"): Filter {
+  const [text, setText] = useParameter(parameter);
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
   return {
     text,
