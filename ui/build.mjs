@@ -3,11 +3,12 @@
 import { execFileSync } from "node:child_process";
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import path from "node:path";
+import { fileURLToPath } from "node:url";
 import { gzipSync } from "node:zlib";
 
 import { build } from "esbuild";
 
-const root = import.meta.dirname;
+const root = path.dirname(fileURLToPath(import.meta.url));
 
 function generate() {
   const [proto, generated] = [path.join(root, "../proto"), path.join(root, "generated")];

@@ -1,7 +1,7 @@
 //! Embeds the compressed pages from `cargo xtask build-ui`.
 //!
-//! Without these, as in `cargo install`, this script builds them; if it cannot, the gateway serves a page that says what
-//! to run.
+//! If these are missing or outdated, as in `cargo install`, this script builds them; if it cannot, the gateway serves a
+//! page that says what to run.
 
 use std::{
     env,
@@ -31,23 +31,31 @@ fn main() -> Result<()> {
 
     // An editor's `cargo check` must not wait for npm.
     let is_development = out.starts_with(&workspace) && env::var("PROFILE")? == "debug";
-    if !is_development && !pages.join("index.html.gz").exists() {
-        match build(&workspace, &out.join("copy")) {
-            Ok(built) => pages = built,
-            Err(why) => println!("cargo:warning=building without the web UI, which needs Node 20.19 or later: {why}"),
+    if !is_development && !is_current(&workspace, &pages) {
+        let copy = out.join("copy");
+        pages = copy.join("pages");
+        if let Err(why) = build(&workspace, &copy) {
+            println!("cargo:warning=building without the web UI, which needs Node 18 or later: {why}");
         }
     }
     Ok(fs::write(out.join("pages.rs"), embed(&pages)?)?)
 }
 
-/// Builds the pages in a copy of their sources, and returns their directory.
-fn build(workspace: &Path, copy: &Path) -> Result<PathBuf> {
+/// Whether the pages exist, and no source is newer. Has Cargo watch the sources.
+fn is_current(workspace: &Path, pages: &Path) -> bool {
+    let sources = SOURCES.map(|source| workspace.join(source));
+    sources.iter().for_each(|source| println!("cargo:rerun-if-changed={}", source.display()));
+    let newer = Command::new("find").args(sources).arg("-newer").arg(pages.join("index.html.gz")).output();
+    newer.is_ok_and(|newer| newer.status.success() && newer.stdout.is_empty())
+}
+
+/// Builds the pages into `pages` within a copy of their sources.
+fn build(workspace: &Path, copy: &Path) -> Result<()> {
     if copy.exists() {
         fs::remove_dir_all(copy)?;
     }
     for source in SOURCES {
         let (from, to) = (workspace.join(source), copy.join(source));
-        println!("cargo:rerun-if-changed={}", from.display());
         fs::create_dir_all(to.parent().unwrap_or(copy))?;
         run(Command::new("cp").arg("-R").args([from, to]))?;
     }
@@ -58,8 +66,7 @@ fn build(workspace: &Path, copy: &Path) -> Result<PathBuf> {
     let install = ["ci", "--ignore-scripts", "--include=dev", "--no-audit", "--no-fund"];
     run(Command::new("npm").args(install).env("PATH", &path).current_dir(&ui))?;
     run(Command::new("node").args(["build.mjs", "../pages"]).env("PATH", &path).current_dir(&ui))?;
-    fs::remove_dir_all(ui)?;
-    Ok(copy.join("pages"))
+    Ok(fs::remove_dir_all(ui)?)
 }
 
 fn run(command: &mut Command) -> Result<()> {

@@ -7,11 +7,13 @@ use anyhow::{Context as _, Result, ensure};
 use crate::{
     architecture::Architecture,
     conda::CondaPackage,
-    run::{capture, workspace},
+    run::{capture, install_missing, workspace},
 };
 
-/// The oldest major and minor version that works, as in ui/package.json. Debian 12 has 18.
-const OLDEST: (u32, u32) = (20, 19);
+/// The tests run only on x86-64, and their tools need a later Node than the build does.
+const RUNS_TESTS: bool = matches!(Architecture::HOST, Architecture::Amd64);
+/// The oldest major and minor version that works. Debian 12 has 18.
+const OLDEST: (u32, u32) = if RUNS_TESTS { (20, 19) } else { (18, 0) };
 
 /// Node with npm, and the libraries that it links.
 const PACKAGES: [CondaPackage; 7] = [
@@ -47,13 +49,15 @@ const PACKAGES: [CondaPackage; 7] = [
 
 /// Installs Node, unless the machine has a recent one with npm.
 pub(crate) fn setup() -> Result<()> {
-    let Err(why) = check() else { return Ok(()) };
+    if check().is_ok() {
+        return Ok(());
+    }
     let (major, minor) = OLDEST;
-    ensure!(
-        Architecture::HOST == Architecture::Amd64,
-        "the web UI needs Node {major}.{minor} or later with npm ({why}): install it from https://nodejs.org"
-    );
     println!("Node {major}.{minor} or later with npm is missing: it builds the web UI");
+    if !RUNS_TESTS {
+        install_missing(&[("node", "nodejs"), ("npm", "npm")])?;
+        return check().context("install a later Node from https://nodejs.org");
+    }
     let directory = directory()?;
     let partial = directory.with_extension("partial");
     PACKAGES.iter().try_for_each(|package| package.unpack(&partial))?;
@@ -103,6 +107,6 @@ mod tests {
     #[test]
     fn versions_are_compared_as_numbers() {
         assert_eq!(["v20.19.0\n", "v22.1.0\n", "v100.0.0\n"].map(is_recent), [true; 3]);
-        assert_eq!(["v20.9.0\n", "v18.20.4\n", ""].map(is_recent), [false; 3]);
+        assert_eq!(["v9.20.0\n", "v16.20.4\n", ""].map(is_recent), [false; 3]);
     }
 }
