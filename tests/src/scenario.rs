@@ -26,7 +26,8 @@ const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(74 * 24 * 3600);
 #[must_use]
 pub fn run_scenario(nodes: usize, script: &str, arguments: &[String]) -> ExitStatus {
     let mut site = Site::new("ui", nodes, 0);
-    site.manager_arguments = vec!["--metrics-addr=0.0.0.0:9464".to_owned()];
+    // A long election timeout: on a busy machine, a needless election would discard the history.
+    site.manager_arguments = ["--profile=wan", "--metrics-addr=0.0.0.0:9464"].map(str::to_owned).into();
     site.agent_arguments = vec![format!("--dns-upstreams={}:53", Hosts::ROUTER)];
     let site = site.and_cluster();
     write_shop(&site.world);

@@ -59,6 +59,14 @@ scenario("an empty cluster", () => {
     excuse(/Content Security Policy/);
   });
 
+  test("pages load in a browser that was started with LANG=C, whose language is invalid", async () => {
+    const tab = await page.context().newPage();
+    await tab.addInitScript('Object.defineProperty(Navigator.prototype, "language", { get: () => "en-US@posix" })');
+    await visit(tab, "/");
+    await shows(tab.getByRole("main"), "node-0");
+    await tab.close();
+  });
+
   test("each page says which command fills it", async () => {
     const expected: Record<string, RegExp> = {
       overview: /No services.* warren /,

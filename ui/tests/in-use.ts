@@ -7,15 +7,14 @@ import { card, signIn, visit } from "./harness/browser";
 import { counts, fitsPhone, isAccessible, scenario, shows, tabTo } from "./harness/checks";
 import { cluster, eventually, leader, logIn, rootOn, warren } from "./harness/cluster";
 import { allPages } from "./harness/pages";
-import { killOne, openShop, startCanary } from "./shop/shop";
+import { openShop, startCanary } from "./shop/shop";
 
 const WEB = "/stacks/shop/services/web";
 
+const operator = await logIn("ada", "--role admin");
 await openShop();
 await warren("service scale web 2 --stack shop --wait --timeout 300");
-await killOne("cart", "KILL");
 await startCanary();
-const operator = await logIn("ada", "--role admin");
 const page = await signIn(operator);
 const main = page.getByRole("main");
 const pages = new Map(await allPages("shop", "web"));
@@ -41,7 +40,7 @@ scenario("a cluster in use", () => {
       stacks: [/shop .*7 services/, "analytics"],
       services: ["catalog", "reports", "MiB"],
       nodes: ["node-0", "node-1", "node-2", "leader"],
-      node: [/zone=eu-\d/, /[a-z]-\d running/],
+      node: [/zone=eu-\d/, /[a-z]-\d shop running/],
       ingresses: ["storefront", "api.shop.example.com", "shop-tls"],
       jobs: [/migrate .*succeeded/, "*/2 * * * *"],
       volumes: [/db-data .*node-\d/],
@@ -50,6 +49,7 @@ scenario("a cluster in use", () => {
     for (const [name, texts] of Object.entries(expected)) {
       await visit(page, pages.get(name) ?? assert.fail(name));
       await shows(main, ...texts);
+      if (name === "node") await shows(page.getByRole("table", { name: "Containers" }), /\d % [\d.]+ MiB/);
       await fitsPhone(page);
       if (name === "overview") await isAccessible(page);
     }
@@ -67,6 +67,7 @@ scenario("a cluster in use", () => {
       for (const to of targets) await shows(edge(from, to), /\d\/s.*\d [µm]s/);
     }
     await shows(edge("payments", "api.bank.example"), /\d % refused/);
+    await shows(page.locator('.map-edge[data-from*="reports"][data-to="catalog"]'), /\d\/s/);
     await counts(edge("web", "db"), 0);
     await isAccessible(page);
     await fitsPhone(page);
@@ -78,10 +79,10 @@ scenario("a cluster in use", () => {
   test("a service has findings, charts, heatmaps, and its canary against the old containers", async () => {
     await page.emulateMedia({ colorScheme: "dark" });
     await visit(page, `${WEB}?window=15m`);
-    await shows(card(page, "Findings"), "recomendations");
-    await shows(card(page, /failing/i), "recomendations");
+    await shows(card(page, "Findings"), "search.internal");
+    await shows(card(page, "Failing names"), "search.internal");
     await shows(card(page, "Deployment"), /canary/i, "25 %", "Promote");
-    await shows(page.getByRole("table", { name: "New against old" }), /requests.* of [1-9].* of [1-9]/i);
+    await shows(page.getByRole("table", { name: "New against old" }), /Failed requests\D*([\d.]+ % of \S+ ){2}/);
     for (const name of ["Requests", "Latency", "Memory"])
       await shows(chart(name).locator(".chart-readout strong"), /[1-9]/);
     for (const name of ["Create time", "Start time", "Stop time", "DNS lookup time"]) {

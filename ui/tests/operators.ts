@@ -13,7 +13,8 @@ import { serveDns } from "./shop/internet";
 const API = "/stacks/team/services/api";
 /** No page has an element of this kind. */
 const MARKUP = `"><marquee>&amp;</marquee>`;
-const DNS_NAME = "<marquee>.example";
+/** Of a host, and of a program. */
+const NAME = "<marquee>.example";
 const PASSWORD = "correct-horse";
 
 const image = { image: BUSYBOX, pullPolicy: "Never" };
@@ -25,11 +26,11 @@ await apply("team", [
   manifest("Service", "api", {
     ...image,
     command: ["sh", "-c", SCRIPT],
-    env: { TEXT: MARKUP, NAME: DNS_NAME, PASSWORD: "first" },
+    env: { TEXT: MARKUP, NAME, PASSWORD: "first" },
     drainDelay: "100ms",
     updateConfig: { monitor: "100ms", maxSurge: "100%" },
   }),
-  manifest("Service", "broken", { ...image, command: [MARKUP], restartPolicy: "never" }),
+  manifest("Service", "broken", { ...image, command: [NAME], restartPolicy: "never" }),
 ]);
 await warren(["node", "label", "node-0", `note=${MARKUP}`]);
 const page = await signIn(await logIn("dana", "--role deployer --stack team"));
@@ -117,8 +118,8 @@ scenario("remote operators", () => {
     const [node] = await json<[{ id: string }]>("node ls");
     for (const [path, text] of Object.entries({
       [`/stacks/team/services/${encodeURIComponent(MARKUP)}`]: MARKUP,
-      "/stacks/team/services/broken": MARKUP,
-      "/events?filter=marquee": MARKUP,
+      "/stacks/team/services/broken": NAME,
+      "/events?filter=marquee": NAME,
       [`/nodes/${node.id}`]: MARKUP,
       [API]: /(<|\\060)marquee(>|\\062)\.example/,
       [`${API}/revisions`]: MARKUP,

@@ -4,12 +4,13 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { NARROW, problems, quit, signIn, visit } from "./harness/browser";
+import { card, NARROW, problems, quit, signIn, visit, WIDE } from "./harness/browser";
 import { execute, logIn } from "./harness/cluster";
 import { allPages } from "./harness/pages";
 import { openShop, operateShop } from "./shop/shop";
 
-const DEMO_MS = 300_000;
+/** A little more than the charts show, so that they are full. */
+const DEMO_MS = 320_000;
 /** Time for streams to deliver their first lines. */
 const SETTLE_MS = 1000;
 const LOOKS = { light: {}, dark: { colorScheme: "dark" }, narrow: { viewport: NARROW } } as const;
@@ -25,7 +26,13 @@ const sharp = await signIn(operator, { deviceScaleFactor: 1.5 });
 const original = join(directory, "readme.png");
 await visit(sharp, "/stacks/shop");
 await sleep(SETTLE_MS);
-await sharp.screenshot({ path: original });
+const table = await card(sharp, "Services").boundingBox();
+assert(table);
+await sharp.screenshot({
+  path: original,
+  fullPage: true,
+  clip: { x: 0, y: 0, width: WIDE.width, height: table.y - 1 },
+});
 await sharp.close();
 await execute("pngquant", ["--force", "--strip", "--nofs", "--speed", "1", "--output", best, original]);
 

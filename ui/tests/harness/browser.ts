@@ -34,7 +34,13 @@ export const problems: string[] = [];
 /** Opens a blank page in a new profile. Paths are relative to the link's origin. */
 export async function newPage(link: string, options: BrowserContextOptions = {}): Promise<Page> {
   const { origin } = new URL(link);
-  const context = await browser.newContext({ baseURL: origin, viewport: WIDE, locale: "en-US", reducedMotion: "reduce", ...options });
+  const context = await browser.newContext({
+    baseURL: origin,
+    viewport: WIDE,
+    locale: "en-US",
+    reducedMotion: "reduce",
+    ...options,
+  });
   context.setDefaultTimeout(TIMEOUT);
   context.on("weberror", (error) => problems.push(error.error().stack ?? error.error().message));
   context.on("console", (message) => {

@@ -8,7 +8,7 @@ spec:
   ports: [8080]
   resources: { limits: { memory: 128M }, reservations: { cpus: 0.1, memory: 128M } }
   env:
-    NEEDS: catalog.shop:8080=100
+    NEEDS: catalog.shop.warren:8080=100
     WORK_MS: 60
     MEMORY_MIB: 37
 ---

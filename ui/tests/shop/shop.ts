@@ -28,10 +28,10 @@ export async function openShop(): Promise<void> {
   sendCustomers();
 }
 
-/** Ends one container of a service with a signal. It is then restarted. */
-export async function killOne(service: string, signal: "KILL" | "TERM"): Promise<void> {
+/** Kills one container of a service, which is then restarted. */
+async function killOne(service: string): Promise<void> {
   const [id] = await running("shop", service);
-  if (id) await warren(`container kill ${id} --stack shop --signal ${signal}`);
+  if (id) await warren(`container kill ${id} --stack shop`);
 }
 
 /** Starts a canary of `web` that awaits promotion. The bank's failures must not roll it back. */
@@ -47,10 +47,10 @@ export async function operateShop(pauseMs: number): Promise<void> {
   for (const change of [
     () => warren(`service scale web 5 --stack shop ${WAIT}`),
     () => warren(`service update web --stack shop --env MEMORY_MIB=52 ${WAIT}`),
-    () => killOne("cart", "KILL"),
+    () => killOne("cart"),
     () => warren(`service scale web 4 --stack shop ${WAIT}`),
     () => warren(`service restart web --stack shop ${WAIT}`),
-    () => killOne("cart", "KILL"),
+    () => killOne("cart"),
   ]) {
     await change();
     await sleep(pauseMs);

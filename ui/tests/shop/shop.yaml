@@ -1,4 +1,4 @@
-# tests/src/bin/warren-shop explains the variables. `recomendations` is misspelt on purpose.
+# tests/src/bin/warren-shop explains the variables. `search.internal` does not resolve, on purpose.
 apiVersion: warren.io/v1
 kind: Service
 metadata: { name: web, labels: { team: storefront } }
@@ -10,7 +10,7 @@ spec:
   resources: { limits: { memory: 128M }, reservations: { cpus: 0.1, memory: 128M } }
   env:
     NEEDS: catalog:8080=70 cart:8080=30 checkout:8080=20
-    USES: recomendations:8080=8
+    USES: search.internal:8080=8
     WORK_MS: 12
     STOP_MS: 120
     MEMORY_MIB: 46
