@@ -10,7 +10,7 @@ use super::{
 };
 use crate::ids::{NodeId, ServiceId};
 
-/// Number of topics of an entity from which further peers and names count as `other`.
+/// Limit on each of a service's failing names, outside peers, and peers in the cluster. Further ones count as `other`.
 pub(super) const MAX_TOPICS: usize = 256;
 /// Bytes of a track other than its buffers: its entry in a half-full tree, its entity's name, and the allocator's headers.
 const TRACK_OVERHEAD: usize = 2 * size_of::<(Entity, Track)>() + 160;
@@ -204,11 +204,12 @@ impl Track {
     fn index(&mut self, topic: Topic, now: Millis) -> usize {
         let has_expired = |(_, at): &(Topic, Millis)| at / Tier::Coarse.step() < Tier::Coarse.oldest_step(now);
         let known = self.topics.iter().position(|(known, _)| *known == topic);
-        if let Some(index) = known.or_else(|| self.topics.iter().position(has_expired)) {
+        let rivals = self.topics.iter().filter(|it| !has_expired(it) && it.0.shares_limit_with(&topic));
+        if known.is_none() && rivals.count() >= MAX_TOPICS && topic != topic.unnamed() {
+            self.index(topic.unnamed(), now)
+        } else if let Some(index) = known.or_else(|| self.topics.iter().position(has_expired)) {
             self.topics[index] = (topic, now);
             index
-        } else if self.topics.len() >= MAX_TOPICS && topic != topic.unnamed() {
-            self.index(topic.unnamed(), now)
         } else {
             self.topics.push((topic, now));
             self.topics.len() - 1

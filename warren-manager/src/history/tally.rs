@@ -70,6 +70,15 @@ impl Topic {
         }
     }
 
+    /// Whether both count towards one limit. The many DNS names of a crawler must not displace its database.
+    pub(super) fn shares_limit_with(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Peer(own), Self::Peer(other)) => own.contains('.') == other.contains('.'),
+            (Self::Name { .. }, Self::Name { .. }) => true,
+            _ => false,
+        }
+    }
+
     pub(super) fn heap_size(&self) -> usize {
         match self {
             Self::Peer(name) => name.len(),

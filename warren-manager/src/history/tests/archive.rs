@@ -88,6 +88,18 @@ fn peers_beyond_the_limit_count_as_other_until_some_expire() {
     }
 }
 
+#[test]
+fn dns_names_leave_room_for_the_services_of_the_cluster() {
+    let (mut archive, database) = (Archive::new(usize::MAX), Topic::Peer("db".into()));
+    let names = (0..MAX_TOPICS).map(|number| format!("{number}.example").into_boxed_str());
+    let crawled = names.flat_map(|name| [Topic::Peer(name.clone()), Topic::Name { name, reason: "timeout".into() }]);
+    for topics in [crawled.collect(), vec![database.clone()]] {
+        let tallies = topics.into_iter().map(|topic| (topic, Tally::of(&[(Count::Attempts, 1)]))).collect();
+        archive.add(&(START..START), [(Entity::Cluster, tallies)].into());
+    }
+    assert_eq!(archive.sums(&Entity::Cluster, Tier::Fine, 0, |topic| *topic == database).len(), 1);
+}
+
 /// Returns the largest size of a history that gets the same tallies every five minutes, for more than a day.
 fn size_of_a_day(tallies: &[(Topic, Tally)]) -> usize {
     let mut archive = Archive::new(usize::MAX);
