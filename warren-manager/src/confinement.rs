@@ -227,9 +227,15 @@ impl<'a> Review<'a> {
         Ok(())
     }
 
-    fn ingress(&self, ingress: &Ingress) -> Result<(), Denial> {
+    fn ingress(&mut self, ingress: &Ingress) -> Result<(), Denial> {
         check_stack(self.grant, &ingress.stack)?;
         ingress.secrets().try_for_each(|name| check_own_secret(&ingress.stack, SecretKind::Secret, name))?;
+        // The manager will write the issued certificate to this secret.
+        if let Some(tls) = ingress.spec.tls.as_ref().filter(|tls| tls.auto_issue)
+            && self.state.ingress(&ingress.id).is_none_or(|known| !known.has_certificate_of(ingress))
+        {
+            self.value(&ingress.stack, SecretKind::Secret, &tls.secret_name)?;
+        }
         claims::check_ingress(self.state, ingress).map_err(|denial| denial.at(ingress.label()))
     }
 }

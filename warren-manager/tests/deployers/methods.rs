@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use futures::{StreamExt as _, stream};
 use warren_proto::Method;
 
 use super::*;
@@ -139,6 +140,11 @@ async fn a_deployer_can_call_every_method_on_its_stack() {
 #[tokio::test]
 async fn another_stack_is_refused_by_name_id_and_prefix() {
     let Cluster { admin, deployer, .. } = &Cluster::start().await;
+    let refusals = async |cases: Vec<(&'static str, Value)>| {
+        let calls = stream::iter(cases)
+            .map(|(method, request)| async move { (method, deployer.call(method, request).await.expect_err(method)) });
+        calls.buffered(16).collect::<Vec<_>>().await
+    };
     for stack in ["rival", "default"] {
         let ids = fill(admin, stack).await;
         let id = |name: &str| ids[name].as_str().expect("an id");
@@ -150,8 +156,7 @@ async fn another_stack_is_refused_by_name_id_and_prefix() {
             // What does not exist gets the same answer.
             cases(stack, |_| json!(format!("{stack}/absent"))),
         ];
-        for (method, request) in named.concat() {
-            let status = deployer.call(method, request).await.expect_err(method);
+        for (method, status) in refusals(named.concat()).await {
             let expected = format!("you have no access to stack {stack}, only to shop");
             assert_eq!((status.code(), status.message()), (Code::PermissionDenied, &*expected), "{method}");
         }
@@ -161,8 +166,8 @@ async fn another_stack_is_refused_by_name_id_and_prefix() {
             cases(stack, |name| json!(format!("shop/{}", &id(name)[..12]))),
             cases(stack, |name| json!(format!("shop/{stack}/{name}"))),
         ];
-        for (method, request) in by_id.concat().into_iter().filter(|(_, request)| request["stack"].is_null()) {
-            let status = deployer.call(method, request).await.expect_err(method);
+        let by_id = by_id.concat().into_iter().filter(|(_, request)| request["stack"].is_null());
+        for (method, status) in refusals(by_id.collect()).await {
             assert!(status.code() == Code::NotFound && !status.message().contains("no node"), "{method}: {status}");
         }
         assert_eq!(export().await, before);

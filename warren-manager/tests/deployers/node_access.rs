@@ -54,6 +54,8 @@ async fn a_service_with_access_can_only_be_scaled_and_restarted() {
     let config = |data| json!({"secret": {"kind": "SECRET_KIND_CONFIG", "name": "script", "data": data}});
     let mut container = mounting("plugins");
     (container["privileged"], container["configs"]) = (json!(true), json!([{"source": "script"}]));
+    container["secrets"] = json!([{"source": "tls"}]);
+    admin.get("CreateSecret", json!({"stack": "shop", "name": "tls", "data": "AAAA"})).await;
     let agent = service("agent", container);
     let mut objects =
         [config("AAAA"), json!({"volume": {"name": "plugins"}}), agent.clone(), service("sync", mounting("plugins"))];
@@ -64,6 +66,8 @@ async fn a_service_with_access_can_only_be_scaled_and_restarted() {
 
     let mut guest = spec("guest", json!({"network": "NETWORK_MODE_NONE", "networkOf": "agent"}));
     guest["dependsOn"] = json!([{"name": "agent"}]);
+    let mut issuing = ingress("site", "shop.example.com");
+    issuing["ingress"]["tls"] = json!({"autoIssue": true, "secretName": "tls"});
     let mut global = agent;
     global["service"]["global"] = json!({});
     for (method, request) in [
@@ -72,6 +76,7 @@ async fn a_service_with_access_can_only_be_scaled_and_restarted() {
         ("UpdateSecret", json!({"kind": "SECRET_KIND_CONFIG", "secret": "shop/script", "data": "CCCC"})),
         ("Apply", json!({"stack": "shop", "objects": [config("CCCC")]})),
         ("Apply", json!({"stack": "shop", "objects": [global]})),
+        ("Apply", json!({"stack": "shop", "objects": [issuing]})),
         ("Apply", json!({"stack": "shop", "objects": [service("web", mounting("plugins"))]})),
         ("CreateService", json!({"stack": "shop", "spec": guest})),
         ("RollbackService", json!({"service": "shop/agent", "revision": 1})),
