@@ -81,7 +81,7 @@ fn ci_deploys_until_its_token_expires_and_a_viewer_reads_no_password() {
         ("service inspect shop/web --format json", "\"PASSWORD\": \"(hidden)\""),
         ("service history shop/web", "ci"),
         ("service logs shop/web", "hello"),
-        ("container ls -A --format json", "typo"),
+        ("container ls -A --all --format json", "typo"),
         ("container inspect shop/web-1", "running"),
         ("compose ps", "web"),
         ("compose logs", "hello"),
@@ -98,7 +98,7 @@ fn ci_deploys_until_its_token_expires_and_a_viewer_reads_no_password() {
     }
     for (command, role) in [
         ("container exec shop/web-1 -- env", "deployer"),
-        ("container cp shop/web-1:/greeting copy", "deployer"),
+        ("container cp --stack shop web-1:/greeting copy", "deployer"),
         ("apply -f typo.yaml --stack blog --dry-run", "deployer"),
         ("service rm shop/web", "deployer"),
         ("cluster backup copy", "admin"),

@@ -161,8 +161,7 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         _request: Request<v1::GetRevisionRequest>,
     ) -> Result<Response<v1::GetRevisionResponse>, Status> {
-        // Pages poll this, so it asks no other manager. A stale answer only delays their next read.
-        let state = self.0.store.view();
+        let state = self.0.store.read().await.map_err(super::status)?;
         let leader = state.manager(self.0.store.raft().status().id).map(|manager| manager.hostname.clone());
         Ok(Response::new(v1::GetRevisionResponse { revision: state.revision(), leader: leader.unwrap_or_default() }))
     }

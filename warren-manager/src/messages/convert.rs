@@ -232,6 +232,15 @@ const MAX_WORDS: usize = 1024;
 
 /// What precedes and follows the name of a program that cannot be started, in the errors of runc and crun.
 const PROGRAM_QUOTES: [(&str, &str); 2] = [("exec: \"", "\": "), ("executable file `", "` ")];
+/// The causes that such errors state. The text around them may repeat the name.
+const EXEC_CAUSES: [&str; 6] = [
+    "executable file not found in $PATH",
+    "not found in $PATH",
+    "not found",
+    "no such file or directory",
+    "permission denied",
+    "is a directory",
+];
 
 /// Removes the arguments from a runtime's error about a program whose name is a whole command line. They may contain a
 /// password, and viewers read the error in statuses and events.
@@ -239,7 +248,8 @@ fn without_arguments(words: String) -> String {
     let shortened = PROGRAM_QUOTES.iter().find_map(|(open, close)| {
         let (before, rest) = words.split_once(open)?;
         let (program, _) = rest.split(close).next()?.split_once([' ', '=', '\\', '\t', '\n'])?;
-        Some(format!("{before}cannot execute \"{program} ...\": a command's first item must be only the program"))
+        let cause = EXEC_CAUSES.into_iter().find(|cause| rest.contains(cause)).unwrap_or("cannot be executed");
+        Some(format!("{before}{open}{program} ...{close}{cause}"))
     });
     shortened.unwrap_or(words)
 }
@@ -497,21 +507,23 @@ mod tests {
     use super::*;
     use crate::messages::validate;
 
-    /// Fuzzes the messages that agents, joining machines and operators send.
     #[test]
     fn errors_of_runtimes_quote_no_arguments() {
-        for error in [
-            r#"start: exec: "db --key 7": executable file not found in $PATH"#,
-            r#"start: exec: "db=7/8": stat db=7/8: no such file or directory"#,
-            "start: executable file `db --key 7` not found in $PATH",
+        for (error, expected) in [
+            (r#"exec: "db": executable file not found in $PATH"#, r#"exec: "db": executable file not found in $PATH"#),
+            (
+                r#"exec: "db -k 7": executable file not found in $PATH"#,
+                r#"exec: "db ...": executable file not found in $PATH"#,
+            ),
+            (r#"exec: "K=7/8": stat K=7/8: no such file or directory"#, r#"exec: "K ...": no such file or directory"#),
+            (r#"exec: "/opt/My App/run": permission denied"#, r#"exec: "/opt/My ...": permission denied"#),
+            ("executable file `db -k 7` not found in $PATH", "executable file `db ...` not found in $PATH"),
         ] {
-            let expected = r#"start: cannot execute "db ...": a command's first item must be only the program"#;
             assert_eq!(beginning(error.to_owned()), expected);
         }
-        let plain = r#"start: exec: "db": executable file not found in $PATH"#;
-        assert_eq!(beginning(plain.to_owned()), plain);
     }
 
+    /// Fuzzes the messages that agents, joining machines and operators send.
     #[test]
     fn arbitrary_input_is_parsed_or_rejected() {
         let status = v1::ContainerStatus {

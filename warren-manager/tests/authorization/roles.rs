@@ -241,3 +241,25 @@ async fn invalid_and_unsupported_grants_create_no_operator() {
     assert_status(&refused.expect_err("unsupported"), Code::InvalidArgument, "until all managers");
     manager.stop().await;
 }
+
+#[tokio::test]
+async fn a_viewer_polls_the_revision_only_while_there_is_a_quorum() {
+    let leader = Manager::start().await;
+    let viewer = leader.log_in_as("viewer", &[]).await;
+    let mut cluster = ClusterClient::new(leader.dial(&viewer));
+    let before = cluster.get_revision(v1::GetRevisionRequest {}).await.expect("answered").into_inner();
+    let follower = leader.add_follower(&viewer).await;
+    let both_vote = async {
+        let voters = |info: v1::GetClusterInfoResponse| info.managers.iter().filter(|it| it.voter).count();
+        while voters(cluster.get_cluster_info(v1::GetClusterInfoRequest {}).await.expect("answered").into_inner()) < 2 {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), both_vote).await.expect("the follower votes");
+    let after = cluster.get_revision(v1::GetRevisionRequest {}).await.expect("answered").into_inner();
+    assert!(after.revision > before.revision && !after.leader.is_empty(), "{before:?}, then {after:?}");
+    follower.stop().await;
+    let refused = cluster.get_revision(v1::GetRevisionRequest {}).await.expect_err("no quorum");
+    assert_eq!(refused.code(), Code::Unavailable, "{refused:?}");
+    leader.stop().await;
+}
