@@ -46,6 +46,12 @@ warren operator create carol > $DIRECTORY/login
 cut -d' ' -f1 $DIRECTORY/login | cut -d= -f2 > $DIRECTORY/login-token
 warren login $(cut -d' ' -f4 $DIRECTORY/login) < $DIRECTORY/login-token
 warren logout
+warren operator update carol --role deployer --stack blog --stack shop
+warren operator update carol
+warren operator create dave --role deployer
+warren operator create dave --stack shop
+warren operator create dave --reusable
+warren operator whoami
 warren operator rm carol
 warren completion tcsh
 warren man $DIRECTORY
@@ -178,6 +184,8 @@ warren image pull $REGISTRY/demo:1 --containerd-socket $CONTAINERD
 warren events --type service --format json | head -1
 warren events --type colour
 warren top --interval never
+warren ui --session-ttl 0s
+warren ui --assets /nonexistent
 warren up --port 1
 
 warren node drain node-1 --dry-run

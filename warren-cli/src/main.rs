@@ -44,6 +44,7 @@ mod stack;
 mod stats;
 mod terminal;
 mod top;
+mod ui;
 #[cfg(feature = "node")]
 mod up;
 mod volume;
@@ -135,6 +136,10 @@ enum Command {
     ///
     /// For container starts, container stops and DNS queries it shows the count, the median and the 99th percentile.
     Top(top::Arguments),
+    /// Open the web UI in a browser.
+    ///
+    /// Serves it on 127.0.0.1 with your role until Ctrl-C, and prints a link that works once. Press Enter for another link.
+    Ui(ui::Arguments),
     /// Manage the cluster: initialize, join, health, backup, managers.
     #[command(subcommand)]
     Cluster(cluster::Command),
@@ -312,6 +317,7 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
         Command::Certificate(command) => certificate::run(command, &client).await,
         Command::Why(arguments) => why::run(arguments, &client).await,
         Command::Top(arguments) => top::run(arguments, &client).await,
+        Command::Ui(arguments) => ui::run(arguments, &client).await,
         Command::Cluster(command) => cluster::run(command, &client).await,
         Command::Node(command) => node::run(command, &client).await,
         Command::Operator(command) => operator::run(command, &client).await,

@@ -23,6 +23,7 @@ use crate::{
     caller::Caller,
     clock::Timestamp,
     control::{liveness::Liveness, reconciler::Moment},
+    history::History,
     ids::NodeId,
     metrics::ManagerMetrics,
     state::{Change, ContainerState, SCHEMA_17, Secret, State, Transaction},
@@ -63,6 +64,7 @@ pub(crate) struct Dispatcher {
     store: Store,
     liveness: Liveness,
     collected: Collected,
+    history: History,
     metrics: Arc<ManagerMetrics>,
     reports: Reports,
     directory: watch::Receiver<Directory>,
@@ -81,7 +83,7 @@ impl Dispatcher {
     pub(crate) fn new(
         store: Store,
         liveness: Liveness,
-        collected: Collected,
+        (collected, history): (Collected, History),
         metrics: Arc<ManagerMetrics>,
         vault: Vault,
         relay: Relay,
@@ -96,6 +98,7 @@ impl Dispatcher {
             store,
             liveness,
             collected,
+            history,
             metrics,
             reports,
             directory,
@@ -283,7 +286,8 @@ impl Dispatcher {
                 Some(agent_message::Message::Telemetry(snapshot)) => {
                     self.compare_clock(node, snapshot.taken_at);
                     let term = self.store.raft().status().term;
-                    let accepted = self.collected.accept(term, session, node, hostname, snapshot);
+                    let record = |readings| self.history.add_telemetry(node, readings);
+                    let accepted = self.collected.accept(term, session, node, hostname, snapshot, record);
                     if accepted == Err(NotAccepted::TooMuch) {
                         self.liveness.set_refused(node, "it has too many metric series", self.store.now());
                     }
@@ -292,6 +296,7 @@ impl Dispatcher {
                         Err(_) => self.metrics.rejected_telemetry.add(hostname, 1),
                     }
                 }
+                Some(agent_message::Message::Usage(usage)) => self.history.add_usage(node, usage),
                 Some(agent_message::Message::Conditions(report)) => self.set_conditions(node, report),
                 Some(agent_message::Message::NetworkApplied(applied)) => {
                     self.confirmations.confirmed(node, session, applied.version);
@@ -457,6 +462,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             term: self.store.raft().status().term,
             heartbeat_period: Some(self.liveness.period().into()),
             incremental_telemetry: true,
+            usage_interval: Some(History::usage_interval(self.liveness.period()).into()),
         };
         // The queue is empty, so this does not block.
         let _ = to.send(Ok(wrap(manager_message::Message::Welcome(welcome)))).await;

@@ -11,6 +11,7 @@ pub mod digests;
 mod events;
 mod exec;
 mod health;
+mod history;
 mod images;
 mod ingresses;
 mod jobs;
@@ -36,7 +37,7 @@ use tonic::codec::CompressionEncoding;
 use warren_proto::v1::{
     self, blob_copies_server::BlobCopiesServer, blobs_server::BlobsServer, certificates_server::CertificatesServer,
     cluster_server::ClusterServer, containers_server::ContainersServer, deployments_server::DeploymentsServer,
-    dispatcher_server::DispatcherServer, events_server::EventsServer, exec_server::ExecServer,
+    dispatcher_server::DispatcherServer, events_server::EventsServer, exec_server::ExecServer, history_server::HistoryServer,
     images_server::ImagesServer, ingresses_server::IngressesServer, jobs_server::JobsServer, lock_server::LockServer,
     logs_server::LogsServer, nodes_server::NodesServer, operators_server::OperatorsServer, raft_server::RaftServer,
     secrets_server::SecretsServer, services_server::ServicesServer, stacks_server::StacksServer,
@@ -54,6 +55,7 @@ use crate::{
     blobs::BlobStore,
     clock::Environment,
     control::{liveness::Liveness, verdict::Verdicts},
+    history::History,
     messages::{convert, validate::Policy},
     metrics::ManagerMetrics,
     peers::MAX_MESSAGE,
@@ -89,6 +91,8 @@ pub struct Context {
     pub(crate) confirmations: Confirmations,
     /// How the new containers of deployments compare with the old ones.
     pub(crate) verdicts: Verdicts,
+    /// The measurements of the last day.
+    pub(crate) history: History,
 }
 
 impl Context {
@@ -163,6 +167,7 @@ pub(crate) fn router(
         .add_service(LogsServer::new(logs::Logs(context.clone(), relay.clone())))
         .add_service(ExecServer::new(exec::Exec(context.clone(), relay.clone())))
         .add_service(StatsServer::new(stats::Stats(context.clone(), relay)))
+        .add_service(HistoryServer::new(history::HistoryApi(context.clone())))
         .add_service(VolumesServer::new(volumes::Volumes(context.clone())))
         .add_service(VolumeTransfersServer::new(transfers))
         .add_service(IngressesServer::new(ingresses::Ingresses(context.clone())))

@@ -25,6 +25,7 @@ use crate::{
         scheduler::Explanations,
         verdict::Verdicts,
     },
+    history::History,
     ids,
     messages::validate::Policy,
     metrics::ManagerMetrics,
@@ -147,6 +148,7 @@ impl Core {
         if settings.founding.is_some() || raft.is_alone() {
             raft.recovered().await?;
         }
+        let history = History::new(store.clone(), settings.founding.is_some() && store.view().cluster().is_none());
         if let Some(founding) = settings.founding {
             create_cluster(&store, &*environment, settings.id, settings.newest_schema, founding).await?;
         }
@@ -161,7 +163,7 @@ impl Core {
         let dispatcher = Dispatcher::new(
             store.clone(),
             liveness.clone(),
-            collected,
+            (collected, history.clone()),
             Arc::clone(&metrics),
             settings.vault.clone(),
             relay.clone(),
@@ -178,6 +180,7 @@ impl Core {
             vault: settings.vault,
             blobs: blobs.map(|storage| BlobStore::new(storage, store.clone())),
             confirmations: dispatcher.confirmations(),
+            history,
             verdicts: verdicts.clone(),
         };
         api::export_certificates(meters, &context);

@@ -6,7 +6,7 @@ use warren_proto::{
     v1::Cause,
 };
 
-use crate::{blobs::BlobError, messages::validate::Invalid, state::Rejection, store, trust::vault};
+use crate::{blobs::BlobError, confinement::Denial, messages::validate::Invalid, state::Rejection, store, trust::vault};
 
 /// The error of an API call.
 #[derive(Debug, thiserror::Error)]
@@ -111,6 +111,12 @@ impl From<Rejection> for Error {
     }
 }
 
+impl From<Denial> for Error {
+    fn from(denial: Denial) -> Self {
+        Self::Refused(denial.to_string())
+    }
+}
+
 /// Converts an error of the store to a gRPC status.
 #[must_use]
 pub fn status(error: store::Error) -> Status {
@@ -128,7 +134,7 @@ impl From<Error> for Status {
             Error::Precondition(_) => Self::failed_precondition(message),
             Error::TooOld(_) => Self::out_of_range(message),
             Error::TooOften(_) => Self::resource_exhausted(message),
-            Error::Refused(_) => Self::permission_denied(message),
+            Error::Refused(_) | Error::Store(store::Error::Denied(_)) => Self::permission_denied(message),
             Error::Blob(error) => error.into(),
             Error::Vault(_) | Error::Pki(_) => Self::internal(message),
             Error::Store(store::Error::Rejected(Rejection::NameTaken(_))) => Self::already_exists(message),

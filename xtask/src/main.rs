@@ -4,6 +4,7 @@
 mod architecture;
 mod bench;
 mod build_ebpf;
+mod build_ui;
 mod collector;
 mod compose;
 mod conda;
@@ -14,8 +15,10 @@ mod fuzz;
 mod kernels;
 mod mixin;
 mod network;
+mod node;
 mod platforms;
 mod run;
+mod screenshots;
 mod setup;
 mod sim;
 mod soak;
@@ -31,10 +34,12 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", about, args_override_self = true)]
 enum Command {
-    /// Install missing tools: containerd, runc, protoc, the eBPF toolchain. Safe to run again.
+    /// Install missing tools: containerd, runc, protoc, the eBPF toolchain, Node. Safe to run again.
     Setup(setup::Arguments),
     /// Build the eBPF programs that the agent embeds.
     BuildEbpf,
+    /// Build the pages of the web UI that `warren` embeds.
+    BuildUi,
     /// Run a manager, an agent and a demo on this machine until Ctrl-C.
     Up(up::Arguments),
     /// Run all checks as CI does: formatting, lints, unit tests, simulation, end-to-end tests.
@@ -59,6 +64,8 @@ enum Command {
     Dist(dist::Arguments),
     /// Build the .deb, and install or upgrade it on this machine.
     Install(dist::Arguments),
+    /// Run a demo shop on three nodes for five minutes, and take screenshots of the web UI.
+    Screenshots(screenshots::Arguments),
     /// Benchmark Warren against its alternatives.
     Bench(bench::Arguments),
 }
@@ -67,6 +74,7 @@ fn main() -> ExitCode {
     let result = match Command::parse() {
         Command::Setup(arguments) => setup::run(arguments),
         Command::BuildEbpf => build_ebpf::run(),
+        Command::BuildUi => build_ui::run(),
         Command::Up(arguments) => up::run(arguments),
         Command::Test(arguments) => test::run(arguments),
         Command::Sim(arguments) => sim::run(arguments),
@@ -79,6 +87,7 @@ fn main() -> ExitCode {
         Command::Mixin => mixin::run(),
         Command::Dist(arguments) => dist::run(arguments),
         Command::Install(arguments) => dist::install(arguments),
+        Command::Screenshots(arguments) => screenshots::run(arguments),
         Command::Bench(arguments) => bench::run(arguments),
     };
     match result {
