@@ -12,9 +12,12 @@ import { startGateway, stopGateways } from "./gateway";
 export const WIDE = { width: 1360, height: 860 };
 export const NARROW = { width: 390, height: 844 };
 
-const candidates = (process.env.PATH ?? "").split(delimiter).map((directory) => join(directory, "chromium"));
+/** Chromium without its own interface, which takes over a second of CPU for each new profile. */
+const PROGRAM = "chromium-headless-shell";
+
+const candidates = (process.env.PATH ?? "").split(delimiter).map((directory) => join(directory, PROGRAM));
 const executablePath = process.env.CHROMIUM ?? candidates.find(existsSync);
-assert(executablePath, "chromium is missing: run `cargo xtask setup --tests`, or set CHROMIUM");
+assert(executablePath, `${PROGRAM} is missing: run "cargo xtask setup --tests", or set CHROMIUM`);
 const browser = await chromium.launch({
   executablePath,
   args: [

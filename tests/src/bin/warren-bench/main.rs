@@ -58,7 +58,7 @@ fn main() {
         ("updates", updates::measure, &["containerd", "dockerd", "docker-compose"]),
         ("deployments", deployments::measure, &["containerd", "dockerd"]),
         ("push", push::measure, &["containerd", "skopeo", "docker-registry"]),
-        ("ui", ui, &["containerd", "node", "chromium"]),
+        ("ui", ui, &["containerd", "node", "chromium-headless-shell"]),
         ("memory", memory, &["containerd"]),
     ];
     let wanted: Vec<String> = std::env::args().skip(1).collect();
