@@ -31,10 +31,13 @@ async function bundle() {
     target: ["chrome123", "firefox128", "safari17.5"],
     format: "esm",
     bundle: true,
+    splitting: true,
     minify: true,
     write: false,
   });
-  const files = new Map(outputFiles.map((file) => [path.relative(root, file.path), file.contents]));
+  // The styles of main include those of shell.
+  const used = outputFiles.filter((file) => !/shell-\w+\.css$/.test(file.path));
+  const files = new Map(used.map((file) => [path.relative(root, file.path), file.contents]));
   let page = readFileSync(path.join(root, "src/index.html"), "utf8");
   for (const name of files.keys()) page = page.replaceAll(name.replace(/-\w+\./, "."), name);
   files.set("index.html", Buffer.from(page));
@@ -55,7 +58,7 @@ function write(directory, files) {
     if (!existsSync(file) || !readFileSync(file).equals(content)) writeFileSync(file, content);
   }
   for (const name of readdirSync(assets)) {
-    if (/^(main|icon)-/.test(name) && !files.has(`assets/${name}`)) rmSync(path.join(assets, name));
+    if (/^(chunk|icon|main|shell)-/.test(name) && !files.has(`assets/${name}`)) rmSync(path.join(assets, name));
   }
 }
 

@@ -1,4 +1,3 @@
-import "./charts/locale";
 import "./style/tokens.css";
 import "./style/base.css";
 import "./style/shell.css";

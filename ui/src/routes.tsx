@@ -17,22 +17,22 @@ import { StacksPage } from "./pages/stacks";
 import { VolumesPage } from "./pages/volumes";
 import { segments } from "./paths";
 
-/** The entries of the navigation, each with the first segment of its path. */
-export const SECTIONS: { segment: string; title: string; Index: ComponentType }[] = [
-  { segment: "", title: "Overview", Index: OverviewPage },
-  { segment: "stacks", title: "Stacks", Index: StacksPage },
-  { segment: "services", title: "Services", Index: ServicesPage },
-  { segment: "nodes", title: "Nodes", Index: NodesPage },
-  { segment: "ingresses", title: "Ingresses", Index: IngressesPage },
-  { segment: "jobs", title: "Jobs", Index: JobsPage },
-  { segment: "volumes", title: "Volumes", Index: VolumesPage },
-  { segment: "events", title: "Events", Index: EventsPage },
-];
+/** The pages whose path has one segment, or none. */
+const INDEXES = new Map<string, ComponentType>([
+  ["", OverviewPage],
+  ["stacks", StacksPage],
+  ["services", ServicesPage],
+  ["nodes", NodesPage],
+  ["ingresses", IngressesPage],
+  ["jobs", JobsPage],
+  ["volumes", VolumesPage],
+  ["events", EventsPage],
+]);
 
 function match([first = "", object, kind, name, tab]: string[]): VNode | undefined {
   if (object === undefined) {
-    const section = SECTIONS.find(({ segment }) => segment === first);
-    return section && <section.Index />;
+    const Index = INDEXES.get(first);
+    return Index && <Index />;
   }
   if (first === "nodes" && kind === undefined) return <NodePage key={object} id={object} />;
   if (first === "stacks" && kind === undefined) return <StackPage key={object} stack={object} />;
