@@ -80,7 +80,7 @@ const TEST_TOOLS: [Tool; 35] = [
     tool("buildah", "buildah", "builds images in tests"),
     tool("skopeo", "skopeo", "writes archives in tests, and is compared with `warren image push`"),
     tool("crun", "crun", "is an alternative OCI runtime in tests"),
-    tool("chromium", "chromium", "shows the web UI in tests"),
+    tool("chromium-headless-shell", "chromium-headless-shell", "shows the web UI in tests"),
     tool("/usr/share/fonts/opentype/inter/Inter-Regular.otf", "fonts-inter", "is the font of its screenshots"),
     tool("rpm", "rpm", "installs the .rpm in a test"),
     tool("swtpm", "swtpm", "is a machine's TPM in tests"),
