@@ -37,11 +37,12 @@ use tonic::codec::CompressionEncoding;
 use warren_proto::v1::{
     self, blob_copies_server::BlobCopiesServer, blobs_server::BlobsServer, certificates_server::CertificatesServer,
     cluster_server::ClusterServer, containers_server::ContainersServer, deployments_server::DeploymentsServer,
-    dispatcher_server::DispatcherServer, events_server::EventsServer, exec_server::ExecServer, history_server::HistoryServer,
-    images_server::ImagesServer, ingresses_server::IngressesServer, jobs_server::JobsServer, lock_server::LockServer,
-    logs_server::LogsServer, nodes_server::NodesServer, operators_server::OperatorsServer, raft_server::RaftServer,
-    secrets_server::SecretsServer, services_server::ServicesServer, stacks_server::StacksServer,
-    stats_server::StatsServer, volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
+    dispatcher_server::DispatcherServer, events_server::EventsServer, exec_server::ExecServer,
+    history_server::HistoryServer, images_server::ImagesServer, ingresses_server::IngressesServer,
+    jobs_server::JobsServer, lock_server::LockServer, logs_server::LogsServer, nodes_server::NodesServer,
+    operators_server::OperatorsServer, raft_server::RaftServer, secrets_server::SecretsServer,
+    services_server::ServicesServer, stacks_server::StacksServer, stats_server::StatsServer,
+    volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
 };
 
 pub(crate) use ingresses::problems::export as export_certificates;

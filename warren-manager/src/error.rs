@@ -6,7 +6,9 @@ use warren_proto::{
     v1::Cause,
 };
 
-use crate::{blobs::BlobError, confinement::Denial, messages::validate::Invalid, state::Rejection, store, trust::vault};
+use crate::{
+    blobs::BlobError, confinement::Denial, messages::validate::Invalid, state::Rejection, store, trust::vault,
+};
 
 /// The error of an API call.
 #[derive(Debug, thiserror::Error)]
