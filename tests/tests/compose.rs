@@ -16,12 +16,23 @@ struct Project<'a> {
     directory: PathBuf,
 }
 
-impl<'a> Project<'a> {
-    fn new(world: &'a World, compose: &str) -> Self {
-        let root = world.path("buildah");
+/// Returns the variables with which `warren` uses a Buildah that has its own storage.
+pub(crate) fn buildah_environment(world: &World) -> [(&'static str, String); 3] {
+    let (root, file) = (world.path("buildah"), world.path("storage.conf"));
+    if !file.exists() {
         let storage =
             format!("[storage]\ndriver = 'vfs'\ngraphroot = '{0}/root'\nrunroot = '{0}/run'\n", root.display());
-        fs::write(world.path("storage.conf"), storage).expect("writable");
+        fs::write(&file, storage).expect("writable");
+    }
+    [
+        ("WARREN_BUILDER", "buildah".into()),
+        ("BUILDAH_ISOLATION", "chroot".into()),
+        ("CONTAINERS_STORAGE_CONF", file.display().to_string()),
+    ]
+}
+
+impl<'a> Project<'a> {
+    fn new(world: &'a World, compose: &str) -> Self {
         let project = Self { world, directory: world.path("shop") };
         project.write("compose.yaml", compose);
         project
@@ -34,11 +45,10 @@ impl<'a> Project<'a> {
             .expect("writable");
     }
 
-    /// Runs `warren` in the project's directory, with a Buildah that has its own storage.
+    /// Runs `warren` in the project's directory.
     fn warren(&self, arguments: &str) -> Output {
         let mut command = World::binary("warren");
-        command.envs([("IMAGE", image_name()), ("WARREN_BUILDER", "buildah"), ("BUILDAH_ISOLATION", "chroot")]);
-        command.env("CONTAINERS_STORAGE_CONF", self.world.path("storage.conf"));
+        command.env("IMAGE", image_name()).envs(buildah_environment(self.world));
         command.env("WARREN_MANAGER", self.world.manager_address());
         World::run(command.current_dir(&self.directory).args(arguments.split(' ')))
     }

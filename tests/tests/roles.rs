@@ -4,18 +4,25 @@ use std::fs;
 
 use warren_tests::{Output, World, image_name, until};
 
+use crate::compose::buildah_environment;
+
 const PASSWORD: &str = "c4n4ry";
 
 const COMPOSE: &str = "
 name: shop
 services:
   web:
-    image: $IMAGE
+    build: .
     init: true
     command: sh -c 'cat /greeting; KEY=$PASSWORD exec httpd -f'
     environment: [PASSWORD]
     volumes: [./greeting:/greeting:ro]
 ";
+
+const DOCKERFILE: &str = r#"FROM scratch
+COPY busybox /bin/
+RUN ["/bin/busybox", "--install", "-s", "/bin"]
+"#;
 
 /// A machine on which an operator has logged in.
 struct Machine<'a> {
@@ -35,7 +42,7 @@ impl<'a> Machine<'a> {
     fn warren(&self, arguments: &str) -> Output {
         let mut command = World::binary("warren");
         command.env("WARREN_IDENTITY", self.world.path(self.name)).env_remove("WARREN_MANAGER");
-        command.envs([("IMAGE", image_name()), ("PASSWORD", PASSWORD)]);
+        command.env("PASSWORD", PASSWORD).envs(buildah_environment(self.world));
         World::run(command.current_dir(self.world.path("project")).args(arguments.split(' ')))
     }
 }
@@ -57,7 +64,10 @@ fn ci_deploys_until_its_token_expires_and_a_viewer_reads_no_password() {
         image_name()
     );
     fs::create_dir(world.path("project")).expect("writable");
-    for (file, text) in [("compose.yaml", COMPOSE), ("typo.yaml", &manifest), ("greeting", "hello\n")] {
+    fs::copy("/bin/busybox", world.path("project/busybox")).expect("busybox is installed");
+    for (file, text) in
+        [("compose.yaml", COMPOSE), ("Dockerfile", DOCKERFILE), ("typo.yaml", &manifest), ("greeting", "hello\n")]
+    {
         fs::write(world.path("project").join(file), text).expect("writable");
     }
     let create = "operator create ci --role deployer --stack shop --stack blog --reusable --expires-in 30d";

@@ -114,6 +114,14 @@ scenario("remote operators", () => {
     await runsWith("first");
   });
 
+  test("it returns to a revision of its choice", async () => {
+    await visit(page, `${API}/revisions`);
+    const latest = page.getByRole("button", { name: /^Roll back to revision/ }).first();
+    await latest.click();
+    await page.getByRole("dialog").getByRole("button", { name: "Roll back" }).click();
+    await runsWith(PASSWORD);
+  });
+
   test("markup in names, labels, errors and log lines stays text", async () => {
     const [node] = await json<[{ id: string }]>("node ls");
     for (const [path, text] of Object.entries({
