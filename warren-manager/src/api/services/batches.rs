@@ -82,5 +82,55 @@ async fn all_of<M: prost::Message, T>(mut from: Streaming<M>, of: impl Fn(M) -> 
             return Err(Error::from(validate::Invalid::new("object", why)).into());
         }
     }
+    // tonic ends a cancelled stream like a complete one. hyper drops the cancelled call as soon as it yields, which it
+    // must do before anything acts on a part of the items.
+    tokio::task::yield_now().await;
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use tokio::sync::mpsc;
+    use tonic::{body::Body, codec::Codec as _, transport::Server};
+    use tonic_prost::ProstCodec;
+
+    use super::*;
+
+    /// Serves a call with one message, which the client then ends with `end`. Returns what its handler has seen.
+    async fn serve(end: impl FnOnce(&mut h2::SendStream<bytes::Bytes>)) -> Vec<&'static str> {
+        let (sender, mut steps) = mpsc::unbounded_channel();
+        let weak = sender.downgrade();
+        let handler = tower::service_fn(move |request: http::Request<Body>| {
+            let steps = weak.upgrade().expect("the test waits");
+            let messages =
+                Streaming::new_request(ProstCodec::<(), ()>::new().decoder(), request.into_body(), None, None);
+            async move {
+                if all_of(messages, |()| steps.send("an item").ok()).await.is_ok() {
+                    steps.send("all items").expect("the test waits");
+                }
+                Ok::<_, Infallible>(http::Response::new(Body::empty()))
+            }
+        });
+        let (near, far) = tokio::io::duplex(4096);
+        tokio::spawn(Server::builder().serve_with_incoming(handler, tokio_stream::once(Ok::<_, Infallible>(far))));
+        let (mut client, connection) = h2::client::handshake(near).await.expect("connected");
+        tokio::spawn(connection);
+
+        let request = http::Request::post("http://manager/").body(()).expect("a request");
+        let (_response, mut body) = client.send_request(request, false).expect("sent");
+        body.send_data(vec![0; 5].into(), false).expect("sent");
+        let first = steps.recv().await;
+        drop(sender);
+        end(&mut body);
+        first.into_iter().chain(steps.recv().await).collect()
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_stream_is_not_taken_for_a_complete_one() {
+        let complete = serve(|body| body.send_data(bytes::Bytes::new(), true).expect("sent")).await;
+        assert_eq!(complete, ["an item", "all items"]);
+        assert_eq!(serve(|body| body.send_reset(h2::Reason::CANCEL)).await, ["an item"]);
+    }
 }
