@@ -8,7 +8,11 @@ use std::{
     time::Duration,
 };
 
-use warren_tests::{Inside, World, image_name, until};
+use warren_tests::{
+    Inside, Process, World,
+    cluster::{self, Manager},
+    image_name, until,
+};
 
 /// Shell script that prints its hostname, then counts until SIGTERM.
 const COUNTS: &str = "echo begin $(hostname); echo trouble >&2; printf 'no end'; trap 'exit 0' TERM; \
@@ -274,4 +278,24 @@ fn logs_of_ended_containers_share_a_size_limit() {
         said?.split_whitespace().next()?.parse::<u64>().ok()
     };
     assert!(limited.filter_map(quota).any(|quota| quota >= 50_000), "{own}");
+}
+
+#[test]
+fn following_a_service_fails_when_its_manager_stops_leading() {
+    let mut world = World::with_containerd("logs-leader");
+    let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name));
+    let token = cluster::found(&mut managers);
+    world.join(&token, &managers[0].address());
+    world.start_agent(&[]);
+    let create = ["service", "create", "talk", "--image", image_name(), "--wait", "--", "sh", "-c", COUNTS];
+    let _ = managers[0].warren(&create).succeeded();
+
+    let leader = &managers[cluster::leader(&managers)];
+    let mut command = leader.warren_command();
+    let mut client = Process::start("logs", command.args(["service", "logs", "-f", "talk"]), world.directory.path());
+    until("it follows", || client.log().contains("line 1").then_some(()));
+    let _ = leader.warren(&["node", "demote", &leader.id()]).succeeded();
+    until("it ends", || (!client.is_running()).then_some(()));
+    assert!(client.log().contains("this manager no longer leads"), "{}", client.log());
+    assert_eq!(client.wait().code(), Some(4));
 }

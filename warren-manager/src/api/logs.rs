@@ -26,6 +26,8 @@ pub(super) struct Logs(pub(super) Context, pub(super) Relay);
 
 /// Capacity of the queue of lines to the client.
 const QUEUE_LENGTH: usize = 256;
+/// Delay between attempts to reach a node, and between checks that this manager still leads.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The container, service or stack whose logs are requested.
 enum Whose {
@@ -132,8 +134,6 @@ impl Logs {
             slot: container.slot,
             ..Default::default()
         };
-        /// Delay between attempts.
-        const AGAIN: Duration = Duration::from_secs(1);
         let is_service = !request.service.is_empty() || request.container.is_empty();
         let mut wanted = wanted;
         loop {
@@ -143,10 +143,6 @@ impl Logs {
                 let state = self.0.store.view();
                 state.container(&container.id).is_some_and(|known| !known.status.state.is_terminal())
             };
-            // Agents have their sessions with the leader.
-            if request.follow && is_service && !self.0.store.raft().status().is_leader {
-                return Err(missing(Status::unavailable("this manager no longer leads")));
-            }
             if request.follow && is_service && passed.is_err() && !to.is_closed() && runs() {
                 if let Some(mut since) = last {
                     // Resume right after the last line that was passed on.
@@ -156,7 +152,7 @@ impl Logs {
                     }
                     (wanted.since, wanted.tail) = (Some(since), None);
                 }
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             return passed.map_err(missing);
@@ -295,6 +291,13 @@ impl Logs {
         }
     }
 
+    /// Resolves when this manager no longer leads. The agents then move their sessions to the new leader.
+    async fn until_deposed(&self) {
+        while self.0.store.raft().status().is_leader {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Passes on the logs of all requested containers and, when following, of those that start later. If the logs of
     /// one cannot be read, its error is sent at the end, so that the others are complete.
     async fn run(self, whose: Whose, mut request: v1::StreamLogsRequest, to: LogSender) {
@@ -326,6 +329,11 @@ impl Logs {
             }
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { break },
+                () = self.until_deposed() => {
+                    // This fails if the client has disconnected.
+                    let _ = to.send(Err(Status::unavailable("this manager no longer leads"))).await;
+                    return;
+                }
                 () = to.closed() => return,
             }
             state = views.borrow_and_update().clone();
