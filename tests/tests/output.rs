@@ -390,7 +390,7 @@ impl Redaction {
             (r"entry \d+( of term \d+)?", "entry NUMBER"),
             (r"\b\d{4,} bytes", "BYTES"),
             // IDs without a digit, about one in fifty.
-            (r"(?m)^[a-z]{12} {2,}", "ID  "),
+            (r"(?m)(^|  )[a-z]{12} {2,}", "${1}ID  "),
             (r"@(\S+) [a-z]{12} \|", "@$1 ID |"),
             (r"(?m)(\S) {2,}", "$1  "),
             (r"(?m) +$", ""),
