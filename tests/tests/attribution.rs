@@ -15,7 +15,7 @@ use warren_agent::{
     host::HostPaths,
     probes::{Maps, Options, Signals},
 };
-use warren_agent_ebpf::abi::provisional::is_provisional;
+use warren_agent_ebpf::abi::{dns, provisional::is_provisional};
 use warren_pki::Dialer;
 use warren_tests::{
     DnsServer, Docker, Process, World, find, framed_query, image_name, repeated_dns_query_script, until, until_within,
@@ -238,7 +238,9 @@ fn merge_provisional(world: &World) -> [usize; 2] {
         signals: Signals::ALL,
     };
     let maps = Maps::loaded(&options).expect("the pins");
-    let count = || maps.dns_durations().iter().filter(|(key, _)| is_provisional(key.group)).count();
+    // An observer also counts the queries of other tests' running containers to Docker's embedded DNS server.
+    let is_own = |key: &dns::HistogramKey| (key.rcode, key.transport) == (dns::rcode::SERVFAIL, dns::transport::TCP);
+    let count = || maps.dns_durations().iter().filter(|(key, _)| is_provisional(key.group) && is_own(key)).count();
     let before = count();
     (0..2).for_each(|_| maps.merge_provisional().expect("writable"));
     [before, count()]
