@@ -15,6 +15,7 @@ use futures::{
 use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status, Streaming};
+use warren_backoff::{Backoff, with_jitter};
 use warren_pki::Dialer;
 use warren_proto::v1::{self, blobs_client::BlobsClient};
 
@@ -25,8 +26,7 @@ use crate::membership::Managers;
 const MAX_OUTAGE: Duration = Duration::from_secs(300);
 /// Timeout of each message. A manager may first have to get the blob from the others.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
-const FIRST_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(3);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
 /// How often a blob is read again after [`BlobError::Damaged`]. The next read begins at another manager.
 pub(crate) const REREADS: u32 = 2;
 
@@ -135,7 +135,7 @@ impl BlobRead {
             }
         }
         self.call = None;
-        let (began, mut backoff) = (Instant::now(), FIRST_BACKOFF);
+        let (began, mut backoff) = (Instant::now(), BACKOFF);
         loop {
             let digest = self.request.digest.clone();
             match self.ask_each().await {
@@ -146,13 +146,12 @@ impl BlobRead {
                     return Err(BlobError::Unavailable { digest, why: status.message().to_owned() });
                 }
                 // That includes refusals: a follower may not know yet that the blob's container is on this node.
-                Err(status) if backoff == FIRST_BACKOFF => {
+                Err(status) if backoff == BACKOFF => {
                     tracing::warn!(digest, why = status.message(), "no manager sends a blob; retrying");
                 }
                 Err(_) => {}
             }
-            sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            sleep(with_jitter(backoff.next_delay(), rand::random())).await;
         }
     }
 

@@ -19,6 +19,7 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Code, Status, Streaming, transport::Channel};
+use warren_backoff::{Backoff, with_jitter};
 use warren_proto::v1::{
     self, agent_message, cluster_client::ClusterClient, dispatcher_client::DispatcherClient, manager_message,
 };
@@ -90,8 +91,8 @@ impl std::fmt::Debug for Options {
 
 /// Heartbeat period if the manager names none.
 const DEFAULT_PERIOD: Duration = Duration::from_secs(2);
-const FIRST_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), MAX_BACKOFF);
 /// Interval between listings of all containers, in case an event was missed.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Heartbeat periods between queries for the cluster's managers.
@@ -174,7 +175,7 @@ pub async fn run(
     link: SessionStatus,
     shutdown: CancellationToken,
 ) {
-    let mut backoff = FIRST_BACKOFF;
+    let mut backoff = BACKOFF;
     let mut alone_since = Some(Instant::now());
     for number in 1.. {
         // Any manager will do; it may be another one than last time.
@@ -212,8 +213,7 @@ pub async fn run(
         }
         link.down(&why);
         // Jitter keeps a cluster's agents from reconnecting all at once.
-        let pause = backoff.mul_f64(rand::random_range(0.5..1.0));
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        let pause = with_jitter(backoff.next_delay(), rand::random());
         let pause = alone(&mut supervisor, alone_since, tokio::time::sleep(pause));
         if shutdown.run_until_cancelled(pause).await.is_none() {
             return;
@@ -241,7 +241,7 @@ struct Opened {
 }
 
 impl Session<'_> {
-    async fn run(&self, opened: Opened, supervisor: &mut Supervisor, backoff: &mut Duration) -> Ended {
+    async fn run(&self, opened: Opened, supervisor: &mut Supervisor, backoff: &mut Backoff) -> Ended {
         match self.try_run(opened, supervisor, backoff).await {
             Ok(never) => match never {},
             Err(ended) => ended,
@@ -281,14 +281,14 @@ impl Session<'_> {
         &self,
         opened: Opened,
         supervisor: &mut Supervisor,
-        backoff: &mut Duration,
+        backoff: &mut Backoff,
     ) -> Result<std::convert::Infallible, Ended> {
         let Opened { sender, mut incoming, channel, whereabouts, dispatcher, welcome } = opened;
         let mut period = positive(welcome.heartbeat_period, DEFAULT_PERIOD);
         let mut sent_conditions = self.conditions();
         send(&sender, agent_message::Message::Conditions(sent_conditions.clone())).await?;
         self.link.up();
-        *backoff = FIRST_BACKOFF;
+        *backoff = BACKOFF;
         tracing::info!(manager = %self.manager.dialer, "connected to the manager");
         self.options.directory.catch_up(self.number);
         self.board.resend();

@@ -10,6 +10,7 @@ use rand::{Rng as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use warren_backoff::{Backoff, with_jitter};
 use warren_proto::v1::{
     self, ContainerState, agent_message, dispatcher_client::DispatcherClient, manager_message,
     nodes_client::NodesClient,
@@ -106,8 +107,7 @@ pub(crate) struct Agent {
     knows_leader: bool,
 }
 
-const FIRST_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 impl Agent {
     pub(crate) fn new(number: usize, seed: u64, shared: Shared) -> Self {
@@ -478,7 +478,7 @@ pub(crate) async fn run(agents: Vec<Agent>) -> turmoil::Result {
 }
 
 async fn keep(agent: Agent) {
-    let mut backoff = FIRST_BACKOFF;
+    let mut backoff = BACKOFF;
     loop {
         let leader = agent.shared.leader().filter(|_| agent.knows_leader);
         let managers = leader.map_or_else(|| agent.shared.manager_names(), |leader| vec![manager_name(leader)]);
@@ -486,7 +486,7 @@ async fn keep(agent: Agent) {
         let ended = session(&agent, manager).await;
         agent.inner().alone_since.get_or_insert(turmoil::sim_elapsed().unwrap_or_default());
         if let Some((_, since)) = agent.inner().settled.take() {
-            backoff = FIRST_BACKOFF;
+            backoff = BACKOFF;
             let why = ended.err().map_or_else(|| "closed".to_owned(), |error| error.to_string());
             agent.shared.trace(format!(
                 "{}: session with {manager} since {:.3} ended: {why}",
@@ -494,8 +494,7 @@ async fn keep(agent: Agent) {
                 since.as_secs_f64()
             ));
         }
-        let pause = backoff.mul_f64(agent.roll(500..1000) as f64 / 1000.0);
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        let pause = with_jitter(backoff.next_delay(), agent.roll(0..500) as f64 / 500.0);
         tokio::time::sleep(pause).await;
     }
 }

@@ -33,6 +33,7 @@ use tokio_util::{
     sync::{CancellationToken, DropGuard},
     task::{AbortOnDropHandle, TaskTracker},
 };
+use warren_backoff::Backoff;
 use warren_connections::{Connections, Permit, at_most};
 use warren_proto::v1::{IngressControl, IngressReport};
 use zeroize::Zeroize;
@@ -492,7 +493,8 @@ impl Server {
 
 /// Waits for the first bytes of a connection, at most `length`, until `read` returns a result. They are not consumed.
 async fn first_bytes<T>(stream: &TcpStream, length: usize, read: impl Fn(&[u8]) -> Option<T>) -> io::Result<T> {
-    let (mut first, mut pause) = (vec![0; length], FIRST_BYTES);
+    let mut first = vec![0; length];
+    let mut backoff = Backoff::new(FIRST_BYTES, Duration::MAX);
     loop {
         let received = stream.peek(&mut first).await?;
         if received == 0 {
@@ -501,8 +503,7 @@ async fn first_bytes<T>(stream: &TcpStream, length: usize, read: impl Fn(&[u8]) 
         if let Some(result) = read(&first[..received]) {
             return Ok(result);
         }
-        tokio::time::sleep(pause).await;
-        pause *= 2;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use warren_backoff::Backoff;
 use warren_proto::v1::{self, ContainerState, RestartCondition};
 
 use crate::time::unix;
@@ -72,8 +73,7 @@ impl From<&v1::Container> for Exit {
 /// Returns the delay after a number of consecutive failures: `delay` after the first, doubled with each further one.
 #[must_use]
 pub fn backoff(delay: Duration, failures: u32) -> Duration {
-    let doublings = failures.saturating_sub(1).min(16);
-    delay.saturating_mul(1 << doublings).min(MAX_DELAY.max(delay))
+    Backoff::new(delay, MAX_DELAY.max(delay)).after_failures(failures)
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use opentelemetry_proto::tonic::collector::metrics::v1::{ExportMetricsServiceReq
 use self::{
     client::{Client, ExportError},
     delta::Deltas,
-    retry::{Backoff, MAX_DELAY, Retry},
+    retry::{MAX_DELAY, Retry, backoff_up_to, next_delay},
     settings::{MetricSettings, Settings, Temporality},
 };
 use crate::{Meters, table::Emitter};
@@ -61,7 +61,7 @@ pub fn exporter(
         let mut tick = tokio::time::interval(interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut shutdown = std::pin::pin!(shutdown);
-        let initial_backoff = Backoff::up_to(interval.max(MAX_DELAY));
+        let initial_backoff = backoff_up_to(interval.max(MAX_DELAY));
         let mut backoff = initial_backoff;
         loop {
             let exported = tokio::select! {
@@ -78,7 +78,7 @@ pub fn exporter(
                 }
             };
             match exported.map_err(|error| error.retry) {
-                Err(Retry::After(requested)) => tick.reset_after(backoff.delay(requested, rand::random())),
+                Err(Retry::After(requested)) => tick.reset_after(next_delay(&mut backoff, requested, rand::random())),
                 Ok(()) | Err(Retry::Never) => backoff = initial_backoff,
             }
         }

@@ -48,7 +48,7 @@ use crate::{
     otlp::{
         InvalidEndpoint, Signal,
         client::Client,
-        retry::{Backoff, MAX_DELAY, Retry},
+        retry::{MAX_DELAY, Retry, backoff_up_to, next_delay},
         settings::Settings,
     },
     stacks,
@@ -170,7 +170,7 @@ impl Exporter {
     {
         let (client, signal, stopping) = (self.client.clone(), self.signal, self.stopping.clone());
         let sent = self.runtime.spawn(async move {
-            let (mut retries, mut backoff) = (0..RETRIES, Backoff::up_to(MAX_DELAY));
+            let (mut retries, mut backoff) = (0..RETRIES, backoff_up_to(MAX_DELAY));
             loop {
                 let error = match client.export(request.clone()).await {
                     Ok(answer) => {
@@ -183,7 +183,7 @@ impl Exporter {
                 signal.count(Err(&error));
                 let goes_on = match error.retry {
                     Retry::After(requested) if retries.next().is_some() => {
-                        let pause = tokio::time::sleep(backoff.delay(requested, rand::random()));
+                        let pause = tokio::time::sleep(next_delay(&mut backoff, requested, rand::random()));
                         stopping.run_until_cancelled(pause).await.is_some()
                     }
                     _ => false,

@@ -9,6 +9,7 @@ use std::{
 };
 
 use tokio::{sync::watch, time::Instant};
+use warren_backoff::Backoff;
 use warren_proto::v1;
 use warren_spec::Controllers;
 
@@ -177,8 +178,8 @@ impl Heartbeats {
         if was_down {
             known.returns = if now - known.returned > window { 1 } else { known.returns + 1 };
             known.returned = now;
-            if let Some(doublings) = known.returns.checked_sub(tolerated + 1) {
-                known.unsteady_until = now + hold.saturating_mul(1 << doublings.min(16)).min(longest);
+            if known.returns > tolerated {
+                known.unsteady_until = now + Backoff::new(hold, longest).after_failures(known.returns - tolerated);
             }
             // Most nodes were silent together, so the network was the cause and the others will come back as well.
             let others_down = self.heard.values().filter(|other| now - other.last > max_silence).count();

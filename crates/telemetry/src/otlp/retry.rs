@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use http::{HeaderMap, StatusCode, header::RETRY_AFTER};
 use prost::Message;
 use tonic::Code;
+use warren_backoff::Backoff;
 
 /// Delay before the first retry, if the collector asks for none.
 const FIRST_DELAY: Duration = Duration::from_secs(1);
@@ -53,24 +54,14 @@ impl Retry {
     }
 }
 
-/// Exponential backoff over consecutive failures.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Backoff {
-    next: Duration,
-    max: Duration,
+/// Returns the backoff of exports, which doubles up to `max`.
+pub(crate) fn backoff_up_to(max: Duration) -> Backoff {
+    Backoff::new(FIRST_DELAY, max)
 }
 
-impl Backoff {
-    pub(crate) fn up_to(max: Duration) -> Self {
-        Self { next: FIRST_DELAY, max }
-    }
-
-    /// Returns the delay after another failure, which is at least the `requested` one. `random` is between 0 and 1.
-    pub(crate) fn delay(&mut self, requested: Duration, random: f64) -> Duration {
-        let delay = self.next.max(requested);
-        self.next = (delay * 2).min(self.max);
-        delay.mul_f64(1.0 + JITTER * random)
-    }
+/// Returns the delay after another failure, which is at least the `requested` one. `random` is between 0 and 1.
+pub(crate) fn next_delay(backoff: &mut Backoff, requested: Duration, random: f64) -> Duration {
+    backoff.next_delay_at_least(requested).mul_f64(1.0 + JITTER * random)
 }
 
 /// `google.rpc.Status`: the body of an HTTP error, and the details of a gRPC error.
@@ -147,8 +138,8 @@ pub(super) mod tests {
     #[test]
     fn delays_double_from_the_requested_one_and_jitter_only_lengthens_them() {
         let delays = |requested, random| {
-            let mut backoff = Backoff::up_to(MAX_DELAY);
-            [(); 6].map(|()| backoff.delay(Duration::from_secs(requested), random).as_secs_f64())
+            let mut backoff = backoff_up_to(MAX_DELAY);
+            [(); 6].map(|()| next_delay(&mut backoff, Duration::from_secs(requested), random).as_secs_f64())
         };
         assert_eq!(delays(0, 0.0), [1.0, 2.0, 4.0, 8.0, 16.0, 16.0]);
         assert_eq!(delays(0, 1.0), [1.5, 3.0, 6.0, 12.0, 24.0, 24.0]);

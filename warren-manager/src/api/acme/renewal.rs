@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use ring::digest::{SHA256, digest};
+use warren_backoff::Backoff;
 use warren_certificate::Certificate;
 
 use crate::clock::Timestamp;
@@ -83,7 +84,7 @@ pub(super) fn due_at(certificate: &Certificate, suggested: Option<Timestamp>) ->
 /// Returns the delay after this number of consecutive failures. It is at most a quarter of the time until the current
 /// certificate expires: one that is valid for only a few days would otherwise expire after a few failures.
 pub(super) fn delay(failures: u32, current: Option<&Certificate>, now: Timestamp) -> Duration {
-    let delay = FIRST_RETRY.saturating_mul(1 << failures.saturating_sub(1).min(16)).min(MAX_RETRY);
+    let delay = Backoff::new(FIRST_RETRY, MAX_RETRY).after_failures(failures);
     let left = current.map(|certificate| time(certificate.not_after).since(now)).filter(|left| !left.is_zero());
     left.map_or(delay, |left| delay.min((left / 4).max(FIRST_RETRY)))
 }
