@@ -25,10 +25,10 @@ use warren_proto::v1;
 use warren_spec::files::{MAX_BYTES, MAX_ENTRIES};
 
 use crate::{
+    archive::unpack_project_files,
     blobs::{BlobError, Blobs, REREADS},
     disk,
     runtime::Keyed,
-    volumes::unpack_project_files,
 };
 use delete::delete;
 pub(crate) use mount_points::create_mount_points;

@@ -21,9 +21,10 @@
 //! | [`blobs`], [`membership`] | pushed blobs, cluster membership |
 //! | [`probes`], `lease`, `cgroup`, `disk` | kernel probes, leases, cgroups, file systems |
 //! | [`directory`] | the node's copy of the cluster's services, nodes and ingresses |
-//! | [`host`] | paths of the host's file systems |
+//! | [`host`], `archive` | paths of the host's file systems; directories as tar streams |
 
 pub mod agent;
+mod archive;
 mod attribution;
 pub mod blobs;
 mod cgroup;

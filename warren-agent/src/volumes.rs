@@ -2,7 +2,6 @@
 //! unmounted when no container uses them any more. Directories are removed when the manager reports that the volume was
 //! deleted.
 
-mod archive;
 mod bind_sources;
 mod staging;
 mod transfer;
@@ -27,7 +26,6 @@ use crate::{
     disk,
     runtime::{self, VolumePath, unfinished},
 };
-pub(crate) use archive::unpack_project_files;
 pub(crate) use bind_sources::create_bind_source;
 
 /// Why a volume cannot be provided.

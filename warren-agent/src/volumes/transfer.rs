@@ -18,9 +18,10 @@ use warren_proto::v1::{
 };
 
 use super::{
-    Reserved, Volumes, archive,
+    Reserved, Volumes,
     staging::{self, Staging},
 };
+use crate::archive;
 
 /// Most bytes of an archive in one message.
 const CHUNK: usize = 256 << 10;

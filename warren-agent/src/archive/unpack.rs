@@ -28,7 +28,7 @@ use super::{
 };
 
 /// Extracts an archive, plain or compressed, into `root`, and returns warnings. Reads `from` to its end.
-pub(in crate::volumes) fn unpack(from: impl Read, root: &Path) -> io::Result<Vec<String>> {
+pub(crate) fn unpack(from: impl Read, root: &Path) -> io::Result<Vec<String>> {
     let root = File::open(root)?;
     let mut archive = TarReader::new(BufReader::with_capacity(64 << 10, decompressed(from)?));
     let mut warnings = FileWarnings::default();

@@ -41,7 +41,7 @@ struct Packer<W> {
 }
 
 /// Writes `root` as an archive, and returns warnings. After an error, the archive has no end marker.
-pub(in crate::volumes) fn pack(root: &Path, to: impl Write) -> io::Result<Vec<String>> {
+pub(crate) fn pack(root: &Path, to: impl Write) -> io::Result<Vec<String>> {
     let (linked, warnings) = Default::default();
     let mut packer = Packer { to, path: b".".to_vec(), linked, buffer: vec![0; MAX_XATTR], warnings };
     packer.walk(&File::open(root)?).map_err(|error| about(&packer.path, &error))?;

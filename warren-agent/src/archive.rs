@@ -21,9 +21,9 @@ use std::{
     path::PathBuf,
 };
 
-pub(super) use pack::pack;
+pub(crate) use pack::pack;
 pub(crate) use project::unpack_project_files;
-pub(super) use unpack::unpack;
+pub(crate) use unpack::unpack;
 
 /// Deepest nesting of directories. Each level takes a file descriptor while it is read or deleted.
 const MAX_DEPTH: usize = 512;
