@@ -1,7 +1,6 @@
 //! The gRPC API, with one file per resource. One place maps errors to status codes, and one layer counts and times all
 //! calls.
 
-pub mod acme;
 mod blobs;
 mod certificates;
 mod cluster;
@@ -47,6 +46,7 @@ use warren_proto::v1::{
 
 pub(crate) use ingresses::problems::export as export_certificates;
 pub use layer::MetricsLayer;
+pub(crate) use secrets::Secrets;
 pub(crate) use volumes::transfers::Transfers;
 
 pub use crate::error::{Error, status};

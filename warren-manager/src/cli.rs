@@ -11,7 +11,7 @@ use warren_registry::cli::RegistryArguments;
 use warren_telemetry::cli::TelemetryArguments;
 
 use crate::{
-    api::acme,
+    acme,
     blobs::BlobOptions,
     control::liveness,
     core::Networks,

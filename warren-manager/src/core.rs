@@ -11,12 +11,9 @@ use warren_telemetry::{Checks, Meters};
 
 pub use crate::trust::founding::{Founding, Networks};
 use crate::{
+    acme::{self, Issuer},
     agents::{Dispatcher, Relay, SampleCollector},
-    api::{
-        self, Context, MetricsLayer,
-        acme::{self, Issuer},
-        digests::DigestResolver,
-    },
+    api::{self, Context, MetricsLayer, digests::DigestResolver},
     blobs::{BlobStorage, BlobStore, Upkeep},
     clock::Environment,
     control::{

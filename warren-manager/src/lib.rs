@@ -10,6 +10,7 @@
 //! |---|---|
 //! | [`process`], [`cli`] | the manager process: its files, sockets and options |
 //! | [`core`] | a manager without files and sockets, which the simulation runs too |
+//! | [`acme`] | the leader's client of the ACME server |
 //! | [`api`] | the gRPC API, one file per resource |
 //! | `agents` | sessions of nodes' agents: assignments and reports |
 //! | `access` | authorization, forwarding to the leader, members' certificates |
@@ -29,6 +30,7 @@
 //! | [`ids`], [`clock`] | ids, time and randomness |
 
 mod access;
+pub mod acme;
 mod agents;
 pub mod api;
 mod blobs;

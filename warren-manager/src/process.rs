@@ -34,7 +34,7 @@ use crate::{
         front::Front,
         signing::{self, Signed},
     },
-    api::acme,
+    acme,
     api::digests::RegistryResolver,
     blobs::{BlobOptions, BlobStorage},
     clock::{Environment as _, System},

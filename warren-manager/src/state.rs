@@ -4,6 +4,7 @@
 //! are persistent maps, so cloning the whole state is cheap: readers and planners work on clones while newer
 //! transactions are applied.
 
+mod certificate_owner;
 mod certificates;
 mod change;
 mod claims;
@@ -48,6 +49,7 @@ mod volumes;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use certificate_owner::CertificateOwner;
 pub(crate) use certificates::is_in_wildcard;
 pub use certificates::{Certification, TlsCertificate};
 pub use change::Change;

@@ -6,7 +6,7 @@ use tempfile::TempDir;
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Streaming, transport::Channel};
-use warren_manager::{BlobOptions, Options, Policy, api::acme, control::liveness, core::Networks};
+use warren_manager::{BlobOptions, Options, Policy, acme, control::liveness, core::Networks};
 use warren_pki::Dialer;
 use warren_proto::v1::{
     self, agent_message, certificates_client::CertificatesClient, containers_client::ContainersClient,

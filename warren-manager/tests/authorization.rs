@@ -16,8 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Status, client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 use warren_manager::{
-    BlobOptions, Options, Policy, Vault,
-    api::acme,
+    BlobOptions, Options, Policy, Vault, acme,
     control::liveness,
     core::Networks,
     data::formation,

@@ -13,7 +13,6 @@ use zeroize::Zeroizing;
 
 use super::{
     Context, Error,
-    acme::Owner,
     ingresses::problems,
     lookup,
     pages::{self, page},
@@ -25,7 +24,8 @@ use crate::{
     ids::CertificateId,
     messages::validate::{self, Invalid},
     state::{
-        CERTIFICATES, Certification, Change, Expected, Ingress, SCHEMA_17, Secret, State, TlsCertificate, Transaction,
+        CERTIFICATES, CertificateOwner, Certification, Change, Expected, Ingress, SCHEMA_17, Secret, State,
+        TlsCertificate, Transaction,
     },
 };
 
@@ -65,10 +65,11 @@ fn uploaded(
 }
 
 /// Finds what requests a certificate, by the name of its secret or of an ingress that uses it, or by its id.
-fn owner(state: &State, reference: &str) -> Result<Owner, Error> {
+fn owner(state: &State, reference: &str) -> Result<CertificateOwner, Error> {
     let (stack, name) = Stack::split(reference);
-    let of_secret =
-        |stack: &Stack, name: &str| Owner::all(state).find(|it| it.stack() == stack && it.secret_name() == name);
+    let of_secret = |stack: &Stack, name: &str| {
+        CertificateOwner::all(state).find(|it| it.stack() == stack && it.secret_name() == name)
+    };
     let is_visible = lookup::Scope::visible().includes(&stack);
     let found = match (of_secret(&stack, name), state.ingress_named(&stack, name)) {
         (Some(owner), _) if is_visible => Some(owner),
@@ -244,7 +245,7 @@ impl Certificates {
         self.shown_now(&known.qualified_name())
     }
 
-    async fn renew(&self, request: v1::RenewTlsCertificateRequest) -> Result<Owner, Error> {
+    async fn renew(&self, request: v1::RenewTlsCertificateRequest) -> Result<CertificateOwner, Error> {
         let v1::RenewTlsCertificateRequest { certificate, request_id } = request;
         validate::request_id(&request_id)?;
         let state = self.0.store.read().await?;
@@ -255,8 +256,8 @@ impl Certificates {
             return Err(Invalid::unsupported("certificate").into());
         }
         // Other ingresses with the same hosts have failed for the same reason.
-        let failed =
-            Owner::all(&state).filter(|it| !it.certification().problem.is_empty() && it.hosts() == owner.hosts());
+        let failed = CertificateOwner::all(&state)
+            .filter(|it| !it.certification().problem.is_empty() && it.hosts() == owner.hosts());
         let retried = failed.map(|it| it.certified(it.certification().renewed(now)));
         let changes = retried.chain([owner.certified(renewed)]).collect();
         self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
@@ -300,8 +301,8 @@ impl certificates_server::Certificates for Certificates {
         request: Request<v1::RenewTlsCertificateRequest>,
     ) -> Result<Response<v1::RenewTlsCertificateResponse>, Status> {
         let owner = match self.renew(request.into_inner()).await? {
-            Owner::Ingress(it) => renew_tls_certificate_response::Owner::Ingress(it.spec.name.clone()),
-            Owner::Certificate(it) => renew_tls_certificate_response::Owner::Certificate(it.name.clone()),
+            CertificateOwner::Ingress(it) => renew_tls_certificate_response::Owner::Ingress(it.spec.name.clone()),
+            CertificateOwner::Certificate(it) => renew_tls_certificate_response::Owner::Certificate(it.name.clone()),
         };
         Ok(Response::new(v1::RenewTlsCertificateResponse { owner: Some(owner) }))
     }

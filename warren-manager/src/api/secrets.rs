@@ -21,7 +21,7 @@ use crate::{
 };
 
 #[derive(Clone, Debug)]
-pub(super) struct Secrets(pub(super) Context);
+pub(crate) struct Secrets(pub(crate) Context);
 
 const MAX_LABELS: usize = 64 << 10;
 
@@ -95,12 +95,12 @@ impl Secrets {
     }
 
     /// Validates a request and returns the new secret, which is not stored yet.
-    pub(super) fn first(&self, request: v1::CreateSecretRequest) -> Result<Secret, Error> {
+    pub(crate) fn first(&self, request: v1::CreateSecretRequest) -> Result<Secret, Error> {
         self.first_with(SecretId::generate(&*self.0.environment), request)
     }
 
     /// Like [`Self::first`], with this id.
-    pub(super) fn first_with(&self, id: SecretId, request: v1::CreateSecretRequest) -> Result<Secret, Error> {
+    pub(crate) fn first_with(&self, id: SecretId, request: v1::CreateSecretRequest) -> Result<Secret, Error> {
         let kind = kind_of(request.kind)?;
         object_name(&request.name)?;
         if request.labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > MAX_LABELS {
@@ -128,7 +128,7 @@ impl Secrets {
     }
 
     /// Returns a secret with a new value, which is not stored yet.
-    pub(super) fn next(&self, state: &State, known: &Secret, data: &[u8]) -> Result<Secret, Error> {
+    pub(crate) fn next(&self, state: &State, known: &Secret, data: &[u8]) -> Result<Secret, Error> {
         checked(data)?;
         for service in state.services().filter(|service| service.stack == known.stack) {
             let container = &service.spec.container;

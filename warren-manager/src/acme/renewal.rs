@@ -109,7 +109,7 @@ pub(super) mod tests {
     const DAY: u64 = 24 * HOUR;
 
     /// Returns a certificate for `a.example` that is valid for `days` from the day 1000.
-    pub(in super::super) fn certificate(days: u64) -> Certificate {
+    pub(in crate::acme) fn certificate(days: u64) -> Certificate {
         let from = Timestamp(1000 * DAY);
         let mut parameters = rcgen::CertificateParams::new(vec!["a.example".to_owned()]).expect("a name");
         parameters.not_before = from.to_system().into();

@@ -4,17 +4,17 @@ use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use warren_spec::Stack;
 
-use crate::state::{Certification, Change, Ingress, State, TlsCertificate};
+use super::{Certification, Change, Ingress, State, TlsCertificate};
 
 /// An object whose certificate is requested and renewed.
 #[derive(Clone, Debug)]
-pub(in crate::api) enum Owner {
+pub(crate) enum CertificateOwner {
     Ingress(Arc<Ingress>),
     Certificate(Arc<TlsCertificate>),
 }
 
 /// Kind and name, like `ingress site`.
-impl fmt::Display for Owner {
+impl fmt::Display for CertificateOwner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ingress(ingress) => write!(f, "ingress {}", ingress.stack.qualify(&ingress.spec.name)),
@@ -23,9 +23,9 @@ impl fmt::Display for Owner {
     }
 }
 
-impl Owner {
+impl CertificateOwner {
     /// Returns all of them.
-    pub(in crate::api) fn all(state: &State) -> impl Iterator<Item = Self> {
+    pub(crate) fn all(state: &State) -> impl Iterator<Item = Self> {
         let is_from_acme = |ingress: &&Arc<Ingress>| ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue);
         let ingresses = state.ingresses().filter(is_from_acme).map(|ingress| Self::Ingress(Arc::clone(ingress)));
         let certificates = state.certificates().filter(|certificate| certificate.is_from_acme());
@@ -33,14 +33,14 @@ impl Owner {
     }
 
     /// Returns those with DNS records that have to be removed, also if their certificate is no longer requested.
-    pub(super) fn with_records(state: &State) -> impl Iterator<Item = Self> {
+    pub(crate) fn with_records(state: &State) -> impl Iterator<Item = Self> {
         let ingresses = state.ingresses().map(|ingress| Self::Ingress(Arc::clone(ingress)));
         let certificates = state.certificates().map(|certificate| Self::Certificate(Arc::clone(certificate)));
         ingresses.chain(certificates).filter(|owner| !owner.certification().dns_records.is_empty())
     }
 
     /// Returns the hosts that the certificate must be for.
-    pub(in crate::api) fn hosts(&self) -> BTreeSet<String> {
+    pub(crate) fn hosts(&self) -> BTreeSet<String> {
         match self {
             Self::Ingress(ingress) => ingress.hosts(),
             Self::Certificate(certificate) => certificate.hosts.clone(),
@@ -48,7 +48,7 @@ impl Owner {
     }
 
     /// Returns the e-mail address for the server; may be empty.
-    pub(super) fn email(&self) -> &str {
+    pub(crate) fn email(&self) -> &str {
         match self {
             Self::Ingress(ingress) => ingress.spec.tls.as_ref().map(|tls| tls.email.as_str()).unwrap_or_default(),
             Self::Certificate(certificate) => &certificate.email,
@@ -56,7 +56,7 @@ impl Owner {
     }
 
     /// Returns its stack, which is also that of its secret.
-    pub(in crate::api) fn stack(&self) -> &Stack {
+    pub(crate) fn stack(&self) -> &Stack {
         match self {
             Self::Ingress(ingress) => &ingress.stack,
             Self::Certificate(certificate) => &certificate.stack,
@@ -64,7 +64,7 @@ impl Owner {
     }
 
     /// Returns the name of the secret that stores the certificate.
-    pub(in crate::api) fn secret_name(&self) -> &str {
+    pub(crate) fn secret_name(&self) -> &str {
         match self {
             Self::Ingress(ingress) => ingress.certificate().unwrap_or_default(),
             Self::Certificate(certificate) => &certificate.name,
@@ -72,7 +72,7 @@ impl Owner {
     }
 
     /// Returns the progress of the request.
-    pub(in crate::api) fn certification(&self) -> &Certification {
+    pub(crate) fn certification(&self) -> &Certification {
         match self {
             Self::Ingress(ingress) => &ingress.certification,
             Self::Certificate(certificate) => &certificate.certification,
@@ -80,7 +80,7 @@ impl Owner {
     }
 
     /// Returns the progress of the request in a later state.
-    pub(super) fn certification_in(&self, state: &State) -> Certification {
+    pub(crate) fn certification_in(&self, state: &State) -> Certification {
         let known = match self {
             Self::Ingress(own) => state.ingress(&own.id).map(|known| &known.certification),
             Self::Certificate(own) => state.certificate(&own.id).map(|known| &known.certification),
@@ -89,7 +89,7 @@ impl Owner {
     }
 
     /// Whether the outcome of its request still applies: it was not deleted, or changed so that a new request starts.
-    pub(super) fn is_current(&self, state: &State) -> bool {
+    pub(crate) fn is_current(&self, state: &State) -> bool {
         match self {
             Self::Ingress(own) => state.ingress(&own.id).is_some_and(|known| known.has_certificate_of(own)),
             Self::Certificate(own) => state.certificate(&own.id).is_some_and(|known| known.version == own.version),
@@ -98,7 +98,7 @@ impl Owner {
 
     /// Whether a certificate that was requested for it can be stored: meanwhile, a user may have deleted it, or uploaded
     /// a certificate.
-    pub(super) fn accepts(&self, state: &State) -> bool {
+    pub(crate) fn accepts(&self, state: &State) -> bool {
         match self {
             Self::Ingress(own) => state.ingress(&own.id).is_some(),
             Self::Certificate(own) => state.certificate(&own.id).is_some_and(|known| known.is_from_acme()),
@@ -106,7 +106,7 @@ impl Owner {
     }
 
     /// Returns the change that records the progress of the request.
-    pub(in crate::api) fn certified(&self, certification: Certification) -> Change {
+    pub(crate) fn certified(&self, certification: Certification) -> Change {
         let certification = Box::new(certification);
         match self {
             Self::Ingress(ingress) => Change::SetIngressCertification { id: ingress.id.clone(), certification },
@@ -147,7 +147,8 @@ mod tests {
             state.clone()
         };
         let before = put("a.example", false);
-        let owner = Owner::Ingress(Arc::clone(before.ingress_named(&Stack::DEFAULT, "site").expect("it exists")));
+        let owner =
+            CertificateOwner::Ingress(Arc::clone(before.ingress_named(&Stack::DEFAULT, "site").expect("it exists")));
         assert!(owner.is_current(&put("a.example", true)));
         assert!(!owner.is_current(&put("b.example", true)));
     }

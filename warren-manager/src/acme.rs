@@ -7,7 +7,6 @@ mod dns;
 mod external_account;
 mod failure;
 mod order;
-mod owner;
 mod renewal;
 
 use std::{
@@ -24,7 +23,6 @@ use warren_proto::v1::{CreateSecretRequest, SecretKind};
 use warren_spec::Stack;
 use zeroize::Zeroizing;
 
-pub(super) use self::owner::Owner;
 pub use self::{challenge::Challenge, dns::DnsHook, external_account::ExternalAccount};
 use self::{
     client::{Client, RetryAfter},
@@ -32,10 +30,10 @@ use self::{
     failure::Failure,
     renewal::{FIRST_RETRY, Suggestions},
 };
-use super::{Context, secrets::Secrets};
 use crate::{
+    api::{Context, Secrets},
     clock::Timestamp,
-    state::{ACME_ACCOUNT, Certification, Change, Expected, Secret, State, Transaction},
+    state::{ACME_ACCOUNT, CertificateOwner, Certification, Change, Expected, Secret, State, Transaction},
 };
 
 /// Interval between checks if no ingress or certificate changes.
@@ -99,7 +97,7 @@ impl Options {
 /// A certificate that comes from the server.
 #[derive(Debug)]
 struct Managed {
-    owner: Owner,
+    owner: CertificateOwner,
     /// The current certificate.
     certificate: Option<Certificate>,
     /// Identifies the current certificate. `None` if it is from another server.
@@ -189,12 +187,12 @@ impl Issuer {
     /// Returns the certificates that come from the server, except those that have to wait after a request.
     fn managed(&self, options: &Options, state: &State) -> Vec<Managed> {
         let now = self.context.environment.now();
-        let managed = Owner::all(state).filter(|owner| owner.certification().retry_at <= now);
+        let managed = CertificateOwner::all(state).filter(|owner| owner.certification().retry_at <= now);
         managed.map(|owner| self.with_certificate(options, state, owner)).collect()
     }
 
     /// Reads the current certificate of an owner.
-    fn with_certificate(&self, options: &Options, state: &State, owner: Owner) -> Managed {
+    fn with_certificate(&self, options: &Options, state: &State, owner: CertificateOwner) -> Managed {
         let secret = state.secret_named(owner.stack(), SecretKind::Secret, owner.secret_name());
         let pem = secret.and_then(|it| self.context.vault.open_sealed(&it.id, it.sequence, &it.sealed).ok());
         let certificate = pem.and_then(|pem| Certificate::read(&pem).ok());
@@ -211,7 +209,7 @@ impl Issuer {
     fn shared_secret(
         &self,
         options: &Options,
-        owner: &Owner,
+        owner: &CertificateOwner,
         hosts: &BTreeSet<String>,
         suggestions: &Suggestions,
     ) -> Option<String> {
@@ -219,7 +217,8 @@ impl Issuer {
             return None;
         }
         let (state, own, now) = (self.context.store.view(), owner.hosts(), self.context.environment.now());
-        let mut same = Owner::all(&state).filter(|other| other.stack() == owner.stack() && other.hosts() == own);
+        let mut same =
+            CertificateOwner::all(&state).filter(|other| other.stack() == owner.stack() && other.hosts() == own);
         same.find_map(|other| {
             let other = self.with_certificate(options, &state, other);
             other.is_shared_with(hosts, suggestions, now).then(|| other.owner.secret_name().to_owned())
@@ -262,7 +261,7 @@ impl Issuer {
     async fn remove_records(&self, options: &Options, state: &State) -> bool {
         let Some(hook) = &options.dns_hook else { return false };
         let mut is_changed = false;
-        let owners: Vec<_> = Owner::with_records(state).collect();
+        let owners: Vec<_> = CertificateOwner::with_records(state).collect();
         for owner in owners {
             let known = owner.certification();
             let dns_records = hook.clean_up(known.dns_records.clone()).await;
@@ -349,7 +348,7 @@ impl Issuer {
     }
 
     /// Stores the certificate and key of this secret for an owner with the same hosts.
-    async fn copy(&self, options: &Options, secret: &str, owner: &Owner) -> Result<(), String> {
+    async fn copy(&self, options: &Options, secret: &str, owner: &CertificateOwner) -> Result<(), String> {
         if secret == owner.secret_name() {
             // Several ingresses have the same secret.
             return Ok(());
@@ -359,7 +358,7 @@ impl Issuer {
     }
 
     /// Stores an owner's new certificate and key. Hosts that it is not for keep the one that they have.
-    async fn store_certificate(&self, options: &Options, owner: &Owner, pem: &[u8]) -> Result<(), String> {
+    async fn store_certificate(&self, options: &Options, owner: &CertificateOwner, pem: &[u8]) -> Result<(), String> {
         if !owner.accepts(&self.context.store.view()) {
             return Err(format!("{owner} was changed meanwhile"));
         }
@@ -380,7 +379,7 @@ impl Issuer {
     }
 
     /// Stores the progress of a request. Returns the state's revision.
-    async fn record(&self, owner: &Owner, certification: Certification) -> Result<u64, String> {
+    async fn record(&self, owner: &CertificateOwner, certification: Certification) -> Result<u64, String> {
         let transaction = Transaction { changes: vec![owner.certified(certification)], ..Transaction::default() };
         self.context.store.transact(&transaction).await.map_err(|error| error.to_string())
     }
@@ -507,8 +506,12 @@ mod tests {
         };
         let id = CertificateIdentifier { authority_key_identifier: "authority".into(), serial: "1".into() };
         let certificate = Some(renewal::tests::certificate(90));
-        let mut managed =
-            Managed { owner: Owner::Ingress(Arc::new(ingress)), certificate, id: Some(id), is_leftover: false };
+        let mut managed = Managed {
+            owner: CertificateOwner::Ingress(Arc::new(ingress)),
+            certificate,
+            id: Some(id),
+            is_leftover: false,
+        };
         let is_shared = |managed: &Managed, host: &str, at| {
             managed.is_shared_with(&BTreeSet::from([host.to_owned()]), &Suggestions::default(), at)
         };
