@@ -1,10 +1,12 @@
 //! Assembles the agent's components and runs them.
 
 mod checks;
+mod components;
 mod probing;
+mod sources;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
@@ -13,40 +15,24 @@ use std::{
 };
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use warren_registry::Registries;
 use warren_telemetry::{
-    Checks, Identity, Meters, ProcessSource, Relay, Source,
-    build::BuildInfo,
+    Checks, Identity,
     endpoint::{self, Endpoint},
     otlp,
-    table::Emitter,
 };
 
 use crate::{
-    blobs::Blobs,
-    conditions::{Finding, check_disks, watch_containerd, watch_disks},
-    directory::Directory,
-    dns::{self, Resolver},
-    exec::Execs,
-    files::ProjectFiles,
-    findings::Recorder,
-    health,
-    ingress::{self, Ingress},
-    lease::Leases,
-    logs::{self, Logs},
-    membership::{self, Managers},
-    network::{self, KeptContainer, Network},
+    dns, ingress, logs, membership, network,
     node::{self, Hostname},
-    probes::{self, Labelled, MAX_DNS_PORTS, ProbeSource, start_sweep},
-    runtime::{self, Containerd, Images},
-    secrets::{self, Secrets},
+    probes::{self, MAX_DNS_PORTS},
+    runtime, secrets,
     session::{self, SessionStatus},
-    stats,
-    tasks::{self, Board, Cache, NodeSettings, Supervisor, Timings},
-    volumes::Volumes,
+    tasks::{Cache, NodeSettings},
 };
-use checks::{conditions, ready};
+use checks::NodeChecks;
+use components::Components;
 use probing::{Probing, follow_kernel};
+use sources::Sources;
 
 /// Settings of an agent.
 #[derive(Clone, Debug)]
@@ -93,6 +79,12 @@ pub struct Options {
     pub telemetry_interval: Duration,
     /// Settings of the metrics endpoint and of OTLP export.
     pub telemetry: warren_telemetry::Options,
+}
+
+impl Options {
+    fn data_dir_error(&self, source: io::Error) -> Error {
+        Error::DataDir { path: self.data_dir.clone(), source }
+    }
 }
 
 /// Exit code for an invalid setting.
@@ -178,166 +170,42 @@ pub fn identity(data_dir: &Path) -> Identity {
 ///
 /// When it cannot start. Later failures are logged and shown by `/ready`.
 pub async fn run(options: Options, shutdown: CancellationToken, started: impl FnOnce()) -> Result<(), Error> {
-    if !rustix::process::geteuid().is_root() {
-        return Err(Error::NotRoot);
-    }
-    options.probes.as_ref().map_or(Ok(()), check_ports)?;
-    warren_connections::raise_open_files();
-    warren_telemetry::keep_memory_private();
-    node::limit_processes(&options.node.cgroup_parent);
+    prepare_process(&options)?;
     let listener = endpoint::bind(options.metrics_addr, &options.telemetry.access).await?;
-    let data_dir_error = |source| Error::DataDir { path: options.data_dir.clone(), source };
+    let data_dir_error = |source| options.data_dir_error(source);
     let node_id = membership::node_id(&options.data_dir).map_err(data_dir_error)?;
     let _lock = node::lock(&options.data_dir).await.map_err(data_dir_error)?;
-    crate::secrets::install_helper(&options.node.env_helper).map_err(data_dir_error)?;
+    secrets::install_helper(&options.node.env_helper).map_err(data_dir_error)?;
     let cache = Cache::open(&options.data_dir.join("containers")).map_err(data_dir_error)?;
-    let containerd = runtime::connect(&options.containerd_socket, &options.containerd_namespace).await?;
-    let containerd = containerd.with_max_image(options.max_image).with_oci_runtime(options.oci_runtime.clone());
-    let connected = connected(&cache, &containerd).await?;
-    let directory = Directory::open(&options.network.data_dir);
-    let network = Network::start(options.network.clone(), directory.clone(), &connected).await?;
-    let secrets = Secrets::start(&options.secrets_dir, (&options.data_dir, options.cache_secrets), |id| {
-        connected.contains_key(id)
-    })?;
-    let managers = Managers::new(options.data_dir.clone(), node_id.clone(), options.socket.clone());
-    let blobs = Blobs::new(managers.clone());
-    let files = ProjectFiles::open(&options.data_dir.join("files"), blobs.clone(), |id| connected.contains_key(id));
-    let resolver = Resolver::new(options.dns.clone())?;
-    let registries = Registries::new(options.registries.clone()).map_err(runtime::Error::from)?;
-    let images = Images::new(containerd.clone(), registries).with_eviction(!options.keep_images.is_zero());
-    let meters = Meters::new(&own_identity(&node_id), &[Emitter::Agent, Emitter::Node, Emitter::Usage, Emitter::Both]);
-    let checks = health::Checks::new(&meters);
-    let logs = Logs::new(options.logs.clone(), &meters);
-    let volumes = Volumes::new(options.data_dir.join("volumes"), options.node.policy.clone(), &meters);
-    let probing = Probing::start(options.probes.clone()).await;
-    let resolver = resolver.with_kernel(probing.maps(), &directory);
-    network.set_answers(resolver.kernel()).await;
+    let components = Components::open(&options, node_id, &cache).await?;
 
-    let timings = Arc::new(Timings::new(matches!(probing, Probing::Absent(_))));
-    let mut sources: Vec<Arc<dyn Source>> = vec![Arc::clone(&timings) as Arc<dyn Source>];
     let tasks = TaskTracker::new();
-    let board = Board::default();
-    let probes = match &probing {
-        Probing::Kernel(maps, groups) => {
-            sources.push(Arc::new(ProbeSource::new(Arc::clone(maps), Arc::clone(groups))));
-            let search = probes::SearchList::of([options.dns.domain.as_str()]);
-            start_sweep(maps, groups, search, &tasks, &shutdown).await;
-            tasks.spawn(probes::peers::follow_directory(Arc::clone(maps), directory.tables(), shutdown.clone()));
-            Some((Arc::clone(maps), Arc::clone(groups)))
-        }
-        Probing::Absent(absence) => {
-            sources.push(Arc::new(probes::ProbesAbsent(absence.reason.name().to_owned())));
-            None
-        }
-    };
-    // Beside `run_dir`, not in it: anything there that is not a container's namespace is removed.
-    let mut renewals = options.network.run_dir.clone().into_os_string();
-    renewals.push("-leases");
-    let leases = Leases::open(renewals.into());
-    let traced = Identity { service: "warren-ingress", ..own_identity(&node_id) };
-    let relay = options.telemetry.traces.as_ref().map(|settings| Relay::new(&traced, settings)).transpose()?;
-    let ingress = Ingress::new(options.ingress.clone(), node_id.clone(), directory.clone(), secrets.clone(), relay);
-    sources.push(Arc::new(ingress.clone()));
-    let sampler = stats::Sampler { ingress: ingress.clone(), probes: probes.clone() };
-    let supervisor = Supervisor::start(
-        tasks::Options {
-            containerd: containerd.clone(),
-            cache,
-            timings,
-            node: options.node.clone(),
-            directory: directory.clone(),
-            network: network.clone(),
-            images: images.clone(),
-            blobs,
-            files: files.clone(),
-            checks: checks.clone(),
-            secrets,
-            logs: logs.clone(),
-            volumes: volumes.clone(),
-            leases: leases.clone(),
-            probes,
-        },
-        board.clone(),
-    )
-    .await?;
-
-    if let Probing::Kernel(maps, groups) = &probing {
+    let sources = Sources::start(&options, &components, &tasks, &shutdown).await;
+    let supervisor = components.start_supervisor(&options, cache, Arc::clone(&sources.timings)).await?;
+    if let Probing::Kernel(maps, groups) = &components.probing {
         // Only after the containers are known: events that the rings have buffered can then be attributed to them.
-        follow_kernel(maps, groups, &board, &tasks, &shutdown);
+        follow_kernel(maps, groups, &components.board, &tasks, &shutdown);
     }
-
-    network.observe(&meters);
-    resolver.observe(&meters);
-    meters.add_source(Arc::new(ProcessSource));
-    meters.add_source(Arc::new(BuildInfo));
-    // Only on the agent's endpoint. Managers do not get these series: there are several per container, for every node.
-    let used: Arc<dyn Source> = Arc::new(stats::Used::new(board.clone()));
-    let backends: Arc<dyn Source> = Arc::new(ingress.backends());
-    for source in sources.iter().chain([&used, &backends]) {
-        meters.add_source(Arc::new(Labelled { hostname: options.hostname.shared(), source: Arc::clone(source) }));
-    }
-    if let Some(otlp) = &options.telemetry.otlp {
-        tasks.spawn(otlp::exporter(otlp, meters.clone(), shutdown.clone().cancelled_owned())?);
-    }
-    tasks.spawn(network.clone().run(shutdown.clone()));
-    tasks.spawn(ingress.clone().run(shutdown.clone()));
-    tasks.spawn(images.collect(options.keep_images, shutdown.clone()));
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(files.collect()));
-    tasks.spawn(resolver.clone().run(directory.clone(), network.clone(), shutdown.clone()));
-    let link = SessionStatus::new();
-    let (daemon, disk) = (Finding::default(), Finding::default());
-    tasks.spawn(watch_containerd(daemon.clone(), containerd.clone(), shutdown.clone()));
-    let mut directories = vec![options.data_dir.clone()];
-    directories.extend(containerd.directories().await);
-    // Before the node first reports its conditions to a manager.
-    check_disks(&disk, &directories).await;
-    tasks.spawn(watch_disks(disk.clone(), directories, shutdown.clone()));
-    let (recorded, reporting) = (sources.iter().chain([&used]).cloned().collect(), ingress.clone());
-    let recorder = Recorder::start(recorded, move || reporting.has_reported(), &tasks, &shutdown).await;
+    sources.export(&options, &components, &tasks, &shutdown)?;
+    components.spawn_loops(&options, &tasks, &shutdown);
+    let checks = NodeChecks::start(&options, &components, &tasks, &shutdown).await;
+    let recorder = sources.record(&components.ingress, &tasks, &shutdown).await;
     let listener = recorder.serve(listener);
+
+    let link = SessionStatus::new();
     let endpoint = Endpoint {
-        meters,
+        meters: components.meters.clone(),
         native_histograms: options.telemetry.native_histograms,
         health: Checks::default(),
-        ready: ready(&probing, (&daemon, &disk), &link, &network, &resolver),
+        ready: checks.ready(&components, &link),
     };
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(managers.clone().renew()));
-    let session = session::Options {
-        managers,
-        node_id,
-        registration: session::Registration {
-            hostname: options.hostname.clone(),
-            address: options.network.address,
-            detected: warren_pki::OwnAddress::default(),
-            description: node::describe(options.labels.clone(), probing.report(), network.public_key()),
-        },
-        telemetry_interval: options.telemetry_interval,
-        sources,
-        recorder,
-        sampler,
-        volumes: volumes.clone(),
-        epoch: probing.epoch(),
-        conditions: conditions(
-            &probing,
-            (&daemon, &disk),
-            &network,
-            &resolver,
-            &ingress,
-            &options.hostname,
-            options.node.absent_controllers,
-        ),
-        directory,
-        network,
-        logs: logs.clone(),
-        leases,
-        execs: Execs::start(containerd.clone(), options.data_dir.join("exec")).map_err(data_dir_error)?,
-    };
+    let conditions = checks.conditions(&options, &components);
+    let session = components.session_options(&options, sources.reported, recorder, conditions)?;
     let actions = supervisor.actions();
-    let lives = board.clone();
-    tasks.spawn(logs.collect(move |id| lives.get(id).is_some(), shutdown.clone()));
-    tasks.spawn(session::run(session, supervisor, board, link, shutdown.clone()));
+    tasks.spawn(session::run(session, supervisor, components.board.clone(), link, shutdown.clone()));
     tracing::info!(metrics = %options.metrics_addr, hostname = options.hostname.get(), "the agent has started");
     started();
+
     endpoint.serve(listener, shutdown.clone().cancelled_owned()).await;
     tasks.close();
     tasks.wait().await;
@@ -349,19 +217,16 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     Ok(())
 }
 
-/// Returns the existing containers with their services and addresses.
-async fn connected(cache: &Cache, containerd: &Containerd) -> Result<HashMap<String, KeptContainer>, runtime::Error> {
-    let found = containerd.containers().await?.into_iter().map(|mut found| {
-        let service = found.labels.remove(runtime::SERVICE_LABEL).unwrap_or_default();
-        (found.id, KeptContainer { service, addresses: Vec::new() })
-    });
-    let mut connected: HashMap<_, _> = found.collect();
-    for cached in cache.load() {
-        let addresses = cached.status.addresses.iter().filter_map(|address| address.parse().ok()).collect();
-        let service = cached.assignment.service_name;
-        connected.insert(cached.assignment.container_id, KeptContainer { service, addresses });
+/// Checks that an agent can run in this process, and sets the process's limits.
+fn prepare_process(options: &Options) -> Result<(), Error> {
+    if !rustix::process::geteuid().is_root() {
+        return Err(Error::NotRoot);
     }
-    Ok(connected)
+    options.probes.as_ref().map_or(Ok(()), check_ports)?;
+    warren_connections::raise_open_files();
+    warren_telemetry::keep_memory_private();
+    node::limit_processes(&options.node.cgroup_parent);
+    Ok(())
 }
 
 /// How long a stopping agent waits for containerd to finish pending calls.

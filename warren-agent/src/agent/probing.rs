@@ -45,6 +45,13 @@ impl Probing {
         }
     }
 
+    pub(super) fn kernel(&self) -> Option<(Arc<Maps>, Arc<Mutex<Groups>>)> {
+        match self {
+            Self::Kernel(maps, groups) => Some((Arc::clone(maps), Arc::clone(groups))),
+            Self::Absent(_) => None,
+        }
+    }
+
     pub(super) fn report(&self) -> v1::ProbeReport {
         match self {
             Self::Kernel(..) => v1::ProbeReport { lifecycle: true, dns: true, message: String::new() },

@@ -1,0 +1,85 @@
+//! Where the agent's measurements come from, and who gets them.
+
+use std::sync::Arc;
+
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use warren_telemetry::{ProcessSource, Source, build::BuildInfo, otlp};
+
+use super::{Options, components::Components, probing::Probing};
+use crate::{
+    findings::Recorder,
+    ingress::Ingress,
+    probes::{self, Labelled, ProbeSource, start_sweep},
+    stats,
+    tasks::Timings,
+};
+
+/// The sources of the node's series.
+pub(super) struct Sources {
+    /// Durations that the supervisor measures; one of `reported`.
+    pub(super) timings: Arc<Timings>,
+    /// Those that managers get.
+    pub(super) reported: Vec<Arc<dyn Source>>,
+    /// Resource usage. Managers do not get these series: there are several per container, for every node.
+    used: Arc<dyn Source>,
+}
+
+impl Sources {
+    /// Creates the sources, and starts the tasks that maintain the probes' maps.
+    pub(super) async fn start(
+        options: &Options,
+        components: &Components,
+        tasks: &TaskTracker,
+        shutdown: &CancellationToken,
+    ) -> Self {
+        let probes: Arc<dyn Source> = match &components.probing {
+            Probing::Kernel(maps, groups) => {
+                let source = ProbeSource::new(Arc::clone(maps), Arc::clone(groups));
+                let search = probes::SearchList::of([options.dns.domain.as_str()]);
+                start_sweep(maps, groups, search, tasks, shutdown).await;
+                let tables = components.directory.tables();
+                tasks.spawn(probes::peers::follow_directory(Arc::clone(maps), tables, shutdown.clone()));
+                Arc::new(source)
+            }
+            Probing::Absent(absence) => Arc::new(probes::ProbesAbsent(absence.reason.name().to_owned())),
+        };
+        let timings = Arc::new(Timings::new(matches!(components.probing, Probing::Absent(_))));
+        let reported = vec![Arc::clone(&timings) as Arc<dyn Source>, probes, Arc::new(components.ingress.clone())];
+        Self { timings, reported, used: Arc::new(stats::Used::new(components.board.clone())) }
+    }
+
+    /// Adds all series to the agent's endpoint, and starts their export with OTLP.
+    pub(super) fn export(
+        &self,
+        options: &Options,
+        components: &Components,
+        tasks: &TaskTracker,
+        shutdown: &CancellationToken,
+    ) -> Result<(), otlp::InvalidEndpoint> {
+        let meters = &components.meters;
+        components.network.observe(meters);
+        components.resolver.observe(meters);
+        meters.add_source(Arc::new(ProcessSource));
+        meters.add_source(Arc::new(BuildInfo));
+        let backends: Arc<dyn Source> = Arc::new(components.ingress.backends());
+        for source in self.reported.iter().chain([&self.used, &backends]) {
+            meters.add_source(Arc::new(Labelled { hostname: options.hostname.shared(), source: Arc::clone(source) }));
+        }
+        if let Some(otlp) = &options.telemetry.otlp {
+            tasks.spawn(otlp::exporter(otlp, meters.clone(), shutdown.clone().cancelled_owned())?);
+        }
+        Ok(())
+    }
+
+    /// Starts to keep the last minutes of the series, for findings.
+    pub(super) async fn record(
+        &self,
+        ingress: &Ingress,
+        tasks: &TaskTracker,
+        shutdown: &CancellationToken,
+    ) -> Arc<Recorder> {
+        let recorded = self.reported.iter().chain([&self.used]).cloned().collect();
+        let ingress = ingress.clone();
+        Recorder::start(recorded, move || ingress.has_reported(), tasks, shutdown).await
+    }
+}
