@@ -34,6 +34,7 @@ fn main() -> Result<()> {
     fs::write(out.join("confidential.rs"), confidential.iter().map(debug_without_fields).collect::<String>())?;
     fs::write(out.join("methods.rs"), methods(&pool)?)?;
     fs::write(out.join("reflect.rs"), reflection(&pool)?)?;
+    fs::write(out.join("keep_later.rs"), keeping_later_fields(&pool)?)?;
     fs::write(out.join("redact.rs"), redaction(&pool)?)?;
     tonic_prost_build::configure()
         .compile_well_known_types(true)
@@ -122,9 +123,9 @@ fn reflection(pool: &DescriptorPool) -> Result<String> {
             if flag(&options, "qualified") {
                 writeln!(names, "{}.for_each(&mut *_visit);", items(&field, true))?;
             }
-            if let Some(inner) = item_kind(&field).as_message().filter(|inner| inner.package_name() == "warren.v1") {
+            if let Some(inner) = own_message(&field) {
                 writeln!(names, "{}.for_each(|it| it.visit_names(_visit));", items(&field, true))?;
-                pending.push(inner.clone());
+                pending.push(inner);
             }
         }
         let name = message.name().to_upper_camel_case();
@@ -137,6 +138,71 @@ fn reflection(pool: &DescriptorPool) -> Result<String> {
         implementations.insert(name, code);
     }
     Ok(implementations.into_values().collect())
+}
+
+/// Returns the Rust code of the implementations of `KeepLater`, for a service's spec and all messages within it.
+fn keeping_later_fields(pool: &DescriptorPool) -> Result<String> {
+    let mut pending: Vec<_> = pool.get_message_by_name("warren.v1.ServiceSpec").into_iter().collect();
+    let mut implementations = BTreeMap::new();
+    while let Some(message) = pending.pop() {
+        let mut steps = String::new();
+        for field in message.fields() {
+            let since = schema(&field.options(), "since", field.full_name())?;
+            writeln!(steps, "{}", copy_from_before(&field, since))?;
+            if let Some(inner) = own_message(&field)
+                && newest_within(&inner)? > since
+            {
+                writeln!(steps, "{}", keep_within(&field, &inner)?)?;
+                pending.push(inner);
+            }
+        }
+        let name = message.name().to_upper_camel_case();
+        let signature = "fn keep_later(&mut self, before: &Self, schema: u32)";
+        implementations
+            .insert(name.clone(), format!("impl KeepLater for v1::{name} {{ {signature} {{ {steps} }} }}\n"));
+    }
+    Ok(implementations.into_values().collect())
+}
+
+/// Returns the schema of a message's newest field, at any depth.
+fn newest_within(message: &MessageDescriptor) -> Result<u32> {
+    message.fields().try_fold(0, |newest, field| {
+        let within = own_message(&field).map_or(Ok(0), |inner| newest_within(&inner))?;
+        Ok(schema(&field.options(), "since", field.full_name())?.max(within).max(newest))
+    })
+}
+
+/// Returns the Rust code that gives a field the value that it has in `before`, if `schema` is earlier than `since`.
+fn copy_from_before(field: &FieldDescriptor, since: u32) -> String {
+    let oneof = field.containing_oneof().filter(|oneof| !oneof.is_synthetic());
+    let name = oneof.as_ref().map_or(field.name(), |oneof| oneof.name());
+    let mut condition = format!("schema < {since}");
+    if oneof.is_some() {
+        // A client that has set another member of the oneof means to replace this one.
+        condition += &format!(" && self.r#{name}.is_none() && {}.next().is_some()", items_of("before", field, false));
+    }
+    format!("if {condition} {{ self.r#{name}.clone_from(&before.r#{name}); }}")
+}
+
+/// Returns the Rust code that calls `keep_later` for each message in a field that has a counterpart in `before`.
+fn keep_within(field: &FieldDescriptor, inner: &MessageDescriptor) -> Result<String> {
+    let name = field.name();
+    let (pattern, sent, counterpart) = if field.is_map() {
+        ("(key, item)", format!("&mut self.r#{name}"), format!("before.r#{name}.get(key)"))
+    } else if field.is_list() {
+        let keys = inner.fields().filter(|field| flag(&field.options(), "item_key"));
+        let comparisons: Vec<_> = keys.map(|key| format!("known.r#{0} == item.r#{0}", key.name())).collect();
+        if comparisons.is_empty() {
+            let (list, item) = (field.full_name(), inner.full_name());
+            return Err(format!("{item} has a field that is later than {list}, and none with `(item_key)`").into());
+        }
+        ("item", items(field, true), format!("before.r#{name}.iter().find(|known| {})", comparisons.join(" && ")))
+    } else {
+        ("item", items(field, true), format!("{}.next()", items_of("before", field, false)))
+    };
+    Ok(format!(
+        "for {pattern} in {sent} {{ if let Some(known) = {counterpart} {{ item.keep_later(known, schema); }} }}"
+    ))
 }
 
 fn is_sensitive(field: &FieldDescriptor) -> bool {
@@ -208,18 +274,28 @@ fn item_kind(field: &FieldDescriptor) -> Kind {
     }
 }
 
+/// Returns the type of a field's items if it is one of Warren's messages.
+fn own_message(field: &FieldDescriptor) -> Option<MessageDescriptor> {
+    item_kind(field).as_message().filter(|inner| inner.package_name() == "warren.v1").cloned()
+}
+
 /// Returns the Rust code of an iterator over references to a field's items, of which it may have none, one or many.
 fn items(field: &FieldDescriptor, are_mutable: bool) -> String {
+    items_of("self", field, are_mutable)
+}
+
+/// Like [`items`], for the message in the variable `of`.
+fn items_of(of: &str, field: &FieldDescriptor, are_mutable: bool) -> String {
     let (name, (suffix, borrow)) = (field.name(), if are_mutable { ("_mut", "&mut") } else { ("", "&") });
     match field.containing_oneof().filter(|oneof| !oneof.is_synthetic()) {
         Some(oneof) => {
             let (module, oneof) = (field.parent_message().name().to_snake_case(), oneof.name());
             let variant = format!("v1::{module}::{}::{}", oneof.to_upper_camel_case(), name.to_upper_camel_case());
-            format!("(match {borrow} self.r#{oneof} {{ Some({variant}(it)) => Some(it), _ => None }}).into_iter()")
+            format!("(match {borrow} {of}.r#{oneof} {{ Some({variant}(it)) => Some(it), _ => None }}).into_iter()")
         }
-        None if field.is_map() => format!("self.r#{name}.values{suffix}()"),
-        None if field.is_list() || field.supports_presence() => format!("self.r#{name}.iter{suffix}()"),
-        None => format!("std::iter::once({borrow} self.r#{name})"),
+        None if field.is_map() => format!("{of}.r#{name}.values{suffix}()"),
+        None if field.is_list() || field.supports_presence() => format!("{of}.r#{name}.iter{suffix}()"),
+        None => format!("std::iter::once({borrow} {of}.r#{name})"),
     }
 }
 

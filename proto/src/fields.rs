@@ -1,12 +1,13 @@
 //! Reflection on specs: what follows from the options of their fields (`options.proto`), and how two specs differ.
 //!
-//! The build generates the implementations of [`Reflect`], so no descriptors are decoded at run time.
+//! The build generates the implementations of [`Reflect`] and [`KeepLater`], so no descriptors are decoded at run time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::v1;
 
 include!(concat!(env!("OUT_DIR"), "/reflect.rs"));
+include!(concat!(env!("OUT_DIR"), "/keep_later.rs"));
 
 /// A spec, or a message within one.
 pub trait Reflect {
@@ -15,6 +16,13 @@ pub trait Reflect {
 
     /// Visits the fields with the option `qualified`, at any depth, including empty ones.
     fn visit_names(&mut self, visit: &mut dyn FnMut(&mut String));
+}
+
+/// A service's spec, or a message within one, that a client has read and written back.
+pub trait KeepLater {
+    /// Gives the fields that are later than `schema` the values that they have in `before`. Items of lists are matched by
+    /// their fields with the option `item_key`. A message that the client has removed stays removed.
+    fn keep_later(&mut self, before: &Self, schema: u32);
 }
 
 /// The name and the options of a field.
@@ -51,6 +59,11 @@ pub enum Value<'a> {
 pub fn since(spec: &impl Reflect) -> (u32, String) {
     let (schema, names) = spec.reflect().since();
     (schema, names.iter().rfold("spec".to_owned(), |path, name| path + "." + name))
+}
+
+/// Returns the schema of the newest field that a spec sets. Unlike in [`since`], the values of enums do not count.
+pub fn newest_field(spec: &impl Reflect) -> u32 {
+    spec.reflect().newest_field()
 }
 
 /// Whether two specs differ in a field with the option `replaces_containers`.
@@ -98,6 +111,19 @@ impl Value<'_> {
             Self::Map(entries) => entries.values().map(of_item).max(),
             Self::Message(fields) => {
                 fields.iter().rev().filter(|(_, value)| value.is_set()).map(of_field).max_by_key(|(schema, _)| *schema)
+            }
+            _ => None,
+        };
+        newest.unwrap_or_default()
+    }
+
+    fn newest_field(&self) -> u32 {
+        let newest = match self {
+            Self::List(items) => items.iter().map(Self::newest_field).max(),
+            Self::Map(entries) => entries.values().map(Self::newest_field).max(),
+            Self::Message(fields) => {
+                let set = fields.iter().filter(|(_, value)| value.is_set());
+                set.map(|(field, value)| field.since.max(value.newest_field())).max()
             }
             _ => None,
         };
