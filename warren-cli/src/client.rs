@@ -1,5 +1,7 @@
 //! Connections to managers.
 
+pub(crate) mod login;
+
 use std::{env, path::PathBuf, sync::Arc};
 
 use clap::Args;
@@ -16,7 +18,8 @@ use warren_proto::v1::{
 };
 use warren_spec::Stack;
 
-use crate::{error::Error, login::Login};
+use crate::error::Error;
+use login::Login;
 
 /// Manager, certificate and stack to use.
 #[derive(Args, Clone, Debug)]

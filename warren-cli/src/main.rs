@@ -1,55 +1,35 @@
 //! The `warren` command: a client and, with the feature `node`, manager and agent in one process.
 //!
 //! Lists are tables for people and JSON for programs; errors are one sentence on stderr. Exit codes are in [`error`].
+//!
+//! A module uses only modules below it in this list, and no command uses another:
+//!
+//! | module | what it is |
+//! |---|---|
+//! | [`commands`] | one module per command, with its subcommands |
+//! | [`waiting`] | waits for rollouts, removals and the end of containers |
+//! | [`compat`] | what serves only a leader of an earlier version |
+//! | [`views`] | what several commands fetch and show: containers, logs, resource usage |
+//! | [`content`] | what is read on this machine for the cluster: manifests, files, images |
+//! | [`options`] | options that several commands take, and their completion |
+//! | [`objects`] | fetches, follows and updates objects, one file per kind |
+//! | [`client`] | connections to managers, and the operator's login |
+//! | [`output`] | tables, JSON and YAML, plans, progress, the terminal |
+//! | [`error`] | errors, with their messages and exit codes |
 
-mod apply;
-mod build;
-mod certificate;
 mod client;
-mod cluster;
-mod complete;
-mod compose;
-mod container;
-mod copy;
-mod delete;
+mod commands;
+mod compat;
+mod content;
 mod error;
-mod events;
-mod exec;
-mod export;
-mod files;
-mod filter;
-mod flags;
-mod image;
-mod ingress;
-mod input;
-mod job;
-mod labels;
-mod login;
-mod logs;
-mod new_fields;
-mod node;
 mod objects;
-mod operator;
 mod options;
 mod output;
-mod plan;
-mod progress;
-mod push;
 #[cfg(feature = "node")]
 #[cfg(test)]
 mod released;
-mod secret;
-mod service;
-mod stack;
-mod stats;
-mod terminal;
-mod top;
-mod ui;
-#[cfg(feature = "node")]
-mod up;
-mod volume;
-mod wait;
-mod why;
+mod views;
+mod waiting;
 
 use std::process::ExitCode;
 
@@ -57,10 +37,17 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use warren_proto::v1::SecretKind;
 use warren_telemetry::build::LONG_VERSION;
 
+#[cfg(feature = "node")]
+use crate::commands::{man, up};
 use crate::{
     client::ClientArguments,
+    commands::{
+        apply, certificate, cluster, completion, compose, container, delete, events, export, image, ingress, job,
+        login, logout, node, operator, schema, secret, service, stack, top, ui, version, volume, why,
+    },
     error::Error,
-    output::{Format, FormatArguments, say},
+    options::complete,
+    output::FormatArguments,
 };
 
 /// Exit codes, for scripts; docs/cli.md has the same table.
@@ -305,7 +292,7 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
         Command::Apply(arguments) => apply::run(arguments, &client).await,
         Command::Delete(arguments) => delete::run(arguments, &client).await,
         Command::Export(arguments) => export::run(arguments, &client).await,
-        Command::Schema => output::print_structured(Format::Json, &warren_manifest::json_schema()).map(drop),
+        Command::Schema => schema::run(),
         Command::Stack(command) => stack::run(command, &client).await,
         Command::Service(command) => service::run(command, &client).await,
         Command::Job(command) => job::run(command, &client).await,
@@ -322,42 +309,17 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
         Command::Node(command) => node::run(command, &client).await,
         Command::Operator(command) => operator::run(command, &client).await,
         Command::Login(arguments) => login::login(&arguments, &client.identity()?).await,
-        Command::Logout => login::logout(&client.identity()?),
+        Command::Logout => logout::logout(&client.identity()?),
         Command::Events(arguments) => events::run(arguments, &client).await,
         Command::Image(command) => image::run(command, &client).await,
-        Command::Version { format } => version(&client, format.format).await,
-        Command::Completion { shell } => {
-            let shells = clap_complete::env::Shells::builtins();
-            let completer = shells.completer(&shell.to_string());
-            let completer = completer.ok_or_else(|| Error::Usage(format!("no completion for {shell}")))?;
-            let mut script = Vec::new();
-            completer.write_registration(complete::VARIABLE, "warren", "warren", "warren", &mut script)?;
-            say!("{}", String::from_utf8_lossy(&script).trim_end());
-            Ok(())
-        }
+        Command::Version { format } => version::run(&client, format.format).await,
+        Command::Completion { shell } => completion::run(shell),
         #[cfg(feature = "node")]
         Command::Man { directory } => {
-            let failed = |source| Error::File { path: directory.clone(), source };
-            std::fs::create_dir_all(&directory).map_err(failed)?;
-            for program in [Program::command(), manager_command(), warren_agent::cli::Arguments::command()] {
-                clap_mangen::generate_to(program, &directory).map_err(failed)?;
-            }
-            Ok(())
+            let programs = [Program::command(), manager_command(), warren_agent::cli::Arguments::command()];
+            man::run(&directory, programs)
         }
     }
-}
-
-async fn version(client: &ClientArguments, format: Format) -> Result<(), Error> {
-    let manager = match client.cluster().await {
-        Ok(mut cluster) => cluster.get_cluster_info(warren_proto::v1::GetClusterInfoRequest {}).await.ok(),
-        Err(_) => None,
-    };
-    let manager = manager.map(|info| info.into_inner().version);
-    if !output::print_structured(format, &serde_json::json!({"warren": LONG_VERSION, "manager": manager}))? {
-        say!("warren   {LONG_VERSION}");
-        say!("manager  {}", manager.as_deref().unwrap_or("unavailable"));
-    }
-    Ok(())
 }
 
 #[cfg(feature = "node")]

@@ -1,11 +1,13 @@
-//! Fetches objects from managers, one or all of a kind, updates them, and formats their names.
+//! Fetches objects from managers, one or all of a kind, follows and updates them, and formats their names.
 
 pub(crate) mod certificate;
 pub(crate) mod container;
 pub(crate) mod deployment;
+pub(crate) mod follower;
 pub(crate) mod image;
 pub(crate) mod ingress;
 pub(crate) mod job;
+pub(crate) mod manager;
 pub(crate) mod node;
 pub(crate) mod secret;
 pub(crate) mod service;

@@ -1,13 +1,8 @@
-//! The options that describe a spec, for `service create`, `service update` and `job run`. Each changes only its own
-//! field, and only if it is given. The manager validates the result.
+//! The options that several commands take: their parsing, their completion in shells, and their names in errors.
 
-mod container;
-mod merge;
-mod removals;
-mod service;
-mod updates;
-
-pub(crate) use container::ContainerOptions;
-pub(crate) use merge::port_key;
-pub(crate) use removals::Removals;
-pub(crate) use service::ServiceOptions;
+pub(crate) mod complete;
+pub(crate) mod filter;
+pub(crate) mod flags;
+pub(crate) mod labels;
+pub(crate) mod spec;
+pub(crate) mod stack;

@@ -1,5 +1,10 @@
 //! Tables for people, JSON and YAML for programs.
 
+pub(crate) mod plan;
+pub(crate) mod progress;
+pub(crate) mod size;
+pub(crate) mod terminal;
+
 pub(crate) use warren_manifest::time;
 
 use std::{

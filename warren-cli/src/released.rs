@@ -11,7 +11,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory as _};
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
 use warren_telemetry::table::METRICS;
 
-use crate::{Program, complete, manager_command};
+use crate::{Program, manager_command, options::complete};
 
 const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/fixtures/released-names.txt");
 

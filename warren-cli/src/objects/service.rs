@@ -42,3 +42,13 @@ pub(crate) fn warn_of_mixed_images(service: &v1::Service) {
         output::warn(&format!("{name} runs different images under one name (`warren service ps {name}`)"));
     }
 }
+
+/// Accounts for the slots that are neither ready nor missing, like ` (2 completed)`.
+pub(crate) fn uncounted(status: &v1::ServiceStatus) -> String {
+    match (status.completed, status.unknown) {
+        (0, 0) => String::new(),
+        (completed, 0) => format!(" ({completed} completed)"),
+        (0, unknown) => format!(" ({unknown} unknown)"),
+        (completed, unknown) => format!(" ({completed} completed, {unknown} unknown)"),
+    }
+}

@@ -1,0 +1,102 @@
+//! `warren compose down`.
+
+use std::collections::HashSet;
+
+use clap::Args;
+use warren_compose_file::Project;
+use warren_manifest::parse;
+use warren_proto::v1;
+
+use super::{
+    deployed::{Deployed, DeployedObject, ORPHAN, UNSELECTED, references},
+    project::ProjectArguments,
+};
+use crate::{
+    client::ClientArguments,
+    error::Error,
+    objects::request_id,
+    output::{self, plan::PlanArguments},
+    waiting::{self, RemovalArguments},
+};
+
+#[derive(Args, Debug)]
+pub(super) struct Arguments {
+    /// Services to remove [default: those of the active profiles; with -p and without -f, all]
+    #[arg(value_name = "SERVICE")]
+    services: Vec<String>,
+    /// Remove the project's volumes too, with their data.
+    #[arg(long, short)]
+    volumes: bool,
+    /// Also remove services that are no longer in the project.
+    #[arg(long)]
+    remove_orphans: bool,
+    #[command(flatten)]
+    plan: PlanArguments,
+    /// Accepted as for `stack rm`: the command always waits.
+    #[arg(long = "wait", hide = true)]
+    _wait: bool,
+    /// How long to wait until the containers are gone: a number of seconds, or 90s, 5m
+    #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = parse::seconds)]
+    timeout: u64,
+}
+
+pub(super) async fn run(
+    source: &ProjectArguments,
+    arguments: &Arguments,
+    client: &ClientArguments,
+) -> Result<(), Error> {
+    // A name suffices. A file that happens to be here may be another project's, so it only protects external objects.
+    let only_name = source.project_name.as_ref().filter(|_| source.files.is_empty());
+    let (name, project) = match only_name {
+        Some(name) => (name.clone(), source.load(&[]).ok()),
+        None => source.load(&[]).map(|project| (project.name.clone(), Some(project)))?,
+    };
+    let deployed = Deployed::fetch(client, &name).await?;
+    deployed.check_available(true)?;
+    let client = &client.in_stack(deployed.stack.clone());
+    if deployed.own().next().is_none() {
+        output::warn(&format!("project {name} has nothing to remove in the stack {}", deployed.stack));
+    }
+
+    let mut used = HashSet::new();
+    for service in &arguments.services {
+        used.extend(references(&deployed.service(service)?.spec));
+    }
+    // The project may once have created what it now declares as external.
+    let external = project.as_ref().map(warren_compose::external_objects).unwrap_or_default();
+    let reason = |object: &DeployedObject| match object.service() {
+        Some(service) => arguments.reason_to_keep(service, project.as_ref().filter(|_| only_name.is_none())),
+        None if external.contains(&object.name) => Some("it is external"),
+        None if !arguments.services.is_empty() && !used.contains(&object.name) => Some("no selected service uses it"),
+        None => None,
+    };
+    let staying = deployed.staying(|_| false, reason);
+    let request = v1::DeleteObjectsRequest {
+        stack: deployed.stack.to_proto(),
+        objects: deployed.own().map(|it| it.name.clone()).filter(|name| !staying.contains_key(name)).collect(),
+        dry_run: arguments.plan.dry_run,
+        volumes: arguments.volumes,
+        request_id: request_id(),
+    };
+    let mut plan = client.stacks().await?.delete_objects(request).await?.into_inner();
+    plan.objects.extend(deployed.kept(&staying));
+    arguments.plan.show(&plan)?;
+    if arguments.plan.dry_run {
+        return Ok(());
+    }
+    // An `up` that follows must not find the old containers still writing to its volumes.
+    waiting::removed(client, &plan, RemovalArguments { wait: true, timeout: arguments.timeout }).await
+}
+
+impl Arguments {
+    fn reason_to_keep(&self, service: &str, project: Option<&Project>) -> Option<&'static str> {
+        match project {
+            _ if self.services.iter().any(|named| named == service) => None,
+            Some(project) if project.disabled.contains_key(service) => Some(UNSELECTED),
+            Some(project) if project.services().all(|(name, _)| name != service) => {
+                (!self.remove_orphans).then_some(ORPHAN)
+            }
+            _ => (!self.services.is_empty()).then_some(UNSELECTED),
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! `warren service update`: changes the fields of a spec whose options are given.
+
+use clap::{Arg, Args};
+use tonic::Code;
+use warren_manifest::{Object, changes_in_manifest};
+use warren_proto::{fields, v1};
+
+use crate::{
+    client::ClientArguments,
+    compat::new_fields,
+    error::Error,
+    objects::{request_id, service},
+    options::{
+        complete, flags,
+        spec::{Removals, ServiceOptions, port_key},
+    },
+    output::{plan, printable, say},
+    waiting::{self, WaitArguments},
+};
+
+/// Number of attempts while others change the same service.
+const ATTEMPTS: usize = 10;
+
+/// Shown below the help.
+const EXAMPLES: &str = "\
+Examples:
+  warren service update web --image nginx:1.28 --on-failure rollback --wait
+  warren service update web --env MODE=fast --env-rm DEBUG --publish-rm 8080 --publish 9090:80
+  warren service update web --image nginx:1.29 --strategy canary --canary-steps 5,25 --promotion manual";
+
+#[derive(Args, Debug)]
+#[command(after_help = EXAMPLES, mut_args(without_default))]
+pub(crate) struct Arguments {
+    /// Name, ID or unique ID prefix.
+    #[arg(add = complete::services())]
+    service: String,
+    /// Image to run. If it is the same, its tag is resolved again and the containers are replaced.
+    #[arg(long)]
+    image: Option<String>,
+    #[command(flatten)]
+    options: ServiceOptions,
+    #[command(flatten)]
+    removals: Removals,
+    #[command(flatten)]
+    wait: WaitArguments,
+}
+
+/// Takes the default out of an option's help: here, a field keeps its value.
+fn without_default(option: Arg) -> Arg {
+    let help = option.get_help().map(ToString::to_string).unwrap_or_default();
+    match help.split_once(" [default: ") {
+        Some((help, _)) if option.get_default_values().is_empty() => option.help(help.to_owned()),
+        _ => option,
+    }
+}
+
+pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    let mut known = service::get(client, &arguments.service).await?;
+    let mut attempts = 1;
+    let updated = loop {
+        match update(client, &known, &arguments).await {
+            Err(Error::Refused(status)) if status.code() == Code::Aborted && attempts < ATTEMPTS => attempts += 1,
+            other => break other?,
+        }
+        known = service::get(client, &known.id).await?;
+    };
+    let (before, after) = (known.spec.unwrap_or_default(), updated.spec.clone().unwrap_or_default());
+    let changes = fields::changes(&before, &after);
+    say!(
+        "{} {}",
+        after.name,
+        if changes.is_empty() && updated.revision == known.revision { "unchanged" } else { "updated" }
+    );
+    for change in changes_in_manifest(&changes, &Object::Service(after)) {
+        say!("  {}", printable(&plan::change(&change)));
+    }
+    waiting::ready(client, vec![updated], arguments.wait).await
+}
+
+/// Stores the changed spec, unless the service has changed since `known` was read.
+async fn update(client: &ClientArguments, known: &v1::Service, arguments: &Arguments) -> Result<v1::Service, Error> {
+    let before = known.spec.clone().unwrap_or_default();
+    let spec = changed(&before, arguments)?;
+    new_fields::check_supported(client, &spec).await?;
+    // The manager keeps the digest of an unchanged tag, except in a restart.
+    let restart = arguments.image.as_ref() == before.container.as_ref().map(|container| &container.image);
+    if spec == before && !restart {
+        return Ok(known.clone());
+    }
+    let (service, version) = (known.id.clone(), known.version);
+    let request = v1::UpdateServiceRequest {
+        service,
+        spec: Some(spec),
+        version,
+        request_id: request_id(),
+        restart,
+        schema: new_fields::SCHEMA,
+    };
+    let response = client.services().await?.update_service(request).await.map_err(flags::named)?;
+    Ok(response.into_inner().service.unwrap_or_default())
+}
+
+/// Applies the options to a spec. Removals come first, so that one command can replace an item.
+fn changed(before: &v1::ServiceSpec, arguments: &Arguments) -> Result<v1::ServiceSpec, Error> {
+    let mut spec = before.clone();
+    arguments.removals.apply(&mut spec)?;
+    let kept = spec.ports.clone();
+    arguments.options.clone().apply(&mut spec);
+    if let Some(image) = &arguments.image {
+        spec.container.get_or_insert_default().image.clone_from(image);
+    }
+    for port in spec.ports.iter_mut().filter(|port| port.host_ip.is_empty()) {
+        let key = port_key(port);
+        match before.ports.iter().find(|known| !known.host_ip.is_empty() && port_key(known) == key) {
+            Some(known) if kept.contains(known) => {
+                let address = &known.host_ip;
+                return Err(Error::Usage(format!(
+                    "--publish: {key} is published on {address} only: repeat the address, or open it with --publish-rm {key}"
+                )));
+            }
+            // Without an address, the manager would keep the known one.
+            Some(_) => port.host_ip = "0.0.0.0".to_owned(),
+            None => {}
+        }
+    }
+    Ok(spec)
+}

@@ -1,0 +1,129 @@
+//! `warren ui`: serves the web UI on this machine, with the caller's identity.
+
+mod browser;
+
+use std::{
+    io::{self, BufRead as _},
+    path::PathBuf,
+    thread,
+    time::Duration,
+};
+
+use clap::Args;
+use rustix::{io::ioctl_fionread, process, termios::tcgetpgrp};
+use tonic::Status;
+use warren_manifest::parse;
+use warren_proto::v1;
+use warren_ui::{Assets, Gateway, Links, Options, Upstream};
+
+use self::browser::Desktop;
+use crate::{
+    client::ClientArguments,
+    error::Error,
+    output::{say, terminal},
+};
+
+#[derive(Args, Debug)]
+pub(crate) struct Arguments {
+    /// Print the link without opening a browser.
+    #[arg(long)]
+    no_browser: bool,
+    /// Port on 127.0.0.1, or 0 for a free one [default: 7480, or a free one if that is in use]
+    #[arg(long)]
+    port: Option<u16>,
+    /// Time after which a browser needs a new link.
+    #[arg(long, default_value = "12h", value_name = "DURATION", value_parser = session_ttl)]
+    session_ttl: Duration,
+    /// Serve the pages from a directory, for development [default: the built-in pages]
+    #[arg(long, value_name = "DIRECTORY")]
+    assets: Option<PathBuf>,
+}
+
+const DEFAULT_PORT: u16 = 7480;
+/// Long enough to set up an SSH tunnel.
+const LINK_TTL: Duration = Duration::from_mins(10);
+/// The first schema whose managers have the methods that the pages call.
+const UI_SCHEMA: u32 = 17;
+
+fn session_ttl(text: &str) -> Result<Duration, String> {
+    let ttl = Duration::try_from(parse::duration(text)?).unwrap_or_default();
+    let is_valid = (Duration::from_secs(1)..=Duration::from_hours(30 * 24)).contains(&ttl);
+    is_valid.then_some(ttl).ok_or_else(|| "must be between 1s and 30d".to_owned())
+}
+
+pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    if let Some(path) = arguments.assets.as_ref().filter(|path| !path.is_dir()) {
+        return Err(Error::Usage(format!("--assets: {} is not a directory", path.display())));
+    }
+    let caller = client.operators().await?.get_caller(v1::GetCallerRequest {}).await.map_err(Error::from);
+    // A manager that is starting does not know the schema yet.
+    if !caller.as_ref().is_err_and(Error::is_transient) && client.schema().await? < UI_SCHEMA {
+        return Err(Error::Usage("cannot open the web UI until all managers run this version".to_owned()));
+    }
+    let caller = caller?.into_inner();
+
+    let port = arguments.port.unwrap_or(DEFAULT_PORT);
+    let options = Options {
+        port,
+        falls_back: arguments.port.is_none(),
+        assets: arguments.assets.map_or(Assets::Embedded, Assets::Directory),
+        link_ttl: LINK_TTL,
+        session_ttl: arguments.session_ttl,
+    };
+    let gateway =
+        Gateway::bind(options, upstream(client.clone())).await.map_err(|source| Error::Listen { port, source })?;
+    let links = gateway.links();
+    say!("{}", links.issue());
+    introduce(&caller);
+    if !arguments.no_browser {
+        Desktop::current().open(&links, gateway.address().port());
+    }
+    // Not on the runtime, whose shutdown would wait for the read.
+    thread::spawn(move || print_link_for_each_line(&links));
+    tokio::select! {
+        served = gateway.run() => Ok(served?),
+        interrupted = tokio::signal::ctrl_c() => Ok(interrupted?),
+    }
+}
+
+fn introduce(caller: &v1::GetCallerResponse) {
+    let role = caller.role().as_str_name().trim_start_matches("OPERATOR_ROLE_").to_lowercase();
+    let minutes = LINK_TTL.as_secs() / 60;
+    eprintln!("The link opens the web UI with the role {role}. It works once, within {minutes} minutes.");
+    if terminal::is_input() {
+        eprintln!("Press Enter for another link, or Ctrl-C to stop.");
+    }
+}
+
+/// Connects as every command does, but only with the present login: after `warren login` or `warren logout`, open pages
+/// would act on another cluster, or as root.
+fn upstream(client: ClientArguments) -> Upstream {
+    let operator = client.operator();
+    Upstream::new(move || {
+        let (client, is_unchanged) = (client.clone(), client.operator() == operator);
+        async move {
+            if !is_unchanged {
+                return Err(Status::permission_denied("the login has changed: run `warren ui` again"));
+            }
+            client.channel().await.map_err(|error| match error.is_transient() {
+                true => Status::unavailable(error.to_string()),
+                false => Status::permission_denied(error.to_string()),
+            })
+        }
+    })
+}
+
+/// Returns when standard input is closed.
+fn print_link_for_each_line(links: &Links) {
+    let mut input = io::stdin().lock();
+    loop {
+        // A background job that reads its terminal is stopped, also if the read began in the foreground.
+        while tcgetpgrp(&input).is_ok_and(|group| group != process::getpgrp() || ioctl_fionread(&input) == Ok(0)) {
+            thread::sleep(Duration::from_millis(100));
+        }
+        match input.skip_until(b'\n') {
+            Ok(0) | Err(_) => return,
+            Ok(_) => say!("{}", links.issue()),
+        }
+    }
+}

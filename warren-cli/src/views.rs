@@ -1,0 +1,5 @@
+//! What several commands fetch and show in the same way.
+
+pub(crate) mod container;
+pub(crate) mod logs;
+pub(crate) mod stats;

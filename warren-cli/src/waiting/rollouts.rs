@@ -1,0 +1,236 @@
+//! Waits for rollouts: shows what the manager says about them, and decides only when to give up.
+
+use std::{
+    cell::Cell,
+    time::{Duration, Instant},
+};
+
+use futures::future::join_all;
+use tokio::sync::Mutex;
+use tonic::{Code, transport::Channel};
+use warren_proto::v1::{self, RolloutState, deployments_client::DeploymentsClient, service_spec::Mode};
+use warren_rollout::{
+    container,
+    time::{span, unix},
+};
+
+use super::display::Display;
+use crate::{
+    client::ClientArguments,
+    compat::fallback::Fallback,
+    error::Error,
+    objects::{
+        deployment,
+        follower::{RETRY, is_over},
+        service,
+    },
+    output::{self, printable},
+    views::logs,
+};
+
+/// A wait that cannot succeed in time is cut short if more than this is left of it.
+const SHORT_WAIT: Duration = Duration::from_secs(15);
+/// Exit code after SIGINT, as in shells.
+const INTERRUPTED: u8 = 130;
+
+/// When a wait gives up.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Limit {
+    /// This long after it began.
+    Total(Duration),
+    /// This long after any of its services last made progress: they may be queued behind each other on a node.
+    SinceProgress(Duration),
+}
+
+/// What the waits of one command share.
+struct Waiter<'a> {
+    client: &'a ClientArguments,
+    connection: Mutex<Option<DeploymentsClient<Channel>>>,
+    began: Instant,
+    progressed_at: Cell<Instant>,
+    limit: Option<Limit>,
+    stable: Option<Duration>,
+    /// Time between reports on a rollout in progress. Its end is reported at once.
+    interval: Duration,
+    display: Display,
+}
+
+/// Waits for all of these services and jobs at once.
+pub(crate) async fn all_ready(
+    client: &ClientArguments,
+    services: Vec<v1::Service>,
+    limit: Option<Limit>,
+    stable: Option<Duration>,
+) -> Result<(), Error> {
+    let began = Instant::now();
+    let waiter = Waiter {
+        client,
+        connection: Mutex::default(),
+        began,
+        progressed_at: Cell::new(began),
+        limit,
+        stable,
+        // At most 100 calls a second for up to 2,000 services.
+        interval: Duration::from_millis(10 * services.len().clamp(25, 2000) as u64),
+        display: Display::new(),
+    };
+    let outcomes = tokio::select! {
+        outcomes = join_all(services.iter().map(|service| waiter.until_ready(service))) => outcomes,
+        interrupted = tokio::signal::ctrl_c() => {
+            interrupted.map_err(Error::Io)?;
+            drop(waiter);
+            eprintln!("stopped waiting; the change continues. To wait again, run `warren service wait`");
+            return Err(Error::Exited(INTERRUPTED));
+        }
+    };
+    drop(waiter);
+    Error::all(outcomes.into_iter().zip(&services).map(|(outcome, asked)| outcome.map(|ready| report(&ready, asked))))
+}
+
+/// Prints what else there is to know about a service after a successful wait, at whose beginning it was `asked`.
+fn report(service: &v1::Service, asked: &v1::Service) {
+    let Some(v1::ServiceSpec { name, mode, .. }) = &service.spec else { return };
+    service::warn_of_mixed_images(service);
+    if matches!(mode, Some(Mode::Global(_))) && service.status.unwrap_or_default().desired == 0 {
+        eprintln!("service {name} has no containers: no node meets its constraints, or those that do are drained");
+    }
+    if !service.unmet_dependency.is_empty() {
+        eprintln!("service {name} {}: a dependency awaits promotion (`warren service ls`)", service.unmet_dependency);
+        return;
+    }
+    let Some(latest) = &service.deployment else { return };
+    let line = format!("deployment of {name}: {}{}", deployment::summary(latest), deployment::advice(service));
+    if deployment::is_worse(latest) {
+        output::warn(&line);
+    } else if latest.ended_at.is_none() || (latest.verdict.is_some() && unix(latest.ended_at) >= unix(asked.updated_at))
+    {
+        eprintln!("{}", printable(&line));
+    }
+}
+
+impl Waiter<'_> {
+    fn deadline(&self) -> Option<Instant> {
+        match self.limit? {
+            Limit::Total(timeout) => self.began.checked_add(timeout),
+            Limit::SinceProgress(timeout) => self.progressed_at.get().checked_add(timeout),
+        }
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline().map_or(Duration::MAX, |deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// Waits until a service is ready or awaits promotion, and returns it.
+    async fn until_ready(&self, asked: &v1::Service) -> Result<v1::Service, Error> {
+        let spec = asked.spec.clone().unwrap_or_default();
+        let (mut revision, mut fallback) = (asked.revision, None);
+        loop {
+            let rollout = match self.rollout(asked, revision, &mut fallback).await {
+                // The connection to the manager was lost: continues with another one.
+                Err(error) if error.is_transient() && !is_over(self.deadline()) => {
+                    (*self.connection.lock().await, fallback) = (None, None);
+                    tokio::time::sleep(RETRY).await;
+                    continue;
+                }
+                other => other?,
+            };
+            // A later change is waited for instead.
+            revision = rollout.service.as_ref().map_or(revision, |service| service.revision);
+            let progressed_at = Instant::now().checked_sub(span(rollout.stalled_for)).unwrap_or(self.began);
+            self.progressed_at.set(self.progressed_at.get().max(progressed_at));
+            let line = format!("{}/{}", rollout.ready, rollout.desired);
+            let reason = rollout.reasons.first().map(|reason| format!("{line} ({reason})"));
+            self.display.show(&spec.name, reason.unwrap_or(line));
+            let more = match rollout.state() {
+                RolloutState::Complete | RolloutState::AwaitingPromotion => {
+                    return Ok(rollout.service.unwrap_or_default());
+                }
+                RolloutState::Failed | RolloutState::Paused => None,
+                _ if is_over(self.deadline()) => None,
+                _ if self.is_retried_too_late(&rollout) => Some("the next attempt comes after the timeout"),
+                _ => continue,
+            };
+            return Err(self.not_ready(spec, &rollout, more).await);
+        }
+    }
+
+    /// Returns the next report on a rollout.
+    async fn rollout(
+        &self,
+        service: &v1::Service,
+        revision: u64,
+        fallback: &mut Option<Fallback>,
+    ) -> Result<v1::Rollout, Error> {
+        let wait = self.interval.min(self.time_left());
+        let fallback = match fallback {
+            Some(fallback) => fallback,
+            None => {
+                let (stable, wait) = (self.stable.map(Into::into), Some(wait.into()));
+                let request = v1::GetRolloutRequest { service: service.id.clone(), revision, stable, wait };
+                match self.connect().await?.get_rollout(request).await {
+                    Err(status) if status.code() == Code::Unimplemented => {
+                        fallback.insert(Fallback::start(self.client, service).await?)
+                    }
+                    response => return Ok(response?.into_inner()),
+                }
+            }
+        };
+        fallback.rollout(self.client, &service.id, self.stable, wait).await
+    }
+
+    async fn connect(&self) -> Result<DeploymentsClient<Channel>, Error> {
+        let mut connection = self.connection.lock().await;
+        match &*connection {
+            Some(known) => Ok(known.clone()),
+            None => Ok(connection.insert(self.client.deployments().await?).clone()),
+        }
+    }
+
+    /// Returns whether the backoff after a container's failure outlasts the wait.
+    fn is_retried_too_late(&self, rollout: &v1::Rollout) -> bool {
+        let Some(failed) = &rollout.failed else { return false };
+        let Some(next_try) = output::left(failed.next_try_at.as_ref()) else { return false };
+        // This machine's clock may be behind the leader's.
+        let backoff = unix(failed.next_try_at).saturating_sub(container::changed_at(failed));
+        (SHORT_WAIT..next_try.min(backoff)).contains(&self.time_left())
+    }
+
+    async fn not_ready(&self, spec: v1::ServiceSpec, rollout: &v1::Rollout, more: Option<&str>) -> Error {
+        /// Maximum number of reasons in the error.
+        const REASONS: usize = 3;
+        let after = self.began.elapsed();
+        let message = Some(rollout.message.as_str()).filter(|message| !message.is_empty());
+        let reasons: Vec<_> = message.or(more).into_iter().chain(rollout.reasons.iter().map(String::as_str)).collect();
+        let mut why = reasons[..reasons.len().min(REASONS)].join("; ");
+        if reasons.len() > REASONS {
+            why = format!("{why}; and {} more", reasons.len() - REASONS);
+        }
+        if let Some(failed) = &rollout.failed
+            && let lines = logs::last_lines(self.client, failed).await
+            && !lines.is_empty()
+        {
+            why = format!("{why}; last output of {}: {}", container::name(failed), lines.join(" | "));
+        }
+        if spec.job.is_some() {
+            return Error::NotCompleted { job: spec.name, after, why };
+        }
+        if message.is_some() {
+            why.extend(rollout.service.as_ref().map(deployment::advice));
+            return Error::ServiceFailed { service: spec.name, why };
+        }
+        let latest = rollout.service.as_ref().and_then(|service| service.deployment.as_ref());
+        let worse = latest.filter(|it| it.ended_at.is_none() && deployment::is_worse(it)).and_then(deployment::verdict);
+        why.extend(worse.map(|verdict| format!("; the new revision is {verdict}")));
+        Error::NotReady { service: spec.name, counts: counts(rollout), after, why }
+    }
+}
+
+/// Says how many containers are ready: during an update, new and old ones apart.
+fn counts(rollout: &v1::Rollout) -> String {
+    let (ready, desired) = (rollout.ready.min(rollout.desired), rollout.desired);
+    match rollout.old {
+        0 => format!("{ready} of {desired} containers ready"),
+        1 => format!("{ready} of {desired} new containers ready, 1 old one still serves"),
+        old => format!("{ready} of {desired} new containers ready, {old} old ones still serve"),
+    }
+}
