@@ -72,11 +72,11 @@ fn no_imports_form_a_circle() {
     }
 }
 
-/// Checks that no module of a program uses one that is listed above it in the table in lib.rs.
+/// Checks that no module of a program uses one that is listed above it in the table in its first source file.
 #[test]
 fn modules_use_only_modules_below_them() {
-    for program in ["warren-manager", "warren-agent"] {
-        let root = workspace().join(program).join("src/lib.rs");
+    for (program, root) in [("warren-manager", "lib.rs"), ("warren-agent", "lib.rs"), ("warren-cli", "main.rs")] {
+        let root = workspace().join(program).join("src").join(root);
         let list = fs::read_to_string(&root).expect("readable");
         let rows =
             list.lines().filter_map(|line| line.strip_prefix("//! | ")?.split_once(" |").map(|(names, _)| names));
@@ -89,7 +89,9 @@ fn modules_use_only_modules_below_them() {
             let name = module.split("::").nth(1)?;
             Some(*level_of.get(name).unwrap_or_else(|| panic!("{name} is not in the list of {}", root.display())))
         };
-        let uses = uses(&root);
+        let mut uses = uses(&root);
+        // The CLI's `released` is a test, and may use everything.
+        uses.retain(|module, _| module.split("::").nth(1) != Some("released"));
         assert!(uses.values().flatten().count() > 200, "the files of {program} are not read right");
         for (module, used) in &uses {
             let own = level(module);
@@ -97,6 +99,25 @@ fn modules_use_only_modules_below_them() {
             assert!(above.is_none(), "{module} of {program} uses {above:?}, which is above it");
         }
     }
+}
+
+/// What two commands of the CLI share belongs in a layer below `commands`.
+#[test]
+fn no_command_uses_another_command() {
+    let mut checked = BTreeSet::new();
+    for (module, used) in uses(&workspace().join("warren-cli/src/main.rs")) {
+        let Some(command) = command_of(&module) else { continue };
+        // Includes `commands` itself, through which all commands can be named.
+        let other = used.iter().find(|used| used.starts_with("crate::commands") && command_of(used) != Some(command));
+        assert!(other.is_none(), "{module} uses {other:?}: move what they share to a layer below the commands");
+        checked.insert(command.to_owned());
+    }
+    assert!(checked.len() > 20, "the commands of warren-cli are not read right");
+}
+
+/// Returns the command that a module of the CLI is part of: `service` for `crate::commands::service::create`.
+fn command_of(module: &str) -> Option<&str> {
+    module.strip_prefix("crate::commands::")?.split("::").next()
 }
 
 /// Returns which other modules each module of a crate uses. Methods are not counted: those of the manager's `State` are
