@@ -5,9 +5,10 @@ use std::{collections::BTreeSet, path::PathBuf, process::Command, time::Duration
 use serde_json::Value;
 
 use crate::{
+    cli::Cli,
     ports::free_port,
     process::{Process, until, until_within},
-    world::{Output, World, copy_environment, of_previous_release, with_timeout},
+    world::{Output, World, copy_environment, of_previous_release},
 };
 
 /// One manager of a cluster.
@@ -165,20 +166,6 @@ impl Manager {
         self.process.as_ref().map(Process::log).unwrap_or_default()
     }
 
-    /// Runs `warren` against its socket. Commands with `--wait` have more time than by default.
-    #[must_use]
-    pub fn warren(&self, arguments: &[&str]) -> Output {
-        World::run(with_timeout(&mut self.warren_command(), arguments))
-    }
-
-    /// Builds a `warren` command that uses its socket.
-    #[must_use]
-    pub fn warren_command(&self) -> Command {
-        let mut command = World::binary("warren");
-        command.args(["--manager", &format!("unix://{}", self.socket().display())]);
-        command
-    }
-
     /// Runs `warren cluster init`, `join`, `restore` or `recover` on its directory.
     #[must_use]
     pub fn cluster(&self, arguments: &[&str]) -> Output {
@@ -235,6 +222,14 @@ impl Manager {
         let mut found: Vec<_> = containers.iter().filter(is_running).map(about).collect();
         found.sort();
         found
+    }
+}
+
+impl Cli for Manager {
+    fn warren_command(&self) -> Command {
+        let mut command = World::binary("warren");
+        command.args(["--manager", &format!("unix://{}", self.socket().display())]);
+        command
     }
 }
 

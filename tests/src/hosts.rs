@@ -29,14 +29,14 @@ impl Hosts {
         let mut hosts = Self { names: Vec::new() };
         for at in 0..count {
             hosts.names.push(format!("{}-{at}", world.cgroup_parent().trim_start_matches('/')));
-            hosts.create(at);
+            hosts.add_machine(at);
             ip(&format!("-n {} addr add {}/24 dev wire", hosts.name(at), Self::address(at)));
         }
         hosts
     }
 
     /// Creates a machine's namespace and its link, which always has the same hardware address.
-    fn create(&self, at: usize) {
+    fn add_machine(&self, at: usize) {
         let name = self.name(at);
         ip(&format!("netns add {name}"));
         ip(&format!("link add wire{at} type veth peer name wire address 02:00:00:00:00:{at:02x} netns {name}"));
@@ -64,7 +64,7 @@ impl Hosts {
     pub(crate) fn reset(&self, at: usize) {
         ip(&format!("link del wire{at}"));
         ip(&format!("netns del {}", self.name(at)));
-        self.create(at);
+        self.add_machine(at);
     }
 
     /// IP address of a machine.

@@ -6,7 +6,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::{EXIT_ON_SIGTERM, World};
+use crate::{EXIT_ON_SIGTERM, World, cli::Cli as _};
 
 /// One running container of a service, inspected from its node.
 #[derive(Debug)]

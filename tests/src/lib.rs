@@ -1,6 +1,7 @@
 //! Harness of the end-to-end tests. Every test uses its own containerd, directories, ports, cgroup and BPF pins, and
 //! removes them at the end, even if it fails.
 
+mod cli;
 pub mod cluster;
 mod dns;
 mod docker;
@@ -25,6 +26,7 @@ mod tokens;
 mod watch;
 mod world;
 
+pub use cli::Cli;
 pub use dns::{
     Answer, DnsServer, Transport, ask, dns_query_script, framed_query, query, repeated_dns_query_script,
     send_unanswered_queries,

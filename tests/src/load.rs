@@ -47,7 +47,7 @@ fn spec(name: &str) -> v1::ServiceSpec {
     }
 }
 
-async fn create(channel: &Channel, name: &str) -> Result<(), Code> {
+async fn create_through_grpc(channel: &Channel, name: &str) -> Result<(), Code> {
     let request =
         v1::CreateServiceRequest { spec: Some(spec(name)), request_id: name.to_owned(), ..Default::default() };
     let mut services = ServicesClient::new(channel.clone());
@@ -78,7 +78,7 @@ impl Load {
                     for number in 0.. {
                         let name = format!("w-{client}-{number}");
                         while !end.load(Ordering::Relaxed) {
-                            match create(&channels[asked % channels.len()], &name).await {
+                            match create_through_grpc(&channels[asked % channels.len()], &name).await {
                                 Ok(()) => {
                                     let mut written = written.lock().unwrap_or_else(PoisonError::into_inner);
                                     written.names.insert(name.clone());

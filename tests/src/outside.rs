@@ -1,6 +1,7 @@
 use std::process::Command;
 
 use crate::{
+    cli::Cli as _,
     process::{Process, find, until},
     world::{World, run},
 };

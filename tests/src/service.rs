@@ -1,12 +1,13 @@
-use std::{fs, net::SocketAddr, path::Path, time::Duration};
+use std::{net::SocketAddr, path::Path, time::Duration};
 
 use serde_json::Value;
 
 use crate::{
+    cli::Cli as _,
     ports::free_port,
     process::until,
     requests::{Outcome, Requests, Target},
-    world::{Output, World, image_name},
+    world::{World, image_name},
 };
 
 /// Manifest of a service that runs `warren-server`, which listens after a delay and exits immediately on SIGTERM.
@@ -55,18 +56,6 @@ impl Server {
              env: {{VERSION: \"{version}\", DELAY_MS: \"{delay_ms}\"{env}}}\n  volumes: [\"/usr:/machine:ro\", \"{programs}:/programs:ro\"]\n  \
              ports: [{{containerPort: 8000, hostPort: {port}}}]\n{more}"
         )
-    }
-
-    /// Applies the manifest, with additional arguments for `warren apply`.
-    ///
-    /// # Panics
-    ///
-    /// When the manifest cannot be written.
-    #[must_use]
-    pub fn apply(&self, world: &World, arguments: &[&str]) -> Output {
-        let file = world.path(&format!("{}.yaml", self.name));
-        fs::write(&file, self.manifest()).expect("writable");
-        world.warren(&[&["apply", "-f", &file.display().to_string()], arguments].concat())
     }
 
     /// Returns the service as JSON.

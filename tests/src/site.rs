@@ -14,6 +14,7 @@ use rustix::{
 use serde_json::Value;
 
 use crate::{
+    cli::Cli as _,
     cluster::{Manager, tokens, wait_all_vote},
     hosts::Hosts,
     process::{Process, until},

@@ -15,6 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
+    cli::Cli,
     metrics::Metrics,
     ports::free_port,
     process::{Process, find, tool, until, without_settings},
@@ -122,18 +123,6 @@ pub(crate) fn copy_environment<'a>(from: &Command, to: &'a mut Command) -> &'a m
 
 /// Timeout of [`World::run`]. Some programs need a minute of a processor that is shared with other tests.
 const RUN_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// Adds arguments to a `warren` command. If it waits without a timeout of its own, it gets one of five minutes, which a
-/// service may need on a slow or emulated machine.
-pub(crate) fn with_timeout<'a>(command: &'a mut Command, arguments: &[&str]) -> &'a mut Command {
-    let end = arguments.iter().position(|argument| *argument == "--").unwrap_or(arguments.len());
-    let (own, rest) = arguments.split_at(end);
-    command.args(own);
-    if own.contains(&"--wait") && !own.contains(&"--timeout") {
-        command.args(["--timeout", "300"]);
-    }
-    command.args(rest)
-}
 
 /// Isolated environment of one test: a network namespace, a directory, containerd, a manager and an agent.
 #[derive(Debug)]
@@ -257,7 +246,7 @@ impl World {
         self.path("c.sock")
     }
 
-    /// Address of the API that [`Self::warren`] uses: the Unix socket of this world's manager, or of the one given to
+    /// Address of the API that [`Cli::warren`] uses: the Unix socket of this world's manager, or of the one given to
     /// [`Self::use_manager`].
     #[must_use]
     pub fn manager_address(&self) -> String {
@@ -265,7 +254,7 @@ impl World {
         format!("unix://{}", self.manager_socket.clone().unwrap_or_else(own).display())
     }
 
-    /// Makes [`Self::warren`] use another manager, with this Unix socket.
+    /// Makes [`Cli::warren`] use another manager, with this Unix socket.
     pub fn use_manager(&mut self, socket: PathBuf) {
         self.manager_socket = Some(socket);
     }
@@ -554,14 +543,6 @@ impl World {
         command
     }
 
-    /// Runs `warren`. Commands with `--wait` have more time than by default.
-    #[must_use]
-    pub fn warren(&self, arguments: &[&str]) -> Output {
-        let mut command = Self::binary("warren");
-        command.args(["--manager", &self.manager_address()]);
-        Output::of(with_timeout(&mut command, arguments))
-    }
-
     /// Runs `warren image import`.
     #[must_use]
     pub fn warren_image_import(&self, archive: &Path) -> Output {
@@ -601,15 +582,6 @@ impl World {
         let mut command = self.containerd_program("ctr");
         command.arg("--address").arg(self.containerd_socket()).args(["--namespace", namespace]).args(arguments);
         Output::of(&mut command)
-    }
-
-    /// Creates a service that runs `script` in the demo image, and waits until it is ready.
-    pub fn create(&self, name: &str, replicas: u32, options: &[&str], script: &str) {
-        let replicas = replicas.to_string();
-        let mut arguments = vec!["service", "create", name, "--image", image_name(), "--replicas", &replicas, "--wait"];
-        arguments.extend(options);
-        arguments.extend(["--", "sh", "-c", script]);
-        let _ = self.warren(&arguments).succeeded();
     }
 
     /// A service's containers as JSON.
@@ -717,6 +689,19 @@ impl World {
             matches!(kind, "cgroup" | "cgroup2").then_some(both)
         });
         hierarchies.flatten().filter(|path| path.is_dir()).collect()
+    }
+}
+
+impl Cli for World {
+    fn warren_command(&self) -> Command {
+        let mut command = Self::binary("warren");
+        command.args(["--manager", &self.manager_address()]);
+        command
+    }
+
+    /// Runs it without a time limit.
+    fn run_to_end(command: &mut Command) -> Output {
+        Output::of(command)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{fs, time::Duration};
 
 use serde_json::Value;
-use warren_tests::{Daemon, EXIT_ON_SIGTERM, Site, cluster::leader, run, until, until_within};
+use warren_tests::{Cli as _, Daemon, EXIT_ON_SIGTERM, Site, cluster::leader, run, until, until_within};
 
 use crate::conditions::until_condition;
 

@@ -10,7 +10,8 @@ use std::{
 use rustix::process::Signal;
 use serde_json::Value;
 use warren_tests::{
-    EXIT_ON_SIGTERM, Process, Requests, Server, Target, World, find, free_port, image_name, run, until, until_within,
+    Cli as _, EXIT_ON_SIGTERM, Process, Requests, Server, Target, World, find, free_port, image_name, run, until,
+    until_within,
 };
 
 /// Longer than the node waits for managers before it restarts containers by itself.
@@ -33,7 +34,7 @@ fn serve_secret(world: &World, version: u32) -> Server {
     let _ = world.warren(&["secret", "create", "key", &key.display().to_string()]).succeeded();
     let more = "  secrets: [{source: key, env: SECRET}]\n";
     let server = Server { delay_ms: 100, version, more, ..Server::new(1) };
-    let _ = server.apply(world, &["--wait"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
     server
 }
 
@@ -206,10 +207,10 @@ fn a_node_without_managers_routes_to_ready_containers() {
     let mut world = World::with_warren("alone-ready");
     let more = "  restartPolicy: {condition: any, delay: 1m}\n";
     let both = Server { delay_ms: 100, more, ..Server::new(2) };
-    let _ = both.apply(&world, &["--wait"]).succeeded();
+    let _ = world.apply(&both.manifest(), &["--wait"]).succeeded();
     // This container is not ready yet when the manager is killed.
     let late = Server { name: "late", delay_ms: 8000, ..Server::new(1) };
-    let _ = late.apply(&world, &[]).succeeded();
+    let _ = world.apply(&late.manifest(), &[]).succeeded();
     let _ = world.container_when("late", "it runs", |it| it["status"]["state"] == "CONTAINER_STATE_RUNNING");
     let crashes = world.container_when("api", "it runs", |it| it["status"]["pid"].is_number());
     until("it is an endpoint", || {

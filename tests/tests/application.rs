@@ -21,8 +21,8 @@ use std::{
 
 use serde_json::{Value, json};
 use warren_tests::{
-    ExternalHost, Inside, Process, Registry, RegistryOptions, World, find, free_port, run, start_second_agent, until,
-    until_within, wait_both_ready,
+    Cli as _, ExternalHost, Inside, Process, Registry, RegistryOptions, World, find, free_port, run,
+    start_second_agent, until, until_within, wait_both_ready,
 };
 
 use crate::isolation::virtual_addresses;
@@ -319,11 +319,8 @@ fn an_application_under_load_keeps_all_acknowledged_data() {
 
     let port = free_port();
     let manifest = manifest(&registry, port);
-    let file = world.path("application.yaml");
     let apply = |world: &World, manifest: &str| {
-        fs::write(&file, manifest).expect("writable");
-        let file = file.display().to_string();
-        let _ = world.warren(&["apply", "-f", &file, "--wait", "--timeout", "180"]).succeeded();
+        let _ = world.apply(manifest, &["--wait", "--timeout", "180"]).succeeded();
     };
     // Applies everything at once, in an order that ignores dependencies: services wait for what does not exist yet.
     apply(&world, &manifest);
@@ -429,10 +426,8 @@ fn the_application_runs_twice_as_two_stacks() {
 
     // Only the published port differs.
     let (prod, staging) = (free_port(), free_port());
-    let file = world.path("input").display().to_string();
     let apply = |stack: &str, port: u16| {
-        fs::write(&file, manifest(&registry, port)).expect("writable");
-        world.warren(&["apply", "--stack", stack, "-f", &file, "--wait", "--timeout", "180"])
+        world.apply(&manifest(&registry, port), &["--stack", stack, "--wait", "--timeout", "180"])
     };
     let _ = apply("prod", prod).succeeded();
     let clash = apply("staging", prod);
@@ -443,6 +438,7 @@ fn the_application_runs_twice_as_two_stacks() {
     let hit = |port| number(&ask(port, "/hit").expect("it answers")).expect("a number");
     assert_eq!([prod, prod, staging, prod].map(hit), [1, 2, 1, 3]);
     assert_eq!([prod, staging].map(|port| ask(port, "/count").expect("it answers")), ["3", "1"]);
+    let file = world.path("input").display().to_string();
     fs::write(&file, "staging-key").expect("writable");
     let _ = world.warren(&["secret", "update", "--stack", "staging", "api-key", &file]).succeeded();
     let _ = world.warren(&["service", "wait", "staging/api", "--timeout", "120"]).succeeded();

@@ -3,13 +3,7 @@
 use std::fs;
 
 use serde_json::{Value, json};
-use warren_tests::{Inside, Output, World, image_name};
-
-fn apply(world: &World, text: &str) -> Output {
-    let file = world.path("manifest.yaml");
-    fs::write(&file, text).expect("writable");
-    world.warren(&["apply", "-f", &file.display().to_string(), "--wait"])
-}
+use warren_tests::{Cli as _, Inside, Output, World, image_name};
 
 fn service(world: &World, name: &str) -> Value {
     let shown = world.warren(&["service", "inspect", name, "--format", "json"]).succeeded();
@@ -63,8 +57,8 @@ spec: {{driver: local, driverOpts: {{}}}}
 "#,
         image = image_name()
     );
-    let first = apply(&world, &text).succeeded();
-    assert_eq!(apply(&world, &text).succeeded(), first.replace("created", "unchanged"));
+    let first = world.apply(&text, &["--wait"]).succeeded();
+    assert_eq!(world.apply(&text, &["--wait"]).succeeded(), first.replace("created", "unchanged"));
     assert_eq!(first, "secret db-password created\nvolume pg-data created\nservice web created\n");
     let spec = service(&world, "web")["spec"].clone();
     for (path, expected) in [
@@ -114,7 +108,7 @@ spec: {{driver: local, driverOpts: {{}}}}
     let again = world.warren(&["apply", "-f", &directory.display().to_string()]).succeeded();
     assert_eq!(again, "service web unchanged\n");
     assert_eq!(containers(), before);
-    let changed = apply(&world, &only_service.replace("replicas: 2", "replicas: 1")).succeeded();
+    let changed = world.apply(&only_service.replace("replicas: 2", "replicas: 1"), &["--wait"]).succeeded();
     assert_eq!(changed, "service web updated\n");
     assert_eq!(containers().len(), 1);
 }
@@ -177,10 +171,10 @@ fn an_invalid_manifest_is_rejected_without_changes() {
         ("kind: Service\nmetadata: {name: -x}\nspec: {image: y}", "manifest.yaml:8: service -x: metadata.name: "),
         ("kind: [", "manifest.yaml:7: "),
     ] {
-        let error = apply(&world, &format!("{good}apiVersion: warren.io/v1\n{text}\n")).failed(2);
+        let error = world.apply(&format!("{good}apiVersion: warren.io/v1\n{text}\n"), &["--wait"]).failed(2);
         assert!(error.contains(words), "{error} does not say {words}");
     }
-    let old = apply(&world, "apiVersion: apps/v1\nkind: Volume\nmetadata: {name: x}\nspec: {}").failed(2);
+    let old = world.apply("apiVersion: apps/v1\nkind: Volume\nmetadata: {name: x}\nspec: {}", &["--wait"]).failed(2);
     assert!(old.contains("apiVersion: \"apps/v1\" is not warren.io/v1"), "{old}");
     assert_eq!(world.warren(&["volume", "ls", "--format", "json"]).succeeded().trim(), "[]", "the good one neither");
     let _ = world.warren(&["apply", "-f", "/none/such.yaml"]).failed(1);
@@ -196,7 +190,7 @@ fn an_invalid_manifest_is_rejected_without_changes() {
         service("clashes", "ports: [\"8081:80\"]"),
         service("lacks", "configs: [none]"),
     ];
-    let refused = apply(&world, &several.concat());
+    let refused = world.apply(&several.concat(), &["--wait"]);
     let (code, error) = (refused.code, refused.stderr);
     assert_eq!(code, 2, "{error}");
     for words in [
@@ -234,10 +228,10 @@ spec:
 "#,
         image = image_name()
     );
-    let twice = apply(&world, &text).failed(2);
+    let twice = world.apply(&text, &["--wait"]).failed(2);
     assert!(twice.contains("duplicate mapping key `ports`"), "{twice}");
     let volume = "---\napiVersion: warren.io/v1\nkind: Volume\nmetadata: {name: data}\nspec: {}\n";
-    let _ = apply(&world, &(text.replace("  ports: ~\n", "") + volume)).succeeded();
+    let _ = world.apply(&(text.replace("  ports: ~\n", "") + volume), &["--wait"]).succeeded();
     let spec = service(&world, "web")["spec"].clone();
     let protocol = |name: &str| format!("PROTOCOL_{name}");
     for (path, expected) in [
@@ -281,19 +275,19 @@ fn services_can_swap_ports_and_all_errors_are_reported() {
         )
     };
     let both = |a: u16, b: u16| service("a", a) + &service("b", b);
-    assert_eq!(apply(&world, &both(8081, 8082)).succeeded(), "service a created\nservice b created\n");
-    assert_eq!(apply(&world, &both(8082, 8081)).succeeded(), "service a updated\nservice b updated\n");
+    assert_eq!(world.apply(&both(8081, 8082), &["--wait"]).succeeded(), "service a created\nservice b created\n");
+    assert_eq!(world.apply(&both(8082, 8081), &["--wait"]).succeeded(), "service a updated\nservice b updated\n");
     // A later document of the same file releases the port.
-    assert_eq!(apply(&world, &both(8083, 8082)).succeeded(), "service a updated\nservice b updated\n");
-    assert!(apply(&world, &both(8082, 8082)).failed(2).contains("8082/tcp is published by service"));
+    assert_eq!(world.apply(&both(8083, 8082), &["--wait"]).succeeded(), "service a updated\nservice b updated\n");
+    assert!(world.apply(&both(8082, 8082), &["--wait"]).failed(2).contains("8082/tcp is published by service"));
     let events = world.warren(&["events", "--type", "service."]).succeeded();
-    assert_eq!(apply(&world, &both(8083, 8082)).succeeded(), "service a unchanged\nservice b unchanged\n");
+    assert_eq!(world.apply(&both(8083, 8082), &["--wait"]).succeeded(), "service a unchanged\nservice b unchanged\n");
     assert_eq!(world.warren(&["events", "--type", "service."]).succeeded(), events, "nothing has happened");
 
     let wrong = "apiVersion: warren.io/v1\nkind: Service\nmetadata:\n  name: x\nspec:\n  image: y\n  replicsa: 3\n  stopTimeout: soon\n  ports:\n    \
                  - containerPort: eighty\n    - containerPort: 81\n      hostport: 1\n  env: {A: 1}\n";
     let refused = |text: &str| {
-        let Output { code, stderr, .. } = apply(&world, text);
+        let Output { code, stderr, .. } = world.apply(text, &["--wait"]);
         assert_eq!(code, 2, "{stderr}");
         stderr
     };
@@ -316,12 +310,19 @@ fn services_can_swap_ports_and_all_errors_are_reported() {
     let volume = |more: &str| {
         format!("apiVersion: warren.io/v1\nkind: Volume\nmetadata: {{name: v, labels: {{{more}}}}}\nspec: {{}}\n")
     };
-    let _ = apply(&world, &volume("a: b")).succeeded();
-    assert!(apply(&world, &volume("a: c")).failed(2).contains("metadata.labels: already exists with other labels"));
+    let _ = world.apply(&volume("a: b"), &["--wait"]).succeeded();
+    assert!(
+        world
+            .apply(&volume("a: c"), &["--wait"])
+            .failed(2)
+            .contains("metadata.labels: already exists with other labels")
+    );
     let exclusive = volume("a: b").replace("spec: {}", "spec: {exclusive: true}");
-    assert!(apply(&world, &exclusive).failed(2).contains("spec.exclusive: already exists with"));
+    assert!(world.apply(&exclusive, &["--wait"]).failed(2).contains("spec.exclusive: already exists with"));
     let options = volume("a: b").replace("spec: {}", "spec: {driverOpts: {type: tmpfs}}");
-    assert!(apply(&world, &options).failed(2).contains("spec.driverOpts: already exists with other options"));
-    let said = apply(&world, "kind: Volume\nmetadata: {name: v}\nspec: {}\n").failed(2);
+    assert!(
+        world.apply(&options, &["--wait"]).failed(2).contains("spec.driverOpts: already exists with other options")
+    );
+    let said = world.apply("kind: Volume\nmetadata: {name: v}\nspec: {}\n", &["--wait"]).failed(2);
     assert!(said.contains("manifest.yaml:1: apiVersion: is missing"), "{said}");
 }

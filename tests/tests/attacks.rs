@@ -12,7 +12,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use warren_tests::{
-    EXIT_ON_SIGTERM, HostileRegistry, HostileResponse, Inside, Process, World,
+    Cli as _, EXIT_ON_SIGTERM, HostileRegistry, HostileResponse, Inside, Process, World,
     cluster::{self, Manager},
     image_name, run, until, zeros,
 };

@@ -2,7 +2,7 @@
 
 use std::{fs, net::TcpListener, os::unix::process::CommandExt as _};
 
-use warren_tests::{EXIT_ON_SIGTERM, World, image_name};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, World, image_name};
 
 #[test]
 fn invalid_requests_are_rejected_with_a_reason() {

@@ -7,15 +7,14 @@ use rustix::process::Signal;
 use serde_json::Value;
 use warren_manager::state::SCHEMA;
 use warren_tests::{
-    EXIT_ON_SIGTERM, World,
+    Cli as _, EXIT_ON_SIGTERM, World,
     cluster::{self, Manager, leader, wait_all_vote},
     image_name, run, until, until_within,
 };
 
-fn create(manager: &Manager, name: &str, replicas: u32, options: &[&str]) {
+fn create_without_waiting(manager: &Manager, name: &str, replicas: u32, options: &[&str]) {
     let replicas = replicas.to_string();
-    let arguments = ["service", "create", name, "--image", image_name(), "--replicas", &replicas];
-    let _ = manager.warren(&[&arguments[..], options, &["--", "sh", "-c", EXIT_ON_SIGTERM]].concat()).succeeded();
+    let _ = manager.try_create(name, &[&["--replicas", &replicas], options].concat(), EXIT_ON_SIGTERM).succeeded();
 }
 
 fn names(manager: &Manager) -> Vec<String> {
@@ -33,11 +32,9 @@ fn stacks(manager: &Manager) -> Vec<String> {
 /// Checks that all objects are in the stack `default`, and that applying their export changes none of them.
 pub(crate) fn assert_all_in_default(manager: &Manager) {
     assert_eq!(stacks(manager), ["default"]);
-    let file = manager.directory.join("exported.yaml");
     let exported = manager.warren(&["export"]).succeeded();
-    fs::write(&file, &exported).expect("writable");
     assert_eq!(exported.matches("kind: Service").count(), names(manager).len());
-    let applied = manager.warren(&["apply", "-f", &file.display().to_string()]).succeeded();
+    let applied = manager.apply(&exported, &[]).succeeded();
     assert_eq!(applied.matches("unchanged").count(), exported.matches("apiVersion:").count(), "{applied}");
 }
 
@@ -58,7 +55,7 @@ fn a_cluster_is_restored_from_its_backup() {
     let secret = world.path("secret");
     fs::write(&secret, "what only containers read").expect("writable");
     let _ = manager.warren(&["secret", "create", "key", &secret.display().to_string()]).succeeded();
-    create(&manager, "web", 2, &["--secret", "key", "--wait"]);
+    manager.create("web", 2, &["--secret", "key"], EXIT_ON_SIGTERM);
     let before = manager.running("web");
     assert_eq!(before.len(), 2);
     let _ = manager.warren(&["operator", "create", "ada"]).succeeded();
@@ -68,7 +65,7 @@ fn a_cluster_is_restored_from_its_backup() {
     use std::os::unix::fs::PermissionsExt as _;
     assert_eq!(fs::metadata(&file).expect("a file").permissions().mode() & 0o777, 0o600);
     // Changes after the backup are not in it.
-    create(&manager, "late", 1, &["--wait"]);
+    manager.create("late", 1, &[], EXIT_ON_SIGTERM);
     assert_eq!(world.tasks().len(), 3);
     let address = manager.address();
     manager.kill();
@@ -156,11 +153,10 @@ fn a_restored_stack_keeps_its_objects_and_can_be_pruned_and_removed() {
     let (mut manager, worker_token) = one(&world, "m1");
     world.join(&worker_token, &manager.address());
     world.start_agent(&[]);
-    let [value, manifest, backup] = ["value", "app.yaml", "backup"].map(|name| world.path(name).display().to_string());
+    let [value, backup] = ["value", "backup"].map(|name| world.path(name).display().to_string());
     let apply = |manager: &Manager, volume: &str| {
         let text = format!("apiVersion: warren.io/v1\nkind: Volume\nmetadata: {{name: {volume}}}\n");
-        fs::write(&manifest, text).expect("writable");
-        let _ = manager.warren(&["apply", "-f", &manifest, "--stack", "prod", "--prune", "--volumes"]).succeeded();
+        let _ = manager.apply(&text, &["--stack", "prod", "--prune", "--volumes"]).succeeded();
     };
     for stack in ["default", "prod"] {
         fs::write(&value, stack).expect("writable");
@@ -208,7 +204,7 @@ fn a_cluster_recovers_from_one_remaining_manager() {
     let (left, other) = ((led + 1) % 3, (led + 2) % 3);
     world.join(&worker_token, &managers[left].address());
     world.start_agent(&[]);
-    create(&managers[left], "web", 2, &["--wait"]);
+    managers[left].create("web", 2, &[], EXIT_ON_SIGTERM);
     let before = managers[left].running("web");
     until("the one that is left has it too", || managers[left].has_caught_up().then_some(()));
     let running = managers[left].cluster(&["recover"]).failed(8);
@@ -316,7 +312,7 @@ fn data_of_earlier_versions_is_readable() {
         }
         assert_all_in_default(&manager);
         // The manager writes the current format, and reads both after a restart.
-        create(&manager, "new", 0, &["--constraint", "node.labels.a==b"]);
+        create_without_waiting(&manager, "new", 0, &["--constraint", "node.labels.a==b"]);
         let _ = manager.warren(&["operator", "create", "ada"]).succeeded();
         manager.kill();
         manager.start();
@@ -344,7 +340,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     let worker_token = cluster::found(&mut managers);
     world.join(&worker_token, &managers[0].address());
     world.start_agent(&[]);
-    create(&managers[0], "web", 2, &["--wait"]);
+    managers[0].create("web", 2, &[], EXIT_ON_SIGTERM);
     let before = managers[0].running("web");
     assert!(managers.iter().all(|manager| schema(manager) == Some(5)));
 
@@ -354,7 +350,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     managers[new].set_arguments(&[]);
     managers[new].start();
     cluster::wait_caught_up(&managers, new);
-    create(&managers[new], "one", 0, &[]);
+    create_without_waiting(&managers[new], "one", 0, &[]);
     // The upgraded manager becomes the leader, and the others read what it writes.
     // It is elected because of the two that remain, only it has the last entry.
     let leading = leader(&managers);
@@ -362,7 +358,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     let behind = 3 - new - leading;
     let signal = |managers: &[Manager], signal| managers[behind].process.as_ref().expect("it runs").signal(signal);
     signal(&managers, Signal::STOP);
-    create(&managers[leading], "ahead", 0, &[]);
+    create_without_waiting(&managers[leading], "ahead", 0, &[]);
     let written = managers[leading].applied().expect("it answers");
     until("the new one has it", || (managers[new].applied()? >= written).then_some(()));
     managers[leading].kill();
@@ -370,12 +366,12 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     assert_eq!(leader(&managers), new);
     managers[leading].start();
     cluster::wait_caught_up(&managers, leading);
-    create(&managers[(new + 1) % 3], "two", 0, &[]);
+    create_without_waiting(&managers[(new + 1) % 3], "two", 0, &[]);
     assert!(managers.iter().all(|manager| schema(manager) == Some(5)));
     // The upgraded manager crashes: a manager of the earlier version continues with the log that it wrote.
     managers[new].kill();
     let leading = leader(&managers);
-    create(&managers[leading], "three", 0, &[]);
+    create_without_waiting(&managers[leading], "three", 0, &[]);
     assert_eq!(names(&managers[leading]), ["ahead", "one", "three", "two", "web"]);
     managers[new].start();
     cluster::wait_caught_up(&managers, new);
@@ -390,7 +386,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     managers[second].start();
     cluster::wait_caught_up(&managers, second);
     managers[last].stop();
-    create(&managers[second], "four", 0, &[]);
+    create_without_waiting(&managers[second], "four", 0, &[]);
     until("it is missed", || {
         managers.iter().any(|manager| manager.log().contains("a manager does not answer")).then_some(())
     });
@@ -406,7 +402,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
     assert_eq!(events.lines().filter(|line| line.contains("cluster.schema_raised")).count(), 1, "{events}");
 
     // The node connected before the state could record that its agent supports stacks.
-    create(&managers[0], "web", 1, &["--stack", "prod", "--wait"]);
+    managers[0].create("web", 1, &["--stack", "prod"], EXIT_ON_SIGTERM);
 
     // A downgrade is not possible.
     let back = (leader(&managers) + 1) % 3;
@@ -449,7 +445,7 @@ fn a_manager_names_its_damaged_file() {
     manager.start();
     until("it leads again", || manager.info().filter(|info| info["leaderId"] == "1"));
     for number in 0..60 {
-        create(&manager, &format!("svc-{number}"), 0, &[]);
+        create_without_waiting(&manager, &format!("svc-{number}"), 0, &[]);
     }
     let data = manager.directory.join("manager");
     until("there is a snapshot", || data.join("raft/snapshot/current.snapshot").exists().then_some(()));
@@ -524,7 +520,7 @@ fn the_ca_is_rotated_without_interruption() {
     let worker_token = cluster::found(&mut managers);
     world.join(&worker_token, &managers[0].address());
     world.start_agent(&[]);
-    create(&managers[0], "web", 2, &["--wait"]);
+    managers[0].create("web", 2, &[], EXIT_ON_SIGTERM);
     let before = managers[0].running("web");
     let identities = |managers: &[Manager]| {
         let own = managers.iter().map(|manager| manager.directory.join("manager/identity/identity.pem"));
@@ -661,13 +657,13 @@ fn managers_can_be_demoted_and_promoted() {
     let _ = managers[other].warren(&["node", "demote", &id]).succeeded();
     until("two vote", || (managers[other].voters() == 2).then_some(()));
     assert_ne!(leader(&managers), led);
-    create(&managers[led], "web", 0, &[]);
+    create_without_waiting(&managers[led], "web", 0, &[]);
     until("it follows all the same", || managers[led].has_caught_up().then_some(()));
     // It remains a learner after a restart.
     managers[led].kill();
     managers[led].start();
     until("it follows again", || managers[led].has_caught_up().then_some(()));
-    create(&managers[led], "more", 0, &[]);
+    create_without_waiting(&managers[led], "more", 0, &[]);
     assert_eq!(managers[led].voters(), 2);
     let _ = managers[led].warren(&["node", "promote", &id]).succeeded();
     wait_all_vote(&managers);

@@ -1,7 +1,7 @@
 //! The command `warren`: tables for people, JSON for programs.
 
 use serde_json::Value;
-use warren_tests::{EXIT_ON_SIGTERM, World, image_name, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, World, image_name, until};
 
 fn json(text: &str) -> Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
@@ -123,11 +123,7 @@ fn inspected_services_can_be_applied_as_manifests() {
         EXIT_ON_SIGTERM,
     );
     let manifest = world.warren(&["service", "inspect", "web", "--format", "yaml"]).succeeded();
-    let file = world.path("web.yaml");
-    let apply = |text: &str| {
-        std::fs::write(&file, text).expect("writable");
-        world.warren(&["apply", "-f", &file.display().to_string(), "--wait"]).succeeded()
-    };
+    let apply = |text: &str| world.apply(text, &["--wait"]).succeeded();
     let before = world.tasks();
     assert_eq!(apply(&manifest), "service web unchanged\n", "{manifest}");
     assert_eq!(world.tasks(), before, "nothing is replaced");

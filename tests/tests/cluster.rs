@@ -8,7 +8,7 @@ use std::{
 
 use warren_manager::state::SCHEMA;
 use warren_tests::{
-    EXIT_ON_SIGTERM, Output, Process, World,
+    Cli as _, EXIT_ON_SIGTERM, Process, World,
     cluster::{Manager, found, leader, login_arguments, tokens, wait_all_vote},
     image_name, until,
 };
@@ -44,12 +44,6 @@ fn start_agent(world: &mut World, token: &str, manager: &str) {
     world.start_agent(&[]);
 }
 
-fn create(manager: &Manager, name: &str, replicas: u32) -> Output {
-    let replicas = replicas.to_string();
-    let arguments = ["service", "create", name, "--image", image_name(), "--replicas", &replicas, "--wait"];
-    manager.warren(&[&arguments[..], &["--", "sh", "-c", EXIT_ON_SIGTERM]].concat())
-}
-
 #[test]
 fn three_managers_tolerate_the_loss_of_the_leader() {
     let mut world = World::with_containerd("three");
@@ -57,7 +51,7 @@ fn three_managers_tolerate_the_loss_of_the_leader() {
     let followers: Vec<usize> = (0..3).filter(|at| *at != leader(&managers)).collect();
     start_agent(&mut world, &worker_token, &managers[followers[0]].address());
     // Any manager answers, including a follower.
-    let _ = create(&managers[followers[0]], "web", 2).succeeded();
+    managers[followers[0]].create("web", 2, &[], EXIT_ON_SIGTERM);
     let before = managers[followers[1]].running("web");
     assert_eq!(before.len(), 2, "{before:?}");
     let healthy = managers[followers[0]].warren(&["cluster", "health"]).succeeded();
@@ -120,7 +114,7 @@ fn three_managers_tolerate_the_loss_of_the_leader() {
         manager.start();
     }
     until("they answer again", || (managers[0].running("web") == after).then_some(()));
-    let _ = create(&managers[1], "more", 1).succeeded();
+    managers[1].create("more", 1, &[], EXIT_ON_SIGTERM);
     // Only one manager exports the cluster's metrics; each exports its own.
     let scraped: Vec<_> = managers.iter().map(|manager| world.metrics(manager.metrics_port())).collect();
     let sum = |metric: &str| scraped.iter().map(|metrics| metrics.sum(metric, &[])).sum::<f64>();
@@ -323,7 +317,7 @@ fn only_valid_join_tokens_are_accepted() {
     let admitted = manager.warren(&["events", "--type", "node.admitted"]).succeeded();
     assert_eq!(admitted.matches("node.admitted").count(), 2, "{admitted}");
     until("its node is ready", || manager.warren(&["node", "ls"]).stdout.contains("ready").then_some(()));
-    let _ = create(&manager, "web", 1).succeeded();
+    manager.create("web", 1, &[], EXIT_ON_SIGTERM);
     // A connected node is removed only with `--force`, and is disconnected immediately: its certificate may be stolen.
     let refused = manager.warren(&["node", "rm", "node-1"]).failed(1);
     assert!(refused.contains("is not down") && refused.contains("--force"), "{refused}");
@@ -359,7 +353,7 @@ fn followers_forward_exec_and_stats() {
     let led = leader(&managers);
     let (one, two) = ((led + 1) % 3, (led + 2) % 3);
     start_agent(&mut world, &worker_token, &managers[one].address());
-    let _ = create(&managers[two], "web", 1).succeeded();
+    managers[two].create("web", 1, &[], EXIT_ON_SIGTERM);
     // The follower forwards streams in both directions.
     let shown = managers[two].warren(&["container", "exec", "web-1", "--", "echo", "through"]);
     assert_eq!((shown.code, shown.stdout.as_str()), (0, "through\n"), "{}", shown.stderr);

@@ -4,7 +4,7 @@ use std::{fs, net::TcpStream, process::Command};
 
 use axum::{body::Bytes, http::Uri};
 use serde_json::{Value, json};
-use warren_tests::{Metrics, Process, World, free_port, tool, until};
+use warren_tests::{Cli as _, Metrics, Process, World, free_port, tool, until};
 
 use crate::otlp::Backend;
 

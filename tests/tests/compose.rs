@@ -3,10 +3,10 @@
 mod ownership;
 mod shop;
 
-use std::{fs, path::PathBuf};
+use std::{fs, path::PathBuf, process::Command};
 
 use serde_json::{Value, json};
-use warren_tests::{Output, Registry, RegistryOptions, World, image_name, until};
+use warren_tests::{Cli, Output, Registry, RegistryOptions, World, image_name, until};
 
 use crate::ingress::{Acme, curl};
 
@@ -45,16 +45,8 @@ impl<'a> Project<'a> {
             .expect("writable");
     }
 
-    /// Runs `warren` in the project's directory.
-    fn warren(&self, arguments: &str) -> Output {
-        let mut command = World::binary("warren");
-        command.env("IMAGE", image_name()).envs(buildah_environment(self.world));
-        command.env("WARREN_MANAGER", self.world.manager_address());
-        World::run(command.current_dir(&self.directory).args(arguments.split(' ')))
-    }
-
     fn compose(&self, arguments: &str) -> Output {
-        self.warren(&format!("compose {arguments}"))
+        self.warren_line(&format!("compose {arguments}"))
     }
 
     fn json(&self, arguments: &str) -> Value {
@@ -73,6 +65,18 @@ impl<'a> Project<'a> {
 
     fn containers(&self, service: &str) -> Vec<Value> {
         self.json(&format!("ps {service}")).as_array().expect("a list").clone()
+    }
+}
+
+/// Runs `warren` in the project's directory.
+impl Cli for Project<'_> {
+    const WAIT_TIMEOUT: Option<&'static str> = None;
+
+    fn warren_command(&self) -> Command {
+        let mut command = World::binary("warren");
+        command.env("IMAGE", image_name()).envs(buildah_environment(self.world));
+        command.env("WARREN_MANAGER", self.world.manager_address()).current_dir(&self.directory);
+        command
     }
 }
 
@@ -109,7 +113,7 @@ services:
         until("it logs its start", || logged().ends_with(&format!("start {count}\n")).then_some(()));
         plan
     };
-    let refused = project.warren("apply -f compose.yaml").failed(2);
+    let refused = project.warren_line("apply -f compose.yaml").failed(2);
     assert!(refused.contains("`warren compose up -f compose.yaml`"), "{refused}");
     let preview = project.compose("up --dry-run -f compose.yaml").succeeded();
     assert_eq!(project.json("ps"), json!([]));
@@ -119,7 +123,7 @@ services:
     assert_eq!(project.containers("my_app").len(), 1);
 
     // With Docker's default of `restart`, only `up` starts it again.
-    let _ = project.warren("container kill shop/my-app-1").succeeded();
+    let _ = project.warren_line("container kill shop/my-app-1").succeeded();
     until("it has ended", || project.containers("my_app")[0]["status"]["exitCode"].as_i64());
     assert!(starts(2).contains("restarts 1 container"));
 
@@ -177,7 +181,7 @@ fn refusals_name_key_and_line_and_come_before_builds() {
 
     assert!(error(project.compose("up"), 1).contains("missing"));
     assert!(world.path("buildah").exists());
-    let _ = project.warren("stack inspect shop").failed(3);
+    let _ = project.warren_line("stack inspect shop").failed(3);
 
     project.write("missing", "one");
     assert_eq!(project.changes("up"), ["service web created"]);

@@ -57,25 +57,25 @@ impl Sample {
         for (path, about) in entries(&json(&self.directory.join("binds.json"))) {
             let bytes = about["bytes"].as_u64().unwrap_or(1);
             match about["kind"].as_str() {
-                Some("file") => self.create(Path::new(path), bytes),
-                Some("directory") => self.create(&Path::new(path).join("content"), bytes),
+                Some("file") => self.create_file(Path::new(path), bytes),
+                Some("directory") => self.create_file(&Path::new(path).join("content"), bytes),
                 _ => {}
             }
         }
         for build in entries(&self.expected["services"]).map(|(_, service)| &service["build"]) {
             if let Some(context) = build["context"].as_str().filter(|context| context.starts_with('.')) {
-                self.create(&Path::new(context).join(build["dockerfile"].as_str().unwrap_or("Dockerfile")), 1);
-                self.create(&Path::new(context).join("content"), 1);
+                self.create_file(&Path::new(context).join(build["dockerfile"].as_str().unwrap_or("Dockerfile")), 1);
+                self.create_file(&Path::new(context).join("content"), 1);
             }
         }
         let values = entries(&self.expected["secrets"]).chain(entries(&self.expected["configs"]));
         for file in values.filter_map(|(_, value)| value["file"].as_str()) {
-            self.create(Path::new(file), 8);
+            self.create_file(Path::new(file), 8);
         }
     }
 
     /// Creates a file, unless it exists or would be outside the copy.
-    fn create(&self, relative: &Path, bytes: u64) {
+    fn create_file(&self, relative: &Path, bytes: u64) {
         let mut path = self.directory.clone();
         for component in relative.components() {
             if component == Component::ParentDir {

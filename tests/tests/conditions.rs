@@ -5,7 +5,8 @@ use std::{fs, net::UdpSocket, path::Path, time::Duration};
 
 use serde_json::Value;
 use warren_tests::{
-    EXIT_ON_SIGTERM, Process, World, image_name, run, start_second_agent, start_two_nodes, until, until_within,
+    Cli as _, EXIT_ON_SIGTERM, Process, World, image_name, run, start_second_agent, start_two_nodes, until,
+    until_within,
 };
 
 fn node(world: &World, name: &str) -> Value {

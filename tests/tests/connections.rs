@@ -19,7 +19,7 @@ use warren_agent::{
     probes::{Maps, Options, Signals, expire_peers, monotonic_now},
 };
 use warren_agent_ebpf::abi::tcp::MAX_PEERS;
-use warren_tests::{Docker, EXIT_ON_SIGTERM, Inside, Metrics, World, image_name, query, run, until};
+use warren_tests::{Cli as _, Docker, EXIT_ON_SIGTERM, Inside, Metrics, World, image_name, query, run, until};
 
 const PORT: u16 = 80;
 const CLOSED_PORT: u16 = 81;

@@ -4,7 +4,7 @@
 
 use std::{fs, time::Instant};
 
-use warren_tests::{Metrics, World, image_name, until};
+use warren_tests::{Cli as _, Metrics, World, image_name, until};
 
 const OOM_KILLS: &str = "warren_container_oom_kills_total";
 const CPU: &str = "warren_container_cpu_seconds_total";

@@ -6,7 +6,7 @@ use std::fs;
 use warren_pki::Dialer;
 use warren_proto::v1::{self, services_client::ServicesClient};
 use warren_tests::{
-    EXIT_ON_SIGTERM, Output, World,
+    Cli as _, EXIT_ON_SIGTERM, Output, World,
     cluster::{Manager, found},
     image_name, until,
 };
@@ -46,15 +46,6 @@ impl Cluster {
             let increase = || Some(self.count(series) - before).filter(|increase| *increase >= f64::from(*expected));
             assert_eq!(until(&format!("{series} grows by {expected}"), increase), f64::from(*expected), "{series}");
         }
-    }
-
-    /// Applies objects of one kind with the same spec.
-    fn apply(&self, manager: &Manager, kind: &str, names: &[&str], spec: &str) -> Output {
-        let document =
-            |name| format!("apiVersion: warren.io/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n");
-        let file = self.world.path("objects.yaml");
-        fs::write(&file, Vec::from_iter(names.iter().map(document)).join("---\n")).expect("writable");
-        manager.warren(&["apply", "-f", &file.display().to_string()])
     }
 }
 
@@ -110,9 +101,16 @@ fn service_verbs(cluster: &Cluster, manager: &Manager) {
     });
 }
 
+/// Applies objects of one kind with the same spec.
+fn apply_alike(manager: &Manager, kind: &str, names: &[&str], spec: &str) -> Output {
+    let document =
+        |name| format!("apiVersion: warren.io/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n");
+    manager.apply(&Vec::from_iter(names.iter().map(document)).join("---\n"), &[])
+}
+
 fn service_manifests(cluster: &Cluster, manager: &Manager) {
     let apply = |names: &[&str], more: &str| {
-        cluster.apply(manager, "Service", names, &format!("image: {}, replicas: 0, {more}", image_name()))
+        apply_alike(manager, "Service", names, &format!("image: {}, replicas: 0, {more}", image_name()))
     };
     let increases = [
         ("service_create_duration_seconds_count", 2),
@@ -168,7 +166,7 @@ fn repeated_and_abandoned_requests(cluster: &Cluster, manager: &Manager) {
 fn ingresses(cluster: &Cluster, manager: &Manager) {
     let apply = |host: &str| {
         let rules = format!("rules: [{{host: {host}, paths: [{{serviceName: site, servicePort: 80}}]}}]");
-        cluster.apply(manager, "Ingress", &["applied"], &rules)
+        apply_alike(manager, "Ingress", &["applied"], &rules)
     };
     let increases = [("ingress_create_duration_seconds_count", 2), ("ingress_update_duration_seconds_count", 2)];
     cluster.expect(&increases, || {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fs};
 
 use warren_telemetry::table::{Emitter, Kind, METRICS, Metric, find};
-use warren_tests::{World, dns_query_script, image_name, run, until};
+use warren_tests::{Cli as _, World, dns_query_script, image_name, run, until};
 
 /// Whether a metric has no sample in a cluster of one manager on this machine.
 fn is_absent(metric: &str) -> bool {
@@ -91,8 +91,7 @@ fn exactly_the_documented_metrics_are_exported() {
     let paths = "[{serviceName: http, servicePort: 80, mirror: {service: http, port: 80}}]";
     let rules = format!("rules: [{{host: b.example, paths: {paths}}}]");
     let own = format!("metadata: {{name: own}}\nspec: {{{rules}, tls: {{secretName: own}}}}\n");
-    fs::write(&value, format!("apiVersion: warren.io/v1\nkind: Ingress\n{own}")).expect("writable");
-    let _ = world.warren(&["apply", "-f", &value.display().to_string()]).succeeded();
+    let _ = world.apply(&format!("apiVersion: warren.io/v1\nkind: Ingress\n{own}"), &[]).succeeded();
     let site =
         ["ingress", "create", "site", "--host", "a.example", "--service", "http", "--port", "80", "--auto-issue"];
     let _ = world.warren(&site).succeeded();

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use warren_tests::{Server, World, until};
+use warren_tests::{Cli as _, Server, World, until};
 
 fn start(world: &World, replicas: u32, more: &'static str) -> Server {
     let server = Server { more, delay_ms: 100, ..Server::new(replicas) };
-    let _ = server.apply(world, &[]).succeeded();
+    let _ = world.apply(&server.manifest(), &[]).succeeded();
     until("it is ready", || (ready(&world.containers("api"), "1").len() == replicas as usize).then_some(()));
     server
 }
@@ -36,7 +36,7 @@ fn events(world: &World) -> Vec<String> {
 fn an_update_uses_its_surge_and_no_more() {
     let world = World::with_warren("surge");
     let server = Server { version: 2, ..start(&world, 5, "  updateConfig: {maxSurge: 25%}\n") };
-    let _ = server.apply(&world, &[]).succeeded();
+    let _ = world.apply(&server.manifest(), &[]).succeeded();
     let mut most = 0;
     until("it has succeeded", || {
         let all = world.containers("api");
@@ -55,7 +55,7 @@ fn an_update_that_stays_pending_is_rolled_back_at_its_deadline() {
     let more = "  constraints: [node.hostname==absent]\n  updateConfig: {progressDeadline: 3s, onFailure: rollback}\n";
     let server = Server { version: 2, more, ..start(&world, 2, "") };
     let before = ready(&world.containers("api"), "1");
-    let why = server.apply(&world, &["--wait"]).failed(1);
+    let why = world.apply(&server.manifest(), &["--wait"]).failed(1);
     assert!(why.contains("rolled back: no progress for 3s (a new container is pending: "), "{why}");
     until("the rollback has ended", || is_in_phase(&world, &server, "SUCCEEDED"));
     assert_eq!(ready(&world.containers("api"), "3"), before);
@@ -66,12 +66,12 @@ fn an_update_that_stays_pending_is_rolled_back_at_its_deadline() {
 fn a_paused_update_restarts_old_containers_as_they_were() {
     let world = World::with_warren("pause");
     let server = Server { version: 2, ..start(&world, 2, "  updateConfig: {monitor: 10m}\n") };
-    let _ = server.apply(&world, &[]).succeeded();
+    let _ = world.apply(&server.manifest(), &[]).succeeded();
     until("the first is watched", || is_in_phase(&world, &server, "WATCHING"));
     let _ = world.warren(&["service", "pause", "api"]).succeeded();
     // Only the pause holds it from now on.
     let server = Server { more: "  updateConfig: {monitor: 0s}\n", ..server };
-    let _ = server.apply(&world, &[]).succeeded();
+    let _ = world.apply(&server.manifest(), &[]).succeeded();
     let before = ready(&world.containers("api"), "1");
     let _ = world.warren(&["container", "kill", "-s", "KILL", "api-2"]).succeeded();
     until("another old one is ready", || {

@@ -17,7 +17,7 @@ use warren_agent::{
 };
 use warren_agent_ebpf::abi::{SweepIntent, dns};
 use warren_tests::{
-    Answer, DnsServer, Metrics, Process, Transport, World, ask, dns_query_script, find, framed_query,
+    Answer, Cli as _, DnsServer, Metrics, Process, Transport, World, ask, dns_query_script, find, framed_query,
     send_unanswered_queries, until,
 };
 

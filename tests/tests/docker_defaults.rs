@@ -3,10 +3,12 @@
 use std::{fs, net::TcpListener, time::Duration};
 
 use serde_json::{Value, json};
-use warren_tests::{Inside, Output, Registry, RegistryOptions, Requests, Target, World, free_port, image_name, until};
+use warren_tests::{
+    Cli as _, Inside, Output, Registry, RegistryOptions, Requests, Target, World, free_port, image_name, until,
+};
 
 /// Applies a service with the defaults of a Compose project, and the fields of `own`.
-fn apply(world: &World, name: &str, own: &Value, options: &[&str]) -> Output {
+fn apply_with_defaults(world: &World, name: &str, own: &Value, options: &[&str]) -> Output {
     let mut spec = json!({
         "image": image_name(), "restartPolicy": "never", "readiness": "settled", "stopTimeout": "100ms",
         "healthCheck": {"type": "image", "keepUnhealthy": true},
@@ -14,9 +16,7 @@ fn apply(world: &World, name: &str, own: &Value, options: &[&str]) -> Output {
     });
     spec.as_object_mut().expect("an object").extend(own.as_object().expect("an object").clone());
     let manifest = json!({"apiVersion": "warren.io/v1", "kind": "Service", "metadata": {"name": name}, "spec": spec});
-    let path = world.path("service.yaml");
-    fs::write(&path, manifest.to_string()).expect("writable");
-    world.warren(&[&["apply", "-f", &path.to_string_lossy()], options].concat())
+    world.apply(&manifest.to_string(), options)
 }
 
 fn set_greeting(world: &World, verb: &str, value: &str) {
@@ -53,7 +53,7 @@ fn a_process_finds_what_it_would_under_docker() {
         "configs": [{"source": "greeting", "target": "/greeting"}, {"source": "greeting", "env": "GREETING"}],
         "ports": [{"containerPort": 80, "hostPort": published}, {"containerPort": 443}], "readyTimeout": "1s",
     });
-    let _ = apply(&world, "app", &spec, &["--wait"]).succeeded();
+    let _ = apply_with_defaults(&world, "app", &spec, &["--wait"]).succeeded();
     let app = Inside::only(&world, "app");
     until("it logs", || world.warren(&["service", "logs", "app"]).stdout.contains("reopened").then_some(()));
     assert_eq!(app.status("Groups"), "0 44 100");
@@ -74,7 +74,9 @@ fn a_process_finds_what_it_would_under_docker() {
     assert_eq!(app.status("Name"), "cat");
     assert!(app.proc("environ").contains("GREETING=hello"));
 
-    let unknown = apply(&world, "unknown", &json!({"command": ["true"], "groups": ["none"]}), &["--wait"]).failed(1);
+    let unknown =
+        apply_with_defaults(&world, "unknown", &json!({"command": ["true"], "groups": ["none"]}), &["--wait"])
+            .failed(1);
     assert!(unknown.contains("groups: the image has no group \"none\""), "{unknown}");
 }
 
@@ -89,9 +91,9 @@ fn the_images_health_check_marks_a_container_and_survives_the_agent() {
         config["Healthcheck"] = json!({"Test": ["CMD-SHELL", "test -e /tmp/ok"], "Interval": 3_600_000_000_000_u64});
     });
     let mut spec = json!({"image": format!("{}/checked:1", registry.host), "noEntrypoint": true});
-    let _ = apply(&world, "hourly", &spec, &[]).succeeded();
+    let _ = apply_with_defaults(&world, "hourly", &spec, &[]).succeeded();
     spec["healthCheck"] = json!({"type": "image", "keepUnhealthy": true, "interval": "200ms"});
-    let _ = apply(&world, "often", &spec, &[]).succeeded();
+    let _ = apply_with_defaults(&world, "often", &spec, &[]).succeeded();
     for service in ["hourly", "often"] {
         await_state(&world, service, Some("HEALTH_HEALTHY"), true);
     }
@@ -120,7 +122,7 @@ fn a_server_that_is_never_restarted_is_updated_and_rolled_back_without_loss() {
         "configs": [{"source": "greeting", "target": "/www/index.html"}],
         "ports": [{"containerPort": 80, "hostPort": port}],
     });
-    let _ = apply(&world, "web", &spec, &["--wait"]).succeeded();
+    let _ = apply_with_defaults(&world, "web", &spec, &["--wait"]).succeeded();
     until("its port is published", || world.get(port, "/"));
     let load = Requests::start(&Target::Address(([127, 0, 0, 1], port).into()), false, 1, Duration::from_millis(10));
     set_greeting(&world, "update", "two");
@@ -136,7 +138,7 @@ fn a_server_that_is_never_restarted_is_updated_and_rolled_back_without_loss() {
     ] {
         let mut broken = spec.clone();
         broken[field] = value;
-        let error = apply(&world, "web", &broken, &["--wait"]).failed(1);
+        let error = apply_with_defaults(&world, "web", &broken, &["--wait"]).failed(1);
         assert!(error.contains("rolled back") && error.contains(cause), "{error}");
         wait();
         let why = world.warren(&["why", "web"]).stdout;
@@ -145,5 +147,5 @@ fn a_server_that_is_never_restarted_is_updated_and_rolled_back_without_loss() {
     }
     let outcome = load.stop();
     assert!(outcome.failed.is_empty(), "{outcome:?}");
-    let _ = apply(&world, "once", &json!({"command": ["true"]}), &["--wait"]).succeeded();
+    let _ = apply_with_defaults(&world, "once", &json!({"command": ["true"]}), &["--wait"]).succeeded();
 }

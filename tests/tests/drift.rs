@@ -8,7 +8,7 @@ use std::{
 };
 
 use warren_tests::{
-    EXIT_ON_SIGTERM, ExternalHost, Inside, Output, Process, World, image_name, run, start_two_nodes, until,
+    Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, Output, Process, World, image_name, run, start_two_nodes, until,
     until_within,
 };
 
@@ -246,15 +246,13 @@ fn an_update_cannot_take_another_services_port() {
     let world = World::with_warren("clash");
     web(&world, "a", &["--publish", "80:80,mode=host"]);
     web(&world, "b", &["--publish", "81:80,mode=host"]);
-    let manifest = world.path("b.yaml");
     let text = format!(
         "apiVersion: warren.io/v1\nkind: Service\nmetadata: {{name: b}}\nspec:\n  image: {}\n  command: [sh, -c, {:?}]\n  \
          ports: [{{containerPort: 80, hostPort: 80, publishMode: host}}]\n",
         image_name(),
         "hostname > /tmp/index.html; exec httpd -f -p 80 -h /tmp"
     );
-    fs::write(&manifest, text).expect("writable");
-    let refused = world.warren(&["apply", "-f", &manifest.display().to_string()]).failed(2);
+    let refused = world.apply(&text, &[]).failed(2);
     assert!(refused.contains("port 80/tcp is published by service \"a\""), "{refused}");
     let outside = ExternalHost::new(&world);
     for port in ["80", "81"] {

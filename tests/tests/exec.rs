@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use warren_tests::{Inside, Terminal, World, image_name, until};
+use warren_tests::{Cli as _, Inside, Terminal, World, image_name, until};
 
 fn exec(world: &World, arguments: &[&str]) -> warren_tests::Output {
     world.warren(&[&["container", "exec"], arguments].concat())
@@ -17,8 +17,9 @@ fn exec(world: &World, arguments: &[&str]) -> warren_tests::Output {
 
 /// Starts a command in a container with pipes as stdin, stdout and stderr.
 fn spawn(world: &World, arguments: &[&str]) -> Child {
-    World::binary("warren")
-        .args(["--manager", &world.manager_address(), "container", "exec"])
+    world
+        .warren_command()
+        .args(["container", "exec"])
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -110,10 +111,8 @@ fn failed_exec_commands_report_the_reason() {
 fn exec_provides_a_terminal() {
     let world = World::with_warren("exec-tty");
     let web = Inside::of(&world, "web", &[]);
-    let mut command = World::binary("warren");
-    command
-        .args(["--manager", &world.manager_address(), "container", "exec", "-it", "web-1", "sh"])
-        .env("TERM", "vt220");
+    let mut command = world.warren_command();
+    command.args(["container", "exec", "-it", "web-1", "sh"]).env("TERM", "vt220");
     let mut terminal = Terminal::start(&mut command, 33, 101);
     terminal.until("# ");
     terminal.type_in("tty; stty size; echo $TERM\n");
@@ -231,11 +230,8 @@ fn containers_are_signalled_and_waited_for() {
     );
 
     // `container wait` reports the container that had the name when the call began, not its replacement.
-    let waiting = World::binary("warren")
-        .args(["--manager", &world.manager_address(), "container", "wait", "web-1"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("warren");
+    let waiting =
+        world.warren_command().args(["container", "wait", "web-1"]).stdout(Stdio::piped()).spawn().expect("warren");
     // The call must have begun before the container is killed, and prints nothing that would show this.
     thread::sleep(Duration::from_secs(1));
     let _ = container(&["kill", "-s", "USR1", "web-1"]).succeeded();

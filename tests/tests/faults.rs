@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use warren_tests::{
-    Daemon, EXIT_ON_SIGTERM, Hosts, Load, Site, World,
+    Cli as _, Daemon, EXIT_ON_SIGTERM, Hosts, Load, Site, World,
     cluster::{self, Manager, leader, wait_all_vote, wait_caught_up},
     run, until, until_within,
 };

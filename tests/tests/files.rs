@@ -10,7 +10,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use warren_tests::{Inside, Output, World, image_name, until};
+use warren_tests::{Cli as _, Inside, Output, World, image_name, until};
 
 fn with_manager(name: &str) -> World {
     let mut world = World::empty(name);
@@ -26,7 +26,8 @@ fn save(world: &World, name: &str, content: impl AsRef<[u8]>) -> String {
     path.display().to_string()
 }
 
-fn apply(world: &World, content: impl AsRef<[u8]>) -> Output {
+/// Applies any bytes as the file `m.yaml`, which error messages name.
+fn save_and_apply(world: &World, content: impl AsRef<[u8]>) -> Output {
     world.warren(&["apply", "-f", &save(world, "m.yaml", content)])
 }
 
@@ -47,11 +48,11 @@ fn assert_says(message: &str, words: &str) {
 #[test]
 fn a_decimal_mode_is_refused_with_both_readings() {
     let world = with_manager("mode");
-    let _ = apply(&world, manifest("Secret", "pw", "stringData: pw")).succeeded();
+    let _ = save_and_apply(&world, manifest("Secret", "pw", "stringData: pw")).succeeded();
     let spec = json!({"image": image_name(), "secrets": [{"source": "pw", "mode": 256}]});
     let service = json!({"apiVersion": "warren.io/v1", "kind": "Service", "metadata": {"name": "a"}, "spec": spec});
     assert_says(
-        &apply(&world, service.to_string()).failed(2),
+        &save_and_apply(&world, service.to_string()).failed(2),
         r#"spec.secrets[0].mode: 256 is ambiguous: write "0400" if it is decimal, as in Kubernetes, or "0256" if"#,
     );
 }
@@ -69,7 +70,7 @@ fn stray_bytes_of_a_secret_are_kept_and_named() {
         assert!(stored.code == 0 && !stored.stderr.contains("plugh"), "{}", stored.stderr);
         assert_says(&world.warren(&["secret", "inspect", "pw"]).succeeded(), &format!(" {} bytes", value.len()));
     }
-    assert_says(&apply(&world, manifest("Secret", "pw", "data: changeme")).stderr, "use stringData");
+    assert_says(&save_and_apply(&world, manifest("Secret", "pw", "data: changeme")).stderr, "use stringData");
 }
 
 #[test]
@@ -94,12 +95,12 @@ fn what_is_skipped_in_a_directory_is_named() {
 fn an_encoding_is_read_or_named() {
     let world = with_manager("encodings");
     let clean = manifest("Config", "a", "stringData: café");
-    let _ = apply(&world, &clean).succeeded();
-    assert_eq!(apply(&world, from_powershell(&clean)).succeeded(), "config a unchanged\n");
+    let _ = save_and_apply(&world, &clean).succeeded();
+    assert_eq!(save_and_apply(&world, from_powershell(&clean)).succeeded(), "config a unchanged\n");
     let legacy: Vec<_> = clean.chars().map(|c| u8::try_from(c).expect("Latin-1")).collect();
-    assert_says(&apply(&world, legacy).failed(1), "m.yaml: line 5 has a character in another encoding");
+    assert_says(&save_and_apply(&world, legacy).failed(1), "m.yaml: line 5 has a character in another encoding");
     let pasted = clean.replace("kind: ", "kind:\u{a0}");
-    assert_says(&apply(&world, pasted).failed(2), "m.yaml:3: the line has a no-break space");
+    assert_says(&save_and_apply(&world, pasted).failed(2), "m.yaml:3: the line has a no-break space");
 }
 
 #[test]
@@ -151,7 +152,7 @@ spec:
         {"containerPort": 80, "hostPort": 8081, "hostIP": "127.0.0.1"},
     ]);
     assert_eq!(serde_saphyr::from_str::<Value>(&written).expect("YAML")["spec"]["ports"], ports);
-    assert_eq!(apply(&world, written).succeeded(), "service web unchanged\n");
+    assert_eq!(save_and_apply(&world, written).succeeded(), "service web unchanged\n");
     assert_says(&world.warren(&["service", "inspect", "web"]).succeeded(), "127.0.0.1:8081:80/tcp");
     until("the port answers on loopback", || TcpStream::connect("127.0.0.1:8081").ok());
     let secret = format!("/proc/{}/root/run/secrets/pw", Inside::all(&world, "web")[0].pid);
@@ -165,7 +166,7 @@ fn a_port_on_loopback_is_refused_until_all_managers_know_it() {
     manager.args(["--max-schema", "16"]);
     world.start_manager_as(manager);
     let created = world.warren(&["service", "create", "a", "--image", image_name(), "-p", "127.0.0.1:8081:80"]);
-    let applied = apply(&world, manifest("Service", "a", "image: localhost/a, ports: [127.0.0.1:8081:80]"));
+    let applied = save_and_apply(&world, manifest("Service", "a", "image: localhost/a, ports: [127.0.0.1:8081:80]"));
     for refused in [created, applied] {
         assert_says(&refused.failed(2), "until all managers run this version");
     }

@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use serde_json::Value;
 use warren_tests::{
-    DnsServer, Docker, Process, Registry, RegistryOptions, World, free_port, image_name, until, until_within,
+    Cli as _, DnsServer, Docker, Process, Registry, RegistryOptions, World, free_port, image_name, until, until_within,
 };
 
 use crate::application;
@@ -56,10 +56,8 @@ fn why_names_each_fault_of_the_example_application_first() {
     world.start_agent(&["--dns-ports", "53", "--dns-upstreams", &format!("127.0.0.1:{}", world.dns_port)]);
     world.wait_ready();
     let manifest = application::manifest(&registry, free_port());
-    let file = world.path("application.yaml").display().to_string();
     let apply = |manifest: &str, options: &[&str]| {
-        fs::write(&file, manifest).expect("writable");
-        let _ = world.warren(&[&["apply", "-f", &file], options].concat()).succeeded();
+        let _ = world.apply(manifest, options).succeeded();
     };
     let until_first = |service: &str, words: [&str; 2]| {
         let names_it =

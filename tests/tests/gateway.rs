@@ -10,7 +10,7 @@ use std::{
 use rustix::process::Signal;
 use serde_json::Value;
 use warren_tests::{
-    Process, World,
+    Cli as _, Process, World,
     cluster::{Manager, found, login_arguments, wait_all_vote},
     until,
 };

@@ -5,7 +5,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_tests::{EXIT_ON_SIGTERM, ExternalHost, Inside, Process, World, image_name, run, until, until_within};
+use warren_tests::{
+    Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, Process, World, image_name, run, until, until_within,
+};
 
 /// Number of processes on this machine with this command line.
 fn count(command: &str) -> usize {
@@ -51,8 +53,8 @@ fn health_checks_leave_no_processes_behind() {
         std::thread::sleep(Duration::from_millis(100));
     }
     // When the client of a command disconnects, the command's children are killed too.
-    let mut exec = World::binary("warren");
-    exec.args(["--manager", &world.manager_address(), "container", "exec", "waits-1", "--", "sh", "-c"]);
+    let mut exec = world.warren_command();
+    exec.args(["container", "exec", "waits-1", "--", "sh", "-c"]);
     let exec = Process::start("exec", exec.arg("sleep 6884; true"), world.directory.path());
     until("it runs", || (count("sleep 6884") == 1).then_some(()));
     exec.signal(rustix::process::Signal::INT);
@@ -130,19 +132,16 @@ fn restart_delays_do_not_depend_on_node_clocks() {
 fn inline_yaml_documents_can_be_applied() {
     let mut world = World::empty("inline");
     world.start_manager();
-    let file = world.path("inline.yaml");
     let config = |name: &str| {
         format!("--- {{apiVersion: warren.io/v1, kind: Config, metadata: {{name: {name}}}, spec: {{stringData: y}}}}\n")
     };
-    fs::write(&file, config("a") + &config("b")).expect("writable");
-    let applied = world.warren(&["apply", "-f", &file.display().to_string()]).succeeded();
+    let applied = world.apply(&(config("a") + &config("b")), &[]).succeeded();
     assert_eq!(applied, "config a created\nconfig b created\n");
     // A name that is a prefix of another object's id is still a name.
     let listed = world.warren(&["config", "ls", "--format", "json"]);
     let configs: serde_json::Value = serde_json::from_str(&listed.succeeded()).expect("JSON");
     let id = configs[0]["id"].as_str().expect("an id").to_owned();
-    fs::write(&file, config(&id[..6])).expect("writable");
-    let applied = world.warren(&["apply", "-f", &file.display().to_string()]).succeeded();
+    let applied = world.apply(&config(&id[..6]), &[]).succeeded();
     assert_eq!(applied, format!("config {} created\n", &id[..6]));
 }
 

@@ -3,7 +3,7 @@
 use std::{net::TcpListener, sync::Arc, time::Duration};
 
 use serde_json::Value;
-use warren_tests::{EXIT_ON_SIGTERM, Inside, Requests, Target, World, free_port, image_name, run, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Inside, Requests, Target, World, free_port, image_name, run, until};
 
 /// Web server that serves `/ok` as long as the file exists.
 const SERVER: &str = "mkdir /tmp/www; httpd -p 80 -h /tmp/www; sleep 0.7; touch /tmp/www/ok; trap 'exit 0' TERM; while :; do sleep 0.05; done";
@@ -18,7 +18,7 @@ fn health(container: &Value) -> &str {
     container["status"]["health"].as_str().unwrap_or("")
 }
 
-fn create(world: &World, name: &str, options: &[&str], script: &str) {
+fn create_with_quick_checks(world: &World, name: &str, options: &[&str], script: &str) {
     let mut all = QUICK.to_vec();
     all.extend(options);
     world.create(name, 1, &all, script);
@@ -38,7 +38,7 @@ fn given_up(world: &World, name: &str, first: &str) -> String {
 fn an_unhealthy_container_leaves_dns_and_is_replaced() {
     let world = World::with_warren("health");
     // The container is ready only when it answers; failures during the start period do not count.
-    create(
+    create_with_quick_checks(
         &world,
         "web",
         &[
@@ -123,10 +123,20 @@ fn health_checks_support_tcp_and_commands() {
     let world = World::with_warren("kinds");
     let listen = "touch /tmp/ok; nc -lk -p 5432 -e true & trap 'exit 0' TERM; while :; do sleep 0.05; done";
     let listen = listen.replace("nc -lk", "nc -ll");
-    create(&world, "tcp", &["--health", "tcp://:5432"], &listen);
+    create_with_quick_checks(&world, "tcp", &["--health", "tcp://:5432"], &listen);
     // Commands may print output.
-    create(&world, "exec", &["--health", "exec:echo out && echo err >&2 && test -f /tmp/ok"], &listen);
-    create(&world, "slow", &["--health", "exec:[ -f /tmp/ok ] || sleep 6007", "--health-timeout", "1s"], &listen);
+    create_with_quick_checks(
+        &world,
+        "exec",
+        &["--health", "exec:echo out && echo err >&2 && test -f /tmp/ok"],
+        &listen,
+    );
+    create_with_quick_checks(
+        &world,
+        "slow",
+        &["--health", "exec:[ -f /tmp/ok ] || sleep 6007", "--health-timeout", "1s"],
+        &listen,
+    );
     let firsts = ["tcp", "exec", "slow"].map(|name| Inside::only(&world, name));
     for first in &firsts {
         let _ = first.shell(&world, "rm /tmp/ok; killall nc");
@@ -213,8 +223,9 @@ fn health_checks_support_https_and_grpc() {
             .add_service(service)
             .serve_with_incoming(tokio_stream::wrappers::TcpListenerStream::new(grpc)),
     );
-    let check =
-        |name: &str, check: &str| create(&world, name, &["--network", "host", "--health", check], EXIT_ON_SIGTERM);
+    let check = |name: &str, check: &str| {
+        create_with_quick_checks(&world, name, &["--network", "host", "--health", check], EXIT_ON_SIGTERM)
+    };
     check("https", &format!("https://:{https_port}/up"));
     check("grpc", &format!("grpc://:{grpc_port}"));
     let first = Inside::only(&world, "grpc");

@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::{Value, json};
 use warren_tests::{
-    BlobFault, Front, Inside, Process, Registry, RegistryOptions, World, image_name, until, until_within,
+    BlobFault, Cli as _, Front, Inside, Process, Registry, RegistryOptions, World, image_name, until, until_within,
 };
 
 /// Starts a world whose demo image is in a registry only.
@@ -22,7 +22,7 @@ fn world(name: &str, options: RegistryOptions<'_>, agent: &[&str]) -> (World, Re
     (world, registry)
 }
 
-fn create(world: &World, name: &str, image: &str, options: &[&str]) {
+fn create_from_image(world: &World, name: &str, image: &str, options: &[&str]) {
     let mut arguments = vec!["service", "create", name, "--image", image, "--restart", "never"];
     arguments.extend(options);
     let _ = world.warren(&arguments).succeeded();
@@ -51,7 +51,7 @@ fn all_replicas_run_one_digest_pulled_once() {
     let archive = world.path("demo.tar");
     let first = registry.push(&archive, "demo", "v1", |_| {});
     let image = format!("{}/demo:v1", registry.host);
-    create(&world, "web", &image, &["--replicas", "5", "--wait"]);
+    create_from_image(&world, "web", &image, &["--replicas", "5", "--wait"]);
     let spec = world.warren(&["service", "inspect", "web", "--format", "json"]).succeeded();
     assert!(spec.contains(&first), "{spec}");
     let layer = registry.layer(&first);
@@ -69,11 +69,11 @@ fn all_replicas_run_one_digest_pulled_once() {
         all.iter().filter(|container| container.proc("environ").contains("V=2")).count()
     };
     assert_eq!((Inside::all(&world, "web").len(), with_two("web")), (6, 0));
-    create(&world, "new", &image, &["--wait"]);
+    create_from_image(&world, "new", &image, &["--wait"]);
     assert_eq!(with_two("new"), 1);
     // An image can also be named by its digest, and pulled with `warren image pull`.
     let by_digest = format!("{}/demo@{first}", registry.host);
-    create(&world, "digest", &by_digest, &["--wait"]);
+    create_from_image(&world, "digest", &by_digest, &["--wait"]);
     assert_eq!(with_two("digest"), 0);
     assert_eq!(pull(&world, &image, &[]).succeeded(), format!("{image} {second}\n"));
     let listed = || {
@@ -104,7 +104,7 @@ fn failed_pulls_report_the_reason() {
     }
     // Images for another architecture, alone and in an index.
     registry.push(&archive, "alien", "v1", |config| config["architecture"] = json!("s390x"));
-    create(&world, "alien", &format!("{host}/alien:v1"), &[]);
+    create_from_image(&world, "alien", &format!("{host}/alien:v1"), &[]);
     let said = refusal(&world, "alien");
     assert!(said.contains("it is for linux/s390x, this node is linux/"), "{said}");
     let size = fs::metadata(registry.blob(&good)).expect("a manifest").len();
@@ -122,10 +122,10 @@ fn failed_pulls_report_the_reason() {
     let own = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     registry.put_manifest("good", "others", &index(&[entry("s390x")]));
     registry.put_manifest("good", "all", &index(&[entry("s390x"), entry(own)]));
-    create(&world, "others", &format!("{host}/good:others"), &[]);
+    create_from_image(&world, "others", &format!("{host}/good:others"), &[]);
     let said = refusal(&world, "others");
     assert!(said.contains("it has no image for linux/"), "{said}");
-    create(&world, "all", &format!("{host}/good:all"), &["--wait"]);
+    create_from_image(&world, "all", &format!("{host}/good:all"), &["--wait"]);
 
     // Image configurations that are missing, truncated or corrupted.
     let damaged = |name: &str, damage: fn(&std::path::Path)| {
@@ -135,7 +135,7 @@ fn failed_pulls_report_the_reason() {
         let manifest: serde_json::Value = serde_json::from_slice(&manifest).expect("JSON");
         let config = manifest["config"]["digest"].as_str().expect("a digest").to_owned();
         damage(&registry.blob(&config));
-        create(&world, name, &format!("{host}/{name}:v1"), &[]);
+        create_from_image(&world, name, &format!("{host}/{name}:v1"), &[]);
         refusal(&world, name)
     };
     let said = damaged("missing", |blob| fs::remove_file(blob).expect("removable"));
@@ -151,14 +151,14 @@ fn failed_pulls_report_the_reason() {
 
     // With `--pull never`, a missing image is an error, and an image on the node is used.
     let image = format!("{host}/good:v1");
-    create(&world, "never", &format!("{host}/unheard:of"), &["--pull", "never"]);
+    create_from_image(&world, "never", &format!("{host}/unheard:of"), &["--pull", "never"]);
     let said = refusal(&world, "never");
     assert!(said.contains("is not on this node, and the service's pull policy is never"), "{said}");
     let _ = pull(&world, &image, &[]).succeeded();
-    create(&world, "here", &image, &["--pull", "never", "--wait"]);
+    create_from_image(&world, "here", &image, &["--pull", "never", "--wait"]);
     // When the registry is down, the tag is not resolved, and nodes report what they find.
     drop(registry);
-    create(&world, "away", &image.replace(":v1", ":v2"), &[]);
+    create_from_image(&world, "away", &image.replace(":v1", ":v2"), &[]);
     let said = refusal(&world, "away");
     assert!(said.contains("request to "), "{said}");
 }
@@ -177,7 +177,7 @@ fn registry_mirrors_are_tried_first() {
     world.start_manager_as(manager);
     world.start_agent(&reached);
     world.wait_ready();
-    create(&world, "short", "demo", &["--wait"]);
+    create_from_image(&world, "short", "demo", &["--wait"]);
     assert!(world.ctr(&["images", "ls", "-q"]).succeeded().contains("docker.io/library/demo@sha256:"));
     // Without the CA's certificate the mirror is not trusted.
     let refused = pull(&world, "demo", &["--registry-mirror", &flag]).failed(4);
@@ -225,7 +225,7 @@ fn registries_with_a_token_server_are_supported() {
         world.warren(&["service", "create", "web", "--image", &image, "--registry-secret", "wrong"]).failed(2);
     assert!(refused.contains("denied access to"), "{refused}");
     // The manager and the node both use the credentials from the secret.
-    create(&world, "web", &image, &["--registry-secret", "right", "--wait"]);
+    create_from_image(&world, "web", &image, &["--registry-secret", "right", "--wait"]);
     let spec = world.warren(&["service", "inspect", "web", "--format", "json"]).succeeded();
     assert!(spec.contains("sha256:"), "{spec}");
     assert_eq!(Inside::all(&world, "web").len(), 1);
@@ -264,12 +264,12 @@ fn local_images_run_without_installed_ca_certificates() {
     let mut agent = distrusting(world.agent_command());
     world.agent = Some(Process::start("agent", &mut agent, world.directory.path()));
     world.wait_ready();
-    create(&world, "here", image_name(), &["--wait"]);
-    create(&world, "elsewhere", "registry.example/demo", &[]);
+    create_from_image(&world, "here", image_name(), &["--wait"]);
+    create_from_image(&world, "elsewhere", "registry.example/demo", &[]);
     let said = refusal(&world, "elsewhere");
     assert!(said.contains("no CA certificates are installed"), "{said}");
     // Registries without HTTPS need no CA certificates.
-    create(&world, "local", "localhost:1/demo", &[]);
+    create_from_image(&world, "local", "localhost:1/demo", &[]);
     let said = refusal(&world, "local");
     assert!(said.contains("request to localhost:1 failed: Connection refused"), "{said}");
 }
@@ -318,7 +318,7 @@ fn concurrent_pulls_transfer_a_blob_once() {
     let by_hand = std::thread::scope(|scope| {
         let by_hand = scope.spawn(|| pull(&world, &format!("{host}/three:v1"), &[]));
         for name in services {
-            create(&world, name, &format!("{host}/{name}:v1"), &[]);
+            create_from_image(&world, name, &format!("{host}/{name}:v1"), &[]);
         }
         by_hand.join().expect("no panic")
     });
@@ -343,13 +343,13 @@ fn a_slow_registry_does_not_block_other_pulls() {
     for (name, layers) in [("a", [layer("a", 1 << 20)]), ("b", [layer("b", 1 << 20)]), ("good", [shared])] {
         registry.push_with(&archive, name, "v1", &layers, |config| config["author"] = json!(name));
     }
-    create(&world, "a", &format!("{}/a:v1", slow.host), &[]);
-    create(&world, "b", &format!("{}/b:v1", slow.host), &[]);
+    create_from_image(&world, "a", &format!("{}/a:v1", slow.host), &[]);
+    create_from_image(&world, "b", &format!("{}/b:v1", slow.host), &[]);
     // The same image is requested from the slow registry first, then from a good one.
-    create(&world, "stuck", &format!("{}/good:v1", slow.host), &[]);
+    create_from_image(&world, "stuck", &format!("{}/good:v1", slow.host), &[]);
     until("all three are being pulled", || (slow.asked() >= 3).then_some(()));
     let began = Instant::now();
-    create(&world, "good", &format!("{}/good:v1", registry.host), &["--wait"]);
+    create_from_image(&world, "good", &format!("{}/good:v1", registry.host), &["--wait"]);
     assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
     // Blobs from the good registry also serve the container that waits for the slow one.
     until_within(Duration::from_secs(60), "it runs", || (!Inside::all(&world, "stuck").is_empty()).then_some(()));
@@ -381,7 +381,7 @@ fn interrupted_blob_transfers_are_resumed() {
     let breaking = Front::start(&registry.host, BlobFault::TruncatedBody(1 << 20));
     registry.push_with(&archive, "cut", "v1", &[layer("cut", 4 << 20)], |_| {});
     let began = Instant::now();
-    create(&world, "cut", &format!("{}/cut:v1", breaking.host), &["--wait"]);
+    create_from_image(&world, "cut", &format!("{}/cut:v1", breaking.host), &["--wait"]);
     // 4 MiB and a tar header need five requests at 1 MiB each; the others are for the image's first layer.
     assert!(breaking.asked() < 10, "{} requests in {:?}", breaking.asked(), began.elapsed());
     assert_eq!(failures(&world, "cut"), Vec::<String>::new());
@@ -398,7 +398,7 @@ fn blobs_missing_on_a_mirror_come_from_the_registry() {
     world.start_manager();
     world.start_agent(&["--registry-mirror", &flag]);
     world.wait_ready();
-    create(&world, "demo", &format!("{}/demo:v1", registry.host), &["--wait"]);
+    create_from_image(&world, "demo", &format!("{}/demo:v1", registry.host), &["--wait"]);
     assert!(mirror.asked() > 0, "the mirror was asked first");
 }
 
@@ -417,7 +417,7 @@ fn an_emptied_local_blob_is_pulled_again() {
     // containerd 2 protects blobs against writes with fs-verity, where the file system has it.
     fs::remove_file(&file).expect("it is there");
     fs::write(&file, b"").expect("writable");
-    create(&world, "demo", &image, &["--wait"]);
+    create_from_image(&world, "demo", &image, &["--wait"]);
     let asked = until("the second pull is logged", || Some(registry.asked(&digest)).filter(|asked| *asked > 1));
     assert_eq!(asked, 2);
 }
@@ -509,7 +509,7 @@ fn image_archives_are_imported_or_rejected_with_a_reason() {
     let digest = registry.put_manifest("good", "inner", &inner);
     let entry = json!({ "digest": digest, "size": inner.to_string().len() });
     registry.put_manifest("good", "outer", &outer(json!([with("oci.image.index.v1+json", &entry, None)])));
-    create(&world, "outer", &format!("{}/good:outer", registry.host), &["--wait"]);
+    create_from_image(&world, "outer", &format!("{}/good:outer", registry.host), &["--wait"]);
     // Next to an attestation, and with only a tag as its name.
     let signed = index(&[attestation.clone(), named(&image, "latest")]);
     let _ = import(&all(signed.clone()), Some("localhost/signed")).succeeded();
@@ -527,7 +527,7 @@ fn image_archives_are_imported_or_rejected_with_a_reason() {
     assert!(refused.contains("is missing"), "{refused}");
     let deleted = config.as_str().expect("text");
     let _ = world.ctr(&["content", "rm", deleted]).succeeded();
-    create(&world, "broken", "localhost/signed", &[]);
+    create_from_image(&world, "broken", "localhost/signed", &[]);
     let said = refusal(&world, "broken");
     assert!(said.contains(&format!("{deleted} is missing")), "{said}");
 }

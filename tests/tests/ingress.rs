@@ -6,7 +6,7 @@ use std::{fs, net::SocketAddr, os::unix::fs::MetadataExt as _, path::Path, proce
 
 use rustix::process::Signal;
 use warren_tests::{
-    ExternalHost, Output, Process, Requests, Server, Target, World,
+    Cli as _, ExternalHost, Output, Process, Requests, Server, Target, World,
     cluster::{self, Manager},
     free_port, run, start_second_agent, until, until_within, wait_both_ready,
 };
@@ -62,11 +62,9 @@ fn ingresses_route_hosts_and_paths_to_services() {
     fs::write(&certificate, made.cert.pem()).expect("writable");
     fs::write(&pem, made.cert.pem() + &made.signing_key.serialize_pem()).expect("writable");
     let _ = world.warren(&["secret", "create", "site", &pem.display().to_string()]).succeeded();
-    let manifest = world.path("ingress.yaml");
     let text = "apiVersion: warren.io/v1\nkind: Ingress\nmetadata: {name: site}\nspec:\n  rules:\n  - host: a.example\n    paths:\n    \
                 - {path: /, serviceName: one, servicePort: 80}\n    - {path: /sub, serviceName: two, servicePort: 80}\n  \
                 tls: {secretName: site}\n";
-    fs::write(&manifest, text).expect("writable");
     // A secret without a usable certificate is rejected when the ingress is created.
     let junk = world.path("junk.pem");
     fs::write(&junk, made.cert.pem()).expect("writable");
@@ -77,9 +75,9 @@ fn ingresses_route_hosts_and_paths_to_services() {
     };
     assert!(with_tls("a.example", "junk").contains("it contains no private key"));
     assert!(with_tls("b.example", "site").contains("its certificate is not for b.example"));
-    let apply = || world.warren(&["apply", "-f", &manifest.display().to_string()]).succeeded();
-    assert_eq!(apply(), "ingress site created\n");
-    assert_eq!(apply(), "ingress site unchanged\n");
+    let apply = |text: &str| world.apply(text, &[]).succeeded();
+    assert_eq!(apply(text), "ingress site created\n");
+    assert_eq!(apply(text), "ingress site unchanged\n");
     let of_b = ["ingress", "create", "other", "--host", "b.example", "--service", "two", "--port", "80"];
     let _ = world.warren(&of_b).succeeded();
     let again = of_b.map(|word| if word == "other" { "again" } else { word });
@@ -133,8 +131,7 @@ fn ingresses_route_hosts_and_paths_to_services() {
 
     // The output of `inspect` can be applied. A missing service is reported as a problem.
     let printed = world.warren(&["ingress", "inspect", "site", "--format", "yaml"]).succeeded();
-    fs::write(&manifest, &printed).expect("writable");
-    assert_eq!(apply(), "ingress site unchanged\n", "{printed}");
+    assert_eq!(apply(&printed), "ingress site unchanged\n", "{printed}");
     assert!(world.warren(&["cluster", "health"]).stdout.contains("2 of 2 have no problems"));
     let _ = world.warren(&["service", "rm", "two", "--wait"]).succeeded();
     let health = world.warren(&["cluster", "health"]).failed(1);
@@ -162,13 +159,11 @@ fn an_ingress_restricts_rewrites_and_redirects_requests() {
     // The password is "secret".
     fs::write(&users, "eve:$2y$05$XBSv7pnrOTVj4dwMbsVDBu9795WAMkV0kDUZD93FVsIUzuDHolTCO\n").expect("writable");
     let _ = world.warren(&["secret", "create", "users", &users.display().to_string()]).succeeded();
-    let manifest = world.path("ingress.yaml");
     let text = "apiVersion: warren.io/v1\nkind: Ingress\nmetadata: {name: site}\nspec:\n  rules:\n  - host: a.example\n    paths:\n    \
                 - {path: /deep, serviceName: one, servicePort: 80, replacePath: /sub}\n    \
                 - {path: /old, replacePath: /, redirect: {host: b.example, status: 301}}\n  \
                 allowedClients: [198.51.100.0/24]\n  basicAuthSecret: users\n  responseHeaders: {set: {X-Frame-Options: DENY}}\n";
-    fs::write(&manifest, text).expect("writable");
-    let _ = world.warren(&["apply", "-f", &manifest.display().to_string()]).succeeded();
+    let _ = world.apply(text, &[]).succeeded();
     let client = ["--header", "X-Forwarded-For: 198.51.100.7"];
     let status = ["--output", "/dev/null", "--write-out", "%{http_code} %{redirect_url}"];
     let ask = |arguments: &[&str]| curl(arguments).stdout;
@@ -194,7 +189,7 @@ fn an_ingress_restricts_rewrites_and_redirects_requests() {
 fn no_request_through_the_ingress_is_lost() {
     let mut world = World::with_warren("ingress-load");
     let mut server = Server { delay_ms: 500, ..Server::new(2) };
-    let _ = server.apply(&world, &["--wait"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
     let create = ["ingress", "create", "all", "--service", "api", "--port", "8000"];
     let _ = world.warren(&create).succeeded();
     let target = Target::Address(SocketAddr::from(([127, 0, 0, 1], 80)));
@@ -204,7 +199,7 @@ fn no_request_through_the_ingress_is_lost() {
 
     // An update, scaling down, and a restart of the agent.
     server.version = 2;
-    let _ = server.apply(&world, &["--wait"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
     let _ = world.warren(&["service", "scale", "api", "1", "--wait"]).succeeded();
     world.agent.take().expect("it runs").kill();
     let before = kept.answered();
@@ -212,7 +207,7 @@ fn no_request_through_the_ingress_is_lost() {
     world.start_agent(&[]);
     world.wait_ready();
     server.version = 3;
-    let _ = server.apply(&world, &["--wait"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
     until_within(Duration::from_secs(60), "the new version answers", || {
         (kept.last_answer() == "version=3").then_some(())
     });
@@ -369,9 +364,7 @@ fn an_acme_server_issues_certificates() {
     // HTTP is not redirected to HTTPS until the certificate is issued.
     until("the site is served", || (curl(&["http://a.example/"]).stdout == "one\n").then_some(()));
     let (_servers, roots) = acme.start(&world, serde_json::json!({}));
-    let manifest = world.path("ingress.yaml");
-    fs::write(&manifest, ISSUED).expect("writable");
-    assert_eq!(world.warren(&["apply", "-f", &manifest.display().to_string()]).succeeded(), "ingress site updated\n");
+    assert_eq!(world.apply(ISSUED, &[]).succeeded(), "ingress site updated\n");
     let https = ["--cacert", &roots, "https://a.example/"];
     until_within(Duration::from_secs(60), "the site has a certificate", || {
         (curl(&https).stdout == "one\n").then_some(())
@@ -406,13 +399,11 @@ fn an_acme_server_issues_certificates() {
     assert_eq!(requests("success"), 1.0);
 
     // A new host needs a new certificate. A secret that a user has created is never overwritten.
-    fs::write(&manifest, ISSUED.replace("a.example\n    paths", "b.example\n    paths")).expect("writable");
-    let _ = world.warren(&["apply", "-f", &manifest.display().to_string()]).succeeded();
+    let _ = world.apply(&ISSUED.replace("a.example\n    paths", "b.example\n    paths"), &[]).succeeded();
     until_within(Duration::from_secs(60), "the new host has one too", || (requests("success") >= 2.0).then_some(()));
     fs::write(world.path("password"), "secret").expect("writable");
     let _ = world.warren(&["secret", "create", "password", &world.path("password").display().to_string()]).succeeded();
-    fs::write(&manifest, ISSUED.replace("autoIssue: true", "autoIssue: true, secretName: password")).expect("writable");
-    let _ = world.warren(&["apply", "-f", &manifest.display().to_string()]).succeeded();
+    let _ = world.apply(&ISSUED.replace("autoIssue: true", "autoIssue: true, secretName: password"), &[]).succeeded();
     until_within(Duration::from_secs(60), "the secret is kept", || {
         world.warren(&["ingress", "inspect", "site"]).stdout.contains("secret password exists").then_some(())
     });
@@ -596,9 +587,7 @@ fn an_acme_server_may_require_an_external_account() {
     manager.args(["--acme-eab-key-id", "customer", "--acme-eab-key-file", &key]);
     world.start_manager_as(manager);
     world.wait_ready();
-    let manifest = world.path("ingress.yaml");
-    fs::write(&manifest, ISSUED).expect("writable");
-    let _ = world.warren(&["apply", "-f", &manifest.display().to_string()]).succeeded();
+    let _ = world.apply(ISSUED, &[]).succeeded();
     until_within(Duration::from_secs(60), "the site has a certificate", || {
         (curl(&["--cacert", &roots, "https://a.example/"]).stdout == "one\n").then_some(())
     });
@@ -641,10 +630,8 @@ fn an_acme_server_decides_when_certificates_are_renewed() {
     world.wait_for_reports(3);
     assert_eq!(front.log().matches("identifiers").count(), 1, "{}", front.log());
 
-    let manifest = world.path("ingress.yaml");
     let apply = |text: &str| {
-        fs::write(&manifest, text).expect("writable");
-        let _ = world.warren(&["apply", "-f", &manifest.display().to_string()]).succeeded();
+        let _ = world.apply(text, &[]).succeeded();
     };
     apply(ISSUED);
     until_within(Duration::from_secs(60), "the site has a certificate", || {

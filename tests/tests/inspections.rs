@@ -6,7 +6,7 @@ use serde_json::json;
 use tonic::Code;
 use warren_pki::Dialer;
 use warren_proto::v1::{self, images_client::ImagesClient};
-use warren_tests::{Registry, RegistryOptions, World};
+use warren_tests::{Cli as _, Registry, RegistryOptions, World};
 
 #[test]
 fn an_image_in_a_private_registry_is_inspected_for_the_nodes_and_downloaded_once() {

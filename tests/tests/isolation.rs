@@ -5,7 +5,6 @@ mod networks;
 mod probe;
 
 use std::{
-    fs,
     io::{Read as _, Write as _},
     net::IpAddr,
     path::Path,
@@ -14,19 +13,17 @@ use std::{
 use probe::{connect, echoes, inside, reaches, tcp, udp, udp_socket, unlimit_icmp};
 use serde_json::{Value, json};
 use warren_agent::network::Attachment;
-use warren_tests::{EXIT_ON_SIGTERM, ExternalHost, Inside, World, image_name, run, start_two_nodes, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, World, image_name, run, start_two_nodes, until};
 
 /// Applies a service whose container runs `script`, and then listens on port 80. Returns its [`attachment`].
-fn apply(world: &World, service: &str, node: u8, mut spec: Value, script: &str) -> Attachment {
+fn apply_listener(world: &World, service: &str, node: u8, mut spec: Value, script: &str) -> Attachment {
     let (stack, name) = service.split_once('/').expect("a qualified name");
     spec["image"] = json!(image_name());
     spec["command"] = json!(["sh", "-c", format!("{script}\nhttpd -p 80 -h /etc; {EXIT_ON_SIGTERM}")]);
     spec["constraints"] = json!([format!("node.hostname==node-{node}")]);
     spec["healthCheck"] = json!({"type": "http", "endpoint": "http://:80/hostname", "interval": "1s"});
     let manifest = json!({"apiVersion": "warren.io/v1", "kind": "Service", "metadata": {"name": name}, "spec": spec});
-    let file = world.path("service.json").display().to_string();
-    fs::write(&file, manifest.to_string()).expect("writable");
-    let _ = world.warren(&["apply", "--stack", stack, "-f", &file, "--wait"]).succeeded();
+    let _ = world.apply(&manifest.to_string(), &["--stack", stack, "--wait"]).succeeded();
     attachment(world, service)
 }
 
@@ -60,7 +57,7 @@ fn stacks_are_isolated_on_and_across_nodes_unless_allowed() {
     unlimit_icmp();
     inside(&Path::new("/run/netns").join(other.name()), unlimit_icmp);
     let node = Attachment { namespace: "/proc/thread-self/ns/net".into(), addresses: Vec::new() };
-    let apply_db = |allowed: &[&str]| apply(&world, "prod/db", 2, json!({"allowFrom": allowed}), "");
+    let apply_db = |allowed: &[&str]| apply_listener(&world, "prod/db", 2, json!({"allowFrom": allowed}), "");
     let db = apply_db(&[]);
     wait_until_open(&node, &db, true);
 
@@ -68,14 +65,14 @@ fn stacks_are_isolated_on_and_across_nodes_unless_allowed() {
     let first = format!("wget -qO /dev/null http://{}/hostname 2>&1 && echo reached", db.addresses[2]);
     let [prod, staging, default] = [("prod/web", "reached"), ("staging/web", "refused"), ("default/web", "refused")]
         .map(|(name, expected)| {
-            let container = apply(&world, name, 1, json!({}), &first);
+            let container = apply_listener(&world, name, 1, json!({}), &first);
             let log = || world.warren(&["service", "logs", name]).succeeded();
             let log = until("it has logged", || Some(log()).filter(|log| !log.is_empty()));
             assert!(log.contains(expected), "{name}: {log}");
             wait_until_open(&container, &container, true);
             container
         });
-    let front = apply(&world, "staging/front", 2, json!({"ports": ["8080:80", "8081:81/udp"]}), "");
+    let front = apply_listener(&world, "staging/front", 2, json!({"ports": ["8080:80", "8081:81/udp"]}), "");
     wait_until_open(&staging, &front, true);
     let all = [("prod", &db), ("prod", &prod), ("staging", &staging), ("staging", &front), ("default", &default)];
     let check_all = || {

@@ -4,7 +4,9 @@ use std::fs;
 
 use rustix::process::Signal;
 use serde_json::Value;
-use warren_tests::{EXIT_ON_SIGTERM, Output, Process, World, image_name, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Output, Process, World, image_name, until};
+
+const WAIT: [&str; 3] = ["--wait", "--timeout", "180"];
 
 fn run(world: &World, options: &[&str], script: &str) -> Output {
     world.warren(&[&["job", "run"], options, &[image_name(), "--", "sh", "-c", script]].concat())
@@ -18,12 +20,6 @@ fn runs(world: &World, job: &str) -> Vec<Value> {
 fn manifest(kind: &str, name: &str, fields: &str, script: &str) -> String {
     let spec = format!("{{image: {:?}, command: [sh, -c, {script:?}], {fields}}}", image_name());
     format!("--- {{apiVersion: warren.io/v1, kind: {kind}, metadata: {{name: {name}}}, spec: {spec}}}\n")
-}
-
-fn apply(world: &World, manifests: &[String]) -> Output {
-    let file = world.path("manifest.yaml");
-    fs::write(&file, manifests.concat()).expect("writable");
-    world.warren(&["apply", "-f", &file.to_string_lossy(), "--wait", "--timeout", "180"])
 }
 
 #[test]
@@ -53,8 +49,8 @@ fn a_job_prints_its_exact_output_and_exits_with_its_code() {
 fn output_continues_across_restarts_until_ctrl_c_stops_the_run() {
     let mut world = World::with_warren("job-attach");
     let script = "trap 'echo bye; exit 1' TERM; i=0; while :; do echo $i; i=$((i+1)); sleep 0.1; done";
-    let mut command = World::binary("warren");
-    command.args(["--manager", &world.manager_address(), "job", "run", "--name", "count", "--retries", "3"]);
+    let mut command = world.warren_command();
+    command.args(["job", "run", "--name", "count", "--retries", "3"]);
     let client =
         Process::start("client", command.args([image_name(), "--", "sh", "-c", script]), world.directory.path());
     let wait_for_output = || {
@@ -108,7 +104,10 @@ fn a_migration_runs_once_before_each_version_and_holds_it_back_if_it_fails() {
         let web = format!("echo web{version} >> /data/log; {EXIT_ON_SIGTERM}");
         let migrate = format!("sleep 1; echo migrate{version} >> /data/log; exit {code}");
         let fields = format!("{shared}, dependsOn: [migrate], updateConfig: {{monitor: 1s}}");
-        apply(&world, &[manifest("Service", "web", &fields, &web), manifest("Job", "migrate", shared, &migrate)])
+        world.apply(
+            &[manifest("Service", "web", &fields, &web), manifest("Job", "migrate", shared, &migrate)].concat(),
+            &WAIT,
+        )
     };
     let log = || world.warren(&["container", "exec", "web-1", "--", "cat", "/data/log"]).stdout.replace('\n', " ");
     for version in [1, 2, 2] {
@@ -132,9 +131,9 @@ fn a_cycle_and_a_bad_schedule_are_refused_by_field() {
     let mut world = World::empty("job-refused");
     world.start_manager();
     let cycle = [manifest("Job", "a", "dependsOn: [b]", "true"), manifest("Service", "b", "dependsOn: [a]", "true")];
-    let job = |fields| apply(&world, &[manifest("Job", "a", fields, "true")]);
+    let job = |fields| world.apply(&manifest("Job", "a", fields, "true"), &WAIT);
     for (output, field, why) in [
-        (apply(&world, &cycle), "dependsOn", "a -> b"),
+        (world.apply(&cycle.concat(), &WAIT), "dependsOn", "a -> b"),
         (job("schedule: '0 0 30 2 *'"), "spec.schedule", "matches no date"),
         (job("schedule: '@daily', timeZone: Berlin"), "spec.timeZone", "IANA"),
         (run(&world, &["--schedule", "61 * * * *"], "true"), "--schedule", "not a cron expression"),

@@ -9,7 +9,7 @@ use std::{
 };
 
 use warren_tests::{
-    Inside, Process, World,
+    Cli as _, Inside, Process, World,
     cluster::{self, Manager},
     image_name, until,
 };
@@ -32,12 +32,8 @@ struct Follower {
 
 impl Follower {
     fn start(world: &World, arguments: &[&str]) -> Self {
-        let mut command: Command = World::binary("warren");
-        command
-            .args(["--manager", &world.manager_address()])
-            .args(arguments)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null());
+        let mut command: Command = world.warren_command();
+        command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().expect("warren");
         let stdout = BufReader::new(child.stdout.take().expect("a pipe"));
         let (sender, lines) = mpsc::channel();
@@ -220,8 +216,9 @@ fn following_logs_resumes_after_an_agent_restart() {
     let script = "trap 'exit 0' TERM; i=0; while :; do echo line $i; i=$((i+1)); sleep 0.1; done";
     world.create("web", 1, &[], script);
     let file = world.path("followed");
-    let mut follower = World::binary("warren")
-        .args(["--manager", &world.manager_address(), "service", "logs", "-f", "web"])
+    let mut follower = world
+        .warren_command()
+        .args(["service", "logs", "-f", "web"])
         .stdout(fs::File::create(&file).expect("writable"))
         .spawn()
         .expect("warren");

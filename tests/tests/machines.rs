@@ -7,7 +7,8 @@ use rustix::{
     thread::UnshareFlags,
 };
 use warren_tests::{
-    EXIT_ON_SIGTERM, Inside, Process, Registry, RegistryOptions, World, find, image_name, until, without_settings,
+    Cli as _, EXIT_ON_SIGTERM, Inside, Process, Registry, RegistryOptions, World, find, image_name, until,
+    without_settings,
 };
 
 use crate::{conditions::until_condition, ingress::curl};

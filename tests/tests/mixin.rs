@@ -13,7 +13,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use warren_telemetry::table::{self, Kind};
 use warren_tests::{
-    DnsServer, Docker, EXIT_ON_SIGTERM, Prometheus, World,
+    Cli as _, DnsServer, Docker, EXIT_ON_SIGTERM, Prometheus, World,
     cluster::{Manager, found, leader},
     find, framed_query, image_name, repeated_dns_query_script, run, until,
 };

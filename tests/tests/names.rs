@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use warren_tests::{EXIT_ON_SIGTERM, Inside, Process, World, find, run, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Inside, Process, World, find, run, until};
 
 const RESOLVER: &str = "@169.254.1.1";
 

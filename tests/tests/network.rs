@@ -3,7 +3,8 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command, time::Duration};
 
 use warren_tests::{
-    ExternalHost, Inside, Output, Process, World, run, start_second_agent, start_two_nodes, until, wait_both_ready,
+    Cli as _, ExternalHost, Inside, Output, Process, World, run, start_second_agent, start_two_nodes, until,
+    wait_both_ready,
 };
 
 /// Web server that returns its hostname.
@@ -377,11 +378,7 @@ fn listening_on(port: u16) -> String {
 #[test]
 fn connections_follow_a_changed_container_port_during_updates() {
     let world = World::with_warren("moving");
-    let file = world.path("moving.yaml");
-    let apply = |port| {
-        fs::write(&file, listening_on(port)).expect("writable");
-        world.warren(&["apply", "-f", &file.display().to_string(), "--wait"]).succeeded()
-    };
+    let apply = |port| world.apply(&listening_on(port), &["--wait"]).succeeded();
     let _ = apply(8001);
     let connect = || std::net::TcpStream::connect(("127.0.0.1", 8090)).map(drop);
     until("the port answers", || connect().ok());

@@ -9,8 +9,8 @@ use std::{
 use rustix::process::Signal;
 use serde_json::Value;
 use warren_tests::{
-    EXIT_ON_SIGTERM, ExternalHost, Process, World, run, start_second_agent, start_two_nodes, until, until_within,
-    wait_both_ready,
+    Cli as _, EXIT_ON_SIGTERM, ExternalHost, Process, World, run, start_second_agent, start_two_nodes, until,
+    until_within, wait_both_ready,
 };
 
 /// Nodes by hostname.
@@ -53,8 +53,8 @@ fn a_node_is_drained_without_its_services_going_down() {
     until_on(&world, "web", 2, 2);
     until_on(&world, "agent", 1, 1);
 
-    let mut drain = World::binary("warren");
-    drain.args(["--manager", &world.manager_address(), "node", "drain", "node-2", "--wait", "--timeout", "180"]);
+    let mut drain = world.warren_command();
+    drain.args(["node", "drain", "node-2", "--wait", "--timeout", "180"]);
     let mut draining = drain.spawn().expect("it can be run");
     let mut fewest = usize::MAX;
     let ended = until_within(Duration::from_secs(200), "the node is empty", || {

@@ -14,7 +14,7 @@ use axum::{
     http::{StatusCode, Uri},
     response::IntoResponse,
 };
-use warren_tests::{Answer, DnsServer, Process, Transport, World, ask, find, free_port, until};
+use warren_tests::{Answer, Cli as _, DnsServer, Process, Transport, World, ask, find, free_port, until};
 
 use crate::ingress::curl;
 

@@ -4,7 +4,7 @@
 use std::{borrow::Cow, collections::BTreeMap, fs, path::Path, process::Command};
 
 use regex::{Captures, Regex};
-use warren_tests::{Output, Registry, RegistryOptions, World, cluster::Manager, image_name, until};
+use warren_tests::{Cli as _, Output, Registry, RegistryOptions, World, cluster::Manager, image_name, until};
 
 /// Shell commands, run in this order. Lines that do not begin with `warren` appear in no snapshot.
 const SESSION: &str = r#"

@@ -10,7 +10,9 @@ use std::{
 };
 
 use serde_json::Value;
-use warren_tests::{CONTAINERD_VERSIONS, EXIT_ON_SIGTERM, Output, World, find, run, tool, until, without_settings};
+use warren_tests::{
+    CONTAINERD_VERSIONS, Cli as _, EXIT_ON_SIGTERM, Output, World, find, run, tool, until, without_settings,
+};
 
 use crate::machines::up_times_a_pulled_container;
 

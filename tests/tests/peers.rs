@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use warren_tests::{Daemon, Hosts, Inside, Server, Site, run, until};
+use warren_tests::{Cli as _, Daemon, Hosts, Inside, Server, Site, run, until};
 
 /// Timeout of an attempt that is repeated or expected to fail, and of one that must succeed.
 const SHORT: Duration = Duration::from_secs(1);
@@ -46,7 +46,7 @@ fn resolve(site: &Site, name: &str) -> Vec<String> {
 fn serve_everywhere(site: &Site) -> u16 {
     let count = site.machines.len();
     let server = Server { delay_ms: 0, more: "  endpointMode: dnsrr\n", ..Server::new(count as u32) };
-    let _ = server.apply(&site.world, &["--wait"]).succeeded();
+    let _ = site.world.apply(&server.manifest(), &["--wait"]).succeeded();
     assert!(site.machines.iter().all(|machine| machine.tasks().len() == 1));
     wait_for_answers(site.address(0), server.port, count);
     server.port
@@ -58,7 +58,7 @@ fn a_silent_machine_is_ejected_without_a_manager() {
     let (port, entry) = (serve_everywhere(&site), site.address(0).to_owned());
     let more = "  constraints: [node.hostname==node-2]\n";
     let single = Server { name: "single", delay_ms: 0, more, ..Server::new(1) };
-    let _ = single.apply(&site.world, &["--wait"]).succeeded();
+    let _ = site.world.apply(&single.manifest(), &["--wait"]).succeeded();
     let _ = site.world.warren(&["ingress", "create", "web", "--service", "api", "--port", "8000"]).succeeded();
     wait_for_answers(&entry, single.port, 1);
     until("the ingress answers", || connect(&entry, 80, SHORT).and_then(ask).ok());

@@ -6,7 +6,7 @@ use std::{
 };
 
 use warren_tests::{
-    EXIT_ON_SIGTERM, Hosts, Server, ServiceClients, World,
+    Cli as _, EXIT_ON_SIGTERM, Hosts, Server, ServiceClients, World,
     cluster::{Manager, login_arguments},
     start_two_nodes, until,
 };
@@ -32,7 +32,7 @@ fn roll_out(world: &World, arguments: &[&str]) -> String {
 
 fn deploy(world: &World, name: &'static str, replicas: u32) -> Server {
     let server = Server { name, delay_ms: 0, more: "  updateConfig: {monitor: 0s}\n", ..Server::new(replicas) };
-    let _ = server.apply(world, &["--wait", "--timeout", "180"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait", "--timeout", "180"]).succeeded();
     server
 }
 
@@ -86,7 +86,7 @@ fn a_service_is_spread_over_zones_and_stays_so_in_an_update() {
     let more = "  updateConfig: {monitor: 0s, maxSurge: 100%}\n  placement: {spread: [node.labels.zone]}\n";
     for version in [1, 2] {
         let server = Server { version, delay_ms: 0, more, ..Server::new(6) };
-        let _ = server.apply(&world, &["--wait", "--timeout", "180"]).succeeded();
+        let _ = world.apply(&server.manifest(), &["--wait", "--timeout", "180"]).succeeded();
         assert_eq!(BTreeSet::from_iter(spread(&world, &["api"])), [1, 2, 3].into(), "version {version}");
     }
 }
@@ -96,7 +96,7 @@ fn a_service_at_its_limit_per_node_is_updated_without_losing_requests() {
     let (world, _other, _second) = start_two_nodes("per-node", &[]);
     let more = "  updateConfig: {monitor: 0s}\n  placement: {maxPerNode: 1}\n";
     let server = Server { delay_ms: 0, more, ..Server::new(2) };
-    let _ = server.apply(&world, &["--wait", "--timeout", "180"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait", "--timeout", "180"]).succeeded();
     let clients = ServiceClients::start(&world, &server, Duration::from_millis(20));
     roll_out(&world, &["restart", "api"]);
     assert_eq!(spread(&world, &["api"]), [1, 1]);

@@ -3,7 +3,7 @@
 use std::{fs, process::Command};
 
 use serde_json::{Value, json};
-use warren_tests::{EXIT_ON_SIGTERM, Output, World, image_name, until};
+use warren_tests::{Cli, EXIT_ON_SIGTERM, World, image_name, until};
 
 fn manifest(kind: &str, name: &str, spec: &str) -> String {
     format!("---\napiVersion: warren.io/v1\nkind: {kind}\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\n")
@@ -42,23 +42,18 @@ impl Shell {
     fn without_nodes(name: &str) -> Self {
         let mut shell = Self(World::empty(name));
         shell.0.start_manager();
-        until("the manager leads", || (shell.run("--stack prod service ls").code == 0).then_some(()));
+        until("the manager leads", || (shell.warren_line("--stack prod service ls").code == 0).then_some(()));
         shell
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = World::binary("warren");
-        command.args(line.split(' ')).env("WARREN_MANAGER", self.0.manager_address());
-        command.current_dir(self.0.directory.path());
+        let mut command = self.warren_command();
+        command.args(line.split(' '));
         command
     }
 
-    fn run(&self, line: &str) -> Output {
-        World::run(&mut self.command(line))
-    }
-
     fn ok(&self, line: &str) -> String {
-        self.run(line).succeeded()
+        self.warren_line(line).succeeded()
     }
 
     fn json(&self, line: &str) -> Value {
@@ -82,6 +77,16 @@ impl Shell {
     }
 }
 
+impl Cli for Shell {
+    const WAIT_TIMEOUT: Option<&'static str> = None;
+
+    fn warren_command(&self) -> Command {
+        let mut command = World::binary("warren");
+        command.env("WARREN_MANAGER", self.0.manager_address()).current_dir(self.0.directory.path());
+        command
+    }
+}
+
 #[track_caller]
 fn assert_says(text: &str, parts: &[&str]) {
     assert!(parts.iter().all(|part| text.contains(part)), "not all of {parts:?} are in:\n{text}");
@@ -96,14 +101,14 @@ fn a_refused_apply_leaves_nothing_and_names_both_stacks() {
     shell.write("named.yaml", &manifest("Volume", "more, stack: prod", ""));
     shell.ok("--stack prod apply -f app.yaml -f host.yaml -f port.yaml");
     for (file, cause) in [("host.yaml", "shop.example"), ("port.yaml", "8080"), ("named.yaml", "metadata.stack")] {
-        let error = shell.run(&format!("--stack staging apply -f app.yaml -f {file}")).failed(2);
+        let error = shell.warren_line(&format!("--stack staging apply -f app.yaml -f {file}")).failed(2);
         assert_says(&error, &[file, cause, "prod", "staging"]);
     }
-    assert_says(&shell.run("apply -f app.yaml -f named.yaml").failed(2), &["is prod", "is in default"]);
-    assert_eq!(shell.run("--stack= apply -f app.yaml").code, 2);
+    assert_says(&shell.warren_line("apply -f app.yaml -f named.yaml").failed(2), &["is prod", "is in default"]);
+    assert_eq!(shell.warren_line("--stack= apply -f app.yaml").code, 2);
     // The services that use the secret add no errors to its own.
     shell.write("app.yaml", &(application() + &manifest("Secret", "key", "data: '*'")));
-    assert_says(&shell.run("--stack staging apply -f app.yaml").failed(2), &["is not base64"]);
+    assert_says(&shell.warren_line("--stack staging apply -f app.yaml").failed(2), &["is not base64"]);
     assert_eq!(shell.column("stack ls", 0), ["NAME", "prod"]);
 
     shell.ok("apply -f named.yaml");
@@ -113,7 +118,10 @@ fn a_refused_apply_leaves_nothing_and_names_both_stacks() {
     shell.ok("ingress update prod/site --path /shop");
     shell.ok("service create rest --image localhost/rest");
     shell.ok("ingress create rest --service rest --port 80");
-    assert_eq!(["other.example", "shop.example"].map(|url| shell.run(&format!("ingress test {url}")).code), [0, 3]);
+    assert_eq!(
+        ["other.example", "shop.example"].map(|url| shell.warren_line(&format!("ingress test {url}")).code),
+        [0, 3]
+    );
 }
 
 #[test]
@@ -137,7 +145,7 @@ fn prune_and_delete_remove_only_what_they_are_asked_to() {
         ("app/key.yaml -f broken.yaml", 2, "broken.yaml:1"),
         ("app/key.yaml -f missing.yaml", 1, "missing.yaml"),
     ] {
-        let refused = shell.run(&format!("apply --prune -f {files}"));
+        let refused = shell.warren_line(&format!("apply --prune -f {files}"));
         assert!(refused.code == code && refused.stderr.contains(why), "{files}: {}", refused.stderr);
     }
     shell.ok("apply --prune -f app -f app/more");
@@ -146,8 +154,8 @@ fn prune_and_delete_remove_only_what_they_are_asked_to() {
         let plan = shell.ok(&format!("{command} --dry-run"));
         assert_says(&plan, &["service web would be removed", "volume data would be kept"]);
     }
-    assert_says(&shell.run("delete -f app/key.yaml").failed(1), &["key", "web"]);
-    assert_eq!(shell.run("stack rm").code, 2);
+    assert_says(&shell.warren_line("delete -f app/key.yaml").failed(1), &["key", "web"]);
+    assert_eq!(shell.warren_line("stack rm").code, 2);
     assert_eq!(shell.ok("export"), before);
 
     let pruned = shell.ok("apply --prune -f app/key.yaml --wait");
@@ -156,7 +164,7 @@ fn prune_and_delete_remove_only_what_they_are_asked_to() {
     assert_eq!(shell.column("volume ls", 1), ["NAME", "by-hand"]);
 
     assert_says(&shell.ok("--stack other delete -R -f app"), &["secret key removed", "volume data kept"]);
-    assert_says(&shell.run("--stack other delete -R -f app").failed(3), &["service web", "other"]);
+    assert_says(&shell.warren_line("--stack other delete -R -f app").failed(3), &["service web", "other"]);
     assert_eq!(shell.ok("--stack other delete -R -f app --volumes --ignore-not-found"), "volume data removed\n");
     assert_eq!(shell.column("stack ls", 0), ["NAME", "default"]);
 }
@@ -173,7 +181,7 @@ fn an_export_applies_unchanged_and_to_another_stack() {
 
     shell.ok("--stack prod delete -f exported.yaml --volumes");
     assert_eq!(shell.json("stack inspect prod")["objects"], json!([{"kind": "OBJECT_KIND_SECRET", "name": "key"}]));
-    assert_says(&shell.run("--stack copy apply -f exported.yaml").failed(2), &["secret key"]);
+    assert_says(&shell.warren_line("--stack copy apply -f exported.yaml").failed(2), &["secret key"]);
     shell.write("key.yaml", &key("another"));
     shell.ok("--stack copy apply -f key.yaml");
     shell.ok("--stack copy apply -f exported.yaml");
@@ -195,17 +203,17 @@ fn the_same_files_run_as_two_stacks() {
 
     let prod = shell.column("stack ps prod", 0);
     shell.write("key", "new");
-    let updated = shell.run("--stack staging secret update key key");
+    let updated = shell.warren_line("--stack staging secret update key key");
     assert_says(&updated.stderr, &["restarting service db", "restarting service web"]);
     assert_eq!(updated.succeeded(), "key updated (sequence 2)\n");
     shell.ok("--stack prod service scale staging/web 2 --wait");
     assert_says(&shell.ok("stack rm staging --wait"), &["service web removed", "volume data kept"]);
     assert_eq!(shell.0.tasks().len(), 2);
     assert_eq!(shell.ok("stack rm staging --volumes"), "volume data removed\n");
-    assert_says(&shell.run("stack ps staging").failed(3), &["staging"]);
+    assert_says(&shell.warren_line("stack ps staging").failed(3), &["staging"]);
     assert_eq!(shell.column("stack ps prod", 0), prod);
 
-    assert_says(&shell.run("node drain node-1 --wait").stderr, &["prod/db-1"]);
+    assert_says(&shell.warren_line("node drain node-1 --wait").stderr, &["prod/db-1"]);
     assert!(!shell.ok("stack ps prod").contains("running"));
 }
 
@@ -231,7 +239,7 @@ fn lists_are_by_stack(shell: &Shell) {
 }
 
 fn containers_are_reached_by_stack(shell: &Shell) {
-    assert_says(&shell.run("container exec web-1 true").failed(3), &["web-1"]);
+    assert_says(&shell.warren_line("container exec web-1 true").failed(3), &["web-1"]);
     assert_eq!(shell.ok("--stack prod container exec web-1 cat /run/secrets/key"), "key-of-prod");
     assert_eq!(shell.ok("--stack prod container exec staging/web-1 cat /run/secrets/key"), "key-of-staging");
     shell.ok("--stack staging container cp key db-1:/data");
@@ -283,9 +291,9 @@ mod upgrade {
         assert_says(&created, &["config motd created\nsecret key created\nvolume data created\nservice web created\n"]);
 
         shell.write("app.yaml", &files.replace("slow", "fast"));
-        let _ = shell.run("apply -f app.yaml --dry-run");
-        let _ = shell.run("--stack prod apply -f app.yaml");
-        let _ = shell.run("--stack prod volume create more");
+        let _ = shell.warren_line("apply -f app.yaml --dry-run");
+        let _ = shell.warren_line("--stack prod apply -f app.yaml");
+        let _ = shell.warren_line("--stack prod volume create more");
         assert_eq!(shell.json("service inspect web")["spec"]["container"]["env"]["MODE"], "slow");
         assert_eq!(shell.column("volume ls", 1), ["NAME", "data"]);
         assert_says(&shell.ok("apply -f app.yaml"), &["volume data unchanged\nservice web updated\n"]);

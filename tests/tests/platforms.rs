@@ -190,7 +190,7 @@ fn the_hardened_units_work_under_systemd() {
 }
 
 /// Creates a Deployment, StatefulSet or Job in the namespace `shop`, whose container `app` runs a script in 32 MiB.
-fn create(machine: &Machine, kind: &str, name: &str, mut spec: Value, script: &str) {
+fn create_workload(machine: &Machine, kind: &str, name: &str, mut spec: Value, script: &str) {
     let container = json!({
         "name": "app",
         "image": image_name(),
@@ -227,9 +227,9 @@ fn the_chart_measures_the_pods_of_a_kubernetes_node() {
         let labels = [&["node=\"node-1\"", "namespace=\"shop\"", "container=\"app\"", &workload], more].concat();
         machine.until_sum(AGENT, metric, &labels, expected);
     };
-    create(&machine, "Deployment", "api", json!({"replicas": 2}), EXIT_ON_SIGTERM);
-    create(&machine, "StatefulSet", "db", json!({}), "exec sleep 600");
-    create(&machine, "Job", "greedy", json!({"backoffLimit": 0}), "exec tail /dev/zero");
+    create_workload(&machine, "Deployment", "api", json!({"replicas": 2}), EXIT_ON_SIGTERM);
+    create_workload(&machine, "StatefulSet", "db", json!({}), "exec sleep 600");
+    create_workload(&machine, "Job", "greedy", json!({"backoffLimit": 0}), "exec tail /dev/zero");
     until_sum(STARTS, "api", &[], 2.0);
     until_sum(STARTS, "db", &[], 1.0);
     until_sum("warren_container_exits_total", "greedy", &["reason=\"oom\""], 1.0);

@@ -19,7 +19,7 @@ use warren_agent_ebpf::abi::{
     group,
 };
 use warren_histogram::Histogram;
-use warren_tests::{EXIT_ON_SIGTERM, Output, Process, World, find, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Output, Process, World, find, until};
 
 /// Log filter with a line for each event of a container.
 const WITH_EVENTS: &str = "info,warren_agent::probes=debug";

@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::{Value, json};
 use warren_tests::{
-    Daemon, EXIT_ON_SIGTERM, Output, Process, Site, World, cluster::leader, find, image_name, run, until,
+    Cli as _, Daemon, EXIT_ON_SIGTERM, Output, Process, Site, World, cluster::leader, find, image_name, run, until,
 };
 
 fn write(world: &World, path: &str, content: &str, mode: u32) {

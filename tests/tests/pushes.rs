@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use warren_proto::v1;
 use warren_tests::{
-    Docker, EXIT_ON_SIGTERM, ImageLayout, Output, Process, Terminal, World,
+    Cli as _, Docker, EXIT_ON_SIGTERM, ImageLayout, Output, Process, Terminal, World,
     cluster::{self, Manager},
     image_name, without_settings,
 };

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use warren_tests::{Output, Process, World, until};
+use warren_tests::{Cli as _, Output, Process, World, until};
 
 /// Returns the only `console` block of a page, whose path is relative to the workspace.
 fn transcript(page: &str) -> String {

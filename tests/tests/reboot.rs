@@ -3,7 +3,7 @@
 
 use std::{fs, time::Duration};
 
-use warren_tests::{World, run, until, until_within};
+use warren_tests::{Cli as _, World, run, until, until_within};
 
 const DISK: &str = "/dev/vda";
 /// An emulated machine is slow, and its agent waits for managers before it restarts containers by itself.

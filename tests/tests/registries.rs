@@ -13,11 +13,7 @@ use std::{
 use gateway::{Action, Gateway, redirect};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
-use warren_tests::{EXIT_ON_SIGTERM, Inside, Registry, RegistryOptions, World, image_name, run, until};
-
-fn warren(world: &World, line: &str) -> warren_tests::Output {
-    world.warren(&line.split(' ').collect::<Vec<_>>())
-}
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Inside, Registry, RegistryOptions, World, image_name, run, until};
 
 /// Runs a shell script in the world's directory, in which `$WARREN` uses the world's containerd.
 fn shell(world: &World, script: &str) -> warren_tests::Output {
@@ -76,7 +72,8 @@ fn a_failed_look_up_never_brings_back_an_older_build() {
     });
     let set = |next| *fault.lock().expect("no panic") = next;
     let image = format!("{}/app", gateway.host);
-    let create = |name: &str| warren(&world, &format!("service create {name} --image {image} --restart never --wait"));
+    let create =
+        |name: &str| world.warren_line(&format!("service create {name} --image {image} --restart never --wait"));
 
     // An image that was pulled in advance runs without its registry.
     push_build(&world, &registry, 1, 1);
@@ -86,14 +83,14 @@ fn a_failed_look_up_never_brings_back_an_older_build() {
     for (build, fault) in [(2, Some(Fault::Pause)), (3, None)] {
         let digest = push_build(&world, &registry, build, 1);
         set(fault);
-        let _ = warren(&world, "service restart web --wait").succeeded();
-        assert!(warren(&world, "service inspect web --format json").succeeded().contains(&digest));
+        let _ = world.warren_line("service restart web --wait").succeeded();
+        assert!(world.warren_line("service inspect web --format json").succeeded().contains(&digest));
         assert_eq!(builds(&world, "web"), [build]);
     }
 
     push_build(&world, &registry, 4, 1);
     set(Some(Fault::Outage));
-    let error = warren(&world, "service restart web --wait").failed(1);
+    let error = world.warren_line("service restart web --wait").failed(1);
     assert!(error.contains("service web is unchanged") && error.contains("503"), "{error}");
     assert_eq!(builds(&world, "web"), [3]);
     // A new service gets neither the node's old tag nor the digest of another service.
@@ -109,11 +106,9 @@ fn the_pull_policy_always_resolves_the_tag_when_containers_are_replaced() {
     let world = World::with_warren("always");
     let registry = Registry::start(&world, "registry", RegistryOptions::default());
     let apply = |fields: &str| {
-        let file = world.path("web.yaml");
         let spec = format!("{{image: \"{}/app\", pullPolicy: Always, {fields}}}", registry.host);
         let manifest = format!("apiVersion: warren.io/v1\nkind: Service\nmetadata: {{name: web}}\nspec: {spec}\n");
-        fs::write(&file, manifest).expect("writable");
-        let _ = warren(&world, &format!("apply -f {} --wait", file.display())).succeeded();
+        let _ = world.apply(&manifest, &["--wait"]).succeeded();
         builds(&world, "web")
     };
     push_build(&world, &registry, 1, 1);
@@ -135,9 +130,9 @@ fn tags_are_resolved_with_head_and_with_get_where_that_fails() {
             Some(status) if head.starts_with("HEAD") => Action::Respond(status.to_owned()),
             _ => Action::Forward(head),
         });
-        let _ = warren(&world, &format!("service create s{i} --image {}/app", gateway.host)).succeeded();
+        let _ = world.warren_line(&format!("service create s{i} --image {}/app", gateway.host)).succeeded();
         assert_eq!((gateway.count("HEAD /"), gateway.count("GET /")), (1, usize::from(status.is_some())), "{status:?}");
-        let shown = warren(&world, &format!("service inspect s{i}")).succeeded();
+        let shown = world.warren_line(&format!("service inspect s{i}")).succeeded();
         assert!(shown.contains(&digest), "{shown}");
     }
     let gateway = Gateway::start(&registry.host, |head| {
@@ -163,8 +158,9 @@ fn temporary_errors_are_retried_after_the_requested_time() {
         seen.push(Instant::now());
         status.map_or(Action::Forward(head), |status| Action::Respond((*status).to_owned()))
     });
-    let _ =
-        warren(&world, &format!("service create web --image {}/app --restart never --wait", gateway.host)).succeeded();
+    let _ = world
+        .warren_line(&format!("service create web --image {}/app --restart never --wait", gateway.host))
+        .succeeded();
     let times = times.lock().expect("no panic");
     assert_eq!((times.len(), world.containers("web").len()), (4, 1));
     assert!(times[1] - times[0] >= Duration::from_secs(1), "{times:?}");
@@ -177,8 +173,9 @@ fn keys_of_an_image_configuration_match_in_any_case() {
     registry.push(&world.path("demo.tar"), "app", "latest", |config| {
         config["config"] = json!({ "user": "1000", "ENV": ["A=b", "UNSET"], "cmd": ["sh", "-c", EXIT_ON_SIGTERM] });
     });
-    let _ =
-        warren(&world, &format!("service create web --image {}/app --restart never --wait", registry.host)).succeeded();
+    let _ = world
+        .warren_line(&format!("service create web --image {}/app --restart never --wait", registry.host))
+        .succeeded();
     let container = Inside::only(&world, "web");
     assert_eq!(container.status("Uid"), "1000 1000 1000 1000");
     assert!(container.proc("environ").contains("A=b"));
@@ -282,7 +279,7 @@ fn docker_archives_are_imported_also_compressed_and_from_pipes() {
     ] {
         assert_eq!(shell(&world, script).succeeded(), "localhost/saved:1\nlocalhost/saved:2\n", "{script}");
     }
-    let _ = warren(&world, "service create web --image localhost/saved:2 --restart never --wait").succeeded();
+    let _ = world.warren_line("service create web --image localhost/saved:2 --restart never --wait").succeeded();
     assert_eq!(builds(&world, "web"), [7]);
     for (input, cause) in [
         ("true", "it is empty"),
@@ -307,15 +304,15 @@ fn different_images_under_one_name_are_reported() {
     let first = digest();
     write_docker_archive(&world);
     let _ = shell(&world, &format!("$WARREN image import docker.tar --name {}", image_name())).succeeded();
-    let _ = warren(&world, "service scale web 2 --wait").succeeded();
+    let _ = world.warren_line("service scale web 2 --wait").succeeded();
     for command in ["service ps web", "service inspect web"] {
-        let shown = warren(&world, command).succeeded();
+        let shown = world.warren_line(command).succeeded();
         assert!(shown.contains(&first) && shown.contains(&digest()), "{shown}");
     }
     let commands = ["service ls", "service inspect web", "cluster health"];
-    let reported = || commands.map(|command| warren(&world, command).stdout.contains("different images"));
+    let reported = || commands.map(|command| world.warren_line(command).stdout.contains("different images"));
     assert_eq!(reported(), [true; 3]);
-    let _ = warren(&world, "service restart web --wait").succeeded();
+    let _ = world.warren_line("service restart web --wait").succeeded();
     assert_eq!(reported(), [false; 3]);
 }
 
@@ -340,11 +337,12 @@ fn unused_pulled_images_give_way_on_a_small_disk() {
     let registry = Registry::start(&world, "registry", RegistryOptions::default());
     // Each build takes 16 MiB, as a blob and unpacked.
     let mut digests = vec![push_build(&world, &registry, 1, 8 << 20)];
-    let _ =
-        warren(&world, &format!("service create web --image {}/app --restart never --wait", registry.host)).succeeded();
+    let _ = world
+        .warren_line(&format!("service create web --image {}/app --restart never --wait", registry.host))
+        .succeeded();
     for build in 2..=5 {
         digests.push(push_build(&world, &registry, build, 8 << 20));
-        let _ = warren(&world, "service restart web --wait").succeeded();
+        let _ = world.warren_line("service restart web --wait").succeeded();
         assert_eq!(builds(&world, "web"), [build]);
     }
     let has = |image: &str| shell(&world, "$WARREN image ls").succeeded().contains(image);
@@ -382,7 +380,7 @@ fn apparmor_confines_containers_if_its_parser_is_installed() {
     let _ = exec(&without, "cat /proc/kcore").succeeded();
     let denied = exec(&confined, "cat /proc/kcore");
     assert!(denied.code == 1 && denied.stderr.contains("Permission denied"), "{}", denied.stderr);
-    let _ = warren(&world, "service rm confined --wait").succeeded();
+    let _ = world.warren_line("service rm confined --wait").succeeded();
 
     let admin = Inside::of(&world, "admin", &["--cap-add", "SYS_ADMIN"]);
     assert_eq!(admin.proc("attr/current").trim(), "unconfined");

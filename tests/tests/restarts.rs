@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use warren_tests::{EXIT_ON_SIGTERM, World, run, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, World, run, until};
 
 fn counts(world: &World) -> [f64; 3] {
     let metrics = world.agent_metrics();

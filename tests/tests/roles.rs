@@ -1,8 +1,8 @@
 //! Operators with roles, using the CLI over mutual TLS.
 
-use std::fs;
+use std::{fs, process::Command};
 
-use warren_tests::{Output, World, image_name, until};
+use warren_tests::{Cli, Output, World, image_name, until};
 
 use crate::compose::buildah_environment;
 
@@ -35,15 +35,20 @@ impl<'a> Machine<'a> {
     fn log_in(world: &'a World, name: &'a str, printed: &str) -> Result<Self, Output> {
         let login = printed.trim().replace("WARREN_LOGIN_TOKEN=", "login --token ").replace(" warren login", "");
         let machine = Self { world, name };
-        let output = machine.warren(&login);
+        let output = machine.warren_line(&login);
         if output.code == 0 { Ok(machine) } else { Err(output) }
     }
+}
 
-    fn warren(&self, arguments: &str) -> Output {
+impl Cli for Machine<'_> {
+    const WAIT_TIMEOUT: Option<&'static str> = None;
+
+    fn warren_command(&self) -> Command {
         let mut command = World::binary("warren");
         command.env("WARREN_IDENTITY", self.world.path(self.name)).env_remove("WARREN_MANAGER");
         command.env("PASSWORD", PASSWORD).envs(buildah_environment(self.world));
-        World::run(command.current_dir(self.world.path("project")).args(arguments.split(' ')))
+        command.current_dir(self.world.path("project"));
+        command
     }
 }
 
@@ -73,15 +78,17 @@ fn ci_deploys_until_its_token_expires_and_a_viewer_reads_no_password() {
     let create = "operator create ci --role deployer --stack shop --stack blog --reusable --expires-in 30d";
     let token = as_root(&world, create).succeeded();
     let [first, second] = ["first", "second"].map(|name| Machine::log_in(&world, name, &token).expect("admitted"));
-    let _ = first.warren("compose up --wait").succeeded();
-    let _ = second.warren("apply -f typo.yaml --stack blog").succeeded();
-    assert!(second.warren("apply -f typo.yaml --stack private").failed(6).contains("private"));
-    assert!(second.warren("container exec shop/web-1 -- env").succeeded().contains(PASSWORD));
-    assert!(second.warren("operator create mine").failed(6).contains("it needs the role admin"));
+    let _ = first.warren_line("compose up --wait").succeeded();
+    let _ = second.warren_line("apply -f typo.yaml --stack blog").succeeded();
+    assert!(second.warren_line("apply -f typo.yaml --stack private").failed(6).contains("private"));
+    assert!(second.warren_line("container exec shop/web-1 -- env").succeeded().contains(PASSWORD));
+    assert!(second.warren_line("operator create mine").failed(6).contains("it needs the role admin"));
 
     let invitation = as_root(&world, "operator create ada --role viewer").succeeded();
     let ada = Machine::log_in(&world, "ada", &invitation).expect("admitted");
-    until("the start fails", || ada.warren("events --stack blog").succeeded().contains("/bin/httpd").then_some(()));
+    until("the start fails", || {
+        ada.warren_line("events --stack blog").succeeded().contains("/bin/httpd").then_some(())
+    });
     for (command, shown) in [
         ("operator whoami", "viewer"),
         ("stack ls", "blog"),
@@ -102,7 +109,7 @@ fn ci_deploys_until_its_token_expires_and_a_viewer_reads_no_password() {
         ("events --format json", "\"deployer\""),
         ("node ls", "ready"),
     ] {
-        let Output { code, stdout, stderr, .. } = ada.warren(command);
+        let Output { code, stdout, stderr, .. } = ada.warren_line(command);
         let all = stdout + &stderr;
         assert!(code == 0 && all.contains(shown) && !all.contains(PASSWORD), "{command}: {code}\n{all}");
     }
@@ -113,14 +120,14 @@ fn ci_deploys_until_its_token_expires_and_a_viewer_reads_no_password() {
         ("service rm shop/web", "deployer"),
         ("cluster backup copy", "admin"),
     ] {
-        let refused = ada.warren(command).failed(6);
+        let refused = ada.warren_line(command).failed(6);
         assert!(refused.contains(&format!("it needs the role {role}")), "{command}: {refused}");
     }
 
     let updated = as_root(&world, "operator update ci --expires-in 1s").succeeded();
     assert!(updated.contains("role deployer, stacks blog,shop"), "{updated}");
     until("it expires", || as_root(&world, "operator ls").succeeded().contains("expired").then_some(()));
-    for refused in [first.warren("stack ls"), Machine::log_in(&world, "third", &token).err().expect("expired")] {
+    for refused in [first.warren_line("stack ls"), Machine::log_in(&world, "third", &token).err().expect("expired")] {
         assert!(refused.failed(6).contains("the access of operator ci has expired"));
     }
 }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use warren_tests::{World, until};
+use warren_tests::{Cli as _, World, until};
 
 use crate::ingress::{curl, page};
 
@@ -28,20 +28,15 @@ spec:
 fn redirects_keep_their_slashes_and_prefixes() {
     let world = World::with_warren("routes");
     page(&world, "one");
-    let file = world.path("site.yaml").display().to_string();
-    let apply = |text: &str| {
-        fs::write(&file, text).expect("writable");
-        world.warren(&["apply", "-f", &file])
-    };
-    let _ = apply(REWRITES).succeeded();
+    let _ = world.apply(REWRITES, &[]).succeeded();
     until("it answers", || (curl(&["--location", "http://a.example/tool/sub"]).stdout == "one\n").then_some(()));
     for (from, to) in [("tool?a", "tool/?a"), ("dav", "files/dav/"), ("tool/sub", "tool/sub/"), ("plain/sub", "sub/")] {
         let [from, to] = [from, to].map(|path| format!("http://a.example/{path}"));
         assert_eq!(curl(&["--output", "/dev/null", "--write-out", "%{redirect_url}", &from]).stdout, to);
     }
     let printed = world.warren(&["ingress", "inspect", "site", "--format", "yaml"]).succeeded();
-    assert_eq!(apply(&printed).succeeded(), "ingress site unchanged\n");
-    let refused = apply(&REWRITES.replace("replacePath: /, rewrite", "rewrite")).failed(2);
+    assert_eq!(world.apply(&printed, &[]).succeeded(), "ingress site unchanged\n");
+    let refused = world.apply(&REWRITES.replace("replacePath: /, rewrite", "rewrite"), &[]).failed(2);
     assert!(refused.contains("rewriteLocation: is only allowed with replacePath"), "{refused}");
 }
 

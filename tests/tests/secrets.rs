@@ -9,7 +9,7 @@ use std::{
 };
 
 use rustix::process::Signal;
-use warren_tests::{Inside, Registry, RegistryOptions, World, image_name, run, until};
+use warren_tests::{Cli as _, Inside, Registry, RegistryOptions, World, image_name, run, until};
 
 /// A value that does not occur anywhere by chance.
 const VALUE: &str = "Xyzzy-fROTz-4711-plugh";
@@ -20,8 +20,8 @@ const COUNTS: &str =
     "n=0; trap 'n=$((n+1)); echo $n > /tmp/news' HUP; trap 'exit 0' TERM; while :; do sleep 0.05; done";
 
 fn secret(world: &World, kind: &str, verb: &str, name: &str, value: &str) -> warren_tests::Output {
-    let mut command = World::binary("warren");
-    command.args(["--manager", &world.manager_address(), kind, verb, name, "-"]);
+    let mut command = world.warren_command();
+    command.args([kind, verb, name, "-"]);
     let mut child =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("warren");
     child.stdin.take().expect("a pipe").write_all(value.as_bytes()).expect("written");

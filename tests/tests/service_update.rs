@@ -1,21 +1,22 @@
 //! `warren service update`, and what the commands say about its deployments.
 
 use serde_json::{Value, json};
-use warren_tests::{EXIT_ON_SIGTERM, Output, World, image_name};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Output, World, image_name};
 
-fn warren(world: &World, line: &str) -> Output {
+/// Runs `warren` with the words of a line, in which `IMAGE` stands for the demo image.
+fn with_image(world: &World, line: &str) -> Output {
     world.warren(&line.replace("IMAGE", image_name()).split_whitespace().collect::<Vec<_>>())
 }
 
 fn spec(world: &World) -> Value {
-    let shown = warren(world, "service inspect web --format json").succeeded();
+    let shown = with_image(world, "service inspect web --format json").succeeded();
     serde_json::from_str::<Value>(&shown).expect("JSON")["spec"].take()
 }
 
 /// Runs a command that must exit with this code and say these words on stderr.
 #[track_caller]
 fn says(world: &World, line: &str, code: i32, words: &str) {
-    let output = warren(world, line);
+    let output = with_image(world, line);
     assert!(output.code == code && output.stderr.contains(words), "{line}: {output:?}");
 }
 
@@ -26,9 +27,9 @@ fn only_what_is_given_changes() {
     let create = "service create web --image IMAGE --pull never --replicas 3 --restart on-failure:4 --read-only --env A=1 \
                   --env B=2 --endpoint-mode dnsrr --health tcp://:80 --limit-memory 64M --cap-drop NET_RAW \
                   -p 127.0.0.1:8080:80 -p 53:53/udp --constraint node.labels.a==b --max-per-node 2 -- sleep 9";
-    let _ = warren(&world, create).succeeded();
+    let _ = with_image(&world, create).succeeded();
     let mut expected = spec(&world);
-    let update = |options: &str| warren(&world, &format!("service update web {options}")).succeeded();
+    let update = |options: &str| with_image(&world, &format!("service update web {options}")).succeeded();
     assert_eq!(update("--env A=1 -p 127.0.0.1:8080:80 --constraint node.labels.a==b"), "web unchanged\n");
 
     let said = update("--env A=3 --env-rm A --env-rm B --health-retries 7 --publish-rm 53/udp");
@@ -69,11 +70,11 @@ fn a_deployment_that_needs_an_operator_says_what_to_run() {
         EXIT_ON_SIGTERM,
     );
     says(&world, "service update web --env V=2 --wait", 0, "run `warren service promote web`");
-    assert_eq!(warren(&world, "service pause web").succeeded(), "deployment of web paused\n");
+    assert_eq!(with_image(&world, "service pause web").succeeded(), "deployment of web paused\n");
     says(&world, "service wait web", 1, "run `warren service resume web`");
     says(&world, "service ls", 0, "paused");
     says(&world, "service resume web --wait", 0, "run `warren service promote web`");
-    let _ = warren(&world, "service abort web --wait").succeeded();
+    let _ = with_image(&world, "service abort web --wait").succeeded();
     assert_eq!(spec(&world)["container"]["env"]["V"], Value::Null);
     says(&world, "service update web --env V=3 --wait", 0, "run `warren service promote web`");
     says(&world, "service promote web --full --wait", 0, "deployment of web: succeeded; ");
@@ -87,14 +88,14 @@ fn a_rollback_or_a_missed_deadline_fails_the_wait_and_stays_visible() {
     world.create("web", 1, &[], EXIT_ON_SIGTERM);
     let too_big = "service update web --reserve-memory 900G --progress-deadline 2s --wait --on-failure";
     says(&world, &format!("{too_big} rollback"), 1, "error: service web: rolled back: ");
-    let _ = warren(&world, "service wait web").succeeded();
-    let listed = warren(&world, "service ls");
+    let _ = with_image(&world, "service wait web").succeeded();
+    let listed = with_image(&world, "service ls");
     assert!(listed.stderr.contains("rolled back") && listed.stdout.lines().count() == 2, "{listed:?}");
     for line in ["why web", "why web-1", "why web --format json", "service inspect web"] {
-        let said = warren(&world, line).succeeded();
+        let said = with_image(&world, line).succeeded();
         assert!(said.contains("rolled back"), "{line}: {said}");
     }
-    let said = warren(&world, &format!("{too_big} continue")).failed(1);
+    let said = with_image(&world, &format!("{too_big} continue")).failed(1);
     for words in ["error: service web: ", "not enough memory", "run `warren service rollback web`"] {
         assert!(said.contains(words), "{said}");
     }
@@ -118,10 +119,10 @@ mod upgrade {
         world.wait_ready();
         world.create("web", 1, &[], EXIT_ON_SIGTERM);
         let before = world.tasks();
-        let _ = warren(&world, "service update web --env V=2 --wait --stable 1").succeeded();
+        let _ = with_image(&world, "service update web --env V=2 --wait --stable 1").succeeded();
         assert!(world.tasks().iter().any(|task| !before.contains(task)));
         for line in ["service update web --max-surge 2", "service create db --image IMAGE --depends-on web"] {
-            let refused = warren(&world, line);
+            let refused = with_image(&world, line);
             assert!(refused.code != 0 && refused.stderr.contains("until all managers run this version"), "{refused:?}");
         }
         says(&world, "service update web --reserve-memory 900G --wait --timeout 1", 1, "web is not ready after");

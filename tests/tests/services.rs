@@ -4,7 +4,7 @@ use std::{process::Command, time::Duration};
 
 use serde_json::Value;
 use warren_proto::v1::Timing;
-use warren_tests::{EXIT_ON_SIGTERM, Prometheus, Watch, World, find, until, until_within};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Prometheus, Watch, World, find, until, until_within};
 
 /// Reads a duration in nanoseconds, measured `by` the kernel or the runtime, from a container's status.
 fn nanos(container: &Value, by: &str, what: &str) -> f64 {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use warren_tests::{EXIT_ON_SIGTERM, World, image_name, start_two_nodes, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, World, image_name, start_two_nodes, until};
 
 fn running(world: &World, service: &str) -> serde_json::Value {
     world.container_when(service, "it runs", |it| it["status"]["state"] == "CONTAINER_STATE_RUNNING")

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_tests::{Inside, Process, World, image_name, until};
+use warren_tests::{Cli as _, Inside, Process, World, image_name, until};
 
 #[test]
 fn process_settings_of_a_service_are_applied() {
@@ -105,8 +105,8 @@ fn capabilities_devices_and_privileged_mode_are_applied() {
     ] {
         let inside = Inside::of(&world, name, &[switch, "--init"]);
         assert_eq!(inside.shell(&world, setuid).0, 0);
-        let mut exec = World::binary("warren");
-        exec.args(["--manager", &world.manager_address(), "container", "exec", "--user", "demo", &inside.id, "--"]);
+        let mut exec = world.warren_command();
+        exec.args(["container", "exec", "--user", "demo", &inside.id, "--"]);
         let exec = Process::start("exec", exec.args(line.trim_end_matches('\0').split('\0')), world.directory.path());
         let pid = until("it runs", || {
             let processes = fs::read_dir("/proc").expect("a directory").flatten();

@@ -11,14 +11,14 @@ use std::{
 
 use hickory_proto::op::{Message, ResponseCode};
 use warren_agent::network::RESOLVER;
-use warren_tests::{EXIT_ON_SIGTERM, Inside, World, framed_query, query, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Inside, World, framed_query, query, until};
 
 const A: u16 = 1;
 const SRV: u16 = 33;
 const TIMEOUT: Option<Duration> = Some(Duration::from_secs(10));
 const NXDOMAIN: &str = "NXDOMAIN";
 
-fn create(world: &World, stack: &str, name: &str, options: &[&str], script: &str) -> Inside {
+fn create_in_stack(world: &World, stack: &str, name: &str, options: &[&str], script: &str) -> Inside {
     world.create(name, 1, &[&["--stack", stack], options].concat(), script);
     Inside::only(world, &format!("{stack}/{name}"))
 }
@@ -70,7 +70,7 @@ fn names_mean_the_own_stack_with_and_without_the_agent() {
     let options = ["--endpoint-mode", "dnsrr", "--publish", "name=http,target=80"];
     let serve = format!("hostname > /tmp/index.html; httpd -p 80 -h /tmp; {EXIT_ON_SIGTERM}");
     let containers = [("default", "db"), ("prod", "db"), ("staging", "db"), (&long_stack, &long_service)]
-        .map(|(stack, name)| create(&world, stack, name, &options, &serve));
+        .map(|(stack, name)| create_in_stack(&world, stack, name, &options, &serve));
     let clients = containers.each_ref();
     let [default, prod, staging, long] = clients.map(|container| container.addresses[0].as_str());
     let longest = format!("{long_service}-1.{long_stack}.warren");
@@ -142,7 +142,7 @@ fn secrets_configs_and_volumes_of_the_same_name_do_not_mix() {
         set(stack, "secret", "create", &format!("old-{stack}"));
         set(stack, "config", "create", stack);
         let _ = world.warren(&["volume", "create", "data", "--stack", stack]).succeeded();
-        create(&world, stack, "db", options.as_flattened(), script)
+        create_in_stack(&world, stack, "db", options.as_flattened(), script)
     });
     let seen = |lines: usize| {
         let read = |it: &Inside| fs::read_to_string(format!("/proc/{}/root/data/seen", it.pid)).unwrap_or_default();

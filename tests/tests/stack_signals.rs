@@ -1,7 +1,7 @@
 //! Metrics, events, resource usage and findings of services that have the same name in several stacks.
 
 use serde_json::Value;
-use warren_tests::{DnsServer, World, run, until};
+use warren_tests::{Cli as _, DnsServer, World, run, until};
 
 const SERVER: &str = "echo well >/tmp/index.html; exec httpd -f -p 8000 -h /tmp";
 const CONNECTS: &str = "warren_tcp_connects_total";

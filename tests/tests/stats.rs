@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use warren_pki::Dialer;
 use warren_proto::v1::{self, history_client::HistoryClient};
-use warren_tests::{Inside, Terminal, World, dns_query_script, image_name, until, until_within};
+use warren_tests::{Cli as _, Inside, Terminal, World, dns_query_script, image_name, until, until_within};
 
 /// Samples the usage of containers once and returns a row for each.
 fn look(world: &World, arguments: &[&str]) -> Vec<Value> {
@@ -136,8 +136,8 @@ fn top_shows_durations_measured_in_the_kernel() {
     assert!(containers.contains(&("web-1", "node-1")) && containers.contains(&("web-2", "node-1")), "{shown}");
 
     // On a terminal `top` runs until `q` is pressed, then restores the screen.
-    let mut command = World::binary("warren");
-    command.args(["--manager", &world.manager_address(), "top", "--interval", "200ms"]);
+    let mut command = world.warren_command();
+    command.args(["top", "--interval", "200ms"]);
     let mut terminal = Terminal::start(&mut command, 24, 200);
     terminal.until("\x1b[?1049h");
     terminal.until("STARTS (LAST MINUTE)");
@@ -150,8 +150,9 @@ fn top_shows_durations_measured_in_the_kernel() {
 
 /// Starts a client that follows a log, and stops it with SIGSTOP.
 fn stopped_reader(world: &World) -> Child {
-    let mut reader = World::binary("warren")
-        .args(["--manager", &world.manager_address(), "service", "logs", "--follow", "flood"])
+    let mut reader = world
+        .warren_command()
+        .args(["service", "logs", "--follow", "flood"])
         .stdout(Stdio::piped())
         .spawn()
         .expect("warren");

@@ -3,58 +3,51 @@
 use rustix::process::Signal;
 use serde_json::Value;
 use warren_tests::{
-    EXIT_ON_SIGTERM, Output, World,
+    Cli as _, EXIT_ON_SIGTERM, Output, World,
     cluster::{Manager, found, leader},
     image_name, start_two_nodes, until,
 };
 
-/// Runs `warren` with arguments that contain no spaces.
-fn warren(world: &World, line: &str) -> Output {
-    world.warren(&line.split(' ').collect::<Vec<_>>())
-}
-
 /// Repeats a command until it prints these words.
 fn until_printed(world: &World, line: &str, words: &str) -> Output {
-    until(words, || Some(warren(world, line)).filter(|output| output.stdout.contains(words)))
+    until(words, || Some(world.warren_line(line)).filter(|output| output.stdout.contains(words)))
 }
 
 /// Applies a service `web` of three replicas that run a script, and waits for it. `more` is added to its spec.
-fn apply(world: &World, script: &str, more: &str) -> Output {
-    let file = world.path("web.yaml");
+fn apply_web(world: &World, script: &str, more: &str) -> Output {
     let spec = format!("image: {}, replicas: 3, command: [sh, -c, {script:?}], {more}", image_name());
     let manifest = format!("apiVersion: warren.io/v1\nkind: Service\nmetadata: {{name: web}}\nspec: {{{spec}}}\n");
-    std::fs::write(&file, manifest).expect("writable");
-    warren(world, &format!("apply -f {} --wait --timeout 100", file.display()))
+    world.apply(&manifest, &["--wait", "--timeout", "100"])
 }
 
 #[test]
 fn a_node_that_is_down_is_named_and_not_waited_for() {
     let (world, _other, second) = start_two_nodes("status-down", &[]);
     let script = format!("echo hello; {EXIT_ON_SIGTERM}");
-    let _ = apply(&world, &script, "").succeeded();
+    let _ = apply_web(&world, &script, "").succeeded();
     world.create("bound", 1, &["--constraint", "node.hostname==node-2"], &script);
     // Its session stays open, like that of a machine without power.
     second.signal(Signal::STOP);
     let _ = until_printed(&world, "node ls", "down");
 
-    let logs = warren(&world, "service logs web");
+    let logs = world.warren_line("service logs web");
     assert!(logs.stdout.contains("@node-1 ") && logs.stdout.contains("hello"), "{logs:?}");
     let said = logs.failed(4);
     assert!(said.contains("logs of web-") && said.contains("on node node-2: the node is down"), "{said}");
-    let said = warren(&world, "container exec bound-1 true").failed(4);
+    let said = world.warren_line("container exec bound-1 true").failed(4);
     assert!(said.contains("container bound-1 on node node-2: the node is down"), "{said}");
-    let said = warren(&world, "container stats bound-1 --once").failed(4);
+    let said = world.warren_line("container stats bound-1 --once").failed(4);
     assert!(said.contains("node node-2 is down"), "{said}");
-    let said = warren(&world, "service wait bound --timeout 1").failed(1);
+    let said = world.warren_line("service wait bound --timeout 1").failed(1);
     assert!(said.contains("(0 of 1 containers ready): bound-1 is on node-2, which is down"), "{said}");
 
-    let _ = apply(&world, &script, "").succeeded();
-    let _ = warren(&world, "service wait web --timeout 100").succeeded();
-    let listed = warren(&world, "service ps web").succeeded();
+    let _ = apply_web(&world, &script, "").succeeded();
+    let _ = world.warren_line("service wait web --timeout 100").succeeded();
+    let listed = world.warren_line("service ps web").succeeded();
     assert!(listed.contains("running (node down)") && !listed.contains("stopping"), "{listed}");
-    let _ = warren(&world, "service scale web 1 --wait").succeeded();
-    let _ = warren(&world, "service restart web --wait").succeeded();
-    let drained = warren(&world, "node drain node-2 --wait");
+    let _ = world.warren_line("service scale web 1 --wait").succeeded();
+    let _ = world.warren_line("service restart web --wait").succeeded();
+    let drained = world.warren_line("node drain node-2 --wait");
     assert!(drained.stderr.contains("node-2 is down, and may still run bound-1, web-"), "{drained:?}");
     assert_eq!(drained.succeeded(), "node-2 drained\n");
     second.kill();
@@ -67,37 +60,37 @@ fn health_is_unknown_until_nodes_are_heard_from() {
     world.manager.take().expect("it runs").kill();
     world.agent.take().expect("it runs").kill();
     world.start_manager();
-    let health = warren(&world, "cluster health");
+    let health = world.warren_line("cluster health");
     let unknown = health.stdout.lines().filter(|line| line.contains(" unknown "));
     let unknown: Vec<_> = unknown.filter_map(|line| line.split(' ').next()).collect();
     assert_eq!((health.code, unknown), (1, vec!["nodes", "services"]), "{health:?}");
     for (line, words) in [("service ls", "0/1 (1 unknown)"), ("service ps web", "running (node unknown)")] {
-        let listed = warren(&world, line).succeeded();
+        let listed = world.warren_line(line).succeeded();
         assert!(listed.contains(words), "{listed}");
     }
-    let said = warren(&world, "service wait web --timeout 1").failed(1);
+    let said = world.warren_line("service wait web --timeout 1").failed(1);
     assert!(said.contains("web-1 is on node-1, which has not been heard from yet"), "{said}");
     world.start_agent(&[]);
-    until("all is well", || (warren(&world, "cluster health").code == 0).then_some(()));
+    until("all is well", || (world.warren_line("cluster health").code == 0).then_some(()));
 }
 
 #[test]
 fn a_job_that_succeeds_at_its_second_attempt_is_healthy() {
     let world = World::with_warren("status-job");
-    let _ = warren(&world, "volume create data").succeeded();
+    let _ = world.warren_line("volume create data").succeeded();
     let options = ["--restart", "on-failure", "--mount", "type=volume,source=data,target=/data"];
     world.create("job", 1, &options, "test -e /data/tried || { touch /data/tried; exit 1; }");
-    let _ = warren(&world, "service wait job --timeout 100").succeeded();
+    let _ = world.warren_line("service wait job --timeout 100").succeeded();
     assert_eq!(world.containers("job").len(), 2);
-    let health = warren(&world, "cluster health").succeeded();
+    let health = world.warren_line("cluster health").succeeded();
     assert!(health.contains("1 of 1 have all their containers"), "{health}");
 }
 
 #[test]
 fn a_failing_update_shows_the_old_containers_and_the_output_of_the_new() {
     let world = World::with_warren("status-update");
-    let _ = apply(&world, EXIT_ON_SIGTERM, "").succeeded();
-    let said = apply(&world, "echo no database >&2; exit 3", "restartPolicy: {delay: 10m}").failed(1);
+    let _ = apply_web(&world, EXIT_ON_SIGTERM, "").succeeded();
+    let said = apply_web(&world, "echo no database >&2; exit 3", "restartPolicy: {delay: 10m}").failed(1);
     for words in [
         "(0 of 3 new containers ready, 3 old ones still serve): the next attempt comes after the timeout",
         "last output of web-1: no database",
@@ -110,17 +103,17 @@ fn a_failing_update_shows_the_old_containers_and_the_output_of_the_new() {
 #[test]
 fn a_drain_names_what_cannot_move_before_it_stops_it() {
     let (world, _other, _second) = start_two_nodes("status-drain", &[]);
-    let _ = warren(&world, "node cordon node-2").succeeded();
-    let _ = warren(&world, "volume create data").succeeded();
+    let _ = world.warren_line("node cordon node-2").succeeded();
+    let _ = world.warren_line("volume create data").succeeded();
     world.create("db", 1, &["--mount", "type=volume,source=data,target=/data"], EXIT_ON_SIGTERM);
     world.create("web", 1, &[], EXIT_ON_SIGTERM);
-    let _ = warren(&world, "node uncordon node-2").succeeded();
-    let drained = warren(&world, "node drain node-1 --wait");
+    let _ = world.warren_line("node uncordon node-2").succeeded();
+    let drained = world.warren_line("node drain node-1 --wait");
     assert_eq!(drained.stderr, "warning: the drain stops db-1, which cannot move: its volume data is on this node\n");
     assert_eq!(drained.succeeded(), "node-1 drained\n");
-    let planned = warren(&world, "node drain node-2 --dry-run");
+    let planned = world.warren_line("node drain node-2 --dry-run");
     assert!(planned.stderr.contains("web-1, which cannot move: no suitable node"), "{planned:?}");
-    assert_eq!(warren(&world, "node ls").succeeded().matches("drained").count(), 1);
+    assert_eq!(world.warren_line("node ls").succeeded().matches("drained").count(), 1);
 }
 
 #[test]
@@ -143,12 +136,12 @@ fn many_pending_containers_are_counted_for_people_and_listed_for_programs() {
     world.start_manager();
     // The variable makes the lists longer than a page.
     let create = format!("service create web --image {} --replicas 1500 --env A={}", image_name(), "a".repeat(2500));
-    let _ = warren(&world, &create).succeeded();
+    let _ = world.warren_line(&create).succeeded();
     let listed = until_printed(&world, "service ps web", "and 500 more that are pending").stdout;
     assert!(listed.contains(" web-1000 ") && !listed.contains(" web-1001 "));
-    let told = warren(&world, "why web").succeeded();
+    let told = world.warren_line("why web").succeeded();
     assert!(told.starts_with("web-1 ") && told.ends_with("and 1490 more that are pending\n"), "{told}");
-    let all = warren(&world, "service ps web --format json").succeeded();
+    let all = world.warren_line("service ps web --format json").succeeded();
     let all: Vec<Value> = serde_json::from_str(&all).expect("JSON");
     assert!(all.iter().map(|it| it["slot"].as_u64()).eq((1..=1500).map(Some)));
 }

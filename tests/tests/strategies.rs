@@ -7,7 +7,7 @@ use std::{
 };
 
 use rustix::process::Signal;
-use warren_tests::{ExternalHost, Process, Requests, Server, Target, World, run, start_two_nodes, until};
+use warren_tests::{Cli as _, ExternalHost, Process, Requests, Server, Target, World, run, start_two_nodes, until};
 
 /// Minimum number of requests around each deployment and each rollback.
 const REQUESTS: usize = 20_000;
@@ -29,7 +29,7 @@ impl Stage {
     fn new(name: &str, more: &'static str) -> Self {
         let (world, _other, second_agent) = start_two_nodes(name, &[]);
         let server = Server { delay_ms: 300, env: ", ADDRESS: \"[::]\"", more, ..Server::new(3) };
-        let _ = server.apply(&world, &["--wait"]).succeeded();
+        let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
         let _ = world
             .warren(&["ingress", "create", "site", "--host", "test", "--service", "api", "--port", "8000"])
             .succeeded();
@@ -50,7 +50,7 @@ impl Stage {
 
     /// Deploys a version, and waits until that has ended or awaits promotion.
     fn deploy(&self, version: u32) {
-        let _ = Server { version, ..self.server.clone() }.apply(&self.world, &["--wait"]).succeeded();
+        let _ = self.world.apply(&Server { version, ..self.server.clone() }.manifest(), &["--wait"]).succeeded();
     }
 
     /// Runs `warren service COMMAND api`.

@@ -16,7 +16,7 @@ use std::{
 
 use serde_json::{Value, json};
 use warren_tests::{
-    ExternalHost, Requests, Server, Target, World, find, image_name, start_two_nodes, until, until_within,
+    Cli as _, ExternalHost, Requests, Server, Target, World, find, image_name, start_two_nodes, until, until_within,
 };
 
 use crate::ingress::curl;
@@ -36,13 +36,11 @@ fn create_certificate(world: &World) -> String {
 }
 
 /// Applies objects, each with its kind, name and spec, and waits until the services are ready.
-fn apply(world: &World, objects: &[(&str, &str, Value)]) {
+fn apply_objects(world: &World, objects: &[(&str, &str, Value)]) {
     let documents = objects.iter().map(|(kind, name, spec)| {
         json!({"apiVersion": "warren.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}).to_string()
     });
-    let manifest = world.path("site.yaml");
-    fs::write(&manifest, documents.collect::<Vec<_>>().join("\n---\n")).expect("writable");
-    let _ = world.warren(&["apply", "-f", &manifest.display().to_string(), "--wait"]).succeeded();
+    let _ = world.apply(&documents.collect::<Vec<_>>().join("\n---\n"), &["--wait"]).succeeded();
 }
 
 /// Spec of a service that runs `upstream.py`. The image has no Python: it uses that of this machine.
@@ -121,7 +119,7 @@ fn connections_outlive_the_agent_and_upgrades() {
         ("Ingress", "all", json!({"rules": [{"paths": paths}]})),
         ("Ingress", "tcp", json!({"tcp": {"port": 81, "backends": [{"service": "web", "port": 8000}]}})),
     ];
-    apply(&world, &objects);
+    apply_objects(&world, &objects);
     let has_begun = |count: usize| {
         let shown = curl(&["--cacert", &trusted, "https://a.example/"]).stdout;
         shown.starts_with(&format!("{count} downloads")).then_some(())
@@ -251,7 +249,7 @@ impl Drop for Clients {
 fn check_hashing(world: &World) {
     let rule = json!({"host": "b.example", "paths": [{"path": "/", "serviceName": "api", "servicePort": 8000}]});
     let hashed = json!({"rules": [rule], "balancing": "hash", "hashKey": {"path": true}});
-    apply(world, &[("Ingress", "hashed", hashed)]);
+    apply_objects(world, &[("Ingress", "hashed", hashed)]);
     let container = |node: &str, path: i32| {
         let answer = curl(&["--include", "--header", "Host: b.example", &format!("http://{node}/{path}")]).stdout;
         answer.lines().find_map(|line| line.strip_prefix("hostname: ").map(str::to_owned))
@@ -272,17 +270,17 @@ fn no_request_is_lost_over_any_protocol() {
     let (mut world, _other, _second) = start_two_nodes("traffic-moving", &[]);
     let trusted = create_certificate(&world);
     let mut server = Server { delay_ms: 500, ..Server::new(2) };
-    let _ = server.apply(&world, &["--wait"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
     let rule = json!({"host": "a.example", "paths": [{"path": "/", "serviceName": "api", "servicePort": 8000}]});
     let tls = json!({"secretName": "site", "allowHttp": true});
-    apply(&world, &[("Ingress", "site", json!({"rules": [rule], "tls": tls}))]);
+    apply_objects(&world, &[("Ingress", "site", json!({"rules": [rule], "tls": tls}))]);
     let answer = || curl(&["--cacert", &trusted, "https://a.example/"]).stdout;
     until("it answers", || (answer() == "version=1\n").then_some(()));
     check_hashing(&world);
 
     let clients = Clients::start();
     server.version = 2;
-    let _ = server.apply(&world, &["--wait"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
     world.agent.take().expect("it runs").kill();
     world.start_agent(&["--advertise-addr", ExternalHost::HERE]);
     world.wait_ready();
@@ -318,7 +316,7 @@ fn an_ingress_applies_all_its_settings() {
         "rules": [{"host": "b.example", "paths": [{"serviceName": "web", "servicePort": 8443}]}],
         "tls": {"passthrough": true},
     });
-    apply(&world, &[("Service", "web", upstream()), ("Ingress", "site", site), ("Ingress", "passed", passed)]);
+    apply_objects(&world, &[("Service", "web", upstream()), ("Ingress", "site", site), ("Ingress", "passed", passed)]);
     let ask = |arguments: &[&str], path: &str| {
         curl(&[arguments, &["--write-out", "%{http_code}", &format!("http://a.example{path}")]].concat()).stdout
     };

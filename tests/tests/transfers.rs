@@ -10,29 +10,38 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
-use warren_tests::{Daemon, EXIT_ON_SIGTERM, Inside, Output, Site, Terminal, World, cluster::leader, run, until};
+use warren_tests::{Cli, Daemon, EXIT_ON_SIGTERM, Inside, Site, Terminal, World, cluster::leader, run, until};
 
 const MOUNT: [&str; 2] = ["--mount", "data:/data"];
 
-/// Returns `warren` with these words, in the test's directory.
-fn command(world: &World, line: &str) -> Command {
-    let mut command = World::binary("warren");
-    command.args(["--manager", &world.manager_address()]).args(line.split(' ')).current_dir(world.path(""));
-    command
+/// Runs `warren` in the test's directory.
+struct InDirectory<'a>(&'a World);
+
+impl Cli for InDirectory<'_> {
+    const WAIT_TIMEOUT: Option<&'static str> = None;
+
+    fn warren_command(&self) -> Command {
+        let mut command = self.0.warren_command();
+        command.current_dir(self.0.path(""));
+        command
+    }
 }
 
-fn warren(world: &World, line: &str) -> Output {
-    World::run(&mut command(world, line))
+/// Returns `warren` with these words, in the test's directory.
+fn command(world: &World, line: &str) -> Command {
+    let mut command = InDirectory(world).warren_command();
+    command.args(line.split(' '));
+    command
 }
 
 #[track_caller]
 fn succeeds(world: &World, line: &str) -> String {
-    warren(world, line).succeeded()
+    InDirectory(world).warren_line(line).succeeded()
 }
 
 #[track_caller]
 fn fails(world: &World, line: &str, code: i32, why: &str) {
-    let error = warren(world, line).failed(code);
+    let error = InDirectory(world).warren_line(line).failed(code);
     assert!(error.contains(why), "{line}: {error}");
 }
 
@@ -84,7 +93,7 @@ fn until_staged(machine: &World, wanted: bool) {
 }
 
 fn until_events(world: &World, kind: &str, count: usize) {
-    let seen = || warren(world, "events").stdout.matches(kind).count();
+    let seen = || InDirectory(world).warren_line("events").stdout.matches(kind).count();
     until(&format!("{count} events {kind}"), || (seen() == count).then_some(()));
 }
 
@@ -123,7 +132,7 @@ fn a_backup_is_restored_whole_or_not_at_all() {
     assert_eq!(describe(&directory), tree);
 
     let db = Inside::of(world, "db", &MOUNT);
-    let backup = warren(world, "volume backup data data.tar");
+    let backup = InDirectory(world).warren_line("volume backup data data.tar");
     assert!(backup.stderr.contains("warning: volume \"data\" is mounted by db"), "{}", backup.stderr);
     assert_eq!(world.path("data.tar").metadata().expect("written").mode() & 0o777, 0o600);
     assert_eq!(db.shell(world, "echo later > /data/file; touch /data/new").0, 0);
@@ -196,8 +205,10 @@ fn a_volume_moves_there_and_back_and_survives_an_older_cluster_state() {
     let _ = site.cluster(0, &["restore", &site.world.path("state").display().to_string()]).succeeded();
     site.start(0, Daemon::Manager);
     let repair = "volume move data node-1";
-    until("the old node names the new one", || warren(&site.world, "volume backup data b").stderr.find(repair));
-    until("the record is repaired", || warren(&site.world, repair).stdout.find("nothing to copy"));
+    until("the old node names the new one", || {
+        InDirectory(&site.world).warren_line("volume backup data b").stderr.find(repair)
+    });
+    until("the record is repaired", || InDirectory(&site.world).warren_line(repair).stdout.find("nothing to copy"));
     assert_eq!(describe(&copies[1]), tree);
     site.world.create("db", 1, &MOUNT, &format!("cp /data/file /data/seen; {EXIT_ON_SIGTERM}"));
     until("a container has the data", || fs::read(copies[1].join("seen")).ok().filter(|seen| seen == b"kept\n"));
@@ -250,7 +261,7 @@ fn interrupted_transfers_through_a_follower_leave_the_original_whole() {
 
     shell(&original, "truncate -s 30M ballast");
     let before = describe(&original);
-    until("the volume moves", || warren(&site.world, &move_line).stdout.find("moved to"));
+    until("the volume moves", || InDirectory(&site.world).warren_line(&move_line).stdout.find("moved to"));
     assert_eq!(describe(&copy), before);
 
     // A client that stops reading holds up nothing but its own backup.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rustix::process::Signal;
-use warren_tests::{Process, World, run, until, until_within};
+use warren_tests::{Cli as _, Process, World, run, until, until_within};
 
 use crate::ingress::curl;
 

@@ -10,7 +10,7 @@ use std::{
 
 use serde_json::Value;
 use warren_tests::{
-    Inside, Requests, Server, ServiceClients, Target, World,
+    Cli as _, Inside, Requests, Server, ServiceClients, Target, World,
     cluster::{self, Manager, leader},
     free_port, image_name, start_two_nodes, until, until_within,
 };
@@ -43,16 +43,16 @@ fn updates_scaling_and_drains_lose_no_request() {
     };
     set_key("create", "one");
     let mut server = Server { more: "  secrets: [{source: key, env: SECRET}]\n", ..Server::new(1) };
-    let _ = server.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
     // This service's name resolves to container addresses, which clients keep for seconds.
     let mut direct = Server { name: "direct", more: "  endpointMode: dnsrr\n", ..Server::new(1) };
-    let _ = direct.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&direct.manifest(), &WAIT).succeeded();
 
     let load = ServiceClients::start(&world, &server, PAUSE);
     let by_name = Requests::start(&Target::Name("direct.warren".to_owned(), 8000), false, 1, PAUSE);
     (server.version, server.image, direct.version) = (2, OTHER_IMAGE.to_owned(), 2);
-    let _ = direct.apply(&world, &[]).succeeded();
-    let _ = server.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&direct.manifest(), &[]).succeeded();
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
     load.wait_for_answers(1);
     assert!(load.latest_answers().iter().all(|answer| answer == "version=2 one"), "the old one is gone");
     load.stop_without_loss("another image");
@@ -70,7 +70,7 @@ fn updates_scaling_and_drains_lose_no_request() {
 
     let load = ServiceClients::start(&world, &server, PAUSE);
     server.replicas = 3;
-    let _ = server.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
     let _ = world.warren(&["service", "scale", "api", "1", "--wait"]).succeeded();
     load.stop_without_loss("one to three containers and back");
 
@@ -90,7 +90,7 @@ fn updates_lose_no_request_when_the_leader_dies() {
     // Also on a busy machine, the test must see a container that is not ready yet.
     let mut server = Server { delay_ms: 4000, ..Server::new(2) };
     world.use_manager(managers[0].socket());
-    let _ = server.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
     type Moment = fn(&Value) -> bool;
     let moments: [(&str, u32, Moment); 2] = [
         ("a container drains", 2, |container| container["desiredState"] == "CONTAINER_STATE_DRAINING"),
@@ -105,7 +105,7 @@ fn updates_lose_no_request_when_the_leader_dies() {
         let _ = world.warren(&["service", "scale", "api", &replicas.to_string(), "--wait"]).succeeded();
         let load = ServiceClients::start(&world, &server, PAUSE);
         (server.version, server.replicas) = (version, replicas);
-        let _ = server.apply(&world, &[]).succeeded();
+        let _ = world.apply(&server.manifest(), &[]).succeeded();
         until(moment, || world.containers("api").iter().any(is_it).then_some(()));
         managers[led].kill();
         let wait = ["service", "wait", "api", "--timeout", "120"];
@@ -134,7 +134,7 @@ fn connect(from: u16, to: SocketAddr) -> std::io::Result<TcpStream> {
 fn a_reset_client_can_reconnect_from_its_port() {
     let world = World::with_warren("resets");
     let mut server = Server { env: ", RESETS: \"1\"", delay_ms: 100, ..Server::new(1) };
-    let _ = server.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
     let address = server.inspect(&world)["virtualAddresses"][0].as_str().expect("an address").to_owned();
     let ways =
         [SocketAddr::from(([127, 0, 0, 1], server.port)), format!("{address}:8000").parse().expect("an address")];
@@ -143,7 +143,7 @@ fn a_reset_client_can_reconnect_from_its_port() {
         (port, way, connect(port, way).expect("connected"))
     });
     server.version = 2;
-    let _ = server.apply(&world, &[]).succeeded();
+    let _ = world.apply(&server.manifest(), &[]).succeeded();
     for (port, way, mut connection) in kept {
         let end = connection.read(&mut [0]).expect_err("the container resets it when it ends");
         assert_eq!(end.kind(), ErrorKind::ConnectionReset);
@@ -161,7 +161,7 @@ fn a_reset_client_can_reconnect_from_its_port() {
 fn containers_are_ready_once_their_port_is_reachable() {
     let world = World::with_warren("ready");
     let server = Server { env: ", ADDRESS: \"127.0.0.1\"", ..Server::new(1) };
-    let _ = server.apply(&world, &[]).succeeded();
+    let _ = world.apply(&server.manifest(), &[]).succeeded();
     let shown = |what: &str| {
         until(what, || {
             let shown = world.warren(&["service", "ps", "api"]).succeeded();
@@ -185,7 +185,7 @@ fn containers_are_ready_once_their_port_is_reachable() {
 
     // A container that is not ready is replaced at once; this one listens on all addresses.
     let server = Server { env: "", ..server };
-    let _ = server.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
     until("the kernel has timed it", || (count() > 0.5).then_some(()));
     let container = world.container_when("api", "it is ready", |it| it["status"]["readiness"]["ipv4"] == true);
     assert!(container["status"]["readiness"]["ipv6"].as_bool() != Some(true), "it listens on IPv4 alone");
@@ -238,9 +238,7 @@ fn a_container_is_ready_while_any_of_its_sockets_listens() {
             "volumes": ["/usr:/machine:ro"], "ports": [{"containerPort": 8000}],
         }
     });
-    let file = world.path("api.json");
-    fs::write(&file, manifest.to_string()).expect("writable");
-    let _ = world.warren(&["apply", "-f", &file.display().to_string(), "--wait"]).succeeded();
+    let _ = world.apply(&manifest.to_string(), &["--wait"]).succeeded();
     let pid = Inside::only(&world, "api").pid;
     let child = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).expect("readable");
     let sockets = |pid: &str| {
@@ -267,7 +265,7 @@ fn a_container_that_does_not_listen_in_time_has_failed() {
     let world = World::with_warren("silent");
     let more = "  readyTimeout: 3s\n  restartPolicy: {condition: none}\n";
     let server = Server { env: ", ADDRESS: \"127.0.0.1\"", delay_ms: 100, more, ..Server::new(1) };
-    let _ = server.apply(&world, &[]).succeeded();
+    let _ = world.apply(&server.manifest(), &[]).succeeded();
     let why = "listens on 127.0.0.1:8000 only (not on 0.0.0.0 or ::) after 3 s";
     until("it has failed", || world.warren(&["service", "ps", "api", "--all"]).stdout.contains(why).then_some(()));
     assert_eq!(running(&world), Vec::<String>::new());
@@ -277,21 +275,18 @@ fn a_container_that_does_not_listen_in_time_has_failed() {
 fn a_failed_update_keeps_the_old_container_running() {
     let world = World::with_warren("failing");
     let mut server = Server { more: "  restartPolicy: {condition: any, delay: 100ms}\n", ..Server::new(1) };
-    let _ = server.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
     let before = running(&world);
     let load = ServiceClients::start(&world, &server, PAUSE);
     // The new version exits immediately.
     (server.version, server.env) = (2, ", PORT: \"none\"");
-    let file = world.path("api.yaml");
-    fs::write(&file, server.manifest()).expect("writable");
-    let arguments = ["apply", "-f", &file.display().to_string(), "--wait", "--timeout", "6"];
-    let why = world.warren(&arguments);
+    let why = world.apply(&server.manifest(), &["--wait", "--timeout", "6"]);
     assert!(why.code == 1 && why.stderr.contains("exited with code 1"), "{why:?}");
     until("it was tried again", || (world.containers("api").len() > 2).then_some(()));
     assert!(running(&world).contains(&before[0]), "the old one goes on");
     // A corrected version replaces the failing one.
     (server.version, server.env) = (3, "");
-    let _ = server.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
     load.stop_without_loss("an update that fails, and one that does not");
     assert!(!running(&world).contains(&before[0]));
 }
@@ -301,7 +296,7 @@ fn conflicting_containers_are_stopped_before_being_replaced() {
     let world = World::with_warren("order");
     let most = |server: &Server| {
         let mut most = 0;
-        let _ = server.apply(&world, &[]).succeeded();
+        let _ = world.apply(&server.manifest(), &[]).succeeded();
         until_within(Duration::from_secs(60), "it is replaced", || {
             let all = world.containers("api");
             let live = all.iter().filter(|c| c["status"]["pid"].is_number() && !c["status"]["exitCode"].is_number());
@@ -320,9 +315,7 @@ fn conflicting_containers_are_stopped_before_being_replaced() {
     assert_eq!(most(&server), 1, "as its manifest says");
     let _ = world.warren(&["volume", "create", "data"]).succeeded();
     let manifest = server.manifest().replace("volumes: [", "volumes: [\"data:/data\", ");
-    let file = world.path("volume.yaml");
-    fs::write(&file, manifest.replace("  updateConfig: {order: stop-first}\n", "")).expect("writable");
-    let _ = world.warren(&["apply", "-f", &file.display().to_string(), "--wait"]).succeeded();
+    let _ = world.apply(&manifest.replace("  updateConfig: {order: stop-first}\n", ""), &["--wait"]).succeeded();
     let _ = world.warren(&["service", "restart", "api"]).succeeded();
     let mut most = 0;
     until_within(Duration::from_secs(60), "it is restarted", || {
@@ -339,11 +332,11 @@ fn conflicting_containers_are_stopped_before_being_replaced() {
 fn an_unresponsive_node_delays_updates_only_briefly() {
     let (world, _other, second) = start_two_nodes("silent", &[]);
     let mut server = Server { more: "  constraints: [node.hostname==node-1]\n", ..Server::new(1) };
-    let _ = server.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
     // Stops the agent's process. The node is not yet known to be down.
     second.signal(rustix::process::Signal::STOP);
     server.version = 2;
-    let _ = server.apply(&world, &["--wait", "--timeout", "60"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait", "--timeout", "60"]).succeeded();
     second.signal(rustix::process::Signal::CONT);
 }
 
@@ -352,12 +345,12 @@ fn a_draining_container_runs_until_all_nodes_confirm() {
     let (world, _other, second) = start_two_nodes("confirmed", &[]);
     let more = "  constraints: [node.hostname==node-1]\n  drainDelay: 0s\n  updateConfig: {monitor: 0s}\n";
     let mut server = Server { more, delay_ms: 100, ..Server::new(1) };
-    let _ = server.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
     let before = running(&world);
     let stopped = Instant::now();
     second.signal(rustix::process::Signal::STOP);
     server.version = 2;
-    let _ = server.apply(&world, &[]).succeeded();
+    let _ = world.apply(&server.manifest(), &[]).succeeded();
     let drains = |container: &Value| container["desiredState"] == "CONTAINER_STATE_DRAINING";
     until("the old one drains", || world.containers("api").iter().any(drains).then_some(()));
     world.wait_for_reports(1);

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use warren_manager::state::SCHEMA;
 use warren_tests::{
-    Answer, DnsServer, EXIT_ON_SIGTERM, Process, Requests, Server, Target, Transport, World, ask,
+    Answer, Cli as _, DnsServer, EXIT_ON_SIGTERM, Process, Requests, Server, Target, Transport, World, ask,
     cluster::{self, Manager},
     is_first_release, of_previous_release, until,
 };
@@ -26,7 +26,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     world.wait_ready();
     world.use_manager(managers[0].socket());
     let mut server = Server { delay_ms: 0, ..Server::new(2) };
-    let _ = server.apply(&world, &["--wait"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
     let create_ingress = |world: &World| {
         let _ = world.warren(&["ingress", "create", "api", "--service", "api", "--port", "8000"]).succeeded();
         until("the ingress answers", || (curl(&["http://a.example/"]).stdout == "version=1\n").then_some(()));
@@ -70,7 +70,7 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
         create_ingress(&world);
     }
     server.version = 2;
-    let _ = server.apply(&world, &["--wait"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
     assert_eq!((curl(&["http://a.example/"]).stdout.as_str(), starts(&world)), ("version=2\n", 4.0));
     assert_eq!(world.warren(&["volume", "ls"]).succeeded().matches("after-").count(), 3);
     world.create("api", 1, &["--stack", "staging", "--wait"], EXIT_ON_SIGTERM);

@@ -1,20 +1,14 @@
 //! Deployments compare their new containers with the old ones, by the counts of the ingress and the kernel.
 
-use std::{fs, net::SocketAddr, thread, time::Duration};
+use std::{net::SocketAddr, thread, time::Duration};
 
 use regex::Regex;
 use serde_json::{Value, json};
-use warren_tests::{DnsServer, Requests, Server, Target, World, image_name, until};
+use warren_tests::{Cli as _, DnsServer, Requests, Server, Target, World, image_name, until};
 
 const WAIT: [&str; 3] = ["--wait", "--timeout", "180"];
 const ROLLED_BACK: &str = "DEPLOYMENT_PHASE_ROLLED_BACK";
 const NO_WORSE: &str = "VERDICT_OUTCOME_NO_WORSE";
-
-fn apply(world: &World, manifest: &str, arguments: &[&str]) {
-    let file = world.path("manifest.yaml").display().to_string();
-    fs::write(&file, manifest).expect("writable");
-    let _ = world.warren(&[&["apply", "-f", &file], arguments].concat()).succeeded();
-}
 
 fn manifest(kind: &str, name: &str, spec: &Value) -> String {
     json!({"apiVersion": "warren.io/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}).to_string()
@@ -23,11 +17,9 @@ fn manifest(kind: &str, name: &str, spec: &Value) -> String {
 /// Sends requests through the ingress, in equal shares to these services.
 fn start_load(world: &World, services: &[&str], clients: usize) -> Requests {
     let backends: Vec<_> = services.iter().map(|name| json!({"service": name, "port": 8000, "weight": 1})).collect();
-    apply(
-        world,
-        &manifest("Ingress", "all", &json!({"rules": [{"paths": [{"path": "/", "backends": backends}]}]})),
-        &[],
-    );
+    let _ = world
+        .apply(&manifest("Ingress", "all", &json!({"rules": [{"paths": [{"path": "/", "backends": backends}]}]})), &[])
+        .succeeded();
     let ingress = Target::Address(SocketAddr::from(([127, 0, 0, 1], 80)));
     let load = Requests::start(&ingress, true, clients, Duration::from_millis(10));
     until("the ingress forwards requests", || (load.answered() >= 100 * services.len()).then_some(()));
@@ -68,7 +60,7 @@ fn a_healthy_version_that_answers_500_is_rolled_back_after_its_first_container()
     let more = "  healthCheck: {type: http, endpoint: \"http://:8000/healthz\", interval: 1s}\n";
     let good = Server { delay_ms: 0, more, ..Server::new(3) };
     let bad = Server { env: ", FAIL_PERCENT: \"100\"", ..good.clone() };
-    let _ = good.apply(&world, &WAIT).succeeded();
+    let _ = world.apply(&good.manifest(), &WAIT).succeeded();
     let _load = start_load(&world, &["api"], 4);
     let running = || -> Vec<_> {
         let all = world.containers("api").into_iter();
@@ -78,7 +70,7 @@ fn a_healthy_version_that_answers_500_is_rolled_back_after_its_first_container()
 
     // After a switch, there are only the earlier counts to compare with.
     for (revision, config) in [(2, "onFailure: rollback"), (4, "strategy: blue-green")] {
-        apply(&world, &format!("{}  updateConfig: {{{config}}}\n", bad.manifest()), &[]);
+        let _ = world.apply(&format!("{}  updateConfig: {{{config}}}\n", bad.manifest()), &[]).succeeded();
         let ended = deployment_when(&world, "api", revision, has_ended);
         assert!(matches(&format!("^rolled back: {SENTENCE}$"), &ended["message"]), "{ended}");
         deployment_when(&world, "api", revision + 1, has_ended);
@@ -86,7 +78,7 @@ fn a_healthy_version_that_answers_500_is_rolled_back_after_its_first_container()
         assert_eq!(running(), original, "{config}: no old container was replaced");
     }
 
-    let _ = bad.apply(&world, &[]).succeeded();
+    let _ = world.apply(&bad.manifest(), &[]).succeeded();
     let judged = deployment_when(&world, "api", 6, |it| it["verdict"]["outcome"] == "VERDICT_OUTCOME_WORSE");
     assert_ne!(judged["phase"], ROLLED_BACK);
     let why = world.warren(&["why", "api"]).stdout;
@@ -130,11 +122,15 @@ fn the_kernel_tells_the_faults_of_new_containers_from_old_ones_on_the_same_node(
         ("crash", "exit 3", r"new containers failed \d+ times, before 0"),
     ];
     let names = faults.iter().map(|(name, ..)| *name).chain(["harmless"]);
-    apply(&world, &names.map(|name| client(name, WORK, "true")).collect::<Vec<_>>().join("\n---\n"), &WAIT);
+    let _ = world
+        .apply(&names.map(|name| client(name, WORK, "true")).collect::<Vec<_>>().join("\n---\n"), &WAIT)
+        .succeeded();
 
     let search = format!("nslookup db-1.warren.warren.; {WORK}");
-    apply(&world, &client("harmless", &search, "for i in 1 2 3 4 5 6 7 8 9; do nc 127.0.0.1 81; done; true"), &[]);
-    apply(&world, &faults.map(|(name, work, _)| client(name, work, "true")).join("\n---\n"), &[]);
+    let _ = world
+        .apply(&client("harmless", &search, "for i in 1 2 3 4 5 6 7 8 9; do nc 127.0.0.1 81; done; true"), &[])
+        .succeeded();
+    let _ = world.apply(&faults.map(|(name, work, _)| client(name, work, "true")).join("\n---\n"), &[]).succeeded();
     for (name, _, sentence) in faults {
         let ended = deployment_when(&world, name, 2, has_ended);
         assert!(ended["phase"] == ROLLED_BACK && matches(sentence, &ended["message"]), "{name}: {ended}");
@@ -151,12 +147,12 @@ fn a_hundred_updates_to_an_equally_good_version_are_not_rolled_back() {
     let env = ", FAIL_PERCENT: \"2\", JITTER_MS: \"20\"";
     let more = "  updateConfig: {onFailure: rollback, monitor: 10m}\n";
     let servers = NAMES.map(|name| Server { name, delay_ms: 0, env, more, ..Server::new(1) });
-    apply(world, &servers.each_ref().map(Server::manifest).join("---\n"), &WAIT);
+    let _ = world.apply(&servers.each_ref().map(Server::manifest).join("---\n"), &WAIT).succeeded();
     let load = start_load(world, &NAMES, 20);
 
     // Each is watched until its verdict is conclusive, however slow the machine is.
     let update = |server: Server| {
-        let _ = server.apply(world, &[]).succeeded();
+        let _ = world.apply(&server.manifest(), &[]).succeeded();
         let is_conclusive = |it: &Value| it["verdict"]["outcome"] == NO_WORSE;
         let judged = deployment_when(world, server.name, server.version, |it| has_ended(it) || is_conclusive(it));
         assert!(!has_ended(&judged), "{judged}");

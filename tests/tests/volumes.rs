@@ -11,9 +11,11 @@ use std::{
 
 use rustix::mount::{MountFlags, UnmountFlags};
 use serde_json::Value;
-use warren_tests::{EXIT_ON_SIGTERM, Inside, Process, Registry, RegistryOptions, World, find, image_name, run, until};
+use warren_tests::{
+    Cli as _, EXIT_ON_SIGTERM, Inside, Process, Registry, RegistryOptions, World, find, image_name, run, until,
+};
 
-fn create(world: &World, arguments: &[&str]) {
+fn create_volume(world: &World, arguments: &[&str]) {
     let _ = world.warren(&[&["volume", "create"][..], arguments].concat()).succeeded();
 }
 
@@ -30,7 +32,7 @@ fn replaced(world: &World, service: &str, before: &Inside) -> Inside {
 #[test]
 fn a_volume_outlives_containers_until_it_is_deleted() {
     let mut world = World::with_warren("volume");
-    create(&world, &["data", "--label", "team=blue"]);
+    create_volume(&world, &["data", "--label", "team=blue"]);
     let options = ["--mount", "type=volume,source=data,target=/data", "--restart-delay-ms", "10"];
     let first = Inside::of(&world, "db", &options);
     assert_eq!(first.shell(&world, "echo kept > /data/file").0, 0);
@@ -70,14 +72,14 @@ fn a_volume_outlives_containers_until_it_is_deleted() {
         1.0
     );
     // An unused volume is removed without `--force`, and its name can be reused.
-    create(&world, &["data"]);
+    create_volume(&world, &["data"]);
     let _ = world.warren(&["volume", "rm", "data"]).succeeded();
 }
 
 #[test]
 fn one_container_at_a_time_has_an_exclusive_volume() {
     let world = World::with_warren("exclusive");
-    create(&world, &["own", "--exclusive"]);
+    create_volume(&world, &["own", "--exclusive"]);
     let options = ["--mount", "type=volume,source=own,target=/data", "--restart-delay-ms", "10"];
     let first = Inside::of(&world, "db", &options);
     let other = ["service", "create", "other", "--image", image_name()];
@@ -104,8 +106,8 @@ fn volumes_can_be_bind_mounts_or_tmpfs() {
     let shared = world.path("shared");
     fs::create_dir(&shared).expect("writable");
     fs::write(shared.join("file"), "the node's").expect("writable");
-    create(&world, &["bound", "--opt", "type=bind", "--opt", &format!("device={}", shared.display())]);
-    create(&world, &["memory", "--opt", "type=tmpfs", "--opt", "o=size=1m,nosuid,mode=0750"]);
+    create_volume(&world, &["bound", "--opt", "type=bind", "--opt", &format!("device={}", shared.display())]);
+    create_volume(&world, &["memory", "--opt", "type=tmpfs", "--opt", "o=size=1m,nosuid,mode=0750"]);
     let options = [
         "--mount",
         "type=volume,source=bound,target=/bound",
@@ -136,7 +138,10 @@ fn volumes_can_be_bind_mounts_or_tmpfs() {
     assert!(shared.join("file").exists(), "a bound directory is not the volume's to remove");
 
     // An unreachable file server is reported in a readable message.
-    create(&world, &["remote", "--opt", "type=nfs", "--opt", "device=:/export", "--opt", "o=addr=127.0.0.1,vers=4"]);
+    create_volume(
+        &world,
+        &["remote", "--opt", "type=nfs", "--opt", "device=:/export", "--opt", "o=addr=127.0.0.1,vers=4"],
+    );
     let nfs = [
         "service",
         "create",
@@ -213,7 +218,7 @@ fn an_nfs_export_can_be_a_volume() {
     let server = FileServer::start(&world);
     fs::write(server.directory.join("file"), "the server's").expect("writable");
     let options = "o=addr=localhost,vers=4.2,soft,timeo=50,nosuid";
-    create(&world, &["remote", "--opt", "type=nfs", "--opt", "device=:/", "--opt", options]);
+    create_volume(&world, &["remote", "--opt", "type=nfs", "--opt", "device=:/", "--opt", options]);
     let inside = Inside::of(&world, "user", &["--mount", "type=volume,source=remote,target=/remote"]);
     assert_eq!(inside.shell(&world, "cat /remote/file").1, "the server's");
     assert_eq!(inside.shell(&world, "echo the container > /remote/answer").0, 0);
@@ -258,8 +263,8 @@ impl Drop for Hung {
 fn a_hanging_file_system_blocks_only_its_volume() {
     let mut world = World::with_warren("hung");
     let hung = Hung::on(world.path("hung"));
-    create(&world, &["bad", "--opt", "type=bind", "--opt", &format!("device={}", hung.path.display())]);
-    create(&world, &["good"]);
+    create_volume(&world, &["bad", "--opt", "type=bind", "--opt", &format!("device={}", hung.path.display())]);
+    create_volume(&world, &["good"]);
     let arguments = ["service", "create", "stuck", "--image", image_name(), "--replicas", "3"];
     let _ = world.warren(&[&arguments[..], &["--mount", "source=bad,target=/data"]].concat()).succeeded();
     let began = Instant::now();
@@ -294,8 +299,8 @@ fn containers_are_scheduled_where_their_volume_is() {
     until("both nodes are ready", || {
         (world.warren(&["node", "ls"]).succeeded().matches("ready").count() == 2).then_some(())
     });
-    create(&world, &["far", "--node", "node-2"]);
-    create(&world, &["near"]);
+    create_volume(&world, &["far", "--node", "node-2"]);
+    create_volume(&world, &["near"]);
     world.create("far", 3, &["--mount", "type=volume,source=far,target=/data"], EXIT_ON_SIGTERM);
     world.create("near", 3, &["--mount", "type=volume,source=near,target=/data"], EXIT_ON_SIGTERM);
     let nodes = |service: &str| {
@@ -352,7 +357,7 @@ fn a_new_volume_is_filled_from_the_image() {
     let _ = registry.push_with(&world.path("demo.tar"), "seeded", "v1", &[layer_with_data()], |_| {});
     let image = format!("{}/seeded:v1", registry.host);
     for name in ["one", "two", "bare"] {
-        create(&world, &[name]);
+        create_volume(&world, &[name]);
     }
     let service = |name: &str, image: &str, volume: &str, target: &str| {
         let mount = format!("source={volume},target={target}");

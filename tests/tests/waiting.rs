@@ -1,24 +1,30 @@
 //! What `--wait` and `service wait` report.
 
-use std::time::{Duration, Instant};
+use std::{
+    process::Command,
+    time::{Duration, Instant},
+};
 
-use warren_tests::{EXIT_ON_SIGTERM, Inside, Output, Terminal, World, image_name, until};
+use warren_tests::{Cli, EXIT_ON_SIGTERM, Inside, Output, Terminal, World, image_name, until};
 
 /// Timeout for updates that succeed, also on a slow machine.
 const PATIENT: [&str; 2] = ["--timeout", "180"];
 
-/// Runs `warren` with the default of `--stable`, which [`World::binary`] sets to 0.
-fn warren(world: &World, arguments: &[&str]) -> Output {
-    let mut command = World::binary("warren");
-    command.env_remove("WARREN_STABLE_S").args(["--manager", &world.manager_address()]).args(arguments);
-    World::run(&mut command)
+/// Runs `warren` with the defaults of `--timeout` and of `--stable`, which [`World::binary`] sets to 0.
+struct Defaults<'a>(&'a World);
+
+impl Cli for Defaults<'_> {
+    const WAIT_TIMEOUT: Option<&'static str> = None;
+
+    fn warren_command(&self) -> Command {
+        let mut command = self.0.warren_command();
+        command.env_remove("WARREN_STABLE_S");
+        command
+    }
 }
 
-fn create(world: &World, name: &str, options: &[&str], script: &str) -> Output {
-    let mut arguments = vec!["service", "create", name, "--image", image_name(), "--wait"];
-    arguments.extend(options);
-    arguments.extend(["--", "sh", "-c", script]);
-    warren(world, &arguments)
+fn create_and_wait(world: &World, name: &str, options: &[&str], script: &str) -> Output {
+    Defaults(world).try_create(name, &[&["--wait"], options].concat(), script)
 }
 
 /// A manifest of a service of the demo image.
@@ -30,37 +36,32 @@ fn manifest(name: &str, replicas: u32, command: &str) -> String {
     )
 }
 
-fn apply(world: &World, texts: &[String], options: &[&str]) -> Output {
-    let file = world.path("manifest.yaml");
-    std::fs::write(&file, texts.join("---\n")).expect("writable");
-    let file = file.display().to_string();
-    let mut arguments = vec!["apply", "-f", &file, "--wait"];
-    arguments.extend(options);
-    warren(world, &arguments)
+fn apply_and_wait(world: &World, texts: &[String], options: &[&str]) -> Output {
+    Defaults(world).apply(&texts.join("---\n"), &[&["--wait"], options].concat())
 }
 
 #[test]
 fn apply_waits_until_every_container_is_updated() {
     let world = World::with_warren("wait-update");
     let loops = format!("[sh, -c, {EXIT_ON_SIGTERM:?}]");
-    let _ = apply(&world, &[manifest("web", 3, &loops)], &PATIENT).succeeded();
-    let wrong = apply(&world, &[manifest("web", 3, "[/nonexistent]")], &["--timeout", "12"]);
+    let _ = apply_and_wait(&world, &[manifest("web", 3, &loops)], &PATIENT).succeeded();
+    let wrong = apply_and_wait(&world, &[manifest("web", 3, "[/nonexistent]")], &["--timeout", "12"]);
     let said = wrong.failed(1);
     assert!(said.contains("service web is not ready after 12 s (") && said.contains("web-"), "{said}");
     assert!(said.contains("/nonexistent") && said.contains("no such file"), "{said}");
     // A corrected version replaces the failing one, and no earlier container is left when the command returns.
     let marked = format!("[sh, -c, {:?}]", format!(": marked; {EXIT_ON_SIGTERM}"));
-    let _ = apply(&world, &[manifest("web", 3, &marked)], &PATIENT).succeeded();
+    let _ = apply_and_wait(&world, &[manifest("web", 3, &marked)], &PATIENT).succeeded();
     let commands: Vec<_> = Inside::all(&world, "web").iter().map(|inside| inside.proc("cmdline")).collect();
     assert!(commands.len() == 3 && commands.iter().all(|command| command.contains(": marked")), "{commands:?}");
     // Without a change there is nothing to wait for.
     let began = Instant::now();
-    let _ = apply(&world, &[manifest("web", 3, &marked)], &PATIENT).succeeded();
+    let _ = apply_and_wait(&world, &[manifest("web", 3, &marked)], &PATIENT).succeeded();
     assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
     // Names every service that fails, within a single timeout.
     let (one, two) = (manifest("one", 1, "[/nonexistent]"), manifest("two", 1, "[/nonexistent]"));
     let began = Instant::now();
-    let said = apply(&world, &[one, two, manifest("web", 3, &marked)], &["--timeout", "5"]).failed(1);
+    let said = apply_and_wait(&world, &[one, two, manifest("web", 3, &marked)], &["--timeout", "5"]).failed(1);
     assert!(said.contains("service one is") && said.contains("service two is") && !said.contains("web"), "{said}");
     assert!(began.elapsed() < Duration::from_secs(9), "{:?}", began.elapsed());
 }
@@ -68,30 +69,32 @@ fn apply_waits_until_every_container_is_updated() {
 #[test]
 fn waiting_fails_when_containers_exit_early() {
     let world = World::with_warren("wait-crash");
-    let said = create(&world, "never", &["--restart", "never"], "exit 4").failed(1);
+    let said = create_and_wait(&world, "never", &["--restart", "never"], "exit 4").failed(1);
     assert!(said.contains("never-1 failed: exited with code 4"), "{said}");
-    assert_eq!(warren(&world, &["service", "wait", "never"]).code, 4);
-    let said = create(&world, "late", &["--restart", "never"], "sleep 2; exit 5").failed(1);
+    assert_eq!(Defaults(&world).warren(&["service", "wait", "never"]).code, 4);
+    let said = create_and_wait(&world, "late", &["--restart", "never"], "sleep 2; exit 5").failed(1);
     assert!(said.contains("late-1 failed: exited with code 5"), "{said}");
-    let said = create(&world, "again", &["--timeout", "8", "--restart-delay-ms", "100"], "sleep 0.5; exit 3").failed(1);
+    let said = create_and_wait(&world, "again", &["--timeout", "8", "--restart-delay-ms", "100"], "sleep 0.5; exit 3")
+        .failed(1);
     assert!(said.contains("again-1 failed") && said.contains("exited with code 3"), "{said}");
     let options = ["--timeout", "8", "--limit-memory", "32M"];
-    let said = create(&world, "oom", &options, "dd if=/dev/zero of=/dev/null bs=64M count=1; exit 9").failed(1);
+    let said =
+        create_and_wait(&world, "oom", &options, "dd if=/dev/zero of=/dev/null bs=64M count=1; exit 9").failed(1);
     assert!(said.contains("oom-1 failed") && said.contains("out of memory"), "{said}");
     let given_up = ["--restart-max-attempts", "2", "--restart-delay-ms", "100"];
     let began = Instant::now();
-    let said = create(&world, "given-up", &given_up, "exit 6").failed(1);
+    let said = create_and_wait(&world, "given-up", &given_up, "exit 6").failed(1);
     assert!(said.contains("given-up-1 failed: exited with code 6"), "{said}");
     assert!(began.elapsed() < Duration::from_secs(50), "it does not wait for what does not come");
     // Containers that existed before the command must also run for long enough.
     let young = [manifest("young", 1, "[sh, -c, \"sleep 4; exit 1\"]")];
-    let _ = apply(&world, &young, &["--timeout", "1"]).failed(1);
+    let _ = apply_and_wait(&world, &young, &["--timeout", "1"]).failed(1);
     until("it runs", || (!Inside::all(&world, "young").is_empty()).then_some(()));
-    let said = apply(&world, &young, &["--timeout", "8"]).failed(1);
+    let said = apply_and_wait(&world, &young, &["--timeout", "8"]).failed(1);
     assert!(said.contains("young-1 failed"), "{said}");
     // Containers that are expected to exit may do so.
-    let _ = create(&world, "job", &["--restart", "never", "--replicas", "2"], "exit 0").succeeded();
-    assert_eq!(warren(&world, &["service", "wait", "job"]).code, 0);
+    let _ = create_and_wait(&world, "job", &["--restart", "never", "--replicas", "2"], "exit 0").succeeded();
+    assert_eq!(Defaults(&world).warren(&["service", "wait", "job"]).code, 0);
 }
 
 #[test]
@@ -99,17 +102,17 @@ fn services_can_be_waited_for_by_name() {
     let world = World::with_warren("wait-name");
     let arguments = ["service", "create", "job", "--image", image_name(), "--restart", "on-failure"];
     let script = ["--restart-max-attempts", "2", "--restart-delay-ms", "100", "--", "sh", "-c", "sleep 1; exit 7"];
-    let _ = warren(&world, &[&arguments[..], &script[..]].concat()).succeeded();
-    let said = warren(&world, &["service", "wait", "job", "--timeout", "1"]).failed(1);
+    let _ = Defaults(&world).warren(&[&arguments[..], &script[..]].concat()).succeeded();
+    let said = Defaults(&world).warren(&["service", "wait", "job", "--timeout", "1"]).failed(1);
     assert!(said.contains("service job has not ended after 1 s: job-1 is "), "{said}");
-    let said = warren(&world, &["service", "wait", "job"]).failed(7);
+    let said = Defaults(&world).warren(&["service", "wait", "job"]).failed(7);
     assert!(said.contains("service job exited with code 7"), "{said}");
     world.create("web", 2, &[], EXIT_ON_SIGTERM);
-    let _ = warren(&world, &["service", "wait", "web"]).succeeded();
-    let said = warren(&world, &["service", "wait", "web", "--for", "ended", "--timeout", "1"]).failed(1);
+    let _ = Defaults(&world).warren(&["service", "wait", "web"]).succeeded();
+    let said = Defaults(&world).warren(&["service", "wait", "web", "--for", "ended", "--timeout", "1"]).failed(1);
     assert!(said.contains("web-1 is running"), "{said}");
-    assert_eq!(warren(&world, &["service", "wait", "none"]).code, 3);
-    let missing = create(&world, "missing", &["--restart", "never"], "x");
+    assert_eq!(Defaults(&world).warren(&["service", "wait", "none"]).code, 3);
+    let missing = create_and_wait(&world, "missing", &["--restart", "never"], "x");
     assert_eq!(missing.code, 1);
     // The client continues with another manager when its own is down; here it is the same one after a restart.
     let waiting = std::thread::scope(|scope| {
@@ -122,7 +125,7 @@ fn services_can_be_waited_for_by_name() {
         let mut command = World::binary("warren");
         command.args(arguments);
         let waiting = scope.spawn(move || World::run(&mut command));
-        until("it is there", || (warren(&world, &["service", "inspect", "slow"]).code == 0).then_some(()));
+        until("it is there", || (Defaults(&world).warren(&["service", "inspect", "slow"]).code == 0).then_some(()));
         until("it runs", || (!Inside::all(&world, "slow").is_empty()).then_some(()));
         if let Some(manager) = world.manager.take() {
             manager.kill();
@@ -143,13 +146,13 @@ fn several_services_are_removed_in_parallel() {
         world.create(name, 1, &["--stop-timeout", "3"], ignores);
     }
     let began = Instant::now();
-    let removed = warren(&world, &["service", "rm", "a", "none", "b", "c", "--wait"]);
+    let removed = Defaults(&world).warren(&["service", "rm", "a", "none", "b", "c", "--wait"]);
     assert_eq!((removed.code, removed.stdout.as_str()), (3, "a removed\nb removed\nc removed\n"), "{}", removed.stderr);
     // Each ignores SIGTERM for three seconds.
     assert!(began.elapsed() < Duration::from_secs(9), "one after the other: {:?}", began.elapsed());
     until("nothing is left", || world.leftovers().is_empty().then_some(()));
     world.create("d", 2, &["--stop-timeout", "30"], ignores);
-    let said = warren(&world, &["service", "rm", "d", "--wait", "--timeout", "1"]).failed(1);
+    let said = Defaults(&world).warren(&["service", "rm", "d", "--wait", "--timeout", "1"]).failed(1);
     assert!(said.contains("containers of d are still there after 1 s: d-1 on node-1; d-2 on node-1"), "{said}");
     for (_, pid) in world.tasks() {
         let _ = warren_tests::run("kill", &["-9", &pid.to_string()]);
@@ -159,8 +162,8 @@ fn several_services_are_removed_in_parallel() {
 #[test]
 fn waiting_shows_progress_on_a_terminal() {
     let world = World::with_warren("progress");
-    let mut create = World::binary("warren");
-    create.args(["--manager", &world.manager_address(), "service", "create", "web", "--image", image_name()]);
+    let mut create = world.warren_command();
+    create.args(["service", "create", "web", "--image", image_name()]);
     create.args(["--replicas", "2", "--health", "exec:test -e /tmp/well", "--health-interval", "200ms"]);
     create.args(["--health-retries", "100", "--wait"]);
     create.args(["--", "sh", "-c", &format!("sleep 2; touch /tmp/well; {EXIT_ON_SIGTERM}")]);
@@ -179,17 +182,17 @@ fn a_running_migration_is_progress_and_a_failed_one_ends_the_wait() {
         let web = manifest("web", 1, &format!("[sh, -c, {EXIT_ON_SIGTERM:?}]")) + "  dependsOn: [migrate]\n";
         [job.replace("kind: Service", "kind: Job").replace("  replicas: 1\n", ""), web]
     };
-    let said = apply(&world, &stack("echo no table; exit 3"), &[]).failed(1);
+    let said = apply_and_wait(&world, &stack("echo no table; exit 3"), &[]).failed(1);
     for words in ["job migrate has not completed", "service web: waits for job migrate to complete", "no table"] {
         assert!(said.contains(words), "{said}");
     }
-    assert!(warren(&world, &["service", "ls"]).stderr.contains("web: waits for job migrate"));
-    assert!(warren(&world, &["why", "web"]).succeeded().contains("web: waits for job migrate"));
+    assert!(Defaults(&world).warren(&["service", "ls"]).stderr.contains("web: waits for job migrate"));
+    assert!(Defaults(&world).warren(&["why", "web"]).succeeded().contains("web: waits for job migrate"));
     // A timeout that is given is a total.
-    let said = apply(&world, &stack("sleep 75"), &["--timeout", "1"]).failed(1);
+    let said = apply_and_wait(&world, &stack("sleep 75"), &["--timeout", "1"]).failed(1);
     assert!(said.contains("service web is not ready after") && said.contains("waits for job migrate"), "{said}");
     std::thread::scope(|scope| {
-        let stalled = scope.spawn(|| create(&world, "big", &["--reserve-memory", "900G"], EXIT_ON_SIGTERM));
+        let stalled = scope.spawn(|| create_and_wait(&world, "big", &["--reserve-memory", "900G"], EXIT_ON_SIGTERM));
         let _ = world.warren(&["service", "scale", "web", "1", "--wait"]).succeeded();
         assert_eq!(Inside::all(&world, "web").len(), 1);
         let said = stalled.join().expect("no panic").failed(1);

@@ -2,6 +2,8 @@
 
 use std::fs;
 
+use warren_tests::Cli as _;
+
 use super::{Project, error, only_manager};
 
 const COMPOSE: &str = r#"
@@ -54,9 +56,9 @@ fn objects_that_the_project_did_not_create_are_never_changed() {
     let project = Project::new(&world, COMPOSE);
     project.write("manifest.yaml", MANIFEST);
     for command in ["apply -f manifest.yaml", "volume create data", "secret create key manifest.yaml"] {
-        let _ = project.warren(&format!("--stack shop {command}")).succeeded();
+        let _ = project.warren_line(&format!("--stack shop {command}")).succeeded();
     }
-    let export = || project.warren("export --stack shop").succeeded();
+    let export = || project.warren_line("export --stack shop").succeeded();
     let before = export();
 
     assert!(project.compose("up").failed(5).contains("has service debug, which is not from a Compose file"));

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
-use warren_tests::{Hosts, Registry, RegistryOptions, Requests, Site, Target, find, run, until};
+use warren_tests::{Cli as _, Hosts, Registry, RegistryOptions, Requests, Site, Target, find, run, until};
 
 use super::Project;
 use crate::application::{Layer, postgres, push_images};
@@ -127,7 +127,7 @@ fn a_project_is_built_updated_and_rolled_back_under_load() {
     project.write("app/greet", GREET.replace("greetings", "misspelt"));
     let failed = up();
     assert!(failed.code == 1 && failed.stderr.contains("roll"), "{failed:?}");
-    let _ = project.warren("service wait shop/app --timeout 300").succeeded();
+    let _ = project.warren_line("service wait shop/app --timeout 300").succeeded();
     all_answer("hello code-1 conf-1");
 
     for outcome in load.map(Requests::stop) {

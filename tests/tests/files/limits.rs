@@ -1,8 +1,8 @@
 //! The limits in docs/limits.md are those of the programs.
 
-use warren_tests::{Output, World};
+use warren_tests::{Cli as _, Output, World};
 
-use super::{apply, assert_says, manifest, with_manager};
+use super::{assert_says, manifest, save_and_apply, with_manager};
 
 /// Returns the rows of the table: what is limited, like `service: ports`, and the limit.
 fn documented() -> Vec<(String, usize)> {
@@ -73,10 +73,10 @@ fn manifest_with(what: &str, n: usize) -> Option<String> {
 fn exceed(world: &World, what: &str, limit: usize) -> Output {
     match what {
         "`apply`: size of all manifests" => world.warren(&["apply", "-f", &huge_file(world)]),
-        "`apply`: objects" => apply(world, manifest("Volume", "a", "").repeat(limit + 1)),
-        "YAML document: keys and values" => apply(world, "- a\n".repeat(limit)),
+        "`apply`: objects" => save_and_apply(world, manifest("Volume", "a", "").repeat(limit + 1)),
+        "YAML document: keys and values" => save_and_apply(world, "- a\n".repeat(limit)),
         "YAML document: growth by aliases" => {
-            apply(world, format!("[&a {}{}]", "a".repeat(10_000), ", *a".repeat(2 * limit)))
+            save_and_apply(world, format!("[&a {}{}]", "a".repeat(10_000), ", *a".repeat(2 * limit)))
         }
         "settings, credentials or PEM: size of the file" => {
             let file = huge_file(world);
@@ -101,9 +101,9 @@ fn each_documented_limit_is_enforced_and_named() {
         manifest("Secret", "s", "stringData: a"),
         manifest("Config", "c", "stringData: a"),
     ];
-    let _ = apply(&world, referred.concat()).succeeded();
+    let _ = save_and_apply(&world, referred.concat()).succeeded();
     // With one invalid document, the manager validates the others and creates nothing.
-    let validate = |text: String| apply(&world, text + &manifest("Nothing", "invalid", ""));
+    let validate = |text: String| save_and_apply(&world, text + &manifest("Nothing", "invalid", ""));
     let limits = documented();
     assert!(!limits.is_empty());
     for (what, limit) in limits {

@@ -2,9 +2,9 @@
 
 use std::{fs, path::Path};
 
-use warren_tests::{World, run};
+use warren_tests::{Cli as _, World, run};
 
-use super::{apply, manifest, save, with_manager};
+use super::{manifest, save, save_and_apply, with_manager};
 
 /// Prints the errors of all documents of a file. Needs Debian's python3-jsonschema and python3-yaml.
 const VALIDATE: &str = "
@@ -49,7 +49,7 @@ fn the_schema_and_apply_accept_the_same_spellings() {
             .to_owned(),
     ];
     assert_eq!(errors(&world, &accepted.concat()), "");
-    let _ = apply(&world, accepted.concat()).succeeded();
+    let _ = save_and_apply(&world, accepted.concat()).succeeded();
     for refused in [
         service("a", "replicsa: 1"),
         service("a", "replicas: many"),
@@ -62,6 +62,6 @@ fn the_schema_and_apply_accept_the_same_spellings() {
         manifest("Deployment", "a", ""),
     ] {
         assert_ne!(errors(&world, &refused), "", "{refused}");
-        let _ = apply(&world, &refused).failed(2);
+        let _ = save_and_apply(&world, &refused).failed(2);
     }
 }

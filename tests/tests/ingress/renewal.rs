@@ -1,7 +1,6 @@
 //! Certificates are issued and renewed although some hosts fail, or the ACME server is behind a proxy.
 
 use std::{
-    fs,
     io::{self, BufRead as _, BufReader, Write as _},
     net::{TcpListener, TcpStream},
     thread,
@@ -9,7 +8,7 @@ use std::{
 };
 
 use serde_json::{Value, json};
-use warren_tests::{World, run, until, until_within};
+use warren_tests::{Cli as _, World, run, until, until_within};
 
 use super::{Acme, curl};
 
@@ -17,13 +16,11 @@ use super::{Acme, curl};
 const ATTEMPT: Duration = Duration::from_secs(120);
 
 /// Applies the ingress `site`, whose certificate is requested.
-fn apply(world: &World, hosts: &[&str]) {
+fn apply_site(world: &World, hosts: &[&str]) {
     let rule = |host| json!({"host": host, "paths": [{"respond": {"body": "up"}}]});
     let spec = json!({"rules": Vec::from_iter(hosts.iter().map(rule)), "tls": {"autoIssue": true}});
     let manifest = json!({"apiVersion": "warren.io/v1", "kind": "Ingress", "metadata": {"name": "site"}, "spec": spec});
-    let file = world.path("site.json").display().to_string();
-    fs::write(&file, manifest.to_string()).expect("writable");
-    let _ = world.warren(&["apply", "-f", &file]).succeeded();
+    let _ = world.apply(&manifest.to_string(), &[]).succeeded();
 }
 
 /// Waits until a failed attempt has been recorded for a host. Returns the ingress `site`.
@@ -61,7 +58,7 @@ fn a_failing_host_does_not_harm_the_others() {
 
     // The server refuses to take one host, and cannot validate another.
     dns_of_b("set-servfail");
-    apply(&world, &["a.example", "b.example", "forbidden.example"]);
+    apply_site(&world, &["a.example", "b.example", "forbidden.example"]);
     let site = failed(&world, "forbidden.example");
     assert!(site["hostCertificatesNotAfter"]["a.example"].is_string(), "{site}");
     assert!(site["certificateRetryAt"].is_string() && site.to_string().contains("next attempt at 20"), "{site}");
@@ -69,7 +66,7 @@ fn a_failing_host_does_not_harm_the_others() {
     assert_eq!(over_http("b.example"), "200");
 
     // Further attempts cost the good host none of the server's certificates.
-    apply(&world, &["a.example", "b.example"]);
+    apply_site(&world, &["a.example", "b.example"]);
     failed(&world, "b.example");
     assert_eq!(renew("site"), "renewal requested; `warren ingress inspect site` shows the result\n");
     failed(&world, "b.example");
@@ -128,7 +125,7 @@ fn the_acme_server_is_reached_through_a_proxy() {
     manager.args(["--acme-directory", "https://acme.example/dir", "--acme-ca", &acme.authority]);
     manager.env("HTTPS_PROXY", proxy_to(acme.api)).env_remove("NO_PROXY").env_remove("no_proxy");
     world.start_manager_as(manager);
-    apply(&world, &["a.example"]);
+    apply_site(&world, &["a.example"]);
     until("the cluster has an account", || {
         world.warren(&["secret", "ls"]).succeeded().contains("acme-account").then_some(())
     });

@@ -2,7 +2,6 @@
 //! with containers that are not ready.
 
 use std::{
-    fs,
     io::{Read as _, Write as _},
     net::{IpAddr, SocketAddr},
     path::Path,
@@ -11,7 +10,7 @@ use std::{
 use hickory_proto::op::{Message, ResponseCode};
 use serde_json::{Value, json};
 use warren_agent::network::Attachment;
-use warren_tests::{EXIT_ON_SIGTERM, ExternalHost, Inside, World, image_name, query, start_two_nodes, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, ExternalHost, Inside, World, image_name, query, start_two_nodes, until};
 
 use super::{
     attachment,
@@ -43,10 +42,8 @@ fn ingress(service: &str) -> String {
     )
 }
 
-fn apply(world: &World, objects: &[String]) {
-    let file = world.path("shop.yaml").display().to_string();
-    fs::write(&file, objects.join("\n---\n")).expect("writable");
-    let _ = world.warren(&["apply", "--stack", "shop", "-f", &file]).succeeded();
+fn apply_to_shop(world: &World, objects: &[String]) {
+    let _ = world.apply(&objects.join("\n---\n"), &["--stack", "shop"]).succeeded();
 }
 
 fn this_node() -> Attachment {
@@ -92,7 +89,7 @@ fn a_project_finds_its_names_and_keeps_its_networks_apart() {
                  wget -qO- http://web/hostname && echo bound; echo done";
     let api = service("api", 1, json!({"networks": ["front", "back"]}), "");
     let web = service("web", 1, json!({"networks": ["front"]}), first);
-    apply(&world, &[web, api, job("front"), job("back"), db_in("back"), ingress("db")]);
+    apply_to_shop(&world, &[web, api, job("front"), job("back"), db_in("back"), ingress("db")]);
     for (kind, name, expected) in [("service", "web", "bound"), ("job", "front", "refused"), ("job", "back", "reached")]
     {
         let log = || world.warren(&[kind, "logs", &format!("shop/{name}")]).stdout;
@@ -135,7 +132,7 @@ fn a_project_finds_its_names_and_keeps_its_networks_apart() {
     }
 
     // The container is not replaced.
-    apply(&world, &[db_in("front")]);
+    apply_to_shop(&world, &[db_in("front")]);
     wait_until_open(&web, &db, true);
 }
 
@@ -148,7 +145,7 @@ fn an_unready_container_gets_connections_only_while_none_is_ready() {
         let spec = json!({"serveUnready": true, "ports": ["8080:80"], "healthCheck": check, "drainDelay": "1m"});
         service("web", 1, spec, &format!("httpd -p 80 -h /etc # {version}"))
     };
-    apply(&world, &[web("old"), ingress("web")]);
+    apply_to_shop(&world, &[web("old"), ingress("web")]);
     let (old, client) = (Inside::only(&world, "shop/web"), attachment(&world, "shop/web"));
     let paths = [(client.addresses[2], 80).into(), at("127.0.0.1", 8080), at("127.0.0.1", 80)];
     let gets_all = |container: &Inside| paths.repeat(10).iter().all(|to| is_answered_by(container, &this_node(), *to));
@@ -157,7 +154,7 @@ fn an_unready_container_gets_connections_only_while_none_is_ready() {
     set_ready(&old);
     let _ = world.container_when("shop/web", "it is ready", |it| it["status"]["readiness"]["ipv4"] == true);
 
-    apply(&world, &[web("new")]);
+    apply_to_shop(&world, &[web("new")]);
     let new = until("a new container runs", || Inside::all(&world, "shop/web").into_iter().find(|it| it.id != old.id));
     until("the node lists it", || ask_as_nginx(&client, &new.id[..12]).answers.pop());
     assert!(gets_all(&old));

@@ -7,13 +7,14 @@ use std::{
     net::{IpAddr, SocketAddr, TcpStream, UdpSocket},
     os::fd::AsFd as _,
     path::{Path, PathBuf},
+    process::Command,
     sync::{Arc, Mutex, MutexGuard},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
 use tokio_util::sync::{CancellationToken, DropGuard};
-use warren_tests::{Output, Site, World, query};
+use warren_tests::{Cli, Site, World, query};
 
 use super::plan::MACHINES;
 
@@ -75,9 +76,15 @@ struct UserState {
     seen: Mutex<Observations>,
 }
 
-/// Runs `warren` with the manager at an address.
-pub(super) fn warren(manager: &str, arguments: &[&str]) -> Output {
-    World::run(World::binary("warren").args(["--manager", manager]).args(arguments))
+/// The manager at an address.
+pub(super) struct ManagerAt<'a>(pub(super) &'a str);
+
+impl Cli for ManagerAt<'_> {
+    fn warren_command(&self) -> Command {
+        let mut command = World::binary("warren");
+        command.args(["--manager", self.0]);
+        command
+    }
 }
 
 fn addresses(site: &Site) -> Vec<IpAddr> {
@@ -154,7 +161,7 @@ impl UserState {
 
     fn monitor(&self, manager: &str) {
         for () in self.turns(HEALTH_INTERVAL) {
-            let check = (self.start.elapsed(), warren(manager, &["cluster", "health"]).code == 0);
+            let check = (self.start.elapsed(), ManagerAt(manager).warren(&["cluster", "health"]).code == 0);
             self.seen().health.push(check);
         }
     }
@@ -162,7 +169,7 @@ impl UserState {
     fn write(&self, manager: &str, file: &str) {
         for () in self.turns(WRITE_INTERVAL) {
             let name = format!("written-{:016x}", rand::random::<u64>());
-            if warren(manager, &["secret", "create", &name, file]).code == 0 {
+            if ManagerAt(manager).warren(&["secret", "create", &name, file]).code == 0 {
                 self.seen().written.push(name);
             }
         }

@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, fs, thread, time::Duration};
 
 use serde_json::json;
-use warren_tests::{Daemon, Hosts, Registry, RegistryOptions, Site, cluster::leader, until};
+use warren_tests::{Cli as _, Daemon, Hosts, Registry, RegistryOptions, Site, cluster::leader, until};
 
 use super::{
-    clients::{HOST, PUBLISHED_PORT, Users, warren},
+    clients::{HOST, ManagerAt, PUBLISHED_PORT, Users},
     invariants::{History, RECOVERY},
     plan::{Action, MACHINES, Round},
 };
@@ -69,7 +69,8 @@ impl Stage {
         let struck = users.now();
         users.follow(&self.site);
         let manager = self.site.machines[witness].manager_address();
-        let deployment = round.deploys.then(|| thread::spawn(move || warren(&manager, &["service", "restart", "web"])));
+        let deployment =
+            round.deploys.then(|| thread::spawn(move || ManagerAt(&manager).warren(&["service", "restart", "web"])));
         thread::sleep(round.duration);
         let slowdown_of_fault = slowdown();
         results.push(self.heal(round));

@@ -4,7 +4,7 @@ use std::{fs, time::Instant};
 
 use warren_proto::v1;
 use warren_tests::{
-    World,
+    Cli as _, World,
     cluster::{self, Manager},
     until,
 };

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use warren_tests::{Docker, Server, ServiceClients, World};
+use warren_tests::{Cli as _, Docker, Server, ServiceClients, World};
 
 use crate::updates::swarm_server;
 
@@ -41,7 +41,7 @@ fn timed(update: impl Fn(&str)) -> f64 {
 fn warren(settings: &'static str) -> (f64, usize, usize) {
     let world = World::with_warren("bench-deployments");
     let server = Server { delay_ms: 0, more: settings, ..Server::new(REPLICAS) };
-    let _ = server.apply(&world, &["--wait"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
     let load = ServiceClients::start(&world, &server, PAUSE);
     let took =
         timed(|variable| drop(world.warren(&["service", "update", "api", "--env", variable, "--wait"]).succeeded()));

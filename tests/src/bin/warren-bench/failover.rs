@@ -10,7 +10,7 @@ use std::{
 };
 
 use warren_tests::{
-    Hosts, Load, Output, Process, World,
+    Cli as _, Hosts, Load, Output, Process, World,
     cluster::{self, Manager, leader},
     find, run, until, until_within,
 };

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_tests::{Docker, World, image_name, until_within};
+use warren_tests::{Cli as _, Docker, World, image_name, until_within};
 
 use crate::{SCRIPT, median};
 

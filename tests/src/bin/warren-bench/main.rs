@@ -35,7 +35,7 @@ use warren_agent::probes::{OBJECT, program_names};
 use warren_agent_ebpf::abi::Config;
 use warren_proto::v1;
 use warren_raft::{Disconnected, Files, Freeze, Node, Options, Profile, StateMachine, Unobserved};
-use warren_tests::{DnsServer, Transport, World, ask, image_name, run_scenario, until};
+use warren_tests::{Cli as _, DnsServer, Transport, World, ask, image_name, run_scenario, until};
 
 fn main() {
     /// Name, function, and the programs that it needs.

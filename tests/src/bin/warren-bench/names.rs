@@ -3,7 +3,7 @@
 
 use std::{fmt::Write as _, fs, process::Command};
 
-use warren_tests::{Inside, Process, World, free_port, run, until};
+use warren_tests::{Cli as _, Inside, Process, World, free_port, run, until};
 
 use crate::median;
 

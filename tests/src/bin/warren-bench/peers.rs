@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde_json::Value;
-use warren_tests::{Server, Site, cluster::leader, run, until};
+use warren_tests::{Cli as _, Server, Site, cluster::leader, run, until};
 
 const ROUNDS: usize = 10;
 /// Interval between connections, and the time after which one has failed: before its SYN is repeated.
@@ -21,7 +21,7 @@ pub(crate) fn measure() {
     let site = Site::of_three("bench-peers");
     // The outages of several rounds may add up until the node is down. Its replica must stay.
     let server = Server { more: "  lostAfter: 10m\n", ..Server::new(3) };
-    let _ = server.apply(&site.world, &["--wait"]).succeeded();
+    let _ = site.world.apply(&server.manifest(), &["--wait"]).succeeded();
     println!("from the loss of one machine of three to the last failed connection to a published port");
     for (whose, offset) in [("a follower's machine", 1), ("the leader's machine", 0)] {
         let round = |_| crate::ms(lose(&site, (leader(&site.managers) + offset) % 3, server.port));

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_tests::{ImageLayout, Process, Registry, RegistryOptions, World, cluster::login_arguments, find};
+use warren_tests::{Cli as _, ImageLayout, Process, Registry, RegistryOptions, World, cluster::login_arguments, find};
 
 use crate::{SCRIPT, median, ms};
 

@@ -45,7 +45,7 @@ use warren_proto::v1::{
 use warren_raft::{Files, Node, Profile, Transport, TransportError};
 use warren_telemetry::{Identity, Meters, table::Emitter};
 use warren_tests::{
-    World,
+    Cli as _, World,
     cluster::{self, Manager},
 };
 

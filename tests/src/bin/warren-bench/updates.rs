@@ -11,7 +11,7 @@ use std::{
 };
 
 use warren_tests::{
-    Docker, Outcome, Requests, Server, ServiceClients, Target, World,
+    Cli as _, Docker, Outcome, Requests, Server, ServiceClients, Target, World,
     cluster::{self, Manager, leader},
     free_port, image_name, run, start_two_nodes, until, until_within,
 };
@@ -88,7 +88,7 @@ fn warren(replicas: u32, requests: usize) {
     let mut server =
         Server { delay_ms: DELAY_MS, more: "  secrets: [{source: key, env: SECRET}]\n", ..Server::new(replicas) };
     let wait = ["--wait", "--timeout", "120"];
-    let _ = server.apply(&world, &wait).succeeded();
+    let _ = world.apply(&server.manifest(), &wait).succeeded();
     let measured = |world: &mut World, server: &Server, operation: &str, act: &mut dyn FnMut(&mut World)| {
         let load = ServiceClients::start(world, server, PAUSE);
         act(world);
@@ -97,11 +97,11 @@ fn warren(replicas: u32, requests: usize) {
     };
     measured(&mut world, &server.clone(), "another environment", &mut |world| {
         server.version = 2;
-        let _ = server.apply(world, &wait).succeeded();
+        let _ = world.apply(&server.manifest(), &wait).succeeded();
     });
     measured(&mut world, &server.clone(), "another image", &mut |world| {
         server.image = OTHER_IMAGE.to_owned();
-        let _ = server.apply(world, &wait).succeeded();
+        let _ = world.apply(&server.manifest(), &wait).succeeded();
     });
     measured(&mut world, &server.clone(), "another secret", &mut |world| {
         set(world, "update", "two");
@@ -118,12 +118,10 @@ fn warren(replicas: u32, requests: usize) {
         let _ = world.warren(&["node", "uncordon", &node]).succeeded();
     });
     let front = Server { name: "front", ..Server::new(1) };
-    let file = world.path("front.yaml");
-    fs::write(&file, nginx(front.port)).expect("writable");
-    let _ = world.warren(&["apply", "-f", &file.display().to_string(), "--wait"]).succeeded();
+    let _ = world.apply(&nginx(front.port), &["--wait"]).succeeded();
     measured(&mut world, &front, "another environment, behind nginx", &mut |world| {
         server.version = 4;
-        let _ = server.apply(world, &wait).succeeded();
+        let _ = world.apply(&server.manifest(), &wait).succeeded();
     });
     let _ = world.warren(&["service", "rm", "front", "--wait"]).succeeded();
     measured(&mut world, &server.clone(), "`kill -9` of the only manager, and an update", &mut |world| {
@@ -131,7 +129,7 @@ fn warren(replicas: u32, requests: usize) {
         std::thread::sleep(Duration::from_secs(1));
         world.start_manager();
         server.version = 3;
-        until("the manager answers", || (server.apply(world, &wait).code == 0).then_some(()));
+        until("the manager answers", || (world.apply(&server.manifest(), &wait).code == 0).then_some(()));
     });
 }
 
@@ -164,10 +162,10 @@ fn failover(replicas: u32, requests: usize) {
     world.use_manager(other.socket());
     world.start_agent(&[]);
     let mut server = Server { delay_ms: DELAY_MS, ..Server::new(replicas) };
-    let _ = server.apply(&world, &["--wait", "--timeout", "120"]).succeeded();
+    let _ = world.apply(&server.manifest(), &["--wait", "--timeout", "120"]).succeeded();
     let load = ServiceClients::start(&world, &server, PAUSE);
     server.version = 2;
-    let _ = server.apply(&world, &[]).succeeded();
+    let _ = world.apply(&server.manifest(), &[]).succeeded();
     until("a container drains", || {
         let all = world.containers("api");
         all.iter().any(|container| container["desiredState"] == "CONTAINER_STATE_DRAINING").then_some(())

@@ -1,0 +1,69 @@
+//! The `warren` command, run against whatever reaches a manager.
+
+use std::{fs, process::Command};
+
+use crate::world::{Output, World, image_name};
+
+/// A place from which `warren` reaches a manager: a [`World`], a manager's own machine, an operator's.
+pub trait Cli {
+    /// `--timeout` of a command that has `--wait` and no timeout of its own, in seconds; `None` leaves the default of
+    /// `warren`. A service may need five minutes on a slow or emulated machine.
+    const WAIT_TIMEOUT: Option<&'static str> = Some("300");
+
+    /// Builds a `warren` command that reaches the manager, without a subcommand.
+    #[must_use]
+    fn warren_command(&self) -> Command;
+
+    /// Runs a finished command for [`Self::warren`]. By default, it is killed after ten minutes.
+    #[must_use]
+    fn run_to_end(command: &mut Command) -> Output {
+        World::run(command)
+    }
+
+    /// Runs `warren`. Commands with `--wait` get [`Self::WAIT_TIMEOUT`].
+    #[must_use]
+    fn warren(&self, arguments: &[&str]) -> Output {
+        let end = arguments.iter().position(|argument| *argument == "--").unwrap_or(arguments.len());
+        let (own, rest) = arguments.split_at(end);
+        let lacks_timeout = own.contains(&"--wait") && !own.contains(&"--timeout");
+
+        let mut command = self.warren_command();
+        command.args(own);
+        if lacks_timeout && let Some(timeout) = Self::WAIT_TIMEOUT {
+            command.args(["--timeout", timeout]);
+        }
+        Self::run_to_end(command.args(rest))
+    }
+
+    /// Runs [`Self::warren`] with the words of a line, which is split at each space.
+    #[must_use]
+    fn warren_line(&self, line: &str) -> Output {
+        self.warren(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Runs `warren apply` on a file `manifest.yaml` with this text.
+    #[must_use]
+    fn apply(&self, manifest: &str, options: &[&str]) -> Output {
+        // A directory for each call, so that threads can apply at the same time.
+        let directory = tempfile::tempdir().expect("a directory");
+        let file = directory.path().join("manifest.yaml").display().to_string();
+        fs::write(&file, manifest).expect("writable");
+        self.warren(&[&["apply", "-f", &file], options].concat())
+    }
+
+    /// Creates a service that runs `script` in the demo image, and waits until it is ready.
+    fn create(&self, name: &str, replicas: u32, options: &[&str], script: &str) {
+        let replicas = replicas.to_string();
+        let options = [&["--replicas", &replicas, "--wait"], options].concat();
+        let _ = self.try_create(name, &options, script).succeeded();
+    }
+
+    /// Like [`Self::create`], but it adds no options, so it does not wait, and it may fail.
+    #[must_use]
+    fn try_create(&self, name: &str, options: &[&str], script: &str) -> Output {
+        let mut arguments = vec!["service", "create", name, "--image", image_name()];
+        arguments.extend(options);
+        arguments.extend(["--", "sh", "-c", script]);
+        self.warren(&arguments)
+    }
+}
