@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use tonic::Code;
+use warren_backoff::Backoff;
 
 use crate::{error::Error, output};
 
 /// Retries in a row without progress. They take at least half a minute, which covers an election and a restart.
 const MAX_RETRIES: u32 = 20;
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// A series of failed attempts.
 #[derive(Debug, Default)]
@@ -27,8 +27,8 @@ impl Retries {
             let why = if let Error::Broken { why } = error { why } else { error.to_string() };
             output::warn(&format!("the push was interrupted, retrying: {why}"));
         }
-        tokio::time::sleep(MAX_BACKOFF.min(MIN_BACKOFF * (1 << self.count))).await;
         self.count += 1;
+        tokio::time::sleep(BACKOFF.after_failures(self.count)).await;
         Ok(())
     }
 }
