@@ -1,13 +1,13 @@
 //! Several managers of one cluster, each in its own process.
 
-use std::{collections::BTreeSet, path::PathBuf, process::Command, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, process::Command};
 
 use serde_json::Value;
 
 use crate::{
     cli::Cli,
     ports::free_port,
-    process::{Process, until, until_within},
+    process::{Process, until},
     world::{Output, World, copy_environment, of_previous_release},
 };
 
@@ -193,11 +193,16 @@ impl Manager {
         self.info().expect("it answers")["managerId"].as_str().expect("an id").to_owned()
     }
 
-    /// Whether it has applied its whole log and there is a leader.
-    /// This may never be true while others write; see [`wait_caught_up`].
-    #[must_use]
-    pub fn has_caught_up(&self) -> bool {
-        self.info().is_some_and(|info| info["appliedIndex"] == info["lastLogIndex"] && info["leaderId"] != "0")
+    /// Waits until it has applied all that the leader among `managers` has in its log at the time of the call. Writes may
+    /// continue meanwhile. Its own log proves nothing: a follower that is cut off has applied all of that too.
+    pub fn catch_up_with(&self, managers: &[Self]) {
+        let last_index = |manager: &Self| -> Option<u64> {
+            let info = manager.info().filter(|info| info["leaderId"] == info["managerId"])?;
+            info["lastLogIndex"].as_str()?.parse().ok()
+        };
+        let running = || managers.iter().filter(|manager| manager.process.is_some());
+        let wanted = until("the leader answers", || running().find_map(last_index));
+        until("it has caught up with the leader", || (self.applied()? >= wanted).then_some(()));
     }
 
     /// Index of the last log entry it has applied; `None` if it does not answer or there is no leader.
@@ -280,12 +285,9 @@ pub fn wait_all_vote(managers: &[Manager]) {
     }
 }
 
-/// Waits until manager `one` has applied all entries that any other manager
-/// had applied at the time of the call. Writes may continue meanwhile.
+/// Waits until manager `one` has caught up with the leader; see [`Manager::catch_up_with`].
 pub fn wait_caught_up(managers: &[Manager], one: usize) {
-    let others = managers.iter().enumerate().filter(|(at, _)| *at != one);
-    let applied = others.filter_map(|(_, other)| other.applied()).max().expect("another answers");
-    until_within(Duration::from_secs(60), "it follows again", || (managers[one].applied()? >= applied).then_some(()));
+    managers[one].catch_up_with(managers);
 }
 
 /// Waits until all running managers agree on a leader, and returns its index.

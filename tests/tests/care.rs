@@ -206,7 +206,7 @@ fn a_cluster_recovers_from_one_remaining_manager() {
     world.start_agent(&[]);
     managers[left].create("web", 2, &[], EXIT_ON_SIGTERM);
     let before = managers[left].running("web");
-    until("the one that is left has it too", || managers[left].has_caught_up().then_some(()));
+    cluster::wait_caught_up(&managers, left);
     let running = managers[left].cluster(&["recover"]).failed(8);
     assert!(running.contains("stop it first"), "{running}");
     for at in [led, other] {
@@ -223,7 +223,8 @@ fn a_cluster_recovers_from_one_remaining_manager() {
     let again = managers[left].cluster(&["recover", "--force"]).succeeded();
     assert!(again.contains("is already the only manager of the cluster"), "{again}");
     managers[left].start();
-    until("it leads alone", || (managers[left].voters() == 1 && managers[left].has_caught_up()).then_some(()));
+    until("it leads alone", || (managers[left].voters() == 1).then_some(()));
+    cluster::wait_caught_up(&managers, left);
     assert_eq!(managers[left].running("web"), before);
     until_within(Duration::from_secs(60), "the node is back", || {
         let listed = managers[left].warren(&["node", "ls"]).stdout;
@@ -658,11 +659,11 @@ fn managers_can_be_demoted_and_promoted() {
     until("two vote", || (managers[other].voters() == 2).then_some(()));
     assert_ne!(leader(&managers), led);
     create_without_waiting(&managers[led], "web", 0, &[]);
-    until("it follows all the same", || managers[led].has_caught_up().then_some(()));
+    cluster::wait_caught_up(&managers, led);
     // It remains a learner after a restart.
     managers[led].kill();
     managers[led].start();
-    until("it follows again", || managers[led].has_caught_up().then_some(()));
+    cluster::wait_caught_up(&managers, led);
     create_without_waiting(&managers[led], "more", 0, &[]);
     assert_eq!(managers[led].voters(), 2);
     let _ = managers[led].warren(&["node", "promote", &id]).succeeded();

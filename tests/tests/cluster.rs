@@ -103,7 +103,7 @@ fn three_managers_tolerate_the_loss_of_the_leader() {
 
     // The manager returns and catches up.
     managers[led].start();
-    until("it has caught up", || managers[led].has_caught_up().then_some(()));
+    managers[led].catch_up_with(&managers);
     until("the leader's log says so", || managers[now].log().contains("a manager answers again").then_some(()));
     assert_eq!(managers[led].running("web"), after);
     // All managers crash at once.
@@ -161,7 +161,7 @@ fn five_managers_tolerate_the_loss_of_two() {
     }
     until("five decide", || written(&managers[led], "by-five"));
     for manager in &managers {
-        until("it has caught up", || manager.has_caught_up().then_some(()));
+        manager.catch_up_with(&managers);
         let services = manager.warren(&["service", "ls"]).succeeded();
         assert!(services.contains("by-three") && services.contains("by-five"), "{services}");
     }
@@ -184,7 +184,8 @@ fn a_new_manager_accepts_an_unknown_leader() {
     let mut fourth = Manager::new(&world, "m4");
     let _ = fourth.cluster(&["join", "--token", token.trim(), &managers[2].address()]).succeeded();
     fourth.start();
-    until("it votes and has all", || (fourth.voters() == 4 && fourth.has_caught_up()).then_some(()));
+    until("it votes", || (fourth.voters() == 4).then_some(()));
+    fourth.catch_up_with(&managers);
     managers[0].stop();
     // A manager that was removed reports it.
     let _ = managers[2].warren(&["cluster", "rm", "2"]).succeeded();

@@ -72,7 +72,7 @@ impl Cluster {
 fn has_all(managers: &mut [Manager], acknowledged: &BTreeSet<String>) {
     assert!(acknowledged.len() >= BETWEEN, "only {} writes", acknowledged.len());
     for manager in &*managers {
-        until_within(MAX_WAIT, "it has caught up", || manager.has_caught_up().then_some(()));
+        manager.catch_up_with(managers);
     }
     for manager in &mut *managers {
         manager.kill();

@@ -67,7 +67,7 @@ fn warren() -> Vec<(f64, f64)> {
         until_within(MAX_WAIT, "writes go on", || (load.count() > before + 20).then_some(()));
         let (_, longest) = load.stop();
         managers[led].start();
-        until_within(MAX_WAIT, "it follows again", || managers[led].has_caught_up().then_some(()));
+        cluster::wait_caught_up(&managers, led);
         (crate::ms(waited), crate::ms(longest))
     };
     (0..ROUNDS).map(round).collect()
