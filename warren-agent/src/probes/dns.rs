@@ -43,6 +43,8 @@ pub(super) const PROBE: Probe = Probe {
 };
 
 fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), Error> {
+    // The pending queries first: one that ends in between is in this reading twice, rather than missing from it.
+    let statistics = maps.dns_statistics()?;
     let mut durations = BTreeMap::<_, (Histogram, Exemplars)>::new();
     // Once a kind of query was seen, it has a series for every response code.
     let mut queries = BTreeMap::<_, Outcomes>::new();
@@ -94,7 +96,6 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
     ] {
         series.push(Series::new(metric, &[], Measurement::Counter(maps.counter(index)? as f64)));
     }
-    let statistics = maps.dns_statistics()?;
     series.push(Series::new("warren_dns_pending", &[], Measurement::Gauge(statistics.pending as f64)));
     series.push(lost("dns", "evicted", maps.evicted(&statistics)));
     names::series(maps, groups, series)
