@@ -12,7 +12,7 @@ use std::{
 /// Fault in the download of large blobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BlobFault {
-    /// Sends one byte every ten seconds.
+    /// Sends a byte every 100 seconds, just within the timeout of a read.
     SlowBody,
     /// Closes each connection after this many bytes.
     TruncatedBody(u64),
@@ -107,7 +107,7 @@ fn pass(
             let mut byte = [0];
             while !ended.load(Ordering::Relaxed) && server.read(&mut byte)? > 0 {
                 client.write_all(&byte)?;
-                thread::sleep(Duration::from_secs(10));
+                thread::sleep(Duration::from_secs(100));
             }
         }
         BlobFault::TruncatedBody(bytes) if is_faulty => {

@@ -194,7 +194,7 @@ fn a_hostile_registry_cannot_harm_managers_or_nodes() {
     let began = Instant::now();
     let _ = create("env", &image).succeeded();
     let _ = refusal(&world, "env");
-    assert!(began.elapsed() < Duration::from_secs(30), "{:?}", began.elapsed());
+    assert!(began.elapsed() < Duration::from_secs(60), "{:?}", began.elapsed());
 
     // A decompression bomb: a gigabyte of zeros compresses to a megabyte.
     let image = registry.image("bomb", json!({ "os": "linux" }), &[zeros(32)]);

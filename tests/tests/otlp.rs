@@ -276,13 +276,13 @@ fn a_silent_collector_does_not_delay_agent_shutdown() {
         silent.incoming().flatten().for_each(keep);
     });
     world.start_manager();
-    world.start_agent(&["--otlp-endpoint", &endpoint, "--otlp-interval-s", "1"]);
+    let mut agent = world.agent_command();
+    // A request lasts for an hour, far longer than `terminate` waits.
+    agent.args(["--otlp-endpoint", &endpoint, "--otlp-interval-s", "1"]).env("OTEL_EXPORTER_OTLP_TIMEOUT", "3600000");
+    world.agent = Some(Process::start("agent", &mut agent, world.directory.path()));
     world.wait_ready();
     let _connection = connections.recv_timeout(Duration::from_secs(60)).expect("it is asked");
-    let began = Instant::now();
     assert!(world.agent.take().expect("it runs").terminate().success());
-    // The timeout of a request to the collector is ten seconds.
-    assert!(began.elapsed() < Duration::from_secs(8), "it took {:?}", began.elapsed());
     assert!(!accepting.is_finished(), "the collector was there");
 }
 

@@ -64,10 +64,11 @@ fn ten_containers_are_timed_and_scraped_by_prometheus() {
     let [least, median, most] = of(|timing| timing.create_nanos);
     println!("create: the runtime's call takes {least:.1}, {median:.1}, {most:.1} ms longer");
     assert!(least > 0.0 && median < 150.0 * slowness, "create: {least} {median} {most}, {slowness}");
+    // No lower limit for a single start: its command may have to wait for a CPU after the call has returned.
     let [least, median, most] = of(|timing| timing.start_nanos);
     println!("start: {least:.1}, {median:.1}, {most:.1} ms");
     let is_usual = (-2.0 * slowness..20.0 * slowness).contains(&median);
-    assert!(least > -20.0 * slowness && is_usual, "start: {least} {median} {most}, {slowness}");
+    assert!(is_usual, "start: {least} {median} {most}, {slowness}");
     let [least, median, most] = of(|timing| timing.stop_nanos);
     println!("stop: {least:.1}, {median:.1}, {most:.1} ms");
     assert!(least > 0.0 && median < 80.0 * slowness, "stop: {least} {median} {most}, {slowness}");

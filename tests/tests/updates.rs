@@ -280,8 +280,11 @@ fn a_failed_update_keeps_the_old_container_running() {
     let load = ServiceClients::start(&world, &server, PAUSE);
     // The new version exits immediately.
     (server.version, server.env) = (2, ", PORT: \"none\"");
-    let why = world.apply(&server.manifest(), &["--wait", "--timeout", "6"]);
-    assert!(why.code == 1 && why.stderr.contains("exited with code 1"), "{why:?}");
+    until("waiting names the failure", || {
+        let why = world.apply(&server.manifest(), &["--wait", "--timeout", "6"]);
+        assert_eq!(why.code, 1, "{why:?}");
+        why.stderr.contains("exited with code 1").then_some(())
+    });
     until("it was tried again", || (world.containers("api").len() > 2).then_some(()));
     assert!(running(&world).contains(&before[0]), "the old one goes on");
     // A corrected version replaces the failing one.

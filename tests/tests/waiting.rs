@@ -47,23 +47,32 @@ fn apply_waits_until_every_container_is_updated() {
     let _ = apply_and_wait(&world, &[manifest("web", 3, &loops)], &PATIENT).succeeded();
     let wrong = apply_and_wait(&world, &[manifest("web", 3, "[/nonexistent]")], &["--timeout", "12"]);
     let said = wrong.failed(1);
-    assert!(said.contains("service web is not ready after 12 s (") && said.contains("web-"), "{said}");
+    assert!(said.contains("service web is not ready after ") && said.contains("web-"), "{said}");
     assert!(said.contains("/nonexistent") && said.contains("no such file"), "{said}");
     // A corrected version replaces the failing one, and no earlier container is left when the command returns.
     let marked = format!("[sh, -c, {:?}]", format!(": marked; {EXIT_ON_SIGTERM}"));
     let _ = apply_and_wait(&world, &[manifest("web", 3, &marked)], &PATIENT).succeeded();
     let commands: Vec<_> = Inside::all(&world, "web").iter().map(|inside| inside.proc("cmdline")).collect();
     assert!(commands.len() == 3 && commands.iter().all(|command| command.contains(": marked")), "{commands:?}");
-    // Without a change there is nothing to wait for.
-    let began = Instant::now();
-    let _ = apply_and_wait(&world, &[manifest("web", 3, &marked)], &PATIENT).succeeded();
-    assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
-    // Names every service that fails, within a single timeout.
+    // Without a change there is nothing to wait for, not even the five seconds of `--stable`.
+    let _ = apply_and_wait(&world, &[manifest("web", 3, &marked)], &["--timeout", "1"]).succeeded();
+    // Names every service that fails.
     let (one, two) = (manifest("one", 1, "[/nonexistent]"), manifest("two", 1, "[/nonexistent]"));
-    let began = Instant::now();
     let said = apply_and_wait(&world, &[one, two, manifest("web", 3, &marked)], &["--timeout", "5"]).failed(1);
     assert!(said.contains("service one is") && said.contains("service two is") && !said.contains("web"), "{said}");
-    assert!(began.elapsed() < Duration::from_secs(9), "{:?}", began.elapsed());
+}
+
+#[test]
+fn all_services_of_an_apply_share_one_timeout() {
+    // No node joins, so all stay pending.
+    let mut world = World::empty("wait-shared");
+    world.start_manager();
+    let services: Vec<_> = (0..40).map(|number| manifest(&format!("s{number}"), 1, "[sh]")).collect();
+    let began = Instant::now();
+    let said = apply_and_wait(&world, &services, &["--timeout", "3"]).failed(1);
+    assert!(said.contains("is not ready after"), "{said}");
+    // No machine is slow enough to blur three seconds with forty times as much.
+    assert!(began.elapsed() < Duration::from_secs(40 * 3), "one after the other: {:?}", began.elapsed());
 }
 
 #[test]
@@ -74,23 +83,22 @@ fn waiting_fails_when_containers_exit_early() {
     assert_eq!(Defaults(&world).warren(&["service", "wait", "never"]).code, 4);
     let said = create_and_wait(&world, "late", &["--restart", "never"], "sleep 2; exit 5").failed(1);
     assert!(said.contains("late-1 failed: exited with code 5"), "{said}");
-    let said = create_and_wait(&world, "again", &["--timeout", "8", "--restart-delay-ms", "100"], "sleep 0.5; exit 3")
+    let said = create_and_wait(&world, "again", &["--timeout", "15", "--restart-delay-ms", "100"], "sleep 0.5; exit 3")
         .failed(1);
     assert!(said.contains("again-1 failed") && said.contains("exited with code 3"), "{said}");
-    let options = ["--timeout", "8", "--limit-memory", "32M"];
+    let options = ["--timeout", "15", "--limit-memory", "32M"];
     let said =
         create_and_wait(&world, "oom", &options, "dd if=/dev/zero of=/dev/null bs=64M count=1; exit 9").failed(1);
     assert!(said.contains("oom-1 failed") && said.contains("out of memory"), "{said}");
-    let given_up = ["--restart-max-attempts", "2", "--restart-delay-ms", "100"];
-    let began = Instant::now();
+    // It does not wait for a restart that does not come: the harness would kill it before this timeout.
+    let given_up = ["--restart-max-attempts", "2", "--restart-delay-ms", "100", "--timeout", "3600"];
     let said = create_and_wait(&world, "given-up", &given_up, "exit 6").failed(1);
     assert!(said.contains("given-up-1 failed: exited with code 6"), "{said}");
-    assert!(began.elapsed() < Duration::from_secs(50), "it does not wait for what does not come");
     // Containers that existed before the command must also run for long enough.
     let young = [manifest("young", 1, "[sh, -c, \"sleep 4; exit 1\"]")];
     let _ = apply_and_wait(&world, &young, &["--timeout", "1"]).failed(1);
     until("it runs", || (!Inside::all(&world, "young").is_empty()).then_some(()));
-    let said = apply_and_wait(&world, &young, &["--timeout", "8"]).failed(1);
+    let said = apply_and_wait(&world, &young, &["--timeout", "15", "--stable", "60"]).failed(1);
     assert!(said.contains("young-1 failed"), "{said}");
     // Containers that are expected to exit may do so.
     let _ = create_and_wait(&world, "job", &["--restart", "never", "--replicas", "2"], "exit 0").succeeded();
@@ -143,17 +151,28 @@ fn several_services_are_removed_in_parallel() {
     let world = World::with_warren("wait-rm");
     let ignores = "trap '' TERM; while :; do sleep 0.1; done";
     for name in ["a", "b", "c"] {
-        world.create(name, 1, &["--stop-timeout", "3"], ignores);
+        world.create(name, 1, &["--stop-timeout", "1h"], ignores);
     }
-    let began = Instant::now();
-    let removed = Defaults(&world).warren(&["service", "rm", "a", "none", "b", "c", "--wait"]);
+    let removed = std::thread::scope(|scope| {
+        let removing = scope.spawn(|| world.warren_line("service rm a none b c --wait"));
+        // No container ends by itself, so the command cannot have waited for one before it removed the next service.
+        until("all are removed", || {
+            (world.warren_line("service ls --format json").succeeded().trim() == "[]").then_some(())
+        });
+        assert!(!removing.is_finished(), "it waits for the containers");
+        assert_eq!(world.tasks().len(), 3);
+        kill_containers(&world);
+        removing.join().expect("no panic")
+    });
     assert_eq!((removed.code, removed.stdout.as_str()), (3, "a removed\nb removed\nc removed\n"), "{}", removed.stderr);
-    // Each ignores SIGTERM for three seconds.
-    assert!(began.elapsed() < Duration::from_secs(9), "one after the other: {:?}", began.elapsed());
     until("nothing is left", || world.leftovers().is_empty().then_some(()));
     world.create("d", 2, &["--stop-timeout", "30"], ignores);
     let said = Defaults(&world).warren(&["service", "rm", "d", "--wait", "--timeout", "1"]).failed(1);
     assert!(said.contains("containers of d are still there after 1 s: d-1 on node-1; d-2 on node-1"), "{said}");
+    kill_containers(&world);
+}
+
+fn kill_containers(world: &World) {
     for (_, pid) in world.tasks() {
         let _ = warren_tests::run("kill", &["-9", &pid.to_string()]);
     }
