@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use warren_tests::{
     Cli as _, EXIT_ON_SIGTERM, HostileRegistry, HostileResponse, Inside, Process, World,
     cluster::{self, Manager},
-    image_name, run, until, zeros,
+    framed_query, image_name, run, until, zeros,
 };
 
 /// Opens connections that never send anything.
@@ -402,25 +402,48 @@ fn protected_metrics_require_tls_and_the_token() {
     assert_eq!(asked("metrics", &["-H", "Authorization: Bearer another"]), "200");
 }
 
+/// Opens connections to the resolver. Then it keeps them busy, because idle ones are closed with or without a limit, and
+/// prints after each round how many have answered. Its arguments are their number, and a query in hexadecimal.
+const HOLD_CONNECTIONS: &str = "
+import resource, socket, sys, time
+resource.setrlimit(resource.RLIMIT_NOFILE, (4000, 4000))
+def answers(connection):
+    try:
+        connection.sendall(bytes.fromhex(sys.argv[2]))
+        return connection.recv(512) != b''
+    except OSError:
+        return False
+opened = []
+for _ in range(int(sys.argv[1])):
+    opened.append(socket.create_connection(('169.254.1.1', 53)))
+    assert answers(opened[-1])
+held = opened[::-1]
+while True:
+    held = [connection for connection in held if answers(connection)]
+    print(len(held), flush=True)
+    time.sleep(0.2)
+";
+
 #[test]
 fn a_container_cannot_exhaust_the_resolvers_connections() {
     let world = World::with_warren("resolver");
     let (greedy, other) = (Inside::of(&world, "greedy", &[]), Inside::of(&world, "other", &[]));
     let agent = world.agent.as_ref().expect("it runs").id();
     let before = open_files(agent);
-    let connect = "import resource, socket, time\n\
-        resource.setrlimit(resource.RLIMIT_NOFILE, (4000, 4000))\n\
-        all = [socket.create_connection(('169.254.1.1', 53)) for _ in range(2000)]\n\
-        print('connected', flush=True)\n\
-        time.sleep(4)";
-    let mut nsenter = Command::new("nsenter");
-    nsenter.args(["--target", &greedy.pid.to_string(), "--net", "python3", "-c", connect]);
-    let mut process = nsenter.stdout(std::process::Stdio::piped()).spawn().expect("nsenter");
-    let mut said = [0; 9];
-    std::io::Read::read_exact(process.stdout.as_mut().expect("a pipe"), &mut said).expect("it connects");
-    until("most are shown out", || (open_files(agent) < before + 100).then_some(()));
+    let query: String = framed_query(1, "other.warren", 1).iter().map(|byte| format!("{byte:02x}")).collect();
+    let hold = |name: &str, container: &Inside, connections: &str| {
+        let mut client = Command::new("nsenter");
+        client.args(["--target", &container.pid.to_string(), "--net", "python3", "-c", HOLD_CONNECTIONS]);
+        let client = Process::start(name, client.args([connections, &query]), world.directory.path());
+        let held: usize = until("it has used its connections", || client.log().lines().next()?.parse().ok());
+        (client, held)
+    };
+
+    let (_greedy, held) = hold("greedy", &greedy, "2000");
+    assert!((1..100).contains(&held), "{held} connections of one container are open");
+    until("the agent has closed the others", || (open_files(agent) < before + 100).then_some(()));
+    assert_eq!(hold("other", &other, "1").1, 1);
     let (code, answer) = other.shell(&world, "nslookup other 169.254.1.1");
-    let _ = (process.kill(), process.wait());
     assert_eq!(code, 0, "{answer}");
 }
 
