@@ -51,7 +51,7 @@ pub use site::{Daemon, Site};
 pub use terminal::Terminal;
 pub use tokens::TokenServer;
 pub use watch::Watch;
-/// Shell script that runs until it receives SIGTERM, then exits with code 0.
-pub const EXIT_ON_SIGTERM: &str = "trap 'exit 0' TERM; while :; do sleep 0.05; done";
+/// Shell script that runs until it receives SIGTERM, then exits with code 0. It takes no processor time meanwhile.
+pub const EXIT_ON_SIGTERM: &str = "trap 'exit 0' TERM; while :; do sleep 86400 & wait; done";
 
 pub use world::{CONTAINERD_VERSIONS, Output, World, image_name, is_first_release, of_previous_release, run};

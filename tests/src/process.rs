@@ -132,15 +132,17 @@ const PAUSES: [Duration; 2] = [Duration::from_millis(20), Duration::from_secs(1)
 
 /// Waits until `check` returns a value; panics after `time_limit`.
 pub fn until_within<T>(time_limit: Duration, what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + time_limit;
+    let waiting_since = Instant::now();
     loop {
         let began = Instant::now();
         if let Some(found) = check() {
             return found;
         }
-        assert!(Instant::now() < deadline, "never within {time_limit:?}: {what}");
-        // Most checks run a program. The pause leaves the processor to what is waited for.
-        std::thread::sleep((began.elapsed() * 2).clamp(PAUSES[0], PAUSES[1]));
+        assert!(waiting_since.elapsed() < time_limit, "never within {time_limit:?}: {what}");
+        // Most checks run a program. The pause leaves the processor to what is waited for, and grows with the
+        // wait: one that has lasted for long is not harmed by a tenth more.
+        let pause = (began.elapsed() * 2).max(waiting_since.elapsed() / 10);
+        std::thread::sleep(pause.clamp(PAUSES[0], PAUSES[1]));
     }
 }
 

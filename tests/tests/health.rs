@@ -269,7 +269,7 @@ fn an_unhealthy_container_is_drained_before_it_stops() {
     // A container that listens but does not become healthy fails after its ready timeout.
     let slow = ["service", "create", "slow", "--image", image_name(), "--publish", "name=http,target=80"];
     let options =
-        ["--health", "exec:false", "--health-retries", "100", "--ready-timeout", "3s", "--wait", "--timeout", "60s"];
+        ["--health", "exec:false", "--health-retries", "100", "--ready-timeout", "3s", "--restart", "never", "--wait"];
     let refused = world.warren(&[&slow[..], &options, &["--", "sh", "-c", script]].concat()).failed(1);
     assert!(refused.contains("has not passed a health check after 3 s"), "{refused}");
 }

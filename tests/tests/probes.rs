@@ -323,7 +323,7 @@ fn nested_cgroups_are_attributed_to_their_container() {
     world.start_observer(&[]);
     let runc = Runc::new(&world);
     let [create, start, stop] = counts(&world);
-    runc.configure("outer", &ARGUMENTS);
+    runc.configure("outer", &["/bin/sh", "-c", "trap 'exit 0' TERM; while :; do sleep 0.05; done"]);
     assert_eq!(runc.run(&["create", "outer"]).code, 0);
     assert_eq!(runc.run(&["start", "outer"]).code, 0);
     until_counts(&world, [create + 1.0, start + 1.0, stop]);
