@@ -97,11 +97,11 @@ impl Btf {
                 other => return Err(Error::Btf(format!("kind {other} is not known"))),
             };
             let id = btf.types.len() as u32;
-            let name = btf.string(t.name).to_vec();
-            if t.kind() == kind::STRUCT && !name.is_empty() {
-                btf.structs.entry(name).or_insert(id);
+            // Most of a kernel's types are functions, whose names are not needed.
+            if t.kind() == kind::STRUCT && t.name != 0 {
+                btf.structs.entry(btf.string(t.name).to_vec()).or_insert(id);
             } else if t.kind() == kind::TYPEDEF {
-                btf.typedefs.entry(name).or_insert(id);
+                btf.typedefs.entry(btf.string(t.name).to_vec()).or_insert(id);
             }
             btf.types.push(t);
             at += TYPE_LEN + extra;
@@ -182,7 +182,10 @@ impl Btf {
 }
 
 fn word_at(data: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_ne_bytes(data.get(at..at + 4)?.try_into().ok()?))
+    match *data.get(at..)? {
+        [a, b, c, d, ..] => Some(u32::from_ne_bytes([a, b, c, d])),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
