@@ -424,8 +424,11 @@ const FIRST_CHECKS: u32 = 6;
 /// Logs changes of the leader and, while this manager leads, which managers stop or resume answering. Never ends.
 async fn log_manager_changes(raft: Node) {
     let (mut silent, mut checks, mut known) = (BTreeSet::new(), 0, None);
+    // The first tick is at once: a manager that is alone leads from its start.
+    let mut period = tokio::time::interval(MEMBERS_PERIOD);
+    period.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        tokio::time::sleep(MEMBERS_PERIOD).await;
+        period.tick().await;
         let status = raft.status();
         let leader = telemetry::leader(&status);
         if leader != known {
