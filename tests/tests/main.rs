@@ -28,6 +28,7 @@ mod exec;
 mod failing_names;
 mod faults;
 mod files;
+mod filters;
 mod findings;
 mod framing;
 mod gateway;

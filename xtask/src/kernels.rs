@@ -273,8 +273,6 @@ fn sequences(boots: &[Boot]) -> impl Iterator<Item = &[Boot]> {
 const STARTED: &str = "KERNEL ";
 /// Maximum number of boots of a kernel that crashes.
 const ATTEMPTS: u32 = 3;
-/// Maximum number of attempts if tests fail, as for end-to-end tests: timeouts may expire in an emulated machine.
-const TEST_ATTEMPTS: u32 = 2;
 /// Size of a disk in bytes. The file is sparse.
 const DISK_SIZE: u64 = 2 << 30;
 
@@ -287,10 +285,10 @@ enum End {
     Failed(String),
 }
 
-/// Boots a row of [`sequences`]. After a failure, it starts again with the first boot, which makes the disk, because
-/// the tests have changed what is on it.
+/// Boots a row of [`sequences`]. After a crash, it starts again with the first boot, which makes the disk, because
+/// the tests have changed what is on it. A test that fails is not retried.
 fn boot_all(row: &[Boot], mut boot: impl FnMut(&Boot) -> Result<End>) -> Result<()> {
-    let (mut next, mut crashed, mut failed) = (0, 0, 0);
+    let (mut next, mut crashed) = (0, 0);
     while let Some(one) = row.get(next) {
         match boot(one)? {
             End::Passed => {
@@ -306,13 +304,7 @@ fn boot_all(row: &[Boot], mut boot: impl FnMut(&Boot) -> Result<End>) -> Result<
                     bail!("the kernel crashes");
                 }
             }
-            End::Failed(suites) => {
-                failed += 1;
-                println!("    FLAKY or broken: {suites} ({failed} of {TEST_ATTEMPTS} times)");
-                if failed == TEST_ATTEMPTS {
-                    bail!("{suites} did not pass");
-                }
-            }
+            End::Failed(suites) => bail!("{suites} did not pass"),
         }
         next = 0;
     }
@@ -366,9 +358,26 @@ fn boot(kernel: &Kernel, boot_as: &Boot, mut qemu: Command, directory: &Path) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::run::workspace;
+
+    /// A suite without tests passes.
+    #[test]
+    fn each_selected_test_exists() {
+        for suite in BOOTS.into_iter().flat_map(|boot| boot.suites) {
+            let file = workspace().join("tests/tests").join(suite.name);
+            let submodules = fs::read_dir(&file).into_iter().flatten().flatten().map(|entry| entry.path());
+            let files = submodules.chain([file.with_extension("rs")]);
+            let code: String = files.map(|file| fs::read_to_string(file).expect("readable")).collect();
+            let (Tests::Except(names) | Tests::Only(names)) = suite.tests;
+            for name in names {
+                let exists = code.lines().any(|line| line.starts_with("fn ") && line.contains(name));
+                assert!(exists, "{} has no test {name}", suite.name);
+            }
+        }
+    }
 
     #[test]
-    fn a_failed_boot_is_repeated_from_the_one_that_made_its_disk() {
+    fn only_a_crashed_boot_is_repeated_from_the_one_that_made_its_disk() {
         let (short, cut, back) = (SHORT.parameter, POWER_FAILURE.parameter, POWER_RESTORED.parameter);
         let boots = [SHORT, POWER_FAILURE, POWER_RESTORED, WITHOUT_IPV6];
         let rows: Vec<Vec<_>> = sequences(&boots).map(|row| row.iter().map(|boot| boot.parameter).collect()).collect();
@@ -389,8 +398,8 @@ mod tests {
         let failed = || End::Failed("reboot".to_owned());
         assert_eq!(run(&[]), (true, vec![cut, back]));
         assert_eq!(run(&[End::Crashed, End::Crashed]), (true, vec![cut, cut, cut, back]));
-        assert_eq!(run(&[End::Passed, failed()]), (true, vec![cut, back, cut, back]));
-        assert_eq!(run(&[End::Passed, failed(), End::Passed, failed()]), (false, vec![cut, back, cut, back]));
+        assert_eq!(run(&[End::Passed, End::Crashed]), (true, vec![cut, back, cut, back]));
+        assert_eq!(run(&[End::Passed, failed()]), (false, vec![cut, back]));
         assert_eq!(run(&[End::Crashed, End::Crashed, End::Crashed]), (false, vec![cut, cut, cut]));
     }
 }

@@ -1,6 +1,6 @@
 //! Runs the simulation of the control plane.
 
-use std::process::Command;
+use std::{process::Command, thread};
 
 use anyhow::Result;
 
@@ -10,16 +10,16 @@ use crate::run::{cargo_for_tests, step, target};
 pub(crate) struct Arguments {
     /// Number of seeds to run.
     #[arg(long, default_value_t = 20)]
-    pub(crate) seeds: u64,
+    seeds: u64,
     /// First seed.
     #[arg(long, default_value_t = 1)]
-    pub(crate) first: u64,
+    first: u64,
     /// Run only this seed, and print each step.
     #[arg(long)]
-    pub(crate) seed: Option<u64>,
+    seed: Option<u64>,
     /// Run only this scenario: faults or deployments [default: both, or faults with --seed].
     #[arg(long)]
-    pub(crate) scenario: Option<String>,
+    scenario: Option<String>,
 }
 
 /// From this many seeds on, an optimised build of the simulation saves more run time than it adds to the build.
@@ -41,4 +41,15 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         None => sim.args(["--quiet", "--seeds", &arguments.seeds.to_string(), "--first", &arguments.first.to_string()]),
     };
     step("simulating the control plane", &mut sim)
+}
+
+/// Runs the first seeds of a scenario in the processor time that other tests leave. The simulation has a clock of its own,
+/// so no delay changes its result. It must have been built.
+pub(crate) fn run_when_idle(scenario: &str, seeds: u64) -> Result<()> {
+    // Half of the processors: idle processes count towards the load average, by which the soak test relaxes its limits.
+    let jobs = thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
+    let mut sim = Command::new("chrt");
+    sim.args(["--idle", "0"]).arg(target().join("debug/warren-sim"));
+    sim.args(["--quiet", "--scenario", scenario, "--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()]);
+    step(&format!("simulating {scenario}, in idle time"), &mut sim)
 }

@@ -3,33 +3,37 @@
 #[cfg(test)]
 mod imports;
 mod lint;
+mod part;
+mod report;
+mod specification;
 
 use std::time::Instant;
 
 use anyhow::Result;
+use clap::ValueEnum as _;
 
 use crate::{
-    architecture::Architecture,
-    build_ebpf, build_ui, collector, containerd, fuzz, kernels, node,
-    run::{both, build_tests, nextest, print_step_times, step},
-    setup, sim, upgrade,
+    build_ebpf, build_ui, collector, containerd, node,
+    run::{both, build_tests, print_step_times, step},
+    setup, sim,
 };
+use part::Part;
+use report::Report;
 
 /// Number of seeds of each scenario; docs/simulation.md says which injected bugs they find. `cargo xtask sim` runs more.
 const SEEDS: [(&str, u64); 2] = [("faults", 6), ("deployments", 2)];
-/// The kernels to boot. 6.12 is omitted because it has problems in the emulation; see CONTRIBUTING.md.
-const KERNELS: [&str; 2] = ["5.10", "6.1"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// Run only the tests, without formatting and lints.
     #[arg(long)]
     tests_only: bool,
-    /// Also run the slow checks: documentation, packages, outside test suites, long load runs, a million fuzzed
-    /// requests, an OpenTelemetry Collector, the upgrade from the latest release, the client for macOS, and emulated
-    /// kernels.
+    /// Also run the slow checks of every --part, and retry no test.
     #[arg(long)]
     all: bool,
+    /// Run only this part of the slow checks; may be repeated.
+    #[arg(long = "part", value_name = "PART", conflicts_with_all = ["all", "containerd"])]
+    parts: Vec<Part>,
     /// Run only the end-to-end tests, with this version of containerd instead of the machine's.
     #[arg(long, value_name = "VERSION")]
     containerd: Option<containerd::Version>,
@@ -37,12 +41,14 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let began = Instant::now();
-    let result = everything(&arguments);
+    let mut report = Report::default();
+    let result = everything(&arguments, &mut report);
+    report.print();
     print_step_times(began);
     result
 }
 
-fn everything(arguments: &Arguments) -> Result<()> {
+fn everything(arguments: &Arguments, report: &mut Report) -> Result<()> {
     let with_lints = !arguments.tests_only && arguments.containerd.is_none();
     if with_lints {
         lint::formatting()?;
@@ -50,44 +56,58 @@ fn everything(arguments: &Arguments) -> Result<()> {
     setup::run(setup::Arguments { tests: false, bench: false })?;
     let build = || both(build_ebpf::run, build_ui::run).and_then(|_| build_tests());
     both(build, || setup::tools(setup::Arguments { tests: true, bench: false }))?;
-    if arguments.containerd.is_some() {
-        return end_to_end(arguments);
+    if let Some(version) = arguments.containerd {
+        return with_containerd(version, arguments.all, report);
     }
-    if with_lints {
-        lint::all()?;
+    if arguments.parts.is_empty() {
+        unit_tests(with_lints, report)?;
+        end_to_end_and_simulation(!arguments.all, report)?;
     }
-    // Not in parallel with the end-to-end tests: even at idle priority, they would delay tests that measure time.
-    let unit =
-        || step("unit and property tests", nextest("default").args(["--filterset", "not package(warren-tests)"]));
-    let simulate = |(name, seeds): (&str, u64)| {
-        sim::run(sim::Arguments { seeds, first: 1, seed: None, scenario: Some(name.to_owned()) })
-    };
-    both(unit, || SEEDS.into_iter().try_for_each(simulate))?;
-    step("unit tests of the web UI", node::command("npm")?.args(["test", "--silent"]))?;
-    end_to_end(arguments)?;
-    if arguments.all {
-        fuzz::ingress()?;
-        if with_lints {
-            lint::documentation()?;
-            lint::client()?;
-        }
-        kernels::test(kernels::select(&KERNELS)?, Architecture::HOST, true)?;
-    }
-    Ok(())
+    let parts = if arguments.all { Part::value_variants() } else { &arguments.parts };
+    parts.iter().try_for_each(|part| part.run(with_lints, report))
 }
 
-/// Runs the end-to-end tests. .config/nextest.toml says which of them are slow, and which run in parallel.
-fn end_to_end(arguments: &Arguments) -> Result<()> {
-    let mut tests = nextest("e2e");
-    tests.args(["--filterset", "package(warren-tests)"]).env("PATH", node::path()?);
-    if arguments.all {
+/// Runs the unit tests of Rust and of the web UI, beside the lints.
+fn unit_tests(with_lints: bool, report: &mut Report) -> Result<()> {
+    let rust = || {
+        report.run("unit and property tests", "default", |tests| {
+            tests.args(["--filterset", "not package(warren-tests)"]);
+        })
+    };
+    let others = || {
+        if with_lints {
+            lint::all()?;
+        }
+        step("unit tests of the web UI", node::command("npm")?.args(["test", "--silent"]))
+    };
+    both(rust, others).map(drop)
+}
+
+/// Runs the end-to-end tests of the default set. .config/nextest.toml says which run in parallel.
+fn end_to_end_and_simulation(may_retry: bool, report: &mut Report) -> Result<()> {
+    let path = node::path()?;
+    let retries = may_retry.then(specification::retry_uncited).transpose()?;
+    let mut end_to_end = |what: &str, filter: &str| {
+        report.run(what, "e2e", |tests| {
+            tests.args(["--filterset", &format!("package(warren-tests) & {filter}")]).args(&retries).env("PATH", &path);
+        })
+    };
+    // Even at idle priority, the simulation would delay the tests that measure time.
+    let alone = end_to_end("end-to-end tests that need the machine to themselves", "group(alone)");
+    let simulate = || SEEDS.into_iter().try_for_each(|(scenario, seeds)| sim::run_when_idle(scenario, seeds));
+    let others = both(|| end_to_end("end-to-end tests", "not group(alone)"), simulate);
+    alone.and(others.map(drop))
+}
+
+fn with_containerd(version: containerd::Version, with_slow: bool, report: &mut Report) -> Result<()> {
+    if with_slow {
         collector::build()?;
-        tests.arg("--ignore-default-filter").env(upgrade::VARIABLE, upgrade::build(upgrade::LATEST_RELEASE)?);
     }
-    if let Some(version) = arguments.containerd {
-        tests.env("PATH", version.path()?);
-    }
-    step("end-to-end tests", &mut tests)
+    let path = version.path()?;
+    report.run("end-to-end tests", "e2e", |tests| {
+        tests.args(["--filterset", "package(warren-tests)"]).env("PATH", path);
+        tests.args(with_slow.then_some("--ignore-default-filter"));
+    })
 }
 
 #[cfg(test)]
@@ -95,25 +115,6 @@ mod tests {
     use std::{collections::BTreeSet, fs};
 
     use crate::run::workspace;
-
-    #[test]
-    fn tests_named_in_the_specification_exist() {
-        let read =
-            |file: &str| fs::read_to_string(workspace().join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
-        let specification = read("SPECIFICATION.md");
-        let named: Vec<_> = specification.split('`').filter_map(|word| word.split_once(".rs::")).collect();
-        assert!(named.len() > 10, "{named:?}");
-        for (file, test) in named {
-            let file = format!("{file}.rs");
-            assert!(read(&file).contains(&format!("fn {test}(")), "{file} has no test {test}");
-        }
-        let table = specification.lines().filter(|line| line.starts_with("| ")).skip(1);
-        for promise in table {
-            let enforced = promise.rsplit('|').nth(1).unwrap_or_default();
-            let is_named = ["::", "cargo xtask", "pending"].iter().any(|word| enforced.contains(word));
-            assert!(is_named, "nothing is said to enforce {promise}");
-        }
-    }
 
     #[test]
     fn all_end_to_end_tests_are_compiled() {

@@ -16,9 +16,9 @@ use crate::{
 };
 
 /// The commit of the latest release.
-pub(crate) const LATEST_RELEASE: &str = "7d7bbf7";
-/// Environment variable that tells the tests where the earlier programs are.
-pub(crate) const VARIABLE: &str = "WARREN_PREVIOUS";
+const LATEST_RELEASE: &str = "7d7bbf7";
+/// The releases from which `cargo xtask test --all` upgrades.
+pub(crate) const TESTED_RELEASES: [&str; 1] = [LATEST_RELEASE];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -32,10 +32,14 @@ pub(crate) fn run(Arguments { from }: Arguments) -> Result<()> {
     let programs = build(&from)?;
     build_ebpf::run()?;
     build_tests()?;
-    step(
-        &format!("upgrading from {from}"),
-        nextest("e2e").args(["--ignore-default-filter", "upgrade::"]).env(VARIABLE, programs),
-    )
+    let mut tests = nextest("e2e");
+    select(&mut tests, &programs);
+    step(&format!("upgrading from {from}"), &mut tests)
+}
+
+/// Makes nextest run the tests that start an earlier release's programs, which are in this directory.
+pub(crate) fn select(tests: &mut Command, programs: &Path) {
+    tests.args(["--ignore-default-filter", "upgrade::"]).env("WARREN_PREVIOUS", programs);
 }
 
 fn git(directory: &Path) -> Command {
