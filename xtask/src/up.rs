@@ -136,10 +136,15 @@ fn build_programs(profile: &str) -> Result<()> {
     // Only the agent needs the eBPF programs, and their toolchain often keeps just one processor busy.
     // Not --quiet: the first build takes minutes.
     let ingress = || step("building the ingress", &mut build(cargo(), profile, ["warren-ingress"]));
-    both(ingress, || build_ebpf::setup().and_then(|()| build_ebpf::run()))?;
-    if let Err(error) = build_ui::run() {
-        say!("warning: continuing without building the web UI: {error:#}");
-    }
+    let probes = || build_ebpf::setup().and_then(|()| build_ebpf::run());
+    // Fetching its packages takes time, but hardly a processor.
+    let pages = || {
+        if let Err(error) = build_ui::run() {
+            say!("warning: continuing without building the web UI: {error:#}");
+        }
+        Ok(())
+    };
+    both(ingress, || both(probes, pages))?;
     step("building Warren", &mut build(cargo(), profile, ["warren"]))
 }
 
