@@ -259,7 +259,7 @@ const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 #[test]
 fn data_of_earlier_versions_is_readable() {
     let world = World::empty("upgrade");
-    for schema in [3, 4, 5, 6, 7, 10, 14, 16] {
+    for schema in [3, 4, 5, 6, 7, 10, 14, 16, 17] {
         let mut manager = Manager::new(&world, &format!("m{schema}"));
         let directory = manager.directory.display().to_string();
         let left = format!("{FIXTURES}/manager-schema-{schema}.tar.gz");
@@ -311,7 +311,11 @@ fn data_of_earlier_versions_is_readable() {
                 (all.len() == 2 && all.iter().all(is_newest)).then_some(())
             });
         }
-        assert_all_in_default(&manager);
+        if schema < 17 {
+            assert_all_in_default(&manager);
+        } else {
+            assert_has_stacks_of_the_release(&manager);
+        }
         // The manager writes the current format, and reads both after a restart.
         create_without_waiting(&manager, "new", 0, &["--constraint", "node.labels.a==b"]);
         let _ = manager.warren(&["operator", "create", "ada"]).succeeded();
@@ -326,6 +330,32 @@ fn data_of_earlier_versions_is_readable() {
         let identity = fs::read_to_string(manager.directory.join("manager/manager.json")).expect("readable");
         assert!(identity.contains("\"format\": 5"), "an older version must not use it any more: {identity}");
     }
+}
+
+/// Checks what the fixture of schema 17 adds. The stack `blog` is a Compose project, in the snapshot; the second revision
+/// of `shop` is in the log. Beside the data directory is what the release has exported of each.
+fn assert_has_stacks_of_the_release(manager: &Manager) {
+    let shown = |line: &str| manager.warren_line(line).succeeded();
+    for stack in ["blog", "shop"] {
+        let released = fs::read_to_string(manager.directory.join(format!("{stack}.yaml"))).expect("readable");
+        assert_eq!(shown(&format!("--stack {stack} export")), released);
+    }
+    let operators = shown("operator ls");
+    for (name, grant) in [("ci", "deployer shop"), ("grace", "viewer (all)")] {
+        let row = operators.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+        assert_eq!(
+            row.filter(|row| row.contains(&format!(" {name} ")) && row.contains(grant)).count(),
+            1,
+            "{operators}"
+        );
+    }
+    let history = shown("stack history shop");
+    for change in ["secret key created", "secret key updated", "~ spec.image: demo:1 -> demo:2"] {
+        assert!(history.contains(change), "{history}");
+    }
+    until("the project's files are found", || {
+        manager.warren_line("cluster health").stdout.contains("1 of 1 are available").then_some(())
+    });
 }
 
 fn schema(manager: &Manager) -> Option<u64> {

@@ -103,7 +103,7 @@ fn a_rollback_or_a_missed_deadline_fails_the_wait_and_stays_visible() {
 
 /// `cargo xtask upgrade` runs this with the manager of an earlier release.
 mod upgrade {
-    use warren_tests::of_previous_release;
+    use warren_tests::{is_first_release, of_previous_release};
 
     use super::*;
 
@@ -111,7 +111,7 @@ mod upgrade {
     fn a_released_manager_is_waited_for_and_gets_no_fields_that_it_would_drop() {
         let mut world = World::with_containerd("update-released");
         let mut manager = of_previous_release(world.manager_command());
-        if std::env::var_os("WARREN_PREVIOUS").is_none() {
+        if !is_first_release() {
             manager.args(["--max-schema", "16"]);
         }
         world.start_manager_as(manager);

@@ -16,9 +16,10 @@ use crate::{
 };
 
 /// The commit of the latest release.
-const LATEST_RELEASE: &str = "7d7bbf7";
-/// The releases from which `cargo xtask test --all` upgrades.
-pub(crate) const TESTED_RELEASES: [&str; 1] = [LATEST_RELEASE];
+const LATEST_RELEASE: &str = "7c1a21c4";
+/// The releases from which `cargo xtask test --all` upgrades. Only the earlier one has the leader that the CLI's
+/// module `compat` is for.
+pub(crate) const TESTED_RELEASES: [&str; 2] = [LATEST_RELEASE, "7d7bbf7"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {

@@ -64,11 +64,11 @@ fn the_frozen_layout_is_written_unless_a_field_needs_a_later_schema() {
 }
 
 #[test]
-fn no_field_is_added_to_a_schema_of_the_frozen_layout() {
+fn no_field_is_added_to_a_released_schema() {
     let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/warren/v1")).expect("a directory");
     let text: String = files.map(|file| std::fs::read_to_string(file.expect("a file").path()).expect("text")).collect();
     let schemas = text.split("since) = ").filter_map(|rest| rest.split([']', ',']).next()?.parse::<u32>().ok());
-    assert_eq!(schemas.filter(|schema| *schema < SCHEMA_17).count(), 224, "a new field needs an unreleased schema");
+    assert_eq!(schemas.filter(|schema| *schema <= SCHEMA_17).count(), 292, "a new field needs an unreleased schema");
 }
 
 #[test]
