@@ -24,6 +24,7 @@ use rustix::net::sockopt;
 use sha2::{Digest as _, Sha256};
 use tokio::{net::TcpStream, time::timeout};
 use tokio_util::task::AbortOnDropHandle;
+use warren_backoff::Backoff;
 
 use crate::{body::Body, early_response::DeferWriteError, headers::has_word, samples::Tally};
 
@@ -287,8 +288,7 @@ impl Endpoint {
     /// Whether the endpoint is not being avoided.
     pub(crate) fn is_available(&self) -> bool {
         let is_over = |Failures { count, last }: Failures| {
-            let avoid = AVOID.saturating_mul(1 << (count - 1).min(5)).min(LONGEST_AVOID);
-            last.elapsed() > avoid
+            last.elapsed() > Backoff::new(AVOID, LONGEST_AVOID).after_failures(count)
         };
         !self.has_failed.load(Ordering::Relaxed) || lock(&self.failures).is_none_or(is_over)
     }

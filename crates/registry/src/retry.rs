@@ -3,9 +3,10 @@
 use std::time::{Duration, SystemTime};
 
 use reqwest::StatusCode;
+use warren_backoff::Backoff;
 
-/// Delay before the first retry; it doubles with each further one.
-const BACKOFF: Duration = Duration::from_millis(250);
+/// It needs no maximum, because there are few attempts.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::MAX);
 
 /// Limits of the retries of one request.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +24,7 @@ impl Retries {
     /// Returns the delay after the failure of an attempt, counted from 1; `None` if there is to be no other.
     pub(crate) fn delay(self, attempt: u32, requested: Duration) -> Option<Duration> {
         let is_retried = attempt < self.attempts && requested <= self.max_delay;
-        is_retried.then(|| requested.max(BACKOFF * (1 << (attempt - 1))))
+        is_retried.then(|| requested.max(BACKOFF.after_failures(attempt)))
     }
 }
 
