@@ -14,13 +14,7 @@ pub trait Cli {
     #[must_use]
     fn warren_command(&self) -> Command;
 
-    /// Runs a finished command for [`Self::warren`]. By default, it is killed after ten minutes.
-    #[must_use]
-    fn run_to_end(command: &mut Command) -> Output {
-        World::run(command)
-    }
-
-    /// Runs `warren`. Commands with `--wait` get [`Self::WAIT_TIMEOUT`].
+    /// Runs `warren`, for at most ten minutes. Commands with `--wait` get [`Self::WAIT_TIMEOUT`].
     #[must_use]
     fn warren(&self, arguments: &[&str]) -> Output {
         let end = arguments.iter().position(|argument| *argument == "--").unwrap_or(arguments.len());
@@ -32,7 +26,7 @@ pub trait Cli {
         if lacks_timeout && let Some(timeout) = Self::WAIT_TIMEOUT {
             command.args(["--timeout", timeout]);
         }
-        Self::run_to_end(command.args(rest))
+        World::run(command.args(rest))
     }
 
     /// Runs [`Self::warren`] with the words of a line, which is split at each space.

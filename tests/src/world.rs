@@ -698,11 +698,6 @@ impl Cli for World {
         command.args(["--manager", &self.manager_address()]);
         command
     }
-
-    /// Runs it without a time limit.
-    fn run_to_end(command: &mut Command) -> Output {
-        Output::of(command)
-    }
 }
 
 impl Drop for World {
