@@ -629,11 +629,10 @@ fn a_pin_directory_outside_bpffs_is_rejected() {
     let mut observer = World::binary("warren-agent");
     let place = world.path("pins");
     observer.args(["observe", "--metrics-addr", "127.0.0.1:0"]).arg("--bpf-pin-dir").arg(&place);
-    let mounts = || fs::read_to_string("/proc/self/mounts").expect("readable");
-    let before = mounts();
     let refused = World::run(&mut observer).failed(1);
     assert!(refused.contains("is not on a BPF filesystem"), "{refused}");
-    assert!(!place.exists() && mounts() == before);
+    let mounts = fs::read_to_string("/proc/self/mounts").expect("readable");
+    assert!(!place.exists() && !mounts.contains(&*world.directory.path().to_string_lossy()), "{mounts}");
 }
 
 /// Returns a command that runs a shell script in new namespaces. The script gets the observer's command as arguments.

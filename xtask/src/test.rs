@@ -9,13 +9,13 @@ mod specification;
 
 use std::time::Instant;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::ValueEnum as _;
 
 use crate::{
     build_ebpf, build_ui, collector, containerd, node,
     run::{both, build_tests, print_step_times, step},
-    setup, sim,
+    setup, sim, upgrade,
 };
 use part::Part;
 use report::Report;
@@ -59,12 +59,17 @@ fn everything(arguments: &Arguments, report: &mut Report) -> Result<()> {
     if let Some(version) = arguments.containerd {
         return with_containerd(version, arguments.all, report);
     }
+    let mut outcomes = Vec::new();
     if arguments.parts.is_empty() {
         unit_tests(with_lints, report)?;
-        end_to_end_and_simulation(!arguments.all, report)?;
+        outcomes.push(end_to_end_and_simulation(!arguments.all, report));
     }
+    // A failure does not hide those of later parts.
     let parts = if arguments.all { Part::value_variants() } else { &arguments.parts };
-    parts.iter().try_for_each(|part| part.run(with_lints, report))
+    outcomes.extend(parts.iter().map(|part| part.run(with_lints, report)));
+    let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
+    ensure!(failures.is_empty(), "{}", failures.join("\nerror: "));
+    Ok(())
 }
 
 /// Runs the unit tests of Rust and of the web UI, beside the lints.
@@ -100,13 +105,14 @@ fn end_to_end_and_simulation(may_retry: bool, report: &mut Report) -> Result<()>
 }
 
 fn with_containerd(version: containerd::Version, with_slow: bool, report: &mut Report) -> Result<()> {
-    if with_slow {
-        collector::build()?;
-    }
+    let previous =
+        with_slow.then(|| collector::build().and_then(|()| upgrade::build(upgrade::LATEST_RELEASE))).transpose()?;
     let path = version.path()?;
     report.run("end-to-end tests", "e2e", |tests| {
         tests.args(["--filterset", "package(warren-tests)"]).env("PATH", path);
-        tests.args(with_slow.then_some("--ignore-default-filter"));
+        if let Some(previous) = previous {
+            tests.arg("--ignore-default-filter").env(upgrade::VARIABLE, previous);
+        }
     })
 }
 

@@ -16,10 +16,12 @@ use crate::{
 };
 
 /// The commit of the latest release.
-const LATEST_RELEASE: &str = "7c1a21c4";
+pub(crate) const LATEST_RELEASE: &str = "7c1a21c4";
 /// The releases from which `cargo xtask test --all` upgrades. Only the earlier one has the leader that the CLI's
 /// module `compat` is for.
 pub(crate) const TESTED_RELEASES: [&str; 2] = [LATEST_RELEASE, "7d7bbf7"];
+/// Environment variable that tells the tests where the earlier programs are.
+pub(crate) const VARIABLE: &str = "WARREN_PREVIOUS";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -40,7 +42,7 @@ pub(crate) fn run(Arguments { from }: Arguments) -> Result<()> {
 
 /// Makes nextest run the tests that start an earlier release's programs, which are in this directory.
 pub(crate) fn select(tests: &mut Command, programs: &Path) {
-    tests.args(["--ignore-default-filter", "upgrade::"]).env("WARREN_PREVIOUS", programs);
+    tests.args(["--ignore-default-filter", "upgrade::"]).env(VARIABLE, programs);
 }
 
 fn git(directory: &Path) -> Command {
