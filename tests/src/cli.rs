@@ -2,7 +2,12 @@
 
 use std::{fs, process::Command};
 
-use crate::world::{Output, World, image_name};
+use serde_json::Value;
+
+use crate::{
+    process::until,
+    world::{Output, World, image_name},
+};
 
 /// A place from which `warren` reaches a manager: a [`World`], a manager's own machine, an operator's.
 pub trait Cli {
@@ -59,5 +64,31 @@ pub trait Cli {
         arguments.extend(options);
         arguments.extend(["--", "sh", "-c", script]);
         self.warren(&arguments)
+    }
+}
+
+impl Cli for World {
+    fn warren_command(&self) -> Command {
+        let mut command = Self::binary("warren");
+        command.args(["--manager", &self.manager_address()]);
+        command
+    }
+}
+
+impl World {
+    /// A service's containers as JSON.
+    #[must_use]
+    pub fn containers(&self, service: &str) -> Vec<Value> {
+        let listed = self.warren(&["service", "ps", "--all", service, "--format", "json"]).succeeded();
+        match serde_json::from_str(&listed).expect("JSON") {
+            Value::Array(containers) => containers,
+            other => panic!("not a list: {other}"),
+        }
+    }
+
+    /// Waits for a container of a service for which `check` holds, and returns it.
+    #[must_use]
+    pub fn container_when(&self, service: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
+        until(what, || self.containers(service).into_iter().find(|container| check(container)))
     }
 }

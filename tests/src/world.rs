@@ -11,11 +11,9 @@ use rustix::{
     mount::{MountFlags, mount},
     process::{Pid, Signal, kill_process},
 };
-use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    cli::Cli,
     metrics::Metrics,
     ports::free_port,
     process::{Process, find, tool, until, without_settings},
@@ -246,7 +244,7 @@ impl World {
         self.path("c.sock")
     }
 
-    /// Address of the API that [`Cli::warren`] uses: the Unix socket of this world's manager, or of the one given to
+    /// Address of the API that [`Cli::warren`](crate::Cli::warren) uses: the Unix socket of this world's manager, or of the one given to
     /// [`Self::use_manager`].
     #[must_use]
     pub fn manager_address(&self) -> String {
@@ -254,7 +252,7 @@ impl World {
         format!("unix://{}", self.manager_socket.clone().unwrap_or_else(own).display())
     }
 
-    /// Makes [`Cli::warren`] use another manager, with this Unix socket.
+    /// Makes [`Cli::warren`](crate::Cli::warren) use another manager, with this Unix socket.
     pub fn use_manager(&mut self, socket: PathBuf) {
         self.manager_socket = Some(socket);
     }
@@ -584,22 +582,6 @@ impl World {
         Output::of(&mut command)
     }
 
-    /// A service's containers as JSON.
-    #[must_use]
-    pub fn containers(&self, service: &str) -> Vec<Value> {
-        let listed = self.warren(&["service", "ps", "--all", service, "--format", "json"]).succeeded();
-        match serde_json::from_str(&listed).expect("JSON") {
-            Value::Array(containers) => containers,
-            other => panic!("not a list: {other}"),
-        }
-    }
-
-    /// Waits for a container of a service for which `check` holds, and returns it.
-    #[must_use]
-    pub fn container_when(&self, service: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
-        until(what, || self.containers(service).into_iter().find(|container| check(container)))
-    }
-
     /// Ids and process ids of all running tasks.
     #[must_use]
     pub fn tasks(&self) -> Vec<(String, u32)> {
@@ -689,14 +671,6 @@ impl World {
             matches!(kind, "cgroup" | "cgroup2").then_some(both)
         });
         hierarchies.flatten().filter(|path| path.is_dir()).collect()
-    }
-}
-
-impl Cli for World {
-    fn warren_command(&self) -> Command {
-        let mut command = Self::binary("warren");
-        command.args(["--manager", &self.manager_address()]);
-        command
     }
 }
 
