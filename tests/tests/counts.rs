@@ -132,6 +132,8 @@ fn service_manifests(cluster: &Cluster, manager: &Manager) {
 }
 
 fn repeated_and_abandoned_requests(cluster: &Cluster, manager: &Manager) {
+    /// Many, because a follower's call to the leader ends in a race with the call that it forwards.
+    const ABANDONED: u32 = 40;
     let spec = v1::ServiceSpec {
         name: "site".to_owned(),
         mode: Some(v1::service_spec::Mode::Replicated(v1::Replicated { replicas: 0 })),
@@ -146,7 +148,7 @@ fn repeated_and_abandoned_requests(cluster: &Cluster, manager: &Manager) {
     let increases = [
         ("service_create_duration_seconds_count", 1),
         ("api_requests_total CreateService OK", 2),
-        ("api_requests_total ValidateObjects CANCELLED", 1),
+        ("api_requests_total ValidateObjects CANCELLED", ABANDONED),
     ];
     let requests = async {
         let mut api =
@@ -154,9 +156,14 @@ fn repeated_and_abandoned_requests(cluster: &Cluster, manager: &Manager) {
         for _ in 0..2 {
             api.create_service(create.clone()).await.expect("created");
         }
-        let mut endless = tonic::Request::new(tokio_stream::pending::<v1::ValidateObjectsRequest>());
-        endless.set_timeout(std::time::Duration::from_millis(200));
-        api.validate_objects(endless).await.expect_err("it times out");
+        let abandon = |_| {
+            let mut api = api.clone();
+            let mut endless = tonic::Request::new(tokio_stream::pending::<v1::ValidateObjectsRequest>());
+            // Long enough for a busy manager to begin the call: one that is cancelled before that is not counted.
+            endless.set_timeout(std::time::Duration::from_secs(3));
+            async move { api.validate_objects(endless).await.expect_err("it times out") }
+        };
+        futures::future::join_all((0..ABANDONED).map(abandon)).await;
     };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     cluster.expect(&increases, || runtime.block_on(requests));

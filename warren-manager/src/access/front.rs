@@ -440,7 +440,13 @@ async fn forward_call(
     request.headers_mut().insert(CALLER, header);
     request.extensions_mut().clear();
     let unavailable = |_| Status::unavailable("the leader does not answer");
-    leader.ready().await.map_err(unavailable)?.call(request).await.map_err(unavailable)
+    let response = leader.ready().await.map_err(unavailable)?.call(request).await;
+    if response.is_err() {
+        // The call to the leader also fails if the caller has cancelled its own, or its deadline has passed. The server
+        // drops such a call as soon as it yields, and it counts as cancelled rather than as the leader's fault.
+        tokio::task::yield_now().await;
+    }
+    response.map_err(unavailable)
 }
 
 #[cfg(test)]
