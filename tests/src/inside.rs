@@ -6,7 +6,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::{EXIT_ON_SIGTERM, World, cli::Cli as _};
+use crate::{EXIT_ON_SIGTERM, World, cli::Cli as _, until};
 
 /// One running container of a service, inspected from its node.
 #[derive(Debug)]
@@ -33,7 +33,11 @@ impl Inside {
     #[must_use]
     pub fn only(world: &World, name: &str) -> Self {
         let container = world.container_when(name, "the container runs", |c| c["status"]["pid"].is_number());
-        Self::from_json(&container)
+        let inside = Self::from_json(&container);
+        // It has a pid once it is created, but its environment, limits and AppArmor profile only after runc's exec.
+        let is_runc = || fs::read(format!("/proc/{}/comm", inside.pid)).is_ok_and(|name| name.starts_with(b"runc:["));
+        until("its program is executed", || (!is_runc()).then_some(()));
+        inside
     }
 
     /// All running containers of a service.
