@@ -229,9 +229,7 @@ fn about_one_kind(command: clap::Command, kind: &str) -> clap::Command {
 
 fn with_global_options(command: clap::Command) -> clap::Command {
     let own = command.get_after_help().map(|own| format!("{own}\n\n")).unwrap_or_default();
-    let command = command.after_help(format!("{own}{GLOBAL_OPTIONS}"));
-    let names: Vec<String> = command.get_subcommands().map(|inner| inner.get_name().to_owned()).collect();
-    names.into_iter().fold(command, |command, name| command.mut_subcommand(name, with_global_options))
+    command.after_help(format!("{own}{GLOBAL_OPTIONS}")).mut_subcommands(with_global_options)
 }
 
 /// The command line of `warren-manager`, for documentation.

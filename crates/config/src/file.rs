@@ -144,12 +144,7 @@ impl Settings {
             ArgAction::SetTrue if key(&argument).is_some() => argument.value_parser(BoolishValueParser::new()),
             _ => argument,
         };
-        let mut command = command.mut_args(with_default).mut_args(lenient);
-        let names: Vec<String> = command.get_subcommands().map(|command| command.get_name().to_owned()).collect();
-        for name in names {
-            command = command.mut_subcommand(name, |command| self.set_defaults(command));
-        }
-        command
+        command.mut_args(|argument| lenient(with_default(argument))).mut_subcommands(|inner| self.set_defaults(inner))
     }
 }
 
