@@ -1,6 +1,6 @@
 //! The `warren` command, run against whatever reaches a manager.
 
-use std::{fs, process::Command};
+use std::{fs, path::PathBuf, process::Command};
 
 use serde_json::Value;
 
@@ -84,6 +84,14 @@ impl World {
             Value::Array(containers) => containers,
             other => panic!("not a list: {other}"),
         }
+    }
+
+    /// The directory with the data of a volume on this node.
+    #[must_use]
+    pub fn volume_directory(&self, volume: &str) -> PathBuf {
+        let shown = self.warren(&["volume", "inspect", volume, "--format", "json"]).succeeded();
+        let volume: Value = serde_json::from_str(&shown).expect("JSON");
+        self.path("agent/volumes/data").join(volume["id"].as_str().expect("an id"))
     }
 
     /// Waits for a container of a service for which `check` holds, and returns it.

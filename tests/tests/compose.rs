@@ -2,6 +2,7 @@
 
 mod ownership;
 mod shop;
+mod writers;
 
 use std::{fs, path::PathBuf, process::Command};
 

@@ -33,6 +33,8 @@ pub(crate) struct Container {
     pub(crate) image: String,
     pub(crate) state: ContainerState,
     stopping: bool,
+    /// Ids of the volumes that it writes to.
+    volumes: Vec<String>,
     /// Whether it has a volume with a lease.
     is_leased: bool,
     /// Whether it has an exclusive volume, which another node could be given.
@@ -162,6 +164,15 @@ impl Agent {
         running.map(|(id, container)| (id.clone(), container.name.clone(), container.image.clone())).collect()
     }
 
+    /// The volumes of the running containers: ids of volume and container.
+    pub(crate) fn writers(&self) -> Vec<(String, String)> {
+        let inner = self.inner();
+        let running = inner.containers.iter().filter(|(_, container)| container.runs());
+        running
+            .flat_map(|(id, container)| container.volumes.iter().map(|volume| (volume.clone(), id.clone())))
+            .collect()
+    }
+
     /// The manager of the current session, and when its complete assignments were received.
     pub(crate) fn settled(&self) -> Option<(String, Duration)> {
         self.inner().settled.clone()
@@ -243,6 +254,7 @@ impl Agent {
                 state,
                 image: assignment.spec.as_ref().map(|spec| spec.image.clone()).unwrap_or_default(),
                 stopping,
+                volumes: assignment.volumes.iter().map(|volume| volume.id.clone()).collect(),
                 has_exclusive_volume: assignment.volumes.iter().any(|volume| volume.exclusive),
                 is_leased: assignment.volumes.iter().any(|volume| volume.driver_options.contains_key("lease")),
                 since: Duration::ZERO,

@@ -30,9 +30,11 @@ pub(crate) fn request(stack: &str, version: u32, request_id: String) -> v1::Appl
     }
 }
 
-/// Returns the objects of a version. The worker, its config and its volume have one of three names each.
+/// Returns the objects of a version. The worker and its config have one of three names each, and two of the
+/// workers have the same volume. None changes its volume, since a prune would keep the old one during the rollout.
 fn objects(stack: &str, version: u32) -> Vec<Spec> {
-    let [worker, config, volume] = ["worker", "settings", "data"].map(|name| format!("{name}-{}", version % 3));
+    let [worker, config] = ["worker", "settings"].map(|name| format!("{name}-{}", version % 3));
+    let volume = if version.is_multiple_of(3) { "spare" } else { "data" }.to_owned();
     let labels = || BTreeMap::from([(VERSION.to_owned(), version.to_string())]);
     let secret = |kind: v1::SecretKind, name: &str| {
         let (kind, name, data) = (kind.into(), name.to_owned(), vec![b'x'; version as usize]);

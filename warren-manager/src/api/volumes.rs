@@ -2,7 +2,7 @@
 
 pub(super) mod transfers;
 
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, volumes_server};
@@ -90,25 +90,14 @@ fn checked(request: &v1::CreateVolumeRequest, policy: &warren_spec::Policy) -> R
     }
 }
 
-/// Returns where a volume is that Warren does not create itself: its NFS server, if any, and its directory.
-fn location(volume: &Volume) -> Option<(Option<&str>, &Path)> {
-    let option = |name: &str| volume.options.get(name).map(String::as_str);
-    let device = option("device")?;
-    if option("type")? == "bind" {
-        return Some((None, Path::new(device)));
-    }
-    let server = option("o")?.split(',').find_map(|option| option.strip_prefix("addr="))?;
-    Some((Some(server), Path::new(device.split_once(":/")?.1)))
-}
-
 /// Checks that the same manifest in two stacks does not give an exclusive directory two users.
 fn check_exclusive(state: &State, volume: &Volume) -> Result<(), Invalid> {
-    let Some(own) = location(volume) else { return Ok(()) };
+    let Some(own) = volume.location() else { return Ok(()) };
     let clashes = |other: &&Arc<Volume>| {
         let is_apart = volume.is_local() && volume.node.as_ref().zip(other.node.as_ref()).is_some_and(|(a, b)| a != b);
         other.stack != volume.stack
             && (volume.exclusive || other.exclusive)
-            && location(other) == Some(own)
+            && other.location() == Some(own)
             && !is_apart
     };
     let Some(other) = state.volumes().find(clashes) else { return Ok(()) };

@@ -28,6 +28,7 @@ use self::{
     refusal::{count, explain, words},
     replicas::Replicas,
     suitability::Suitability,
+    writers::Writers,
 };
 use crate::{
     clock::Timestamp,
@@ -45,6 +46,7 @@ mod suitability;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod writers;
 
 /// Added to the number of the service's containers on a node where one failed to start, so that other nodes are
 /// preferred.
@@ -349,11 +351,25 @@ pub fn plan_beside(
     standing: impl Fn(&NodeId) -> Standing,
     listens: impl Fn(&NodeId, u32, v1::Protocol) -> bool,
 ) -> Placements {
-    let heads: Vec<_> = state.queue_heads().collect();
-    if heads.is_empty() {
-        return Placements::default();
+    let writers = Writers::new(state);
+    let mut heads = Vec::new();
+    let mut held_back = Placements::default();
+    for head in state.queue_heads() {
+        match writers.obstacle(head) {
+            None => heads.push(head),
+            Some(why) if why == head.status.message => {}
+            Some(why) => {
+                let queue = state.queue_of(head);
+                held_back
+                    .refusals
+                    .extend(queue.map(|waiting| (waiting.id.clone(), why.clone(), Some(Refusal::VolumeHeld))));
+            }
+        }
     }
-    let mut round = Round::begin(state, &heads, standing);
+    if heads.is_empty() {
+        return held_back;
+    }
+    let mut round = Round { plan: held_back, ..Round::begin(state, &heads, standing) };
     round.avoid_processes(&heads, listens);
     let undecided = heads.into_iter().filter(|head| !round.is_still_refused(state, head));
     let waiting = undecided.flat_map(|head| state.queue_of(head)).collect();
@@ -390,7 +406,10 @@ pub fn has_room_without(
         Replicas::new(service, own, |_| Some(0)).limit_reached(0, Some(waiting.slot))
     });
     let is_eligible = waiting.pinned.as_ref().is_none_or(|pinned| *pinned == node.id);
-    is_eligible && limit.is_none() && candidate.refuses(&Wanted::new(state, waiting), &Claims::default()).is_none()
+    is_eligible
+        && limit.is_none()
+        && candidate.refuses(&Wanted::new(state, waiting), &Claims::default()).is_none()
+        && Writers::new(state).obstacle(waiting).is_none()
 }
 
 impl Round {

@@ -46,6 +46,12 @@ impl State {
         Err(Rejection::InUse { what: former.label(), users })
     }
 
+    /// Whether a service depends on another, directly or not.
+    pub(crate) fn depends_on(&self, service: &Service, other: &Service) -> bool {
+        // Exactly then would the opposite dependency close a cycle.
+        service.stack == other.stack && service.id != other.id && self.cycle(other, service).is_some()
+    }
+
     /// Describes the shortest cycle through a service and one of its dependencies, if there is one.
     fn cycle(&self, service: &Service, dependency: &Service) -> Option<String> {
         // The search follows dependants, so each name leads to its next step towards the service.

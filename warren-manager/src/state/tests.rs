@@ -52,6 +52,22 @@ pub(crate) fn node(id: &str, cpu_millis: u64, memory_bytes: u64) -> Node {
     }
 }
 
+/// A volume without a node, whose name is also its id.
+pub(crate) fn volume(name: &str, options: &[(&str, &str)]) -> Volume {
+    Volume {
+        id: name.into(),
+        version: 0,
+        stack: Stack::DEFAULT,
+        name: name.to_owned(),
+        options: options.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect(),
+        labels: BTreeMap::new(),
+        created_at: Timestamp(1),
+        node: None,
+        exclusive: false,
+        transfers: TransferState::default(),
+    }
+}
+
 /// A service's current revision.
 pub(crate) fn revision(service: &Service) -> Arc<Revision> {
     Arc::new(Revision {

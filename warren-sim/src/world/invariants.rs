@@ -20,6 +20,7 @@ impl World<'_> {
     /// Checks all invariants after a step.
     pub(super) fn check(&mut self) -> Result<(), String> {
         self.check_exclusive()?;
+        self.check_one_writer()?;
         let managers = self.shared.managers();
         for (id, running) in &managers {
             let state = running.state.borrow();
@@ -186,6 +187,17 @@ impl World<'_> {
                         return Err(format!("two containers hold {what}, on {other} and {}", agent.id));
                     }
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that no two containers write to one volume. Operators never ask for that, but they rename services.
+    fn check_one_writer(&self) -> Result<(), String> {
+        let mut writers = BTreeMap::new();
+        for (volume, container) in self.agents.iter().flat_map(Agent::writers) {
+            if let Some(other) = writers.insert(volume.clone(), container.clone()) {
+                return Err(format!("{other} and {container} both write to volume {volume}"));
             }
         }
         Ok(())

@@ -47,7 +47,7 @@ pub enum Refusal {
     Volume,
     /// A volume that must be on the container's node, although only others mount it, is on another node.
     LinkedVolume,
-    /// An exclusive volume is in use by another container.
+    /// Another container uses an exclusive volume, or is the earlier writer of a volume or host path.
     VolumeHeld,
     /// The node has as many replicas of the service as this limit allows.
     MaxPerNode(u32),
