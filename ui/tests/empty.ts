@@ -104,4 +104,16 @@ scenario("an empty cluster", () => {
     await warren("service rm web --stack shop");
     await shows(main, "This service was deleted");
   });
+
+  test("the dialog warns before a volume gets a second writer", async () => {
+    await warren("volume create data --stack shop");
+    await warren(`service create db --stack shop --image ${BUSYBOX} --replicas 0 --mount data:/data`);
+    await visit(page, "/stacks/shop/services/db");
+    await main.getByRole("button", { name: "Scale" }).click();
+    const dialog = page.getByRole("dialog");
+    await dialog.getByLabel("Replicas").fill("1");
+    assert.doesNotMatch(await dialog.innerText(), /volume data/);
+    await dialog.getByLabel("Replicas").fill("2");
+    await shows(dialog, "all replicas of db write to volume data");
+  });
 });

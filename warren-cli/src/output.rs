@@ -132,6 +132,11 @@ pub(crate) fn warn(text: &str) {
     eprintln!("warning: {}", printable(text));
 }
 
+/// Prints the warnings of a response.
+pub(crate) fn warn_all(warnings: &[String]) {
+    warnings.iter().for_each(|warning| warn(warning));
+}
+
 /// Shortens an id for a table.
 pub(crate) fn short(id: &str) -> String {
     warren_spec::short_id(id).to_owned()

@@ -114,6 +114,9 @@ impl Context {
         {
             shown.message = format!("revision {} was {}; {}", undone.to, undone.message(), shown.message);
         }
+        if service.spec.is_single() {
+            shown.scale_warning = services::second_writers::of_more_replicas(state, service).unwrap_or_default();
+        }
         shown
     }
 }

@@ -314,7 +314,9 @@ async fn scale(client: &ClientArguments, service: String, replicas: i64, wait: W
         restart: false,
         schema: new_fields::SCHEMA,
     };
-    let updated = client.services().await?.update_service(request).await?.into_inner().service.unwrap_or_default();
+    let response = client.services().await?.update_service(request).await?.into_inner();
+    output::warn_all(&response.warnings);
+    let updated = response.service.unwrap_or_default();
     say!("{} scaled to {replicas}", updated.spec.clone().unwrap_or_default().name);
     if updated.revision != known.revision {
         eprintln!("some of the remaining containers are replaced, to keep the service spread over the nodes");

@@ -29,6 +29,7 @@ impl PlanArguments {
         plan: &v1::Plan,
         notes: impl Fn(&v1::PlannedObject) -> Vec<String>,
     ) -> Result<(), Error> {
+        plan.objects.iter().for_each(|object| output::warn_all(&object.warnings));
         if output::print_structured(self.format.format, plan)? {
             return Ok(());
         }

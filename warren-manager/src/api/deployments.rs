@@ -70,7 +70,7 @@ impl Deployments {
         Ok(())
     }
 
-    async fn update_image(&self, request: v1::UpdateServiceImageRequest) -> Result<v1::Service, Error> {
+    async fn update_image(&self, request: v1::UpdateServiceImageRequest) -> Result<v1::UpdateServiceResponse, Error> {
         let v1::UpdateServiceImageRequest { service, image, request_id } = request;
         let known = lookup::find::<Service>(&self.0.store.read().await?, &service)?;
         let mut spec = known.spec.to_proto();
@@ -100,7 +100,7 @@ impl deployments_server::Deployments for Deployments {
         &self,
         request: Request<v1::UpdateServiceImageRequest>,
     ) -> Result<Response<v1::UpdateServiceResponse>, Status> {
-        Ok(Response::new(v1::UpdateServiceResponse { service: Some(self.update_image(request.into_inner()).await?) }))
+        Ok(Response::new(self.update_image(request.into_inner()).await?))
     }
 
     async fn scale_service(

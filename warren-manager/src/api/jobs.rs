@@ -7,7 +7,7 @@ use warren_proto::v1::{self, jobs_server};
 
 use super::{
     Context, Error, lookup, pages,
-    services::{changes, checks, images},
+    services::{changes, checks, images, second_writers},
     stacks::support,
 };
 use crate::{
@@ -63,7 +63,7 @@ impl Jobs {
         Ok(self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?)
     }
 
-    async fn create(&self, mut request: v1::CreateJobRequest) -> Result<v1::Job, Error> {
+    async fn create(&self, mut request: v1::CreateJobRequest) -> Result<v1::CreateJobResponse, Error> {
         if let Some(spec) = &mut request.spec {
             spec.job.get_or_insert_default();
         }
@@ -78,7 +78,9 @@ impl Jobs {
             checks::check(&self.0, &state, &stack, &spec, None)?;
             self.write(request.request_id, vec![changes::create(&self.0, stack, spec)]).await?;
         }
-        shown(&self.0.store.view(), &name)
+        let after = self.0.store.view();
+        let job = shown(&after, &name)?;
+        Ok(v1::CreateJobResponse { warnings: second_writers::warnings_alone(&state, &after, &job.id), job: Some(job) })
     }
 
     async fn start(&self, request: v1::StartJobRequest) -> Result<v1::StartJobResponse, Error> {
@@ -131,7 +133,7 @@ impl jobs_server::Jobs for Jobs {
         &self,
         request: Request<v1::CreateJobRequest>,
     ) -> Result<Response<v1::CreateJobResponse>, Status> {
-        Ok(Response::new(v1::CreateJobResponse { job: Some(self.create(request.into_inner()).await?) }))
+        Ok(Response::new(self.create(request.into_inner()).await?))
     }
 
     async fn start_job(&self, request: Request<v1::StartJobRequest>) -> Result<Response<v1::StartJobResponse>, Status> {

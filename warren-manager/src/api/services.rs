@@ -5,6 +5,7 @@ pub(super) mod changes;
 pub(super) mod checks;
 pub(super) mod images;
 mod old_clients;
+pub(super) mod second_writers;
 
 use std::{sync::Arc, time::Instant};
 
@@ -42,7 +43,7 @@ impl Services {
         Ok(self.0.show(&*lookup::find::<Service>(&state, name)?, &state))
     }
 
-    async fn create(&self, request: v1::CreateServiceRequest) -> Result<v1::Service, Error> {
+    async fn create(&self, request: v1::CreateServiceRequest) -> Result<v1::CreateServiceResponse, Error> {
         let began = Instant::now();
         let spec = validate::service_spec(request.spec, &self.0.policy)?;
         let stack = support::writable_stack(&self.0.store.view(), &request.stack)?;
@@ -56,10 +57,15 @@ impl Services {
         let name = stack.qualify(&spec.name);
         let change = changes::create(&self.0, stack, spec);
         self.write(request.request_id, change, began).await?;
-        self.shown(&name)
+        let service = self.shown(&name)?;
+        let warnings = second_writers::warnings_alone(&known, &self.0.store.view(), &service.id);
+        Ok(v1::CreateServiceResponse { service: Some(service), warnings })
     }
 
-    pub(super) async fn update(&self, mut request: v1::UpdateServiceRequest) -> Result<v1::Service, Error> {
+    pub(super) async fn update(
+        &self,
+        mut request: v1::UpdateServiceRequest,
+    ) -> Result<v1::UpdateServiceResponse, Error> {
         let began = Instant::now();
         let state = self.0.store.read().await?;
         let known = lookup::find::<Service>(&state, &request.service);
@@ -71,7 +77,8 @@ impl Services {
         if state.is_applied(&request.request_id) {
             // The request was repeated because the response was lost. A renamed service is not found by its old name.
             let stack = known.map_or_else(|_| Stack::split(&request.service).0, |known| known.stack.clone());
-            return self.shown(&stack.qualify(&spec.name)).or_else(|_| self.shown(&request.service));
+            let service = self.shown(&stack.qualify(&spec.name)).or_else(|_| self.shown(&request.service))?;
+            return Ok(v1::UpdateServiceResponse { service: Some(service), warnings: Vec::new() });
         }
         let known = known?;
         checks::check(&self.0, &state, &known.stack, &spec, Some(&known.spec))?;
@@ -80,7 +87,9 @@ impl Services {
         let spec = images::pinned(&self.0, &known.stack, spec, Some(&known.spec), resolves).await?;
         let change = changes::update(&self.0, &known, spec, request.version, request.restart);
         self.write(request.request_id, change, began).await?;
-        self.shown(known.id.as_str())
+        let service = self.shown(known.id.as_str())?;
+        let warnings = second_writers::warnings_alone(&state, &self.0.store.view(), &service.id);
+        Ok(v1::UpdateServiceResponse { service: Some(service), warnings })
     }
 
     async fn delete(&self, request: v1::DeleteServiceRequest) -> Result<(), Error> {
@@ -101,16 +110,14 @@ impl services_server::Services for Services {
         &self,
         request: Request<v1::CreateServiceRequest>,
     ) -> Result<Response<v1::CreateServiceResponse>, Status> {
-        let service = self.create(request.into_inner()).await?;
-        Ok(Response::new(v1::CreateServiceResponse { service: Some(service) }))
+        Ok(Response::new(self.create(request.into_inner()).await?))
     }
 
     async fn update_service(
         &self,
         request: Request<v1::UpdateServiceRequest>,
     ) -> Result<Response<v1::UpdateServiceResponse>, Status> {
-        let service = self.update(request.into_inner()).await?;
-        Ok(Response::new(v1::UpdateServiceResponse { service: Some(service) }))
+        Ok(Response::new(self.update(request.into_inner()).await?))
     }
 
     async fn apply_services(

@@ -179,6 +179,7 @@ pub(crate) fn service(service: &Service, state: &State, health: impl Fn(&NodeId)
         stack: service.stack.to_proto(),
         unmet_dependency: dependencies::holding_up(state, service).map(|it| it.to_string()).unwrap_or_default(),
         deployment: state.deployment(&service.id).map(|deployment| deployment.to_proto()),
+        scale_warning: String::new(),
     }
 }
 

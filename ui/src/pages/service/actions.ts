@@ -44,8 +44,7 @@ export async function perform(
   const options = { timeoutMs: TIMEOUT_MS };
   switch (action.kind) {
     case "scale":
-      await client.scaleService({ ...target, replicas: Number(action.replicas) }, options);
-      return [];
+      return (await client.scaleService({ ...target, replicas: Number(action.replicas) }, options)).warnings;
     case "restart":
       await client.restartService(target, options);
       return [];

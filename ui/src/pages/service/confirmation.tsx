@@ -79,6 +79,9 @@ export function Confirmation({ service, proposed, onClose, onWarnings }: Confirm
           </label>
         )}
         <p class="muted">{consequence(action, action.kind === "scale" ? service : seen)}</p>
+        {action.kind === "scale" && Number(action.replicas) > 1 && service.scaleWarning !== "" && (
+          <Notice tone="warn">{service.scaleWarning}</Notice>
+        )}
         {action.kind === "promote" && <Judgement verdict={service.deployment?.verdict} />}
         {failure !== undefined && <Notice tone="bad">{failure}</Notice>}
         {isOutdated && (

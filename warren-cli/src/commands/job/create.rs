@@ -118,11 +118,13 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         request_id: request_id(),
         stack: client.stack().to_proto(),
     };
-    let job = match client.jobs().await?.create_job(request).await {
-        Ok(created) => created.into_inner().job.unwrap_or_default(),
+    let created = match client.jobs().await?.create_job(request).await {
+        Ok(created) => created.into_inner(),
         Err(status) if status.code() == Code::Unimplemented => return Err(refused(status)),
         Err(status) => return Err(flags::named(status)),
     };
+    output::warn_all(&created.warnings);
+    let job = created.job.unwrap_or_default();
     if detaches {
         say!("{}", job::name(&job));
         return Ok(());

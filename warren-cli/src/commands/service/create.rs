@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     objects::request_id,
     options::{flags, spec::ServiceOptions},
-    output::say,
+    output::{say, warn_all},
     waiting::{self, WaitArguments},
 };
 
@@ -57,15 +57,9 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     new_fields::check_supported(client, &spec).await?;
     let request =
         v1::CreateServiceRequest { spec: Some(spec), request_id: request_id(), stack: client.stack().to_proto() };
-    let service = client
-        .services()
-        .await?
-        .create_service(request)
-        .await
-        .map_err(flags::named)?
-        .into_inner()
-        .service
-        .unwrap_or_default();
+    let created = client.services().await?.create_service(request).await.map_err(flags::named)?.into_inner();
+    warn_all(&created.warnings);
+    let service = created.service.unwrap_or_default();
     say!("{}", service.id);
     waiting::ready(client, vec![service], arguments.wait).await
 }

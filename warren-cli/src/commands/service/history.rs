@@ -82,6 +82,6 @@ async fn roll_back(client: &ClientArguments, service: &str, to: Option<u64>, wai
     for change in changes_in_manifest(&response.changes, &Object::Service(spec)) {
         say!("  {}", printable(&plan::change(&change)));
     }
-    response.warnings.iter().for_each(|warning| output::warn(warning));
+    output::warn_all(&response.warnings);
     waiting::ready(client, vec![service], wait).await
 }

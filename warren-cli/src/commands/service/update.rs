@@ -14,7 +14,7 @@ use crate::{
         complete, flags,
         spec::{Removals, ServiceOptions, port_key},
     },
-    output::{plan, printable, say},
+    output::{plan, printable, say, warn_all},
     waiting::{self, WaitArguments},
 };
 
@@ -97,6 +97,7 @@ async fn update(client: &ClientArguments, known: &v1::Service, arguments: &Argum
         schema: new_fields::SCHEMA,
     };
     let response = client.services().await?.update_service(request).await.map_err(flags::named)?;
+    warn_all(&response.get_ref().warnings);
     Ok(response.into_inner().service.unwrap_or_default())
 }
 

@@ -20,7 +20,7 @@ pub(super) async fn scale(
         return Err(Error::Precondition(format!("{} is global: it has one container on every node", known.label())));
     }
     *mode = Some(Mode::Replicated(v1::Replicated { replicas: replicas.into() }));
-    Ok(v1::UpdateServiceResponse { service: Some(services.update(update).await?) })
+    services.update(update).await
 }
 
 pub(super) async fn restart(
@@ -29,7 +29,7 @@ pub(super) async fn restart(
 ) -> Result<v1::UpdateServiceResponse, Error> {
     let known = lookup::find::<Service>(&services.0.store.read().await?, &request.service)?;
     let update = v1::UpdateServiceRequest { restart: true, ..unchanged(&known, request.request_id)? };
-    Ok(v1::UpdateServiceResponse { service: Some(services.update(update).await?) })
+    services.update(update).await
 }
 
 /// Returns the request that writes a service's spec back, unless another caller has changed it by then.

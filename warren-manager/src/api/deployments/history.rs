@@ -6,7 +6,10 @@ use tonic::Request;
 use warren_proto::v1;
 
 use crate::{
-    api::{Context, Error, lookup, services::checks},
+    api::{
+        Context, Error, lookup,
+        services::{checks, second_writers},
+    },
     messages::{
         convert,
         validate::{self, Invalid},
@@ -80,7 +83,8 @@ pub(super) async fn roll_back(
         service: Some(context.show(&*lookup::find::<Service>(&after, known.id.as_str())?, &after)),
         revision: to.number,
         changes: both.map(|(old, new)| differences(&known, old, new)).unwrap_or_default(),
-        warnings: unrestored_values(&before, to),
+        warnings: [unrestored_values(&before, to), second_writers::warnings_alone(&before, &after, known.id.as_str())]
+            .concat(),
     })
 }
 

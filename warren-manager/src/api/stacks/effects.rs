@@ -9,7 +9,7 @@ use warren_proto::{
 use warren_spec::Stack;
 
 use crate::{
-    api::{certificates::public_spec, secrets::restarted_and_signalled},
+    api::{certificates::public_spec, secrets::restarted_and_signalled, services::second_writers},
     messages::convert,
     state::{Desired, Ingress, Mode, Object, Secret, Service, State, TlsCertificate, Volume},
 };
@@ -19,10 +19,12 @@ pub(super) struct Outcome<'a> {
     pub(super) stack: &'a Stack,
     pub(super) before: &'a State,
     pub(super) after: &'a State,
+    /// Names of the services and jobs whose specs the request has.
+    pub(super) declared: &'a BTreeSet<String>,
 }
 
 impl Outcome<'_> {
-    /// Adds the id, changed fields and effects to an object of the plan.
+    /// Adds the id, changed fields, effects and warnings to an object of the plan.
     pub(super) fn describe(&self, mut step: v1::PlannedObject) -> v1::PlannedObject {
         let [old, new] = [self.before, self.after].map(|state| state.object_named(self.stack, step.kind(), &step.name));
         step.id = old.or(new).map(Object::id).unwrap_or_default().to_owned();
@@ -46,6 +48,10 @@ impl Outcome<'_> {
             (_, Some(Object::Ingress(new))) => self.ingress(new, &mut step),
             (Some(Object::Volume(old)), None) => step.effects.push(self.data_of(old)),
             _ => {}
+        }
+        if let Some(Object::Service(service)) = new {
+            let is_declared = |other: &Service| self.declared.contains(&other.spec.name);
+            step.warnings = second_writers::warnings(self.before, self.after, service, is_declared);
         }
         step
     }

@@ -52,6 +52,8 @@ pub(in crate::api) struct Planner<'a> {
     digests: &'a mut Digests,
     /// The services and jobs whose tags are resolved again.
     resolved: BTreeSet<String>,
+    /// The services and jobs whose specs the request has.
+    declared: BTreeSet<String>,
     changes: Vec<Change>,
     /// The objects of the request, in the order of the plan: by [`rank`] and index.
     applied: BTreeMap<(ObjectKind, usize), v1::PlannedObject>,
@@ -65,8 +67,8 @@ impl<'a> Planner<'a> {
         before: &'a State,
         digests: &'a mut Digests,
     ) -> Self {
-        let (resolved, changes, applied, deleted) = Default::default();
-        Self { context, stack, before, after: before.clone(), digests, resolved, changes, applied, deleted }
+        let (resolved, declared, changes, applied, deleted) = Default::default();
+        Self { context, stack, before, after: before.clone(), digests, resolved, declared, changes, applied, deleted }
     }
 
     /// Returns the state that the plan starts from.
@@ -179,7 +181,7 @@ impl<'a> Planner<'a> {
         for change in moves.collect::<Vec<_>>() {
             self.push(change)?;
         }
-        let outcome = Outcome { stack: self.stack, before: self.before, after: &self.after };
+        let outcome = Outcome { stack: self.stack, before: self.before, after: &self.after, declared: &self.declared };
         let objects = self.applied.into_values().chain(self.deleted).map(|object| outcome.describe(object));
         Ok((self.changes, objects.collect()))
     }
@@ -256,6 +258,7 @@ impl<'a> Planner<'a> {
             Some(value) => Ok(Zeroizing::new(value.to_vec())),
             None => images::stored_login(self.context, self.before, self.stack, name),
         };
+        self.declared.insert(spec.name.clone());
         let resolves = self.resolved.contains(&spec.name);
         self.digests.pin(self.before, &mut spec, known.map(|known| &known.spec), resolves, login)?;
         Ok(match known {

@@ -141,6 +141,7 @@ impl Planner<'_> {
     }
 
     fn restore_service(&mut self, recorded: &Service, is_stale: bool) -> Result<(), Error> {
+        self.declared.insert(recorded.spec.name.clone());
         let mut spec = recorded.spec.clone();
         for (kind, mount) in secret_mounts_mut(Arc::make_mut(&mut spec.container)) {
             // `secret rm` has erased the value.
