@@ -4,7 +4,7 @@ use std::fs;
 
 use rustix::process::Signal;
 use serde_json::Value;
-use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Output, Process, World, image_name, until};
+use warren_tests::{Cli as _, EXIT_ON_SIGTERM, ExternalHost, Output, Process, World, image_name, start_two_nodes, until};
 
 const WAIT: [&str; 3] = ["--wait", "--timeout", "180"];
 
@@ -142,4 +142,34 @@ fn a_cycle_and_a_bad_schedule_are_refused_by_field() {
         assert!(said.contains(field) && said.contains(why), "{said}");
     }
     let _ = world.warren(&["job", "inspect", "a"]).failed(3);
+}
+
+#[test]
+fn runs_outlast_the_absence_of_their_agent() {
+    let (mut world, _other, _second) = start_two_nodes("job-absence", &[]);
+    let jobs = ["short", "long"];
+    let _ = world.warren_line("node cordon node-2").succeeded();
+    for job in jobs {
+        let _ = run(&world, &["--name", job, "--detach"], "until [ -e /tmp/go ]; do sleep 0.2; done").succeeded();
+        until("it runs", || (runs(&world, job)[0]["state"] == "JOB_RUN_STATE_RUNNING").then_some(()));
+    }
+    let _ = world.warren_line("node uncordon node-2").succeeded();
+    let finish = |world: &World, job: &str| {
+        let container = runs(world, job)[0]["containerIds"][0].clone();
+        let (_, pid) = world.tasks().into_iter().find(|(id, _)| container == **id).expect("it still runs");
+        fs::write(format!("/proc/{pid}/root/tmp/go"), "").expect("writable");
+    };
+
+    world.agent.take().expect("it runs").kill();
+    let message = until("the node is down", || runs(&world, "long")[0]["message"].as_str().map(str::to_owned));
+    assert!(message.starts_with("waits for node node-1, which is down"), "{message}");
+    finish(&world, "short");
+    world.start_agent(&["--advertise-addr", ExternalHost::HERE]);
+    let outcome = |job| until("it has ended", || runs(&world, job).pop().filter(|run| run["endedAt"].is_string()));
+    let short = outcome("short");
+    finish(&world, "long");
+    for run in [short, outcome("long")] {
+        assert_eq!(run["state"], "JOB_RUN_STATE_SUCCEEDED", "{run}");
+        assert_eq!(run["containerIds"].as_array().map(Vec::len), Some(1));
+    }
 }

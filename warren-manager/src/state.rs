@@ -242,9 +242,10 @@ impl Default for Schema {
     }
 }
 
-/// Newest schema of states and transactions. It is released: the first new state needs schema 18, and all further state
-/// until the next release shares that.
-pub const SCHEMA: u32 = SCHEMA_17;
+/// Newest schema of states and transactions.
+pub const SCHEMA: u32 = SCHEMA_18;
+/// The unreleased schema, which all new state shares until the next release.
+pub(crate) const SCHEMA_18: u32 = 18;
 /// Schema of the release 7c1a21c4: stacks, deployments, jobs, pushed content and roles.
 pub(crate) const SCHEMA_17: u32 = 17;
 /// First schema in which containers store the number of their revision instead of its content, and in which every

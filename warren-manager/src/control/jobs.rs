@@ -4,6 +4,7 @@
 //! A program that has started is not interrupted by a change of its job or a drain of its node: it may not be safe to
 //! repeat.
 
+mod lost;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +23,7 @@ use super::{
 use crate::{
     clock::Timestamp,
     ids::NodeId,
-    state::{Change, Container, ContainerState, JobChange, Run, RunOutcome, Service, State, duration},
+    state::{Change, Container, ContainerState, JobChange, Run, RunOutcome, SCHEMA_18, Service, State, duration},
 };
 
 /// A scheduled time counts as missed if it was longer ago than this.
@@ -59,6 +60,7 @@ pub(super) fn plan(
 ) {
     let Some(config) = &job.spec.job else { return };
     let view = ServiceView::new(job, state, standing, moment);
+    let planned = plan.changes.len();
     let mut alive = Vec::new();
     for container in state.containers_of(&job.id) {
         let (run, has_ended) = (state.run(&job.id, container.slot), container.status.state.is_terminal());
@@ -72,7 +74,7 @@ pub(super) fn plan(
                     plan.remove(container);
                     fencing::free_volumes(plan, state, container, standing(node), moment.now);
                 }
-                None => view.give_up_if_lost(plan, container),
+                None => lost::give_up_if_it_helps(plan, &view, container),
             }
             // Its removal must be recorded before another starts: the node may be back by then.
             if container.is_live() || !view.is_lost(container) {
@@ -81,9 +83,12 @@ pub(super) fn plan(
         }
     }
     let planner = JobPlanner { state, job, config, moment, alive };
-    let planned = plan.changes.len();
-    for run in state.runs_of(&job.id).filter(|run| run.is_active()) {
-        planner.advance(plan, run);
+    for run in state.runs_of(&job.id) {
+        if run.is_active() {
+            planner.advance(plan, run);
+        } else if planner.has_succeeded_late(run) {
+            planner.change(plan, JobChange::SucceedLate { run: run.number, at: moment.now });
+        }
     }
     // A run that is just ending must not cause the next one to be skipped: the next round sees its end.
     if plan.changes.len() == planned {
@@ -109,7 +114,13 @@ pub(crate) fn why_waiting(state: &State, job: &Service, run: &Run) -> Option<Str
     let Some(attempt) = run.attempts.last() else {
         return obstacle(state, job, run, state.containers_of(&job.id).filter(|it| it.holds_resources()));
     };
-    let status = &state.container(attempt)?.status;
+    let attempt = state.container(attempt)?;
+    if let Some(node) = attempt.node.as_ref().filter(|node| attempt.is_live() && state.is_down(node)) {
+        let hostname = &state.node(node)?.description.hostname;
+        let name = job.qualified_name();
+        return Some(format!("waits for node {hostname}, which is down; `warren job stop {name}` gives the run up"));
+    }
+    let status = &attempt.status;
     let is_retried = run.attempts.len() <= job.spec.job.as_ref()?.retries as usize;
     match status.state {
         ended if ended.is_failure() && is_retried => {
@@ -173,13 +184,30 @@ impl JobPlanner<'_> {
         }
     }
 
+    /// Returns an attempt of a run that has exited with code 0.
+    fn completed(&self, run: &Run) -> Option<&Arc<Container>> {
+        let mut attempts = run.attempts.iter().filter_map(|id| self.state.container(id));
+        attempts.find(|attempt| attempt.status.state == ContainerState::Complete)
+    }
+
+    /// Whether a run counts as failed only because its node could not report in time.
+    fn has_succeeded_late(&self, run: &Run) -> bool {
+        let deadline = self.config.deadline.as_ref().map(|limit| run.created_at.after(duration(limit)));
+        let was_in_time = |attempt: &Arc<Container>| !run.deadline_exceeded || attempt.status.finished_at <= deadline;
+        run.state == JobRunState::Failed
+            && self.state.schema() >= SCHEMA_18
+            && self.completed(run).is_some_and(was_in_time)
+    }
+
     /// Returns what follows from a run's last attempt.
     fn step(&self, run: &Run, attempt: Option<&Container>) -> RunStep {
         if run.attempts.is_empty() {
             let obstacle = obstacle(self.state, self.job, run, self.alive.iter().copied());
             return obstacle.map_or(RunStep::Attempt, |_| RunStep::Wait);
         }
-        if attempt.is_some_and(|it| it.status.state == ContainerState::Complete) {
+        // An attempt that was given up may turn out to have completed. A retry that has begun still finishes.
+        let may_run = attempt.is_some_and(|last| last.is_live() && last.node.is_some());
+        if self.completed(run).is_some() && !may_run {
             return RunStep::End(RunOutcome::Succeeded);
         }
         if self.alive.iter().any(|container| container.slot == run.number) {

@@ -8,7 +8,7 @@ use warren_spec::Stack;
 use super::{
     ADMITTED_HOSTNAMES, Availability, CERTIFICATES, Certification, Cluster, Container, DRAINING, Deployment,
     DeploymentStage, Expected, Grant, INGRESSES, ImageChange, Ingress, JobChange, JoinToken, Manager, NODES_DOWN,
-    NewContainer, Node, OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase, SCHEMA_17, Sealed,
+    NewContainer, Node, OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, Sealed,
     SealedAuthority, Secret, Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume,
     schema_of,
 };
@@ -368,6 +368,7 @@ impl Change {
                 let of_trace = if service.trace.is_empty() { OLDEST_WRITTEN_SCHEMA } else { TRACES };
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
+            Self::Job(_, JobChange::SucceedLate { run: _, at: _ }) => SCHEMA_18,
             Self::RebalanceService { id: _, moved: _ }
             | Self::Image(_)
             | Self::Job(..)

@@ -88,6 +88,13 @@ pub enum JobChange {
         /// The current time.
         at: Timestamp,
     },
+    /// Corrects a run that counts as failed, because its node has since reported a success.
+    SucceedLate {
+        /// The run's number.
+        run: u32,
+        /// The current time.
+        at: Timestamp,
+    },
     /// Lets the job's spec count as completed without a run, for a rollback in the same transaction.
     Settle,
 }
@@ -316,6 +323,12 @@ impl State {
                 };
                 runs.prune(&job, number);
                 self.emit_of_job(kind, &job, message, at);
+            }
+            JobChange::SucceedLate { run: number, at } => {
+                let has_failed = |run: &&mut Arc<Run>| run.number == number && run.state == JobRunState::Failed;
+                let Some(run) = self.runs_mut(id).kept.iter_mut().find(has_failed) else { return Ok(()) };
+                let kind = Arc::make_mut(run).end(RunOutcome::Succeeded, at);
+                self.emit_of_job(kind, &job, format!("run {number}: its node has reported that late"), at);
             }
             JobChange::Settle => self.settle_job(id),
         }

@@ -12,7 +12,7 @@ use crate::{
 /// A cluster with the nodes `a` and `b`, and one job. Its containers are named `RUN.ATTEMPT`. Times are in seconds.
 struct JobBench {
     state: State,
-    health_of_a: Health,
+    a_is_down_since: Option<u64>,
     leads_since: u64,
 }
 
@@ -31,7 +31,21 @@ impl JobBench {
             v1::ServiceSpec { job: Some(config), restart: None, ..job.spec.to_proto() }.try_into().expect("valid");
         apply(&mut state, [Change::RaiseSchema(SCHEMA), put(job)]);
         apply(&mut state, ["a", "b"].map(|id| Change::PutNode(Box::new(node(id, 1, 1)))));
-        Self { state, health_of_a: Health::Ready, leads_since: 0 }
+        Self { state, a_is_down_since: None, leads_since: 0 }
+    }
+
+    /// Returns a job whose first run is on node `a`, which is down from second 62 on.
+    fn cut_off(config: v1::JobConfig) -> Self {
+        let mut bench = Self::new(config);
+        bench.at(60);
+        bench.report("1.1", Running, 61);
+        Self { a_is_down_since: Some(62), ..bench }
+    }
+
+    /// Brings node `a` back, with the news that the first attempt completed at this time.
+    fn report_late(&mut self, completed_at: u64) {
+        self.a_is_down_since = None;
+        self.report("1.1", Complete, completed_at);
     }
 
     fn job(&self) -> &Arc<Service> {
@@ -40,8 +54,10 @@ impl JobBench {
 
     fn changes(&self, now: u64) -> Vec<Change> {
         let moment = Moment { now: Timestamp(now * 1000), leads_since: Timestamp(self.leads_since * 1000) };
-        let standing =
-            |node: &NodeId| Standing::from(if node.as_str() == "a" { self.health_of_a } else { Health::Ready });
+        let standing = |node: &NodeId| match self.a_is_down_since.filter(|_| node.as_str() == "a") {
+            Some(since) => Standing { down_for: Duration::from_secs(now - since), ..Health::Down.into() },
+            None => Health::Ready.into(),
+        };
         let mut planned = ReconcilePlan::default();
         plan(&mut planned, &self.state, self.job(), &standing, moment);
         let create = |it: &Creation| it.change(format!("{}.{}", it.slot, it.failures + 1).into(), moment.now);
@@ -186,7 +202,7 @@ fn the_deadline_counts_in_every_state_but_waits_for_reports_after_an_election() 
 }
 
 #[test]
-fn a_drain_lets_an_attempt_finish_and_a_lost_node_uses_it_up() {
+fn a_drain_lets_an_attempt_finish_and_a_removed_node_uses_it_up() {
     for (retries, lost) in [(0, "1 Failed 1"), (1, "1 Running 2")] {
         let mut bench = JobBench::new(retrying(retries));
         bench.at(1);
@@ -197,9 +213,6 @@ fn a_drain_lets_an_attempt_finish_and_a_lost_node_uses_it_up() {
         );
         assert_eq!(bench.at(3), "1 Running 1");
         assert!(!bench.is_stopped("1.1"));
-        bench.health_of_a = Health::Down;
-        assert_eq!(bench.at(4), lost);
-        assert!(bench.is_stopped("1.1"));
         apply(&mut bench.state, [Change::DeleteNode { id: "a".into() }]);
         assert_eq!(bench.at(5), lost);
     }
@@ -223,4 +236,67 @@ fn a_changed_spec_runs_after_the_running_attempt_and_a_rollback_does_not_run() {
     assert_eq!(bench.state.job_state(bench.job()), JobRunState::Succeeded);
     bench.set_image("fourth", None);
     assert_eq!(bench.state.job_state(bench.job()), JobRunState::Pending);
+}
+
+#[test]
+fn a_run_waits_for_its_node_if_nothing_else_could_start() {
+    let mut bench = JobBench::cut_off(retrying(0));
+    assert_eq!(bench.at(86_400), "1 Running 1");
+    assert!(!bench.is_stopped("1.1"));
+    bench.report_late(70);
+    assert_eq!(bench.at(86_401), "1 Succeeded 1");
+}
+
+#[test]
+fn after_a_minute_a_lost_attempt_makes_way_for_a_retry_or_the_next_run() {
+    let mut retried = JobBench::cut_off(retrying(1));
+    assert_eq!([retried.at(121), retried.at(122)], ["1 Running 1", "1 Running 2"]);
+    assert!(retried.is_stopped("1.1"));
+
+    let mut scheduled = JobBench::cut_off(minutely(OverlapPolicy::Skip));
+    assert_eq!([120, 179, 180].map(|now| scheduled.at(now)), ["1 Running 1", "1 Running 1", "1 Failed 1, 2 Pending 1"]);
+
+    let mut changed = JobBench::cut_off(retrying(0));
+    changed.set_image("second", None);
+    assert_eq!([changed.at(121), changed.at(122)], ["1 Running 1, 2 Pending 0", "1 Failed 1, 2 Pending 1"]);
+}
+
+#[test]
+fn a_late_success_corrects_a_run_that_was_given_up() {
+    let mut bench = JobBench::cut_off(retrying(0));
+    let mut impatient = Service::clone(bench.job());
+    impatient.spec.lost_after = Some(Duration::from_secs(5).into());
+    apply(&mut bench.state, [put(impatient)]);
+    assert_eq!([bench.at(66), bench.at(67)], ["1 Running 1", "1 Failed 1"]);
+    bench.report_late(70);
+    assert_eq!(bench.at(80), "1 Succeeded 1");
+    assert_eq!(bench.state.job_state(bench.job()), JobRunState::Succeeded);
+}
+
+#[test]
+fn a_late_success_counts_only_if_it_met_the_deadline() {
+    for (completed_at, outcome) in [(99, "1 Succeeded 1"), (102, "1 Failed 1")] {
+        let deadline = Some(Duration::from_secs(100).into());
+        let mut bench = JobBench::cut_off(v1::JobConfig { deadline, ..retrying(0) });
+        assert_eq!(bench.at(101), "1 Failed 1");
+        bench.report_late(completed_at);
+        assert_eq!(bench.at(200), outcome);
+    }
+}
+
+#[test]
+fn a_late_success_withdraws_a_retry_unless_that_has_begun() {
+    let mut pending = JobBench::cut_off(retrying(1));
+    pending.at(122);
+    pending.report_late(70);
+    assert_eq!(pending.at(123), "1 Succeeded 2");
+    assert!(pending.is_stopped("1.2"));
+
+    let mut begun = JobBench::cut_off(retrying(1));
+    begun.at(122);
+    begun.report("1.2", Running, 123);
+    begun.report_late(70);
+    assert_eq!(begun.at(124), "1 Running 2");
+    begun.report("1.2", Failed, 125);
+    assert_eq!(begun.at(126), "1 Succeeded 2");
 }

@@ -236,7 +236,7 @@ fn a_revision_that_fits_nowhere_stops_one_container_at_most() {
 
 #[test]
 fn an_update_under_way_at_the_upgrade_ends_without_a_record() {
-    let mut rig = Rig::shaped(SCHEMA - 1, 4, "", |_| {});
+    let mut rig = Rig::shaped(crate::state::SCHEMA_17 - 1, 4, "", |_| {});
     rig.update("next");
     rig.run(4);
     assert_eq!(rig.serving([1, 2]), [4, 1]);
