@@ -57,10 +57,13 @@ use crate::{
     clock::Environment,
     control::{liveness::Liveness, verdict::Verdicts},
     history::History,
-    messages::{convert, validate::Policy},
+    messages::{
+        convert,
+        validate::{self, Policy},
+    },
     metrics::ManagerMetrics,
     peers::MAX_MESSAGE,
-    state::{Service, State},
+    state::{Change, Service, State, Transaction},
     store::Store,
     telemetry::feed::Feed,
     trust::vault::Vault,
@@ -118,6 +121,13 @@ impl Context {
             shown.scale_warning = services::second_writers::of_more_replicas(state, service).unwrap_or_default();
         }
         shown
+    }
+
+    /// Commits changes, unless the request with this id has been applied.
+    async fn commit_once(&self, request_id: String, changes: Vec<Change>) -> Result<(), Error> {
+        validate::request_id(&request_id)?;
+        self.store.transact(&Transaction { request_id, changes, origin: None }).await?;
+        Ok(())
     }
 }
 

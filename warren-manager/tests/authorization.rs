@@ -294,7 +294,7 @@ async fn each_role_can_call_only_its_methods() {
     let removed = v1::RemoveNodeRequest { node: removed_node, ..Default::default() };
     let _ = NodesClient::new(manager.root()).remove_node(removed).await.expect("removed");
     let removed_operator = manager.log_in("eve").await;
-    let removed = v1::DeleteOperatorRequest { operator: "eve".to_owned() };
+    let removed = v1::DeleteOperatorRequest { operator: "eve".to_owned(), ..Default::default() };
     let _ = OperatorsClient::new(manager.root()).delete_operator(removed).await.expect("removed");
     // Certificates that look valid, but are from another authority, expired, or for a member that was never admitted.
     let another = Authority::generate(&manager.cluster, now).expect("an authority");
@@ -450,7 +450,10 @@ async fn an_operator_has_remote_access_until_removed() {
 
     // When she is removed, her streams end and both certificates become useless, even if another operator with her name
     // is admitted.
-    let _ = root.delete_operator(v1::DeleteOperatorRequest { operator: "ada".to_owned() }).await.expect("removed");
+    let _ = root
+        .delete_operator(v1::DeleteOperatorRequest { operator: "ada".to_owned(), ..Default::default() })
+        .await
+        .expect("removed");
     let ended = loop {
         match tokio::time::timeout(Duration::from_secs(60), events.message()).await.expect("it ends") {
             Ok(Some(_)) => {}

@@ -204,6 +204,6 @@ async fn join(core: &Core, id: u64) -> Result<(), warren_raft::Error> {
 /// Removes a manager through the leader's API.
 async fn leave(leader: u64, id: u64) -> Result<(), String> {
     let channel = network::connect(&manager_name(leader)).await.map_err(|error| error.to_string())?;
-    let asked = ClusterClient::new(channel).remove_manager(v1::RemoveManagerRequest { id }).await;
+    let asked = ClusterClient::new(channel).remove_manager(v1::RemoveManagerRequest { id, ..Default::default() }).await;
     asked.map(drop).map_err(|status| status.message().to_owned())
 }

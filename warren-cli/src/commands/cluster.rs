@@ -17,7 +17,10 @@ use warren_proto::v1;
 use crate::{
     client::{ClientArguments, all_pages},
     error::Error,
-    objects::manager::{numbered, retry_unavailable},
+    objects::{
+        manager::{numbered, retry_unavailable},
+        request_id,
+    },
     options::filter::ListArguments,
     output::{self, Format, FormatArguments, say},
 };
@@ -146,7 +149,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Rm { named } => remove(client, &named).await,
         Command::Backup { file } => backup(client, &file).await,
         Command::Autolock { state } => {
-            let request = v1::SetLockRequest { locked: state == Switch::On, rotate: false };
+            let request = v1::SetLockRequest { locked: state == Switch::On, rotate: false, request_id: request_id() };
             let key = client.cluster().await?.set_lock(request).await?.into_inner().unlock_key;
             if key.is_empty() {
                 say!("autolock is off");
@@ -164,7 +167,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::UnlockKey { rotate } => unlock_key(client, rotate).await,
         Command::Unlock => unlock(client).await,
         Command::Ca(CaCommand::Rotate) => {
-            client.cluster().await?.rotate_authority(v1::RotateAuthorityRequest {}).await?;
+            client.cluster().await?.rotate_authority(v1::RotateAuthorityRequest { request_id: request_id() }).await?;
             say!(
                 "CA rotation started: managers, nodes and operators get new certificates; `warren cluster info` lists those still pending"
             );
@@ -174,7 +177,11 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Token(TokenCommand::Ls { list: wanted }) => list(client, &wanted).await,
         Command::Token(TokenCommand::Rotate { wanted }) => {
             let role = v1::Role::from(wanted.role).into();
-            client.cluster().await?.revoke_join_tokens(v1::RevokeJoinTokensRequest { role }).await?;
+            client
+                .cluster()
+                .await?
+                .revoke_join_tokens(v1::RevokeJoinTokensRequest { role, request_id: request_id() })
+                .await?;
             create(client, &wanted).await
         }
     }
@@ -249,7 +256,10 @@ async fn remove(client: &ClientArguments, named: &str) -> Result<(), Error> {
     let mut cluster = client.cluster().await?;
     let info = cluster.get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner();
     let id = numbered(&info, named)?;
-    retry_unavailable(async || cluster.clone().remove_manager(v1::RemoveManagerRequest { id }).await).await?;
+    retry_unavailable(async || {
+        cluster.clone().remove_manager(v1::RemoveManagerRequest { id, request_id: request_id() }).await
+    })
+    .await?;
     say!("manager {named} removed");
     Ok(())
 }
@@ -294,7 +304,11 @@ async fn unlock_key(client: &ClientArguments, rotate: bool) -> Result<(), Error>
         return Err(Error::NotLocked);
     }
     if rotate {
-        key = cluster.set_lock(v1::SetLockRequest { locked: true, rotate }).await?.into_inner().unlock_key;
+        key = cluster
+            .set_lock(v1::SetLockRequest { locked: true, rotate, request_id: request_id() })
+            .await?
+            .into_inner()
+            .unlock_key;
     }
     say!("{key}");
     Ok(())

@@ -11,6 +11,7 @@ use crate::{
     objects::{
         manager::{numbered, retry_unavailable},
         node::list,
+        request_id,
     },
     options::{complete, filter::ListArguments, labels},
     output::{self, FormatArguments, say},
@@ -112,7 +113,11 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Promote { machine } => set_voter(client, &machine, true).await,
         Command::Demote { machine } => set_voter(client, &machine, false).await,
         Command::Rm { node, force } => {
-            client.nodes().await?.remove_node(v1::RemoveNodeRequest { node: node.clone(), force }).await?;
+            client
+                .nodes()
+                .await?
+                .remove_node(v1::RemoveNodeRequest { node: node.clone(), force, request_id: request_id() })
+                .await?;
             say!("{node} removed");
             Ok(())
         }

@@ -11,6 +11,7 @@ use warren_proto::v1;
 use crate::{
     client::{ClientArguments, all_pages},
     error::Error,
+    objects::request_id,
     options::filter::ListArguments,
     output::{self, FormatArguments, say},
 };
@@ -136,7 +137,10 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             let mut revoked = Vec::<v1::Operator>::new();
             for operator in operators {
                 let is_revoked = revoked.iter().any(|gone| gone.name == operator || gone.id.starts_with(&operator));
-                match api.delete_operator(v1::DeleteOperatorRequest { operator: operator.clone() }).await {
+                match api
+                    .delete_operator(v1::DeleteOperatorRequest { operator: operator.clone(), request_id: request_id() })
+                    .await
+                {
                     Ok(removed) => {
                         let removed = removed.into_inner();
                         say!("{operator} removed");
@@ -170,10 +174,11 @@ async fn create(arguments: CreateOperator, client: &ClientArguments) -> Result<(
         check_roles_supported(client).await?;
     }
     let (mut api, role) = (client.operators().await?, role.to_proto().into());
-    let request = v1::CreateOperatorRequest { name, lifetime, role, stacks, expires_in, reusable };
+    let request =
+        v1::CreateOperatorRequest { name, lifetime, role, stacks, expires_in, reusable, request_id: request_id() };
     let made = api.create_operator(request).await?.into_inner();
     if let Some(admin) = made.operator.as_ref().filter(|operator| is_restricted && operator.role != role) {
-        api.delete_operator(v1::DeleteOperatorRequest { operator: admin.id.clone() }).await?;
+        api.delete_operator(v1::DeleteOperatorRequest { operator: admin.id.clone(), request_id: request_id() }).await?;
         return Err(roles_unsupported());
     }
     if !output::print_structured(format.format, &made)? {
@@ -191,7 +196,8 @@ async fn update(arguments: UpdateOperator, client: &ClientArguments) -> Result<(
     }
     check_roles_supported(client).await?;
     let role = role.map(GrantedRole::to_proto).unwrap_or_default().into();
-    let request = v1::UpdateOperatorRequest { operator, role, stacks, all_stacks, expires_in };
+    let request =
+        v1::UpdateOperatorRequest { operator, role, stacks, all_stacks, expires_in, request_id: request_id() };
     let updated = client.operators().await?.update_operator(request).await?.into_inner();
     if !output::print_structured(format.format, &updated)? {
         let operator = updated.operator.unwrap_or_default();

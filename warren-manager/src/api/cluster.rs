@@ -192,10 +192,11 @@ impl cluster_server::Cluster for ClusterApi {
         &self,
         request: Request<v1::RevokeJoinTokensRequest>,
     ) -> Result<Response<v1::RevokeJoinTokensResponse>, Status> {
-        let role = token_role(request.into_inner().role()).map_err(Error::from)?;
+        let request = request.into_inner();
+        let role = token_role(request.role()).map_err(Error::from)?;
         let state = self.0.store.read().await.map_err(super::status)?;
         let revoked = state.tokens().filter(|token| token.role == role).count();
-        self.change(vec![Change::RevokeTokens { role }]).await.map_err(super::status)?;
+        self.0.commit_once(request.request_id, vec![Change::RevokeTokens { role }]).await?;
         Ok(Response::new(v1::RevokeJoinTokensResponse { revoked: u32::try_from(revoked).unwrap_or(u32::MAX) }))
     }
 
@@ -229,7 +230,7 @@ impl cluster_server::Cluster for ClusterApi {
         request: Request<v1::RemoveManagerRequest>,
     ) -> Result<Response<v1::RemoveManagerResponse>, Status> {
         caller(&request)?.check_grant(&self.0.store.view(), self.0.environment.now())?;
-        self.remove(request.into_inner().id).await?;
+        self.remove(request.into_inner()).await?;
         Ok(Response::new(v1::RemoveManagerResponse {}))
     }
 
@@ -253,9 +254,9 @@ impl cluster_server::Cluster for ClusterApi {
 
     async fn rotate_authority(
         &self,
-        _request: Request<v1::RotateAuthorityRequest>,
+        request: Request<v1::RotateAuthorityRequest>,
     ) -> Result<Response<v1::RotateAuthorityResponse>, Status> {
-        self.rotate_authority().await?;
+        self.rotate_authority(request.into_inner().request_id).await?;
         Ok(Response::new(v1::RotateAuthorityResponse {}))
     }
 

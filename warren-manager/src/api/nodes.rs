@@ -173,14 +173,15 @@ impl Nodes {
         Ok(self.shown(node, &state))
     }
 
-    async fn remove(&self, name: &str, force: bool) -> Result<(), Error> {
+    async fn remove(&self, name: &str, force: bool, request_id: String) -> Result<(), Error> {
         let state = self.context.store.read().await?;
+        if state.is_applied(&request_id) {
+            return Ok(());
+        }
         let node = match lookup::node(&state, name) {
             // The node was admitted, but its agent has never registered.
             Err(Error::NotFound { .. }) if let Some((id, _)) = named_awaited(&state, name) => {
-                let changes = vec![Change::DeleteNode { id: id.clone() }];
-                self.context.store.transact(&Transaction { changes, ..Transaction::default() }).await?;
-                return Ok(());
+                return self.context.commit_once(request_id, vec![Change::DeleteNode { id: id.clone() }]).await;
             }
             found => found?,
         };
@@ -209,9 +210,7 @@ impl Nodes {
                 volume.stack.qualify(&volume.name)
             )));
         }
-        let changes = vec![Change::DeleteNode { id: node.id.clone() }];
-        self.context.store.transact(&Transaction { changes, ..Transaction::default() }).await?;
-        Ok(())
+        self.context.commit_once(request_id, vec![Change::DeleteNode { id: node.id.clone() }]).await
     }
 }
 
@@ -297,7 +296,7 @@ impl nodes_server::Nodes for Nodes {
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
         let request = request.into_inner();
-        self.remove(&request.node, request.force).await?;
+        self.remove(&request.node, request.force, request.request_id).await?;
         Ok(Response::new(v1::RemoveNodeResponse {}))
     }
 }

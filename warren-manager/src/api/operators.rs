@@ -13,7 +13,8 @@ use crate::{
     clock::Timestamp,
     ids::OperatorId,
     messages::validate::{Invalid, object_name},
-    state::{Change, Grant, Invitation, Operator, OperatorRole, SCHEMA_17, State, Transaction},
+    state::{Change, Grant, Invitation, Operator, OperatorRole, SCHEMA_17, State},
+    store,
 };
 
 /// The longest time for which an operator that expires is created or extended.
@@ -94,10 +95,13 @@ impl Operators {
                 return Err(Invalid::new("lifetime", "a reusable token expires with its operator").into());
             }
         };
-        // An operator or an invitation that has expired can be issued again.
-        let late = state
-            .operator_named(&request.name)
-            .filter(|known| known.has_expired(now) || known.invited_until().is_some_and(|until| until <= now));
+        // An operator or an invitation that has expired can be issued again. So can one whose token was in a lost
+        // response: only its hash is stored.
+        let is_repeated = state.is_applied(&request.request_id);
+        let late = state.operator_named(&request.name).filter(|known| {
+            let has_expired = known.has_expired(now) || known.invited_until().is_some_and(|until| until <= now);
+            has_expired || (is_repeated && known.invitation.is_some())
+        });
         let again = late.map(|known| Change::DeleteOperator { id: known.id.clone() });
         let operator = Operator {
             id: OperatorId::generate(&*self.0.environment),
@@ -111,7 +115,13 @@ impl Operators {
             return Err(Invalid::unsupported(if operator.grant.is_admin() { "expires_in" } else { "role" }).into());
         }
         let answer = shown(&operator);
-        self.change(again.into_iter().chain([Change::CreateOperator(operator)]).collect()).await?;
+        let id = operator.id.clone();
+        let request_id = if is_repeated { String::new() } else { request.request_id };
+        self.0.commit_once(request_id, again.into_iter().chain([Change::CreateOperator(operator)]).collect()).await?;
+        if self.0.store.view().operator(&id).is_none() {
+            // An earlier attempt was committed meanwhile. The client's next one replaces its token.
+            return Err(store::Error::from(warren_raft::Error::Unknown).into());
+        }
         let managers = self.0.store.raft().status().members.into_iter().map(|member| member.address).collect();
         Ok(v1::CreateOperatorResponse { operator: Some(answer), token, managers })
     }
@@ -136,16 +146,24 @@ impl Operators {
         let (revoked_join_tokens, invited) =
             if is_demoted { issued_by(state, &known.id, now) } else { (0, Vec::new()) };
         if from != to || expires_at.is_some() {
-            self.change(vec![Change::UpdateOperator { id: known.id.clone(), from, to, expires_at }]).await?;
+            let update = Change::UpdateOperator { id: known.id.clone(), from, to, expires_at };
+            self.0.commit_once(request.request_id, vec![update]).await?;
         }
         let operator = self.0.store.view().operator(&known.id).map(|operator| shown(operator));
         Ok(v1::UpdateOperatorResponse { operator, revoked_join_tokens, invited })
     }
 
-    async fn delete(&self, state: &State, name: &str) -> Result<v1::DeleteOperatorResponse, Error> {
-        let id = lookup::find::<Operator>(state, name)?.id.clone();
+    async fn delete(
+        &self,
+        state: &State,
+        request: v1::DeleteOperatorRequest,
+    ) -> Result<v1::DeleteOperatorResponse, Error> {
+        if state.is_applied(&request.request_id) {
+            return Ok(v1::DeleteOperatorResponse::default());
+        }
+        let id = lookup::find::<Operator>(state, &request.operator)?.id.clone();
         let (revoked_join_tokens, invited) = issued_by(state, &id, self.0.environment.now());
-        self.change(vec![Change::DeleteOperator { id }]).await?;
+        self.0.commit_once(request.request_id, vec![Change::DeleteOperator { id }]).await?;
         Ok(v1::DeleteOperatorResponse { revoked_join_tokens, invited })
     }
 
@@ -155,11 +173,6 @@ impl Operators {
         let state = self.0.store.read().await.map_err(super::status)?;
         caller.check_grant(&state, self.0.environment.now())?;
         Ok(state)
-    }
-
-    async fn change(&self, changes: Vec<Change>) -> Result<(), Error> {
-        self.0.store.transact(&Transaction { changes, ..Transaction::default() }).await?;
-        Ok(())
     }
 }
 
@@ -213,6 +226,6 @@ impl operators_server::Operators for Operators {
         request: Request<v1::DeleteOperatorRequest>,
     ) -> Result<Response<v1::DeleteOperatorResponse>, Status> {
         let state = self.read_for(Caller::of(&request)?).await?;
-        Ok(Response::new(self.delete(&state, &request.into_inner().operator).await?))
+        Ok(Response::new(self.delete(&state, request.into_inner()).await?))
     }
 }

@@ -154,7 +154,10 @@ async fn a_demoted_admin_loses_streams_tokens_and_pending_calls() {
 
     let demotion = json!({"operator": "ada", "role": "OPERATOR_ROLE_DEPLOYER", "stacks": ["shop", "default"]});
     assert_eq!(manager.update_operator(demotion).await.expect("updated").revoked_join_tokens, 1);
-    sender.send(v1::DeleteOperatorRequest { operator: "bob".to_owned() }).await.expect("still open");
+    sender
+        .send(v1::DeleteOperatorRequest { operator: "bob".to_owned(), ..Default::default() })
+        .await
+        .expect("still open");
     drop(sender);
     assert_status(&pending.await.expect("it ends").expect_err("too late"), Code::PermissionDenied, "deployer");
     assert_status(&failure_of(events).await, Code::PermissionDenied, "changed to deployer of default, shop");
@@ -207,7 +210,7 @@ async fn a_reusable_token_and_its_certificates_work_until_they_expire() {
     // Neither runners that are gone nor expired operators hold up a CA rotation.
     let _ = manager.log_in("ada").await;
     let mut cluster = ClusterClient::new(manager.root());
-    cluster.rotate_authority(v1::RotateAuthorityRequest {}).await.expect("begun");
+    cluster.rotate_authority(v1::RotateAuthorityRequest::default()).await.expect("begun");
     let info = cluster.get_cluster_info(v1::GetClusterInfoRequest {}).await.expect("answered").into_inner();
     let awaited = info.rotation.expect("in progress").waits_for;
     assert_eq!(Vec::from_iter(awaited.iter().filter_map(|it| it.strip_prefix("operator "))), ["ada"]);

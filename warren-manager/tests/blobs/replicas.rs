@@ -65,8 +65,10 @@ async fn a_manager_with_the_only_copy_hands_it_over_before_it_leaves() {
     assert_fails(demoted, Code::ResourceExhausted, "not enough disk space");
 
     second.restart(PASSIVE).await;
-    until("it is removed", async || second.cluster().remove_manager(v1::RemoveManagerRequest { id: 1 }).await.is_ok())
-        .await;
+    until("it is removed", async || {
+        second.cluster().remove_manager(v1::RemoveManagerRequest { id: 1, ..Default::default() }).await.is_ok()
+    })
+    .await;
     assert!(second.has(b"only"));
 }
 

@@ -49,8 +49,11 @@ impl ClusterApi {
         signing::sign(state, &self.0.vault, self.0.environment.now(), request, role, id)
     }
 
-    pub(super) async fn rotate_authority(&self) -> Result<(), Error> {
+    pub(super) async fn rotate_authority(&self, request_id: String) -> Result<(), Error> {
         let state = self.0.store.read().await?;
+        if state.is_applied(&request_id) {
+            return Ok(());
+        }
         let (_, cluster) = signing::authority(&state, &self.0.vault)?;
         if state.cluster().is_some_and(|cluster| cluster.rotation.is_some()) {
             return Err(Error::Precondition(
@@ -65,7 +68,7 @@ impl ClusterApi {
         let expired = state.operators().filter(|operator| operator.invitation.is_none() && operator.has_expired(now));
         let mut changes: Vec<_> = expired.map(|operator| Change::DeleteOperator { id: operator.id.clone() }).collect();
         changes.push(Change::BeginRotation(new));
-        Ok(self.change(changes).await?)
+        self.0.commit_once(request_id, changes).await
     }
 
     pub(super) async fn confirm(&self, caller: &Caller, request: v1::ConfirmAuthoritiesRequest) -> Result<(), Error> {
@@ -98,8 +101,12 @@ impl ClusterApi {
         };
         if wanted != known {
             let seal = |key: &UnlockKey| self.0.vault.seal_unlock_key(&cluster.id, key);
-            self.change(vec![Change::SetLock(wanted.as_ref().map(seal).transpose()?)]).await?;
+            self.0
+                .commit_once(request.request_id, vec![Change::SetLock(wanted.as_ref().map(seal).transpose()?)])
+                .await?;
         }
-        Ok(wanted.map(|key| key.to_string()).unwrap_or_default())
+        // For a repeated request, that is the key of the first one.
+        let stored = backup::unlock_key(&self.0.store.view(), &self.0.vault)?;
+        Ok(stored.map(|key| key.to_string()).unwrap_or_default())
     }
 }

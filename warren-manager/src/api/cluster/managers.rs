@@ -100,12 +100,16 @@ impl ClusterApi {
         state.manager(id).ok_or_else(|| Error::NotFound { kind: "manager", name: id.to_string() })
     }
 
-    pub(super) async fn remove(&self, id: u64) -> Result<(), Error> {
+    pub(super) async fn remove(&self, request: v1::RemoveManagerRequest) -> Result<(), Error> {
+        let v1::RemoveManagerRequest { id, request_id } = request;
         let state = self.0.store.read().await?;
+        if state.is_applied(&request_id) {
+            return Ok(());
+        }
         Self::manager(&state, id)?;
         self.prepare_removal(id).await?;
         self.0.store.raft().remove(id).await.map_err(store::Error::from)?;
-        self.change(vec![Change::RemoveManager { id }]).await?;
+        self.0.commit_once(request_id, vec![Change::RemoveManager { id }]).await?;
         tracing::info!(manager = id, "a manager was removed");
         Ok(())
     }
