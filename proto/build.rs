@@ -100,8 +100,12 @@ fn methods(pool: &DescriptorPool) -> Result<String> {
                 format!("Some(redaction::redact_encoded::<v1::{}>)", response.name().to_upper_camel_case())
             });
             let local = flag(&method.options(), "local");
+            let is_unary = !method.is_client_streaming() && !method.is_server_streaming();
+            let has_id = method.input().get_field_by_name("request_id").is_some();
+            let repeatable = is_unary && (has_id || flag(&method.options(), "repeatable"));
+            let handling = format!("redact: {redact}, local: {local}, repeatable: {repeatable}");
             let callers = format!("access: v1::Access::{access}, role: v1::OperatorRole::{role}");
-            let code = format!("Method {{ path: {path:?}, {callers}, redact: {redact}, local: {local} }},\n");
+            let code = format!("Method {{ path: {path:?}, {callers}, {handling} }},\n");
             methods.insert(path, code);
         }
     }

@@ -32,6 +32,8 @@ pub struct Method {
     pub redact: Option<redaction::Redactor>,
     /// Whether each manager answers it from its own data.
     pub local: bool,
+    /// Whether it is a change that a client may send again after a lost response.
+    pub repeatable: bool,
 }
 
 impl Method {

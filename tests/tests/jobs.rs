@@ -4,7 +4,9 @@ use std::fs;
 
 use rustix::process::Signal;
 use serde_json::Value;
-use warren_tests::{Cli as _, EXIT_ON_SIGTERM, ExternalHost, Output, Process, World, image_name, start_two_nodes, until};
+use warren_tests::{
+    Cli as _, EXIT_ON_SIGTERM, ExternalHost, Output, Process, World, image_name, start_two_nodes, until,
+};
 
 const WAIT: [&str; 3] = ["--wait", "--timeout", "180"];
 

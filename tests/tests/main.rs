@@ -40,6 +40,7 @@ mod inspections;
 mod isolation;
 mod jobs;
 mod logs;
+mod lost_responses;
 mod machines;
 mod mixin;
 mod names;

@@ -1,5 +1,6 @@
 //! Connections to managers.
 
+mod connection;
 pub(crate) mod login;
 
 use std::{env, path::PathBuf, sync::Arc};
@@ -19,6 +20,7 @@ use warren_proto::v1::{
 use warren_spec::Stack;
 
 use crate::error::Error;
+pub(crate) use connection::Connection;
 use login::Login;
 
 /// Manager, certificate and stack to use.
@@ -226,6 +228,10 @@ impl ClientArguments {
         }
     }
 
+    async fn connection(&self) -> Result<Connection, Error> {
+        Ok(Connection { channel: self.channel().await?, client: self.clone() })
+    }
+
     /// Returns the newest schema that all managers support.
     pub(crate) async fn schema(&self) -> Result<u32, Error> {
         let ask =
@@ -234,80 +240,80 @@ impl ClientArguments {
     }
 
     /// Connects for requests that name a stack. Fails if a manager may ignore that field, and act on `default`.
-    async fn stack_channel(&self) -> Result<Channel, Error> {
+    async fn stack_connection(&self) -> Result<Connection, Error> {
         let stack = self.stack();
         if !stack.is_default() && self.schema().await? < STACKS_SCHEMA {
             return Err(Error::Usage(format!("cannot use the stack {stack} until all managers run this version")));
         }
-        self.channel().await
+        self.connection().await
     }
 
-    pub(crate) async fn stacks(&self) -> Result<StacksClient<Channel>, Error> {
-        Ok(StacksClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn stacks(&self) -> Result<StacksClient<Connection>, Error> {
+        Ok(StacksClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn services(&self) -> Result<ServicesClient<Channel>, Error> {
-        Ok(ServicesClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn services(&self) -> Result<ServicesClient<Connection>, Error> {
+        Ok(ServicesClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn deployments(&self) -> Result<DeploymentsClient<Channel>, Error> {
-        Ok(DeploymentsClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn deployments(&self) -> Result<DeploymentsClient<Connection>, Error> {
+        Ok(DeploymentsClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn jobs(&self) -> Result<JobsClient<Channel>, Error> {
-        Ok(JobsClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn jobs(&self) -> Result<JobsClient<Connection>, Error> {
+        Ok(JobsClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn containers(&self) -> Result<ContainersClient<Channel>, Error> {
-        Ok(ContainersClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn containers(&self) -> Result<ContainersClient<Connection>, Error> {
+        Ok(ContainersClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn nodes(&self) -> Result<NodesClient<Channel>, Error> {
-        Ok(NodesClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn nodes(&self) -> Result<NodesClient<Connection>, Error> {
+        Ok(NodesClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn blobs(&self) -> Result<BlobsClient<Channel>, Error> {
         Ok(BlobsClient::new(self.channel().await?))
     }
 
-    pub(crate) async fn images(&self) -> Result<ImagesClient<Channel>, Error> {
-        Ok(ImagesClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn images(&self) -> Result<ImagesClient<Connection>, Error> {
+        Ok(ImagesClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn operators(&self) -> Result<OperatorsClient<Channel>, Error> {
-        Ok(OperatorsClient::new(self.channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn operators(&self) -> Result<OperatorsClient<Connection>, Error> {
+        Ok(OperatorsClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn secrets(&self) -> Result<SecretsClient<Channel>, Error> {
-        Ok(SecretsClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn secrets(&self) -> Result<SecretsClient<Connection>, Error> {
+        Ok(SecretsClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn logs(&self) -> Result<LogsClient<Channel>, Error> {
-        Ok(LogsClient::new(self.stack_channel().await?))
+    pub(crate) async fn logs(&self) -> Result<LogsClient<Connection>, Error> {
+        Ok(LogsClient::new(self.stack_connection().await?))
     }
 
-    pub(crate) async fn exec(&self) -> Result<ExecClient<Channel>, Error> {
-        Ok(ExecClient::new(self.stack_channel().await?))
+    pub(crate) async fn exec(&self) -> Result<ExecClient<Connection>, Error> {
+        Ok(ExecClient::new(self.stack_connection().await?))
     }
 
-    pub(crate) async fn stats(&self) -> Result<StatsClient<Channel>, Error> {
-        Ok(StatsClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn stats(&self) -> Result<StatsClient<Connection>, Error> {
+        Ok(StatsClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn volumes(&self) -> Result<VolumesClient<Channel>, Error> {
-        Ok(VolumesClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn volumes(&self) -> Result<VolumesClient<Connection>, Error> {
+        Ok(VolumesClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn transfers(&self) -> Result<VolumeTransfersClient<Channel>, Error> {
-        Ok(VolumeTransfersClient::new(self.stack_channel().await?))
+    pub(crate) async fn transfers(&self) -> Result<VolumeTransfersClient<Connection>, Error> {
+        Ok(VolumeTransfersClient::new(self.stack_connection().await?))
     }
 
-    pub(crate) async fn ingresses(&self) -> Result<IngressesClient<Channel>, Error> {
-        Ok(IngressesClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn ingresses(&self) -> Result<IngressesClient<Connection>, Error> {
+        Ok(IngressesClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn certificates(&self) -> Result<CertificatesClient<Channel>, Error> {
-        Ok(CertificatesClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn certificates(&self) -> Result<CertificatesClient<Connection>, Error> {
+        Ok(CertificatesClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn lock(&self) -> Result<LockClient<Channel>, Error> {
@@ -315,11 +321,11 @@ impl ClientArguments {
         Ok(LockClient::new(socket(self.given_socket().unwrap_or(SOCKET)).await?))
     }
 
-    pub(crate) async fn events(&self) -> Result<EventsClient<Channel>, Error> {
-        Ok(EventsClient::new(self.stack_channel().await?).max_decoding_message_size(MAX_MESSAGE))
+    pub(crate) async fn events(&self) -> Result<EventsClient<Connection>, Error> {
+        Ok(EventsClient::new(self.stack_connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
-    pub(crate) async fn cluster(&self) -> Result<ClusterClient<Channel>, Error> {
-        Ok(ClusterClient::new(self.channel().await?))
+    pub(crate) async fn cluster(&self) -> Result<ClusterClient<Connection>, Error> {
+        Ok(ClusterClient::new(self.connection().await?))
     }
 }

@@ -17,10 +17,7 @@ use warren_proto::v1;
 use crate::{
     client::{ClientArguments, all_pages},
     error::Error,
-    objects::{
-        manager::{numbered, retry_unavailable},
-        request_id,
-    },
+    objects::{manager::numbered, request_id},
     options::filter::ListArguments,
     output::{self, Format, FormatArguments, say},
 };
@@ -256,10 +253,7 @@ async fn remove(client: &ClientArguments, named: &str) -> Result<(), Error> {
     let mut cluster = client.cluster().await?;
     let info = cluster.get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner();
     let id = numbered(&info, named)?;
-    retry_unavailable(async || {
-        cluster.clone().remove_manager(v1::RemoveManagerRequest { id, request_id: request_id() }).await
-    })
-    .await?;
+    cluster.remove_manager(v1::RemoveManagerRequest { id, request_id: request_id() }).await?;
     say!("manager {named} removed");
     Ok(())
 }

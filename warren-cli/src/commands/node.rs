@@ -8,11 +8,7 @@ use warren_proto::v1;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{
-        manager::{numbered, retry_unavailable},
-        node::list,
-        request_id,
-    },
+    objects::{manager::numbered, node::list, request_id},
     options::{complete, filter::ListArguments, labels},
     output::{self, FormatArguments, say},
 };
@@ -146,7 +142,7 @@ async fn set_voter(client: &ClientArguments, named: &str, voter: bool) -> Result
     let mut cluster = client.cluster().await?;
     let info = cluster.get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner();
     let id = numbered(&info, named)?;
-    retry_unavailable(async || cluster.clone().update_manager(v1::UpdateManagerRequest { id, voter }).await).await?;
+    cluster.update_manager(v1::UpdateManagerRequest { id, voter }).await?;
     say!("manager {named} {}", if voter { "promoted to voter" } else { "demoted to learner" });
     Ok(())
 }

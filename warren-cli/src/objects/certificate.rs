@@ -1,11 +1,11 @@
 //! Certificates.
 
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 use warren_proto::v1::{self, certificates_client::CertificatesClient};
 
 use super::request_id;
 use crate::{
-    client::{ClientArguments, all_pages},
+    client::{ClientArguments, Connection, all_pages},
     error::Error,
 };
 
@@ -18,7 +18,7 @@ pub(crate) async fn get(client: &ClientArguments, certificate: String) -> Result
 /// Sends a certificate with a changed spec to the manager. Fails if it has changed there since it was read. Returns
 /// `updated`, or `unchanged` if the spec is the same.
 pub(crate) async fn update(
-    api: &mut CertificatesClient<Channel>,
+    api: &mut CertificatesClient<Connection>,
     changed: v1::TlsCertificate,
 ) -> Result<&'static str, Status> {
     let v1::TlsCertificate { id, spec, version, .. } = changed;

@@ -1,11 +1,11 @@
 //! Ingresses.
 
-use tonic::{Status, transport::Channel};
+use tonic::Status;
 use warren_proto::v1::{self, ingresses_client::IngressesClient};
 
 use super::request_id;
 use crate::{
-    client::{ClientArguments, all_pages},
+    client::{ClientArguments, Connection, all_pages},
     error::Error,
 };
 
@@ -17,14 +17,17 @@ pub(crate) async fn get(client: &ClientArguments, ingress: String) -> Result<v1:
 
 /// Sends an ingress with a changed spec to the manager. Fails if it has changed there since it was read. Returns the
 /// ingress as the manager stores it.
-pub(crate) async fn store(api: &mut IngressesClient<Channel>, changed: v1::Ingress) -> Result<v1::Ingress, Status> {
+pub(crate) async fn store(api: &mut IngressesClient<Connection>, changed: v1::Ingress) -> Result<v1::Ingress, Status> {
     let v1::Ingress { id, spec, version, .. } = changed;
     let request = v1::UpdateIngressRequest { ingress: id, spec, version, request_id: request_id() };
     Ok(api.update_ingress(request).await?.into_inner().ingress.unwrap_or_default())
 }
 
 /// Sends an ingress like [`store`]. Returns `updated`, or `unchanged` if the spec is the same.
-pub(crate) async fn update(api: &mut IngressesClient<Channel>, changed: v1::Ingress) -> Result<&'static str, Status> {
+pub(crate) async fn update(
+    api: &mut IngressesClient<Connection>,
+    changed: v1::Ingress,
+) -> Result<&'static str, Status> {
     let version = changed.version;
     let stored = store(api, changed).await?;
     Ok(if stored.version == version { "unchanged" } else { "updated" })

@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use tokio::sync::Mutex;
-use tonic::{Code, transport::Channel};
+use tonic::Code;
 use warren_proto::v1::{self, RolloutState, deployments_client::DeploymentsClient, service_spec::Mode};
 use warren_rollout::{
     container,
@@ -16,7 +16,7 @@ use warren_rollout::{
 
 use super::display::Display;
 use crate::{
-    client::ClientArguments,
+    client::{ClientArguments, Connection},
     compat::fallback::Fallback,
     error::Error,
     objects::{
@@ -45,7 +45,7 @@ pub(crate) enum Limit {
 /// What the waits of one command share.
 struct Waiter<'a> {
     client: &'a ClientArguments,
-    connection: Mutex<Option<DeploymentsClient<Channel>>>,
+    connection: Mutex<Option<DeploymentsClient<Connection>>>,
     began: Instant,
     progressed_at: Cell<Instant>,
     limit: Option<Limit>,
@@ -178,7 +178,7 @@ impl Waiter<'_> {
         fallback.rollout(self.client, &service.id, self.stable, wait).await
     }
 
-    async fn connect(&self) -> Result<DeploymentsClient<Channel>, Error> {
+    async fn connect(&self) -> Result<DeploymentsClient<Connection>, Error> {
         let mut connection = self.connection.lock().await;
         match &*connection {
             Some(known) => Ok(known.clone()),

@@ -19,7 +19,7 @@ use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Request, Response};
 use tokio::sync::watch;
 use tonic::{
-    Status,
+    Code, Status,
     body::Body,
     transport::{Channel, server::UdsConnectInfo},
 };
@@ -27,7 +27,11 @@ use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 use tower::{Layer, Service, ServiceExt as _};
 use warren_connections::Connections;
 use warren_pki::{Identity, Peer, Role};
-use warren_proto::{Method, v1::Access};
+use warren_proto::{
+    Method,
+    details::Details,
+    v1::{self, Access, Cause},
+};
 use warren_raft::Node;
 
 use crate::{
@@ -315,7 +319,8 @@ impl Front {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Err(Status::unavailable("the cluster has no leader: no majority of the managers can be reached"))
+        let why = "the cluster has no leader: no majority of the managers can be reached";
+        Err(Details::from(Cause::NoLeader).status(Code::Unavailable, why))
     }
 }
 
@@ -414,7 +419,9 @@ where
                         }
                     }
                     // Two managers with each other as the leader would forward the call forever.
-                    Ok(Some(_)) if passed_on => Status::unavailable("the leader has changed").into_http(),
+                    Ok(Some(_)) if passed_on => {
+                        Details::from(Cause::NotLeader).status(Code::Unavailable, "the leader has changed").into_http()
+                    }
                     Ok(Some(leader)) => {
                         forward_call(leader, request, &caller).await.unwrap_or_else(|status| status.into_http())
                     }
@@ -439,7 +446,9 @@ async fn forward_call(
         HeaderValue::try_from(caller.to_header()).map_err(|_| Status::internal("the caller cannot be encoded"))?;
     request.headers_mut().insert(CALLER, header);
     request.extensions_mut().clear();
-    let unavailable = |_| Status::unavailable("the leader does not answer");
+    let may_change = Method::of(request.uri().path()).is_some_and(|method| method.role > v1::OperatorRole::Viewer);
+    let doubt = if may_change { "; if this was a change, it may have been made" } else { "" };
+    let unavailable = |_| Status::unavailable(format!("the leader does not answer{doubt}"));
     let response = leader.ready().await.map_err(unavailable)?.call(request).await;
     if response.is_err() {
         // The call to the leader also fails if the caller has cancelled its own, or its deadline has passed. The server

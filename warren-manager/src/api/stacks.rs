@@ -5,13 +5,14 @@ mod effects;
 mod export;
 mod history;
 pub(super) mod planner;
+mod repeated;
 pub(super) mod support;
 mod violations;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tonic::{Request, Response, Status};
-use warren_proto::v1::{self, ObjectKind, ObjectName, PlanAction, object::Spec, stacks_server};
+use warren_proto::v1::{self, ObjectKind, ObjectName, object::Spec, stacks_server};
 use warren_spec::{MAX_OBJECTS, Stack};
 
 use self::{
@@ -95,19 +96,6 @@ impl Stacks {
             updated_at: objects.iter().map(|object| object.updated_at()).max().map(Timestamp::to_proto),
         }
     }
-
-    /// Answers a request that was repeated because its response was lost: this time, nothing has changed.
-    fn repeated(&self, stack: &Stack, mut names: Vec<ObjectName>) -> v1::Plan {
-        let state = self.0.store.view();
-        names.sort_by_key(planner::rank);
-        let objects = names.iter().map(|name| match state.object_named(stack, name.kind(), &name.name) {
-            Some(known) => {
-                v1::PlannedObject { id: known.id().to_owned(), ..planner::step(name, PlanAction::Unchanged) }
-            }
-            None => planner::step(name, PlanAction::Absent),
-        });
-        v1::Plan { objects: objects.collect(), planned_at: Some(self.0.environment.now().to_proto()), revision: 0 }
-    }
 }
 
 #[tonic::async_trait]
@@ -132,7 +120,7 @@ impl stacks_server::Stacks for Stacks {
             planner.start_ended(|index| request.start_ended && !matches!(objects[index], Spec::External(_)))
         };
         let plan = self.1.run(&stack, &request.request_id, request.dry_run, plan).await?;
-        Ok(Response::new(plan.unwrap_or_else(|| self.repeated(&stack, names))))
+        Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0, &stack, &request.request_id, names))))
     }
 
     async fn delete_objects(&self, request: Request<v1::DeleteObjectsRequest>) -> Result<Response<v1::Plan>, Status> {
@@ -141,7 +129,7 @@ impl stacks_server::Stacks for Stacks {
         check_names(&objects).map_err(Error::from)?;
         let plan = |planner: &mut Planner<'_>| delete_all(planner, objects.clone(), volumes);
         let plan = self.1.run(&stack, &request_id, dry_run, plan).await?;
-        Ok(Response::new(plan.unwrap_or_else(|| self.repeated(&stack, objects))))
+        Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0, &stack, &request_id, objects))))
     }
 
     async fn delete_stack(&self, request: Request<v1::DeleteStackRequest>) -> Result<Response<v1::Plan>, Status> {
@@ -158,7 +146,7 @@ impl stacks_server::Stacks for Stacks {
             delete_all(planner, names, volumes)
         };
         let plan = self.1.run(&stack, &request_id, dry_run, plan).await?;
-        Ok(Response::new(plan.unwrap_or_else(|| self.repeated(&stack, Vec::new()))))
+        Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0, &stack, &request_id, Vec::new()))))
     }
 
     async fn export_stack(
@@ -203,7 +191,7 @@ impl stacks_server::Stacks for Stacks {
                 let number = history::last_restored(&state, &stack).unwrap_or(revision);
                 let names =
                     state.objects_at(&stack, number).into_keys().map(|(kind, name)| ObjectName::new(kind, name));
-                (self.repeated(&stack, names.collect()), number)
+                (repeated::plan(&self.0, &stack, &request_id, names.collect()), number)
             }
         };
         Ok(Response::new(v1::RollbackStackResponse { plan: Some(plan), revision }))

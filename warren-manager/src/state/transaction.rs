@@ -48,7 +48,12 @@ impl State {
     /// Whether the transaction with this request id was applied, as far back as requests are kept.
     #[must_use]
     pub fn is_applied(&self, request_id: &str) -> bool {
-        matches!(self.replies.get(request_id), Some(Ok(_)))
+        self.applied_at(request_id).is_some()
+    }
+
+    /// Returns the revision that the transaction with this request id has created.
+    pub(crate) fn applied_at(&self, request_id: &str) -> Option<u64> {
+        self.replies.get(request_id)?.as_ref().ok().copied()
     }
 
     /// Applies a transaction at `index` of the log.

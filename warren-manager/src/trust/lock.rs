@@ -65,7 +65,7 @@ struct Refusing<S>(Refuse, S);
 
 const ONLY_UNLOCK: Refuse = Refuse {
     why: "this manager is locked: run `warren cluster unlock`",
-    cause: Cause::Unspecified,
+    cause: Cause::Locked,
     but: Some("/warren.v1.Lock/"),
 };
 

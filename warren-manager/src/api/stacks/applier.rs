@@ -20,7 +20,7 @@ use crate::{
     caller::Caller,
     confinement,
     messages::validate::{self, Invalid},
-    state::{self, Change, DRAINING, Origin, Transaction},
+    state::{self, Change, DRAINING, Origin, State, Transaction},
     store,
 };
 
@@ -54,7 +54,7 @@ impl Applier {
         loop {
             let turn = Arc::clone(&self.turn).lock_owned().await;
             let state = context.store.read().await?;
-            if !dry_run && (1..=ATTEMPTS).any(|attempt| state.is_applied(&attempt_id(request_id, attempt))) {
+            if !dry_run && applied_at(&state, request_id).is_some() {
                 return Ok(None);
             }
             let planned_at = Some(context.environment.now().to_proto());
@@ -121,6 +121,11 @@ impl Applier {
         };
         tokio::spawn(committed.in_current_span()).await.map_err(|_| warren_raft::Error::Unknown)?
     }
+}
+
+/// Returns the revision at which any attempt of a request was applied.
+pub(super) fn applied_at(state: &State, request_id: &str) -> Option<u64> {
+    (1..=ATTEMPTS).find_map(|attempt| state.applied_at(&attempt_id(request_id, attempt)))
 }
 
 /// Returns the request id of an attempt. Each needs its own, because the state repeats rejections too.
