@@ -4,6 +4,7 @@ pub(crate) mod host;
 mod images;
 mod pushes;
 mod replicas;
+mod rollbacks;
 
 use std::time::Duration;
 

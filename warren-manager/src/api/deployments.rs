@@ -9,7 +9,10 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, deployments_server};
 
-use super::{Context, Error, lookup, services::Services};
+use super::{
+    Context, Error, lookup,
+    services::{Services, images},
+};
 use crate::{
     messages::validate::{self, Invalid},
     state::{Record as _, Rejection, SCHEMA, Service, Transaction},
@@ -66,7 +69,9 @@ impl Deployments {
             return Err(Error::Precondition(format!("{} has no deployment in progress", service.label())));
         };
         let change = deployment.steer(request.action(), &service, self.0.store.now()).map_err(Error::Precondition)?;
-        self.0.store.transact(&Transaction { request_id: id(attempt), changes: vec![change], origin: None }).await?;
+        let changes = vec![change];
+        images::require_blobs(&self.0, &changes).await?;
+        self.0.store.transact(&Transaction { request_id: id(attempt), changes, origin: None }).await?;
         Ok(())
     }
 

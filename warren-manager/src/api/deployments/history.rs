@@ -8,7 +8,7 @@ use warren_proto::v1;
 use crate::{
     api::{
         Context, Error, lookup,
-        services::{checks, second_writers},
+        services::{checks, images, second_writers},
     },
     messages::{
         convert,
@@ -75,6 +75,7 @@ pub(super) async fn roll_back(
         before.check_rollback(&rollback).map_err(Error::from).and_then(|()| check(context, &before, &known, to));
     checked.map_err(|error| Error::Precondition(format!("revision {} cannot be restored: {error}", to.number)))?;
     let changes = vec![Change::RollBack(rollback)];
+    images::require_blobs(context, &changes).await?;
     context.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
     let after = context.store.view();
     let both =

@@ -14,8 +14,8 @@ use crate::{
     api::{Context, Error},
     blobs::BlobError,
     confinement,
-    messages::validate::Invalid,
-    state::{Change, Record as _, ServiceSpec, State},
+    messages::{convert, validate::Invalid},
+    state::{Change, Container, Record as _, Rollback, Service, ServiceSpec, State},
 };
 
 const IMAGE: &str = "spec.container.image";
@@ -170,16 +170,15 @@ pub(in crate::api) async fn pinned(
     }
 }
 
-/// Returns when a majority of the managers holds the blobs that these changes add to services. A service whose blobs
-/// were lost can still be scaled or changed otherwise.
+/// Returns when a majority of the managers holds the blobs that these changes add to services, or bring back. A service
+/// whose blobs were lost can still be scaled or changed otherwise.
 pub(in crate::api) async fn require_blobs(context: &Context, changes: &[Change]) -> Result<(), Error> {
     let Some(blobs) = &context.blobs else { return Ok(()) };
     let (state, mut users) = (context.store.view(), BTreeMap::new());
-    for change in changes {
-        let Change::PutService { service, .. } = change else { continue };
+    for (service, spec) in changes.iter().filter_map(|change| spec_to_start(&state, change)) {
         let known = state.service(&service.id).into_iter().flat_map(|known| state.blobs_of(&known.spec.container));
         let known: BTreeSet<_> = known.map(|(blob, _)| blob).collect();
-        let added = state.blobs_of(&service.spec.container).filter(|(blob, _)| !known.contains(blob));
+        let added = state.blobs_of(spec).filter(|(blob, _)| !known.contains(blob));
         users.extend(added.map(|(blob, source)| (blob, format!("{source} of {}", service.label()))));
     }
     let added = users.keys().cloned().collect();
@@ -189,4 +188,22 @@ pub(in crate::api) async fn require_blobs(context: &Context, changes: &[Change])
         }
         _ => error.into(),
     })
+}
+
+/// Returns the service that a change writes, with the spec of the containers that it must then start.
+fn spec_to_start<'a>(state: &'a State, change: &'a Change) -> Option<(&'a Service, &'a v1::ContainerSpec)> {
+    let (service, earlier): (&Service, _) = match change {
+        Change::PutService { service, .. } => return Some((service, &service.spec.container)),
+        Change::RestoreService { service } => (service, &service.spec.container),
+        Change::RollBack(Rollback { service, to, .. }) => {
+            (state.service(service)?, &state.kept_revision(service, *to)?.spec)
+        }
+        _ => return None,
+    };
+    // It must stay possible to abort a deployment whose old containers all still run.
+    let runs_it = |container: &&Arc<Container>| {
+        container.is_live() && container.status.serves() && container.revision.spec == *earlier
+    };
+    let running = state.containers_of(&service.id).filter(runs_it).count();
+    (running < convert::desired(service, state).max(1) as usize).then_some((service, earlier))
 }

@@ -20,7 +20,7 @@ use crate::{
     caller::Caller,
     confinement,
     messages::validate::{self, Invalid},
-    state::{self, Change, DRAINING, Origin, State, Transaction},
+    state::{self, Change, DRAINING, Origin, RevisionSource, StackChange, State, Transaction},
     store,
 };
 
@@ -70,11 +70,16 @@ impl Applier {
             // The store sees neither a dry run, nor the caller of a commit in another task.
             confinement::check(&state, &changes)?;
             let transactions = self.transactions(&changes, attempt_id(request_id, attempt), state.schema())?;
+            // The dry run of an apply comes before its push, but no push follows that of a rollback.
+            let is_rollback =
+                |change: &Change| matches!(change, Change::Stack(_, StackChange::Record(RevisionSource::Rollback(..))));
+            if !dry_run || changes.iter().any(is_rollback) {
+                images::require_blobs(context, &changes).await?;
+            }
             if dry_run {
                 objects.iter_mut().filter(|it| it.action() == PlanAction::Create).for_each(|it| it.id.clear());
                 return Ok(Some(v1::Plan { objects, planned_at, revision: 0 }));
             }
-            images::require_blobs(context, &changes).await?;
             match self.commit(transactions, turn, began).await {
                 Err(store::Error::Rejected(_)) if attempt < ATTEMPTS => attempt += 1,
                 committed => return Ok(Some(v1::Plan { objects, planned_at, revision: committed? })),
