@@ -7,7 +7,7 @@ mod writers;
 use std::{fs, path::PathBuf, process::Command};
 
 use serde_json::{Value, json};
-use warren_tests::{Cli, Output, Registry, RegistryOptions, World, image_name, until};
+use warren_tests::{Cli, Output, Process, Registry, RegistryOptions, World, image_name, until};
 
 use crate::ingress::{Acme, curl};
 
@@ -232,4 +232,25 @@ fn projects_are_refused_until_all_managers_are_upgraded() {
         let refused = project.compose(command).failed(2);
         assert_eq!(refused, "error: cannot run Compose projects until all managers run this version");
     }
+}
+
+#[test]
+fn an_interrupted_up_leaves_no_copy_of_the_project() {
+    let world = only_manager("compose-interrupted");
+    // The project is packed before its values are read, and this one is never written.
+    let compose =
+        "services: {web: {image: $IMAGE, volumes: [.:/app], secrets: [key]}}\nsecrets: {key: {file: ../pipe}}";
+    let project = Project::new(&world, compose);
+    let pipe = world.path("pipe");
+    let _ = World::run(Command::new("mkfifo").arg(&pipe)).succeeded();
+    let temporary = tempfile::tempdir().expect("a directory");
+    let mut command = project.warren_command();
+    let up =
+        Process::start("up", command.args(["compose", "up"]).env("TMPDIR", temporary.path()), world.directory.path());
+    until("it has a temporary file", || {
+        let mut open = fs::read_dir(format!("/proc/{}/fd", up.id())).ok()?.flatten();
+        open.find(|file| fs::read_link(file.path()).is_ok_and(|path| path.starts_with(temporary.path())))
+    });
+    up.kill();
+    assert_eq!(fs::read_dir(temporary.path()).expect("readable").count(), 0);
 }

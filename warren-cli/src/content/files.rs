@@ -12,6 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use warren_image::Member;
 use warren_spec::files::{MAX_BYTES, MAX_ENTRIES};
 
 /// Files that only keep a directory in version control, or that a file manager leaves behind.
@@ -56,7 +57,8 @@ pub(crate) enum SourceKind {
 #[derive(Debug)]
 pub(crate) struct Packed {
     pub(crate) digest: String,
-    pub(crate) blob: tempfile::NamedTempFile,
+    /// In a file without a name, which cannot outlive the process: it may hold a `.env`.
+    pub(crate) blob: Member,
     /// What containers will not find in it.
     pub(crate) warnings: Vec<String>,
 }

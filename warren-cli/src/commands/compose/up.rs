@@ -8,7 +8,6 @@ use std::{
 use clap::{Args, ValueEnum};
 use warren_compose::{Build, Facts, Translation};
 use warren_compose_file::Project;
-use warren_image::Member;
 use warren_proto::v1::{self, object::Spec};
 
 use super::{
@@ -187,7 +186,7 @@ impl Up<'_> {
     async fn push_files(&self, translation: &Translation, packed: &BTreeMap<String, Packed>) -> Result<(), Error> {
         let mut blobs = Vec::new();
         for files in translation.blobs.iter().filter_map(|digest| packed.get(digest)) {
-            blobs.push(Blob::new(files.digest.clone(), Member::of_file(files.blob.reopen()?)?));
+            blobs.push(Blob::new(files.digest.clone(), files.blob.clone()));
         }
         push::upload(&self.client, "project files", &blobs).await
     }

@@ -10,7 +10,7 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 use tar::{Builder, EntryType, Header};
-use tempfile::NamedTempFile;
+use warren_image::Member;
 use warren_spec::files::{MAX_BYTES, MAX_ENTRIES, ROOT};
 
 use super::{FilesError, Packed, ProjectPath, links};
@@ -52,11 +52,12 @@ impl ProjectPath {
         }
 
         let failed = |error| FilesError::Packing(self.shown(&self.path), error);
-        let blob = NamedTempFile::new_in(warren_image::temporary_directory()).map_err(failed)?;
-        let mut archive = Builder::new(BufWriter::new(blob.reopen().map_err(failed)?));
+        let file = tempfile::tempfile_in(warren_image::temporary_directory()).map_err(failed)?;
+        let mut archive = Builder::new(BufWriter::new(&file));
         entries.iter().try_for_each(|entry| self.append(entry, &mut archive))?;
         archive.into_inner().and_then(|mut file| file.flush()).map_err(failed)?;
-        let digest = blob.reopen().and_then(warren_image::digest_of).map_err(failed)?;
+        let blob = Member::of_file(file).map_err(failed)?;
+        let digest = warren_image::digest_of(blob.clone()).map_err(failed)?;
         Ok(Packed { digest, blob, warnings })
     }
 

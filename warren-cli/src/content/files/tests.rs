@@ -48,8 +48,8 @@ impl Checkout {
 }
 
 fn names(packed: &Packed) -> Vec<String> {
-    let mut archive = tar::Archive::new(packed.blob.reopen().expect("a file"));
-    let name = |entry: tar::Entry<'_, File>| {
+    let mut archive = tar::Archive::new(packed.blob.clone());
+    let name = |entry: tar::Entry<'_, Member>| {
         let target = entry.link_name().expect("a name").map(|target| format!(" -> {}", target.display()));
         format!("{}{}", entry.path().expect("a name").display(), target.unwrap_or_default())
     };
