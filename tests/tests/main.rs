@@ -39,6 +39,7 @@ mod ingress;
 mod inspections;
 mod isolation;
 mod jobs;
+mod kept_data;
 mod logs;
 mod lost_responses;
 mod machines;

@@ -278,6 +278,7 @@ warren volume backup spare $DIRECTORY/spare.tar
 warren volume restore spare $DIRECTORY/spare.tar
 warren volume move spare nowhere
 warren volume move spare $(warren volume inspect spare | sed -n 's/^ *node:* *//p')
+warren volume adopt spare
 warren volume rm spare
 
 echo '{apiVersion: warren.io/v1, kind: Volume, metadata: {name: data}, spec: {}}' > $DIRECTORY/d.yaml

@@ -3,6 +3,7 @@
 //! deleted.
 
 mod bind_sources;
+mod inventory;
 mod staging;
 mod transfer;
 
@@ -288,6 +289,8 @@ impl Volumes {
     /// Records that a container uses these volumes.
     pub(crate) fn keep(&self, container: &str, volumes: &[v1::Volume]) {
         self.known().add_user(container, volumes);
+        // An agent of an earlier version may have mounted them.
+        self.store_names(volumes);
     }
 
     /// Records that a container uses these volumes, unless another one still uses an exclusive one of them, or one is
@@ -309,6 +312,7 @@ impl Volumes {
     /// Makes a container's volumes available, after [`Self::claim`], and returns their paths by name. Blocks while a file
     /// server does not respond.
     pub(crate) fn mount(&self, volumes: &[v1::Volume]) -> Result<BTreeMap<String, VolumePath>, Error> {
+        self.store_names(volumes);
         let mut paths = BTreeMap::new();
         for volume in volumes {
             let mounted = self.locked(&volume.id, || self.counted("mount", || self.driver(volume).mount(volume)));
@@ -368,7 +372,8 @@ impl Volumes {
                 tracing::info!(volume = id, "removing a volume that was deleted");
                 self.counted("remove", || {
                     self.mounts().remove(id)?;
-                    self.directories().remove(id)
+                    self.directories().remove(id)?;
+                    self.forget_name(id)
                 })
             });
             if let Err(error) = removed {

@@ -3,6 +3,7 @@
 mod assignments;
 mod directory;
 mod draining;
+mod hello;
 pub(crate) mod pace;
 mod relay;
 mod reports;
@@ -26,7 +27,7 @@ use crate::{
     history::History,
     ids::NodeId,
     metrics::ManagerMetrics,
-    state::{Change, ContainerState, SCHEMA_17, Secret, State, Transaction},
+    state::{ContainerState, Secret, State},
     store::Store,
     telemetry::{Collected, NotAccepted, SessionNumber},
     trust::vault::Vault,
@@ -34,6 +35,7 @@ use crate::{
 use assignments::Assigned;
 use directory::{Directory, Followed};
 pub(crate) use draining::Confirmations;
+use hello::Unrecorded;
 pub(crate) use relay::{Relay, TransferCall};
 use reports::Reports;
 pub(crate) use samples::SampleCollector;
@@ -142,17 +144,6 @@ impl Dispatcher {
         }
     }
 
-    /// Records in the state whether a node's agent isolates stacks, so that later leaders know it before they hear from
-    /// the agent.
-    async fn record_stack_support(&self, node: &NodeId, supports_stacks: bool) -> Result<(), Status> {
-        if self.store.view().node(node).is_some_and(|known| known.supports_stacks != supports_stacks) {
-            let changes = vec![Change::SetStackSupport { id: node.clone(), supports_stacks }];
-            let transaction = Transaction { changes, ..Transaction::default() };
-            self.store.transact(&transaction).await.map_err(crate::error::status)?;
-        }
-        Ok(())
-    }
-
     /// Returns `now` together with the time at which this manager became the leader.
     fn moment(&self, now: Timestamp) -> Moment {
         let led = i64::try_from(self.liveness.leads_for().as_millis()).unwrap_or(i64::MAX);
@@ -160,13 +151,12 @@ impl Dispatcher {
     }
 
     /// Sends assignments, authorities, the heartbeat period and the network directory as they change, until the agent
-    /// disconnects, its node is removed or this manager loses the leadership. `unrecorded_support` is
-    /// `Hello.supports_stacks`, if it waits for a schema that can store it.
+    /// disconnects, its node is removed or this manager loses the leadership.
     async fn send(
         self,
         node: NodeId,
         mut assigned: Assigned,
-        mut unrecorded_support: Option<bool>,
+        mut unrecorded: Unrecorded,
         to: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
     ) {
         let mut state = self.store.watch();
@@ -185,10 +175,8 @@ impl Dispatcher {
                 let _ = to.send(Err(Status::not_found("this node was removed from the cluster"))).await;
                 return;
             }
-            if let Some(supports_stacks) = unrecorded_support.take_if(|_| view.schema() >= SCHEMA_17)
-                && let Err(status) = self.record_stack_support(&node, supports_stacks).await
-            {
-                let _ = to.send(Err(status)).await;
+            if let Err(error) = unrecorded.record(&self.store, &node, view.schema()).await {
+                let _ = to.send(Err(crate::error::status(error))).await;
                 return;
             }
             let (revision, now) = (view.assignments_revision(&node), self.store.now());
@@ -324,12 +312,12 @@ impl Dispatcher {
         session: SessionNumber,
         (node, hostname): (NodeId, String),
         assigned: Assigned,
-        unrecorded_support: Option<bool>,
+        unrecorded: Unrecorded,
         to: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
         from: Streaming<v1::AgentMessage>,
     ) {
         let why = tokio::select! {
-            () = self.clone().send(node.clone(), assigned, unrecorded_support, to.clone()) => None,
+            () = self.clone().send(node.clone(), assigned, unrecorded, to.clone()) => None,
             why = self.clone().receive(session, &node, &hostname, from) => why,
         };
         self.relay.closed(&node, &to);
@@ -437,17 +425,16 @@ impl dispatcher_server::Dispatcher for Dispatcher {
         let Some(agent_message::Message::Hello(hello)) = first else {
             return Err(Status::invalid_argument("a session begins with a hello"));
         };
-        let node = NodeId::from(hello.node_id);
+        let node = NodeId::from(hello.node_id.as_str());
         caller.check_node(&node)?;
         let state = self.store.read().await.map_err(crate::error::status)?;
         let Some(known) = state.node(&node) else {
             return Err(Status::not_found(format!("node {node} is not registered")));
         };
         let hostname = known.description.hostname.clone();
-        let unrecorded_support = (state.schema() < SCHEMA_17).then_some(hello.supports_stacks);
-        if unrecorded_support.is_none() {
-            self.record_stack_support(&node, hello.supports_stacks).await?;
-        }
+        // Before the node counts as reachable, and gets containers.
+        let mut unrecorded = Unrecorded::new(&hello);
+        unrecorded.record(&self.store, &node, state.schema()).await.map_err(crate::error::status)?;
         if let Some(report) = hello.conditions {
             self.set_conditions(&node, report);
         }
@@ -474,14 +461,7 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             )));
             tracing::info!(node = hostname, "agent connected again; closing its previous connection");
         }
-        tokio::spawn(self.clone().keep(
-            session,
-            (node, hostname),
-            Assigned::new(hello.ended),
-            unrecorded_support,
-            to,
-            from,
-        ));
+        tokio::spawn(self.clone().keep(session, (node, hostname), Assigned::new(hello.ended), unrecorded, to, from));
         Ok(Response::new(ReceiverStream::new(outgoing)))
     }
 }

@@ -130,6 +130,7 @@ impl<'a> Review<'a> {
             | Change::SetNodeDown { .. }
             | Change::SetStackSupport { .. }
             | Change::DeleteNode { .. }
+            | Change::Inventory(_)
             | Change::CreateContainer(_)
             | Change::Create(_)
             | Change::CreateEarlier { .. }

@@ -92,8 +92,8 @@ pub(crate) use storage::Storage;
 pub use table::{Expected, Record, Table};
 pub use transaction::{Reply, Transaction};
 pub(crate) use update_policy::{Allowance, RollingBounds, UpdatePolicy};
-pub(crate) use volumes::needed_volumes;
-pub use volumes::{TransferState, TransferStep, Volume};
+pub use volumes::{InventoryChange, TransferState, TransferStep, Volume};
+pub(crate) use volumes::{StoredVolumes, Unclaimed, needed_volumes};
 
 use std::sync::Arc;
 
@@ -145,6 +145,8 @@ pub struct State {
     volumes: Table<Volume>,
     /// The most recently deleted volumes, with the revision of the deletion, so that nodes delete their data.
     deleted_volumes: OrdSet<(u64, VolumeId)>,
+    #[serde(default, skip_serializing_if = "volumes::Inventory::is_empty")]
+    inventory: volumes::Inventory,
     managers: Table<Manager>,
     /// Id of the next manager. This id and higher ones have never been used.
     next_manager: u64,

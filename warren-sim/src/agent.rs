@@ -569,6 +569,7 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
         conditions: None,
         supports_stacks: agent.supports_stacks,
         supports_transfers: false,
+        volumes: BTreeMap::new(),
     };
     send(agent_message::Message::Hello(hello)).await?;
     let mut dispatcher = DispatcherClient::new(channel);

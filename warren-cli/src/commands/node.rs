@@ -108,15 +108,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         }
         Command::Promote { machine } => set_voter(client, &machine, true).await,
         Command::Demote { machine } => set_voter(client, &machine, false).await,
-        Command::Rm { node, force } => {
-            client
-                .nodes()
-                .await?
-                .remove_node(v1::RemoveNodeRequest { node: node.clone(), force, request_id: request_id() })
-                .await?;
-            say!("{node} removed");
-            Ok(())
-        }
+        Command::Rm { node, force } => remove(client, node, force).await,
         Command::Inspect { node, format } => {
             let request = v1::GetNodeRequest { node };
             let node = client.nodes().await?.get_node(request).await?.into_inner().node.unwrap_or_default();
@@ -135,6 +127,18 @@ async fn set(client: &ClientArguments, node: &str, availability: v1::Availabilit
 
 async fn update(client: &ClientArguments, request: v1::UpdateNodeRequest) -> Result<v1::Node, Error> {
     Ok(client.nodes().await?.update_node(request).await?.into_inner().node.unwrap_or_default())
+}
+
+async fn remove(client: &ClientArguments, node: String, force: bool) -> Result<(), Error> {
+    let request = v1::RemoveNodeRequest { node: node.clone(), force, request_id: request_id() };
+    let removed = client.nodes().await?.remove_node(request).await?.into_inner();
+    say!("{node} removed");
+    for volume in removed.stranded_volumes {
+        output::warn(&format!(
+            "the data of volume {volume} stays on that machine: if it joins again, run `warren volume adopt {volume}`"
+        ));
+    }
+    Ok(())
 }
 
 /// Makes a manager, given by its number or hostname, a voter or a learner.

@@ -1,5 +1,6 @@
 //! `warren volume ...`
 
+mod adopt;
 mod destination;
 mod transfer;
 
@@ -95,6 +96,8 @@ pub(crate) enum Command {
         #[arg(long, short)]
         force: bool,
     },
+    /// Give a volume the data that a node still has after a restore of the cluster, or after it joined again.
+    Adopt(adopt::Arguments),
     /// Remove volumes. Deletes their data, except that of volumes with type=nfs or type=bind.
     Rm {
         /// Names, IDs or unique ID prefixes.
@@ -126,6 +129,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         }
         Command::Ls { list: wanted, stacks } => {
             let volumes = wanted.apply(list(&client.across(stacks)).await?)?;
+            adopt::warn_of_unclaimed(client).await?;
             if output::print_structured(wanted.format(), &volumes)? {
                 return Ok(());
             }
@@ -171,6 +175,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             transfer::restore(client, start, &file).await?;
         }
         Command::Move { volume, node, force } => transfer::relocate(client, &volume, &node, force).await?,
+        Command::Adopt(arguments) => adopt::run(arguments, client).await?,
         Command::Rm { volumes, force } => {
             let mut outcome = Ok(());
             for volume in volumes {

@@ -173,15 +173,22 @@ impl Nodes {
         Ok(self.shown(node, &state))
     }
 
-    async fn remove(&self, name: &str, force: bool, request_id: String) -> Result<(), Error> {
+    /// Removes a node, and returns the names of the volumes on it.
+    async fn remove(&self, name: &str, force: bool, request_id: String) -> Result<Vec<String>, Error> {
         let state = self.context.store.read().await?;
-        if state.is_applied(&request_id) {
-            return Ok(());
+        let volumes_on = |node: &NodeId| -> Vec<String> {
+            let own = state.volumes().filter(|volume| volume.node.as_ref() == Some(node));
+            own.map(|volume| volume.qualified_name()).collect()
+        };
+        if let Some(revision) = state.applied_at(&request_id) {
+            let removal = state.events().rfind(|event| event.revision == revision);
+            return Ok(removal.map(|event| volumes_on(&event.id.as_str().into())).unwrap_or_default());
         }
         let node = match lookup::node(&state, name) {
             // The node was admitted, but its agent has never registered.
             Err(Error::NotFound { .. }) if let Some((id, _)) = named_awaited(&state, name) => {
-                return self.context.commit_once(request_id, vec![Change::DeleteNode { id: id.clone() }]).await;
+                self.context.commit_once(request_id, vec![Change::DeleteNode { id: id.clone() }]).await?;
+                return Ok(Vec::new());
             }
             found => found?,
         };
@@ -210,7 +217,8 @@ impl Nodes {
                 volume.stack.qualify(&volume.name)
             )));
         }
-        self.context.commit_once(request_id, vec![Change::DeleteNode { id: node.id.clone() }]).await
+        self.context.commit_once(request_id, vec![Change::DeleteNode { id: node.id.clone() }]).await?;
+        Ok(volumes_on(&node.id))
     }
 }
 
@@ -296,7 +304,7 @@ impl nodes_server::Nodes for Nodes {
         request: Request<v1::RemoveNodeRequest>,
     ) -> Result<Response<v1::RemoveNodeResponse>, Status> {
         let request = request.into_inner();
-        self.remove(&request.node, request.force, request.request_id).await?;
-        Ok(Response::new(v1::RemoveNodeResponse {}))
+        let stranded_volumes = self.remove(&request.node, request.force, request.request_id).await?;
+        Ok(Response::new(v1::RemoveNodeResponse { stranded_volumes }))
     }
 }

@@ -1,5 +1,6 @@
 //! gRPC service `Volumes`: creates, lists and deletes volumes.
 
+mod adoption;
 pub(super) mod transfers;
 
 use std::sync::Arc;
@@ -203,7 +204,15 @@ impl volumes_server::Volumes for Volumes {
         volumes.sort_by_cached_key(key);
         let shown = |volume: Arc<Volume>| Ok(shown(&volume, &state));
         let (volumes, next_page_token) = page(volumes, key, (request.page_size, &request.page_token), shown)?;
-        Ok(Response::new(v1::ListVolumesResponse { volumes, next_page_token }))
+        let unclaimed = if request.page_token.is_empty() { adoption::list(&state) } else { Vec::new() };
+        Ok(Response::new(v1::ListVolumesResponse { volumes, next_page_token, unclaimed }))
+    }
+
+    async fn adopt_volume(
+        &self,
+        request: Request<v1::AdoptVolumeRequest>,
+    ) -> Result<Response<v1::AdoptVolumeResponse>, Status> {
+        Ok(Response::new(self.adopt(request.into_inner()).await?))
     }
 
     async fn delete_volume(

@@ -39,6 +39,7 @@ use crate::{
 
 mod by_slot;
 mod linked;
+mod missing_data;
 pub(crate) mod rebalance;
 mod refusal;
 mod replicas;
@@ -355,14 +356,12 @@ pub fn plan_beside(
     let mut heads = Vec::new();
     let mut held_back = Placements::default();
     for head in state.queue_heads() {
-        match writers.obstacle(head) {
+        match storage_obstacle(state, &writers, head) {
             None => heads.push(head),
-            Some(why) if why == head.status.message => {}
-            Some(why) => {
+            Some((why, _)) if why == head.status.message => {}
+            Some((why, reason)) => {
                 let queue = state.queue_of(head);
-                held_back
-                    .refusals
-                    .extend(queue.map(|waiting| (waiting.id.clone(), why.clone(), Some(Refusal::VolumeHeld))));
+                held_back.refusals.extend(queue.map(|waiting| (waiting.id.clone(), why.clone(), Some(reason))));
             }
         }
     }
@@ -374,6 +373,12 @@ pub fn plan_beside(
     let undecided = heads.into_iter().filter(|head| !round.is_still_refused(state, head));
     let waiting = undecided.flat_map(|head| state.queue_of(head)).collect();
     round.place_all(state, waiting)
+}
+
+/// Says why no node may take a container for the sake of its data, however much room it has.
+fn storage_obstacle<'a>(state: &State, writers: &Writers<'a>, waiting: &'a Container) -> Option<(String, Refusal)> {
+    let missing = missing_data::obstacle(state, waiting).map(|why| (why, Refusal::Volume));
+    missing.or_else(|| Some((writers.obstacle(waiting)?, Refusal::VolumeHeld)))
 }
 
 /// Whether a node has enough CPU and memory left for these reservations.
@@ -409,7 +414,7 @@ pub fn has_room_without(
     is_eligible
         && limit.is_none()
         && candidate.refuses(&Wanted::new(state, waiting), &Claims::default()).is_none()
-        && Writers::new(state).obstacle(waiting).is_none()
+        && storage_obstacle(state, &Writers::new(state), waiting).is_none()
 }
 
 impl Round {

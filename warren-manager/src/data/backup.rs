@@ -138,6 +138,15 @@ fn read(file: &Path) -> Result<(About, State), Error> {
 /// managers.
 const NUMBERS_SKIPPED: u64 = 100;
 
+/// Prepares a state for a world that has gone on without it: tokens may have been revoked, operators removed, manager ids
+/// assigned, and volumes created or moved.
+fn allow_for_lost_changes(state: &mut State) {
+    state.revoke_tokens_and_operators();
+    state.skip_managers(NUMBERS_SKIPPED);
+    state.forget_transfers();
+    state.await_inventories();
+}
+
 /// Makes `manager` the only manager in the state, and records an event of this kind. Returns the new revision.
 fn set_only_manager(state: &mut State, manager: Manager, kind: &str, message: String) -> u64 {
     let address = format!("the data directory of {}", manager.hostname);
@@ -187,10 +196,7 @@ pub fn restore(
     let cluster = state.cluster().cloned().ok_or(Error::NoAuthority)?;
     let sealed = cluster.authority.as_ref().ok_or(Error::NoAuthority)?;
     let authority = Authority::from_pem(&sealed.certificate, &vault.open_authority(&cluster.id, &sealed.key)?)?;
-    // Changes since the backup are unknown: tokens may have been revoked, operators removed, and manager ids assigned.
-    state.revoke_tokens_and_operators();
-    state.skip_managers(NUMBERS_SKIPPED);
-    state.forget_transfers();
+    allow_for_lost_changes(&mut state);
     let id = state.next_manager();
     let manager = Manager { id, hostname: hostname.to_owned(), created_at: now(), voter: true };
     let words = format!("from a backup of revision {}, with manager {id}", about.revision);
@@ -276,11 +282,7 @@ impl StoppedManager {
     pub fn recover_alone(mut self, directory: &Path, hostname: &str) -> Result<PathBuf, Error> {
         let at = now();
         let manager = Manager { id: self.id, hostname: hostname.to_owned(), created_at: at, voter: true };
-        // The lost managers may have revoked tokens, removed operators and assigned manager ids, which this log does
-        // not contain.
-        self.state.revoke_tokens_and_operators();
-        self.state.skip_managers(NUMBERS_SKIPPED);
-        self.state.forget_transfers();
+        allow_for_lost_changes(&mut self.state);
         let words = format!("with manager {} alone, from log entry {}", self.id, self.log_end.last_index);
         set_only_manager(&mut self.state, manager, "cluster.recovered", words);
         let own = self.log_end.members.iter().find(|member| member.id == self.id);

@@ -7,10 +7,10 @@ use warren_spec::Stack;
 
 use super::{
     ADMITTED_HOSTNAMES, Availability, CERTIFICATES, Certification, Cluster, Container, DRAINING, Deployment,
-    DeploymentStage, Expected, Grant, INGRESSES, ImageChange, Ingress, JobChange, JoinToken, Manager, NODES_DOWN,
-    NewContainer, Node, OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, Sealed,
-    SealedAuthority, Secret, Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume,
-    schema_of,
+    DeploymentStage, Expected, Grant, INGRESSES, ImageChange, Ingress, InventoryChange, JobChange, JoinToken, Manager,
+    NODES_DOWN, NewContainer, Node, OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase, SCHEMA_17,
+    SCHEMA_18, Sealed, SealedAuthority, Secret, Service, StackChange, Status, TRACES, TlsCertificate, TokenRole,
+    TransferStep, Volume, schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -176,6 +176,8 @@ pub enum Change {
         /// The step.
         step: TransferStep,
     },
+    /// Records or adopts data on nodes that no volume leads to.
+    Inventory(InventoryChange),
     /// Creates or updates an ingress.
     PutIngress {
         /// The ingress; its version is set by the write.
@@ -368,7 +370,7 @@ impl Change {
                 let of_trace = if service.trace.is_empty() { OLDEST_WRITTEN_SCHEMA } else { TRACES };
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
-            Self::Job(_, JobChange::SucceedLate { run: _, at: _ }) => SCHEMA_18,
+            Self::Job(_, JobChange::SucceedLate { run: _, at: _ }) | Self::Inventory(_) => SCHEMA_18,
             Self::RebalanceService { id: _, moved: _ }
             | Self::Image(_)
             | Self::Job(..)

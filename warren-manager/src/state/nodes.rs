@@ -312,6 +312,7 @@ impl State {
             return Err(rejection);
         }
         self.node_revisions.remove(id);
+        self.inventory.remove_node(id);
         self.down.remove(id);
         let awaited = self.awaited.remove(id);
         let name = node.map(|node| {

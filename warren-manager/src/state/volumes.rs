@@ -1,5 +1,6 @@
 //! Volumes: directories that outlive containers.
 
+mod inventory;
 mod transfers;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -16,6 +17,9 @@ use crate::{
     clock::Timestamp,
     ids::{NodeId, VolumeId},
 };
+pub(super) use inventory::Inventory;
+pub use inventory::InventoryChange;
+pub(crate) use inventory::{StoredVolumes, Unclaimed};
 pub use transfers::{TransferState, TransferStep};
 
 /// A directory that outlives containers.
@@ -175,6 +179,7 @@ impl State {
         }
         self.shared_revision = self.revision;
         self.deleted_volumes.insert((self.revision, id.clone()));
+        self.prune_inventory();
         // No node has heard of this transaction's deletions yet, however many there are.
         while self.deleted_volumes.len() > DELETED_VOLUMES
             && let Some(oldest) = self.deleted_volumes.get_min().cloned()

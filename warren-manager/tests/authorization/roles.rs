@@ -23,7 +23,7 @@ const DEPLOYER: &str = "
 const ADMIN: &str = "
     CreateOperator UpdateOperator ListOperators DeleteOperator GenerateJoinToken ListJoinTokens RevokeJoinTokens
     UpdateManager RemoveManager RotateAuthority SetLock GetUnlockKey Unlock Backup
-    UpdateNode RemoveNode ListUnmovableContainers ReadBlob ApplyServices ValidateObjects";
+    AdoptVolume UpdateNode RemoveNode ListUnmovableContainers ReadBlob ApplyServices ValidateObjects";
 
 /// Reads a message from its JSON form.
 pub(super) fn message<T: serde::de::DeserializeOwned>(json: Value) -> T {

@@ -297,6 +297,14 @@ fn follow_ups(state: &State) -> Vec<Change> {
             [earlier, StackChange::Retire(secret.id.clone())].map(|it| Change::Stack(secret.stack.clone(), it)),
         );
     }
+    for node in state.nodes() {
+        let stored = ["v0", "v3"].map(|id| (id.into(), "volume0".to_owned()));
+        changes.push(Change::Inventory(InventoryChange::Report(node.id.clone(), stored.into())));
+    }
+    for found in state.unclaimed_volumes() {
+        let adopted = Volume { id: found.id.clone(), node: Some(found.node.id.clone()), ..volume("volume0", &[]) };
+        changes.push(Change::Inventory(InventoryChange::Adopt(Box::new(adopted))));
+    }
     for volume in state.volumes() {
         let with_node = [TransferStep::Copy, TransferStep::Moved, TransferStep::Restored, TransferStep::Discarded];
         let steps = state.nodes().flat_map(|node| with_node.map(|step| step(node.id.clone())));
@@ -393,6 +401,7 @@ fn kind_of(change: &Change) -> usize {
         Change::MoveDeployment { .. } => 50,
         Change::During(..) => 51,
         Change::UpdateOperator { .. } => 53,
+        Change::Inventory(_) => 54,
     }
 }
 
@@ -410,7 +419,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..54).collect());
+    assert_eq!(kinds, (0..55).collect());
 }
 
 proptest! {

@@ -96,6 +96,7 @@ impl State {
         };
         self.volumes.put(volume, self.revision);
         self.shared_revision = self.revision;
+        self.prune_inventory();
         Ok(draft)
     }
 

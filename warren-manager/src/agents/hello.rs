@@ -1,0 +1,54 @@
+//! What an agent says about its node when a session begins. The state records it, so that later leaders know it before
+//! they hear from the agent.
+
+use warren_proto::v1;
+use warren_spec::Stack;
+
+use crate::{
+    ids::NodeId,
+    messages::validate::object_name,
+    state::{Actor, Change, Origin, SCHEMA_17, SCHEMA_18, StoredVolumes, Transaction},
+    store::{self, Store},
+};
+
+/// Most volumes of one node that are looked at. It bounds what a node can add to the state.
+const MAX_VOLUMES: usize = 10_000;
+const MAX_ID: usize = 64;
+
+/// The facts of a `Hello` that the state does not have yet. Each waits for a schema that can store it.
+#[derive(Debug)]
+pub(super) struct Unrecorded {
+    supports_stacks: Option<bool>,
+    volumes: Option<StoredVolumes>,
+}
+
+impl Unrecorded {
+    pub(super) fn new(hello: &v1::Hello) -> Self {
+        // Once a volume is adopted, all nodes take its id for the name of a directory.
+        let is_id = |id: &str| (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
+        let checked = |name: &str| object_name(Stack::split(name).1).map(|_| name.to_owned()).unwrap_or_default();
+        let volumes = hello.volumes.iter().filter(|(id, _)| is_id(id)).take(MAX_VOLUMES);
+        Self {
+            supports_stacks: Some(hello.supports_stacks),
+            volumes: Some(volumes.map(|(id, name)| (id.as_str().into(), checked(name))).collect()),
+        }
+    }
+
+    /// Writes those that differ from the state, as far as `schema` allows.
+    pub(super) async fn record(&mut self, store: &Store, node: &NodeId, schema: u32) -> Result<(), store::Error> {
+        let mut changes = Vec::new();
+        if let Some(supports_stacks) = self.supports_stacks.take_if(|_| schema >= SCHEMA_17)
+            && store.view().node(node).is_some_and(|known| known.supports_stacks != supports_stacks)
+        {
+            changes.push(Change::SetStackSupport { id: node.clone(), supports_stacks });
+        }
+        if let Some(volumes) = self.volumes.take_if(|_| schema >= SCHEMA_18) {
+            changes.extend(store.view().inventory_report(node, &volumes).map(Change::Inventory));
+        }
+        if !changes.is_empty() {
+            let origin = Some(Origin { actor: Actor::default(), at: store.now() });
+            store.transact(&Transaction { origin, changes, ..Transaction::default() }).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,88 @@
+//! Lists and adopts the data on nodes that no volume leads to.
+
+use warren_proto::v1;
+use warren_spec::{Stack, short_id};
+
+use super::{Volumes, shown};
+use crate::{
+    api::{Error, lookup},
+    state::{Change, InventoryChange, Record as _, State, Unclaimed, Volume},
+};
+
+/// Returns the unclaimed volumes that the caller may see.
+pub(super) fn list(state: &State) -> Vec<v1::UnclaimedVolume> {
+    let scope = lookup::Scope::visible();
+    let is_visible =
+        |found: &Unclaimed<'_>| scope.is_everything() || (!found.name.is_empty() && scope.includes_named(found.name));
+    let wire = |found: Unclaimed<'_>| v1::UnclaimedVolume {
+        id: found.id.to_string(),
+        name: found.name.to_owned(),
+        hostname: found.node.description.hostname.clone(),
+    };
+    state.unclaimed_volumes().filter(is_visible).map(wire).collect()
+}
+
+impl Volumes {
+    pub(super) async fn adopt(&self, request: v1::AdoptVolumeRequest) -> Result<v1::AdoptVolumeResponse, Error> {
+        let before = self.0.store.read().await?;
+        let (stack, name) = Stack::split(&request.volume);
+        let known = before.volume_named(&stack, name);
+        if !before.is_applied(&request.request_id) {
+            let new = v1::CreateVolumeRequest { stack: stack.to_proto(), name: name.to_owned(), ..Default::default() };
+            let volume = known.map_or_else(|| self.first(&before, new), |known| Ok(Volume::clone(known)))?;
+            let found = select(&before, &request, &volume.qualified_name())?;
+            check(&before, &request, &volume, found)?;
+            let adopted = Volume { id: found.id.clone(), node: Some(found.node.id.clone()), ..volume };
+            let change = Change::Inventory(InventoryChange::Adopt(Box::new(adopted)));
+            self.0.commit_once(request.request_id.clone(), vec![change]).await?;
+        }
+
+        let after = self.0.store.view();
+        let set_aside = known.and_then(|known| Volume::table(&after).get(&known.id)).filter(|old| old.name != name);
+        Ok(v1::AdoptVolumeResponse {
+            volume: Some(shown(&*lookup::find::<Volume>(&after, &request.volume)?, &after)),
+            set_aside: set_aside.map(|old| old.qualified_name()).unwrap_or_default(),
+        })
+    }
+}
+
+/// Returns the one unclaimed volume that a request means.
+fn select<'a>(state: &'a State, request: &v1::AdoptVolumeRequest, name: &str) -> Result<Unclaimed<'a>, Error> {
+    let node = Some(&request.node).filter(|node| !node.is_empty()).map(|node| lookup::node(state, node)).transpose()?;
+    let from = Some(request.from.as_str()).filter(|from| !from.is_empty());
+    let fitting: Vec<_> = state
+        .unclaimed_volumes()
+        .filter(|found| from.map_or(found.name == name, |from| found.id.as_str().starts_with(from)))
+        .filter(|found| node.as_ref().is_none_or(|node| node.id == found.node.id))
+        .collect();
+    match fitting[..] {
+        [] => Err(Error::NotFound { kind: "unclaimed volume", name: from.unwrap_or(name).to_owned() }),
+        [only] => Ok(only),
+        _ => {
+            let options = |found: &Unclaimed<'_>| {
+                format!("--from {} --node {}", short_id(found.id.as_str()), found.node.description.hostname)
+            };
+            let options: Vec<_> = fitting.iter().map(options).collect();
+            Err(Error::Precondition(format!("several unclaimed volumes fit: choose {}", options.join(", or "))))
+        }
+    }
+}
+
+fn check(state: &State, request: &v1::AdoptVolumeRequest, volume: &Volume, found: Unclaimed<'_>) -> Result<(), Error> {
+    let is_copy = *found.id == volume.id;
+    let why = if !volume.is_directory() {
+        "it is not a directory that Warren keeps; adopt the data under another name".to_owned()
+    } else if !is_copy && Volume::table(state).get(found.id).is_some() {
+        format!("that is a copy of volume {}; adopt it under that name", found.name)
+    } else if is_copy && state.is_placed(volume) && request.node.is_empty() {
+        format!(
+            "it has data on another node, which may be newer; to switch, add --node {}",
+            found.node.description.hostname
+        )
+    } else if state.is_held(volume) {
+        "a container mounts it; scale its service to 0 first".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Error::Precondition(format!("{} cannot adopt the data: {why}", volume.label())))
+}

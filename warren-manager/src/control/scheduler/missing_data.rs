@@ -1,0 +1,35 @@
+//! Holds back containers whose volume has, or may have, data that the cluster has lost track of. They would start on an
+//! empty directory, and look healthy.
+
+use crate::state::{Container, State, Volume};
+
+/// Says what keeps a container from the data of one of its volumes, and what to do.
+pub(super) fn obstacle(state: &State, waiting: &Container) -> Option<String> {
+    state
+        .mounted_volumes(waiting)
+        .filter(|volume| volume.is_directory())
+        .find_map(|volume| of_volume(state, waiting, volume))
+}
+
+fn of_volume(state: &State, waiting: &Container, volume: &Volume) -> Option<String> {
+    let name = volume.qualified_name();
+    let is_placed = state.is_placed(volume);
+    let mut namesakes = state.unclaimed_volumes().filter(|found| found.name == name);
+    // A manifest can place a volume before it has data. But a machine that returns with old data must not stop a
+    // service that has moved on.
+    let has_run = || state.containers_of(&waiting.service).any(|container| container.status.started_at.is_some());
+    if let Some(found) = namesakes.find(|found| !is_placed || (*found.id != volume.id && !has_run())) {
+        let hostname = &found.node.description.hostname;
+        return Some(format!("node {hostname} has earlier data of volume {name}: run `warren volume adopt {name}`"));
+    }
+    match (&volume.node, state.unreported_node()) {
+        (None, Some(node)) => Some(format!(
+            "node {} may have data of volume {name}, and has not connected since the cluster was restored: start or remove that node",
+            node.description.hostname
+        )),
+        (Some(_), _) if !is_placed => Some(format!(
+            "the node of volume {name} was removed: let its machine join again, or restore the volume with `warren volume restore --node`"
+        )),
+        _ => None,
+    }
+}

@@ -1,0 +1,170 @@
+//! Data on nodes that no record leads to: a restored state lacks the volumes that were created after its backup, and a
+//! machine that joins again is another node. See ADR 49.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use super::Volume;
+use crate::{
+    ids::{NodeId, VolumeId},
+    state::{Node, Record as _, Rejection, SCHEMA_18, State, events::EventDraft},
+};
+
+/// The volumes on a node's disk, with their qualified names. A name is empty if the node does not know it.
+pub(crate) type StoredVolumes = BTreeMap<VolumeId, String>;
+
+/// What the nodes have reported beyond the records.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(in crate::state) struct Inventory {
+    unclaimed: OrdMap<NodeId, StoredVolumes>,
+    /// Nodes that have not reported since the state was restored.
+    awaited: OrdSet<NodeId>,
+}
+
+/// A change of the unclaimed volumes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum InventoryChange {
+    /// Replaces those of a node.
+    Report(NodeId, StoredVolumes),
+    /// Stores a volume that has the id and the node of an unclaimed one. If another volume has its name and has data,
+    /// that one is renamed.
+    Adopt(Box<Volume>),
+}
+
+/// A volume's directory on a node that no record leads to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Unclaimed<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) id: &'a VolumeId,
+    /// Qualified with its stack; empty if unknown.
+    pub(crate) name: &'a str,
+}
+
+impl Inventory {
+    pub(in crate::state) fn is_empty(&self) -> bool {
+        self.unclaimed.is_empty() && self.awaited.is_empty()
+    }
+
+    pub(in crate::state) fn remove_node(&mut self, node: &NodeId) {
+        self.unclaimed.remove(node);
+        self.awaited.remove(node);
+    }
+}
+
+impl Volume {
+    /// Whether it is a directory that an agent keeps.
+    pub(crate) fn is_directory(&self) -> bool {
+        self.options.get("type").is_none_or(String::is_empty)
+    }
+}
+
+impl State {
+    /// Returns the unclaimed volumes of all nodes.
+    pub(crate) fn unclaimed_volumes(&self) -> impl Iterator<Item = Unclaimed<'_>> {
+        let nodes = self.inventory.unclaimed.iter().filter_map(|(node, volumes)| Some((self.node(node)?, volumes)));
+        nodes.flat_map(|(node, volumes)| volumes.iter().map(move |(id, name)| Unclaimed { node, id, name }))
+    }
+
+    /// Returns a node that has not reported its volumes since the state was restored.
+    pub(crate) fn unreported_node(&self) -> Option<&Node> {
+        self.node(self.inventory.awaited.get_min()?).map(AsRef::as_ref)
+    }
+
+    /// Whether a volume is on a node of the cluster: it has been given one, and that was not removed.
+    pub(crate) fn is_placed(&self, volume: &Volume) -> bool {
+        volume.node.as_ref().is_some_and(|node| self.nodes.contains(node))
+    }
+
+    /// Returns the change that records what a node has on its disk, unless that is known.
+    pub(crate) fn inventory_report(&self, node: &NodeId, stored: &StoredVolumes) -> Option<InventoryChange> {
+        let unclaimed = self.unclaimed_among(node, stored);
+        let known = self.inventory.unclaimed.get(node).cloned().unwrap_or_default();
+        let is_news = unclaimed != known || self.inventory.awaited.contains(node);
+        is_news.then(|| InventoryChange::Report(node.clone(), unclaimed))
+    }
+
+    /// Expects a report from every node, for a state that may be out of date.
+    pub(crate) fn await_inventories(&mut self) {
+        if self.schema() >= SCHEMA_18 {
+            self.inventory.awaited = self.nodes().map(|node| node.id.clone()).collect();
+        }
+    }
+
+    pub(in crate::state) fn change_inventory(
+        &mut self,
+        change: &InventoryChange,
+    ) -> Result<Option<EventDraft>, Rejection> {
+        match change {
+            InventoryChange::Report(node, stored) => self.report_volumes(node, stored).map(|()| None),
+            InventoryChange::Adopt(volume) => self.adopt_volume(volume).map(Some),
+        }
+    }
+
+    /// Forgets the unclaimed volumes that a record leads to by now, or that their nodes will delete.
+    pub(super) fn prune_inventory(&mut self) {
+        let all =
+            self.inventory.unclaimed.iter().map(|(node, stored)| (node.clone(), self.unclaimed_among(node, stored)));
+        self.inventory.unclaimed = all.filter(|(_, unclaimed)| !unclaimed.is_empty()).collect();
+    }
+
+    fn unclaimed_among(&self, node: &NodeId, stored: &StoredVolumes) -> StoredVolumes {
+        let unclaimed = stored.iter().filter_map(|(id, name)| match self.volumes.get(id) {
+            Some(known) if known.node.as_ref() == Some(node) || known.transfers.leftovers.contains(node) => None,
+            Some(known) => Some((id.clone(), known.qualified_name())),
+            None if self.volumes_deleted_since(0).any(|deleted| deleted == id) => None,
+            None => Some((id.clone(), name.clone())),
+        });
+        unclaimed.collect()
+    }
+
+    fn report_volumes(&mut self, node: &NodeId, stored: &StoredVolumes) -> Result<(), Rejection> {
+        let hostname = self.nodes.find(node)?.description.hostname.clone();
+        self.inventory.awaited.remove(node);
+        let known = self.inventory.unclaimed.insert(node.clone(), stored.clone()).unwrap_or_default();
+        self.prune_inventory();
+        if self.unclaimed_volumes().any(|found| found.node.id == *node && !known.contains_key(found.id)) {
+            let message = "it has data that no volume leads to: see `warren volume ls`";
+            self.emit(EventDraft::new("node.volumes_found", node, hostname, message));
+        }
+        Ok(())
+    }
+
+    fn adopt_volume(&mut self, volume: &Volume) -> Result<EventDraft, Rejection> {
+        let is_it = |found: &Unclaimed<'_>| *found.id == volume.id && Some(&found.node.id) == volume.node.as_ref();
+        let found = self.unclaimed_volumes().find(is_it).ok_or_else(|| Rejection::Conflict(volume.label()))?;
+        let message = format!("on node {}", found.node.description.hostname);
+        if let Some(namesake) = self.volume_named(&volume.stack, &volume.name).cloned() {
+            self.make_way(&namesake, &volume.id)?;
+        }
+        self.create_volume(volume)?;
+        self.prune_inventory();
+        Ok(EventDraft::new("volume.adopted", &volume.id, &volume.name, message).in_stack(&volume.stack))
+    }
+
+    /// Frees a volume's name for the one with the id `adopted`. Its own data, if it has any, stays within reach.
+    fn make_way(&mut self, old: &Volume, adopted: &VolumeId) -> Result<(), Rejection> {
+        if self.is_held(old) {
+            return Err(Rejection::InUse { what: old.label(), users: self.users_of_volume(old) });
+        }
+        if !old.transfers.is_idle() {
+            return Err(Rejection::Conflict(old.label()));
+        }
+        self.volumes.remove(&old.id)?;
+        if self.applied.remove(old.id.as_str()).is_some() {
+            self.applied.insert(adopted.to_string());
+        }
+        let Some(node) = old.node.clone().filter(|_| self.is_placed(old)) else { return Ok(()) };
+        if old.id == *adopted {
+            self.inventory.unclaimed.entry(node).or_default().insert(old.id.clone(), old.qualified_name());
+            return Ok(());
+        }
+        // Without labels, it belongs to no project, whose `down -v` would delete it.
+        let name = format!("{:.48}-{}", old.name, warren_spec::short_id(old.id.as_str()));
+        self.volumes.create(Volume { name, labels: BTreeMap::new(), ..old.clone() }, self.revision)
+    }
+}
