@@ -5,7 +5,7 @@ use std::fs;
 use warren_tests::{
     Cli as _, EXIT_ON_SIGTERM, World,
     cluster::{self, Manager},
-    until,
+    image_name, until,
 };
 
 /// One manager, and a node that has joined it with a token.
@@ -112,4 +112,37 @@ fn a_machine_that_joins_again_gets_its_volumes_back() {
     cluster.until_why("db", "warren volume adopt db");
     cluster.run("volume adopt db");
     cluster.until_started("db", 2);
+}
+
+#[test]
+fn a_restore_repeats_no_job_and_starts_no_second_writer() {
+    let mut cluster = SmallCluster::new("restored-writers");
+    cluster.run("volume create db");
+    cluster.create_counter("db");
+    cluster.until_started("db", 1);
+    let data = cluster.world.volume_directory("db");
+    let migration = "echo ran >> /data/runs; until [ -e /data/migrated ]; do sleep 0.2; done";
+    let job = ["job", "run", "--name", "migrate", "--detach", "--mount", "db:/data", image_name()];
+    let _ = cluster.manager.warren(&[&job[..], &["--", "sh", "-c", migration]].concat()).succeeded();
+    until("it runs", || data.join("runs").exists().then_some(()));
+    cluster.back_up();
+
+    fs::write(data.join("migrated"), "").expect("writable");
+    cluster.run("service rm db --wait");
+    let slow = "trap 'until [ -e /data/may-end ]; do sleep 0.2; done; exit' TERM; sleep 86400 & wait";
+    cluster.manager.create("pg", 1, &["--mount", "db:/data", "--stop-timeout", "5m"], slow);
+    until("the node has forgotten the others", || {
+        let cached = fs::read_dir(cluster.world.path("agent/containers")).expect("readable").flatten();
+        (cached.filter(|file| file.path().extension().is_some_and(|is| is == "json")).count() == 1).then_some(())
+    });
+
+    cluster.restore();
+    until("the run has ended", || cluster.run("job inspect migrate").contains("its result is lost").then_some(()));
+    until("the node holds it back", || {
+        assert_eq!(fs::read(data.join("starts")).expect("readable").len(), 1, "both run");
+        cluster.world.agent.as_ref()?.log().contains("waits for an earlier container to end").then_some(())
+    });
+    fs::write(data.join("may-end"), "").expect("writable");
+    cluster.until_started("db", 2);
+    assert_eq!(fs::read_to_string(data.join("runs")).expect("readable"), "ran\n");
 }

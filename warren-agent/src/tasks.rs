@@ -8,6 +8,7 @@ mod lifecycle;
 mod supervisor;
 mod timings;
 mod worker;
+mod writers;
 
 pub use board::Board;
 pub(crate) use board::RunningContainer;

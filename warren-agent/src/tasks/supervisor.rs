@@ -17,6 +17,7 @@ use super::{
     Board, Cache, CachedContainer, Ending, Timings,
     alone::Alone,
     worker::{Beginning, LOST, NodeSettings, Registrar, Shared, Spawned, StopOptions, Worker},
+    writers::Writers,
 };
 use crate::{
     blobs::Blobs,
@@ -193,6 +194,7 @@ impl Supervisor {
             secrets: options.secrets,
             logs: options.logs,
             volumes: options.volumes,
+            writers: Writers::default(),
             leases: options.leases,
             actions: TaskTracker::new(),
             stopping: CancellationToken::new(),
@@ -365,6 +367,10 @@ impl Supervisor {
         let beginning = match beginning(found.as_ref(), cached, assignment.at_most_once()) {
             // It was never started, or nothing is left of it: it counts as ended.
             Beginning::New if !to_run => Beginning::Ended(Ending::Cancelled, None),
+            // The managers' record is from a backup, and the node has since run it and cleaned up.
+            Beginning::New if assignment.has_started() && cached.is_none() => {
+                Beginning::Ended(Ending::Failed("it may have run, but its result is lost".to_owned()), None)
+            }
             // It was being removed before the agent's restart, so its end is not a failure.
             Beginning::Ended(Ending::Exited(code), at) if !to_run && !had_ended => {
                 Beginning::Ended(Ending::Stopped(code), at)
@@ -396,6 +402,7 @@ impl Supervisor {
             if self.assigned.remove(id)
                 && let Some(worker) = self.workers.get(id)
             {
+                self.shared.writers.unassign(id);
                 worker.remove();
             }
         }

@@ -21,7 +21,9 @@ use warren_proto::v1::{self, ContainerState};
 use warren_spec::Policy;
 use warren_telemetry::signals;
 
-use super::{Action, Board, Cache, CachedContainer, Ending, Event, Lifecycle, Phase, RuntimePhase, Timings};
+use super::{
+    Action, Board, Cache, CachedContainer, Ending, Event, Lifecycle, Phase, RuntimePhase, Timings, writers::Writers,
+};
 use crate::{
     blobs::Blobs,
     directory::{Directory, Serving},
@@ -125,6 +127,7 @@ pub(super) struct Shared {
     pub(super) secrets: Secrets,
     pub(super) logs: Logs,
     pub(super) volumes: Volumes,
+    pub(super) writers: Writers,
     pub(super) leases: Leases,
     /// Actions in progress. Once this is closed, no further action begins.
     pub(super) actions: TaskTracker,
@@ -218,6 +221,7 @@ impl Worker {
             StopOptions { signal: warren_spec::signal(&spec.stop_signal).unwrap_or(SIGTERM), timeout }
         };
         let stop = stop.unwrap_or_else(from_spec);
+        shared.writers.add(&assignment);
         Self::spawn(shared, id, Some(assignment), stop, beginning)
     }
 

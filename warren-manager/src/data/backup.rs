@@ -139,12 +139,13 @@ fn read(file: &Path) -> Result<(About, State), Error> {
 const NUMBERS_SKIPPED: u64 = 100;
 
 /// Prepares a state for a world that has gone on without it: tokens may have been revoked, operators removed, manager ids
-/// assigned, and volumes created or moved.
+/// assigned, volumes created or moved, and jobs run.
 fn allow_for_lost_changes(state: &mut State) {
     state.revoke_tokens_and_operators();
     state.skip_managers(NUMBERS_SKIPPED);
     state.forget_transfers();
     state.await_inventories();
+    state.skip_possible_runs(now());
 }
 
 /// Makes `manager` the only manager in the state, and records an event of this kind. Returns the new revision.

@@ -371,6 +371,7 @@ pub(crate) fn container(container: &Container) -> v1::Container {
 #[must_use]
 pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment {
     let runs = container.desired != Desired::Removed;
+    let at_most_once = state.run(&container.service, container.slot).map(|_| true);
     v1::Assignment {
         container_id: container.id.to_string(),
         service_id: container.service.to_string(),
@@ -387,7 +388,8 @@ pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment
         restart: state.service(&container.service).map(|service| service.spec.restart),
         failures: container.failures,
         traceparent: state.trace_of(container).to_owned(),
-        at_most_once: state.run(&container.service, container.slot).map(|_| true),
+        at_most_once,
+        has_started: at_most_once.filter(|_| container.status.state >= ContainerState::Starting),
     }
 }
 

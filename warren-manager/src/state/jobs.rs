@@ -7,7 +7,7 @@ use imbl::Vector;
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::JobRunState;
 
-use super::{Container, Record as _, Rejection, Service, ServiceSpec, State, events::EventDraft};
+use super::{Container, ContainerState, Record as _, Rejection, Service, ServiceSpec, State, events::EventDraft};
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId, ServiceId},
@@ -258,6 +258,28 @@ impl State {
         }
         if job.spec.runs_on_change() && runs.current().is_none() {
             runs.open(job, None, job.updated_at);
+        }
+    }
+
+    /// Keeps a state that may be out of date from starting runs that the cluster may have had since.
+    pub(crate) fn skip_possible_runs(&mut self, now: Timestamp) {
+        for job in self.runs.keys().cloned().collect::<Vec<_>>() {
+            let runs = self.runs_mut(&job);
+            runs.scheduled_until = runs.scheduled_until.max(now);
+            for run in runs.kept.clone().iter().filter(|run| run.is_active()) {
+                let attempt = run.attempts.last().and_then(|id| self.container(id));
+                if let Some(attempt) = attempt.filter(|last| last.node.is_some() && !last.status.state.is_failure()) {
+                    // Its node knows what became of it, or reports that it no longer does.
+                    let mut attempt = Container::clone(attempt);
+                    attempt.status.state = attempt.status.state.max(ContainerState::Starting);
+                    self.put_container(attempt);
+                } else if let Some(run) = self.runs_mut(&job).active(run.number) {
+                    run.end(
+                        RunOutcome::Stopped("the cluster was restored, and may have run it before".to_owned()),
+                        now,
+                    );
+                }
+            }
         }
     }
 

@@ -62,6 +62,7 @@ impl Worker {
         self.note_in_memory(|status| status.image_digest = image.target().to_owned());
         self.unpack(&image).await?;
         removing.run_until_cancelled(self.fetch_files(&spec)).await.unwrap_or(Err(Ending::Cancelled))?;
+        removing.run_until_cancelled(self.wait_for_writers()).await.ok_or(Ending::Cancelled)?;
         self.create_bind_sources(&spec)?;
         self.resolve_check(&image.health_check);
         if spec.stop_signal.is_empty()

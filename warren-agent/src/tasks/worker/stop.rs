@@ -68,6 +68,7 @@ impl Worker {
             };
             match cleaned {
                 Ok(()) => {
+                    self.shared.writers.remove(&self.id);
                     tokio::task::block_in_place(|| self.shared.logs.ended(&self.id));
                     self.shared.secrets.remove(&self.id);
                     self.shared.files.remove_copies(&self.id).await;

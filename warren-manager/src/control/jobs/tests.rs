@@ -300,3 +300,12 @@ fn a_late_success_withdraws_a_retry_unless_that_has_begun() {
     begun.report("1.2", Failed, 125);
     assert_eq!(begun.at(126), "1 Succeeded 2");
 }
+
+#[test]
+fn a_restored_state_starts_no_run_that_may_have_happened() {
+    let mut bench = JobBench::new(minutely(OverlapPolicy::Allow));
+    assert_eq!(bench.at(60), "1 Pending 1");
+    bench.state.skip_possible_runs(Timestamp(630_000));
+    assert_eq!([bench.at(631), bench.at(660)], ["1 Stopped 1", "1 Stopped 1, 2 Pending 1"]);
+    assert!(bench.is_stopped("1.1"));
+}

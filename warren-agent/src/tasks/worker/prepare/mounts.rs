@@ -21,18 +21,28 @@ impl Worker {
     /// Fetches the project files that the node lacks.
     pub(super) async fn fetch_files(&self, spec: &v1::ContainerSpec) -> Result<(), Ending> {
         for mount in files::mounts(spec) {
-            let mut fetch = pin!(self.shared.files.fetch(&mount.digest));
-            // Only a slow fetch is reported, because each report is an entry of the managers' Raft log.
-            let fetched = match timeout(PULL_PROGRESS_INTERVAL, &mut fetch).await {
-                Ok(fetched) => fetched,
-                Err(_) => {
-                    self.note(|status| status.message = format!("fetching {} from the managers", mount.source));
-                    fetch.await
-                }
-            };
+            let message = format!("fetching {} from the managers", mount.source);
+            let fetched = self.report_if_slow(message, self.shared.files.fetch(&mount.digest)).await;
             fetched.map_err(|error| Ending::Failed(about(mount, error)))?;
         }
         Ok(())
+    }
+
+    /// Waits for the end of unassigned containers that write where this one will.
+    pub(super) async fn wait_for_writers(&self) {
+        let message = "waits for an earlier container to end, which writes to the same files".to_owned();
+        self.report_if_slow(message, self.shared.writers.turn_of(&self.id)).await;
+    }
+
+    /// Only slow work is reported, because each report is an entry of the managers' Raft log.
+    async fn report_if_slow<T>(&self, message: String, work: impl Future<Output = T>) -> T {
+        let mut work = pin!(work);
+        if let Ok(done) = timeout(PULL_PROGRESS_INTERVAL, &mut work).await {
+            return done;
+        }
+        tracing::info!(container = self.id, "{message}");
+        self.note(|status| status.message = message);
+        work.await
     }
 
     /// Makes the container's copies of its project files, and returns them by their path in the container.

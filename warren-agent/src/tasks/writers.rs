@@ -1,0 +1,63 @@
+//! Lets a new container wait for writers that the managers no longer know.
+//!
+//! The scheduler orders the writers that have records. After a restore or a new join, the node gets in one message the
+//! containers to start and the news that others, still running on the same files, are not assigned.
+
+use std::{collections::BTreeMap, path::PathBuf};
+
+use tokio::sync::watch;
+use warren_proto::v1::{self, MountType};
+
+/// The node's containers that can write to volumes or host paths.
+#[derive(Debug, Default)]
+pub(super) struct Writers(watch::Sender<BTreeMap<String, ContainerWrites>>);
+
+#[derive(Debug)]
+struct ContainerWrites {
+    /// Host paths, and the ids of other volumes as relative paths.
+    places: Vec<PathBuf>,
+    is_assigned: bool,
+}
+
+impl Writers {
+    /// Records an assigned container, until [`Self::remove`].
+    pub(super) fn add(&self, assignment: &v1::Assignment) {
+        let mounts = assignment.spec.iter().flat_map(|spec| &spec.mounts).filter(|mount| !mount.read_only);
+        let places = mounts.filter_map(|mount| place(mount, &assignment.volumes)).collect();
+        self.0.send_modify(|all| {
+            all.insert(assignment.container_id.clone(), ContainerWrites { places, is_assigned: true });
+        });
+    }
+
+    pub(super) fn unassign(&self, id: &str) {
+        self.0.send_modify(|all| all.get_mut(id).into_iter().for_each(|writer| writer.is_assigned = false));
+    }
+
+    /// Records that a container has no process any more.
+    pub(super) fn remove(&self, id: &str) {
+        self.0.send_if_modified(|all| all.remove(id).is_some());
+    }
+
+    /// Returns when no unassigned container can write where this one will.
+    pub(super) async fn turn_of(&self, id: &str) {
+        let is_free = |all: &BTreeMap<String, ContainerWrites>| {
+            let own = all.get(id).map_or(&[][..], |writer| &writer.places);
+            let mut taken = all.values().filter(|other| !other.is_assigned).flat_map(|other| &other.places);
+            !taken.any(|taken| own.iter().any(|own| own.starts_with(taken) || taken.starts_with(own)))
+        };
+        // Never closed: `self` is the sender.
+        let _ = self.0.subscribe().wait_for(is_free).await;
+    }
+}
+
+fn place(mount: &v1::Mount, volumes: &[v1::Volume]) -> Option<PathBuf> {
+    match mount.r#type() {
+        MountType::Bind => Some(mount.source.as_str().into()),
+        MountType::Volume => {
+            let volume = volumes.iter().find(|volume| volume.name == mount.source)?;
+            let device = volume.driver_options.get("device").filter(|device| device.contains('/'));
+            Some(device.unwrap_or(&volume.id).into())
+        }
+        _ => None,
+    }
+}
