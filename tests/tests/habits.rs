@@ -327,7 +327,7 @@ fn a_node_reports_its_expired_certificate() {
         let (status, body) = world.get(world.agent_port, "/ready")?;
         (status == 503 && body.contains("certificate")).then_some(body)
     });
-    assert!(said.contains("the certificate expired") && said.contains("let it join again"), "{said}");
+    assert!(said.contains("the certificate expired") && said.contains("run `warren cluster join` here"), "{said}");
     let log = world.agent.as_ref().expect("it runs").log();
     assert!(log.contains("the certificate expired") && !log.contains("transport error"), "{log}");
 }

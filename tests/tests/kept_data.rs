@@ -1,7 +1,12 @@
 //! What a node has stored outlives the cluster's memory of it.
 
-use std::fs;
+use std::{
+    fs,
+    time::{Duration, SystemTime},
+};
 
+use warren_manager::{Vault, data::backup::read_stopped_manager};
+use warren_pki::{Authority, Credentials, Request};
 use warren_tests::{
     Cli as _, EXIT_ON_SIGTERM, World,
     cluster::{self, Manager},
@@ -46,6 +51,25 @@ impl SmallCluster {
 
     fn join_again(&self) {
         self.world.join(self.run("cluster token create --role worker").trim(), &self.manager.address());
+    }
+
+    /// Leaves the node with the certificate that it would have after 120 days without power.
+    fn expire_certificate(&mut self) {
+        const DAY: Duration = Duration::from_secs(86_400);
+        self.manager.kill();
+        let data = self.manager.directory.join("manager");
+        let record = read_stopped_manager(&data).expect("readable").state().cluster().cloned().expect("a cluster");
+        let sealed = record.authority.as_ref().expect("a CA");
+        let key = Vault::open(&data).and_then(|vault| vault.open_authority(&record.id, &sealed.key)).expect("its key");
+        let authority = Authority::from_pem(&sealed.certificate, &key).expect("a CA");
+
+        let directory = self.world.path("agent/identity");
+        let identity = Credentials::load(&directory).expect("readable").expect("it has joined").identity();
+        let request = Request::new().expect("a request");
+        let old = authority.sign(request.pem(), &identity, SystemTime::now() - 120 * DAY, 90 * DAY).expect("signed");
+        Credentials::create(&directory, &request.key_pem(), &old, &sealed.certificate).expect("writable");
+        self.manager.start();
+        until("it answers", || self.manager.applied());
     }
 
     /// Creates a service that counts its starts in the volume of the same name.
@@ -145,4 +169,31 @@ fn a_restore_repeats_no_job_and_starts_no_second_writer() {
     fs::write(data.join("may-end"), "").expect("writable");
     cluster.until_started("db", 2);
     assert_eq!(fs::read_to_string(data.join("runs")).expect("readable"), "ran\n");
+}
+
+#[test]
+fn a_token_renews_an_expired_node_unless_it_was_removed() {
+    let mut cluster = SmallCluster::new("expired-node");
+    cluster.run("volume create db");
+    cluster.create_counter("db");
+    cluster.until_started("db", 1);
+
+    cluster.world.agent.take().expect("it runs").kill();
+    cluster.expire_certificate();
+    cluster.world.start_agent(&[]);
+    until("it says what to do", || {
+        cluster.world.agent.as_ref()?.log().contains("the certificate expired").then_some(())
+    });
+    cluster.join_again();
+    cluster.run("service restart db");
+    cluster.until_started("db", 2);
+
+    cluster.world.agent.take().expect("it runs").kill();
+    cluster.expire_certificate();
+    cluster.run("node rm node-1 --force");
+    let token = cluster.run("cluster token create --role worker");
+    let directory = cluster.world.directory.path().display();
+    let join = format!("cluster join --token {} {} --data-dir {directory}", token.trim(), cluster.manager.address());
+    let refused = cluster.manager.warren_line(&join);
+    assert!(refused.code != 0 && refused.stderr.contains("or was removed from it"), "{refused:?}");
 }

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use warren_pki::Credentials;
+use warren_pki::{Credentials, Request};
 use warren_proto::v1;
 
 pub(crate) use managers::{Managers, Route};
@@ -36,15 +36,9 @@ pub enum Error {
     Renamed(String),
     /// The node's certificate has expired or is not valid yet: managers would not accept it.
     #[error(
-        "{why}; if the clock is right, remove the node (`warren node rm` at a manager), move {} away, let it join again, and restart the agent",
-        directory.display()
+        "{0}; if the clock is right, run `warren cluster join` here with a new token (`warren cluster token create --role worker` at a manager): the node keeps its labels and volumes"
     )]
-    Expired {
-        /// What is wrong with the certificate.
-        why: String,
-        /// The certificate's directory.
-        directory: PathBuf,
-    },
+    Expired(String),
     /// The data directory belongs to a cluster's node already. A reset without `--delete-data` keeps the node's identity.
     #[error(
         "this machine already belongs to a cluster: to join another one, stop the agent and run `warren-agent reset --delete-data --data-dir {}`, which also deletes local volumes",
@@ -56,7 +50,7 @@ pub enum Error {
     Joined(String),
     /// The cluster that has issued the node's certificate does not accept it.
     #[error(
-        "this machine's certificate is of that cluster, but was not accepted ({why}); if the node was removed, or is missing in a restored backup, move {} away, join again, and restart the agent: the files of volumes stay",
+        "this machine's certificate is of that cluster, but was not accepted ({why}); if the node was removed, or is missing in a restored backup, move {} away, join again, and restart the agent: the data of volumes stays, for `warren volume adopt`",
         data_dir.join(IDENTITY).display()
     )]
     Disowned {
@@ -176,6 +170,28 @@ pub fn set_up_joined(data_dir: &Path, joined: &v1::JoinClusterResponse, key: &st
     warren_durable::replace(&path, joined.id.as_bytes()).map_err(failed(&path))?;
     write_managers(data_dir, &joined.managers)?;
     // Last: the identity marks the directory as this node's.
+    Credentials::create(&data_dir.join(IDENTITY), key, &joined.certificate, &joined.authorities)?;
+    Ok(())
+}
+
+/// For a node that has joined and whose certificate is not valid now: returns a request for its key, and that certificate.
+///
+/// # Errors
+///
+/// When its files cannot be read.
+pub fn expired_identity(data_dir: &Path) -> Result<Option<(Request, String)>, Error> {
+    let directory = data_dir.join(IDENTITY);
+    let expired = Credentials::load(&directory)?.filter(|credentials| credentials.check_valid().is_err());
+    Ok(expired.map(|_| warren_pki::prove_identity(&directory)).transpose()?)
+}
+
+/// Replaces the certificate of [`expired_identity`].
+///
+/// # Errors
+///
+/// When the directory cannot be written.
+pub fn set_up_renewed(data_dir: &Path, joined: &v1::JoinClusterResponse, key: &str) -> Result<(), Error> {
+    redirect(data_dir, &joined.managers)?;
     Credentials::create(&data_dir.join(IDENTITY), key, &joined.certificate, &joined.authorities)?;
     Ok(())
 }

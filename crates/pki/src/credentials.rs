@@ -80,6 +80,22 @@ fn read(text: &str) -> Result<Material, Error> {
     })
 }
 
+/// Returns the key and the certificates saved in `directory`, in PEM; `None` if there are none.
+pub(crate) fn read_saved(directory: &Path) -> Result<Option<Zeroizing<String>>, Error> {
+    let path = directory.join(FILE);
+    let named = || path.display().to_string();
+    let text = match fs::read_to_string(&path).map(Zeroizing::new) {
+        Ok(text) => text,
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(source) => return Err(Error::File { path: named(), source }),
+    };
+    let checked = check(&text).ok_or_else(|| Error::Damaged {
+        path: named(),
+        why: "its checksum is missing, or does not match".to_owned(),
+    })?;
+    Ok(Some(Zeroizing::new(checked.to_owned())))
+}
+
 impl Credentials {
     /// Creates credentials from a key, its certificate, and the certificates of the trusted authorities, all in PEM.
     ///
@@ -121,18 +137,9 @@ impl Credentials {
     ///
     /// When they cannot be read, or the file is damaged.
     pub fn load(directory: &Path) -> Result<Option<Self>, Error> {
-        let path = directory.join(FILE);
-        let named = || path.display().to_string();
-        let text = match fs::read_to_string(&path).map(Zeroizing::new) {
-            Ok(text) => text,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(source) => return Err(Error::File { path: named(), source }),
-        };
-        let checked = check(&text).ok_or_else(|| Error::Damaged {
-            path: named(),
-            why: "its checksum is missing, or does not match".to_owned(),
-        })?;
-        let material = read(checked).map_err(|error| Error::Damaged { path: named(), why: error.to_string() })?;
+        let Some(text) = read_saved(directory)? else { return Ok(None) };
+        let path = directory.join(FILE).display().to_string();
+        let material = read(&text).map_err(|error| Error::Damaged { path, why: error.to_string() })?;
         Ok(Some(Self::of(material)))
     }
 

@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 use crate::Error;
 
-/// A new private key and its certificate signing request. The `Debug` output does not contain the key.
+/// A private key and its certificate signing request. The `Debug` output does not contain the key.
 pub struct Request {
     key: Zeroizing<KeyPair>,
     pem: String,
@@ -26,8 +26,12 @@ impl Request {
     ///
     /// When the system's random number generator fails.
     pub fn new() -> Result<Self, Error> {
+        Self::for_key(KeyPair::generate().map_err(|error| Error::unusable("the certificate request", error))?)
+    }
+
+    pub(crate) fn for_key(key: KeyPair) -> Result<Self, Error> {
         let unusable = |error: rcgen::Error| Error::unusable("the certificate request", error);
-        let key = Zeroizing::new(KeyPair::generate().map_err(unusable)?);
+        let key = Zeroizing::new(key);
         let mut params = CertificateParams::default();
         // Left empty: the authority sets the subject.
         params.distinguished_name = DistinguishedName::new();

@@ -308,3 +308,21 @@ fn arbitrary_input_is_parsed_or_rejected() {
         }
     });
 }
+
+#[test]
+fn an_expired_certificate_proves_an_identity_only_with_its_key_and_its_ca() {
+    let own = authority("c");
+    let node = identity(Role::Worker, "n1");
+    let first = Request::new().expect("a request");
+    let expired = own.sign(first.pem(), &node, SystemTime::now() - 120 * DAY, DAY).expect("a certificate");
+    let directory = tempfile::tempdir().expect("a directory");
+    Credentials::create(directory.path(), &first.key_pem(), &expired, own.certificate_pem()).expect("saved");
+
+    let (request, certificate) = prove_identity(directory.path()).expect("readable");
+    assert!(!certificate.contains("PRIVATE"), "{certificate}");
+    let proven =
+        |request: &Request, ca: &Authority| proven_identity(request.pem(), &certificate, ca.certificate_pem()).ok();
+    assert_eq!(proven(&request, &own), Some(node));
+    assert_eq!(proven(&Request::new().expect("a request"), &own), None);
+    assert_eq!(proven(&request, &authority("c")), None);
+}

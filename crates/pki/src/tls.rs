@@ -10,7 +10,7 @@ use rustls::{
     },
     crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _},
-    server::WebPkiClientVerifier,
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 
 use crate::{Error, Identity, token};
@@ -31,6 +31,12 @@ fn roots(authorities: &[CertificateDer<'static>]) -> Result<Arc<RootCertStore>, 
     Ok(Arc::new(roots))
 }
 
+/// Returns the verifier of members' certificates.
+pub(crate) fn client_verifier(authorities: &[CertificateDer<'static>]) -> Result<Arc<dyn ClientCertVerifier>, Error> {
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots(authorities)?, provider());
+    verifier.allow_unauthenticated().build().map_err(|error| Error::unusable("the CA certificate", error))
+}
+
 /// Returns a manager's server configuration. Clients may present no certificate, or one signed by one of `authorities`.
 pub(crate) fn server(
     chain: Vec<CertificateDer<'static>>,
@@ -38,9 +44,7 @@ pub(crate) fn server(
     authorities: &[CertificateDer<'static>],
 ) -> Result<ServerConfig, Error> {
     let unusable = |error: rustls::Error| Error::unusable("the certificate", error);
-    let verifier = WebPkiClientVerifier::builder_with_provider(roots(authorities)?, provider());
-    let verifier = verifier.allow_unauthenticated().build();
-    let verifier = verifier.map_err(|error| Error::unusable("the CA certificate", error))?;
+    let verifier = client_verifier(authorities)?;
     let config = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&rustls::version::TLS13]);
     let config = config.map_err(unusable)?.with_client_cert_verifier(verifier);
     let mut config = config.with_single_cert(chain, key).map_err(unusable)?;

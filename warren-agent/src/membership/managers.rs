@@ -86,9 +86,7 @@ impl Managers {
         }
         let addresses = match (admission, credentials.check_valid()) {
             (Admission::Joined, Ok(())) => read_managers(&self.data_dir)?,
-            (Admission::Joined, Err(why)) => {
-                return Err(Error::Expired { why, directory: admission.directory(&self.data_dir) });
-            }
+            (Admission::Joined, Err(why)) => return Err(Error::Expired(why)),
             (Admission::Enrolled, Ok(())) => {
                 read_managers(&self.data_dir).into_iter().flatten().chain([SOCKET.to_owned()]).collect()
             }
@@ -116,6 +114,10 @@ impl Managers {
             && let Some(loaded) = load(&self.data_dir)?.filter(|(admission, _)| Some(*admission) != known)
         {
             self.certificate.send_replace(Some(loaded));
+        } else if self.credentials().is_some_and(|credentials| credentials.check_valid().is_err())
+            && let Some(renewed) = load(&self.data_dir)?.filter(|(_, credentials)| credentials.check_valid().is_ok())
+        {
+            self.certificate.send_replace(Some(renewed));
         }
         Ok(self.certificate.borrow().clone())
     }

@@ -10,7 +10,7 @@ use crate::{
     caller,
     ids::NodeId,
     messages::validate::{self, Invalid},
-    state::{ADMITTED_HOSTNAMES, Change, JoinToken, Manager, OLDEST_WRITTEN_SCHEMA, TokenRole},
+    state::{ADMITTED_HOSTNAMES, Change, JoinToken, Manager, OLDEST_WRITTEN_SCHEMA, State, TokenRole},
     store,
 };
 
@@ -70,6 +70,9 @@ impl ClusterApi {
                     let admitted = (Role::Manager, id.to_string());
                     (v1::Role::Manager, Some(Change::AdmitManager(manager)), admitted)
                 }
+                Some(_) if !request.expired_certificate.is_empty() => {
+                    return Ok((Role::Worker, returning_node(&state, request)?));
+                }
                 Some(_) => {
                     let own = NodeId::from(request.node_id.as_str());
                     let keeps = nodes::is_id(&own) && state.is_new_node(&own);
@@ -118,7 +121,7 @@ impl ClusterApi {
         let (role, id) = self.admit(&request).await?;
         let state = self.0.store.view();
         let Signed { certificate, authorities } = self.sign(&state, &request.certificate_request, role, &id)?;
-        tracing::info!(%role, id, hostname = request.hostname, "a new member has joined");
+        tracing::info!(%role, id, hostname = request.hostname, "a member has joined");
         let managers = self.0.store.raft().status().members.into_iter().map(|member| member.address);
         Ok(v1::JoinClusterResponse {
             role: match role {
@@ -135,6 +138,18 @@ impl ClusterApi {
             key_of_secrets: if role == Role::Manager { self.0.vault.key() } else { Default::default() },
         })
     }
+}
+
+/// Returns the id of the node whose expired certificate a request has. The token alone would let any new machine take a
+/// node's place, with its labels and its containers' secrets.
+fn returning_node(state: &State, request: &v1::JoinClusterRequest) -> Result<String, Error> {
+    let authorities = state.cluster().map(|cluster| cluster.authorities()).unwrap_or_default();
+    let proven = warren_pki::proven_identity(&request.certificate_request, &request.expired_certificate, &authorities);
+    let identity = proven.map_err(|error| Error::Precondition(error.to_string()))?;
+    if identity.role != Role::Worker || !state.is_admitted(&identity.id.as_str().into()) {
+        return Err(Error::Precondition(format!("{identity} is not a node of this cluster, or was removed from it")));
+    }
+    Ok(identity.id)
 }
 
 /// Returns the error for a token whose role the machine has already.

@@ -30,6 +30,11 @@ pub(super) async fn run(
 ) -> Result<(), Error> {
     let token: Option<Token> = token.map(str::parse).transpose()?;
     warren_pki::check_address(address)?;
+    if let Some(token) = &token
+        && renew_expired(token, address, &directories.agent()).await?
+    {
+        return if settling.wait { agent_is_in_session(&directories.agent(), settling.timeout).await } else { Ok(()) };
+    }
     let member = Recognized::at(address, directories).await?;
     let is_news = member.redirect(address, directories)?;
     match token {
@@ -62,6 +67,35 @@ pub(super) async fn run(
         Some(info) => wait_for_manager(client, directories, &info.cluster_id, false, settling).await,
         None => agent_is_in_session(&directories.agent(), settling.timeout).await,
     }
+}
+
+/// Gets a node a new certificate if its own has expired, and the token is for a worker. Returns whether it has.
+async fn renew_expired(token: &Token, address: &str, agent: &Path) -> Result<bool, Error> {
+    let Some((request, expired_certificate)) = membership::expired_identity(agent)? else { return Ok(false) };
+    let asked = v1::JoinClusterRequest {
+        secret: token.secret(),
+        certificate_request: request.pem().to_owned(),
+        expired_certificate,
+        // So that a leader of an earlier version, which ignores the certificate, admits no new node.
+        taken: [v1::Role::Manager, v1::Role::Worker, v1::Role::Admin].map(Into::into).into(),
+        ..Default::default()
+    };
+    let joined = match connect(Dialer::newcomer(address, token)?).await?.join_cluster(asked).await {
+        Err(refused) if refused.code() == Code::FailedPrecondition => {
+            return match Details::of(&refused).cause {
+                Cause::TokenForManager | Cause::TokenForOperator => Ok(false),
+                Cause::TokenForWorker => Err(Error::Usage(
+                    "the leader is too old to renew this node's expired certificate; upgrade all managers".to_owned(),
+                )),
+                _ => Err(membership::Error::Disowned { why: refused.message().to_owned(), data_dir: agent.to_owned() }
+                    .into()),
+            };
+        }
+        joined => joined?.into_inner(),
+    };
+    membership::set_up_renewed(agent, &joined, &request.key_pem())?;
+    say!("this machine stays node {}, with a new certificate", joined.id);
+    Ok(true)
 }
 
 /// What a manager has answered to the certificates of this machine's manager and node, where it accepts them.
@@ -150,6 +184,7 @@ async fn ask_admission(
         hostname: settling.hostname(),
         taken: roles.into_iter().filter_map(|(role, is_taken)| is_taken.then_some(role.into())).collect(),
         schema: warren_manager::state::SCHEMA,
+        expired_certificate: String::new(),
     };
     let refused = match cluster.join_cluster(asked).await {
         Err(refused) if refused.code() == Code::FailedPrecondition => refused,
