@@ -3,6 +3,7 @@
 mod ownership;
 mod shop;
 mod writers;
+mod writes;
 
 use std::{fs, path::PathBuf, process::Command};
 

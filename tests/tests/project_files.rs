@@ -98,7 +98,7 @@ fn containers_get_copies_that_follow_updates_and_rollbacks() {
 
     write(&world, "settings", "two", 0o600);
     let _ = up(&world, &project, "--wait").succeeded();
-    assert_eq!(read(), ["twopage"; 2]);
+    assert_eq!(read(), ["two my key", "twopage"]);
     assert_eq!(running(&world, "shop/nested"), [nested], "its files are unchanged");
 
     // The node has to notice the damage, and fetch the old files again.
@@ -106,10 +106,11 @@ fn containers_get_copies_that_follow_updates_and_rollbacks() {
         fs::write(blob.path(), "damaged").expect("written");
     }
     let _ = world.warren(&["stack", "rollback", "shop", "--wait"]).succeeded();
-    assert_eq!(read(), ["onepage"; 2]);
+    assert_eq!(read(), ["one my key", "onepage"]);
 
     let _ = world.warren(&["service", "rm", "shop/web", "shop/nested", "--wait"]).succeeded();
     until("the copies are deleted", || (count(&world.path("agent/files/copies")) == 0).then_some(()));
+    until("but for the written one", || (count(&world.path("agent/files/kept")) == 1).then_some(()));
 }
 
 #[test]
@@ -134,7 +135,7 @@ fn a_worker_fetches_despite_failing_managers_and_reboots_without_them() {
     let service = |name: &str, restart: &str| {
         json!({
             "image": "localhost/p", "pull_policy": "never", "restart": restart,
-            "command": ["sh", "-ec", format!("cmp /copy /bin/busybox; : > /copy; touch /starts/{name}; sleep 1000")],
+            "command": ["sh", "-ec", format!("cmp /copy /bin/busybox; touch /starts/{name}; sleep 1000")],
             "volumes": ["./busybox:/copy", format!("{}:/starts", starts.display())],
             "deploy": {"placement": {"constraints": [format!("node.hostname=={}", Site::hostname(WORKER))]}},
         })

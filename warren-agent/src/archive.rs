@@ -76,6 +76,6 @@ fn too_deep() -> io::Error {
 
 /// Returns a path that leads to an open file, whatever its name is by now. If it is a symbolic link, the path leads to
 /// the link itself.
-fn pinned(file: impl AsFd) -> PathBuf {
+pub(crate) fn pinned(file: impl AsFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_fd().as_raw_fd()).into()
 }

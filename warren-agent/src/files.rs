@@ -1,13 +1,17 @@
 //! Project files that containers mount. The node fetches each blob once, and keeps it while a container that mounts it is
 //! assigned, so that restarts need no manager.
 //!
-//! Each container gets its own copy, even of a read-only mount: the copy belongs to the container's user, and has the
-//! mount points of the container's other mounts.
+//! Even a read-only mount is a copy: it belongs to the container's user, and has the mount points of the container's
+//! other mounts. That one ends with its container. A writable one belongs to the slot, and is in `kept`.
 
+mod carry;
+mod checkout;
 mod delete;
+mod kept;
 mod mount_points;
 #[cfg(test)]
 mod tests;
+mod tree;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -31,7 +35,9 @@ use crate::{
     runtime::Keyed,
 };
 use delete::delete;
-pub(crate) use mount_points::create_mount_points;
+use kept::KeptCopies;
+pub(crate) use kept::{CopyKey, CopyRequest};
+pub(crate) use mount_points::{create_mount_points, mount_points_in};
 
 /// Maximum size of a blob, in bytes. An entry's headers, path and link target take at most 10 KiB.
 const MAX_BLOB: u64 = MAX_BYTES + MAX_ENTRIES as u64 * (10 << 10);
@@ -61,6 +67,7 @@ pub(crate) struct ProjectFiles {
     fetched: PathBuf,
     /// Directory with a subdirectory for each container.
     copies: PathBuf,
+    pub(crate) kept: KeptCopies,
     fetching: Keyed<()>,
     uses: Arc<Mutex<BlobUses>>,
 }
@@ -85,7 +92,8 @@ impl ProjectFiles {
         let (fetched, copies) = (directory.join("blobs"), directory.join("copies"));
         names(&fetched).filter(|name| !warren_spec::is_digest(name)).for_each(|name| delete(&fetched.join(name)));
         names(&copies).filter(|id| !exists(id)).for_each(|id| delete(&copies.join(id)));
-        Self { blobs, fetched, copies, fetching: Keyed::default(), uses: Arc::default() }
+        let kept = KeptCopies::open(directory.join("kept"), exists);
+        Self { blobs, fetched, copies, kept, fetching: Keyed::default(), uses: Arc::default() }
     }
 
     fn uses(&self) -> MutexGuard<'_, BlobUses> {
@@ -161,10 +169,23 @@ impl ProjectFiles {
         Ok(blocking(unpack).await?)
     }
 
-    /// Deletes the copies of a container that has no process any more.
+    /// Returns the path of a slot's writable copy, with the version in a fetched blob.
+    pub(crate) async fn writable_copy(&self, request: CopyRequest) -> Result<PathBuf, FilesError> {
+        let blob = self.blob_path(&request.digest)?;
+        let kept = self.kept.clone();
+        Ok(blocking(move || kept.acquire(&request, &blob)).await?)
+    }
+
+    /// Deletes the copies of a container that has no process any more, except those that were written to.
     pub(crate) async fn remove_copies(&self, container: &str) {
         let directory = self.copies.join(container);
-        blocking(move || delete(&directory)).await;
+        let kept = self.kept.clone();
+        let container = container.to_owned();
+        blocking(move || {
+            delete(&directory);
+            kept.release(&container);
+        })
+        .await;
     }
 
     /// Deletes unused blobs, forever. Containers from before the agent's start must have been passed to [`Self::keep`].
@@ -192,10 +213,10 @@ impl ProjectFiles {
 }
 
 /// Lists a directory, which need not exist.
-fn names(directory: &Path) -> impl Iterator<Item = String> {
+fn names(directory: &Path) -> impl Iterator<Item = String> + use<> {
     fs::read_dir(directory).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok())
 }
 
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
 }

@@ -117,6 +117,7 @@ impl Context {
         {
             shown.message = format!("revision {} was {}; {}", undone.to, undone.message(), shown.message);
         }
+        shown.written_files = services::written_files::warnings(state, service);
         if service.spec.is_single() {
             shown.scale_warning = services::second_writers::of_more_replicas(state, service).unwrap_or_default();
         }

@@ -12,6 +12,7 @@ mod clash;
 mod cluster;
 mod constraints;
 mod containers;
+mod copies;
 mod dependencies;
 mod deployments;
 mod events;
@@ -59,6 +60,7 @@ pub use cluster::{Cluster, Rotation, RotationPhase, Sealed, SealedAuthority};
 pub use constraints::{Constraint, NodeAttribute};
 use containers::SlotKey;
 pub use containers::{Container, ContainerChange, ContainerState, Desired, NewContainer, Readiness, Status, Timing};
+pub(crate) use copies::{WrittenCopy, writable_copies};
 use deployments::Trigger;
 pub use deployments::{Deployment, DeploymentProgress, DeploymentStage};
 pub use events::{Actor, Event, Origin};
@@ -147,6 +149,8 @@ pub struct State {
     deleted_volumes: OrdSet<(u64, VolumeId)>,
     #[serde(default, skip_serializing_if = "volumes::Inventory::is_empty")]
     inventory: volumes::Inventory,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    copies: OrdMap<Stack, OrdMap<VolumeId, WrittenCopy>>,
     managers: Table<Manager>,
     /// Id of the next manager. This id and higher ones have never been used.
     next_manager: u64,

@@ -148,7 +148,10 @@ fn project_mount(
                 draft.notes.push(format!("mounts {shown} instead of volume {name}, which keeps its data"));
             }
             if !field.is_true("read_only") {
-                draft.notes.push(format!("gets a copy of {shown}: what a container writes there is lost when it ends"));
+                draft.notes.push(format!("gets a copy of {shown}: what a container writes there stays on its node"));
+                if context.facts.databases.contains_key(path) {
+                    avoid_overlap(draft);
+                }
                 if !as_files {
                     match source {
                         Source::Directory { .. } => check_copied_directory(context, draft, field, path, services),
@@ -189,17 +192,37 @@ fn project_mount(
 }
 
 /// Objects to a writable copy of a directory whose changes seem to matter. `services` is how many mount it.
-fn check_copied_directory(context: &Context<'_>, draft: &Draft<'_>, field: &Field<'_>, path: &Path, services: usize) {
+fn check_copied_directory(
+    context: &Context<'_>,
+    draft: &mut Draft<'_>,
+    field: &Field<'_>,
+    path: &Path,
+    services: usize,
+) {
     let target = target(field);
-    let lost = "changes to this copy are lost when the container ends";
-    let advice = format!("add {target} to {AS_VOLUME} for a volume, which starts empty, or to {AS_FILES} to confirm");
+    let lost = "changes to this copy are lost with its node, and give way to the project's";
+    let advice = format!(
+        "add {target} to {AS_VOLUME} for a volume, which gets none of the files here, or to {AS_FILES} to confirm"
+    );
     let declared = context.facts.image(&draft.container.image).into_iter().flat_map(|image| &image.volumes);
     if let Some(marker) = context.facts.databases.get(path) {
         field.refuse(format!("holds a database (it has {marker}), but {lost}: {advice}"));
     } else if let Some(volume) = declared.map(|it| clean_path(it)).find(|volume| overlap(&target, volume)) {
         field.warn(format!("the image keeps data in {volume}, but {lost}: {advice}"));
+        avoid_overlap(draft);
     } else if services > 1 {
         field.warn(format!("other services mount it too, but do not see changes to this copy: {advice}"));
+    }
+}
+
+/// Keeps two database servers off one copy, which the old and the new container of an update share.
+fn avoid_overlap(draft: &mut Draft<'_>) {
+    if draft.spec.job.is_some() || draft.has_several_containers() {
+        return;
+    }
+    let config = draft.spec.update_config.get_or_insert_default();
+    if config.order() == v1::UpdateOrder::Unspecified {
+        config.set_order(v1::UpdateOrder::StopFirst);
     }
 }
 
@@ -207,8 +230,8 @@ fn check_copied_directory(context: &Context<'_>, draft: &Draft<'_>, field: &Fiel
 fn check_copied_file(field: &Field<'_>, path: &Path) {
     if path.extension().is_some_and(|extension| SQLITE_EXTENSIONS.iter().any(|it| extension.eq_ignore_ascii_case(it))) {
         field.warn(format!(
-            "looks like a database, but changes to this copy are lost when the container ends: keep it in a volume, \
-             or add {} to {AS_FILES} to confirm",
+            "looks like a database, but changes to this copy are lost with its node, and give way to the project's: keep \
+             it in a volume, or add {} to {AS_FILES} to confirm",
             target(field)
         ));
     }

@@ -6,3 +6,5 @@ pub const ROOT: &str = "content";
 pub const MAX_BYTES: u64 = 256 << 20;
 /// Maximum number of files, directories and links.
 pub const MAX_ENTRIES: usize = 100_000;
+/// Beginning of the id of a written copy. No volume's id has it, so a node cannot pass one off as the other.
+pub const COPY_ID_PREFIX: &str = "copy-";

@@ -1,6 +1,7 @@
 //! Creates mount points in read-only copies, where the container runtime cannot.
 
 use std::{
+    collections::BTreeSet,
     fs::File,
     io,
     path::{Path, PathBuf},
@@ -10,6 +11,7 @@ use rustix::{
     fs::{AtFlags, FileType, Mode, OFlags, ResolveFlags, chmodat, mkdirat, mknodat, openat2},
     io::Errno,
 };
+use warren_proto::v1;
 
 use crate::runtime::{self, ContainerOptions};
 
@@ -32,6 +34,14 @@ pub(crate) fn create_mount_points(options: &ContainerOptions) -> Result<(), runt
         }
     }
     Ok(())
+}
+
+/// Returns the paths, from the top of one of a container's mounts, at which it has further mounts, secrets or configs.
+pub(crate) fn mount_points_in(outer: &v1::Mount, spec: &v1::ContainerSpec) -> BTreeSet<PathBuf> {
+    let of_values = spec.secrets.iter().chain(&spec.configs).map(|value| &value.target);
+    let inner =
+        spec.mounts.iter().map(|mount| &mount.target).chain(of_values).filter(|target| **target != outer.target);
+    inner.filter_map(|target| Path::new(target).strip_prefix(&outer.target).ok()).map(Path::to_owned).collect()
 }
 
 /// Creates an empty file or directory at a relative path in `copy`, with its parents, unless something is there.

@@ -41,6 +41,8 @@ impl CachedContainer {
         if let Some(runtime) = &mut self.status.runtime {
             self.healthy_nanos = std::mem::take(&mut runtime.healthy_nanos);
         }
+        // Earlier versions would reject this too, and the next agent finds it out again.
+        self.status.written_copies.clear();
         serde_json::to_vec(&self).map_err(io::Error::other)
     }
 }

@@ -246,6 +246,7 @@ impl Supervisor {
         if !renewed.is_empty() {
             self.workers.values().for_each(|worker| worker.renew(&renewed));
         }
+        self.shared.files.kept.discard(&message.deleted_volumes);
         for assignment in message.changed {
             self.begin(assignment, None);
         }
@@ -455,7 +456,11 @@ impl Supervisor {
     fn remove_deleted_volumes(&self) {
         let (volumes, deleted) = (self.shared.volumes.clone(), self.deleted_volumes.clone());
         // It may be a lot of data, which must not block the runtime's threads.
-        tokio::task::spawn_blocking(move || volumes.remove(&deleted));
+        let copies = self.shared.files.kept.clone();
+        tokio::task::spawn_blocking(move || {
+            copies.delete_discarded();
+            volumes.remove(&deleted);
+        });
     }
 
     /// Deletes the state of containers that have ended and are not assigned any more: the manager has recorded their

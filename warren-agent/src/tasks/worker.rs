@@ -4,6 +4,7 @@ mod join;
 mod prepare;
 mod stop;
 mod watch;
+mod writes;
 
 pub(super) use watch::LOST;
 
@@ -292,6 +293,7 @@ impl Worker {
             }
         });
         self.watch_exit();
+        self.watch_writes();
         if !is_certain {
             self.watch_state(pid);
         }
@@ -422,6 +424,9 @@ impl Worker {
     }
 
     async fn act(&mut self, action: Action) {
+        if action == Action::Report && self.lifecycle.ending().is_some() {
+            self.report_last_writes().await;
+        }
         match action {
             // After a failed start the process may still exist. The failure is not reported until the container is
             // cleaned up, because the report lets managers give its volume to another node.
@@ -437,6 +442,7 @@ impl Worker {
                 self.send_event(Event::Started(started));
                 if runs {
                     self.watch_exit();
+                    self.watch_writes();
                     let pid = self.shared.board.get(&self.id).unwrap_or_default().pid;
                     self.guard(pid);
                     self.watch_health(pid);

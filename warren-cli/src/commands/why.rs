@@ -159,6 +159,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         stories[at].last_output = lines;
     }
     service.iter().for_each(service::warn_of_mixed_images);
+    owner.iter().for_each(|owner| output::warn_all(&owner.written_files));
     if output::print_structured(arguments.format.format, &stories)? {
         return Ok(());
     }

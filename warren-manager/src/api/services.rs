@@ -6,6 +6,7 @@ pub(super) mod checks;
 pub(super) mod images;
 mod old_clients;
 pub(super) mod second_writers;
+pub(super) mod written_files;
 
 use std::{sync::Arc, time::Instant};
 

@@ -33,7 +33,7 @@ pub(super) struct Stacks(pub(super) Context, pub(super) Applier);
 /// Returns the objects of a stack that exists. `default` always does.
 fn objects_of<'a>(state: &'a State, stack: &Stack) -> Result<Vec<Object<'a>>, Error> {
     let objects = state.objects_of(stack);
-    if objects.is_empty() && !stack.is_default() {
+    if objects.is_empty() && !stack.is_default() && state.written_copies(stack).next().is_none() {
         return Err(Error::NotFound { kind: "stack", name: stack.to_string() });
     }
     Ok(objects)
@@ -124,10 +124,17 @@ impl stacks_server::Stacks for Stacks {
     }
 
     async fn delete_objects(&self, request: Request<v1::DeleteObjectsRequest>) -> Result<Response<v1::Plan>, Status> {
-        let v1::DeleteObjectsRequest { stack, objects, dry_run, volumes, request_id } = request.into_inner();
+        let v1::DeleteObjectsRequest { stack, objects, dry_run, volumes, request_id, written_copies } =
+            request.into_inner();
         let stack = lookup::stack(&stack)?;
         check_names(&objects).map_err(Error::from)?;
-        let plan = |planner: &mut Planner<'_>| delete_all(planner, objects.clone(), volumes);
+        let plan = |planner: &mut Planner<'_>| {
+            delete_all(planner, objects.clone(), volumes)?;
+            if written_copies {
+                planner.discard_copies();
+            }
+            Ok(())
+        };
         let plan = self.1.run(&stack, &request_id, dry_run, plan).await?;
         Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0, &stack, &request_id, objects))))
     }
@@ -143,7 +150,11 @@ impl stacks_server::Stacks for Stacks {
         let plan = |planner: &mut Planner<'_>| {
             let names = objects_of(planner.before(), &stack)?.into_iter().filter(is_own).map(name_of).collect();
             planner.forget();
-            delete_all(planner, names, volumes)
+            delete_all(planner, names, volumes)?;
+            if volumes {
+                planner.discard_copies();
+            }
+            Ok(())
         };
         let plan = self.1.run(&stack, &request_id, dry_run, plan).await?;
         Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0, &stack, &request_id, Vec::new()))))

@@ -37,6 +37,7 @@ use crate::{
     state::{Amounts, Availability, Container, ContainerState, Mode, Node, Revision, State, Volume, protocol_name},
 };
 
+mod affinity;
 mod by_slot;
 mod linked;
 mod missing_data;
@@ -141,6 +142,8 @@ struct Candidate {
     node: Arc<Node>,
     /// Why the node accepts no containers at all.
     closed: Option<Refusal>,
+    /// Whether it is closed only until a new leader has heard from it.
+    is_unheard: bool,
     absent_controllers: Controllers,
     /// Reservations of all its containers.
     reserved: Amounts,
@@ -202,6 +205,7 @@ impl Candidate {
         Self {
             node: Arc::clone(node),
             closed,
+            is_unheard: standing.health == Health::Unknown,
             absent_controllers: standing.absent_controllers,
             reserved: Amounts::default(),
             remaining: Amounts::default(),
@@ -478,7 +482,9 @@ impl Round {
         for batch in waiting.chunk_by(is_alike) {
             let wanted = Wanted::new(state, batch[0]);
             self.explain_others(batch[0], &wanted);
-            if let Some(service) = by_slot::service_of(state, batch[0]) {
+            let batch = &self.place_with_files(state, batch, &wanted)[..];
+            let Some(first) = batch.first() else { continue };
+            if let Some(service) = by_slot::service_of(state, first) {
                 self.place_by_slot(self.ranking(state, service, wanted.revision.number), batch, &wanted);
                 continue;
             }

@@ -180,6 +180,7 @@ pub(crate) fn service(service: &Service, state: &State, health: impl Fn(&NodeId)
         unmet_dependency: dependencies::holding_up(state, service).map(|it| it.to_string()).unwrap_or_default(),
         deployment: state.deployment(&service.id).map(|deployment| deployment.to_proto()),
         scale_warning: String::new(),
+        written_files: Vec::new(),
     }
 }
 
@@ -304,7 +305,17 @@ pub(crate) fn observed_status(wire: v1::ContainerStatus) -> Option<Status> {
         restarts: wire.restarts,
         failures: wire.failures,
         image_digest: Some(wire.image_digest).filter(|digest| warren_spec::is_digest(digest)).unwrap_or_default(),
+        written_copies: wire.written_copies.into_iter().filter(is_plausible).take(MAX_COPIES).collect(),
     })
+}
+
+/// Most written copies in the status of one container.
+const MAX_COPIES: usize = 100;
+
+/// Whether a node may report a copy. When it is deleted, all nodes take its id for the name of a directory.
+fn is_plausible(copy: &v1::WrittenCopy) -> bool {
+    let number = copy.id.strip_prefix(warren_spec::files::COPY_ID_PREFIX).unwrap_or_default();
+    number.len() == 32 && number.bytes().all(|byte| byte.is_ascii_hexdigit()) && copy.target.len() <= 4096
 }
 
 fn wire_status(status: &Status) -> v1::ContainerStatus {
@@ -332,6 +343,7 @@ fn wire_status(status: &Status) -> v1::ContainerStatus {
         restarts: status.restarts,
         failures: status.failures,
         image_digest: status.image_digest.clone(),
+        written_copies: status.written_copies.clone(),
     }
 }
 
@@ -371,6 +383,8 @@ pub(crate) fn container(container: &Container) -> v1::Container {
 #[must_use]
 pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment {
     let runs = container.desired != Desired::Removed;
+    let inherited =
+        state.inheritance(container).into_iter().filter(|(_, copy)| container.node.as_ref() == Some(&copy.node));
     let at_most_once = state.run(&container.service, container.slot).map(|_| true);
     v1::Assignment {
         container_id: container.id.to_string(),
@@ -388,6 +402,7 @@ pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment
         restart: state.service(&container.service).map(|service| service.spec.restart),
         failures: container.failures,
         traceparent: state.trace_of(container).to_owned(),
+        inherited_copies: inherited.map(|(mount, copy)| (mount.target.clone(), copy.id.to_string())).collect(),
         at_most_once,
         has_started: at_most_once.filter(|_| container.status.state >= ContainerState::Starting),
     }

@@ -176,6 +176,8 @@ pub enum Change {
         /// The step.
         step: TransferStep,
     },
+    /// Deletes the written copies of project files of the services that a stack no longer has.
+    DiscardCopies(Stack),
     /// Records or adopts data on nodes that no volume leads to.
     Inventory(InventoryChange),
     /// Creates or updates an ingress.
@@ -370,7 +372,9 @@ impl Change {
                 let of_trace = if service.trace.is_empty() { OLDEST_WRITTEN_SCHEMA } else { TRACES };
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
-            Self::Job(_, JobChange::SucceedLate { run: _, at: _ }) | Self::Inventory(_) => SCHEMA_18,
+            Self::Job(_, JobChange::SucceedLate { run: _, at: _ }) | Self::Inventory(_) | Self::DiscardCopies(_) => {
+                SCHEMA_18
+            }
             Self::RebalanceService { id: _, moved: _ }
             | Self::Image(_)
             | Self::Job(..)

@@ -12,8 +12,8 @@ use warren_rollout::{container::keeps_unhealthy, restart::Exit};
 use warren_spec::Stack;
 
 use super::{
-    DRAINING, HISTORY, NODE_FAILURES, OLDEST_WRITTEN_SCHEMA, Record as _, Rejection, Revision, SCHEMA_17, Service,
-    State, Volume,
+    DRAINING, HISTORY, NODE_FAILURES, OLDEST_WRITTEN_SCHEMA, Record as _, Rejection, Revision, SCHEMA_17, SCHEMA_18,
+    Service, State, Volume,
 };
 use crate::{
     clock::Timestamp,
@@ -300,6 +300,9 @@ pub struct Status {
     /// Digest of the image that its node created it from; empty if unknown.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub image_digest: String,
+    /// Its copies of project files that have been written to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub written_copies: Vec<v1::WrittenCopy>,
 }
 
 impl Status {
@@ -325,11 +328,15 @@ impl Status {
             restarts: 0,
             failures: None,
             image_digest: String::new(),
+            written_copies: Vec::new(),
         }
     }
 
     /// Removes the fields that a state of this schema does not have.
     pub(crate) fn limit_to(&mut self, schema: u32) {
+        if schema < SCHEMA_18 {
+            self.written_copies.clear();
+        }
         if schema < SCHEMA_17 {
             self.image_digest.clear();
         }
@@ -392,7 +399,11 @@ impl Status {
             restarts: _,
             failures,
             image_digest,
+            written_copies,
         } = self;
+        if !written_copies.is_empty() {
+            return SCHEMA_18;
+        }
         if !image_digest.is_empty() {
             return SCHEMA_17;
         }
@@ -607,6 +618,9 @@ impl State {
             return;
         }
         let waits = container.status.state < ContainerState::Assigned && container.desired == Desired::Running;
+        if waits {
+            self.note_left_behind(&container, node, at);
+        }
         for volume in volumes.into_iter().filter(|volume| waits && volume.is_local() && volume.node.is_none()) {
             let mut volume = Volume::clone(&volume);
             volume.node = Some(node.clone());
@@ -650,6 +664,7 @@ impl State {
                 container.status = status.clone();
             }
         });
+        self.record_copies(id);
     }
 
     fn update(&mut self, id: &ContainerId, change: impl FnOnce(&mut Container)) {

@@ -313,6 +313,7 @@ impl State {
         }
         self.node_revisions.remove(id);
         self.inventory.remove_node(id);
+        self.forget_copies(|copy| copy.node == *id);
         self.down.remove(id);
         let awaited = self.awaited.remove(id);
         let name = node.map(|node| {

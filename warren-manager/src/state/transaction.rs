@@ -153,6 +153,10 @@ impl State {
             Change::CreateVolume(volume) => self.create_volume(volume)?,
             Change::DeleteVolume { id, force } => self.delete_volume(id, *force)?,
             Change::TransferVolume { id, version, step } => return self.transfer_volume(id, *version, step),
+            Change::DiscardCopies(stack) => {
+                self.discard_copies(stack);
+                return Ok(None);
+            }
             Change::Inventory(change) => return self.change_inventory(change),
             Change::PutIngress { ingress, expected } => self.put_ingress(ingress, *expected)?,
             Change::DeleteIngress { id } => self.delete_ingress(id)?,

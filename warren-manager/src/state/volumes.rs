@@ -177,6 +177,13 @@ impl State {
         if !users.is_empty() && !force {
             return Err(Rejection::InUse { what: known.label(), users });
         }
+        self.delete_data(id);
+        Ok(EventDraft::new("volume.deleted", id, &known.name, if force { "by force" } else { "" })
+            .in_stack(&known.stack))
+    }
+
+    /// Has the nodes delete the data of a volume, or a written copy of project files.
+    pub(super) fn delete_data(&mut self, id: &VolumeId) {
         self.shared_revision = self.revision;
         self.deleted_volumes.insert((self.revision, id.clone()));
         self.prune_inventory();
@@ -187,7 +194,5 @@ impl State {
         {
             self.deleted_volumes.remove(&oldest);
         }
-        Ok(EventDraft::new("volume.deleted", id, &known.name, if force { "by force" } else { "" })
-            .in_stack(&known.stack))
     }
 }

@@ -34,7 +34,7 @@ fn paths_of_the_project_travel_and_others_are_the_nodes() {
     assert_eq!(mounts(&translation), [(Files, "."), (Files, "../files"), (Files, "./c"), (Bind, "/srv/shop2")]);
     assert!(container(&translation, "web").mounts[3].create_source);
     assert_eq!(Vec::from_iter(&translation.blobs), ["sha256:1"]);
-    assert!(matches!(&translation.notes[..], [note] if note.text.contains("is lost")));
+    assert!(matches!(&translation.notes[..], [note] if note.text.contains("stays on its node")));
 }
 
 #[test]
@@ -146,7 +146,9 @@ fn a_writable_copy_of_a_database_needs_confirmation() {
     let facts = Facts { databases: [("/srv/shop/data".into(), "PG_VERSION")].into(), ..data(filled(), &[]) };
     assert_eq!(keys(&translate(&web("volumes: ['./data:/db']"), &facts).refusals), ["volumes[0]"]);
     accepted_with(&web("volumes: ['./data:/db:ro']"), &facts);
-    accepted_with(&web("volumes: ['./data:/db'], x-warren: {files: [/db]}"), &facts);
+    let confirmed = accepted_with(&web("volumes: ['./data:/db'], x-warren: {files: [/db]}"), &facts);
+    let order = service(&confirmed, "web").update_config.as_ref().map(v1::UpdateConfig::order);
+    assert_eq!(order, Some(v1::UpdateOrder::StopFirst), "two servers would share the copy");
 }
 
 #[test]

@@ -74,6 +74,7 @@ impl Worker {
         labels.extend(self.stop.labels());
         labels.insert(label::SERVICE.to_owned(), assignment.service_name.clone());
         let volumes = self.volumes(&assignment).await?;
+        self.inherit_copies(&assignment, &volumes)?;
         let files = async {
             // An attempt that was interrupted may have left a task, which would be in the way.
             retry(|| self.shared.containerd.delete_task(&self.id)).await?;
@@ -96,7 +97,7 @@ impl Worker {
             helper: self.shared.node.env_helper.clone(),
             env,
             volumes,
-            copies: self.copy_files(&spec, rootfs.user()).await?,
+            copies: self.copy_files(&assignment, &spec, rootfs.user()).await?,
             apparmor_profile: self.shared.node.apparmor.profile(&spec).await,
             spec,
             resources: assignment.resources.unwrap_or_default(),

@@ -24,7 +24,7 @@ pub(super) struct Arguments {
     /// Services to remove [default: those of the active profiles; with -p and without -f, all]
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
-    /// Remove the project's volumes too, with their data.
+    /// Remove the project's volumes too, with their data, and what containers wrote to project files.
     #[arg(long, short)]
     volumes: bool,
     /// Also remove services that are no longer in the project.
@@ -77,6 +77,7 @@ pub(super) async fn run(
         dry_run: arguments.plan.dry_run,
         volumes: arguments.volumes,
         request_id: request_id(),
+        written_copies: false,
     };
     let mut plan = client.stacks().await?.delete_objects(request).await?.into_inner();
     plan.objects.extend(deployed.kept(&staying));
@@ -85,7 +86,15 @@ pub(super) async fn run(
         return Ok(());
     }
     // An `up` that follows must not find the old containers still writing to its volumes.
-    waiting::removed(client, &plan, RemovalArguments { wait: true, timeout: arguments.timeout }).await
+    waiting::removed(client, &plan, RemovalArguments { wait: true, timeout: arguments.timeout }).await?;
+    if arguments.volumes && arguments.services.is_empty() {
+        // Only now: nodes report the last writes with the ends of their containers.
+        let stack = deployed.stack.to_proto();
+        let request =
+            v1::DeleteObjectsRequest { stack, written_copies: true, request_id: request_id(), ..Default::default() };
+        client.stacks().await?.delete_objects(request).await?;
+    }
+    Ok(())
 }
 
 impl Arguments {

@@ -9,7 +9,11 @@ use warren_proto::{
 use warren_spec::Stack;
 
 use crate::{
-    api::{certificates::public_spec, secrets::restarted_and_signalled, services::second_writers},
+    api::{
+        certificates::public_spec,
+        secrets::restarted_and_signalled,
+        services::{second_writers, written_files},
+    },
     messages::convert,
     state::{Desired, Ingress, Mode, Object, Secret, Service, State, TlsCertificate, Volume},
 };
@@ -52,6 +56,7 @@ impl Outcome<'_> {
         if let Some(Object::Service(service)) = new {
             let is_declared = |other: &Service| self.declared.contains(&other.spec.name);
             step.warnings = second_writers::warnings(self.before, self.after, service, is_declared);
+            step.warnings.extend(written_files::warnings(self.after, service));
         }
         step
     }

@@ -136,6 +136,13 @@ impl<'a> Planner<'a> {
         }
     }
 
+    /// Deletes what the stack's deleted services have written to project files.
+    pub(super) fn discard_copies(&mut self) {
+        if self.after.orphaned_copies(self.stack).next().is_some() {
+            self.changes.push(Change::DiscardCopies(self.stack.clone()));
+        }
+    }
+
     /// Deletes objects, each after its users. Those that are still in use are kept; returns why.
     pub(super) fn delete(&mut self, names: Vec<ObjectName>, deletion: Deletion) -> Vec<Rejection> {
         let (mut in_use, mut routes) = (Vec::new(), None);

@@ -138,8 +138,10 @@ fn movable<'a>(
     }
     let mut movable = Vec::new();
     for mut containers in by_node.into_values() {
-        containers.sort_by_key(|container| container.slot);
-        movable.extend((1_u32..).zip(containers));
+        // Those that have written to project files count, but would be replaced on the same node.
+        let can_move = |container: &Container| container.status.written_copies.is_empty();
+        containers.sort_by_key(|container| (can_move(container), container.slot));
+        movable.extend((1_u32..).zip(containers).filter(|(_, container)| can_move(container)));
     }
     movable.sort_by_key(|(count, container)| Reverse((*count, container.slot)));
     Ok(movable)

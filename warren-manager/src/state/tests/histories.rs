@@ -289,6 +289,7 @@ fn follow_ups(state: &State) -> Vec<Change> {
             StackChange::Record(RevisionSource::Drift),
             StackChange::Forget,
         ];
+        changes.push(Change::DiscardCopies(service.stack.clone()));
         changes.extend(steps.map(|step| Change::Stack(service.stack.clone(), step)));
     }
     for secret in state.secrets() {
@@ -402,6 +403,7 @@ fn kind_of(change: &Change) -> usize {
         Change::During(..) => 51,
         Change::UpdateOperator { .. } => 53,
         Change::Inventory(_) => 54,
+        Change::DiscardCopies(_) => 55,
     }
 }
 
@@ -419,7 +421,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..55).collect());
+    assert_eq!(kinds, (0..56).collect());
 }
 
 proptest! {

@@ -11,7 +11,11 @@ use tokio::{task::block_in_place, time::timeout};
 use warren_proto::v1;
 
 use super::{Ending, PULL_PROGRESS_INTERVAL, Worker};
-use crate::{files, volumes::create_bind_source};
+use crate::{
+    files::{self, CopyKey, CopyRequest},
+    runtime::VolumePath,
+    volumes::create_bind_source,
+};
 
 fn about(mount: &v1::Mount, error: impl Display) -> String {
     format!("mount {}: {error}", mount.target)
@@ -48,15 +52,46 @@ impl Worker {
     /// Makes the container's copies of its project files, and returns them by their path in the container.
     pub(super) async fn copy_files(
         &self,
+        assignment: &v1::Assignment,
         spec: &v1::ContainerSpec,
         owner: (u32, u32),
     ) -> Result<BTreeMap<String, PathBuf>, Ending> {
         let mut copies = BTreeMap::new();
         for mount in files::mounts(spec) {
-            let copy = self.shared.files.copy(&self.id, &mount.digest, owner).await;
+            let copy = if mount.read_only {
+                self.shared.files.copy(&self.id, &mount.digest, owner).await
+            } else {
+                // Each run of a job has another slot.
+                let slot = if assignment.at_most_once() { 0 } else { assignment.slot };
+                let request = CopyRequest {
+                    container: self.id.clone(),
+                    key: CopyKey { service: assignment.service_name.clone(), slot, source: mount.source.clone() },
+                    inherited: assignment.inherited_copies.get(&mount.target).cloned(),
+                    digest: mount.digest.clone(),
+                    owner,
+                    mount_points: files::mount_points_in(mount, spec),
+                };
+                self.shared.files.writable_copy(request).await
+            };
             copies.insert(mount.target.clone(), copy.map_err(|error| Ending::Failed(about(mount, error)))?);
         }
         Ok(copies)
+    }
+
+    /// Gives the volumes that take the place of written copies their files.
+    pub(super) fn inherit_copies(
+        &self,
+        assignment: &v1::Assignment,
+        volumes: &BTreeMap<String, VolumePath>,
+    ) -> Result<(), Ending> {
+        let mounts = assignment.spec.iter().flat_map(|spec| &spec.mounts);
+        for mount in mounts.filter(|mount| mount.r#type() == v1::MountType::Volume) {
+            if let Some((id, volume)) = assignment.inherited_copies.get(&mount.target).zip(volumes.get(&mount.source)) {
+                let filled = block_in_place(|| self.shared.files.kept.fill_volume(id, &volume.path));
+                filled.map_err(|error| Ending::Failed(about(mount, error)))?;
+            }
+        }
+        Ok(())
     }
 
     /// Creates the missing directories of bind mounts that ask for it.

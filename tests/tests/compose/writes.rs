@@ -1,0 +1,94 @@
+//! What containers write outside of volumes.
+
+use serde_json::Value;
+use warren_tests::{Cli as _, World, start_two_nodes, until};
+
+use super::Project;
+
+const UPLOADS: &str = r#"
+services:
+  web:
+    image: $IMAGE
+    init: true
+    restart: always
+    command: httpd -f
+    volumes: ["./uploads:/uploads", "./app.db:/app.db", "./settings:/settings"]
+    deploy: {update_config: {monitor: 1ms}}
+"#;
+const UP: &str = "up --remove-orphans --wait --timeout 300";
+
+impl<'a> Project<'a> {
+    fn with_uploads(world: &'a World) -> Self {
+        let project = Self::new(world, UPLOADS);
+        for file in ["uploads/README", "app.db", "settings"] {
+            project.write(file, "1 ");
+        }
+        let _ = project.compose(UP).succeeded();
+        project
+    }
+
+    /// Returns the id of a service's container, once it is the only one that runs.
+    fn only_container(&self, service: &str) -> String {
+        let runs = |container: &Value| container["status"]["state"] == "CONTAINER_STATE_RUNNING";
+        until("one container runs", || {
+            let running: Vec<_> = self.world.containers(&format!("shop/{service}")).into_iter().filter(runs).collect();
+            <[Value; 1]>::try_from(running).ok()?[0]["id"].as_str().map(str::to_owned)
+        })
+    }
+
+    fn sh(&self, service: &str, script: &str) -> String {
+        self.warren(&["container", "exec", &self.only_container(service), "--", "sh", "-ec", script]).succeeded()
+    }
+
+    /// Runs a command, and waits until another container of `web` runs.
+    fn replace_by(&self, command: &str) {
+        let before = self.only_container("web");
+        let _ = self.warren_line(command).succeeded();
+        until("it is replaced", || (self.only_container("web") != before).then_some(()));
+    }
+}
+
+#[test]
+fn uploads_outlive_their_containers_until_down_deletes_them() {
+    let (world, _other, _second) = start_two_nodes("uploads", &[]);
+    let project = Project::with_uploads(&world);
+    let files = |service| project.sh(service, "cat /uploads/* /app.db");
+    project.sh("web", "printf 'photo ' > /uploads/photo; printf row >> /app.db");
+    project.write("uploads/README", "2 ");
+    let _ = project.compose(UP).succeeded();
+    assert_eq!(files("web"), "2 photo 1 row", "after an update");
+    project.replace_by("container kill shop/web-1");
+    assert_eq!(files("web"), "2 photo 1 row", "after a crash");
+    for warnings in [project.compose("up").stderr, project.warren_line("why shop/web").stderr] {
+        assert!(warnings.contains("add `x-warren: {volumes: [/uploads]}`"), "{warnings}");
+        assert!(warnings.contains("its copy of ./app.db") && !warnings.contains("./settings"), "{warnings}");
+    }
+
+    let _ = project.compose("down").succeeded();
+    project.write("compose.yaml", UPLOADS.replace("web:", "site:"));
+    let _ = project.compose(UP).succeeded();
+    assert_eq!(files("site"), "2 photo 1 row", "after `down` and a rename");
+
+    let _ = project.compose("down -v").succeeded();
+    let _ = project.compose(UP).succeeded();
+    assert_eq!(files("site"), "2 1 ");
+}
+
+#[test]
+fn a_slot_leaves_a_drained_node_and_a_volume_takes_over_its_writes() {
+    let (world, _other, _second) = start_two_nodes("uploads-volume", &[]);
+    let project = Project::with_uploads(&world);
+    project.sh("web", "printf photo > /uploads/photo");
+    until("the write is known", || project.warren_line("why shop/web").stderr.contains("./uploads").then_some(()));
+    let home = project.containers("web")[0]["nodeId"].as_str().expect("a node").to_owned();
+    project.replace_by(&format!("node drain {home}"));
+    assert_eq!(project.sh("web", "cat /uploads/*"), "1 ");
+    let events = project.warren_line("events --stack shop --type service.writes_left_behind").succeeded();
+    assert!(events.contains("slot 1 starts without what it wrote to ./uploads"), "{events}");
+
+    let _ = project.warren(&["node", "uncordon", &home]).succeeded();
+    project.write("compose.yaml", format!("{UPLOADS}    x-warren: {{volumes: [/uploads]}}"));
+    let _ = project.compose(UP).succeeded();
+    assert_eq!(project.sh("web", "cat /uploads/*"), "1 photo");
+    assert!(!project.warren_line("why shop/web").stderr.contains("has written"));
+}

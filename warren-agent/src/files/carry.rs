@@ -1,0 +1,143 @@
+//! Carries what containers have written from one checkout to another.
+//!
+//! A new checkout gets hard links to the files of the old one, so while old and new containers overlap, both see what is
+//! written *into* a file. What is left for the old one's end are the files that it has created, replaced or deleted
+//! since. A file that the project has changed is the project's.
+
+use std::{
+    fs::{self, Metadata},
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+};
+
+use super::{
+    checkout::{Checkout, identity},
+    tree::{Existing, Listing, Tree, unless_conflict},
+};
+
+/// Gives a checkout that no container has had the files of an earlier one.
+pub(super) fn fork(old: &mut Checkout, new: &mut Checkout) -> io::Result<()> {
+    let listing = old.tree.list()?;
+    for (path, unpacked) in new.tree.list()?.iter().rev() {
+        let is_deleted = listing.get(path).is_none_or(|found| found.is_dir() != unpacked.is_dir());
+        if is_deleted && old.version(path) == new.version(path) {
+            unless_conflict(new.tree.remove(path))?;
+        }
+    }
+
+    let has_new_owner = old.record.owner != new.record.owner;
+    for (path, found) in &listing {
+        // A file has one owner, and the old container may need it for a while.
+        let needs_own = has_new_owner && found.is_file() && !old.is_written(path, found);
+        if needs_own || is_outdated(old, new, path, found) {
+            continue;
+        }
+        if unless_conflict(put(&old.tree, &listing, &new.tree, path, Existing::Replace))?.is_none() {
+            continue;
+        }
+        if has_new_owner && found.uid() == old.record.owner.0 {
+            new.tree.set_owner(path, new.record.owner)?;
+        }
+        new.take_stamp(path, old);
+        new.record.shared.insert(identity(path, found));
+    }
+    old.record.shared.extend(&new.record.shared);
+    Ok(())
+}
+
+/// Applies the changes in a checkout that has no container any more to one that goes on. A written file that has no
+/// place there is put into the directory `displaced`.
+pub(super) fn merge(ended: &Checkout, heir: &Checkout, displaced: &Path) -> io::Result<()> {
+    let listing = ended.tree.list()?;
+    let mut present = heir.tree.list()?;
+    let is_mounted = |path: &Path| heir.record.mount_points.contains(path);
+    let ended_had = |path: &Path, found: &Metadata| ended.record.shared.contains(&identity(path, found));
+
+    let is_deleted = |path: &Path, found: &Metadata| {
+        ended_had(path, found) && listing.get(path).is_none_or(|now| now.is_dir() != found.is_dir())
+    };
+    let deleted: Vec<_> = present.extract_if(.., |path, found| is_deleted(path, found) && !is_mounted(path)).collect();
+    for (path, _) in deleted.iter().rev() {
+        unless_conflict(heir.tree.remove(path))?;
+    }
+
+    for (path, found) in &listing {
+        let own = identity(path, found);
+        let rival = present.get(path);
+        // The heir has it, or has since replaced or deleted it.
+        if heir.record.shared.contains(&own) || rival.is_some_and(|rival| identity(path, rival) == own) {
+            continue;
+        }
+        let is_written = ended.is_written(path, found);
+        let is_new_directory = found.is_dir() && ended.version(path).is_none();
+        if !is_written && !is_new_directory {
+            continue;
+        }
+        let existing = match rival {
+            _ if is_outdated(ended, heir, path, found) || is_mounted(path) => None,
+            None => Some(Existing::Keep),
+            Some(rival) if ended_had(path, rival) || !heir.is_written(path, rival) => Some(Existing::Replace),
+            // Both have written it: as in one directory, the later write counts.
+            Some(rival) if is_written && rival.modified()? < found.modified()? => {
+                set_aside(&heir.tree, path, rival, displaced)?;
+                Some(Existing::Replace)
+            }
+            Some(_) => None,
+        };
+        let is_placed = match existing {
+            Some(existing) => unless_conflict(put(&ended.tree, &listing, &heir.tree, path, existing))?.is_some(),
+            None => false,
+        };
+        if is_written && !is_placed {
+            set_aside(&ended.tree, path, found, displaced)?;
+        }
+    }
+    heir.tree.sync()
+}
+
+/// Adds the files of a checkout to a volume's directory, which need not exist. What the volume has stays as it is.
+pub(super) fn fill(checkout: &Checkout, volume: &Path) -> io::Result<()> {
+    let listing = checkout.tree.list()?;
+    if !listing[Path::new("")].is_dir() {
+        return Ok(());
+    }
+    let volume = Tree::at(volume)?;
+    for path in listing.keys() {
+        unless_conflict(put(&checkout.tree, &listing, &volume, path, Existing::Keep))?;
+    }
+    volume.sync()
+}
+
+/// Whether the project's change of a path takes precedence over this file in `from`.
+fn is_outdated(from: &Checkout, to: &Checkout, path: &Path, found: &Metadata) -> bool {
+    match to.version(path) {
+        same if same == from.version(path) => false,
+        Some(_) => true,
+        None => !from.is_written(path, found),
+    }
+}
+
+/// Puts a listed file or directory into another tree, with the directories above it that are missing there.
+fn put(from: &Tree, listing: &Listing, to: &Tree, path: &Path, existing: Existing) -> io::Result<()> {
+    let put_one = |path: &Path| match &listing[path] {
+        directory if directory.is_dir() => to.put_directory(path, directory),
+        _ => to.put_file(path, (from, path), existing),
+    };
+    match put_one(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let ancestors: Vec<_> = path.ancestors().collect();
+            ancestors.into_iter().rev().try_for_each(put_one)
+        }
+        done => done,
+    }
+}
+
+fn set_aside(tree: &Tree, path: &Path, found: &Metadata, displaced: &Path) -> io::Result<()> {
+    fs::create_dir_all(displaced)?;
+    let name = format!("{:016x}-{:.50}", identity(path, found), path.file_name().unwrap_or_default().to_string_lossy());
+    unless_conflict(Tree::at(displaced)?.put_file(name.as_ref(), (tree, path), Existing::Keep))?;
+    let kept_as = displaced.join(name);
+    tracing::warn!(?path, ?kept_as, "another version has replaced a project file that a container had written");
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! Places a container on the node that has its slot's files, if that can take it. Unlike a volume, they do not keep the
+//! slot from moving when the node is lost, drained or no longer eligible.
+
+use std::sync::Arc;
+
+use super::{Refusal, Round, Wanted, by_slot};
+use crate::{
+    ids::NodeId,
+    state::{Container, State, WrittenCopy, writable_copies},
+};
+
+impl Round {
+    /// Places those of the containers that have files on a node, or lets them wait for it. Returns the others.
+    pub(super) fn place_with_files<'a>(
+        &mut self,
+        state: &State,
+        containers: &[&'a Arc<Container>],
+        wanted: &Wanted,
+    ) -> Vec<&'a Arc<Container>> {
+        let mut is_decided =
+            |container: &Container| container.pinned.is_none() && self.decide(state, container, wanted);
+        containers.iter().copied().filter(|container| !is_decided(container)).collect()
+    }
+
+    fn decide(&mut self, state: &State, container: &Container, wanted: &Wanted) -> bool {
+        let mut copies = written_for(state, container, wanted);
+        if copies.is_empty() {
+            return may_have_files(state, container).is_some_and(|node| self.try_node(container, wanted, node));
+        }
+        // After a failover, both nodes have a copy. The slot stays with the one that it has now.
+        let last_node = predecessor(state, container).and_then(|last| last.node.as_ref());
+        copies.sort_by_key(|copy| Some(&copy.node) != last_node);
+        copies.into_iter().any(|copy| match self.reason_to_wait(state, container, wanted, copy) {
+            Some(why) => {
+                self.plan.refusals.push((container.id.clone(), why, Some(Refusal::Volume)));
+                true
+            }
+            None => self.try_node(container, wanted, &copy.node),
+        })
+    }
+
+    /// Says why the node of a copy cannot take a container now, if it soon can.
+    fn reason_to_wait(
+        &self,
+        state: &State,
+        container: &Container,
+        wanted: &Wanted,
+        copy: &WrittenCopy,
+    ) -> Option<String> {
+        let candidate = &self.candidates[*self.by_id.get(&copy.node)?];
+        let has_copy = |other: &&Arc<Container>| {
+            other.holds_resources() && other.status.written_copies.iter().any(|own| own.id == copy.id.as_str())
+        };
+        let holder = state.containers_on(&copy.node).find(has_copy);
+        let awaited = match (candidate.refuses(wanted, &self.claims), holder) {
+            _ if candidate.is_unheard => "to connect",
+            // The update makes room by stopping the old container first.
+            (Some(Refusal::Cpu | Refusal::Memory | Refusal::Port), Some(holder))
+                if super::has_room_without(state, holder, container, |_| super::Health::Ready.into()) =>
+            {
+                "to have room"
+            }
+            (None, Some(holder)) if holder.service != container.service && !holder.is_live() => {
+                "to end the earlier container"
+            }
+            _ => return None,
+        };
+        let hostname = &candidate.node.description.hostname;
+        Some(format!("waits for node {hostname} {awaited}: it has what was written to {}", copy.source))
+    }
+
+    fn try_node(&mut self, container: &Container, wanted: &Wanted, node: &NodeId) -> bool {
+        let Some(at) = self.by_id.get(node).copied().filter(|at| self.fits(*at, wanted)) else { return false };
+        if let Some(replicas) = self.replicas.get_mut(&container.service) {
+            if replicas.limit_reached(at, Some(container.slot)).is_some() {
+                return false;
+            }
+            replicas.add(container, at);
+        }
+        self.give(container, wanted, at);
+        true
+    }
+}
+
+/// Returns the written copies that a container takes over, or that one of its new volumes will.
+fn written_for<'a>(state: &'a State, container: &'a Container, wanted: &Wanted) -> Vec<&'a WrittenCopy> {
+    let stack = container.stack();
+    let fills_a_volume = |copy: &&WrittenCopy| {
+        let writer = state.service_named(stack, &copy.service);
+        let successor = writer.and_then(|writer| state.volume_in_place_of(copy, stack, &writer.spec.container));
+        successor.is_some_and(|(_, volume)| {
+            volume.node.is_none() && wanted.volumes.iter().chain(&wanted.linked).any(|own| own.id == volume.id)
+        })
+    };
+    let own = state.inheritance(container).into_iter().map(|(_, copy)| copy);
+    own.chain(state.written_copies(stack).filter(fills_a_volume)).collect()
+}
+
+/// Returns the node of a container's predecessor, if that may write to project files before it ends.
+fn may_have_files<'a>(state: &'a State, container: &'a Container) -> Option<&'a NodeId> {
+    writable_copies(&container.revision.spec).next()?;
+    // Without known writes, the spread that an operator has asked for counts for more.
+    let is_rebalanced =
+        state.active_deployment(&container.service).is_some_and(|active| !active.is_trial && active.restores.is_none());
+    if is_rebalanced || state.service(&container.service).is_some_and(|service| by_slot::has_placement(service)) {
+        return None;
+    }
+    predecessor(state, container).filter(|last| last.holds_resources())?.node.as_ref()
+}
+
+/// Returns the latest container of a slot that has started.
+fn predecessor<'a>(state: &'a State, container: &'a Container) -> Option<&'a Arc<Container>> {
+    let of_slot = state.containers_of(&container.service).filter(|other| other.slot == container.slot);
+    of_slot.filter(|other| other.status.started_at.is_some()).max_by_key(|other| other.created_at)
+}

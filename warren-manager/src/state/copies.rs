@@ -1,0 +1,155 @@
+//! Copies of project files that containers have written to. Their nodes keep them, and their records outlive their
+//! services, as volumes do. See ADR 50.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use warren_proto::v1::{self, MountType};
+use warren_spec::Stack;
+
+use super::{Container, Mode, Service, State, Volume, events::EventDraft};
+use crate::{
+    clock::Timestamp,
+    ids::{ContainerId, NodeId, VolumeId},
+};
+
+/// A slot's copy of a file or directory of a project, on one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WrittenCopy {
+    pub(crate) id: VolumeId,
+    pub(crate) node: NodeId,
+    /// Name of the service that has had it last.
+    pub(crate) service: String,
+    /// 0 for a job, whose runs share it.
+    slot: u32,
+    /// Path in the project.
+    pub(crate) source: String,
+    /// Path in the container.
+    pub(crate) target: String,
+    /// Whether it is a single file, which cannot become a volume.
+    pub(crate) is_file: bool,
+    /// When the first container that reported it was created.
+    since: Timestamp,
+}
+
+/// Returns a container's writable mounts of project files.
+pub(crate) fn writable_copies(spec: &v1::ContainerSpec) -> impl Iterator<Item = &v1::Mount> {
+    spec.mounts.iter().filter(|mount| mount.r#type() == MountType::Files && !mount.read_only)
+}
+
+impl State {
+    pub(crate) fn written_copies<'a>(&'a self, stack: &Stack) -> impl Iterator<Item = &'a WrittenCopy> + use<'a> {
+        self.copies.get(stack).into_iter().flat_map(|copies| copies.values())
+    }
+
+    /// Returns the copies, on any node, whose files a container should have, each with the mount that gets them.
+    pub(crate) fn inheritance<'a>(&'a self, container: &'a Container) -> Vec<(&'a v1::Mount, &'a WrittenCopy)> {
+        let stack = container.stack();
+        let is_job = self.service(&container.service).is_some_and(|service| service.spec.mode == Mode::Job);
+        let slot = if is_job { 0 } else { container.slot };
+        let of_slot = || self.written_copies(stack).filter(move |copy| copy.slot == slot);
+
+        let mut inheritance = Vec::new();
+        for mount in writable_copies(&container.revision.spec) {
+            let (own, others): (Vec<_>, Vec<_>) = of_slot()
+                .filter(|copy| copy.source == mount.source)
+                .partition(|copy| copy.service == container.service_name);
+            // The copy of a service that is gone is that of this one before it was renamed.
+            let former =
+                others.into_iter().filter(|copy| own.is_empty() && self.service_named(stack, &copy.service).is_none());
+            inheritance.extend(former.chain(own.iter().copied()).map(|copy| (mount, copy)));
+        }
+        for copy in of_slot().filter(|copy| copy.service == container.service_name) {
+            inheritance
+                .extend(self.volume_in_place_of(copy, stack, &container.revision.spec).map(|(mount, _)| (mount, copy)));
+        }
+        inheritance
+    }
+
+    /// Returns the volume that a spec mounts where a copy was, unless that is older and so has data of its own.
+    pub(crate) fn volume_in_place_of<'a>(
+        &'a self,
+        copy: &WrittenCopy,
+        stack: &Stack,
+        spec: &'a v1::ContainerSpec,
+    ) -> Option<(&'a v1::Mount, &'a Arc<Volume>)> {
+        let mount =
+            spec.mounts.iter().find(|mount| mount.target == copy.target && mount.r#type() == MountType::Volume)?;
+        let volume = self.volume_named(stack, &mount.source)?;
+        (!copy.is_file && volume.is_directory() && volume.created_at > copy.since).then_some((mount, volume))
+    }
+
+    /// Returns the copies that a service's containers have had.
+    pub(crate) fn copies_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a WrittenCopy> {
+        self.written_copies(&service.stack).filter(|copy| copy.service == service.spec.name)
+    }
+
+    /// Records the copies in a container's status.
+    pub(super) fn record_copies(&mut self, id: &ContainerId) {
+        let Some(container) = self.containers.get(id).cloned() else { return };
+        let Some(node) = &container.node else { return };
+        for mount in writable_copies(&container.revision.spec) {
+            let Some(reported) = container.status.written_copies.iter().find(|copy| copy.target == mount.target) else {
+                continue;
+            };
+            let id = VolumeId::from(reported.id.as_str());
+            if self.volumes_deleted_since(0).any(|deleted| *deleted == id) {
+                continue;
+            }
+            let copies = self.copies.entry(container.stack().clone()).or_default();
+            let known = copies.get(&id);
+            if known.is_some_and(|known| known.node != *node) {
+                continue;
+            }
+            let copy = WrittenCopy {
+                since: known.map_or(container.created_at, |known| known.since),
+                id: id.clone(),
+                node: node.clone(),
+                service: container.service_name.clone(),
+                slot: reported.slot,
+                is_file: reported.is_file,
+                source: mount.source.clone(),
+                target: mount.target.clone(),
+            };
+            copies.insert(id, copy);
+        }
+    }
+
+    /// Records an event if a container is assigned to a node that lacks what its slot has written.
+    pub(super) fn note_left_behind(&mut self, container: &Container, node: &NodeId, at: Timestamp) {
+        let inheritance = self.inheritance(container);
+        if container.pinned.is_some() || inheritance.iter().any(|(_, copy)| copy.node == *node) {
+            return;
+        }
+        let Some((_, copy)) = inheritance.first() else { return };
+        let hostname = self.node(&copy.node).map_or("", |node| &node.description.hostname);
+        let message =
+            format!("slot {} starts without what it wrote to {} on node {hostname}", container.slot, copy.source);
+        self.at = at;
+        self.emit(
+            EventDraft::new("service.writes_left_behind", &container.service, &container.service_name, message)
+                .in_stack(container.stack()),
+        );
+    }
+
+    /// Deletes the copies of a stack whose services are gone.
+    pub(super) fn discard_copies(&mut self, stack: &Stack) {
+        let orphaned: Vec<_> = self.orphaned_copies(stack).map(|copy| copy.id.clone()).collect();
+        self.forget_copies(|copy| orphaned.contains(&copy.id));
+        orphaned.iter().for_each(|id| self.delete_data(id));
+    }
+
+    /// Returns the copies of a stack whose services are gone.
+    pub(crate) fn orphaned_copies<'a>(&'a self, stack: &'a Stack) -> impl Iterator<Item = &'a WrittenCopy> {
+        self.written_copies(stack).filter(|copy| self.service_named(stack, &copy.service).is_none())
+    }
+
+    /// Removes records, and leaves the files on their nodes.
+    pub(super) fn forget_copies(&mut self, is_gone: impl Fn(&WrittenCopy) -> bool) {
+        for (stack, copies) in std::mem::take(&mut self.copies) {
+            for (id, copy) in copies.into_iter().filter(|(_, copy)| !is_gone(copy)) {
+                self.copies.entry(stack.clone()).or_default().insert(id, copy);
+            }
+        }
+    }
+}
