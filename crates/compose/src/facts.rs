@@ -9,6 +9,8 @@ use warren_proto::v1::{self, object::Spec};
 pub struct Needs {
     /// Absolute paths of the project that are mounted, each with the relative paths in it that are not sent.
     pub sources: BTreeMap<PathBuf, Vec<PathBuf>>,
+    /// Those that are listed as volumes. Only if one is a file, it is needed as a source.
+    pub volumes: Vec<PathBuf>,
     /// Files of secrets and configs, each with whether it is a path of the project.
     pub values: BTreeMap<PathBuf, bool>,
     /// Images that are not built, each with the name of its registry secret, which may be empty.

@@ -124,8 +124,16 @@ fn project_mount(
 ) -> Option<v1::Mount> {
     let shown = relative(path, &context.project.directory);
     let PathUsage { as_volume, as_files, is_written, services, parent, covered } = usage(context, path);
-    if !as_volume {
+    if as_volume {
+        context.needs.volumes.push(path.to_owned());
+    } else {
         context.needs.sources.insert(path.to_owned(), covered.unwrap_or_default());
+    }
+    let is_file = matches!(context.facts.sources.get(path), Some(Source::File { .. }));
+    if as_volume && is_file {
+        field.warn(format!(
+            "{shown} is a file, so it stays a copy despite {AS_VOLUME}: only a directory can be a volume"
+        ));
     }
     let name = volumes::directory_name(&shown);
     let is_deployed = context.facts.deployed_volume(&name).is_some();
@@ -134,7 +142,7 @@ fn project_mount(
     let refuse = |why: String| field.require(None, &why);
     let reason = match context.facts.sources.get(path) {
         _ if as_volume && as_files => return refuse(format!("is in both {AS_VOLUME} and {AS_FILES}: choose one")),
-        _ if as_volume => "whose content is not sent",
+        _ if as_volume && !is_file => "whose content is not sent",
         Some(Source::Directory { .. } | Source::Unusable(_)) if stays => {
             let advice = format!("to send it instead, add {} to {AS_FILES}", target(field));
             field.warn(format!("{shown} is deployed as volume {name}, so its content here is not sent: {advice}"));

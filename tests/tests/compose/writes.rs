@@ -87,8 +87,8 @@ fn a_slot_leaves_a_drained_node_and_a_volume_takes_over_its_writes() {
     assert!(events.contains("slot 1 starts without what it wrote to ./uploads"), "{events}");
 
     let _ = project.warren(&["node", "uncordon", &home]).succeeded();
-    project.write("compose.yaml", format!("{UPLOADS}    x-warren: {{volumes: [/uploads]}}"));
+    project.write("compose.yaml", format!("{UPLOADS}    x-warren: {{volumes: [/uploads, /app.db]}}"));
     let _ = project.compose(UP).succeeded();
-    assert_eq!(project.sh("web", "cat /uploads/*"), "1 photo");
+    assert_eq!(project.sh("web", "cat /app.db /uploads/*"), "1 1 photo", "a file stays a file");
     assert!(!project.warren_line("why shop/web").stderr.contains("has written"));
 }

@@ -27,7 +27,8 @@ const MARKER_DEPTH: usize = 2;
 /// Reads the files that a project names. Also returns the packed ones, by digest.
 pub(super) fn read_files(project: &Path, needs: &Needs) -> (Facts, BTreeMap<String, Packed>) {
     let (mut facts, mut packed) = (Facts::default(), BTreeMap::new());
-    for (path, covered) in &needs.sources {
+    let files = needs.volumes.iter().filter(|path| path.is_file()).map(|path| (path, &[][..]));
+    for (path, covered) in needs.sources.iter().map(|(path, covered)| (path, &covered[..])).chain(files) {
         let source =
             source(project, path, covered, &mut packed).unwrap_or_else(|error| Source::Unusable(sentence(&error)));
         if matches!(source, Source::Directory { .. }) {
