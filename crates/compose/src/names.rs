@@ -5,10 +5,9 @@ use std::{collections::BTreeMap, path::Path};
 
 use sha2::{Digest as _, Sha256};
 use warren_compose_file::Project;
+pub use warren_spec::PROJECT_LABEL;
 use warren_spec::Stack;
 
-/// Label of services, jobs and ingresses with the name of their project.
-pub const PROJECT_LABEL: &str = "warren.io/compose-project";
 /// Label of services, jobs and ingresses with the name of their service in the project.
 pub const SERVICE_LABEL: &str = "warren.io/compose-service";
 

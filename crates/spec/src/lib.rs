@@ -36,6 +36,9 @@ pub use sysctl::{SafeSysctl, sysctl};
 pub use ulimit::{ULIMITS, ulimit};
 pub use user::{InvalidUser, MAX_ID, Principal, User};
 
+/// Label of the objects of a Compose project, with its name.
+pub const PROJECT_LABEL: &str = "warren.io/compose-project";
+
 /// Name and value of the label that an agent gives its node if it serves no ingresses.
 pub const NO_INGRESS_LABEL: (&str, &str) = ("ingress", "off");
 

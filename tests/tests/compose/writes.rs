@@ -1,7 +1,9 @@
 //! What containers write outside of volumes.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
-use warren_tests::{Cli as _, World, start_two_nodes, until};
+use warren_tests::{Cli as _, Site, World, start_two_nodes, until};
 
 use super::Project;
 
@@ -91,4 +93,32 @@ fn a_slot_leaves_a_drained_node_and_a_volume_takes_over_its_writes() {
     let _ = project.compose(UP).succeeded();
     assert_eq!(project.sh("web", "cat /app.db /uploads/*"), "1 1 photo", "a file stays a file");
     assert!(!project.warren_line("why shop/web").stderr.contains("has written"));
+}
+
+#[test]
+fn a_restart_keeps_files_and_hostname_also_across_a_reboot() {
+    const COMPOSE: &str = r#"
+services:
+  web: {image: $IMAGE, init: true, restart: always, command: sh -c 'hostname >> /starts; exec httpd -f'}
+"#;
+    let mut site = Site::new("kept-root", 1, 0).and_cluster();
+    site.world.use_manager(site.managers[0].socket());
+    let hostnames = |site: &Site, starts: usize| {
+        until(&format!("start {starts}"), || {
+            let read = site.world.warren_line("container exec shop/web-1 -- cat /starts").stdout;
+            (read.lines().count() == starts).then(|| read.lines().map(str::to_owned).collect::<BTreeSet<_>>())
+        })
+    };
+    let _ = Project::new(&site.world, COMPOSE).compose(UP).succeeded();
+    let first = hostnames(&site, 1);
+    let _ = site.world.warren_line("container kill shop/web-1").succeeded();
+    assert_eq!(hostnames(&site, 2), first);
+    site.power_off(0);
+    site.power_on(0);
+    assert_eq!(hostnames(&site, 3), first);
+
+    let _ = site.world.warren_line("service update shop/web --env NEW=1").succeeded();
+    assert_ne!(hostnames(&site, 1), first, "an update is a new container");
+    let _ = Project::new(&site.world, COMPOSE).compose("down").succeeded();
+    until("nothing is left", || site.machines[0].leftovers().is_empty().then_some(()));
 }

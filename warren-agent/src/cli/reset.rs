@@ -77,6 +77,7 @@ async fn containers(options: &Options, has_run: bool, images: bool) -> anyhow::R
     let found = containerd.containers().await?;
     let removed = join_all(found.iter().map(|found| removed(&containerd, &found.id, found.task.is_some()))).await;
     removed.into_iter().collect::<anyhow::Result<()>>()?;
+    containerd.remove_roots(|_| false).await?;
     if images {
         let images = Images::new(containerd, Registries::new(options.registries.clone())?);
         for (name, _) in images.all().await? {

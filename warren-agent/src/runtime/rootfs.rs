@@ -35,7 +35,8 @@ pub struct VolumePath {
 /// container's record does.
 pub struct RootFs {
     leased: Containerd,
-    id: String,
+    /// Of its snapshot.
+    pub(super) key: String,
     mounts: Vec<Mount>,
     users: users::Users,
     /// The same users, for containers of this image that are created before this value is dropped.
@@ -45,7 +46,7 @@ pub struct RootFs {
 
 impl std::fmt::Debug for RootFs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RootFs").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("RootFs").field("key", &self.key).finish_non_exhaustive()
     }
 }
 
@@ -61,21 +62,24 @@ impl RootFs {
     pub(super) async fn new(
         containerd: &Containerd,
         image: &LocalImage,
-        id: &str,
+        key: &str,
         spec: &v1::ContainerSpec,
     ) -> Result<Self, Error> {
         let leased = containerd.with_lease().await?;
         let mut made = Self {
             leased: leased.clone(),
-            id: id.to_owned(),
+            key: key.to_owned(),
             mounts: Vec::new(),
             users: users::Users::default(),
             shared_users: Arc::default(),
             identity: users::Identity::ROOT,
         };
         let parent = leased.unpack(image).await?;
-        made.shared_users = leased.users().slot(&parent);
-        made.mounts = leased.prepare_snapshot(id, parent).await?;
+        // An earlier container may have added users.
+        if !leased.reclaim_root(key, &parent).await? {
+            made.shared_users = leased.users().slot(&parent);
+        }
+        made.mounts = leased.prepare_snapshot(key, parent).await?;
         let of_image = image.config.user().as_deref().unwrap_or_default();
         let user = if spec.user.is_empty() { of_image } else { &spec.user };
         // Needed for root too: the runtime reads these files for every user.

@@ -22,8 +22,7 @@ use warren_proto::v1;
 use super::{
     ContainerOptions, Containerd, Error, LocalImage, OciRuntime, RootFs,
     client::{MAX_MESSAGE, SNAPSHOTTER, every_namespace},
-    spec,
-    users::Identity,
+    kept_roots, spec,
 };
 
 const RUNTIME: &str = "io.containerd.runc.v2";
@@ -99,7 +98,7 @@ fn state(process: &Process) -> TaskState {
 }
 
 impl Containerd {
-    /// Creates a container's files. The next step is [`Self::create_container`].
+    /// Creates a container's files, in the snapshot with this key. The next step is [`Self::create_container`].
     ///
     /// # Errors
     ///
@@ -107,10 +106,10 @@ impl Containerd {
     pub async fn prepare_container(
         &self,
         image: &LocalImage,
-        id: &str,
+        key: &str,
         spec: &v1::ContainerSpec,
     ) -> Result<RootFs, Error> {
-        RootFs::new(self, image, id, spec).await
+        RootFs::new(self, image, key, spec).await
     }
 
     /// Creates a container's record. The next step is [`Self::create_task`]. After a failure that is not transient, the
@@ -126,7 +125,7 @@ impl Containerd {
         options: &ContainerOptions,
         labels: HashMap<String, String>,
     ) -> Result<(), Error> {
-        let created = rootfs.leased().create_leased(image, &rootfs.identity, options, labels).await;
+        let created = rootfs.leased().create_leased(image, rootfs, options, labels).await;
         if created.as_ref().is_err_and(|error| !error.is_transient()) {
             self.remove_container(&options.id).await?;
         }
@@ -134,17 +133,17 @@ impl Containerd {
     }
 
     /// Creates a container's own snapshot on top of its image's, and returns its mounts.
-    pub(super) async fn prepare_snapshot(&self, id: &str, parent: String) -> Result<Vec<Mount>, Error> {
+    pub(super) async fn prepare_snapshot(&self, key: &str, parent: String) -> Result<Vec<Mount>, Error> {
         let prepare = self.request(snap::PrepareSnapshotRequest {
             snapshotter: SNAPSHOTTER.to_owned(),
-            key: id.to_owned(),
+            key: key.to_owned(),
             parent,
-            ..Default::default()
+            labels: kept_roots::labels(key),
         });
         match self.client().snapshots().prepare(prepare).await {
             Ok(prepared) => Ok(prepared.into_inner().mounts),
-            // Left by an interrupted attempt.
-            Err(status) if status.code() == Code::AlreadyExists => self.mounts(id).await,
+            // Left by an interrupted attempt, or by the container that this one restarts.
+            Err(status) if status.code() == Code::AlreadyExists => self.mounts(key).await,
             Err(status) => Err(Error::call("preparing a container's snapshot")(status)),
         }
     }
@@ -152,12 +151,12 @@ impl Containerd {
     async fn create_leased(
         &self,
         image: &LocalImage,
-        identity: &Identity,
+        rootfs: &RootFs,
         options: &ContainerOptions,
         labels: HashMap<String, String>,
     ) -> Result<(), Error> {
         let id = &options.id;
-        let spec = spec::build(&image.config, options, identity)?;
+        let spec = spec::build(&image.config, options, &rootfs.identity)?;
         let spec = serde_json::to_vec(&spec).map_err(|error| Error::BadSpec(error.to_string()))?;
         let container = api::Container {
             id: id.clone(),
@@ -169,7 +168,7 @@ impl Containerd {
             }),
             spec: Some(Any { type_url: SPEC_TYPE.to_owned(), value: spec }),
             snapshotter: SNAPSHOTTER.to_owned(),
-            snapshot_key: id.clone(),
+            snapshot_key: rootfs.key.clone(),
             ..Default::default()
         };
         let create = self.request(api::CreateContainerRequest { container: Some(container) });
@@ -181,8 +180,8 @@ impl Containerd {
     }
 
     /// Returns the mounts of a container's files.
-    pub(super) async fn mounts(&self, id: &str) -> Result<Vec<Mount>, Error> {
-        let request = self.request(snap::MountsRequest { snapshotter: SNAPSHOTTER.to_owned(), key: id.to_owned() });
+    pub(super) async fn mounts(&self, key: &str) -> Result<Vec<Mount>, Error> {
+        let request = self.request(snap::MountsRequest { snapshotter: SNAPSHOTTER.to_owned(), key: key.to_owned() });
         let answer = self.client().snapshots().mounts(request).await;
         Ok(answer.map_err(Error::call("mounting a snapshot"))?.into_inner().mounts)
     }
@@ -193,10 +192,10 @@ impl Containerd {
     /// # Errors
     ///
     /// If the runtime fails, for example because the image has no such program.
-    pub async fn create_task(&self, id: &str, output: &str) -> Result<u32, Error> {
+    pub async fn create_task(&self, id: &str, snapshot: &str, output: &str) -> Result<u32, Error> {
         let create = self.unlimited_request(api::CreateTaskRequest {
             container_id: id.to_owned(),
-            rootfs: self.mounts(id).await?,
+            rootfs: self.mounts(snapshot).await?,
             stdout: output.to_owned(),
             stderr: output.to_owned(),
             ..Default::default()
@@ -270,7 +269,7 @@ impl Containerd {
         }
     }
 
-    /// Removes a container's record and snapshot. Succeeds if they do not exist.
+    /// Removes a container's record and its snapshot, unless that is kept for restarts. Succeeds if they do not exist.
     ///
     /// # Errors
     ///

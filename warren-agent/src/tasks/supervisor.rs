@@ -195,6 +195,7 @@ impl Supervisor {
             logs: options.logs,
             volumes: options.volumes,
             writers: Writers::default(),
+            kept_roots: Mutex::default(),
             leases: options.leases,
             actions: TaskTracker::new(),
             stopping: CancellationToken::new(),
@@ -240,6 +241,11 @@ impl Supervisor {
         self.sequence = Some(message.results_in);
         if complete || message.kept_logs.is_some() {
             self.shared.logs.keep(message.kept_logs.unwrap_or_default().container_ids);
+        }
+        if complete || message.kept_roots.is_some() {
+            *self.shared.kept_roots.lock().unwrap_or_else(PoisonError::into_inner) =
+                Some(message.kept_roots.unwrap_or_default().ids);
+            tokio::spawn(Arc::clone(&self.shared).remove_unneeded_roots());
         }
         self.remove_all(&message.removed);
         let renewed = self.shared.secrets.update(complete, message.secrets, &message.removed_secrets);

@@ -129,6 +129,8 @@ pub(super) struct Shared {
     pub(super) logs: Logs,
     pub(super) volumes: Volumes,
     pub(super) writers: Writers,
+    /// The roots that the managers want kept; `None` until they have said so.
+    pub(super) kept_roots: Mutex<Option<Vec<String>>>,
     pub(super) leases: Leases,
     /// Actions in progress. Once this is closed, no further action begins.
     pub(super) actions: TaskTracker,
@@ -137,6 +139,17 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    /// Removes the root file systems that no restart will take over.
+    pub(super) async fn remove_unneeded_roots(self: Arc<Self>) {
+        let is_needed = |root: &str| {
+            let kept = self.kept_roots.lock().unwrap_or_else(PoisonError::into_inner);
+            kept.as_ref().is_none_or(|kept| kept.iter().any(|id| id == root)) || self.writers.has_root(root)
+        };
+        if let Err(error) = self.containerd.remove_roots(is_needed).await {
+            tracing::debug!(%error, "the files of ended containers are not removed yet");
+        }
+    }
+
     /// Changes a container's status on the board and on disk.
     fn note(&self, assignment: &v1::Assignment, change: impl FnOnce(&mut v1::ContainerStatus)) {
         let id = &assignment.container_id;

@@ -1,7 +1,8 @@
 //! Lets a new container wait for writers that the managers no longer know.
 //!
 //! The scheduler orders the writers that have records. After a restore or a new join, the node gets in one message the
-//! containers to start and the news that others, still running on the same files, are not assigned.
+//! containers to start and the news that others, still running on the same files, are not assigned. The same
+//! holds for a restart, whose predecessor must have unmounted their root file system.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -14,7 +15,7 @@ pub(super) struct Writers(watch::Sender<BTreeMap<String, ContainerWrites>>);
 
 #[derive(Debug)]
 struct ContainerWrites {
-    /// Host paths, and the ids of other volumes as relative paths.
+    /// Host paths, and as relative paths the ids of other volumes and of a kept root.
     places: Vec<PathBuf>,
     is_assigned: bool,
 }
@@ -23,7 +24,8 @@ impl Writers {
     /// Records an assigned container, until [`Self::remove`].
     pub(super) fn add(&self, assignment: &v1::Assignment) {
         let mounts = assignment.spec.iter().flat_map(|spec| &spec.mounts).filter(|mount| !mount.read_only);
-        let places = mounts.filter_map(|mount| place(mount, &assignment.volumes)).collect();
+        let root = Some(&assignment.root_id).filter(|root| !root.is_empty()).map(PathBuf::from);
+        let places = mounts.filter_map(|mount| place(mount, &assignment.volumes)).chain(root).collect();
         self.0.send_modify(|all| {
             all.insert(assignment.container_id.clone(), ContainerWrites { places, is_assigned: true });
         });
@@ -36,6 +38,11 @@ impl Writers {
     /// Records that a container has no process any more.
     pub(super) fn remove(&self, id: &str) {
         self.0.send_if_modified(|all| all.remove(id).is_some());
+    }
+
+    /// Whether a container has this root.
+    pub(super) fn has_root(&self, root: &str) -> bool {
+        self.0.borrow().values().any(|writer| writer.places.iter().any(|place| place == root))
     }
 
     /// Returns when no unassigned container can write where this one will.

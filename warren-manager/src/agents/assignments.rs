@@ -26,6 +26,7 @@ pub(super) struct Assigned {
     deleted_up_to: u64,
     /// The containers whose logs the agent keeps.
     kept_logs: v1::KeptLogs,
+    kept_roots: v1::KeptRoots,
     sequence: u64,
     /// Ended containers that the agent had when the session began.
     ended: BTreeSet<ContainerId>,
@@ -113,8 +114,12 @@ impl Assigned {
         self.deleted_up_to = state.revision();
         let kept = v1::KeptLogs { container_ids: state.attempts_on(node).map(ToString::to_string).collect() };
         let kept_logs = (mem::replace(&mut self.kept_logs, kept) != self.kept_logs).then(|| self.kept_logs.clone());
+        let roots = v1::KeptRoots { ids: convert::text(state.roots_on(node)) };
+        let kept_roots =
+            (mem::replace(&mut self.kept_roots, roots) != self.kept_roots).then(|| self.kept_roots.clone());
         let nothing = deleted_volumes.is_empty()
             && kept_logs.is_none()
+            && kept_roots.is_none()
             && changed.is_empty()
             && removed.is_empty()
             && secrets.is_empty()
@@ -136,6 +141,7 @@ impl Assigned {
             removed_secrets,
             deleted_volumes,
             kept_logs,
+            kept_roots,
         })
     }
 }

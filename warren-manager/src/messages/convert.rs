@@ -403,6 +403,7 @@ pub(crate) fn assignment(container: &Container, state: &State) -> v1::Assignment
         failures: container.failures,
         traceparent: state.trace_of(container).to_owned(),
         inherited_copies: inherited.map(|(mount, copy)| (mount.target.clone(), copy.id.to_string())).collect(),
+        root_id: container.root.as_ref().map(ToString::to_string).unwrap_or_default(),
         at_most_once,
         has_started: at_most_once.filter(|_| container.status.state >= ContainerState::Starting),
     }

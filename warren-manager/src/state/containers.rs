@@ -1,5 +1,6 @@
 //! Containers: instances of services, with their node, desired state and observed status.
 
+mod roots;
 mod stored;
 
 pub(super) use stored::StoredContainer;
@@ -48,6 +49,8 @@ pub struct Container {
     pub revision: Arc<Revision>,
     /// Consecutive failures in its slot before it.
     pub failures: u32,
+    /// Set if restarts keep its root file system and hostname: the first container that had them.
+    pub root: Option<ContainerId>,
 }
 
 impl Container {
@@ -567,6 +570,7 @@ impl State {
             status: Status::new(ContainerState::New, "", *at),
             revision: revision.cloned().ok_or_else(|| Rejection::Conflict(owner.label()))?,
             failures: *failures,
+            root: None,
         };
         self.add_to_slot(container, beside.as_ref())
     }
@@ -595,7 +599,7 @@ impl State {
         if self.service(&container.service).is_some_and(|service| service.generation == container.revision.number) {
             self.unstarted.remove(&container.service);
         }
-        self.put_container(Container { version: self.revision, ..container });
+        self.put_container(Container { version: self.revision, root: self.root_for(&container), ..container });
         Ok(())
     }
 

@@ -97,6 +97,7 @@ pub(crate) fn container(id: &str, service: &Service, slot: u32, created_at: u64)
         status: Status::new(ContainerState::New, "", Timestamp(created_at)),
         revision: revision(service),
         failures: 0,
+        root: None,
     }
 }
 

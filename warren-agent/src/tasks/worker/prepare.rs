@@ -53,9 +53,18 @@ impl Worker {
         Stack::split(self.service()).0
     }
 
+    fn snapshot_key(&self) -> String {
+        runtime::snapshot_key(&self.id, self.assignment.as_ref().map_or("", |assignment| &assignment.root_id))
+    }
+
     pub(super) async fn prepare(&mut self) -> Result<(), Ending> {
         let Some(assignment) = self.assignment.clone() else { return Err(Ending::Cancelled) };
-        let spec = assignment.spec.clone().unwrap_or_default();
+        let mut spec = assignment.spec.clone().unwrap_or_default();
+        let is_restart = !assignment.root_id.is_empty() && assignment.root_id != self.id;
+        if is_restart && spec.network() != v1::NetworkMode::Host {
+            spec.hostname = runtime::hostname(&assignment.root_id, &spec);
+        }
+        let snapshot = self.snapshot_key();
         let removing = self.removing.clone();
         // Pulling and unpacking do not change the container yet, and are cancelled when it is removed.
         let image = removing.run_until_cancelled(self.image(&spec)).await.unwrap_or(Err(Ending::Cancelled))?;
@@ -78,7 +87,7 @@ impl Worker {
         let files = async {
             // An attempt that was interrupted may have left a task, which would be in the way.
             retry(|| self.shared.containerd.delete_task(&self.id)).await?;
-            let rootfs = retry(|| self.shared.containerd.prepare_container(&image, &self.id, &spec)).await?;
+            let rootfs = retry(|| self.shared.containerd.prepare_container(&image, &snapshot, &spec)).await?;
             let failed = |error: runtime::Error| Ending::Failed(error.to_string());
             rootfs.fill(&spec, &volumes).await.map_err(failed)?;
             let secrets = self.shared.secrets.write(&self.id, &self.stack(), &spec, |mount| rootfs.owner(mount));
@@ -270,7 +279,9 @@ impl Worker {
         }
         let limit = self.shared.node.runtime_timeout;
         let late = async |what: &str| Ending::Failed(self.end_shim(what).await);
-        let created = tokio::time::timeout(limit, self.shared.containerd.create_task(&self.id, &output)).await;
+        let created =
+            tokio::time::timeout(limit, self.shared.containerd.create_task(&self.id, &self.snapshot_key(), &output))
+                .await;
         let pid = match created {
             Ok(created) => created.map_err(failed),
             Err(_) => Err(late("create").await),

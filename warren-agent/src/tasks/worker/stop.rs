@@ -1,6 +1,6 @@
 //! Stops containers, and removes what is left of them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use super::{Event, RETRY, SIGKILL, Worker, prepare::retry};
 use crate::runtime;
@@ -75,6 +75,9 @@ impl Worker {
                     let (volumes, id) = (self.shared.volumes.clone(), self.id.clone());
                     // A panic is logged, and affects only the volume.
                     let _ = tokio::task::spawn_blocking(move || volumes.release(&id)).await;
+                    if self.assignment.as_ref().is_some_and(|assignment| !assignment.root_id.is_empty()) {
+                        Arc::clone(&self.shared).remove_unneeded_roots().await;
+                    }
                     return;
                 }
                 Err(error) => tracing::debug!(container = self.id, %error, "a container is not removed yet"),

@@ -25,7 +25,8 @@ impl Round {
     fn decide(&mut self, state: &State, container: &Container, wanted: &Wanted) -> bool {
         let mut copies = written_for(state, container, wanted);
         if copies.is_empty() {
-            return may_have_files(state, container).is_some_and(|node| self.try_node(container, wanted, node));
+            let home = has_root(state, container).or_else(|| may_have_files(state, container));
+            return home.is_some_and(|node| self.try_node(container, wanted, node));
         }
         // After a failover, both nodes have a copy. The slot stays with the one that it has now.
         let last_node = predecessor(state, container).and_then(|last| last.node.as_ref());
@@ -94,6 +95,14 @@ fn written_for<'a>(state: &'a State, container: &'a Container, wanted: &Wanted) 
     };
     let own = state.inheritance(container).into_iter().map(|(_, copy)| copy);
     own.chain(state.written_copies(stack).filter(fills_a_volume)).collect()
+}
+
+/// Returns the node with the root that a restarted container takes over, unless the last start has failed there.
+fn has_root<'a>(state: &'a State, container: &'a Container) -> Option<&'a NodeId> {
+    container.root.as_ref().filter(|root| **root != container.id)?;
+    let earlier =
+        state.containers_of(&container.service).filter(|other| other.root == container.root && other.node.is_some());
+    earlier.max_by_key(|other| other.created_at).filter(|last| last.status.started_at.is_some())?.node.as_ref()
 }
 
 /// Returns the node of a container's predecessor, if that may write to project files before it ends.

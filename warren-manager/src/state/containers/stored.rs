@@ -33,6 +33,8 @@ pub(in crate::state) struct StoredContainer {
     resources: Option<Resources>,
     generation: u64,
     failures: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    root: Option<ContainerId>,
     /// Host-mode ports that the container holds on its node. Stored only after its service was deleted; until then they
     /// are the service's.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -57,6 +59,7 @@ impl StoredContainer {
             resources: None,
             generation: container.revision.number,
             failures: container.failures,
+            root: container.root.clone(),
             ports: Vec::new(),
         }
     }
@@ -100,6 +103,7 @@ impl StoredContainer {
             status: self.status,
             revision,
             failures: self.failures,
+            root: self.root,
         }
     }
 }
