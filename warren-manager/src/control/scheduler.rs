@@ -356,7 +356,8 @@ pub fn plan_beside(
     standing: impl Fn(&NodeId) -> Standing,
     listens: impl Fn(&NodeId, u32, v1::Protocol) -> bool,
 ) -> Placements {
-    let writers = Writers::new(state);
+    let writers = Writers::new(state, &standing);
+    let standing = |node: &NodeId| if writers.disregards(node) { Health::Down.into() } else { standing(node) };
     let mut heads = Vec::new();
     let mut held_back = Placements::default();
     for head in state.queue_heads() {
@@ -418,7 +419,7 @@ pub fn has_room_without(
     is_eligible
         && limit.is_none()
         && candidate.refuses(&Wanted::new(state, waiting), &Claims::default()).is_none()
-        && storage_obstacle(state, &Writers::new(state), waiting).is_none()
+        && storage_obstacle(state, &Writers::new(state, standing), waiting).is_none()
 }
 
 impl Round {

@@ -7,8 +7,8 @@ use warren_proto::{fields, v1};
 use warren_spec::Stack;
 
 use super::{
-    DRAINING, Expected, Record, Rejection, SCHEMA_17, ServiceSpec, State, Table, Trigger, events::EventDraft,
-    kind_name, needed_secrets, needed_volumes,
+    DRAINING, Expected, Record, Rejection, SCHEMA_17, SCHEMA_18, ServiceSpec, State, Table, Trigger,
+    events::EventDraft, kind_name, needed_secrets, needed_volumes,
 };
 use crate::{clock::Timestamp, ids::ServiceId};
 
@@ -120,6 +120,14 @@ pub(crate) enum StopFirst<'a> {
     Requested,
     WritesVolume(&'a str),
     WritesDirectory(&'a str),
+    HandsOver,
+}
+
+impl ServiceSpec {
+    /// Whether it explicitly lets old and new containers overlap.
+    pub(crate) fn asks_to_start_first(&self) -> bool {
+        self.update_config.as_ref().is_some_and(|config| config.order() == v1::UpdateOrder::StartFirst)
+    }
 }
 
 impl fmt::Display for StopFirst<'_> {
@@ -134,6 +142,7 @@ impl fmt::Display for StopFirst<'_> {
             Self::Requested => f.write_str("its update order is stop-first"),
             Self::WritesVolume(name) => write!(f, "it writes to volume {name}"),
             Self::WritesDirectory(path) => write!(f, "it writes to {path} on its node"),
+            Self::HandsOver => f.write_str("another service takes over what it writes to"),
         }
     }
 }
@@ -213,6 +222,22 @@ impl State {
     /// Returns why a new container cannot run beside the one that it replaces. If both write to the same files, the
     /// service must explicitly allow this.
     pub(crate) fn stops_first<'a>(&self, stack: &Stack, spec: &'a ServiceSpec) -> Option<StopFirst<'a>> {
+        self.always_stops_first(stack, spec).or_else(|| self.stops_first_now(stack, spec))
+    }
+
+    /// Like [`Self::stops_first`], for the reasons that lie in the service's present containers.
+    fn stops_first_now<'a>(&self, stack: &Stack, spec: &'a ServiceSpec) -> Option<StopFirst<'a>> {
+        if self.schema() < SCHEMA_18 || spec.asks_to_start_first() {
+            return None;
+        }
+        let service = self.service_named(stack, &spec.name)?;
+        let present = || self.containers_of(&service.id).filter(|container| container.holds_resources());
+        let hands_over = spec.is_single() && present().any(|old| self.hands_over(old, &spec.container));
+        hands_over.then_some(StopFirst::HandsOver)
+    }
+
+    /// Like [`Self::stops_first`], for the reasons that lie in the spec.
+    pub(crate) fn always_stops_first<'a>(&self, stack: &Stack, spec: &'a ServiceSpec) -> Option<StopFirst<'a>> {
         let by_order = match spec.update_config.as_ref().map(v1::UpdateConfig::order).unwrap_or_default() {
             v1::UpdateOrder::StartFirst => None,
             v1::UpdateOrder::StopFirst => Some(StopFirst::Requested),

@@ -5,7 +5,7 @@ use std::{fmt, path::Path};
 use warren_proto::v1::{self, MountType};
 use warren_spec::Stack;
 
-use super::{State, Volume};
+use super::{Container, State, Volume};
 use crate::ids::VolumeId;
 
 /// A volume or host path that containers can write to.
@@ -104,6 +104,15 @@ impl State {
                 _ => return None,
             };
             Some(Storage { mount, backing })
+        })
+    }
+
+    /// Whether a container writes to storage that the `next` one of its slot leaves to another service.
+    pub(super) fn hands_over(&self, old: &Container, next: &v1::ContainerSpec) -> bool {
+        let written = self.written_storage(old.stack(), &old.revision.spec);
+        written.filter(|storage| !self.writes_to(old.stack(), next, storage)).any(|left| {
+            let mut others = self.services().filter(|other| other.id != old.service);
+            others.any(|other| self.writes_to(&other.stack, &other.spec.container, &left))
         })
     }
 

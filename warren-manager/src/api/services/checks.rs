@@ -54,7 +54,7 @@ fn check_kind(state: &State, stack: &Stack, spec: &ServiceSpec, before: Option<&
 
 /// Checks that old and new containers can run side by side if the strategy needs that.
 fn check_strategy(state: &State, stack: &Stack, spec: &ServiceSpec) -> Result<(), Invalid> {
-    match state.stops_first(stack, spec) {
+    match state.always_stops_first(stack, spec) {
         Some(why) if spec.update_policy().strategy != v1::DeploymentStrategy::Rolling => {
             let why = format!("must be rolling, because old and new containers cannot run side by side: {why}");
             Err(Invalid::new("spec.update_config.strategy", why))

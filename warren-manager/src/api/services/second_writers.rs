@@ -25,19 +25,20 @@ pub(in crate::api) fn warnings(
         }
         let is_rival = |other: &Service| {
             if writes(after, other, &storage) {
-                return !is_declared(other);
+                return other.stack != service.stack || !is_declared(other);
             }
             // Its old containers go on until this service has started.
             before.service(&other.id).is_some_and(|old| writes(before, old, &storage))
                 && after.depends_on(other, service)
         };
-        let others =
-            after.services_without_jobs().filter(|other| other.stack == service.stack && other.id != service.id);
+        let others = after.services_without_jobs().filter(|other| other.id != service.id);
         warnings.extend(others.filter(|other| is_rival(other)).map(|other| {
-            let other = &other.spec.name;
+            // The caller may be confined to this stack.
+            let other = if other.stack == service.stack { &other.spec.name } else { "another stack's service" };
             format!("{name} and {other} both write to {storage}, {RISK}: unless they can share it, stop {other}")
         }));
     }
+    warnings.dedup();
     warnings
 }
 

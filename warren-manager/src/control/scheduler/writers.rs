@@ -6,13 +6,15 @@
 #[cfg(test)]
 mod tests;
 
-use std::cell::OnceCell;
+use std::{cell::OnceCell, collections::BTreeSet};
 
-use warren_proto::v1::UpdateOrder;
 use warren_rollout::container::name_of;
 
 use crate::{
-    control::view::is_eligible,
+    control::{
+        liveness::{Health, Standing},
+        view::is_eligible,
+    },
     ids::NodeId,
     state::{Container, Mode, Service, State, Storage},
 };
@@ -20,6 +22,8 @@ use crate::{
 /// The containers of a state that write to storage, or will.
 pub(super) struct Writers<'a> {
     state: &'a State,
+    /// Nodes that get no container in this round. The state says that a node is down until after its first round.
+    absent: BTreeSet<&'a NodeId>,
     /// Collected when the first waiting container turns out to write.
     all: OnceCell<Vec<Writer<'a>>>,
 }
@@ -31,8 +35,15 @@ struct Writer<'a> {
 }
 
 impl<'a> Writers<'a> {
-    pub(super) fn new(state: &'a State) -> Self {
-        Self { state, all: OnceCell::new() }
+    pub(super) fn new(state: &'a State, standing: impl Fn(&NodeId) -> Standing) -> Self {
+        let is_absent =
+            |id: &&NodeId| state.is_down(id) && matches!(standing(id).health, Health::Down | Health::Unknown);
+        Self { state, absent: state.nodes().map(|node| &node.id).filter(is_absent).collect(), all: OnceCell::new() }
+    }
+
+    /// Whether the writers on a node's host paths are disregarded, so that it must not get a container.
+    pub(super) fn disregards(&self, node: &NodeId) -> bool {
+        self.absent.contains(node)
     }
 
     /// Says which writer a container without a node must wait for, if any.
@@ -87,8 +98,7 @@ impl<'a> Writers<'a> {
     /// Whether a service's update ends its old container even while `rival` waits. Otherwise each could wait for the
     /// other: two services exchange volumes, or the update has the rival as a dependency.
     fn updates_without(&self, service: &Service, rival: &Container) -> bool {
-        let order = service.spec.update_config.as_ref().map(|config| config.order());
-        let overlaps_itself = !service.spec.is_single() || order == Some(UpdateOrder::StartFirst);
+        let overlaps_itself = !service.spec.is_single() || self.state.starts_first(&service.stack, &service.spec);
         let needs_rival = self.state.service(&rival.service).is_some_and(|rival| self.state.depends_on(service, rival));
         service.spec.mode == Mode::Job || !(overlaps_itself || needs_rival)
     }
@@ -102,7 +112,7 @@ impl<'a> Writers<'a> {
         own.container.pinned.iter().all(is_it)
             && self.state.mounted_volumes(own.container).filter_map(|volume| volume.node.as_ref()).all(is_it)
             && is_eligible(node, &own.container.revision.constraints)
-            && !self.state.is_down(&node.id)
+            && !self.disregards(&node.id)
     }
 
     /// Whether a writer's service has already used the storage while `other` ran. Then it is no successor of that one,

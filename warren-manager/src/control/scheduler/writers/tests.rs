@@ -59,10 +59,14 @@ fn delete_db() -> Change {
 
 /// Returns why the scheduler does not place a new container of a service.
 fn obstacle(state: &State, service: Service, slot: u32) -> Option<String> {
+    obstacle_while(Health::Ready, state, service, slot)
+}
+
+fn obstacle_while(node_a: Health, state: &State, service: Service, slot: u32) -> Option<String> {
     let mut state = state.clone();
     let created = Change::CreateContainer(Box::new(container("new", &service, slot, 9)));
     change(&mut state, [put(service), created]);
-    let mut placements = plan(&state, |_| Health::Ready);
+    let mut placements = plan(&state, |node| if node.as_str() == "a" { node_a } else { Health::Ready });
     assert_eq!(placements.assignments.len() + placements.refusals.len(), 1);
     placements.refusals.pop().map(|(_, why, _)| why)
 }
@@ -111,13 +115,14 @@ fn the_files_decide_and_not_their_names() {
 
 #[test]
 fn a_node_that_is_down_holds_shared_files_but_not_the_paths_of_other_nodes() {
-    let after_loss = |source| {
+    let after_loss = |source, health| {
         let mut state = with_db(source);
         change(&mut state, [delete_db(), Change::SetNodeDown { id: "a".into(), is_down: true }]);
-        obstacle(&state, writing("pg", source), 1)
+        obstacle_while(health, &state, writing("pg", source), 1)
     };
-    assert!(after_loss("nfs").is_some_and(|why| why.contains("its node a is down")));
-    assert_eq!(after_loss("/srv/db"), None);
+    assert!(after_loss("nfs", Health::Down).is_some_and(|why| why.contains("its node a is down")));
+    assert_eq!(after_loss("/srv/db", Health::Down), None);
+    assert!(after_loss("/srv/db", Health::Ready).is_some(), "it is back, before the state says so");
 }
 
 #[test]
@@ -143,4 +148,16 @@ fn a_dependency_does_not_wait_for_the_update_that_waits_for_it() {
     dependant.spec.depends_on = vec![v1::Dependency { name: "pg".to_owned(), condition: 0 }];
     change(&mut state, [put(writing("pg", "data")), put(dependant)]);
     assert_eq!(obstacle(&state, writing("pg", "data"), 1), None);
+}
+
+#[test]
+fn a_service_that_hands_over_its_only_volume_stops_first() {
+    let mut state = with_db("data");
+    let stateless = Service { generation: 2, ..service("db", "db", 1) };
+    change(&mut state, [put(stateless.clone())]);
+    assert!(state.starts_first(&stateless.stack, &stateless.spec));
+
+    change(&mut state, [put(writing("pg", "data"))]);
+    assert!(!state.starts_first(&stateless.stack, &stateless.spec), "its new container may need pg to get ready");
+    assert!(obstacle(&state, writing("pg", "data"), 1).is_some());
 }
