@@ -121,7 +121,7 @@ pub(crate) fn why_waiting(state: &State, job: &Service, run: &Run) -> Option<Str
         return Some(format!("waits for node {hostname}, which is down; `warren job stop {name}` gives the run up"));
     }
     let status = &attempt.status;
-    let is_retried = run.attempts.len() <= job.spec.job.as_ref()?.retries as usize;
+    let is_retried = run.has_retry(job.spec.job.as_ref()?);
     match status.state {
         ended if ended.is_failure() && is_retried => {
             Some(format!("attempt {}: {}; retrying", run.attempts.len(), status.message))
@@ -215,7 +215,7 @@ impl JobPlanner<'_> {
         }
         let failure = attempt.map(|it| &it.status).filter(|status| status.state.is_failure());
         let attempts = run.attempts.len() as u32;
-        if attempts > self.config.retries {
+        if !run.has_retry(self.config) {
             let why = match failure {
                 Some(status) if status.oom_killed => format!("{}: out of memory", status.message),
                 Some(status) => status.message.clone(),

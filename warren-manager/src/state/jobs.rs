@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use imbl::Vector;
 use serde::{Deserialize, Serialize};
-use warren_proto::v1::JobRunState;
+use warren_proto::v1::{JobConfig, JobRunState};
 
-use super::{Container, ContainerState, Record as _, Rejection, Service, ServiceSpec, State, events::EventDraft};
+use super::{
+    Container, ContainerState, Record as _, Rejection, SCHEMA_18, Service, ServiceSpec, State, events::EventDraft,
+};
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId, ServiceId},
@@ -41,6 +43,9 @@ pub struct Run {
     pub deadline_exceeded: bool,
     /// Its containers, oldest first. They count even if their records were deleted with their node.
     pub attempts: Vec<ContainerId>,
+    /// Whether it was active in a state that has been restored, and so may have succeeded since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restored: bool,
 }
 
 /// How a run ends.
@@ -119,6 +124,11 @@ impl Run {
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.ended_at.is_none()
+    }
+
+    /// Whether another attempt follows if the last one fails.
+    pub(crate) fn has_retry(&self, config: &JobConfig) -> bool {
+        !self.is_restored && self.attempts.len() <= config.retries as usize
     }
 
     /// Ends it. Returns the kind of its event.
@@ -273,6 +283,11 @@ impl State {
                     let mut attempt = Container::clone(attempt);
                     attempt.status.state = attempt.status.state.max(ContainerState::Starting);
                     self.put_container(attempt);
+                    if self.schema() >= SCHEMA_18
+                        && let Some(run) = self.runs_mut(&job).active(run.number)
+                    {
+                        run.is_restored = true;
+                    }
                 } else if let Some(run) = self.runs_mut(&job).active(run.number) {
                     run.end(
                         RunOutcome::Stopped("the cluster was restored, and may have run it before".to_owned()),

@@ -186,7 +186,7 @@ impl State {
     pub(super) fn delete_data(&mut self, id: &VolumeId) {
         self.shared_revision = self.revision;
         self.deleted_volumes.insert((self.revision, id.clone()));
-        self.prune_inventory();
+        self.inventory.remove_volume(id);
         // No node has heard of this transaction's deletions yet, however many there are.
         while self.deleted_volumes.len() > DELETED_VOLUMES
             && let Some(oldest) = self.deleted_volumes.get_min().cloned()

@@ -32,7 +32,7 @@ pub(super) fn give_up_if_it_helps(plan: &mut ReconcilePlan, view: &ServiceView<'
 fn is_in_the_way(view: &ServiceView<'_>, attempt: &Container) -> bool {
     let ServiceView { state, service: job, .. } = *view;
     let Some((config, run)) = job.spec.job.as_ref().zip(state.run(&job.id, attempt.slot)) else { return false };
-    let has_retry = run.attempts.len() <= config.retries as usize && !state.is_run_outdated(&job.id, run);
+    let has_retry = run.has_retry(config) && !state.is_run_outdated(&job.id, run);
 
     let has_later_run = state.runs_of(&job.id).any(|later| later.number > run.number && later.is_active());
     let next_time = Schedule::of(config).and_then(|schedule| schedule.after(state.scheduled_until(job)));

@@ -309,3 +309,13 @@ fn a_restored_state_starts_no_run_that_may_have_happened() {
     assert_eq!([bench.at(631), bench.at(660)], ["1 Stopped 1", "1 Stopped 1, 2 Pending 1"]);
     assert!(bench.is_stopped("1.1"));
 }
+
+#[test]
+fn a_restored_run_is_not_retried() {
+    let mut bench = JobBench::new(retrying(3));
+    bench.at(60);
+    bench.report("1.1", Running, 61);
+    bench.state.skip_possible_runs(Timestamp(70_000));
+    bench.report("1.1", Failed, 71);
+    assert_eq!(bench.at(100), "1 Failed 1");
+}

@@ -1,7 +1,7 @@
 //! Holds back containers whose volume has, or may have, data that the cluster has lost track of. They would start on an
 //! empty directory, and look healthy.
 
-use crate::state::{Container, State, Volume};
+use crate::state::{Container, State, Unclaimed, Volume};
 
 /// Says what keeps a container from the data of one of its volumes, and what to do.
 pub(super) fn obstacle(state: &State, waiting: &Container) -> Option<String> {
@@ -18,7 +18,8 @@ fn of_volume(state: &State, waiting: &Container, volume: &Volume) -> Option<Stri
     // A manifest can place a volume before it has data. But a machine that returns with old data must not stop a
     // service that has moved on.
     let has_run = || state.containers_of(&waiting.service).any(|container| container.status.started_at.is_some());
-    if let Some(found) = namesakes.find(|found| !is_placed || (*found.id != volume.id && !has_run())) {
+    let is_obsolete = |found: &Unclaimed<'_>| state.is_superseded(found) || *found.id == volume.id || has_run();
+    if let Some(found) = namesakes.find(|found| !is_placed || !is_obsolete(found)) {
         let hostname = &found.node.description.hostname;
         return Some(format!("node {hostname} has earlier data of volume {name}: run `warren volume adopt {name}`"));
     }

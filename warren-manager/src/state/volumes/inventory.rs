@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,8 @@ pub(in crate::state) struct Inventory {
     unclaimed: OrdMap<NodeId, StoredVolumes>,
     /// Nodes that have not reported since the state was restored.
     awaited: OrdSet<NodeId>,
+    /// Unclaimed volumes that turned up when another one with their name had a node already.
+    superseded: OrdSet<VolumeId>,
 }
 
 /// A change of the unclaimed volumes.
@@ -53,6 +55,26 @@ impl Inventory {
     pub(in crate::state) fn remove_node(&mut self, node: &NodeId) {
         self.unclaimed.remove(node);
         self.awaited.remove(node);
+        self.prune_superseded();
+    }
+
+    /// Forgets a volume that its nodes will delete.
+    pub(super) fn remove_volume(&mut self, id: &VolumeId) {
+        let nodes: Vec<_> =
+            self.unclaimed.iter().filter(|(_, stored)| stored.contains_key(id)).map(|(node, _)| node.clone()).collect();
+        for node in nodes {
+            let mut stored = self.unclaimed.remove(&node).unwrap_or_default();
+            stored.remove(id);
+            if !stored.is_empty() {
+                self.unclaimed.insert(node, stored);
+            }
+        }
+        self.superseded.remove(id);
+    }
+
+    fn prune_superseded(&mut self) {
+        let is_unclaimed = |id: &&VolumeId| self.unclaimed.values().any(|stored| stored.contains_key(*id));
+        self.superseded = self.superseded.iter().filter(is_unclaimed).cloned().collect();
     }
 }
 
@@ -68,6 +90,11 @@ impl State {
     pub(crate) fn unclaimed_volumes(&self) -> impl Iterator<Item = Unclaimed<'_>> {
         let nodes = self.inventory.unclaimed.iter().filter_map(|(node, volumes)| Some((self.node(node)?, volumes)));
         nodes.flat_map(|(node, volumes)| volumes.iter().map(move |(id, name)| Unclaimed { node, id, name }))
+    }
+
+    /// Whether the cluster had moved on to another volume of that name when an unclaimed one turned up.
+    pub(crate) fn is_superseded(&self, found: &Unclaimed<'_>) -> bool {
+        self.inventory.superseded.contains(found.id)
     }
 
     /// Returns a node that has not reported its volumes since the state was restored.
@@ -110,13 +137,15 @@ impl State {
         let all =
             self.inventory.unclaimed.iter().map(|(node, stored)| (node.clone(), self.unclaimed_among(node, stored)));
         self.inventory.unclaimed = all.filter(|(_, unclaimed)| !unclaimed.is_empty()).collect();
+        self.inventory.prune_superseded();
     }
 
     fn unclaimed_among(&self, node: &NodeId, stored: &StoredVolumes) -> StoredVolumes {
+        let deleted: BTreeSet<_> = self.volumes_deleted_since(0).collect();
         let unclaimed = stored.iter().filter_map(|(id, name)| match self.volumes.get(id) {
             Some(known) if known.node.as_ref() == Some(node) || known.transfers.leftovers.contains(node) => None,
             Some(known) => Some((id.clone(), known.qualified_name())),
-            None if self.volumes_deleted_since(0).any(|deleted| deleted == id) => None,
+            None if deleted.contains(id) => None,
             None => Some((id.clone(), name.clone())),
         });
         unclaimed.collect()
@@ -124,8 +153,14 @@ impl State {
 
     fn report_volumes(&mut self, node: &NodeId, stored: &StoredVolumes) -> Result<(), Rejection> {
         let hostname = self.nodes.find(node)?.description.hostname.clone();
-        self.inventory.awaited.remove(node);
+        let was_awaited = self.inventory.awaited.remove(node).is_some();
         let known = self.inventory.unclaimed.insert(node.clone(), stored.clone()).unwrap_or_default();
+        if !was_awaited {
+            let placed: BTreeSet<_> =
+                self.volumes().filter(|volume| self.is_placed(volume)).map(|volume| volume.qualified_name()).collect();
+            let late = stored.iter().filter(|(id, name)| !known.contains_key(*id) && placed.contains(*name));
+            self.inventory.superseded.extend(late.map(|(id, _)| id.clone()));
+        }
         self.prune_inventory();
         if self.unclaimed_volumes().any(|found| found.node.id == *node && !known.contains_key(found.id)) {
             let message = "it has data that no volume leads to: see `warren volume ls`";

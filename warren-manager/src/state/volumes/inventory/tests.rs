@@ -66,3 +66,14 @@ fn adopting_keeps_the_data_that_it_replaces() {
     assert_eq!(volumes, [("data", "data-data"), ("later", "data")]);
     assert_eq!(state.volumes_deleted_since(0).count(), 0);
 }
+
+#[test]
+fn a_namesake_that_turns_up_late_is_superseded_except_after_a_restore() {
+    let (mut running, mut restored) = (cluster(), cluster());
+    restored.await_inventories();
+    let superseded = [&mut running, &mut restored].map(|state| {
+        report(state, "b", &["other"]);
+        state.unclaimed_volumes().any(|found| state.is_superseded(&found))
+    });
+    assert_eq!(superseded, [true, false]);
+}
