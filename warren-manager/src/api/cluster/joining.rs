@@ -8,6 +8,7 @@ use crate::{
     access::signing::{self, Invited, Signed},
     api::{Error, nodes},
     caller,
+    control::liveness::{Health, Liveness},
     ids::NodeId,
     messages::validate::{self, Invalid},
     state::{ADMITTED_HOSTNAMES, Change, JoinToken, Manager, OLDEST_WRITTEN_SCHEMA, State, TokenRole},
@@ -71,7 +72,7 @@ impl ClusterApi {
                     (v1::Role::Manager, Some(Change::AdmitManager(manager)), admitted)
                 }
                 Some(_) if !request.expired_certificate.is_empty() => {
-                    return Ok((Role::Worker, returning_node(&state, request)?));
+                    return Ok((Role::Worker, returning_node(&state, &self.0.liveness, request)?));
                 }
                 Some(_) => {
                     let own = NodeId::from(request.node_id.as_str());
@@ -142,12 +143,15 @@ impl ClusterApi {
 
 /// Returns the id of the node whose expired certificate a request has. The token alone would let any new machine take a
 /// node's place, with its labels and its containers' secrets.
-fn returning_node(state: &State, request: &v1::JoinClusterRequest) -> Result<String, Error> {
+fn returning_node(state: &State, liveness: &Liveness, request: &v1::JoinClusterRequest) -> Result<String, Error> {
     let authorities = state.cluster().map(|cluster| cluster.authorities()).unwrap_or_default();
     let proven = warren_pki::proven_identity(&request.certificate_request, &request.expired_certificate, &authorities);
     let identity = proven.map_err(|error| Error::Precondition(error.to_string()))?;
     if identity.role != Role::Worker || !state.is_admitted(&identity.id.as_str().into()) {
         return Err(Error::Precondition(format!("{identity} is not a node of this cluster, or was removed from it")));
+    }
+    if !matches!(liveness.health(&identity.id.as_str().into()), Health::Down | Health::Unknown) {
+        return Err(Error::Precondition(format!("{identity} is connected, so this machine is an old copy of it")));
     }
     Ok(identity.id)
 }
