@@ -8,6 +8,7 @@ mod carry;
 mod checkout;
 mod delete;
 mod kept;
+mod kinds;
 mod mount_points;
 #[cfg(test)]
 mod tests;

@@ -26,6 +26,7 @@ mod managers;
 mod network;
 mod nodes;
 mod operators;
+mod overlap;
 mod queues;
 mod rejection;
 mod resources;

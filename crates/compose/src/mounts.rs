@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use warren_proto::v1::{self, MountType, ObjectKind};
+use warren_spec::files::is_database_file;
 
 use crate::{
     context::{Context, Draft},
@@ -16,7 +17,6 @@ const TYPES: [(&str, MountType); 3] =
     [("volume", MountType::Volume), ("bind", MountType::Bind), ("tmpfs", MountType::Tmpfs)];
 const AS_VOLUME: &str = "x-warren.volumes";
 const AS_FILES: &str = "x-warren.files";
-const SQLITE_EXTENSIONS: [&str; 4] = ["db", "db3", "sqlite", "sqlite3"];
 
 /// How all services together use a path of the project.
 #[derive(Default)]
@@ -236,7 +236,7 @@ fn avoid_overlap(draft: &mut Draft<'_>) {
 
 /// Warns about a writable copy of a file that is named like an SQLite database.
 fn check_copied_file(field: &Field<'_>, path: &Path) {
-    if path.extension().is_some_and(|extension| SQLITE_EXTENSIONS.iter().any(|it| extension.eq_ignore_ascii_case(it))) {
+    if is_database_file(path) {
         field.warn(format!(
             "looks like a database, but changes to this copy are lost with its node, and give way to the project's: keep \
              it in a volume, or add {} to {AS_FILES} to confirm",

@@ -5,6 +5,7 @@
 //! since. A file that the project has changed is the project's.
 
 use std::{
+    collections::HashSet,
     fs::{self, Metadata},
     io,
     os::unix::fs::MetadataExt as _,
@@ -12,7 +13,8 @@ use std::{
 };
 
 use super::{
-    checkout::{Checkout, identity},
+    checkout::{Checkout, Fingerprint, identity, key, stamp},
+    kinds,
     tree::{Existing, Listing, Tree, unless_conflict},
 };
 
@@ -30,18 +32,20 @@ pub(super) fn fork(old: &mut Checkout, new: &mut Checkout) -> io::Result<()> {
     for (path, found) in &listing {
         // A file has one owner, and the old container may need it for a while.
         let needs_own = has_new_owner && found.is_file() && !old.is_written(path, found);
-        if needs_own || is_outdated(old, new, path, found) {
+        if needs_own || kinds::is_of_a_process(path, found) || is_outdated(old, new, path, found) {
             continue;
         }
         if unless_conflict(put(&old.tree, &listing, &new.tree, path, Existing::Replace))?.is_none() {
             continue;
         }
-        if has_new_owner && found.uid() == old.record.owner.0 {
-            new.tree.set_owner(path, new.record.owner)?;
-        }
+        hand_over(old, new, path, found)?;
         new.take_stamp(path, old);
-        new.record.shared.insert(identity(path, found));
+        new.record.shared.insert(identity(path, found), stamp(found));
     }
+
+    // A third checkout may not know yet what the old one has deleted.
+    let present: HashSet<_> = listing.iter().map(|(path, found)| identity(path, found)).collect();
+    new.record.shared.extend(old.record.shared.iter().filter(|(file, _)| !present.contains(*file)));
     old.record.shared.extend(&new.record.shared);
     Ok(())
 }
@@ -52,21 +56,29 @@ pub(super) fn merge(ended: &Checkout, heir: &Checkout, displaced: &Path) -> io::
     let listing = ended.tree.list()?;
     let mut present = heir.tree.list()?;
     let is_mounted = |path: &Path| heir.record.mount_points.contains(path);
-    let ended_had = |path: &Path, found: &Metadata| ended.record.shared.contains(&identity(path, found));
+    let ended_had = |path: &Path, found: &Metadata| ended.record.shared.contains_key(&identity(path, found));
 
     let is_deleted = |path: &Path, found: &Metadata| {
         ended_had(path, found) && listing.get(path).is_none_or(|now| now.is_dir() != found.is_dir())
     };
     let deleted: Vec<_> = present.extract_if(.., |path, found| is_deleted(path, found) && !is_mounted(path)).collect();
-    for (path, _) in deleted.iter().rev() {
+    for (path, found) in deleted.iter().rev() {
+        if ended.is_rewritten(path, found) {
+            set_aside(&heir.tree, path, found, displaced)?;
+        }
         unless_conflict(heir.tree.remove(path))?;
     }
 
     for (path, found) in &listing {
         let own = identity(path, found);
         let rival = present.get(path);
-        // The heir has it, or has since replaced or deleted it.
-        if heir.record.shared.contains(&own) || rival.is_some_and(|rival| identity(path, rival) == own) {
+        if rival.is_some_and(|rival| identity(path, rival) == own) {
+            hand_over(ended, heir, path, found)?;
+            continue;
+        }
+        // The heir had it, and has replaced or deleted it.
+        let is_dropped = heir.record.shared.contains_key(&own);
+        if is_dropped && !heir.is_rewritten(path, found) {
             continue;
         }
         let is_written = ended.is_written(path, found);
@@ -76,8 +88,9 @@ pub(super) fn merge(ended: &Checkout, heir: &Checkout, displaced: &Path) -> io::
         }
         let existing = match rival {
             _ if is_outdated(ended, heir, path, found) || is_mounted(path) => None,
-            None => Some(Existing::Keep),
-            Some(rival) if ended_had(path, rival) || !heir.is_written(path, rival) => Some(Existing::Replace),
+            None => (!is_dropped).then_some(Existing::Keep),
+            Some(rival) if ended_had(path, rival) && !ended.is_rewritten(path, rival) => Some(Existing::Replace),
+            Some(rival) if !heir.is_written(path, rival) => Some(Existing::Replace),
             // Both have written it: as in one directory, the later write counts.
             Some(rival) if is_written && rival.modified()? < found.modified()? => {
                 set_aside(&heir.tree, path, rival, displaced)?;
@@ -89,7 +102,9 @@ pub(super) fn merge(ended: &Checkout, heir: &Checkout, displaced: &Path) -> io::
             Some(existing) => unless_conflict(put(&ended.tree, &listing, &heir.tree, path, existing))?.is_some(),
             None => false,
         };
-        if is_written && !is_placed {
+        if is_placed {
+            hand_over(ended, heir, path, found)?;
+        } else if is_written {
             set_aside(&ended.tree, path, found, displaced)?;
         }
     }
@@ -97,21 +112,35 @@ pub(super) fn merge(ended: &Checkout, heir: &Checkout, displaced: &Path) -> io::
 }
 
 /// Adds the files of a checkout to a volume's directory, which need not exist. What the volume has stays as it is.
-pub(super) fn fill(checkout: &Checkout, volume: &Path) -> io::Result<()> {
+/// `given` collects the paths, so that another call brings back nothing that was deleted in the volume.
+pub(super) fn fill(checkout: &Checkout, volume: &Path, given: &mut HashSet<Fingerprint>) -> io::Result<()> {
     let listing = checkout.tree.list()?;
     if !listing[Path::new("")].is_dir() {
         return Ok(());
     }
     let volume = Tree::at(volume)?;
-    for path in listing.keys() {
+    for (path, _) in
+        listing.iter().filter(|(path, found)| !kinds::is_of_a_process(path, found) && given.insert(key(path)))
+    {
         unless_conflict(put(&checkout.tree, &listing, &volume, path, Existing::Keep))?;
     }
     volume.sync()
 }
 
+/// Gives a file in `to` to that checkout's user, if it belongs to the one of `from`.
+fn hand_over(from: &Checkout, to: &Checkout, path: &Path, found: &Metadata) -> io::Result<()> {
+    if from.record.owner != to.record.owner && found.uid() == from.record.owner.0 {
+        unless_conflict(to.tree.set_owner(path, to.record.owner))?;
+    }
+    Ok(())
+}
+
 /// Whether the project's change of a path takes precedence over this file in `from`.
 fn is_outdated(from: &Checkout, to: &Checkout, path: &Path, found: &Metadata) -> bool {
+    let is_replaced = |path: &Path| to.version(path).is_some_and(|new| Some(new) != from.version(path));
     match to.version(path) {
+        // It would corrupt another version of its database.
+        None if kinds::journaled(path).is_some_and(is_replaced) => true,
         same if same == from.version(path) => false,
         Some(_) => true,
         None => !from.is_written(path, found),

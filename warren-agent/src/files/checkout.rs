@@ -1,7 +1,7 @@
 //! One unpacked version of project files that containers can write to, with what is needed to tell their writes.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeSet, HashMap},
     fs::{self, File, Metadata},
     io,
     os::unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use warren_spec::files::ROOT;
 
 use super::{
-    names,
+    kinds, names,
     tree::{Listing, Tree},
 };
 use crate::{archive::unpack_project_files, disk};
@@ -25,7 +25,7 @@ const RECORD: &str = "record.json";
 const USERS: &str = "users";
 
 /// A short hash. Records have no paths of containers' files, which need not be UTF-8.
-type Fingerprint = u64;
+pub(super) type Fingerprint = u64;
 
 #[derive(Debug)]
 pub(super) struct Checkout {
@@ -45,8 +45,9 @@ pub(super) struct CheckoutRecord {
     pub(super) mount_points: BTreeSet<PathBuf>,
     /// The project's files, by path.
     originals: HashMap<Fingerprint, Original>,
-    /// The [`identity`] of each file that it had in common with another checkout when one was made from the other.
-    pub(super) shared: HashSet<Fingerprint>,
+    /// The [`identity`] of each file that it had in common with another checkout when one was made from the other,
+    /// with its [`stamp`] at that time.
+    pub(super) shared: HashMap<Fingerprint, Fingerprint>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -62,11 +63,11 @@ fn fingerprint(parts: &[&[u8]]) -> Fingerprint {
     digest.iter().take(8).fold(0, |number, byte| number << 8 | Fingerprint::from(*byte))
 }
 
-fn key(path: &Path) -> Fingerprint {
+pub(super) fn key(path: &Path) -> Fingerprint {
     fingerprint(&[path.as_os_str().as_bytes()])
 }
 
-fn stamp(found: &Metadata) -> Fingerprint {
+pub(super) fn stamp(found: &Metadata) -> Fingerprint {
     fingerprint(&[&found.len().to_le_bytes(), &found.mtime().to_le_bytes(), &found.mtime_nsec().to_le_bytes()])
 }
 
@@ -163,13 +164,23 @@ impl Checkout {
         }
     }
 
-    /// Whether a container has created or changed this file. Directories, sockets and pipes hold no data.
+    /// Whether a container has created or changed this file. Directories and the files of processes hold no data.
     pub(super) fn is_written(&self, path: &Path, found: &Metadata) -> bool {
         let is_original = match self.record.originals.get(&key(path)) {
             Some(original) => original.stamp == stamp(found),
             None => found.len() == 0 && self.record.mount_points.contains(path),
         };
-        (found.is_file() || found.is_symlink()) && !is_original
+        !found.is_dir() && !kinds::is_of_a_process(path, found) && !is_original
+    }
+
+    /// Whether a file that it shares with another checkout has been written into since, through either of them.
+    pub(super) fn is_rewritten(&self, path: &Path, found: &Metadata) -> bool {
+        !found.is_dir() && self.record.shared.get(&identity(path, found)).is_some_and(|then| *then != stamp(found))
+    }
+
+    /// Whether it has a file that would keep a second process from starting.
+    pub(super) fn has_process_files(&self) -> bool {
+        self.tree.list().is_ok_and(|listing| listing.iter().any(|(path, found)| kinds::is_of_a_process(path, found)))
     }
 
     /// Whether containers have created, changed or deleted any file.

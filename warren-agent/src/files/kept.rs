@@ -7,7 +7,7 @@
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -16,11 +16,16 @@ use std::{
 use serde::{Deserialize, Serialize};
 use warren_spec::files::COPY_ID_PREFIX;
 
-use super::{carry, checkout::Checkout, delete, names};
+use super::{
+    carry,
+    checkout::{Checkout, Fingerprint},
+    delete, kinds, names,
+};
 
 // In a copy's directory.
 const KEY: &str = "key.json";
 const CHECKOUTS: &str = "checkouts";
+const FILLING: &str = "filling.json";
 const DISPLACED: &str = "displaced";
 /// Exists once a container has written to the copy.
 const WRITTEN: &str = "written";
@@ -54,6 +59,16 @@ pub(crate) struct WrittenCopy {
     pub(crate) id: String,
     pub(crate) key: CopyKey,
     pub(crate) is_file: bool,
+    pub(crate) has_database: bool,
+}
+
+/// How far the volume that takes a copy's place has got its files.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct Filling {
+    volume: PathBuf,
+    given: HashSet<Fingerprint>,
+    /// Not while a container can add files to the copy.
+    is_done: bool,
 }
 
 /// The node's writable copies. Cheap to clone.
@@ -122,7 +137,7 @@ impl KeptCopies {
     /// Returns those of a container's copies that have been written to.
     pub(crate) fn written(&self, container: &str) -> Vec<WrittenCopy> {
         let written = self.used_by(container).into_iter().filter(|(_, _, files)| lock(files).is_written());
-        written.map(|(id, key, files)| WrittenCopy { id, key, is_file: lock(&files).is_file() }).collect()
+        written.map(|(id, key, files)| lock(&files).describe(id, key)).collect()
     }
 
     /// Passes on the writes of a container that has no process any more, and deletes the copies that have none.
@@ -207,9 +222,12 @@ impl CopyFiles {
             warren_durable::replace(&self.0.join(KEY), &key)?;
         }
         let mut all = self.checkouts()?;
-        let fits =
-            |checkout: &Checkout| checkout.record.digest == request.digest && checkout.record.owner == request.owner;
-        let mut checkout = match all.iter().position(fits) {
+        let fits = |checkout: &Checkout| {
+            checkout.record.digest == request.digest
+                && checkout.record.owner == request.owner
+                && (checkout.users().any(|user| user == request.container) || !checkout.has_process_files())
+        };
+        let mut checkout = match all.iter().rposition(fits) {
             Some(fitting) => all.swap_remove(fitting),
             None => self.check_out(all, request, blob)?,
         };
@@ -241,7 +259,8 @@ impl CopyFiles {
 
     fn release(&self, container: &str) -> io::Result<()> {
         self.checkouts()?.iter().try_for_each(|checkout| checkout.remove_user(container))?;
-        self.merge_unused().map(drop)
+        self.merge_unused()?;
+        self.filling()?.filter(|begun| begun.volume.exists()).map_or(Ok(()), |begun| self.fill_volume(&begun.volume))
     }
 
     /// Merges the checkouts without containers into the latest one in use, or else the latest, and returns that one.
@@ -268,19 +287,39 @@ impl CopyFiles {
         self.0.join(WRITTEN).exists() || self.0.join(DISPLACED).exists() || look().unwrap_or(true)
     }
 
-    fn is_file(&self) -> bool {
-        self.checkouts().is_ok_and(|all| all.last().is_some_and(|latest| latest.content().is_file()))
+    fn describe(&self, id: String, key: CopyKey) -> WrittenCopy {
+        let checkouts = self.checkouts().unwrap_or_default();
+        let has_database = checkouts.iter().any(|checkout| {
+            checkout.tree.list().unwrap_or_default().iter().any(|(path, found)| {
+                let named = if path.as_os_str().is_empty() { Path::new(&key.source) } else { path };
+                kinds::is_of_a_database(named) && checkout.is_written(path, found)
+            })
+        });
+        WrittenCopy {
+            id,
+            key,
+            is_file: checkouts.last().is_some_and(|latest| latest.content().is_file()),
+            has_database,
+        }
+    }
+
+    fn filling(&self) -> io::Result<Option<Filling>> {
+        match fs::read(self.0.join(FILLING)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            bytes => Ok(Some(serde_json::from_slice(&bytes?)?)),
+        }
     }
 
     fn fill_volume(&self, volume: &Path) -> io::Result<()> {
-        // A second time would bring back what has been deleted in the volume since.
-        let done = self.0.join(volume.file_name().unwrap_or_default()).with_added_extension("filled");
-        if done.exists() {
+        let Filling { mut given, is_done, .. } =
+            self.filling()?.filter(|begun| begun.volume == volume).unwrap_or_default();
+        if is_done {
             return Ok(());
         }
         let Some(checkout) = self.merge_unused()? else { return Ok(()) };
-        carry::fill(&checkout, volume)?;
-        if checkout.is_used() { Ok(()) } else { warren_durable::replace(&done, b"") }
+        carry::fill(&checkout, volume, &mut given)?;
+        let filling = Filling { volume: volume.to_owned(), given, is_done: !checkout.is_used() };
+        warren_durable::replace(&self.0.join(FILLING), &serde_json::to_vec(&filling)?)
     }
 
     fn delete(&self) -> io::Result<()> {

@@ -1,7 +1,7 @@
 //! Copies of project files that containers have written to. Their nodes keep them, and their records outlive their
 //! services, as volumes do. See ADR 50.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::{self, MountType};
@@ -30,11 +30,23 @@ pub(crate) struct WrittenCopy {
     pub(crate) is_file: bool,
     /// When the first container that reported it was created.
     since: Timestamp,
+    /// Services that have mounted the same source beside its own, and so are not that one under a new name.
+    siblings: BTreeSet<String>,
 }
 
 /// Returns a container's writable mounts of project files.
 pub(crate) fn writable_copies(spec: &v1::ContainerSpec) -> impl Iterator<Item = &v1::Mount> {
     spec.mounts.iter().filter(|mount| mount.r#type() == MountType::Files && !mount.read_only)
+}
+
+/// Whether a container can go on while one with the spec `next` has its copy for a mount. A database's journal would be
+/// in only one of them, and a file has only one owner.
+pub(super) fn can_share(old: &Container, mount: &v1::Mount, next: &v1::ContainerSpec) -> bool {
+    let spec = &old.revision.spec;
+    let is_it = |copy: &&v1::WrittenCopy| {
+        writable_copies(spec).any(|own| own.target == copy.target && own.source == mount.source)
+    };
+    old.status.written_copies.iter().filter(is_it).all(|copy| !copy.has_database && spec.user == next.user)
 }
 
 impl State {
@@ -54,9 +66,9 @@ impl State {
             let (own, others): (Vec<_>, Vec<_>) = of_slot()
                 .filter(|copy| copy.source == mount.source)
                 .partition(|copy| copy.service == container.service_name);
-            // The copy of a service that is gone is that of this one before it was renamed.
-            let former =
-                others.into_iter().filter(|copy| own.is_empty() && self.service_named(stack, &copy.service).is_none());
+            let former = others
+                .into_iter()
+                .filter(|copy| own.is_empty() && self.new_name(stack, copy) == Some(&container.service_name));
             inheritance.extend(former.chain(own.iter().copied()).map(|copy| (mount, copy)));
         }
         for copy in of_slot().filter(|copy| copy.service == container.service_name) {
@@ -64,6 +76,21 @@ impl State {
                 .extend(self.volume_in_place_of(copy, stack, &container.revision.spec).map(|(mount, _)| (mount, copy)));
         }
         inheritance
+    }
+
+    /// Returns what the service of a copy has been renamed to, if it is gone.
+    fn new_name<'a>(&'a self, stack: &'a Stack, copy: &'a WrittenCopy) -> Option<&'a String> {
+        if self.service_named(stack, &copy.service).is_some() {
+            return None;
+        }
+        self.services_with_copy(stack, &copy.source).filter(|name| !copy.siblings.contains(*name)).min()
+    }
+
+    fn services_with_copy<'a>(&'a self, stack: &'a Stack, source: &'a str) -> impl Iterator<Item = &'a String> {
+        let specs = self.services().filter(move |service| service.stack == *stack).map(|service| &service.spec);
+        specs
+            .filter(move |spec| writable_copies(&spec.container).any(|mount| mount.source == source))
+            .map(|spec| &spec.name)
     }
 
     /// Returns the volume that a spec mounts where a copy was, unless that is older and so has data of its own.
@@ -96,6 +123,12 @@ impl State {
             if self.volumes_deleted_since(0).any(|deleted| *deleted == id) {
                 continue;
             }
+            let siblings = self.service(&container.service).map(|own| {
+                self.services_with_copy(&own.stack, &mount.source)
+                    .filter(|name| **name != own.spec.name)
+                    .cloned()
+                    .collect()
+            });
             let copies = self.copies.entry(container.stack().clone()).or_default();
             let known = copies.get(&id);
             if known.is_some_and(|known| known.node != *node) {
@@ -103,6 +136,7 @@ impl State {
             }
             let copy = WrittenCopy {
                 since: known.map_or(container.created_at, |known| known.since),
+                siblings: siblings.or_else(|| known.map(|known| known.siblings.clone())).unwrap_or_default(),
                 id: id.clone(),
                 node: node.clone(),
                 service: container.service_name.clone(),

@@ -155,3 +155,66 @@ fn a_discarded_copy_stays_only_for_its_running_container() {
     bench.copies.release("old");
     assert_eq!(bench.count(), 1);
 }
+
+#[test]
+fn a_new_container_gets_no_files_of_the_old_ones_process() {
+    for project in ["echo 1 > version", "echo 2 > version"] {
+        let bench = SlotBench::new();
+        sh(&bench.start("old", "echo 1 > version"), "echo 1 | tee server.pid upload; mkfifo pipe");
+        let new = bench.start("new", project);
+        bench.copies.release("old");
+        assert_eq!(sh(&new, "ls"), "upload version");
+    }
+}
+
+#[test]
+fn a_database_is_reported_and_goes_with_its_journal() {
+    let bench = SlotBench::new();
+    let old = bench.start("old", "echo 1 > app.db");
+    for (file, has_database) in [("upload", false), ("app.db-wal", true)] {
+        sh(&old, &format!("echo {file} > {file}"));
+        assert_eq!(bench.copies.written("old")[0].has_database, has_database);
+    }
+    bench.copies.release("old");
+    assert_eq!(sh(&bench.start("new", "echo 2 > app.db"), "ls"), "app.db upload");
+    assert_eq!(bench.displaced(), "app.db-wal");
+}
+
+#[test]
+fn a_write_into_a_file_that_the_other_container_has_dropped_is_kept() {
+    for ended in ["old", "new"] {
+        let bench = SlotBench::new();
+        let old = bench.start("old", "true");
+        sh(&old, "echo 0 | tee deleted replaced");
+        let new = bench.start("new", "mkdir code");
+        sh(&old, "rm deleted replaced; echo earlier > replaced; touch -d @1 replaced");
+        sh(&new, "echo again > deleted; echo later > replaced");
+        bench.copies.release(ended);
+        assert_eq!(content(if ended == "old" { &new } else { &old }), "replaced:later");
+        assert_eq!(bench.displaced(), "again earlier");
+    }
+}
+
+#[test]
+fn a_deletion_holds_across_three_versions() {
+    let bench = SlotBench::new();
+    sh(&bench.start("a", "echo 1 > version"), "echo mine > upload");
+    sh(&bench.start("b", "echo 2 > version"), "rm upload");
+    let last = bench.start("c", "echo 3 > version");
+    bench.copies.release("b");
+    bench.copies.release("a");
+    assert_eq!(content(&last), "version:3");
+}
+
+#[test]
+fn a_volume_gets_the_last_files_of_a_container_that_overlaps_it() {
+    let bench = SlotBench::new();
+    let old = bench.start("old", "true");
+    sh(&old, "echo 1 > early");
+    let volume = bench.directory.path().join("volume");
+    bench.copies.fill_volume(&bench.copies.written("old")[0].id, &volume).expect("filled");
+    sh(&volume, "rm early");
+    sh(&old, "echo 2 > late");
+    bench.copies.release("old");
+    assert_eq!(content(&volume), "late:2");
+}

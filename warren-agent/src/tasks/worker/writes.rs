@@ -15,17 +15,18 @@ const MIN_INTERVAL: Duration = Duration::from_secs(2);
 const PAUSE_FACTOR: u32 = 500;
 
 impl Worker {
-    /// Looks for writes until each writable copy has some, or the container ends.
+    /// Looks for writes until the container ends.
     pub(super) fn watch_writes(&self) {
         let mounts = self.writable_copies();
+        if mounts.is_empty() {
+            return;
+        }
         let shared = Arc::clone(&self.shared);
         let id = self.id.clone();
         tokio::spawn(self.ended.clone().run_until_cancelled_owned(async move {
             loop {
                 let began = Instant::now();
-                if report(&shared, &id, &mounts).await == mounts.len() {
-                    return;
-                }
+                report(&shared, &id, &mounts).await;
                 tokio::time::sleep(MIN_INTERVAL.max(began.elapsed() * PAUSE_FACTOR)).await;
             }
         }));
@@ -42,10 +43,10 @@ impl Worker {
     }
 }
 
-/// Notes in a container's status which of these mounts have been written to, and returns their number.
-async fn report(shared: &Shared, container: &str, mounts: &[v1::Mount]) -> usize {
+/// Notes in a container's status which of these mounts have been written to.
+async fn report(shared: &Shared, container: &str, mounts: &[v1::Mount]) {
     if mounts.is_empty() {
-        return 0;
+        return;
     }
     let kept = shared.files.kept.clone();
     let user = container.to_owned();
@@ -57,12 +58,13 @@ async fn report(shared: &Shared, container: &str, mounts: &[v1::Mount]) -> usize
             target: mount.target.clone(),
             slot: copy.key.slot,
             is_file: copy.is_file,
+            has_database: copy.has_database,
         })
     };
     let written: Vec<_> = mounts.iter().filter_map(wire).collect();
-    let count = written.len();
-    if shared.board.get(container).is_some_and(|status| status.written_copies.len() < count) {
+    // Only growth is reported, so that a file that comes and goes causes no stream of writes at the managers.
+    let extent = |copies: &[v1::WrittenCopy]| (copies.len(), copies.iter().filter(|copy| copy.has_database).count());
+    if shared.board.get(container).is_some_and(|status| extent(&status.written_copies) < extent(&written)) {
         shared.board.amend(container, |status| status.written_copies = written);
     }
-    count
 }

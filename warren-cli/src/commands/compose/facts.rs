@@ -9,6 +9,7 @@ use std::{
 use futures::future::try_join_all;
 use warren_compose::{Facts, Needs, Source};
 use warren_proto::v1;
+use warren_spec::files::DATABASE_MARKERS;
 
 use crate::{
     client::ClientArguments,
@@ -19,9 +20,7 @@ use crate::{
     error::Error,
 };
 
-/// Files that only the data directory of a database has.
-const DATABASE_MARKERS: [&str; 5] = ["PG_VERSION", "ibdata1", "aria_log_control", "WiredTiger", "mastlog.ldf"];
-/// How many levels of subdirectories are searched for them. PostgreSQL's image uses `18/docker`.
+/// How many levels of subdirectories are searched for a database. PostgreSQL's image uses `18/docker`.
 const MARKER_DEPTH: usize = 2;
 
 /// Reads the files that a project names. Also returns the packed ones, by digest.

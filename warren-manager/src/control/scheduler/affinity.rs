@@ -1,13 +1,19 @@
 //! Places a container on the node that has its slot's files, if that can take it. Unlike a volume, they do not keep the
 //! slot from moving when the node is lost, drained or no longer eligible.
 
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 
-use super::{Refusal, Round, Wanted, by_slot};
+use super::{Refusal, Round, Wanted, by_slot, host_ports};
 use crate::{
     ids::NodeId,
     state::{Container, State, WrittenCopy, writable_copies},
 };
+
+/// After this many failures in a row, a slot leaves its files on a node where its last container could not start.
+const MAX_FAILURES: u32 = 3;
 
 impl Round {
     /// Places those of the containers that have files on a node, or lets them wait for it. Returns the others.
@@ -24,6 +30,7 @@ impl Round {
 
     fn decide(&mut self, state: &State, container: &Container, wanted: &Wanted) -> bool {
         let mut copies = written_for(state, container, wanted);
+        copies.retain(|copy| !cannot_start_on(state, container, &copy.node));
         if copies.is_empty() {
             let home = has_root(state, container).or_else(|| may_have_files(state, container));
             return home.is_some_and(|node| self.try_node(container, wanted, node));
@@ -57,9 +64,14 @@ impl Round {
             _ if candidate.is_unheard => "to connect",
             // The update makes room by stopping the old container first.
             (Some(Refusal::Cpu | Refusal::Memory | Refusal::Port), Some(holder))
-                if super::has_room_without(state, holder, container, |_| super::Health::Ready.into()) =>
+                if may_stop_first(state, container)
+                    && super::has_room_without(state, holder, container, |_| super::Health::Ready.into()) =>
             {
                 "to have room"
+            }
+            // The node's list of listeners lags behind the end of a container in its network.
+            (Some(Refusal::Port), None) if has_just_freed_ports(state, container, wanted, &copy.node) => {
+                "to free its ports"
             }
             (None, Some(holder)) if holder.service != container.service && !holder.is_live() => {
                 "to end the earlier container"
@@ -81,6 +93,30 @@ impl Round {
         self.give(container, wanted, at);
         true
     }
+}
+
+fn cannot_start_on(state: &State, container: &Container, node: &NodeId) -> bool {
+    let is_alike = |other: &&Arc<Container>| {
+        (&other.service, other.slot, other.revision.number)
+            == (&container.service, container.slot, container.revision.number)
+    };
+    let last = || state.containers_on(node).filter(is_alike).max_by_key(|other| other.created_at);
+    container.failures >= MAX_FAILURES && last().is_some_and(|last| last.status.started_at.is_none())
+}
+
+/// Whether an update may make room for a container by stopping the one that it replaces.
+fn may_stop_first(state: &State, container: &Container) -> bool {
+    !state.service(&container.service).is_some_and(|service| service.spec.asks_to_start_first())
+        && !state.active_deployment(&container.service).is_some_and(|active| active.keeps_old())
+}
+
+/// Whether a container's predecessor had its host ports on a node, and no container has taken one since.
+fn has_just_freed_ports(state: &State, container: &Container, wanted: &Wanted, node: &NodeId) -> bool {
+    let mut taken =
+        state.containers_on(node).filter(|other| other.holds_resources()).flat_map(|other| host_ports(other));
+    predecessor(state, container)
+        .is_some_and(|last| last.node.as_ref() == Some(node) && host_ports(last) == wanted.ports)
+        && !taken.any(|port| wanted.ports.contains(&port))
 }
 
 /// Returns the written copies that a container takes over, or that one of its new volumes will.
