@@ -17,10 +17,11 @@ fn transcript(page: &str) -> String {
 const SHORT_ID: usize = 12;
 
 /// Normalises a line by replacing what differs between runs: words with a digit, ids (one in fifty has no digit), the
-/// hostname, and the width of columns.
+/// hostname, the UI's token, and the width of columns.
 fn shape(line: &str) -> String {
     let word = |word: &str| match word {
         "vm" | "node-1" => "HOST".to_owned(),
+        word if word.contains("#token=") => "LINK".to_owned(),
         word if word.contains("node=\"") => word.split('{').next().unwrap_or_default().to_owned(),
         word if word.chars().any(|c| c.is_ascii_digit()) => {
             // Keeps the service in a container's name.
