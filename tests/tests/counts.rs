@@ -62,6 +62,7 @@ fn every_operation_counts_once_by_every_route() {
         service_verbs(&cluster, manager);
         service_manifests(&cluster, manager);
         repeated_and_abandoned_requests(&cluster, manager);
+        disconnected_request(&cluster, manager);
         ingresses(&cluster, manager);
     }
     containers(&cluster);
@@ -167,6 +168,22 @@ fn repeated_and_abandoned_requests(cluster: &Cluster, manager: &Manager) {
     };
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     cluster.expect(&increases, || runtime.block_on(requests));
+}
+
+/// Closes a connection while the manager reads a call's stream.
+fn disconnected_request(cluster: &Cluster, manager: &Manager) {
+    let begin = async {
+        let channel = Dialer::socket(manager.socket()).expect("a path").connect().await.expect("it answers");
+        let [mut first, mut second] = [channel.clone(), channel].map(ServicesClient::new);
+        tokio::spawn(async move { first.validate_objects(tokio_stream::pending()).await });
+        // A round trip lets the first call be sent, and another one follows it on the connection.
+        for _ in 0..2 {
+            second.list_services(v1::ListServicesRequest::default()).await.expect("listed");
+        }
+    };
+    cluster.expect(&[("api_requests_total ValidateObjects CANCELLED", 1)], || {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(begin);
+    });
 }
 
 /// Uses the service `site`, and removes it.

@@ -449,13 +449,7 @@ async fn forward_call(
     let may_change = Method::of(request.uri().path()).is_some_and(|method| method.role > v1::OperatorRole::Viewer);
     let doubt = if may_change { "; if this was a change, it may have been made" } else { "" };
     let unavailable = |_| Status::unavailable(format!("the leader does not answer{doubt}"));
-    let response = leader.ready().await.map_err(unavailable)?.call(request).await;
-    if response.is_err() {
-        // The call to the leader also fails if the caller has cancelled its own, or its deadline has passed. The server
-        // drops such a call as soon as it yields, and it counts as cancelled rather than as the leader's fault.
-        tokio::task::yield_now().await;
-    }
-    response.map_err(unavailable)
+    leader.ready().await.map_err(unavailable)?.call(request).await.map_err(unavailable)
 }
 
 #[cfg(test)]

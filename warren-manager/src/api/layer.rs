@@ -211,7 +211,8 @@ impl<S, B, R> Service<Request<B>> for Measured<S>
 where
     S: Service<Request<B>, Response = Response<R>>,
     S::Future: Send + 'static,
-    S::Error: 'static,
+    S::Error: Send + 'static,
+    R: Send,
 {
     type Response = Response<R>;
     type Error = S::Error;
@@ -237,6 +238,11 @@ where
                 Ok(response) => Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code()),
                 Err(_) => Code::Internal,
             };
+            if is_the_servers_fault(code) {
+                // A handler also fails if its caller has cancelled the call, has disconnected or has run out of time.
+                // The server drops such a call as soon as it yields, and it counts as cancelled.
+                tokio::task::yield_now().await;
+            }
             if let Some(call) = call {
                 call.end(code);
             }
