@@ -92,7 +92,7 @@ impl<'a> Review<'a> {
             Change::Stack(stack, StackChange::Record(_) | StackChange::Forget) => check_stack(self.grant, stack),
             Change::MarkApplied(ids) => ids.iter().try_for_each(|id| self.owns_object(id)),
 
-            Change::DiscardCopies(stack) => check_stack(self.grant, stack),
+            Change::DiscardCopies(stack, _) => check_stack(self.grant, stack),
             Change::CreateVolume(volume) => self.create_volume(volume),
             Change::DeleteVolume { id, force } => {
                 Volume::table(state).get(id).map_or(Ok(()), |volume| self.delete_volume(volume, *force))

@@ -77,6 +77,27 @@ fn uploads_outlive_their_containers_until_down_deletes_them() {
 }
 
 #[test]
+fn another_project_in_the_stack_neither_gets_nor_deletes_a_copy() {
+    let world = World::with_warren("shared-uploads");
+    let project = Project::with_uploads(&world);
+    let run = |arguments: &str| drop(project.warren_line(&format!("--stack shop compose {arguments}")).succeeded());
+    project.sh("web", "printf photo > /uploads/photo");
+    until("the write is known", || project.warren_line("why shop/web").stderr.contains("./uploads").then_some(()));
+    run("down");
+
+    project.write("blog.yaml", UPLOADS.replace("web:", "blog:"));
+    run(&format!("-p blog -f blog.yaml {UP}"));
+    assert_eq!(project.sh("blog", "cat /uploads/*"), "1 ");
+    run("-p blog down -v");
+    run(UP);
+    assert_eq!(project.sh("web", "cat /uploads/*"), "1 photo");
+
+    run("down -v web");
+    run(UP);
+    assert_eq!(project.sh("web", "cat /uploads/*"), "1 ");
+}
+
+#[test]
 fn a_slot_leaves_a_drained_node_and_a_volume_takes_over_its_writes() {
     let (world, _other, _second) = start_two_nodes("uploads-volume", &[]);
     let project = Project::with_uploads(&world);

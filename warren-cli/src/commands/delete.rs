@@ -49,7 +49,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         dry_run: arguments.plan.dry_run,
         volumes: arguments.volumes,
         request_id: request_id(),
-        written_copies: false,
+        written_copies: None,
     };
     let plan = client.stacks().await?.delete_objects(request).await.map_err(stack::refused)?.into_inner();
     arguments.plan.show(&plan)?;

@@ -130,8 +130,11 @@ impl stacks_server::Stacks for Stacks {
         check_names(&objects).map_err(Error::from)?;
         let plan = |planner: &mut Planner<'_>| {
             delete_all(planner, objects.clone(), volumes)?;
-            if written_copies {
-                planner.discard_copies();
+            if let Some(v1::FormerServices { project, names, all }) = &written_copies {
+                planner.discard_copies(|copy| {
+                    let is_named = names.contains(&copy.service);
+                    copy.project.as_ref().map_or(is_named, |own| own == project && (*all || is_named))
+                });
             }
             Ok(())
         };
@@ -152,7 +155,7 @@ impl stacks_server::Stacks for Stacks {
             planner.forget();
             delete_all(planner, names, volumes)?;
             if volumes {
-                planner.discard_copies();
+                planner.discard_copies(|_| true);
             }
             Ok(())
         };

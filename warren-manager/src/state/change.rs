@@ -176,8 +176,8 @@ pub enum Change {
         /// The step.
         step: TransferStep,
     },
-    /// Deletes the written copies of project files of the services that a stack no longer has.
-    DiscardCopies(Stack),
+    /// Deletes these written copies of project files, unless their stack has their service again.
+    DiscardCopies(Stack, Vec<VolumeId>),
     /// Records or adopts data on nodes that no volume leads to.
     Inventory(InventoryChange),
     /// Creates or updates an ingress.
@@ -372,7 +372,7 @@ impl Change {
                 let of_trace = if service.trace.is_empty() { OLDEST_WRITTEN_SCHEMA } else { TRACES };
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
-            Self::Job(_, JobChange::SucceedLate { run: _, at: _ }) | Self::Inventory(_) | Self::DiscardCopies(_) => {
+            Self::Job(_, JobChange::SucceedLate { run: _, at: _ }) | Self::Inventory(_) | Self::DiscardCopies(..) => {
                 SCHEMA_18
             }
             Self::RebalanceService { id: _, moved: _ }

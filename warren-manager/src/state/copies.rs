@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::{self, MountType};
-use warren_spec::Stack;
+use warren_spec::{PROJECT_LABEL, Stack};
 
-use super::{Container, Mode, Service, State, Volume, events::EventDraft};
+use super::{Container, Mode, Service, ServiceSpec, State, Volume, events::EventDraft};
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId, VolumeId},
@@ -20,6 +20,8 @@ pub(crate) struct WrittenCopy {
     pub(crate) node: NodeId,
     /// Name of the service that has had it last.
     pub(crate) service: String,
+    /// That service's Compose project. Unknown if the service was gone before its first write was reported.
+    pub(crate) project: Option<String>,
     /// 0 for a job, whose runs share it.
     slot: u32,
     /// Path in the project.
@@ -83,14 +85,15 @@ impl State {
         if self.service_named(stack, &copy.service).is_some() {
             return None;
         }
-        self.services_with_copy(stack, &copy.source).filter(|name| !copy.siblings.contains(*name)).min()
+        let is_of_project =
+            |spec: &&ServiceSpec| copy.project.is_none() || copy.project.as_ref() == spec.labels.get(PROJECT_LABEL);
+        let names = self.services_with_copy(stack, &copy.source).filter(is_of_project).map(|spec| &spec.name);
+        names.filter(|name| !copy.siblings.contains(*name)).min()
     }
 
-    fn services_with_copy<'a>(&'a self, stack: &'a Stack, source: &'a str) -> impl Iterator<Item = &'a String> {
+    fn services_with_copy<'a>(&'a self, stack: &'a Stack, source: &'a str) -> impl Iterator<Item = &'a ServiceSpec> {
         let specs = self.services().filter(move |service| service.stack == *stack).map(|service| &service.spec);
-        specs
-            .filter(move |spec| writable_copies(&spec.container).any(|mount| mount.source == source))
-            .map(|spec| &spec.name)
+        specs.filter(move |spec| writable_copies(&spec.container).any(|mount| mount.source == source))
     }
 
     /// Returns the volume that a spec mounts where a copy was, unless that is older and so has data of its own.
@@ -125,10 +128,11 @@ impl State {
             }
             let siblings = self.service(&container.service).map(|own| {
                 self.services_with_copy(&own.stack, &mount.source)
-                    .filter(|name| **name != own.spec.name)
-                    .cloned()
+                    .map(|spec| spec.name.clone())
+                    .filter(|name| *name != own.spec.name)
                     .collect()
             });
+            let project = self.service(&container.service).and_then(|own| own.spec.labels.get(PROJECT_LABEL).cloned());
             let copies = self.copies.entry(container.stack().clone()).or_default();
             let known = copies.get(&id);
             if known.is_some_and(|known| known.node != *node) {
@@ -137,6 +141,7 @@ impl State {
             let copy = WrittenCopy {
                 since: known.map_or(container.created_at, |known| known.since),
                 siblings: siblings.or_else(|| known.map(|known| known.siblings.clone())).unwrap_or_default(),
+                project: project.or_else(|| known?.project.clone()),
                 id: id.clone(),
                 node: node.clone(),
                 service: container.service_name.clone(),
@@ -166,9 +171,10 @@ impl State {
         );
     }
 
-    /// Deletes the copies of a stack whose services are gone.
-    pub(super) fn discard_copies(&mut self, stack: &Stack) {
-        let orphaned: Vec<_> = self.orphaned_copies(stack).map(|copy| copy.id.clone()).collect();
+    /// Deletes those of these copies of a stack whose services are gone.
+    pub(super) fn discard_copies(&mut self, stack: &Stack, ids: &[VolumeId]) {
+        let orphaned: Vec<_> =
+            self.orphaned_copies(stack).map(|copy| copy.id.clone()).filter(|id| ids.contains(id)).collect();
         self.forget_copies(|copy| orphaned.contains(&copy.id));
         orphaned.iter().for_each(|id| self.delete_data(id));
     }

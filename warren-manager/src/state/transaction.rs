@@ -153,8 +153,8 @@ impl State {
             Change::CreateVolume(volume) => self.create_volume(volume)?,
             Change::DeleteVolume { id, force } => self.delete_volume(id, *force)?,
             Change::TransferVolume { id, version, step } => return self.transfer_volume(id, *version, step),
-            Change::DiscardCopies(stack) => {
-                self.discard_copies(stack);
+            Change::DiscardCopies(stack, ids) => {
+                self.discard_copies(stack, ids);
                 return Ok(None);
             }
             Change::Inventory(change) => return self.change_inventory(change),

@@ -8,7 +8,7 @@ use warren_manifest::parse;
 use warren_proto::v1;
 
 use super::{
-    deployed::{Deployed, DeployedObject, ORPHAN, UNSELECTED, references},
+    deployed::{Deployed, DeployedObject, ORPHAN, UNSELECTED, references, runs},
     project::ProjectArguments,
 };
 use crate::{
@@ -71,13 +71,14 @@ pub(super) async fn run(
         None => None,
     };
     let staying = deployed.staying(|_| false, reason);
+    let leaving = || deployed.own().filter(|object| !staying.contains_key(&object.name));
     let request = v1::DeleteObjectsRequest {
         stack: deployed.stack.to_proto(),
-        objects: deployed.own().map(|it| it.name.clone()).filter(|name| !staying.contains_key(name)).collect(),
+        objects: leaving().map(|object| object.name.clone()).collect(),
         dry_run: arguments.plan.dry_run,
         volumes: arguments.volumes,
         request_id: request_id(),
-        written_copies: false,
+        written_copies: None,
     };
     let mut plan = client.stacks().await?.delete_objects(request).await?.into_inner();
     plan.objects.extend(deployed.kept(&staying));
@@ -87,11 +88,16 @@ pub(super) async fn run(
     }
     // An `up` that follows must not find the old containers still writing to its volumes.
     waiting::removed(client, &plan, RemovalArguments { wait: true, timeout: arguments.timeout }).await?;
-    if arguments.volumes && arguments.services.is_empty() {
+    if arguments.volumes {
         // Only now: nodes report the last writes with the ends of their containers.
         let stack = deployed.stack.to_proto();
+        let all = arguments.services.is_empty();
+        let removed = leaving().filter(|object| runs(&object.name)).map(|object| object.name.name.clone());
+        let declared = project.iter().filter(|_| all && only_name.is_none()).flat_map(Project::services);
+        let names = removed.chain(declared.map(|(service, _)| service.to_owned())).collect();
+        let written_copies = Some(v1::FormerServices { project: name, names, all });
         let request =
-            v1::DeleteObjectsRequest { stack, written_copies: true, request_id: request_id(), ..Default::default() };
+            v1::DeleteObjectsRequest { stack, written_copies, request_id: request_id(), ..Default::default() };
         client.stacks().await?.delete_objects(request).await?;
     }
     Ok(())

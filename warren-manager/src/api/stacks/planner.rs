@@ -27,7 +27,9 @@ use crate::{
         volumes::Volumes,
     },
     messages::validate::{self, Invalid},
-    state::{Change, Expected, Object, Record as _, Rejection, RevisionSource, SCHEMA_17, StackChange, State},
+    state::{
+        Change, Expected, Object, Record as _, Rejection, RevisionSource, SCHEMA_17, StackChange, State, WrittenCopy,
+    },
 };
 
 /// Why objects are refused, by their index in the request.
@@ -136,10 +138,12 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Deletes what the stack's deleted services have written to project files.
-    pub(super) fn discard_copies(&mut self) {
-        if self.after.orphaned_copies(self.stack).next().is_some() {
-            self.changes.push(Change::DiscardCopies(self.stack.clone()));
+    /// Deletes what some of the stack's deleted services have written to project files.
+    pub(super) fn discard_copies(&mut self, is_selected: impl Fn(&WrittenCopy) -> bool) {
+        let selected = self.after.orphaned_copies(self.stack).filter(|copy| is_selected(copy));
+        let ids: Vec<_> = selected.map(|copy| copy.id.clone()).collect();
+        if !ids.is_empty() {
+            self.changes.push(Change::DiscardCopies(self.stack.clone(), ids));
         }
     }
 

@@ -289,7 +289,7 @@ fn follow_ups(state: &State) -> Vec<Change> {
             StackChange::Record(RevisionSource::Drift),
             StackChange::Forget,
         ];
-        changes.push(Change::DiscardCopies(service.stack.clone()));
+        changes.push(Change::DiscardCopies(service.stack.clone(), vec!["copy".into()]));
         changes.extend(steps.map(|step| Change::Stack(service.stack.clone(), step)));
     }
     for secret in state.secrets() {
@@ -403,7 +403,7 @@ fn kind_of(change: &Change) -> usize {
         Change::During(..) => 51,
         Change::UpdateOperator { .. } => 53,
         Change::Inventory(_) => 54,
-        Change::DiscardCopies(_) => 55,
+        Change::DiscardCopies(..) => 55,
     }
 }
 
