@@ -119,6 +119,29 @@ fn after_a_restore_no_service_starts_without_the_data_that_a_node_has() {
 }
 
 #[test]
+fn a_restored_container_does_not_start_on_a_volume_that_was_replaced_since() {
+    let mut cluster = SmallCluster::new("replaced-volume");
+    let deploy = || {
+        cluster.run("volume create db");
+        cluster.create_counter("db");
+        cluster.until_started("db", 1);
+    };
+    deploy();
+    cluster.back_up();
+    let first = cluster.world.volume_directory("db");
+    cluster.run("service rm db --wait");
+    cluster.run("volume rm db");
+    until("its data is deleted", || (!first.exists()).then_some(()));
+    deploy();
+
+    cluster.restore();
+    cluster.until_why("db", "warren volume adopt db");
+    until("no container holds it", || (cluster.manager.warren_line("volume adopt db").code == 0).then_some(()));
+    cluster.until_started("db", 2);
+    assert!(!first.exists());
+}
+
+#[test]
 fn a_machine_that_joins_again_gets_its_volumes_back() {
     let mut cluster = SmallCluster::new("rejoined-volumes");
     cluster.run("volume create db");

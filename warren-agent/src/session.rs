@@ -265,6 +265,7 @@ impl Session<'_> {
             confirms_network: true,
             supports_stacks: true,
             supports_transfers: true,
+            lists_volumes: true,
             volumes: tokio::task::block_in_place(|| self.options.volumes.inventory()),
             ended: self.board.ended(),
             conditions: Some(self.conditions()),

@@ -570,6 +570,7 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
         supports_stacks: agent.supports_stacks,
         supports_transfers: false,
         volumes: BTreeMap::new(),
+        lists_volumes: false,
     };
     send(agent_message::Message::Hello(hello)).await?;
     let mut dispatcher = DispatcherClient::new(channel);

@@ -20,6 +20,8 @@ const MAX_ID: usize = 64;
 pub(super) struct Unrecorded {
     supports_stacks: Option<bool>,
     volumes: Option<StoredVolumes>,
+    /// Whether the node has no other volumes.
+    is_complete: bool,
 }
 
 impl Unrecorded {
@@ -29,6 +31,7 @@ impl Unrecorded {
         let checked = |name: &str| object_name(Stack::split(name).1).map(|_| name.to_owned()).unwrap_or_default();
         let volumes = hello.volumes.iter().filter(|(id, _)| is_id(id)).take(MAX_VOLUMES);
         Self {
+            is_complete: hello.lists_volumes && hello.volumes.len() <= MAX_VOLUMES,
             supports_stacks: Some(hello.supports_stacks),
             volumes: Some(volumes.map(|(id, name)| (id.as_str().into(), checked(name))).collect()),
         }
@@ -43,7 +46,9 @@ impl Unrecorded {
             changes.push(Change::SetStackSupport { id: node.clone(), supports_stacks });
         }
         if let Some(volumes) = self.volumes.take_if(|_| schema >= SCHEMA_18) {
-            changes.extend(store.view().inventory_report(node, &volumes).map(Change::Inventory));
+            let state = store.view();
+            let absent = state.absence_report(node, &volumes).filter(|_| self.is_complete);
+            changes.extend(absent.into_iter().chain(state.inventory_report(node, &volumes)).map(Change::Inventory));
         }
         if !changes.is_empty() {
             let origin = Some(Origin { actor: Actor::default(), at: store.now() });

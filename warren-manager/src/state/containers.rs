@@ -624,6 +624,7 @@ impl State {
         let waits = container.status.state < ContainerState::Assigned && container.desired == Desired::Running;
         if waits {
             self.note_left_behind(&container, node, at);
+            volumes.iter().for_each(|volume| self.inventory.mark_present(&volume.id));
         }
         for volume in volumes.into_iter().filter(|volume| waits && volume.is_local() && volume.node.is_none()) {
             let mut volume = Volume::clone(&volume);

@@ -74,7 +74,7 @@ fn check(state: &State, request: &v1::AdoptVolumeRequest, volume: &Volume, found
         "it is not a directory that Warren keeps; adopt the data under another name".to_owned()
     } else if !is_copy && Volume::table(state).get(found.id).is_some() {
         format!("that is a copy of volume {}; adopt it under that name", found.name)
-    } else if is_copy && state.is_placed(volume) && request.node.is_empty() {
+    } else if is_copy && state.is_present(volume) && request.node.is_empty() {
         format!(
             "it has data on another node, which may be newer; to switch, add --node {}",
             found.node.description.hostname

@@ -13,22 +13,22 @@ pub(super) fn obstacle(state: &State, waiting: &Container) -> Option<String> {
 
 fn of_volume(state: &State, waiting: &Container, volume: &Volume) -> Option<String> {
     let name = volume.qualified_name();
-    let is_placed = state.is_placed(volume);
+    let is_present = state.is_present(volume);
     let mut namesakes = state.unclaimed_volumes().filter(|found| found.name == name);
     // A manifest can place a volume before it has data. But a machine that returns with old data must not stop a
     // service that has moved on.
     let has_run = || state.containers_of(&waiting.service).any(|container| container.status.started_at.is_some());
     let is_obsolete = |found: &Unclaimed<'_>| state.is_superseded(found) || *found.id == volume.id || has_run();
-    if let Some(found) = namesakes.find(|found| !is_placed || !is_obsolete(found)) {
+    if let Some(found) = namesakes.find(|found| !is_present || !is_obsolete(found)) {
         let hostname = &found.node.description.hostname;
         return Some(format!("node {hostname} has earlier data of volume {name}: run `warren volume adopt {name}`"));
     }
     match (&volume.node, state.unreported_node()) {
-        (None, Some(node)) => Some(format!(
+        (_, Some(node)) if !is_present => Some(format!(
             "node {} may have data of volume {name}, and has not connected since the cluster was restored: start or remove that node",
             node.description.hostname
         )),
-        (Some(_), _) if !is_placed => Some(format!(
+        (Some(_), _) if !state.is_placed(volume) => Some(format!(
             "the node of volume {name} was removed: let its machine join again, or restore the volume with `warren volume restore --node`"
         )),
         _ => None,

@@ -26,6 +26,8 @@ pub(in crate::state) struct Inventory {
     awaited: OrdSet<NodeId>,
     /// Unclaimed volumes that turned up when another one with their name had a node already.
     superseded: OrdSet<VolumeId>,
+    /// Volumes that their node turned out to lack after a restore. They may have been moved, or deleted and created again.
+    absent: OrdSet<VolumeId>,
 }
 
 /// A change of the unclaimed volumes.
@@ -33,6 +35,8 @@ pub(in crate::state) struct Inventory {
 pub enum InventoryChange {
     /// Replaces those of a node.
     Report(NodeId, StoredVolumes),
+    /// Records that a node lacks these volumes, and withdraws the containers that would start there without their data.
+    Absent(NodeId, Vec<VolumeId>),
     /// Stores a volume that has the id and the node of an unclaimed one. If another volume has its name and has data,
     /// that one is renamed.
     Adopt(Box<Volume>),
@@ -49,7 +53,7 @@ pub(crate) struct Unclaimed<'a> {
 
 impl Inventory {
     pub(in crate::state) fn is_empty(&self) -> bool {
-        self.unclaimed.is_empty() && self.awaited.is_empty()
+        self.unclaimed.is_empty() && self.awaited.is_empty() && self.absent.is_empty()
     }
 
     pub(in crate::state) fn remove_node(&mut self, node: &NodeId) {
@@ -70,6 +74,12 @@ impl Inventory {
             }
         }
         self.superseded.remove(id);
+        self.absent.remove(id);
+    }
+
+    /// Records that a volume's node has its data from now on.
+    pub(in crate::state) fn mark_present(&mut self, id: &VolumeId) {
+        self.absent.remove(id);
     }
 
     fn prune_superseded(&mut self) {
@@ -107,6 +117,21 @@ impl State {
         volume.node.as_ref().is_some_and(|node| self.nodes.contains(node))
     }
 
+    /// Whether a volume has a node, and that is not known to lack its data.
+    pub(crate) fn is_present(&self, volume: &Volume) -> bool {
+        self.is_placed(volume) && !self.inventory.absent.contains(&volume.id)
+    }
+
+    /// Returns the change that records which of its volumes a node lacks, for its first report after a restore.
+    pub(crate) fn absence_report(&self, node: &NodeId, stored: &StoredVolumes) -> Option<InventoryChange> {
+        if !self.inventory.awaited.contains(node) {
+            return None;
+        }
+        let own = self.volumes().filter(|volume| volume.is_directory() && volume.node.as_ref() == Some(node));
+        let absent: Vec<_> = own.map(|volume| volume.id.clone()).filter(|id| !stored.contains_key(id)).collect();
+        (!absent.is_empty()).then(|| InventoryChange::Absent(node.clone(), absent))
+    }
+
     /// Returns the change that records what a node has on its disk, unless that is known.
     pub(crate) fn inventory_report(&self, node: &NodeId, stored: &StoredVolumes) -> Option<InventoryChange> {
         let unclaimed = self.unclaimed_among(node, stored);
@@ -128,6 +153,10 @@ impl State {
     ) -> Result<Option<EventDraft>, Rejection> {
         match change {
             InventoryChange::Report(node, stored) => self.report_volumes(node, stored).map(|()| None),
+            InventoryChange::Absent(node, volumes) => {
+                self.mark_absent(node, volumes);
+                Ok(None)
+            }
             InventoryChange::Adopt(volume) => self.adopt_volume(volume).map(Some),
         }
     }
@@ -169,6 +198,16 @@ impl State {
         Ok(())
     }
 
+    fn mark_absent(&mut self, node: &NodeId, volumes: &[VolumeId]) {
+        self.inventory.absent.extend(volumes.iter().filter(|id| self.volumes.contains(id)).cloned());
+        let users = self.containers_on(node).filter(|container| {
+            container.holds_resources() && self.mounted_volumes(container).any(|volume| volumes.contains(&volume.id))
+        });
+        for id in users.map(|container| container.id.clone()).collect::<Vec<_>>() {
+            self.want_removed(&id);
+        }
+    }
+
     fn adopt_volume(&mut self, volume: &Volume) -> Result<EventDraft, Rejection> {
         let is_it = |found: &Unclaimed<'_>| *found.id == volume.id && Some(&found.node.id) == volume.node.as_ref();
         let found = self.unclaimed_volumes().find(is_it).ok_or_else(|| Rejection::Conflict(volume.label()))?;
@@ -193,7 +232,8 @@ impl State {
         if self.applied.remove(old.id.as_str()).is_some() {
             self.applied.insert(adopted.to_string());
         }
-        let Some(node) = old.node.clone().filter(|_| self.is_placed(old)) else { return Ok(()) };
+        let was_absent = self.inventory.absent.remove(&old.id).is_some();
+        let Some(node) = old.node.clone().filter(|_| self.is_placed(old) && !was_absent) else { return Ok(()) };
         if old.id == *adopted {
             self.inventory.unclaimed.entry(node).or_default().insert(old.id.clone(), old.qualified_name());
             return Ok(());

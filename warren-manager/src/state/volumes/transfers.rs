@@ -94,6 +94,10 @@ impl State {
                 None
             }
         };
+        let has_data = |node: &NodeId| self.unclaimed_volumes().any(|found| (found.id, &found.node.id) == (id, node));
+        if matches!(step, TransferStep::Restored(_)) || matches!(step, TransferStep::Moved(node) if has_data(node)) {
+            self.inventory.mark_present(id);
+        }
         self.volumes.put(volume, self.revision);
         self.shared_revision = self.revision;
         self.prune_inventory();

@@ -77,3 +77,19 @@ fn a_namesake_that_turns_up_late_is_superseded_except_after_a_restore() {
     });
     assert_eq!(superseded, [true, false]);
 }
+
+#[test]
+fn a_volume_that_its_node_lacks_after_a_restore_is_not_set_aside() {
+    let mut state = cluster();
+    let nothing_on_a = |state: &State| state.absence_report(&"a".into(), &StoredVolumes::new());
+    assert_eq!(nothing_on_a(&state), None, "its first container may be about to create it");
+    state.await_inventories();
+    let absent = nothing_on_a(&state).map(Change::Inventory);
+    apply(&mut state, absent);
+    report(&mut state, "a", &[]);
+    report(&mut state, "b", &["data"]);
+    assert!(!state.volumes().any(|volume| state.is_present(volume)));
+
+    adopt(&mut state, "data", "b").expect("it was moved there");
+    assert!(state.inventory.is_empty());
+}
