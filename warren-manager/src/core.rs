@@ -199,6 +199,7 @@ impl Core {
             environment,
             explanations,
             verdicts.clone(),
+            Box::new(context.clone()),
         );
         tasks.spawn(controller.run(shutdown.clone()));
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(feed.run()));

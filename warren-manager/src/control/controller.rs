@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    fmt::Debug,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -18,6 +19,7 @@ use crate::{
         liveness::{Health, LastSeen, Liveness},
         reconciler::{self, Creation, Moment, Stale},
         scheduler::{self, Explanations},
+        updater::Insight,
         verdict::Verdicts,
     },
     ids::{ContainerId, NodeId, ServiceId},
@@ -143,6 +145,13 @@ impl LastRound {
     }
 }
 
+/// Access to the managers' blobs, which are not part of the state.
+#[tonic::async_trait]
+pub(crate) trait BlobCheck: Debug + Send + Sync {
+    /// Names a blob that a change needs and that no manager has.
+    async fn lost_blob(&self, change: &Change) -> Option<String>;
+}
+
 /// Reconciles and schedules while this manager leads.
 #[derive(Debug)]
 pub(crate) struct Controller {
@@ -152,6 +161,7 @@ pub(crate) struct Controller {
     environment: Arc<dyn Environment>,
     explanations: Explanations,
     verdicts: Verdicts,
+    blobs: Box<dyn BlobCheck>,
 }
 
 impl Controller {
@@ -164,8 +174,9 @@ impl Controller {
         environment: Arc<dyn Environment>,
         explanations: Explanations,
         verdicts: Verdicts,
+        blobs: Box<dyn BlobCheck>,
     ) -> Self {
-        Self { store, liveness, metrics, environment, explanations, verdicts }
+        Self { store, liveness, metrics, environment, explanations, verdicts, blobs }
     }
 
     /// Runs until `shutdown`.
@@ -235,7 +246,15 @@ impl Controller {
         let stale = last.stale(&state, |node| self.liveness.health(node), now);
         last.due.retain(|id, _| matches!(&stale, Stale::Services(services) if !services.contains(id)));
         let judge = |deployment: &Deployment| Some(self.verdicts.of(&state, deployment));
-        let mut plan = reconciler::plan_stale(&state, &stale, &standing, &judge, moment);
+        let plan_with = |lost_blobs: &BTreeMap<_, _>| {
+            reconciler::plan_stale(&state, &stale, &standing, Insight { judge: &judge, lost_blobs }, moment)
+        };
+        // Blobs are looked up only when a rollback is due.
+        let mut plan = plan_with(&BTreeMap::new());
+        let lost_blobs = self.lost_blobs(&plan.deployments).await;
+        if !lost_blobs.is_empty() {
+            plan = plan_with(&lost_blobs);
+        }
         last.due.extend(std::mem::take(&mut plan.wakes));
         plan.changes.extend(changed_nodes(&state, |node| self.liveness.health(node)));
         let mut restarts = Vec::new();
@@ -254,6 +273,19 @@ impl Controller {
         written?;
         let until_due = last.due.values().min().map_or(MAX_PAUSE, |at| at.since(now));
         Ok(until_due.min(if last.deployments.is_empty() { MAX_PAUSE } else { REVIEW_INTERVAL }))
+    }
+
+    /// Returns what the rollbacks among these changes lack, by service.
+    async fn lost_blobs(&self, changes: &[Change]) -> BTreeMap<ServiceId, String> {
+        let mut lost = BTreeMap::new();
+        for change in changes {
+            if let Change::RollBack(rollback) = change
+                && let Some(why) = self.blobs.lost_blob(change).await
+            {
+                lost.insert(rollback.service.clone(), why);
+            }
+        }
+        lost
     }
 
     /// Runs the scheduler, unless it would come to the same result as last time.

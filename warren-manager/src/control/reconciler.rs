@@ -4,7 +4,10 @@
 //! For each service, the updater moves its deployment on and gives each slot a target revision, and the slot reconciler
 //! plans the containers. Jobs have a planner of their own.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 pub use super::plan::{Creation, Moment, ReconcilePlan};
 pub(crate) use super::view::is_eligible;
@@ -14,7 +17,7 @@ use super::{
     jobs,
     liveness::Standing,
     slots::{self, slot::restarted_at},
-    updater::{self, Judge},
+    updater::{self, Insight},
     view::ServiceView,
 };
 use crate::{
@@ -41,7 +44,8 @@ pub fn plan<S: Into<Standing>>(
     standing: impl Fn(&NodeId) -> S,
     moment: impl Into<Moment>,
 ) -> ReconcilePlan {
-    plan_stale(state, &Stale::All, &|node| standing(node).into(), &|_| None, moment.into())
+    let insight = Insight { judge: &|_| None, lost_blobs: &BTreeMap::new() };
+    plan_stale(state, &Stale::All, &|node| standing(node).into(), insight, moment.into())
 }
 
 /// Plans the changes for some services. The result for each does not depend on which others are planned.
@@ -49,13 +53,13 @@ pub(super) fn plan_stale(
     state: &State,
     stale: &Stale,
     standing: &impl Fn(&NodeId) -> Standing,
-    judge: Judge<'_>,
+    insight: Insight<'_>,
     moment: Moment,
 ) -> ReconcilePlan {
     let mut plan = ReconcilePlan::default();
     let plan_one = |plan: &mut ReconcilePlan, service: &Arc<Service>| match service.spec.mode {
         Mode::Job => jobs::plan(plan, state, service, standing, moment),
-        _ => plan_service(plan, &ServiceView::new(service, state, standing, moment), judge),
+        _ => plan_service(plan, &ServiceView::new(service, state, standing, moment), insight),
     };
     match stale {
         Stale::All => {
@@ -75,13 +79,13 @@ pub(super) fn plan_stale(
     plan
 }
 
-fn plan_service(plan: &mut ReconcilePlan, view: &ServiceView<'_>, judge: Judge<'_>) {
+fn plan_service(plan: &mut ReconcilePlan, view: &ServiceView<'_>, insight: Insight<'_>) {
     let (service, state) = (view.service, view.state);
     state.cut_off(service).for_each(|container| plan.remove(container));
     let is_held_up =
         state.active_deployment(&service.id).is_none() && dependencies::holding_up(state, service).is_some();
     let (wanted, surplus) = slots::wanted_and_surplus(view);
-    let groups = if is_held_up { Vec::new() } else { updater::plan(plan, view, wanted, judge) };
+    let groups = if is_held_up { Vec::new() } else { updater::plan(plan, view, wanted, insight) };
     slots::reconcile(plan, view, &groups, &surplus);
 }
 

@@ -12,6 +12,8 @@ mod phases;
 mod survey;
 mod targets;
 
+use std::collections::BTreeMap;
+
 use warren_proto::v1;
 
 use self::survey::Survey;
@@ -20,17 +22,26 @@ use super::{
     slots::{SlotGroup, slot::Slot},
     view::ServiceView,
 };
-use crate::state::{Change, Deployment};
+use crate::{
+    ids::ServiceId,
+    state::{Change, Deployment},
+};
 
-/// Compares the new containers of a deployment with the old ones; `None` if nothing is measured.
-pub(super) type Judge<'a> = &'a dyn Fn(&Deployment) -> Option<v1::Verdict>;
+/// What the leader knows about deployments beyond the state.
+#[derive(Clone, Copy)]
+pub(super) struct Insight<'a> {
+    /// Compares the new containers of a deployment with the old ones; `None` if nothing is measured.
+    pub(super) judge: &'a dyn Fn(&Deployment) -> Option<v1::Verdict>,
+    /// For each service whose rollback needs a blob that is gone, the error that names it.
+    pub(super) lost_blobs: &'a BTreeMap<ServiceId, String>,
+}
 
 /// Plans the next move of a service's deployment. Returns the slots with the targets that they have after it.
 pub(super) fn plan<'a>(
     plan: &mut ReconcilePlan,
     view: &ServiceView<'_>,
     slots: Vec<Slot<'a>>,
-    judge: Judge<'_>,
+    Insight { judge, lost_blobs }: Insight<'_>,
 ) -> Vec<SlotGroup<'a>> {
     let (policy, now) = (view.service.spec.update_policy(), view.moment.now);
     let Some(stored) = view.state.active_deployment(&view.service.id) else {
@@ -42,7 +53,7 @@ pub(super) fn plan<'a>(
 
     // Failures come first: a watch that ends with a bad verdict must not replace anything.
     failure::detect(&mut next, &survey, measured.as_ref());
-    if let Some(rollback) = failure::react(&mut next, &survey) {
+    if let Some(rollback) = failure::react(&mut next, &survey, lost_blobs.get(&view.service.id)) {
         plan.deployments.push(Change::RollBack(rollback));
         return Vec::new();
     }

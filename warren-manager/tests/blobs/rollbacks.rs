@@ -1,6 +1,8 @@
 //! Returning to a revision whose blobs are gone, as they are after a restore.
 
-use warren_proto::v1::deployments_client::DeploymentsClient;
+use std::time::Duration;
+
+use warren_proto::v1::{deployments_client::DeploymentsClient, services_client::ServicesClient};
 
 use super::*;
 
@@ -27,4 +29,32 @@ async fn no_rollback_returns_to_files_that_are_gone() {
 
     host.push(b"old").await;
     host.stacks().rollback_stack(of_stack(false)).await.expect("rolled back");
+}
+
+#[tokio::test]
+async fn a_failed_deployment_pauses_until_the_files_for_its_rollback_are_back() {
+    let host = Host::found().await;
+    host.push(b"old").await;
+    host.stacks().apply(applying("web", 1, mounting(b"old"))).await.expect("applied");
+    std::fs::remove_file(host.file(b"old")).expect("it is there");
+
+    // Without a node, it makes no progress.
+    let mut failing = applying("web", 1, mounting(b"new"));
+    let Some(v1::object::Spec::Service(spec)) = &mut failing.objects[0].spec else { panic!("a service") };
+    spec.update_config = Some(v1::UpdateConfig {
+        on_failure: v1::FailureAction::Rollback.into(),
+        progress_deadline: Some(Duration::from_secs(1).into()),
+        ..Default::default()
+    });
+    host.push(b"new").await;
+    host.stacks().apply(failing).await.expect("applied");
+
+    let deployment = async || {
+        let request = v1::GetServiceRequest { service: "web".to_owned(), applied: false };
+        let service = ServicesClient::new(host.root()).get_service(request).await.expect("found").into_inner().service;
+        service.and_then(|service| service.deployment).unwrap_or_default()
+    };
+    until("it pauses", async || deployment().await.message.contains("cannot be rolled back: ./site of service")).await;
+    host.push(b"old").await;
+    until("it rolls back", async || deployment().await.restores_revision == 1).await;
 }

@@ -2,7 +2,9 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
+    slice,
     sync::Arc,
+    time::Duration,
 };
 
 use warren_proto::v1;
@@ -14,12 +16,15 @@ use crate::{
     api::{Context, Error},
     blobs::BlobError,
     confinement,
+    control::controller::BlobCheck,
     messages::{convert, validate::Invalid},
-    state::{Change, Container, Record as _, Rollback, Service, ServiceSpec, State},
+    state::{Change, Container, Digest, Record as _, Rollback, Service, ServiceSpec, State},
 };
 
 const IMAGE: &str = "spec.container.image";
 const REGISTRY_SECRET: &str = "spec.container.registry_secret";
+/// How long the control loop waits to learn which blobs the managers have.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The value of a secret with a registry's credentials.
 type Login = Zeroizing<Vec<u8>>;
@@ -174,13 +179,7 @@ pub(in crate::api) async fn pinned(
 /// whose blobs were lost can still be scaled or changed otherwise.
 pub(in crate::api) async fn require_blobs(context: &Context, changes: &[Change]) -> Result<(), Error> {
     let Some(blobs) = &context.blobs else { return Ok(()) };
-    let (state, mut users) = (context.store.view(), BTreeMap::new());
-    for (service, spec) in changes.iter().filter_map(|change| spec_to_start(&state, change)) {
-        let known = state.service(&service.id).into_iter().flat_map(|known| state.blobs_of(&known.spec.container));
-        let known: BTreeSet<_> = known.map(|(blob, _)| blob).collect();
-        let added = state.blobs_of(spec).filter(|(blob, _)| !known.contains(blob));
-        users.extend(added.map(|(blob, source)| (blob, format!("{source} of {}", service.label()))));
-    }
+    let users = added_blobs(&context.store.view(), changes);
     let added = users.keys().cloned().collect();
     blobs.confirm(&added).await.map_err(|error| match &error {
         BlobError::Missing(blob) if users.contains_key(blob) => {
@@ -188,6 +187,31 @@ pub(in crate::api) async fn require_blobs(context: &Context, changes: &[Change])
         }
         _ => error.into(),
     })
+}
+
+#[tonic::async_trait]
+impl BlobCheck for Context {
+    async fn lost_blob(&self, change: &Change) -> Option<String> {
+        let users = added_blobs(&self.store.view(), slice::from_ref(change));
+        let needed = users.keys().cloned().collect();
+        // A manager that is slow to answer may have them.
+        let copies = tokio::time::timeout(SURVEY_TIMEOUT, self.blobs.as_ref()?.survey(&needed)).await.ok()?;
+        let (blob, user) =
+            users.into_iter().find(|(blob, _)| !copies.values().any(|found| found.contains_key(blob)))?;
+        Some(format!("{user}: {}", BlobError::Missing(blob)))
+    }
+}
+
+/// Returns the blobs that changes add to services or bring back, each with what it is to its service.
+fn added_blobs(state: &State, changes: &[Change]) -> BTreeMap<Digest, String> {
+    let mut users = BTreeMap::new();
+    for (service, spec) in changes.iter().filter_map(|change| spec_to_start(state, change)) {
+        let known = state.service(&service.id).into_iter().flat_map(|known| state.blobs_of(&known.spec.container));
+        let known: BTreeSet<_> = known.map(|(blob, _)| blob).collect();
+        let added = state.blobs_of(spec).filter(|(blob, _)| !known.contains(blob));
+        users.extend(added.map(|(blob, source)| (blob, format!("{source} of {}", service.label()))));
+    }
+    users
 }
 
 /// Returns the service that a change writes, with the spec of the containers that it must then start.

@@ -81,7 +81,7 @@ fn needs_reaction(deployment: &Deployment) -> bool {
 }
 
 /// Does what `onFailure` says. A deployment that cannot be rolled back is paused until it can.
-pub(super) fn react(deployment: &mut Deployment, survey: &Survey<'_>) -> Option<Rollback> {
+pub(super) fn react(deployment: &mut Deployment, survey: &Survey<'_>, lost_blob: Option<&String>) -> Option<Rollback> {
     if !deployment.is_trial || !needs_reaction(deployment) {
         return None;
     }
@@ -90,8 +90,9 @@ pub(super) fn react(deployment: &mut Deployment, survey: &Survey<'_>) -> Option<
         FailureAction::Pause => deployment.pause(),
         FailureAction::Rollback => {
             let rollback = deployment.rollback(survey.view.moment.now);
-            let Err(rejection) = survey.view.state.check_rollback(&rollback) else { return Some(rollback) };
-            deployment.obstacle = Some(format!("it cannot be rolled back: {rejection}"));
+            let rejection = survey.view.state.check_rollback(&rollback).err().map(|rejection| rejection.to_string());
+            let Some(why) = rejection.as_ref().or(lost_blob) else { return Some(rollback) };
+            deployment.obstacle = Some(format!("it cannot be rolled back: {why}"));
             deployment.pause();
         }
     }
