@@ -1,5 +1,7 @@
 //! Simulated agents: containers take time to start and stop, and sessions reconnect automatically.
 
+mod session;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -8,20 +10,14 @@ use std::{
 
 use rand::{Rng as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
-use tokio::sync::{Notify, mpsc};
-use tokio_stream::wrappers::ReceiverStream;
-use warren_backoff::{Backoff, with_jitter};
-use warren_proto::v1::{
-    self, ContainerState, agent_message, dispatcher_client::DispatcherClient, manager_message,
-    nodes_client::NodesClient,
-};
+use tokio::sync::Notify;
+use warren_proto::v1::{self, ContainerState};
 use warren_spec::Stack;
 
-use crate::{
-    network,
-    program::Program,
-    shared::{Shared, manager_name},
-};
+use crate::{program::Program, shared::Shared};
+
+/// Qualified names of volumes, by id.
+pub(crate) type Directories = BTreeMap<String, String>;
 
 /// A container on a node.
 #[derive(Clone, Debug)]
@@ -33,8 +29,8 @@ pub(crate) struct Container {
     pub(crate) image: String,
     pub(crate) state: ContainerState,
     stopping: bool,
-    /// Ids of the volumes that it writes to.
-    volumes: Vec<String>,
+    /// The volumes that it writes to.
+    volumes: Directories,
     /// Whether it has a volume with a lease.
     is_leased: bool,
     /// Whether it has an exclusive volume, which another node could be given.
@@ -76,8 +72,22 @@ pub(crate) struct StopRequest {
     pub(crate) since: Duration,
 }
 
+/// The start of a container's process.
+#[derive(Debug)]
+pub(crate) struct ProcessStart {
+    /// The service's qualified name.
+    pub(crate) service: String,
+    pub(crate) image: String,
+    /// Its volumes that the node did not have.
+    pub(crate) created: Directories,
+}
+
 #[derive(Debug, Default)]
 struct AgentState {
+    /// The volumes on the node's disk.
+    directories: Directories,
+    /// The starts since the last check.
+    starts: Vec<ProcessStart>,
     containers: BTreeMap<String, Container>,
     unsent: Vec<String>,
     /// Running containers for which the node got a stop request since the last check.
@@ -108,8 +118,6 @@ pub(crate) struct Agent {
     supports_stacks: bool,
     knows_leader: bool,
 }
-
-const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 impl Agent {
     pub(crate) fn new(number: usize, seed: u64, shared: Shared) -> Self {
@@ -164,12 +172,22 @@ impl Agent {
         running.map(|(id, container)| (id.clone(), container.name.clone(), container.image.clone())).collect()
     }
 
+    /// The volumes on the node's disk.
+    pub(crate) fn directories(&self) -> Directories {
+        self.inner().directories.clone()
+    }
+
+    /// Returns the starts since the last call.
+    pub(crate) fn starts(&self) -> Vec<ProcessStart> {
+        std::mem::take(&mut self.inner().starts)
+    }
+
     /// The volumes of the running containers: ids of volume and container.
-    pub(crate) fn writers(&self) -> Vec<(String, String)> {
+    fn writers(&self) -> Vec<(String, String)> {
         let inner = self.inner();
         let running = inner.containers.iter().filter(|(_, container)| container.runs());
         running
-            .flat_map(|(id, container)| container.volumes.iter().map(|volume| (volume.clone(), id.clone())))
+            .flat_map(|(id, container)| container.volumes.keys().map(|volume| (volume.clone(), id.clone())))
             .collect()
     }
 
@@ -218,6 +236,9 @@ impl Agent {
             self.shared.container_started();
         }
         let slot = container.slot.clone();
+        if state == ContainerState::Running {
+            inner.note_start(id);
+        }
         inner.unsent.push(id.to_owned());
         drop(inner);
         self.shared.trace(format!("{}: {id} of slot {} of {} is {state:?}", self.id, slot.1, slot.0));
@@ -241,6 +262,7 @@ impl Agent {
         for id in &message.removed {
             self.forget(id);
         }
+        self.inner().directories.retain(|id, _| !message.deleted_volumes.contains(id));
         for assignment in message.changed {
             let id = assignment.container_id.clone();
             let runs = assignment.desired_state() == ContainerState::Running;
@@ -248,13 +270,18 @@ impl Agent {
                 self.shared.fail(format!("{} cannot isolate {id} of {}", self.id, assignment.service_name));
             }
             let known = self.inner().containers.get(&id).cloned();
+            let stack = Stack::split(&assignment.service_name).0;
             let new = |state, stopping| Container {
                 slot: (assignment.service_id.clone(), assignment.slot),
                 name: assignment.service_name.clone(),
                 state,
                 image: assignment.spec.as_ref().map(|spec| spec.image.clone()).unwrap_or_default(),
                 stopping,
-                volumes: assignment.volumes.iter().map(|volume| volume.id.clone()).collect(),
+                volumes: assignment
+                    .volumes
+                    .iter()
+                    .map(|volume| (volume.id.clone(), stack.qualify(&volume.name)))
+                    .collect(),
                 has_exclusive_volume: assignment.volumes.iter().any(|volume| volume.exclusive),
                 is_leased: assignment.volumes.iter().any(|volume| volume.driver_options.contains_key("lease")),
                 since: Duration::ZERO,
@@ -265,9 +292,9 @@ impl Agent {
                 self.confirmed(turmoil::sim_elapsed().unwrap_or_default());
             }
             match (runs, known) {
-                (true, None) => self.start(id, new(ContainerState::Starting, false)),
-                (false, None) => {
-                    let container = new(ContainerState::Shutdown, true);
+                (true, None) if !assignment.has_started() => self.start(id, new(ContainerState::Starting, false)),
+                (_, None) => {
+                    let container = new(if runs { ContainerState::Failed } else { ContainerState::Shutdown }, true);
                     let mut inner = self.inner();
                     inner.containers.insert(id.clone(), container);
                     inner.unsent.push(id);
@@ -388,7 +415,9 @@ impl Agent {
     }
 
     fn go_on_stopping(&self, id: String) {
-        let (agent, takes) = (self.clone(), Duration::from_millis(self.roll(5..300)));
+        let program =
+            self.inner().containers.get(&id).map_or(Program::Steady, |container| Program::of(&container.image));
+        let (agent, takes) = (self.clone(), Duration::from_millis(self.roll(program.stop_time())));
         tokio::spawn(async move {
             tokio::time::sleep(takes).await;
             agent.set(&id, ContainerState::Shutdown);
@@ -445,13 +474,16 @@ impl Agent {
         self.inner().settled = None;
     }
 
-    /// Continues the starts and stops that were in progress when the agent's process ended.
+    /// Continues the starts and stops that were in progress when the agent's process ended. Jobs have completed since.
     fn adopt(&self) {
         let containers = self.inner().containers.clone();
         for (id, container) in containers {
             match (container.state, container.stopping) {
                 (ContainerState::Starting, false) => self.go_on_starting(id),
                 (ContainerState::Starting | ContainerState::Running, true) => self.go_on_stopping(id),
+                (ContainerState::Running, false) if Program::of(&container.image).is_job() => {
+                    self.set(&id, ContainerState::Complete);
+                }
                 _ => {}
             }
         }
@@ -459,6 +491,12 @@ impl Agent {
 }
 
 impl AgentState {
+    fn note_start(&mut self, id: &str) {
+        let Container { name: service, image, volumes: mut created, .. } = self.containers[id].clone();
+        created.retain(|id, name| self.directories.insert(id.clone(), name.clone()).is_none());
+        self.starts.push(ProcessStart { service, image, created });
+    }
+
     fn note_stop(&mut self, id: &str, container: &Container) {
         if container.runs() && !container.stopping {
             self.stop_requests.push(StopRequest {
@@ -468,6 +506,17 @@ impl AgentState {
             });
         }
     }
+}
+
+/// Checks that no two containers write to one volume. Operators never ask for that, but they rename services.
+pub(crate) fn check_one_writer(agents: &[Agent]) -> Result<(), String> {
+    let mut writers = BTreeMap::new();
+    for (volume, container) in agents.iter().flat_map(Agent::writers) {
+        if let Some(other) = writers.insert(volume.clone(), container.clone()) {
+            return Err(format!("{other} and {container} both write to volume {volume}"));
+        }
+    }
+    Ok(())
 }
 
 /// Runs the agents of one machine until it crashes or their processes end.
@@ -483,136 +532,8 @@ pub(crate) async fn run(agents: Vec<Agent>) -> turmoil::Result {
                 alone.restart_ended();
             }
         });
-        tasks.spawn(keep(agent));
+        tasks.spawn(session::keep(agent));
     }
     while tasks.join_next().await.is_some() {}
     Ok(())
-}
-
-async fn keep(agent: Agent) {
-    let mut backoff = BACKOFF;
-    loop {
-        let leader = agent.shared.leader().filter(|_| agent.knows_leader);
-        let managers = leader.map_or_else(|| agent.shared.manager_names(), |leader| vec![manager_name(leader)]);
-        let manager = &managers[agent.roll(0..managers.len() as u64) as usize];
-        let ended = session(&agent, manager).await;
-        agent.inner().alone_since.get_or_insert(turmoil::sim_elapsed().unwrap_or_default());
-        if let Some((_, since)) = agent.inner().settled.take() {
-            backoff = BACKOFF;
-            let why = ended.err().map_or_else(|| "closed".to_owned(), |error| error.to_string());
-            agent.shared.trace(format!(
-                "{}: session with {manager} since {:.3} ended: {why}",
-                agent.id,
-                since.as_secs_f64()
-            ));
-        }
-        let pause = with_jitter(backoff.next_delay(), agent.roll(0..500) as f64 / 500.0);
-        tokio::time::sleep(pause).await;
-    }
-}
-
-async fn renew(agent: Agent, mut dispatcher: DispatcherClient<tonic::transport::Channel>) {
-    let asked_at = turmoil::sim_elapsed().unwrap_or_default();
-    let renewal = dispatcher.renew_lease(v1::RenewLeaseRequest { node_id: agent.id.clone() });
-    if let Ok(Ok(_)) = tokio::time::timeout(MAX_WAIT, renewal).await {
-        agent.confirmed(asked_at);
-    }
-}
-
-/// Applies the updates of a session's network directory, and confirms them.
-async fn apply_tables(
-    agent: Agent,
-    mut parts: mpsc::UnboundedReceiver<v1::NetworkUpdate>,
-    sender: mpsc::Sender<v1::AgentMessage>,
-) {
-    let mut pending = Vec::new();
-    // Applies all queued updates together, as real agents do.
-    while parts.recv_many(&mut pending, usize::MAX).await > 0 {
-        // This takes time, sometimes longer than the default drain delay, so that a leader that did not wait for the
-        // confirmation would stop a container too early.
-        let takes = if agent.roll(0..8) == 0 { 1200..2000 } else { 0..100 };
-        tokio::time::sleep(Duration::from_millis(agent.roll(takes))).await;
-        let confirmed = pending.iter().rev().find(|part| !part.more).map(|part| part.version);
-        pending.drain(..).for_each(|part| agent.follow(part));
-        if let Some(version) = confirmed {
-            let message = Some(agent_message::Message::NetworkApplied(v1::NetworkApplied { version }));
-            // Fails if the session has ended.
-            let _ = sender.send(v1::AgentMessage { message }).await;
-        }
-    }
-}
-
-/// Timeout of requests to a manager.
-const MAX_WAIT: Duration = Duration::from_secs(3);
-
-async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
-    let channel = network::connect(manager).await?;
-    let description = v1::NodeDescription {
-        hostname: agent.id.clone(),
-        resources: Some(v1::ResourceAmounts { cpu_millis: 64_000, memory_bytes: 1 << 36 }),
-        ..Default::default()
-    };
-    let request = v1::RegisterNodeRequest { node_id: agent.id.clone(), description: Some(description) };
-    let registered = tokio::time::timeout(MAX_WAIT, NodesClient::new(channel.clone()).register_node(request)).await??;
-    let subnets = registered.into_inner().node.unwrap_or_default().subnets;
-    if let Some((prefix, _)) = subnets.iter().find_map(|subnet| subnet.rsplit_once('.')) {
-        agent.inner().subnet.0 = format!("{prefix}.");
-    }
-    let (sender, outgoing) = mpsc::channel(16);
-    let send = async |message| sender.send(v1::AgentMessage { message: Some(message) }).await;
-    let (node_id, boot_id) = (agent.id.clone(), "boot".to_owned());
-    let hello = v1::Hello {
-        node_id,
-        boot_id,
-        confirms_network: true,
-        ended: agent.ended(),
-        conditions: None,
-        supports_stacks: agent.supports_stacks,
-        supports_transfers: false,
-        volumes: BTreeMap::new(),
-        lists_volumes: false,
-    };
-    send(agent_message::Message::Hello(hello)).await?;
-    let mut dispatcher = DispatcherClient::new(channel);
-    let opened = dispatcher.session(ReceiverStream::new(outgoing));
-    let mut incoming = tokio::time::timeout(MAX_WAIT, opened).await??.into_inner();
-    let (parts, received) = mpsc::unbounded_channel();
-    // Ends with the session.
-    let mut applying = tokio::task::JoinSet::new();
-    applying.spawn(apply_tables(agent.clone(), received, sender.clone()));
-    let mut heartbeat = tokio::time::interval(Duration::from_millis(500));
-    let mut all = true;
-    let mut sequence = None;
-    loop {
-        tokio::select! {
-            message = incoming.message() => {
-                let Some(message) = message? else { return Ok(()) };
-                match message.message {
-                    Some(manager_message::Message::Assignments(message)) => {
-                        if message.kind() == v1::AssignmentKind::Incremental && sequence != Some(message.applies_to) {
-                            anyhow::bail!("out of sequence");
-                        }
-                        sequence = Some(message.results_in);
-                        agent.assign(manager, message);
-                    }
-                    Some(manager_message::Message::Network(part)) => {
-                        // Only fails if the task has ended, as the session will.
-                        let _ = parts.send(part);
-                    }
-                    _ => {}
-                }
-            }
-            () = agent.wakeup.notified() => {}
-            _ = heartbeat.tick() => {
-                send(agent_message::Message::Heartbeat(v1::Heartbeat { sent_at: Some(agent.now()) })).await?;
-                if agent.inner().containers.values().any(|container| container.is_leased) {
-                    tokio::spawn(renew(agent.clone(), dispatcher.clone()));
-                }
-            }
-        }
-        let statuses = agent.reports(std::mem::take(&mut all));
-        if !statuses.is_empty() {
-            send(agent_message::Message::Status(v1::StatusReport { statuses, sent_at: Some(agent.now()) })).await?;
-        }
-    }
 }

@@ -84,6 +84,14 @@ impl Disk {
         Self { inner: Arc::new(Mutex::new(inner)), written: Arc::default() }
     }
 
+    /// Returns a disk on which a cluster has been restored.
+    pub(crate) fn restored(latency: Duration, snapshot: Vec<u8>, vote: Vote) -> Self {
+        let disk = Self::new(latency);
+        disk.inner().snapshot = Some(snapshot);
+        disk.inner().durable.apply(&Write::Vote(vote));
+        disk
+    }
+
     fn inner(&self) -> MutexGuard<'_, DiskState> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }

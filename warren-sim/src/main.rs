@@ -4,6 +4,8 @@
 //! is exactly reproducible.
 
 mod agent;
+mod command;
+mod data;
 mod deployments;
 mod disk;
 mod entropy;
@@ -36,6 +38,8 @@ enum Scenario {
     Faults,
     /// Deployments and jobs, with a leader that is killed in every phase.
     Deployments,
+    /// Volumes and migrations, with renames, rollbacks, lost agents and restored backups.
+    Data,
 }
 
 impl Scenario {
@@ -43,6 +47,7 @@ impl Scenario {
         match self {
             Self::Faults => "faults",
             Self::Deployments => "deployments",
+            Self::Data => "data",
         }
     }
 
@@ -50,6 +55,7 @@ impl Scenario {
         match self {
             Self::Faults => world::run(seed, is_verbose),
             Self::Deployments => deployments::run(seed, is_verbose),
+            Self::Data => data::run(seed, is_verbose),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     sync::{
         Arc,
         atomic::{AtomicI64, AtomicU64, Ordering},
@@ -18,9 +19,11 @@ use warren_manager::{
     clock::{Environment, Timestamp},
     control::liveness::{self, Liveness},
     core::{Core, Founding, Seams, Settings},
+    data::backup,
     state::{self, Change, State, Transaction},
 };
 use warren_proto::v1::{self, cluster_client::ClusterClient};
+use warren_raft::offline;
 use warren_telemetry::{Identity, Meters, table::Emitter};
 
 use crate::{
@@ -94,6 +97,26 @@ pub(crate) fn install(
         hardware.insert(id, own);
     }
     Ok(hardware)
+}
+
+/// Adds a machine on which a backup is restored, and makes its manager the only one.
+pub(crate) fn restore(
+    sim: &mut turmoil::Sim<'_>,
+    backup: &[u8],
+    vault: Vault,
+    seed: u64,
+    shared: &Shared,
+) -> io::Result<Hardware> {
+    let mut state = State::from_bytes(backup)?;
+    let id = backup::revive(&mut state, "restored", Timestamp(EPOCH).after(sim.elapsed()));
+    let (snapshot, vote) = offline::beginning(id, &manager_name(id), &state.to_bytes()?, 1, state.revision())?;
+    let disk = Disk::restored(DISK, snapshot, vote);
+    let own = Hardware { id, disk, vault, skew: Arc::default(), starts: Arc::default() };
+    shared.set_members([id].into());
+    // Ids above 255 share bits with the number of starts, so the seed must differ for object ids to be unique.
+    let (host, shared) = (own.clone(), shared.clone());
+    sim.host(manager_name(id), move || run(host.clone(), seed.wrapping_add(id), shared.clone()));
+    Ok(own)
 }
 
 /// Runs a manager until its machine crashes.

@@ -27,6 +27,8 @@ struct SharedState {
     operators_done: u64,
     /// Number of container starts.
     started: u64,
+    /// How often each thing has happened that a run must include.
+    counts: BTreeMap<&'static str, u32>,
     /// The first violation that was reported.
     failure: Option<String>,
     /// Simulated time, for callers outside the simulation.
@@ -175,6 +177,14 @@ impl Shared {
 
     pub(crate) fn started(&self) -> u64 {
         self.inner().started
+    }
+
+    pub(crate) fn count(&self, what: &'static str) {
+        *self.inner().counts.entry(what).or_default() += 1;
+    }
+
+    pub(crate) fn counts(&self) -> BTreeMap<&'static str, u32> {
+        self.inner().counts.clone()
     }
 
     /// Reports a violation, which ends the run.

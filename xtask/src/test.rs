@@ -21,7 +21,7 @@ use part::Part;
 use report::Report;
 
 /// Number of seeds of each scenario; docs/simulation.md says which injected bugs they find. `cargo xtask sim` runs more.
-const SEEDS: [(&str, u64); 2] = [("faults", 6), ("deployments", 2)];
+const SEEDS: [(&str, u64); 3] = [("faults", 6), ("deployments", 2), ("data", 2)];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {

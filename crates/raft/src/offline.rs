@@ -119,15 +119,24 @@ pub fn begin(directory: &Path, id: u64, address: &str, state: &[u8], term: u64, 
         let why = format!("{} already exists", directory.display());
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
     }
+    let (snapshot, vote) = beginning(id, address, state, term, index)?;
+    SnapshotFile::open(&directory.join("snapshot"))?.save(&snapshot)?;
+    let mut log = crate::files::open_log(&directory.join("log"))?;
+    let (sender, durable) = mpsc::channel();
+    log.vote(vote, Box::new(move |result| drop(sender.send(result))))?;
+    durable.recv_timeout(WRITE_TIMEOUT).map_err(io::Error::other)?
+}
+
+/// Returns what [`begin`] stores: a snapshot, and a vote that makes the next election use a later term.
+///
+/// # Errors
+///
+/// When the snapshot cannot be encoded.
+pub fn beginning(id: u64, address: &str, state: &[u8], term: u64, index: u64) -> io::Result<(Vec<u8>, Vote)> {
     let leader = openraft::alias::CommittedLeaderIdOf::<crate::types::Config>::new(term, id);
     let last = LogId::new(leader, index);
     let members = BTreeMap::from([(id, BasicNode::new(address))]);
     let membership = Membership::new(vec![BTreeSet::from([id])], members).map_err(io::Error::other)?;
     let meta = SnapshotMeta { last_log_id: Some(last), last_membership: StoredMembership::new(Some(last), membership) };
-    SnapshotFile::open(&directory.join("snapshot"))?.save(&snapshot::encode(&meta, state)?.0)?;
-    // Saves the term, so that the next election uses a later one than any in the state.
-    let mut log = crate::files::open_log(&directory.join("log"))?;
-    let (sender, durable) = mpsc::channel();
-    log.vote(Vote::new(term, id), Box::new(move |result| drop(sender.send(result))))?;
-    durable.recv_timeout(WRITE_TIMEOUT).map_err(io::Error::other)?
+    Ok((snapshot::encode(&meta, state)?.0, Vote::new(term, id)))
 }

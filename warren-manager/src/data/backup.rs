@@ -140,16 +140,16 @@ const NUMBERS_SKIPPED: u64 = 100;
 
 /// Prepares a state for a world that has gone on without it: tokens may have been revoked, operators removed, manager ids
 /// assigned, volumes created or moved, and jobs run.
-fn allow_for_lost_changes(state: &mut State) {
+fn allow_for_lost_changes(state: &mut State, now: Timestamp) {
     state.revoke_tokens_and_operators();
     state.skip_managers(NUMBERS_SKIPPED);
     state.forget_transfers();
     state.await_inventories();
-    state.skip_possible_runs(now());
+    state.skip_possible_runs(now);
 }
 
-/// Makes `manager` the only manager in the state, and records an event of this kind. Returns the new revision.
-fn set_only_manager(state: &mut State, manager: Manager, kind: &str, message: String) -> u64 {
+/// Makes `manager` the only manager in the state, and records an event of this kind.
+fn set_only_manager(state: &mut State, manager: Manager, kind: &str, message: String) {
     let address = format!("the data directory of {}", manager.hostname);
     let others: Vec<u64> = state.managers().map(|known| known.id).filter(|id| *id != manager.id).collect();
     let known_as = state.manager(manager.id).map(|known| known.voter);
@@ -170,12 +170,21 @@ fn set_only_manager(state: &mut State, manager: Manager, kind: &str, message: St
     let transaction = Transaction { origin: Some(origin), changes, ..Transaction::default() };
     // Cannot be rejected: the changes were derived from this state.
     let _ = state.apply(index, &transaction);
-    index
 }
 
 fn now() -> Timestamp {
     let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     Timestamp(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
+}
+
+/// Turns the state of a backup into that of the restored cluster. Returns the id of its only manager.
+pub fn revive(state: &mut State, hostname: &str, now: Timestamp) -> u64 {
+    allow_for_lost_changes(state, now);
+    let id = state.next_manager();
+    let manager = Manager { id, hostname: hostname.to_owned(), created_at: now, voter: true };
+    let words = format!("from a backup of revision {}, with manager {id}", state.revision());
+    set_only_manager(state, manager, "cluster.restored", words);
+    id
 }
 
 /// Restores a backup into a directory, for a manager that is the only one of the cluster. The previous managers are
@@ -197,11 +206,8 @@ pub fn restore(
     let cluster = state.cluster().cloned().ok_or(Error::NoAuthority)?;
     let sealed = cluster.authority.as_ref().ok_or(Error::NoAuthority)?;
     let authority = Authority::from_pem(&sealed.certificate, &vault.open_authority(&cluster.id, &sealed.key)?)?;
-    allow_for_lost_changes(&mut state);
-    let id = state.next_manager();
-    let manager = Manager { id, hostname: hostname.to_owned(), created_at: now(), voter: true };
-    let words = format!("from a backup of revision {}, with manager {id}", about.revision);
-    let index = set_only_manager(&mut state, manager, "cluster.restored", words);
+    let id = revive(&mut state, hostname, now());
+    let index = state.revision();
 
     let request = Request::new()?;
     let identity = Identity { cluster: cluster.id.clone(), role: Role::Manager, id: id.to_string() };
@@ -283,7 +289,7 @@ impl StoppedManager {
     pub fn recover_alone(mut self, directory: &Path, hostname: &str) -> Result<PathBuf, Error> {
         let at = now();
         let manager = Manager { id: self.id, hostname: hostname.to_owned(), created_at: at, voter: true };
-        allow_for_lost_changes(&mut self.state);
+        allow_for_lost_changes(&mut self.state, at);
         let words = format!("with manager {} alone, from log entry {}", self.id, self.log_end.last_index);
         set_only_manager(&mut self.state, manager, "cluster.recovered", words);
         let own = self.log_end.members.iter().find(|member| member.id == self.id);

@@ -1,6 +1,6 @@
 //! The operators: each deploys good and bad versions of one application, and steers and undoes its deployments.
 
-use std::{error::Error as _, time::Duration};
+use std::time::Duration;
 
 use rand::{Rng as _, SeedableRng as _};
 use rand_xoshiro::Xoshiro256PlusPlus;
@@ -11,14 +11,7 @@ use warren_proto::v1::{
 };
 
 use super::apps::{APPS, App, SERVICE};
-use crate::{
-    network,
-    program::Program,
-    shared::{Shared, manager_name},
-};
-
-/// Timeout of a command.
-const MAX_WAIT: Duration = Duration::from_secs(3);
+use crate::{command, program::Program, shared::Shared};
 
 #[derive(Clone, Copy, Debug)]
 enum Command {
@@ -48,18 +41,8 @@ impl Operator {
     async fn run(mut self) {
         loop {
             tokio::time::sleep(Duration::from_millis(self.dice.random_range(200..3000))).await;
-            let Some(leader) = self.shared.leader() else { continue };
-            let Ok(channel) = network::connect(&manager_name(leader)).await else { continue };
-            let Ok(Err(status)) = tokio::time::timeout(MAX_WAIT, self.act(channel)).await else { continue };
-            let told = format!("the operator of {} was told {:?}: {}", self.app.stack, status.code(), status.message());
-            // The leader may have been killed, or the deployment may have moved on.
-            let expected =
-                [Code::Unavailable, Code::DeadlineExceeded, Code::Cancelled, Code::Aborted, Code::FailedPrecondition];
-            if status.source().is_some() || expected.contains(&status.code()) {
-                self.shared.trace(told);
-            } else {
-                self.shared.fail(told);
-            }
+            let (shared, stack) = (self.shared.clone(), self.app.stack);
+            command::give(&shared, stack, |channel| self.act(channel)).await;
         }
     }
 

@@ -14,13 +14,18 @@ use super::{
     ASSIGNMENT_TIME, COMPARE_EVERY, DETECTION_TIME, FAILOVER, GAP, Noted, REMOVAL_TIME, REPAIR_TIME, Stretch, TICK,
     World, digest,
 };
-use crate::{agent::Agent, operator, shared::manager_name, stacks};
+use crate::{
+    agent::{self, Agent},
+    operator,
+    shared::manager_name,
+    stacks,
+};
 
 impl World<'_> {
     /// Checks all invariants after a step.
     pub(super) fn check(&mut self) -> Result<(), String> {
         self.check_exclusive()?;
-        self.check_one_writer()?;
+        agent::check_one_writer(&self.agents)?;
         let managers = self.shared.managers();
         for (id, running) in &managers {
             let state = running.state.borrow();
@@ -187,17 +192,6 @@ impl World<'_> {
                         return Err(format!("two containers hold {what}, on {other} and {}", agent.id));
                     }
                 }
-            }
-        }
-        Ok(())
-    }
-
-    /// Checks that no two containers write to one volume. Operators never ask for that, but they rename services.
-    fn check_one_writer(&self) -> Result<(), String> {
-        let mut writers = BTreeMap::new();
-        for (volume, container) in self.agents.iter().flat_map(Agent::writers) {
-            if let Some(other) = writers.insert(volume.clone(), container.clone()) {
-                return Err(format!("{other} and {container} both write to volume {volume}"));
             }
         }
         Ok(())
