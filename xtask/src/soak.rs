@@ -1,4 +1,4 @@
-//! Runs the soak test for longer than `cargo xtask test` does, or with another seed.
+//! Runs the soak test with its database, for any time and with any seed.
 
 use anyhow::Result;
 
@@ -23,7 +23,7 @@ pub(crate) fn run(Arguments { minutes, seed }: Arguments) -> Result<()> {
     build_ebpf::run()?;
     build_tests()?;
     let mut test = nextest("soak");
-    test.args(["--no-capture", "soak::"]);
+    test.args(["--no-capture", "soak::the_cluster_loses_no_row"]);
     test.env("WARREN_SOAK_MINUTES", minutes.to_string()).env("WARREN_SOAK_SEED", seed.to_string());
     step(&format!("soak test with seed {seed}"), &mut test)
 }

@@ -3,10 +3,11 @@
 use std::{collections::BTreeSet, fs, thread, time::Duration};
 
 use serde_json::json;
-use warren_tests::{Cli as _, Daemon, Hosts, Registry, RegistryOptions, Site, cluster::leader, until};
+use warren_tests::{Cli as _, Daemon, Hosts, Registry, RegistryOptions, Site, World, cluster::leader, until};
 
 use super::{
     clients::{HOST, ManagerAt, PUBLISHED_PORT, Users},
+    database::Database,
     invariants::{History, RECOVERY},
     plan::{Action, MACHINES, Round},
 };
@@ -19,6 +20,7 @@ const UNAVAILABLE: i32 = 4;
 const ATTEMPTS: usize = 5;
 
 pub(super) struct Stage {
+    database: Option<Database>,
     registry: Registry,
     site: Site,
     /// The build that the tag names.
@@ -38,7 +40,14 @@ impl Stage {
         for (at, machine) in site.machines.iter().enumerate() {
             eprintln!("{} has its logs in {}", Site::hostname(at), machine.directory.path().display());
         }
-        let mut stage = Self { registry, site: site.and_cluster(), pushed: 0, deployed: 1, written: BTreeSet::new() };
+        let mut stage = Self {
+            database: None,
+            registry,
+            site: site.and_cluster(),
+            pushed: 0,
+            deployed: 1,
+            written: BTreeSet::new(),
+        };
         stage.push();
         let manifest = stage.site.world.path("web.json");
         let spec = json!({
@@ -56,6 +65,12 @@ impl Stage {
         stage
     }
 
+    /// Adds a database, which each round renames or rolls back.
+    pub(super) fn with_database(mut self, seed: u64) -> Self {
+        self.database = Some(Database::deploy(&self.site, &self.registry, seed));
+        self
+    }
+
     pub(super) fn play(&mut self, round: Round) -> History {
         let (build, witness) = (self.deployed, round.witness());
         let agentless = (round.action == Action::Kill(Daemon::Agent)).then_some(round.machine);
@@ -71,6 +86,11 @@ impl Stage {
         let manager = self.site.machines[witness].manager_address();
         let deployment =
             round.deploys.then(|| thread::spawn(move || ManagerAt(&manager).warren(&["service", "restart", "web"])));
+        let change = self.database.as_mut().map(|database| {
+            database.follow(&self.site);
+            let (what, mut command) = database.next_change(&self.site, witness);
+            thread::spawn(move || (what, World::run(&mut command)))
+        });
         thread::sleep(round.duration);
         let slowdown_of_fault = slowdown();
         results.push(self.heal(round));
@@ -84,10 +104,14 @@ impl Stage {
             Some(output) => eprintln!("    {}", output.stderr.trim()),
             None => {}
         }
+        if let Some((what, output)) = change.map(|command| command.join().expect("it does not panic")) {
+            eprintln!("    {what} of the database: {}", if output.code == 0 { "ok" } else { output.stderr.trim() });
+        }
         let recovered = self.recover(&users);
         let slowdown = slowdown().max(slowdown_of_fault);
         if recovered.is_ok() {
             results.push(self.spread());
+            results.extend(self.database.as_ref().map(Database::check));
         }
         let seen = users.stop();
         self.deployed = seen.builds().fold(self.deployed, u32::max);
@@ -95,6 +119,11 @@ impl Stage {
         let lost = self.take_lost_writes(witness);
         let errors = results.into_iter().filter_map(Result::err).chain(lost.clone().err()).collect();
         History { seen, struck, healed, recovered, build, lost: lost.unwrap_or_default(), errors, slowdown }
+    }
+
+    /// Makes the checks that follow the last round.
+    pub(super) fn finish(&self) -> Result<(), String> {
+        self.database.as_ref().map_or(Ok(()), |database| database.check_after_restart(&self.site))
     }
 
     /// Restarts all machines, so that further rounds are not blamed for one from which the cluster did not recover.
