@@ -142,6 +142,32 @@ fn a_restored_container_does_not_start_on_a_volume_that_was_replaced_since() {
 }
 
 #[test]
+fn a_deleted_volume_that_a_restore_brings_back_is_not_deleted_again() {
+    let mut cluster = SmallCluster::new("undeleted-volume");
+    let delete = |cluster: &SmallCluster, name: &str| {
+        let data = cluster.world.volume_directory(name);
+        cluster.run(&format!("service rm {name} --wait"));
+        cluster.run(&format!("volume rm {name}"));
+        until("its data is deleted", || (!data.exists()).then_some(()));
+    };
+    for name in ["db", "other"] {
+        cluster.run(&format!("volume create {name}"));
+        cluster.create_counter(name);
+        cluster.until_started(name, 1);
+    }
+    cluster.back_up();
+    delete(&cluster, "db");
+
+    cluster.restore();
+    cluster.until_started("db", 1);
+    cluster.run("service scale db 0 --wait");
+    // This makes the node go through all that it takes for deleted.
+    delete(&cluster, "other");
+    cluster.run("service scale db 1");
+    cluster.until_started("db", 2);
+}
+
+#[test]
 fn a_machine_that_joins_again_gets_its_volumes_back() {
     let mut cluster = SmallCluster::new("rejoined-volumes");
     cluster.run("volume create db");

@@ -235,6 +235,8 @@ impl Supervisor {
             let wanted: BTreeSet<_> = message.changed.iter().map(|a| a.container_id.clone()).collect();
             let gone: Vec<_> = self.assigned.difference(&wanted).cloned().collect();
             self.remove_all(&gone);
+            // The message lists them again, except those that a restore of the cluster has brought back.
+            self.deleted_volumes.clear();
         } else if self.sequence != Some(message.applies_to) {
             return Err(OutOfSequence { applies_to: message.applies_to, at: self.sequence });
         }
