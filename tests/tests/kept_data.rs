@@ -168,6 +168,28 @@ fn a_deleted_volume_that_a_restore_brings_back_is_not_deleted_again() {
 }
 
 #[test]
+fn after_a_restore_nodes_report_what_was_written_to_project_files() {
+    let mut cluster = SmallCluster::new("restored-copies");
+    cluster.back_up();
+    let file = cluster.world.path("compose.yaml");
+    let service = format!("image: {}, command: sh -c 'date >> /log; exec httpd -f', init: true", image_name());
+    fs::write(&file, format!("name: shop\nservices: {{web: {{{service}, volumes: [./log:/log]}}}}")).expect("writable");
+    fs::write(cluster.world.path("log"), "").expect("writable");
+    let up = format!("compose -f {} up", file.display());
+    let is_named = |cluster: &SmallCluster| {
+        cluster.manager.warren_line("why shop/web").stderr.contains("its copy of ./log on node-1").then_some(())
+    };
+    cluster.run(&up);
+    until("the write is known", || is_named(&cluster));
+
+    cluster.restore();
+    // No container can report it.
+    cluster.run("node cordon node-1");
+    cluster.run(&up);
+    until("the write is known again", || is_named(&cluster));
+}
+
+#[test]
 fn a_machine_that_joins_again_gets_its_volumes_back() {
     let mut cluster = SmallCluster::new("rejoined-volumes");
     cluster.run("volume create db");

@@ -29,6 +29,7 @@ use crate::{
     conditions::Conditions,
     directory::{Directory, Parts},
     exec::Execs,
+    files::KeptCopies,
     findings::Recorder,
     lease::Leases,
     logs::Logs,
@@ -76,6 +77,8 @@ pub struct Options {
     pub(crate) execs: Execs,
     /// The node's volumes.
     pub(crate) volumes: Volumes,
+    /// The node's writable copies of project files.
+    pub(crate) copies: KeptCopies,
     /// Leases of services and exclusive volumes.
     pub(crate) leases: Leases,
 }
@@ -259,14 +262,17 @@ impl Session<'_> {
         self.options.directory.set_addressing(addressing);
 
         let (sender, outgoing) = mpsc::channel(16);
+        let volumes = tokio::task::block_in_place(|| self.options.volumes.inventory())
+            .inspect_err(|error| tracing::warn!(%error, "cannot list the volumes of this node"));
         let hello = v1::Hello {
             node_id: self.options.node_id.clone(),
             boot_id: self.options.epoch.clone(),
             confirms_network: true,
             supports_stacks: true,
             supports_transfers: true,
-            lists_volumes: true,
-            volumes: tokio::task::block_in_place(|| self.options.volumes.inventory()),
+            lists_volumes: volumes.is_ok(),
+            volumes: volumes.unwrap_or_default(),
+            copies: tokio::task::block_in_place(|| self.options.copies.inventory()),
             ended: self.board.ended(),
             conditions: Some(self.conditions()),
         };

@@ -170,6 +170,7 @@ impl Components {
             recorder,
             sampler: stats::Sampler { ingress: self.ingress.clone(), probes: self.probing.kernel() },
             volumes: self.volumes.clone(),
+            copies: self.files.kept.clone(),
             epoch: self.probing.epoch(),
             conditions,
             directory: self.directory.clone(),

@@ -14,6 +14,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use warren_proto::v1;
 use warren_spec::files::COPY_ID_PREFIX;
 
 use super::{
@@ -27,6 +28,8 @@ const KEY: &str = "key.json";
 const CHECKOUTS: &str = "checkouts";
 const FILLING: &str = "filling.json";
 const DISPLACED: &str = "displaced";
+/// Has the path of a directory in its last container.
+const TARGET: &str = "target";
 /// Exists once a container has written to the copy.
 const WRITTEN: &str = "written";
 
@@ -45,6 +48,8 @@ pub(crate) struct CopyKey {
 pub(crate) struct CopyRequest {
     pub(crate) container: String,
     pub(crate) key: CopyKey,
+    /// Path in the container.
+    pub(crate) target: String,
     /// Id of another service's copy, to take over unless the slot has its own.
     pub(crate) inherited: Option<String>,
     pub(crate) digest: String,
@@ -138,6 +143,19 @@ impl KeptCopies {
     pub(crate) fn written(&self, container: &str) -> Vec<WrittenCopy> {
         let written = self.used_by(container).into_iter().filter(|(_, _, files)| lock(files).is_written());
         written.map(|(id, key, files)| lock(&files).describe(id, key)).collect()
+    }
+
+    /// Returns the copies that are known to have been written to. Does not wait for those that are being changed.
+    pub(crate) fn inventory(&self) -> Vec<v1::StoredCopy> {
+        let index = lock(&self.index);
+        let written =
+            index.iter().filter(|(id, copy)| !copy.is_discarded && self.directory.join(id).join(WRITTEN).exists());
+        let describe = |(id, copy): (&String, &IndexedCopy)| {
+            let CopyKey { service, slot, source } = copy.key.clone();
+            let target = fs::read_to_string(self.directory.join(id).join(TARGET)).unwrap_or_default();
+            v1::StoredCopy { id: id.clone(), service, slot, source, target }
+        };
+        written.map(describe).collect()
     }
 
     /// Passes on the writes of a container that has no process any more, and deletes the copies that have none.
@@ -234,6 +252,10 @@ impl CopyFiles {
         if !checkout.record.mount_points.is_superset(&request.mount_points) {
             checkout.record.mount_points.extend(request.mount_points.iter().cloned());
             checkout.save()?;
+        }
+        let target = self.0.join(TARGET);
+        if checkout.content().is_dir() && !fs::read_to_string(&target).is_ok_and(|stored| stored == request.target) {
+            warren_durable::replace(&target, request.target.as_bytes())?;
         }
         checkout.add_user(&request.container)?;
         self.merge_unused()?;

@@ -14,11 +14,15 @@ const NAMES: &str = "names";
 
 impl Volumes {
     /// Returns the ids of the volumes that have a directory here, with their qualified names where those are known.
-    pub(crate) fn inventory(&self) -> BTreeMap<String, String> {
-        let entries = fs::read_dir(self.directories().directory).into_iter().flatten().flatten();
+    pub(crate) fn inventory(&self) -> io::Result<BTreeMap<String, String>> {
+        let entries: Vec<_> = match fs::read_dir(self.directories().directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            entries => entries?.collect::<io::Result<_>>()?,
+        };
         // Those with a dot are unfinished, in transfer, or tombstones.
-        let ids = entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|id| !id.contains('.'));
-        ids.map(|id| (id.clone(), fs::read_to_string(self.name_file(&id)).unwrap_or_default())).collect()
+        let ids =
+            entries.iter().filter_map(|entry| entry.file_name().into_string().ok()).filter(|id| !id.contains('.'));
+        Ok(ids.map(|id| (id.clone(), fs::read_to_string(self.name_file(&id)).unwrap_or_default())).collect())
     }
 
     /// Stores the names of those volumes that are directories. A full disk must not keep their containers from starting.

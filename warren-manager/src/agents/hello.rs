@@ -1,18 +1,21 @@
 //! What an agent says about its node when a session begins. The state records it, so that later leaders know it before
 //! they hear from the agent.
 
+use std::mem;
+
 use warren_proto::v1;
 use warren_spec::Stack;
 
 use crate::{
     ids::NodeId,
-    messages::validate::object_name,
+    messages::{convert::is_plausible_copy, validate::object_name},
     state::{Actor, Change, Origin, SCHEMA_17, SCHEMA_18, StoredVolumes, Transaction},
     store::{self, Store},
 };
 
 /// Most volumes of one node that are looked at. It bounds what a node can add to the state.
 const MAX_VOLUMES: usize = 10_000;
+const MAX_COPIES: usize = 1000;
 const MAX_ID: usize = 64;
 
 /// The facts of a `Hello` that the state does not have yet. Each waits for a schema that can store it.
@@ -22,6 +25,7 @@ pub(super) struct Unrecorded {
     volumes: Option<StoredVolumes>,
     /// Whether the node has no other volumes.
     is_complete: bool,
+    copies: Vec<v1::StoredCopy>,
 }
 
 impl Unrecorded {
@@ -30,7 +34,12 @@ impl Unrecorded {
         let is_id = |id: &str| (1..=MAX_ID).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
         let checked = |name: &str| object_name(Stack::split(name).1).map(|_| name.to_owned()).unwrap_or_default();
         let volumes = hello.volumes.iter().filter(|(id, _)| is_id(id)).take(MAX_VOLUMES);
+        let copies = hello.copies.iter().filter(|copy| {
+            [&copy.source, &copy.target].iter().all(|path| is_plausible_copy(&copy.id, path))
+                && !checked(&copy.service).is_empty()
+        });
         Self {
+            copies: copies.take(MAX_COPIES).cloned().collect(),
             is_complete: hello.lists_volumes && hello.volumes.len() <= MAX_VOLUMES,
             supports_stacks: Some(hello.supports_stacks),
             volumes: Some(volumes.map(|(id, name)| (id.as_str().into(), checked(name))).collect()),
@@ -48,7 +57,9 @@ impl Unrecorded {
         if let Some(volumes) = self.volumes.take_if(|_| schema >= SCHEMA_18) {
             let state = store.view();
             let absent = state.absence_report(node, &volumes).filter(|_| self.is_complete);
-            changes.extend(absent.into_iter().chain(state.inventory_report(node, &volumes)).map(Change::Inventory));
+            let copies = state.copies_report(node, mem::take(&mut self.copies));
+            let reports = [absent, copies, state.inventory_report(node, &volumes)];
+            changes.extend(reports.into_iter().flatten().map(Change::Inventory));
         }
         if !changes.is_empty() {
             let origin = Some(Origin { actor: Actor::default(), at: store.now() });

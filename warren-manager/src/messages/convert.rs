@@ -305,17 +305,23 @@ pub(crate) fn observed_status(wire: v1::ContainerStatus) -> Option<Status> {
         restarts: wire.restarts,
         failures: wire.failures,
         image_digest: Some(wire.image_digest).filter(|digest| warren_spec::is_digest(digest)).unwrap_or_default(),
-        written_copies: wire.written_copies.into_iter().filter(is_plausible).take(MAX_COPIES).collect(),
+        written_copies: wire
+            .written_copies
+            .into_iter()
+            .filter(|copy| is_plausible_copy(&copy.id, &copy.target))
+            .take(MAX_COPIES)
+            .collect(),
     })
 }
 
 /// Most written copies in the status of one container.
 const MAX_COPIES: usize = 100;
 
-/// Whether a node may report a copy. When it is deleted, all nodes take its id for the name of a directory.
-fn is_plausible(copy: &v1::WrittenCopy) -> bool {
-    let number = copy.id.strip_prefix(warren_spec::files::COPY_ID_PREFIX).unwrap_or_default();
-    number.len() == 32 && number.bytes().all(|byte| byte.is_ascii_hexdigit()) && copy.target.len() <= 4096
+/// Whether a node may report a copy with this id and path. When it is deleted, all nodes take its id for the name of a
+/// directory.
+pub(crate) fn is_plausible_copy(id: &str, path: &str) -> bool {
+    let number = id.strip_prefix(warren_spec::files::COPY_ID_PREFIX).unwrap_or_default();
+    number.len() == 32 && number.bytes().all(|byte| byte.is_ascii_hexdigit()) && path.len() <= 4096
 }
 
 fn wire_status(status: &Status) -> v1::ContainerStatus {

@@ -34,6 +34,8 @@ pub(crate) struct WrittenCopy {
     since: Timestamp,
     /// Services that have mounted the same source beside its own, and so are not that one under a new name.
     siblings: BTreeSet<String>,
+    /// Whether only its node has reported it, after a restore. Its service may then be yet to come, and not renamed.
+    is_recalled: bool,
 }
 
 /// Returns a container's writable mounts of project files.
@@ -82,7 +84,7 @@ impl State {
 
     /// Returns what the service of a copy has been renamed to, if it is gone.
     fn new_name<'a>(&'a self, stack: &'a Stack, copy: &'a WrittenCopy) -> Option<&'a String> {
-        if self.service_named(stack, &copy.service).is_some() {
+        if copy.is_recalled || self.service_named(stack, &copy.service).is_some() {
             return None;
         }
         let is_of_project =
@@ -147,11 +149,33 @@ impl State {
                 service: container.service_name.clone(),
                 slot: reported.slot,
                 is_file: reported.is_file,
+                is_recalled: false,
                 source: mount.source.clone(),
                 target: mount.target.clone(),
             };
             copies.insert(id, copy);
         }
+    }
+
+    /// Records a copy that a restored state lacks. The next container that has it reports the rest.
+    pub(super) fn recall_copy(&mut self, node: &NodeId, stored: &v1::StoredCopy) {
+        let (id, (stack, service)) = (VolumeId::from(stored.id.as_str()), Stack::split(&stored.service));
+        if self.volumes_deleted_since(0).any(|deleted| *deleted == id) {
+            return;
+        }
+        self.copies.entry(stack).or_default().entry(id.clone()).or_insert_with(|| WrittenCopy {
+            id,
+            node: node.clone(),
+            service: service.to_owned(),
+            project: None,
+            slot: stored.slot,
+            source: stored.source.clone(),
+            target: stored.target.clone(),
+            is_file: stored.target.is_empty(),
+            is_recalled: true,
+            since: self.at,
+            siblings: BTreeSet::new(),
+        });
     }
 
     /// Records an event if a container is assigned to a node that lacks what its slot has written.

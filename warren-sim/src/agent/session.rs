@@ -97,6 +97,7 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
         supports_transfers: false,
         volumes: agent.directories(),
         lists_volumes: true,
+        copies: Vec::new(),
     };
     send(agent_message::Message::Hello(hello)).await?;
     let mut dispatcher = DispatcherClient::new(channel);

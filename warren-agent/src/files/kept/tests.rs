@@ -35,6 +35,7 @@ impl SlotBench {
         let request = CopyRequest {
             container: container.to_owned(),
             key: CopyKey { service: "web".to_owned(), slot: 1, source: ".".to_owned() },
+            target: "/code".to_owned(),
             inherited: None,
             digest: project.to_owned(),
             owner: (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw()),

@@ -229,6 +229,7 @@ fn restore(
     say!(
         "next, start this manager. Never start the previous managers again. Containers created since the backup will be removed"
     );
+    say!("the cluster does not know of migrations that ran since the backup: deploying their version runs them again");
     Ok(())
 }
 

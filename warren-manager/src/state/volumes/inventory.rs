@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
+use warren_proto::v1;
 
 use super::Volume;
 use crate::{
@@ -30,13 +31,15 @@ pub(in crate::state) struct Inventory {
     absent: OrdSet<VolumeId>,
 }
 
-/// A change of the unclaimed volumes.
+/// A change of what is known about the nodes' disks.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum InventoryChange {
-    /// Replaces those of a node.
+    /// Replaces the unclaimed volumes of a node.
     Report(NodeId, StoredVolumes),
     /// Records that a node lacks these volumes, and withdraws the containers that would start there without their data.
     Absent(NodeId, Vec<VolumeId>),
+    /// Records those of a node's written copies of project files that have no record.
+    Copies(NodeId, Vec<v1::StoredCopy>),
     /// Stores a volume that has the id and the node of an unclaimed one. If another volume has its name and has data,
     /// that one is renamed.
     Adopt(Box<Volume>),
@@ -132,6 +135,13 @@ impl State {
         (!absent.is_empty()).then(|| InventoryChange::Absent(node.clone(), absent))
     }
 
+    /// Returns the change that records a node's written copies, for its first report after a restore. At any other time
+    /// the state knows them, and a node must not be able to attract a service by claiming one.
+    pub(crate) fn copies_report(&self, node: &NodeId, copies: Vec<v1::StoredCopy>) -> Option<InventoryChange> {
+        (self.inventory.awaited.contains(node) && !copies.is_empty())
+            .then(|| InventoryChange::Copies(node.clone(), copies))
+    }
+
     /// Returns the change that records what a node has on its disk, unless that is known.
     pub(crate) fn inventory_report(&self, node: &NodeId, stored: &StoredVolumes) -> Option<InventoryChange> {
         let unclaimed = self.unclaimed_among(node, stored);
@@ -155,6 +165,11 @@ impl State {
             InventoryChange::Report(node, stored) => self.report_volumes(node, stored).map(|()| None),
             InventoryChange::Absent(node, volumes) => {
                 self.mark_absent(node, volumes);
+                Ok(None)
+            }
+            InventoryChange::Copies(node, copies) => {
+                self.nodes.find(node)?;
+                copies.iter().for_each(|copy| self.recall_copy(node, copy));
                 Ok(None)
             }
             InventoryChange::Adopt(volume) => self.adopt_volume(volume).map(Some),

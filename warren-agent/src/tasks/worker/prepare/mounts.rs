@@ -66,6 +66,7 @@ impl Worker {
                 let request = CopyRequest {
                     container: self.id.clone(),
                     key: CopyKey { service: assignment.service_name.clone(), slot, source: mount.source.clone() },
+                    target: mount.target.clone(),
                     inherited: assignment.inherited_copies.get(&mount.target).cloned(),
                     digest: mount.digest.clone(),
                     owner,

@@ -73,3 +73,28 @@ fn containers_overlap_on_a_copy_unless_it_has_a_database_or_their_users_differ()
         assert_eq!(after_writes(ContainerState::Running, has_database).starts_first(&next.stack, &next.spec), overlap);
     }
 }
+
+#[test]
+fn after_a_restore_a_slot_goes_to_the_node_that_reports_its_writes() {
+    for (is_restored, expected) in [(true, "b"), (false, "a")] {
+        let mut state = founded();
+        apply(&mut state, [Change::RaiseSchema(SCHEMA)]);
+        apply(&mut state, ["a", "b"].map(|id| Change::PutNode(Box::new(node(id, 1, 1)))));
+        if is_restored {
+            state.await_inventories();
+        }
+        let copy = v1::StoredCopy {
+            id: "copy-1".to_owned(),
+            service: "web".to_owned(),
+            slot: 1,
+            source: ".".to_owned(),
+            target: "/code".to_owned(),
+        };
+        let report = state.copies_report(&"b".into(), vec![copy]).map(Change::Inventory);
+        apply(&mut state, report);
+
+        let first = container("first", &with_code("web"), 1, 1);
+        apply(&mut state, [put(with_code("web")), Change::CreateContainer(Box::new(first))]);
+        assert_eq!(plan(&state, |_| Health::Ready).assignments, [("first".into(), expected.into())]);
+    }
+}
