@@ -108,12 +108,25 @@ fn a_slot_leaves_a_drained_node_and_a_volume_takes_over_its_writes() {
     assert_eq!(project.sh("web", "cat /uploads/*"), "1 ");
     let events = project.warren_line("events --stack shop --type service.writes_left_behind").succeeded();
     assert!(events.contains("slot 1 starts without what it wrote to ./uploads"), "{events}");
+    let why = project.warren_line("why shop/web").stderr;
+    assert!(why.contains("new ones start without those files") && !why.contains("x-warren"), "{why}");
 
     let _ = project.warren(&["node", "uncordon", &home]).succeeded();
     project.write("compose.yaml", format!("{UPLOADS}    x-warren: {{volumes: [/uploads, /app.db]}}"));
     let _ = project.compose(UP).succeeded();
     assert_eq!(project.sh("web", "cat /app.db /uploads/*"), "1 1 photo", "a file stays a file");
     assert!(!project.warren_line("why shop/web").stderr.contains("has written"));
+}
+
+#[test]
+fn a_volume_takes_over_the_writes_of_a_service_that_is_renamed_with_it() {
+    let world = World::with_warren("renamed-uploads");
+    let project = Project::with_uploads(&world);
+    project.sh("web", "printf photo > /uploads/photo");
+    until("the write is known", || project.warren_line("why shop/web").stderr.contains("./uploads").then_some(()));
+    project.write("compose.yaml", UPLOADS.replace("web:", "site:") + "    x-warren: {volumes: [/uploads]}");
+    let _ = project.compose(UP).succeeded();
+    assert_eq!(project.sh("site", "cat /uploads/*"), "1 photo");
 }
 
 #[test]

@@ -257,6 +257,10 @@ impl CopyFiles {
         if checkout.content().is_dir() && !fs::read_to_string(&target).is_ok_and(|stored| stored == request.target) {
             warren_durable::replace(&target, request.target.as_bytes())?;
         }
+        // After a rollback, the copy gets files that the volume in its place does not have yet.
+        if let Some(filled) = self.filling()?.filter(|filling| filling.is_done) {
+            self.save_filling(&Filling { is_done: false, ..filled })?;
+        }
         checkout.add_user(&request.container)?;
         self.merge_unused()?;
         Ok(checkout.content())
@@ -340,8 +344,11 @@ impl CopyFiles {
         }
         let Some(checkout) = self.merge_unused()? else { return Ok(()) };
         carry::fill(&checkout, volume, &mut given)?;
-        let filling = Filling { volume: volume.to_owned(), given, is_done: !checkout.is_used() };
-        warren_durable::replace(&self.0.join(FILLING), &serde_json::to_vec(&filling)?)
+        self.save_filling(&Filling { volume: volume.to_owned(), given, is_done: !checkout.is_used() })
+    }
+
+    fn save_filling(&self, filling: &Filling) -> io::Result<()> {
+        warren_durable::replace(&self.0.join(FILLING), &serde_json::to_vec(filling)?)
     }
 
     fn delete(&self) -> io::Result<()> {

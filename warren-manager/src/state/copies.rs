@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::{self, MountType};
 use warren_spec::{PROJECT_LABEL, Stack};
@@ -53,6 +54,12 @@ pub(super) fn can_share(old: &Container, mount: &v1::Mount, next: &v1::Container
     old.status.written_copies.iter().filter(is_it).all(|copy| !copy.has_database && spec.user == next.user)
 }
 
+/// Whether a volume stands for a directory of its project. `compose up` ends such a name with a hash of the path.
+fn is_made_for(volume: &Volume, source: &str) -> bool {
+    let hash = digest(&SHA256, source.as_bytes()).as_ref().first_chunk().copied().map(u32::from_be_bytes);
+    hash.is_some_and(|hash| volume.name.ends_with(&format!("-{hash:08x}")))
+}
+
 impl State {
     pub(crate) fn written_copies<'a>(&'a self, stack: &Stack) -> impl Iterator<Item = &'a WrittenCopy> + use<'a> {
         self.copies.get(stack).into_iter().flat_map(|copies| copies.values())
@@ -64,33 +71,40 @@ impl State {
         let is_job = self.service(&container.service).is_some_and(|service| service.spec.mode == Mode::Job);
         let slot = if is_job { 0 } else { container.slot };
         let of_slot = || self.written_copies(stack).filter(move |copy| copy.slot == slot);
+        let is_own =
+            |copy: &&WrittenCopy| self.owner_of(stack, copy).is_some_and(|owner| owner.id == container.service);
 
         let mut inheritance = Vec::new();
         for mount in writable_copies(&container.revision.spec) {
             let (own, others): (Vec<_>, Vec<_>) = of_slot()
                 .filter(|copy| copy.source == mount.source)
                 .partition(|copy| copy.service == container.service_name);
-            let former = others
-                .into_iter()
-                .filter(|copy| own.is_empty() && self.new_name(stack, copy) == Some(&container.service_name));
+            let former = others.into_iter().filter(|copy| own.is_empty() && is_own(copy));
             inheritance.extend(former.chain(own.iter().copied()).map(|copy| (mount, copy)));
         }
-        for copy in of_slot().filter(|copy| copy.service == container.service_name) {
+        for copy in of_slot().filter(is_own) {
             inheritance
                 .extend(self.volume_in_place_of(copy, stack, &container.revision.spec).map(|(mount, _)| (mount, copy)));
         }
         inheritance
     }
 
-    /// Returns what the service of a copy has been renamed to, if it is gone.
-    fn new_name<'a>(&'a self, stack: &'a Stack, copy: &'a WrittenCopy) -> Option<&'a String> {
-        if copy.is_recalled || self.service_named(stack, &copy.service).is_some() {
-            return None;
-        }
-        let is_of_project =
-            |spec: &&ServiceSpec| copy.project.is_none() || copy.project.as_ref() == spec.labels.get(PROJECT_LABEL);
-        let names = self.services_with_copy(stack, &copy.source).filter(is_of_project).map(|spec| &spec.name);
-        names.filter(|name| !copy.siblings.contains(*name)).min()
+    /// Returns the service of a copy: the one that has had it last or, if that is gone, what it has been renamed to.
+    pub(crate) fn owner_of(&self, stack: &Stack, copy: &WrittenCopy) -> Option<&Arc<Service>> {
+        let has_source = |spec: &v1::ContainerSpec| {
+            let volume = self.volume_in_place_of(copy, stack, spec);
+            writable_copies(spec).any(|mount| mount.source == copy.source)
+                || volume.is_some_and(|(_, volume)| is_made_for(volume, &copy.source))
+        };
+        let is_heir = |service: &&Arc<Service>| {
+            service.stack == *stack
+                && copy.project.as_ref().is_none_or(|project| service.spec.labels.get(PROJECT_LABEL) == Some(project))
+                && !copy.is_recalled
+                && !copy.siblings.contains(&service.spec.name)
+                && has_source(&service.spec.container)
+        };
+        self.service_named(stack, &copy.service)
+            .or_else(|| self.services().filter(is_heir).min_by_key(|heir| &heir.spec.name))
     }
 
     fn services_with_copy<'a>(&'a self, stack: &'a Stack, source: &'a str) -> impl Iterator<Item = &'a ServiceSpec> {
@@ -111,9 +125,10 @@ impl State {
         (!copy.is_file && volume.is_directory() && volume.created_at > copy.since).then_some((mount, volume))
     }
 
-    /// Returns the copies that a service's containers have had.
+    /// Returns the copies that a service's containers have had, also under its former name.
     pub(crate) fn copies_of<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = &'a WrittenCopy> {
-        self.written_copies(&service.stack).filter(|copy| copy.service == service.spec.name)
+        self.written_copies(&service.stack)
+            .filter(|copy| self.owner_of(&service.stack, copy).is_some_and(|owner| owner.id == service.id))
     }
 
     /// Records the copies in a container's status.

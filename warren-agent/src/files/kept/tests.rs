@@ -219,3 +219,16 @@ fn a_volume_gets_the_last_files_of_a_container_that_overlaps_it() {
     bench.copies.release("old");
     assert_eq!(content(&volume), "late:2");
 }
+
+#[test]
+fn a_volume_gets_the_files_that_were_written_while_it_was_rolled_back() {
+    let bench = SlotBench::new();
+    let volume = bench.directory.path().join("volume");
+    for container in ["one", "two"] {
+        sh(&bench.start(container, "true"), &format!("echo 1 > {container}"));
+        let id = bench.copies.written(container).remove(0).id;
+        bench.copies.release(container);
+        bench.copies.fill_volume(&id, &volume).expect("filled");
+    }
+    assert_eq!(sh(&volume, "ls"), "one two");
+}

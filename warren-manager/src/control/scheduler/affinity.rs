@@ -123,7 +123,7 @@ fn has_just_freed_ports(state: &State, container: &Container, wanted: &Wanted, n
 fn written_for<'a>(state: &'a State, container: &'a Container, wanted: &Wanted) -> Vec<&'a WrittenCopy> {
     let stack = container.stack();
     let fills_a_volume = |copy: &&WrittenCopy| {
-        let writer = state.service_named(stack, &copy.service);
+        let writer = state.owner_of(stack, copy);
         let successor = writer.and_then(|writer| state.volume_in_place_of(copy, stack, &writer.spec.container));
         successor.is_some_and(|(_, volume)| {
             volume.node.is_none() && wanted.volumes.iter().chain(&wanted.linked).any(|own| own.id == volume.id)
