@@ -35,7 +35,7 @@ pub(crate) struct WrittenCopy {
     since: Timestamp,
     /// Services that have mounted the same source beside its own, and so are not that one under a new name.
     siblings: BTreeSet<String>,
-    /// Whether only its node has reported it, after a restore. Its service may then be yet to come, and not renamed.
+    /// Whether only its node has reported it. Its service may then be yet to come, and not renamed.
     is_recalled: bool,
 }
 
@@ -172,7 +172,7 @@ impl State {
         }
     }
 
-    /// Records a copy that a restored state lacks. The next container that has it reports the rest.
+    /// Records a copy that a node has kept through a restore or a new join. Its next container reports the rest.
     pub(super) fn recall_copy(&mut self, node: &NodeId, stored: &v1::StoredCopy) {
         let (id, (stack, service)) = (VolumeId::from(stored.id.as_str()), Stack::split(&stored.service));
         if self.volumes_deleted_since(0).any(|deleted| *deleted == id) {

@@ -135,11 +135,15 @@ impl State {
         (!absent.is_empty()).then(|| InventoryChange::Absent(node.clone(), absent))
     }
 
-    /// Returns the change that records a node's written copies, for its first report after a restore. At any other time
-    /// the state knows them, and a node must not be able to attract a service by claiming one.
+    /// Returns the change that records a node's written copies, after a restore or a new join. At any other time the
+    /// state knows them, and a node must not be able to attract a service by claiming one.
     pub(crate) fn copies_report(&self, node: &NodeId, copies: Vec<v1::StoredCopy>) -> Option<InventoryChange> {
-        (self.inventory.awaited.contains(node) && !copies.is_empty())
-            .then(|| InventoryChange::Copies(node.clone(), copies))
+        let is_unused = || {
+            let mut recorded = self.copies.values().flat_map(|of_stack| of_stack.values());
+            self.containers_on(node).next().is_none() && recorded.all(|copy| copy.node != *node)
+        };
+        let is_due = !copies.is_empty() && (self.inventory.awaited.contains(node) || is_unused());
+        is_due.then(|| InventoryChange::Copies(node.clone(), copies))
     }
 
     /// Returns the change that records what a node has on its disk, unless that is known.

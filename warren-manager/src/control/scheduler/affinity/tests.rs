@@ -75,26 +75,19 @@ fn containers_overlap_on_a_copy_unless_it_has_a_database_or_their_users_differ()
 }
 
 #[test]
-fn after_a_restore_a_slot_goes_to_the_node_that_reports_its_writes() {
-    for (is_restored, expected) in [(true, "b"), (false, "a")] {
-        let mut state = founded();
-        apply(&mut state, [Change::RaiseSchema(SCHEMA)]);
-        apply(&mut state, ["a", "b"].map(|id| Change::PutNode(Box::new(node(id, 1, 1)))));
+fn a_node_can_report_copies_after_a_restore_or_when_it_is_new() {
+    for (reporter, is_restored, expected) in [("b", true, "b"), ("b", false, "a"), ("c", false, "c")] {
+        let mut state = after_writes(ContainerState::Running, false);
+        apply(&mut state, [Change::PutNode(Box::new(node("c", 1, 1)))]);
         if is_restored {
             state.await_inventories();
         }
-        let copy = v1::StoredCopy {
-            id: "copy-1".to_owned(),
-            service: "web".to_owned(),
-            slot: 1,
-            source: ".".to_owned(),
-            target: "/code".to_owned(),
-        };
-        let report = state.copies_report(&"b".into(), vec![copy]).map(Change::Inventory);
-        apply(&mut state, report);
+        let [id, service, source, target] = ["copy-2", "worker", ".", "/code"].map(String::from);
+        let report =
+            state.copies_report(&reporter.into(), vec![v1::StoredCopy { id, service, slot: 1, source, target }]);
+        apply(&mut state, report.map(Change::Inventory));
 
-        let first = container("first", &with_code("web"), 1, 1);
-        apply(&mut state, [put(with_code("web")), Change::CreateContainer(Box::new(first))]);
-        assert_eq!(plan(&state, |_| Health::Ready).assignments, [("first".into(), expected.into())]);
+        apply(&mut state, [Change::CreateContainer(Box::new(container("next", &with_code("worker"), 1, 2)))]);
+        assert_eq!(plan(&state, |_| Health::Ready).assignments, [("next".into(), expected.into())]);
     }
 }
