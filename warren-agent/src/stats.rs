@@ -16,12 +16,13 @@ pub(crate) use samples::Sampler;
 pub(crate) use used::Used;
 
 /// Metrics of the probes that are sent along with resource usage.
-const SERIES: [&str; 6] = [
+const SERIES: [&str; 7] = [
     "warren_container_create_duration_seconds",
     "warren_container_start_duration_seconds",
     "warren_container_stop_duration_seconds",
     "warren_dns_query_duration_seconds",
     "warren_dns_failures_total",
+    "warren_dns_lookup_failures_total",
     // Always exported if DNS is measured, so its presence shows that it is.
     "warren_dns_sent_total",
 ];

@@ -1,15 +1,15 @@
 //! The measurements of the last day, in the leader's memory; see ADR 47.
 //!
-//! Nodes report cumulative values. [`baselines`] turns them into increases, [`recording`] attributes those to services
+//! Nodes report cumulative values. [`intake`] turns them into increases, [`recording`] attributes those to services
 //! and notes which times they cover, and [`archive`] keeps them by step. An [`Excerpt`] answers queries. Only this file
 //! reads a clock, and nothing runs between reports and queries.
 
 mod archive;
-mod baselines;
 mod charts;
 mod coverage;
 mod excerpt;
 mod frames;
+mod intake;
 mod map;
 mod recording;
 mod tally;
@@ -26,7 +26,7 @@ use std::{
 use tokio::time::Instant;
 use warren_proto::v1;
 
-pub(crate) use self::{archive::Entity, baselines::Readings, tally::Tally};
+pub(crate) use self::{archive::Entity, intake::Readings};
 use self::{
     archive::Tier,
     excerpt::Excerpt,
@@ -35,7 +35,7 @@ use self::{
 use crate::{clock::Timestamp, ids::NodeId, store::Store};
 
 /// The bound on the memory of all steps, in bytes. A day of 1,000 busy services fits.
-const MAX_MEMORY_SIZE: usize = 64 << 20;
+const MAX_MEMORY_SIZE: usize = 128 << 20;
 /// The windows that can be read.
 pub(crate) const WINDOWS: RangeInclusive<Duration> =
     Duration::from_millis(Tier::Fine.step())..=Duration::from_millis(Tier::Coarse.retention());

@@ -7,7 +7,6 @@ mod rules;
 mod summary;
 mod tally;
 pub mod text;
-mod topic;
 mod window;
 
 pub use summary::Summary;

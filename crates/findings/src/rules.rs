@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use warren_measurements::topic::{REFUSED, Topic};
 use warren_proto::v1::{ActivitySignal as Signal, Finding, FindingKind as Kind};
 use warren_spec::Stack;
 
 use crate::{
     tally::{Tallies, Tally},
     text::{percent, seconds},
-    topic::{REFUSED, Topic},
 };
 
 /// Says whether the isolation of stacks keeps a client from a target. Both are qualified names of services.
@@ -251,6 +251,6 @@ fn peer(topic: &Topic) -> &str {
 }
 
 /// Returns the 99th percentile as the end of a sentence.
-fn tail(durations: &Tally) -> String {
-    durations.quantile(0.99).map(|p99| format!(", p99 {}", seconds(p99))).unwrap_or_default()
+fn tail(tally: &Tally) -> String {
+    tally.durations.quantile(0.99).map(|p99| format!(", p99 {}", seconds(p99))).unwrap_or_default()
 }

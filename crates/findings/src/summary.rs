@@ -91,7 +91,7 @@ impl Summary {
 }
 
 fn rates(tallies: &Tallies, all: Signal, failures: Signal, durations: Signal) -> Option<v1::Rates> {
-    let (all, durations) = (tallies.total(all), tallies.total(durations));
+    let (all, durations) = (tallies.total(all), tallies.total(durations).durations);
     (all.amount > 0.0).then(|| v1::Rates {
         count: all.amount as u64,
         failures: tallies.total_faults(failures).amount.min(all.amount) as u64,

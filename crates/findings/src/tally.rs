@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, iter::Sum};
 
-use warren_histogram::SCALE;
+use warren_measurements::{Distribution, topic::Topic};
 use warren_proto::v1::{self, ActivitySignal as Signal};
-
-use crate::topic::Topic;
 
 /// A sum of increases. Times are in seconds.
 #[derive(Clone, Debug)]
@@ -17,17 +15,12 @@ pub(crate) struct Tally {
     pub(crate) out_of: f64,
     pub(crate) first_age: f64,
     pub(crate) last_age: f64,
-    pub(crate) buckets: BTreeMap<i32, u64>,
+    pub(crate) durations: Distribution,
 }
 
 /// All that was counted for a workload.
 #[derive(Debug, Default)]
 pub(crate) struct Tallies(BTreeMap<Topic, Tally>);
-
-/// Returns the middle of an exponential bucket in seconds.
-pub(crate) fn middle(bucket: i32) -> f64 {
-    ((f64::from(bucket) + 0.5) / 2f64.powi(SCALE)).exp2()
-}
 
 impl Tally {
     pub(crate) const EMPTY: Self = Self {
@@ -36,7 +29,7 @@ impl Tally {
         out_of: 0.0,
         first_age: 0.0,
         last_age: f64::INFINITY,
-        buckets: BTreeMap::new(),
+        durations: Distribution::EMPTY,
     };
 
     fn add(&mut self, other: &Self) {
@@ -45,19 +38,7 @@ impl Tally {
         self.out_of += other.out_of;
         self.first_age = self.first_age.max(other.first_age);
         self.last_age = self.last_age.min(other.last_age);
-        for (bucket, count) in &other.buckets {
-            let sum = self.buckets.entry(*bucket).or_default();
-            *sum = sum.saturating_add(*count);
-        }
-    }
-
-    /// Estimates a quantile of durations; `None` without observations.
-    pub(crate) fn quantile(&self, quantile: f64) -> Option<f64> {
-        let mut counted = 0.0;
-        self.buckets.iter().find_map(|(bucket, count)| {
-            counted += *count as f64;
-            (counted > quantile * self.amount).then(|| middle(*bucket))
-        })
+        self.durations.merge(&other.durations);
     }
 
     /// Returns which part of `whole` this is. Series are not read at one instant, so the whole may lag behind.
@@ -108,7 +89,7 @@ impl Tallies {
             out_of: increase.out_of_seconds,
             first_age: increase.first_age_seconds,
             last_age: increase.last_age_seconds,
-            buckets: increase.buckets,
+            durations: increase.buckets.into_iter().collect(),
         };
         if tally.amount.is_finite() && tally.amount > 0.0 {
             self.add(topic, &tally);
@@ -125,7 +106,7 @@ impl Tallies {
             out_of_seconds: tally.out_of,
             first_age_seconds: tally.first_age,
             last_age_seconds: tally.last_age,
-            buckets: tally.buckets,
+            buckets: tally.durations.buckets().collect(),
         })
     }
 }

@@ -127,7 +127,7 @@ fn causes_come_before_symptoms_and_the_worst_first() {
         "throttled 60 % of the time by its CPU limit",
         "waits for disk I/O 50 % of the time",
         "waits for CPU behind batch, 30 % of the time",
-        "10 % of handshakes with redis took over 500 ms, p99 1 s",
+        "10 % of handshakes with redis took over 500 ms, p99 1.1 s",
         "4 % of DNS queries took over 500 ms, p99 2.5 s",
         "12 % of requests answered 500, p99 2.5 s",
         "60 segments to redis retransmitted",
@@ -228,7 +228,7 @@ fn a_restarted_ingress_counts_from_zero() {
     let upstream = |counts| vec![durations("ingress_upstream", &[], counts)];
     let node = Node::new(upstream(&[(5, 10)])).then(upstream(&[(1, 1), (7, 10)]));
     assert_eq!(node.counted(), 3.0);
-    assert_eq!(node.then(upstream(&[(9, 2500)])).findings(), ["75 % of requests took over 1 s, p99 2.5 s"]);
+    assert_eq!(node.then(upstream(&[(9, 2500)])).findings(), ["75 % of requests took over 1 s, p99 2.6 s"]);
 }
 
 #[test]

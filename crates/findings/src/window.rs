@@ -6,13 +6,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_proto::v1::{self, ActivitySignal as Signal};
-use warren_telemetry::{Exponential, Labels, Measurement, Series};
-
-use crate::{
-    tally::{self, Tallies, Tally},
+use warren_measurements::{
+    Baselines, Distribution, Increase,
     topic::{self, SLOW, Topic},
 };
+use warren_proto::v1::{self, ActivitySignal as Signal};
+use warren_telemetry::{Labels, Series};
+
+use crate::tally::{Tallies, Tally};
 
 /// How far a window goes back.
 pub const LENGTH: Duration = Duration::from_secs(300);
@@ -42,8 +43,9 @@ pub struct Reading {
 /// The increases of a node's series within [`LENGTH`]. A series that does not change takes no memory but for its value.
 #[derive(Debug, Default)]
 pub struct Window {
-    /// The latest value of each series other than zero, and when it was read.
-    values: HashMap<(Signal, Labels), (Measurement, Instant)>,
+    baselines: Baselines,
+    /// When the first reading was taken.
+    origin: Option<Instant>,
     /// When the latest reading was taken, and whether it was complete.
     latest: Option<(Instant, bool)>,
     /// Oldest first, without gaps.
@@ -66,11 +68,8 @@ struct Change {
     amount: f64,
     /// See [`Tally::out_of`].
     out_of: f64,
-    buckets: Buckets,
+    durations: Distribution,
 }
-
-/// The indexes of exponential buckets in ascending order, each with its observations.
-type Buckets = Box<[(i32, u32)]>;
 
 /// How a workload has spent an interval, in seconds.
 #[derive(Clone, Copy, Debug, Default)]
@@ -110,16 +109,8 @@ impl Window {
         while let Some(oldest) = self.intervals.pop_front_if(|it| now - it.end >= LENGTH || size > MAX_MEMORY_SIZE) {
             size -= oldest.memory_size();
         }
-        for (signal, series) in reading.signals() {
-            let key = (signal, series.labels.clone());
-            if series.value == Measurement::Counter(0.0) {
-                self.values.remove(&key);
-            } else {
-                self.values.insert(key, (series.value.clone(), now));
-            }
-        }
-        // A series that is missing for a while, because it cannot be read, comes back with its old counts.
-        self.values.retain(|_, (_, read)| now - *read < LENGTH);
+        self.baselines.begin_reading(now - *self.origin.get_or_insert(now));
+        reading.signals().for_each(|(_, series)| self.baselines.record(series.clone()));
         self.latest = Some((now, reading.is_complete));
     }
 
@@ -149,24 +140,19 @@ impl Window {
         v1::Activity {
             window_seconds,
             increases: workloads.into_iter().flat_map(|(name, tallies)| tallies.into_increases(name)).collect(),
-            lacks_probes: reading.series.iter().any(topic::is_absence_of_probes),
+            lacks_probes: reading.series.iter().find_map(topic::lacks_probes).unwrap_or(false),
         }
     }
 
     /// Compares a reading with the latest recorded one; `None` if there is no recent one.
     fn interval_until(&self, reading: &Reading) -> Option<Interval> {
         let (begin, was_complete) = self.latest.filter(|(at, _)| reading.at - *at <= MAX_PAUSE)?;
+        let now = reading.at - self.origin?;
         let changes = reading.signals().filter_map(|(signal, series)| {
-            let from_zero = || Change::between(signal, &series.labels, None, &series.value);
-            let Some(((_, labels), (before, _))) = self.values.get_key_value(&(signal, series.labels.clone())) else {
-                return was_complete.then(from_zero)?;
-            };
-            // The ingress counts from zero when its process is replaced. Other counters are not reset while the agent
-            // runs: one that falls is a sum that has lost a part, and the rest of it is old.
-            let may_reset = matches!(signal, Signal::Requests | Signal::RequestDurations);
-            Change::between(signal, labels, Some(before), &series.value).or_else(|| may_reset.then(from_zero)?)
+            let Increase { labels, amount, durations } = self.baselines.increase(series, was_complete, now)?;
+            Some(Change { signal, labels, amount, out_of: 0.0, durations })
         });
-        let mut changes = changes.filter(|change| change.amount > 0.0).collect();
+        let mut changes = changes.collect();
         if self.intervals.len() < BACKLOG_INTERVALS {
             self.drop_backlog(&mut changes);
         }
@@ -223,27 +209,13 @@ fn weigh_waiting(mut changes: Vec<Change>, seconds: f64) -> Box<[Change]> {
 
 impl Interval {
     fn memory_size(&self) -> usize {
-        self.changes.iter().map(|change| size_of::<Change>() + size_of_val(&*change.buckets)).sum()
+        self.changes.iter().map(|change| size_of::<Change>() + change.durations.heap_size()).sum()
     }
 }
 
 // === impl Change ===
 
 impl Change {
-    /// Returns the increase from `before`, or else from zero; `None` if the series has fallen.
-    fn between(signal: Signal, labels: &Labels, before: Option<&Measurement>, now: &Measurement) -> Option<Self> {
-        let (amount, buckets) = match (before, now) {
-            (None, Measurement::Counter(now)) => (*now, Box::default()),
-            (Some(Measurement::Counter(before)), Measurement::Counter(now)) => (now - before, Box::default()),
-            (None, Measurement::Histogram(now)) => observations(None, now)?,
-            (Some(Measurement::Histogram(before)), Measurement::Histogram(now)) => {
-                observations(Some(before.as_ref()), now)?
-            }
-            _ => return None,
-        };
-        (amount >= 0.0).then(|| Self { signal, labels: labels.clone(), amount, out_of: 0.0, buckets })
-    }
-
     fn tally(&self, age: f64) -> Tally {
         Tally { amount: self.amount, out_of: self.out_of, first_age: age, last_age: age, ..Tally::EMPTY }
     }
@@ -251,32 +223,13 @@ impl Change {
     fn add_to(&self, tallies: &mut Tallies, age: f64) {
         let topic = Topic::new(self.signal, &self.labels);
         let tally = self.tally(age);
-        if self.buckets.is_empty() {
+        if self.durations == Distribution::EMPTY {
             return tallies.add(topic, &tally);
         }
-        let first_slow = self.buckets.partition_point(|(bucket, _)| tally::middle(*bucket) < topic.slow_from());
-        let (fast, slow) = self.buckets.split_at(first_slow);
-        for (fault, part) in [("", fast), (SLOW, slow)].into_iter().filter(|(_, part)| !part.is_empty()) {
-            let buckets = part.iter().map(|(bucket, count)| (*bucket, u64::from(*count))).collect();
+        let (fast, slow) = self.durations.split(topic.slow_from());
+        for (fault, durations) in [("", fast), (SLOW, slow)].into_iter().filter(|(_, part)| part.count() > 0) {
             let topic = Topic { fault: fault.to_owned(), ..topic.clone() };
-            tallies.add(topic, &Tally { amount: count(part), buckets, ..tally });
+            tallies.add(topic, &Tally { amount: durations.count() as f64, durations, ..tally });
         }
     }
-}
-
-/// Returns the number and the buckets of the observations since `before`; `None` if a bucket has fallen.
-fn observations(before: Option<&Exponential>, now: &Exponential) -> Option<(f64, Buckets)> {
-    let mut counts = now.buckets.clone();
-    let earlier = before.into_iter().flat_map(|before| (before.offset..).zip(&before.buckets));
-    for (bucket, earlier) in earlier.filter(|(_, count)| **count > 0) {
-        let count = counts.get_mut(usize::try_from(bucket - now.offset).ok()?)?;
-        *count = count.checked_sub(*earlier)?;
-    }
-    let counts = counts.into_iter().map(|count| u32::try_from(count).unwrap_or(u32::MAX));
-    let buckets: Buckets = (now.offset..).zip(counts).filter(|(_, count)| *count > 0).collect();
-    Some((count(&buckets), buckets))
-}
-
-fn count(buckets: &[(i32, u32)]) -> f64 {
-    buckets.iter().map(|(_, count)| f64::from(*count)).sum()
 }

@@ -1,7 +1,8 @@
 //! Answers `GetHistory`: rates and histograms, step by step.
 
-use std::{cmp::Reverse, ops::Range, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, ops::Range, time::Duration};
 
+use warren_measurements::Distribution;
 use warren_proto::v1;
 
 use super::{
@@ -11,6 +12,8 @@ use super::{
     tally::{Count, Tally, Topic},
 };
 
+/// Heatmaps have `2^HEATMAP_SCALE` buckets for each power of two. Quantiles come from the finer ones.
+const HEATMAP_SCALE: i32 = 1;
 const MAX_FAILING_NAMES: usize = 20;
 /// Reported seconds of a step below which its rates are unknown.
 const MIN_SECONDS: f64 = 1.0;
@@ -100,7 +103,7 @@ impl Excerpt<'_> {
     ) -> Chart {
         let (length, fine, start) = (self.tier().step(), Tier::Fine.step(), self.span().start);
         let all = self.tallies(entities, kind);
-        let mut settled = all.clone();
+        let mut settled = Vec::from_iter(all.iter().map(Tally::only_counters));
         for entity in entities {
             let unsettled = self.recording.archive.read(entity, kind, Tier::Fine, settled_at.max(start) / fine);
             for (step, (column, amount)) in unsettled {
@@ -152,17 +155,22 @@ fn at_least(min: f64, seconds: f64) -> f64 {
 }
 
 fn durations(tallies: &[Tally]) -> v1::DurationHistory {
-    let (mut history, mut whole) = (v1::DurationHistory::default(), Tally::default());
+    let (mut history, mut whole) = (v1::DurationHistory::default(), Distribution::EMPTY);
     for (step, tally) in (0..).zip(tallies) {
-        for (bucket, count) in tally.buckets() {
+        let mut cells = BTreeMap::<i32, u64>::new();
+        for (bucket, count) in tally.durations.buckets() {
+            let sum = cells.entry(bucket >> (Distribution::SCALE - HEATMAP_SCALE)).or_default();
+            *sum = sum.saturating_add(count);
+        }
+        for (bucket, count) in cells {
             history.steps.push(step);
             history.buckets.push(bucket);
             history.counts.push(count.try_into().unwrap_or(u32::MAX));
         }
-        let (p50, p99) = tally.summary().map_or((f64::NAN, f64::NAN), |it| (it.p50, it.p99));
+        let (p50, p99) = tally.durations.summary().map_or((f64::NAN, f64::NAN), |it| (it.p50, it.p99));
         history.p50.push(p50 as f32);
         history.p99.push(p99 as f32);
-        whole.merge(tally);
+        whole.merge(&tally.durations);
     }
     whole.summary().map(|summary| v1::DurationHistory { summary: Some(summary), ..history }).unwrap_or_default()
 }

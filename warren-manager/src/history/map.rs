@@ -7,8 +7,8 @@ use warren_spec::Stack;
 
 use super::{
     archive::Entity,
-    baselines::service_of,
     excerpt::Excerpt,
+    intake::service_of,
     tally::{Count, Tally, Topic},
 };
 use crate::state::{Service, State};
@@ -35,7 +35,7 @@ impl Excerpt<'_> {
         }
         // A pool of connections may have been silent since before this manager led.
         let reporting = self.recording.nodes.values().filter(|node| node.telemetry.current(self.present.now).is_some());
-        for (labels, topic) in reporting.flat_map(|node| node.baselines.edges()) {
+        for (labels, topic) in reporting.flat_map(|node| node.intake.edges()) {
             let ends = service_of(state, labels).and_then(|service| ends(state, stack, service, &topic));
             if let Some(ends) = ends.filter(|[_, to]| !to.is_deleted_service()) {
                 sums.entry(ends).or_default();
@@ -111,7 +111,7 @@ fn edge([from, to]: &[Vertex<'_>; 2], tally: &Tally, seconds: f64) -> v1::MapEdg
         rate: tally.attempts() / seconds,
         failure_share: tally.failure_share().unwrap_or(0.0),
         failures: failures.map(|(cause, count)| (cause.to_owned(), count)).collect(),
-        times: tally.summary(),
+        times: tally.durations.summary(),
         sent_bytes_rate: tally[Count::SentBytes] as f64 / seconds,
         received_bytes_rate: tally[Count::ReceivedBytes] as f64 / seconds,
         retransmits: tally[Count::Retransmits],

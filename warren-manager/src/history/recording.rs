@@ -6,8 +6,8 @@ use warren_proto::v1;
 
 use super::{
     archive::{Archive, Entity, Increases, Millis, Tier},
-    baselines::{Baselines, Readings, service_of},
     coverage::{Cadence, GRACE, MAX_PAUSE, Spans},
+    intake::{Intake, Readings, service_of},
     tally::{Count, Tally, Topic},
 };
 use crate::{
@@ -50,7 +50,7 @@ pub(super) struct Recording {
 #[derive(Debug, Default)]
 pub(super) struct Reporter {
     pub(super) telemetry: Cadence,
-    pub(super) baselines: Baselines,
+    pub(super) intake: Intake,
     taken_at: Option<u64>,
     pub(super) usage: Cadence,
     pub(super) machine: Consumption,
@@ -128,14 +128,14 @@ impl Recording {
             add_silence(&mut reporter.silences, since.max(expected_since), now);
         }
         let mut increases = Increases::new();
-        reporter.baselines.advance(readings, now, |labels, topic, tally| {
+        reporter.intake.advance(readings, now, |labels, topic, tally| {
             if let Some(service) = service_of(state, labels) {
                 credit(&mut increases, service, topic, tally);
             }
         });
         let Some(span) = reporter.telemetry.span.as_ref().map(|span| span.start..now) else { return };
         self.archive.add(&span, increases);
-        if !reporter.baselines.lacks_probes {
+        if !reporter.intake.lacks_probes {
             self.with_probes.push(span.clone());
         }
         self.with_telemetry.push(span);

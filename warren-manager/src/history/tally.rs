@@ -2,12 +2,9 @@
 
 use std::ops::{Index, Range};
 
-use warren_proto::v1;
+use warren_measurements::Distribution;
 
-/// There are `2^SCALE` buckets for each power of two.
-const SCALE: i32 = 1;
-/// The buckets from 1 µs to 1024 s, as in the kernel's histograms.
-const BUCKETS: Range<i32> = -20 << SCALE..10 << SCALE;
+const BUCKETS: Range<i32> = Distribution::BUCKETS;
 const COUNTERS: usize = Count::ReportedMillis as usize + 1;
 /// Number of values of a [`Tally`]: its counters, then its buckets.
 pub(super) const COLUMNS: usize = COUNTERS + (BUCKETS.end - BUCKETS.start) as usize;
@@ -55,8 +52,11 @@ pub(super) enum Count {
 }
 
 /// Counters, and a histogram of durations. Sums saturate, because nodes can report any number.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Tally([u64; COLUMNS]);
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Tally {
+    counters: [u64; COUNTERS],
+    pub(super) durations: Distribution,
+}
 
 // === impl Topic ===
 
@@ -98,43 +98,37 @@ impl Tally {
     }
 
     pub(super) fn add(&mut self, column: usize, amount: u64) {
-        self.0[column] = self.0[column].saturating_add(amount);
-    }
-
-    pub(super) fn subtract(&mut self, column: usize, amount: u64) {
-        self.0[column] = self.0[column].saturating_sub(amount);
-    }
-
-    /// Returns the difference, unless one of its columns would be negative.
-    pub(super) fn checked_sub(mut self, other: &Self) -> Option<Self> {
-        for (column, amount) in other.cells() {
-            self.0[column] = self.0[column].checked_sub(amount)?;
+        match self.counters.get_mut(column) {
+            Some(counter) => *counter = counter.saturating_add(amount),
+            None => self.durations.add(BUCKETS.start + (column - COUNTERS) as i32, amount),
         }
-        Some(self)
+    }
+
+    /// Subtracts from a counter. Leaves buckets as they are.
+    pub(super) fn subtract(&mut self, column: usize, amount: u64) {
+        if let Some(counter) = self.counters.get_mut(column) {
+            *counter = counter.saturating_sub(amount);
+        }
+    }
+
+    /// Returns a copy without the durations.
+    pub(super) fn only_counters(&self) -> Self {
+        Self { counters: self.counters, durations: Distribution::EMPTY }
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
         other.cells().for_each(|(column, amount)| self.add(column, amount));
     }
 
-    /// Adds the observations in a bucket of an exponential histogram of seconds.
-    pub(crate) fn observe(&mut self, scale: i32, index: i32, count: u64) {
-        let bucket = if scale >= SCALE { index >> (scale - SCALE) } else { index << (SCALE - scale) };
-        self.add(COUNTERS + (bucket.clamp(BUCKETS.start, BUCKETS.end - 1) - BUCKETS.start) as usize, count);
-    }
-
     /// Returns the columns that are not zero.
     pub(super) fn cells(&self) -> impl Iterator<Item = (usize, u64)> {
-        self.0.iter().copied().enumerate().filter(|(_, amount)| *amount > 0)
+        let counters = self.counters.iter().copied().enumerate().filter(|(_, amount)| *amount > 0);
+        let column = |bucket: i32| COUNTERS + (bucket - BUCKETS.start) as usize;
+        counters.chain(self.durations.buckets().map(move |(bucket, count)| (column(bucket), count)))
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.cells().next().is_none()
-    }
-
-    /// Returns the buckets that are not empty.
-    pub(super) fn buckets(&self) -> impl Iterator<Item = (i32, u64)> {
-        BUCKETS.zip(self.0[COUNTERS..].iter().copied()).filter(|(_, count)| *count > 0)
     }
 
     pub(super) fn failures(&self) -> f64 {
@@ -149,25 +143,11 @@ impl Tally {
     pub(super) fn failure_share(&self) -> Option<f64> {
         (self.attempts() > 0.0).then(|| self.failures() / self.attempts())
     }
-
-    /// Returns the number and the quantiles of the durations, if there are any.
-    pub(crate) fn summary(&self) -> Option<v1::DurationSummary> {
-        let count = self.buckets().map(|(_, count)| count).fold(0, u64::saturating_add);
-        let quantile = |share: f64| {
-            let mut rank = share * count as f64;
-            self.buckets().find_map(|(bucket, count)| {
-                let within = rank / count as f64;
-                rank -= count as f64;
-                (within <= 1.0).then(|| ((f64::from(bucket) + within) / f64::from(1 << SCALE)).exp2())
-            })
-        };
-        Some(v1::DurationSummary { count, p50: quantile(0.5)?, p99: quantile(0.99)? })
-    }
 }
 
-impl Default for Tally {
-    fn default() -> Self {
-        Self([0; COLUMNS])
+impl From<Distribution> for Tally {
+    fn from(durations: Distribution) -> Self {
+        Self { durations, ..Self::default() }
     }
 }
 
@@ -175,6 +155,6 @@ impl Index<Count> for Tally {
     type Output = u64;
 
     fn index(&self, count: Count) -> &u64 {
-        &self.0[count as usize]
+        &self.counters[count as usize]
     }
 }

@@ -43,7 +43,7 @@ impl Excerpt<'_> {
             memory_bytes: used.iter().map(|it| it.memory_bytes as f64).reduce(|a, b| a + b),
             request_rate: Some(requests.attempts() / self.seconds()).filter(|rate| *rate > 0.0),
             request_failure_share: requests.failure_share(),
-            request_p99: requests.summary().map(|times| times.p99),
+            request_p99: requests.durations.summary().map(|times| times.p99),
             dns_failure_share: queries.failure_share(),
             connect_failure_share: connects.failure_share(),
         })

@@ -1,13 +1,13 @@
 //! Turns the nodes' cumulative samples into counts of the old and the new containers.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use warren_measurements::{Cumulative as _, Distribution, Fall};
 use warren_proto::v1;
 
 use super::comparison::{Cohort, Comparison, MIN_SAMPLES, Ratio};
 use crate::{
     clock::Timestamp,
-    history::Tally,
     ids::{ContainerId, NodeId},
     state::{Container, State},
 };
@@ -20,10 +20,6 @@ const QUERY_LAG: Duration = Duration::from_secs(3);
 /// A slow request takes twice as long as this quantile of the old containers' requests, and this much longer.
 const USUAL_QUANTILE: f64 = 0.9;
 const MIN_SLOWDOWN: Duration = Duration::from_millis(50);
-/// Samples have `2^SCALE` buckets for each power of two.
-const SCALE: i32 = 3;
-/// Indices of the buckets from 1 µs to 1024 s.
-const BUCKETS: Range<i32> = -160..80;
 
 /// What identifies a deployment of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +40,7 @@ pub(super) struct Evidence {
     pub(super) dns_queries: Comparison,
     pub(super) connects: Comparison,
     /// By cohort. They are shown, and decide nothing.
-    pub(super) request_times: [Tally; 2],
+    pub(super) request_times: [Distribution; 2],
     pub(super) since: Timestamp,
     sampled: BTreeMap<ContainerId, Sampled>,
 }
@@ -56,16 +52,13 @@ pub(super) struct Latency {
     /// Seconds from which a request is slow. Fixed once the first new container is warm.
     pub(super) limit: Option<f64>,
     /// The old containers' requests until then.
-    usual: Durations,
+    usual: Distribution,
 }
-
-/// Numbers of requests, by the index of their bucket.
-type Durations = BTreeMap<i32, u64>;
 
 /// The latest counts of a container.
 #[derive(Debug, Default)]
 struct Sampled {
-    ingresses: BTreeMap<NodeId, (Option<v1::Attempts>, Durations)>,
+    ingresses: BTreeMap<NodeId, (Option<v1::Attempts>, Distribution)>,
     first_request_at: Option<Timestamp>,
     dns_queries: Option<v1::Attempts>,
     connects: Option<v1::Attempts>,
@@ -78,7 +71,6 @@ enum Growth {
     /// There is no previous reading, so the counts have no time.
     Undated(Ratio),
     Grown(Ratio),
-    Reset,
 }
 
 // === impl Subject ===
@@ -103,7 +95,7 @@ impl Evidence {
             subject,
             originals: containers.into_iter().map(|container| (container.id.clone(), Arc::clone(container))).collect(),
             requests: Comparison::incoming(),
-            latency: Latency { slow: Comparison::incoming(), limit: None, usual: Durations::new() },
+            latency: Latency { slow: Comparison::incoming(), limit: None, usual: Distribution::EMPTY },
             dns_queries: Comparison::outgoing(),
             connects: Comparison::outgoing(),
             request_times: Default::default(),
@@ -121,16 +113,13 @@ impl Evidence {
         if let Some(requests) = sample.requests {
             // A container that has begun to serve under observation has begun at zero.
             let zero = (cohort == Cohort::New && status.serves_since() >= self.since).then(v1::Attempts::default);
-            let (last, durations) = sampled.ingresses.entry(node.clone()).or_insert((zero, Durations::new()));
-            let growth = Growth::read(last, requests);
+            let (last, durations) = sampled.ingresses.entry(node.clone()).or_insert((zero, Distribution::EMPTY));
+            let growth = Growth::read(last, requests, Fall::Reset);
             growth.add_to(&mut self.requests, cohort);
 
-            let mut added = sample.latency_buckets;
-            added.retain(|index, _| BUCKETS.contains(index));
-            for (index, count) in &mut added {
-                *count = count.saturating_sub(durations.insert(*index, *count).unwrap_or(0));
-                self.request_times[cohort as usize].observe(SCALE, *index, *count);
-            }
+            let before = std::mem::replace(durations, sample.latency_buckets.into_iter().collect());
+            let added = durations.since(&before, Fall::Reset);
+            self.request_times[cohort as usize].merge(&added);
             let is_warm = requests.count > 0 && now.since(*sampled.first_request_at.get_or_insert(now)) >= WARM_UP;
             if cohort == Cohort::Old || is_warm {
                 self.latency.add(cohort, growth, &added);
@@ -145,7 +134,7 @@ impl Evidence {
             (&mut self.dns_queries, &mut sampled.dns_queries, sample.dns_queries, QUERY_LAG),
             (&mut self.connects, &mut sampled.connects, sample.connects, CONNECT_LAG),
         ] {
-            let Some(growth) = current.map(|current| Growth::read(last, current)) else { continue };
+            let Some(growth) = current.map(|current| Growth::read(last, current, Fall::LostPart)) else { continue };
             // It is no fault to wait for a dependency while starting.
             if cohort == Cohort::Old || status.serves() && now.since(status.serves_since()) >= lag {
                 growth.add_to(comparison, cohort);
@@ -177,61 +166,42 @@ impl Evidence {
 
 impl Latency {
     /// Adds the durations of the requests by which a counter has grown.
-    fn add(&mut self, cohort: Cohort, growth: Growth, durations: &Durations) {
+    fn add(&mut self, cohort: Cohort, growth: Growth, durations: &Distribution) {
         if self.limit.is_none() && cohort == Cohort::New {
             self.fix_limit();
         }
         match (self.limit.map(|limit| slower_than(limit, durations)), growth) {
             (Some(slow), Growth::Undated(_)) => Growth::Undated(slow).add_to(&mut self.slow, cohort),
             (Some(slow), Growth::Grown(_)) => self.slow.count(cohort, slow),
-            (None, _) if cohort == Cohort::Old => {
-                for (index, count) in durations {
-                    let sum = self.usual.entry(*index).or_default();
-                    *sum = sum.saturating_add(*count);
-                }
-            }
+            (None, _) if cohort == Cohort::Old => self.usual.merge(durations),
             _ => {}
         }
     }
 
     /// Derives the limit from the old containers' requests, if there are enough.
     fn fix_limit(&mut self) {
-        let all: f64 = self.usual.values().map(|count| *count as f64).sum();
-        let mut below = 0.0;
-        let quantile = self.usual.iter().find(|(_, count)| {
-            below += **count as f64;
-            below >= all * USUAL_QUANTILE
-        });
-        if let Some((index, _)) = quantile.filter(|_| all >= MIN_SAMPLES) {
-            let usual = lower_bound(index + 1);
+        if let Some(usual) = self.usual.quantile(USUAL_QUANTILE).filter(|_| self.usual.count() as f64 >= MIN_SAMPLES) {
             let limit = *self.limit.insert(usual + usual.max(MIN_SLOWDOWN.as_secs_f64()));
             self.slow.count_earlier(slower_than(limit, &self.usual));
         }
     }
 }
 
-/// Returns the seconds at which a bucket begins.
-fn lower_bound(index: i32) -> f64 {
-    (f64::from(index) / f64::from(1 << SCALE)).exp2()
-}
-
-fn slower_than(limit: f64, durations: &Durations) -> Ratio {
-    durations.iter().fold(Ratio::default(), |sum, (index, count)| {
-        let count = *count as f64;
-        sum + Ratio { count, failures: if lower_bound(*index) >= limit { count } else { 0.0 } }
-    })
+fn slower_than(limit: f64, durations: &Distribution) -> Ratio {
+    let (_, slow) = durations.split(limit);
+    Ratio { count: durations.count() as f64, failures: slow.count() as f64 }
 }
 
 // === impl Growth ===
 
 impl Growth {
     /// Replaces the last reading of a counter.
-    fn read(last: &mut Option<v1::Attempts>, current: v1::Attempts) -> Self {
-        let ratio = |count: u64, failures: u64| Ratio { count: count as f64, failures: failures.min(count) as f64 };
+    fn read(last: &mut Option<v1::Attempts>, current: v1::Attempts, fall: Fall) -> Self {
+        let ratio =
+            |v1::Attempts { count, failures }| Ratio { count: count as f64, failures: failures.min(count) as f64 };
         match last.replace(current) {
-            None => Self::Undated(ratio(current.count, current.failures)),
-            Some(last) if current.count < last.count || current.failures < last.failures => Self::Reset,
-            Some(last) => Self::Grown(ratio(current.count - last.count, current.failures - last.failures)),
+            None => Self::Undated(ratio(current)),
+            Some(last) => Self::Grown(ratio(current.since(&last, fall))),
         }
     }
 
@@ -240,7 +210,7 @@ impl Growth {
             (Self::Grown(ratio), _) => comparison.count(cohort, ratio),
             (Self::Undated(ratio), Cohort::Old) => comparison.count_earlier(ratio),
             // These may be from an outage that the old containers have had too.
-            (Self::Undated(_), Cohort::New) | (Self::Reset, _) => {}
+            (Self::Undated(_), Cohort::New) => {}
         }
     }
 }

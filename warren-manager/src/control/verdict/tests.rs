@@ -122,7 +122,7 @@ fn figures_show_new_beside_old() {
     trial.run(3, GOOD, (10, 4));
     assert_eq!(requests(&trial), [(300, 0), (30, 12)], "the same seconds of both");
     assert_eq!(both(&trial).map(|it| (it.revision, it.container_failures)), [(2, 0), (3, 1)]);
-    assert_eq!(both(&trial).map(|it| (it.request_times.unwrap().p50 * 100.0).round()), [1.0, 30.0]);
+    assert_eq!(both(&trial).map(|it| (it.request_times.unwrap().p50 * 100.0).round()), [1.0, 31.0]);
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn counts_without_a_time_are_left_out() {
     trial.run(2, (100, 2), (100, 2));
     trial.samples = Default::default();
     trial.run(3, (100, 2), (100, 2));
-    assert_eq!(trial.verdict(5).message, "2 % of 400 requests failed, before 2 %", "the ingress has restarted");
+    assert_eq!(trial.verdict(5).message, "2 % of 500 requests failed, before 2 %", "the ingress has restarted");
 
     trial.run(10, DOWN, DOWN);
     trial.evidence = Evidence::new(SUBJECT, [], trial.now);

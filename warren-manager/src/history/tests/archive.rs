@@ -119,16 +119,16 @@ fn a_day_of_a_thousand_busy_services_fits() {
         let bytes = 300 * bytes;
         let mut tally =
             Tally::of(&[(Count::Attempts, 300 * rate), (Count::SentBytes, bytes), (Count::ReceivedBytes, bytes)]);
-        (0..buckets).for_each(|bucket| tally.observe(1, bucket - 20, 300 * rate / buckets as u64));
+        (0..buckets).for_each(|bucket| tally.durations.add(bucket - 80, 300 * rate / buckets as u64));
         tally
     };
     let idle = size_of_a_day(&[(Topic::Usage, usage(1))]);
     let busy = size_of_a_day(&[
         (Topic::Usage, usage(200)),
-        (Topic::Requests, traffic(100, 10, 0)),
-        (Topic::Queries, traffic(2, 4, 0)),
-        (peer(1), traffic(1, 4, 100_000)),
-        (peer(2), traffic(1, 4, 100_000)),
+        (Topic::Requests, traffic(100, 40, 0)),
+        (Topic::Queries, traffic(2, 16, 0)),
+        (peer(1), traffic(1, 16, 100_000)),
+        (peer(2), traffic(1, 16, 100_000)),
     ]);
     println!("bytes for a day of a service: {idle} if idle, {busy} if busy");
     assert!(idle < 12 << 10, "{idle}");

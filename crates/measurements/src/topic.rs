@@ -1,32 +1,42 @@
-//! What the series that findings use are about. Only this module knows their names and labels.
+//! What series are about: the signal of each metric, and which of its labels mean a fault.
 
 use warren_proto::v1::ActivitySignal as Signal;
 use warren_spec::Stack;
 use warren_telemetry::{Labels, Series, stacks};
 
 /// The fault of operations that took longer than [`Topic::slow_from`].
-pub(crate) const SLOW: &str = "slow";
+pub const SLOW: &str = "slow";
 /// The fault of connections that were reset, by the peer or by the isolation of stacks.
-pub(crate) const REFUSED: &str = "refused";
+pub const REFUSED: &str = "refused";
+
+const CONNECTS: &str = "warren_tcp_connects_total";
+const RESPONSES: &str = "warren_ingress_responses_total";
+const STREAMS: &str = "warren_ingress_tcp_connections_total";
+/// The metrics whose series show who talks to whom.
+pub const EDGES: [&str; 3] = [CONNECTS, RESPONSES, STREAMS];
 
 /// What is counted for a workload. The fields are those of `Increase` in the API.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Topic {
-    pub(crate) signal: Signal,
-    pub(crate) subject: String,
-    pub(crate) fault: String,
+pub struct Topic {
+    /// The kind of operation or of waiting.
+    pub signal: Signal,
+    /// The DNS name, peer, neighbour or resource, if the signal has one.
+    pub subject: String,
+    /// What went wrong; empty for successes.
+    pub fault: String,
 }
 
-/// Returns the signal of a metric, if findings use it.
-pub(crate) fn signal(metric: &str) -> Option<Signal> {
+/// Returns the signal of a metric, if it has one.
+#[must_use]
+pub fn signal(metric: &str) -> Option<Signal> {
     Some(match metric {
-        "warren_ingress_responses_total" => Signal::Requests,
+        RESPONSES => Signal::Requests,
         // Not the whole request's duration: downloads and WebSockets are long without being slow.
         "warren_ingress_upstream_duration_seconds" => Signal::RequestDurations,
         "warren_dns_queries_total" => Signal::Queries,
         "warren_dns_query_duration_seconds" => Signal::QueryDurations,
         "warren_dns_name_failures_total" => Signal::NameFailures,
-        "warren_tcp_connects_total" => Signal::Connects,
+        CONNECTS => Signal::Connects,
         "warren_tcp_connect_duration_seconds" => Signal::ConnectDurations,
         "warren_tcp_retransmits_total" => Signal::Retransmits,
         "warren_tcp_bytes_total" => Signal::Bytes,
@@ -35,19 +45,33 @@ pub(crate) fn signal(metric: &str) -> Option<Signal> {
         "warren_container_cpu_throttled_seconds_total" => Signal::Throttled,
         "warren_container_preempted_seconds_total" => Signal::Preempted,
         "warren_container_pressure_seconds_total" => Signal::Pressure,
+        "warren_dns_lookup_failures_total" => Signal::LookupFailures,
+        STREAMS => Signal::Streams,
+        "warren_container_create_duration_seconds" => Signal::CreateDurations,
+        "warren_container_start_duration_seconds" => Signal::StartDurations,
+        "warren_container_ready_duration_seconds" => Signal::ReadyDurations,
+        "warren_container_stop_duration_seconds" => Signal::StopDurations,
         _ => return None,
     })
 }
 
+/// Whether the ingress counts a metric, rather than the agent or the kernel.
+#[must_use]
+pub fn is_of_ingress(metric: &str) -> bool {
+    metric.starts_with("warren_ingress_")
+}
+
 /// Returns the qualified name of a service, or `NAMESPACE/WORKLOAD/CONTAINER` without the parts that are missing.
-pub(crate) fn workload(labels: &Labels) -> String {
+#[must_use]
+pub fn workload(labels: &Labels) -> String {
     let parts = ["stack", "service", "backend", "namespace", "workload", "container"];
     parts.into_iter().filter_map(|label| labels.get(label)).collect::<Vec<_>>().join("/")
 }
 
 /// If a series counts refused connections to a service of another stack, returns the qualified name of that service,
 /// and the topic from its side.
-pub(crate) fn refusing_service(signal: Signal, labels: &Labels) -> Option<(String, Topic)> {
+#[must_use]
+pub fn refusing_service(signal: Signal, labels: &Labels) -> Option<(String, Topic)> {
     if signal != Signal::Connects || labels.get("result") != Some(REFUSED) {
         return None;
     }
@@ -58,17 +82,21 @@ pub(crate) fn refusing_service(signal: Signal, labels: &Labels) -> Option<(Strin
     (stack != own).then(|| (stack.qualify(name), topic))
 }
 
-/// Whether a series says that the kernel probes are not loaded.
-pub(crate) fn is_absence_of_probes(series: &Series) -> bool {
-    series.metric == "warren_probes_absent" && series.labels.get("reason") != Some("none")
+/// Whether the kernel probes are not loaded, if this series tells.
+#[must_use]
+pub fn lacks_probes(series: &Series) -> Option<bool> {
+    (series.metric == "warren_probes_absent").then(|| series.labels.get("reason") != Some("none"))
 }
 
 impl Topic {
-    pub(crate) fn new(signal: Signal, labels: &Labels) -> Self {
+    /// Returns the topic of a series with this signal.
+    #[must_use]
+    pub fn new(signal: Signal, labels: &Labels) -> Self {
         let subject = ["name", "peer", "by", "resource"].into_iter().find_map(|label| labels.get(label));
         let fault = match signal {
             Signal::Requests => labels.get("code").filter(|code| code.starts_with('5')),
             Signal::Connects => labels.get("result").filter(|result| *result != "established"),
+            Signal::Streams => labels.get("result").filter(|result| *result != "forwarded"),
             Signal::Queries => labels.get("rcode").filter(|rcode| *rcode != "noerror"),
             Signal::NameFailures => labels.get("reason"),
             _ => None,
@@ -79,7 +107,8 @@ impl Topic {
     }
 
     /// The duration in seconds above which an operation is slow. A lost SYN delays a connection by 1 s.
-    pub(crate) fn slow_from(&self) -> f64 {
+    #[must_use]
+    pub fn slow_from(&self) -> f64 {
         if self.signal == Signal::RequestDurations { 1.0 } else { 0.5 }
     }
 }
