@@ -8,6 +8,7 @@
   local alert = common.alert,
   local qualified = { [label]: common.qualified(label) for label in ['service', 'backend', 'name'] },
   local responses(filter='') = nodes('5m').rate('warren_ingress_responses_total', 'host, stack, backend', filter),
+  local abandoned = nodes('5m').rate('warren_ingress_abandoned_requests_total', 'host, stack, backend'),
 
   prometheusAlerts+:: {
     groups+: [
@@ -131,6 +132,13 @@
             '%s\n  / %s > %g' % [responses(', code=~"5.."'), responses(), c.ingressFailing],
             'HTTP requests fail',
             '{{ $value | humanizePercentage }} of the requests for {{ $labels.host }} that %(backend)s answers get a status of 500 or more.' % qualified,
+          ),
+          alert(
+            'WarrenIngressUnanswered', 'critical', '2m',
+            // More than one a minute, so that a single visitor of a quiet site does not set it off.
+            '%s\n  / %s > %g\n  and %s > 0.02' % [abandoned, responses(), c.ingressFailing, abandoned],
+            'HTTP requests get no answer',
+            '{{ $value | humanizePercentage }} of the requests for {{ $labels.host }} are abandoned because %(backend)s does not answer. `warren why %(backend)s` says why.' % qualified,
           ),
           alert(
             'WarrenIngressUnavailable', 'critical', '2m',

@@ -298,6 +298,22 @@ tests:
               summary: A certificate expires soon
               description: The certificate in secret late expires in 23h 48m 0s. `warren certificate ls` and `warren ingress ls` say why it was not renewed.
 
+  - name: a site that hangs, and one whose only visitor leaves
+    interval: 1m
+    input_series:
+      - {series: 'warren_ingress_responses_total{job="warren-manager", instance="m1", node="n1", host="a.example", backend="web", code="499"}', values: '0+12x9'}
+      - {series: 'warren_ingress_abandoned_requests_total{job="warren-manager", instance="m1", node="n1", host="a.example", backend="web"}', values: '0+12x9'}
+      - {series: 'warren_ingress_responses_total{job="warren-manager", instance="m1", node="n1", host="b.example", backend="api", code="499"}', values: '0x3 2x5'}
+      - {series: 'warren_ingress_abandoned_requests_total{job="warren-manager", instance="m1", node="n1", host="b.example", backend="api"}', values: '0x3 2x5'}
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: WarrenIngressUnanswered
+        exp_alerts:
+          - exp_labels: {severity: critical, host: a.example, backend: web}
+            exp_annotations:
+              summary: HTTP requests get no answer
+              description: 100% of the requests for a.example are abandoned because web does not answer. `warren why web` says why.
+
   - name: an ingress whose service has no ready container
     interval: 1m
     input_series:

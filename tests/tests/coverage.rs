@@ -168,7 +168,8 @@ fn exactly_the_documented_metrics_are_exported() {
 }
 
 /// Metrics that this test does not trigger; other tests do.
-const UNTRIGGERED: [&str; 20] = [
+const UNTRIGGERED: [&str; 21] = [
+    "warren_ingress_abandoned_requests_total",
     "warren_container_oom_kills_total",
     "warren_container_preempted_seconds_total",
     "warren_container_runqueue_delay_seconds",

@@ -53,6 +53,7 @@ pub(crate) fn findings(workload: &str, tallies: &Tallies, is_isolated: IsIsolate
         .chain(slowness(tallies, Kind::SlowConnects, Signal::ConnectDurations))
         .chain(retransmits(tallies))
         .chain(request_failures(tallies))
+        .chain(abandoned_requests(tallies))
         .chain(slowness(tallies, Kind::SlowRequests, Signal::RequestDurations))
         .chain(refused_clients(workload, tallies, is_isolated))
         .collect();
@@ -232,6 +233,13 @@ fn request_failures(tallies: &Tallies) -> Option<Finding> {
     let tail = tail(&tallies.total(Signal::RequestDurations));
     let word = |share| format!("{share} of requests answered {}{tail}", codes.join(" or "));
     OPERATIONS.judge(Kind::RequestFailures, "", &failed, all.amount, word)
+}
+
+fn abandoned_requests(tallies: &Tallies) -> Option<Finding> {
+    let abandoned = tallies.total(Signal::AbandonedRequests);
+    let all = tallies.total(Signal::Requests).amount;
+    let word = |share| format!("{share} of {all} requests got no answer before their clients gave up");
+    OPERATIONS.judge(Kind::RequestFailures, "", &abandoned, all, word)
 }
 
 /// Returns the topic with the largest amount, and up to two more that have at least a tenth of that.

@@ -79,9 +79,14 @@ impl Summary {
     fn judge(mut self, is_isolated: IsIsolated<'_>) -> v1::GetFindingsResponse {
         let services = self.services.into_iter().map(|(name, tallies)| v1::ServiceFindings {
             findings: rules::findings(&name, &tallies, is_isolated),
-            requests: rates(&tallies, Signal::Requests, Signal::Requests, Signal::RequestDurations),
-            dns_queries: rates(&tallies, Signal::Queries, Signal::NameFailures, Signal::QueryDurations),
-            connections: rates(&tallies, Signal::Connects, Signal::Connects, Signal::ConnectDurations),
+            requests: rates(
+                &tallies,
+                Signal::Requests,
+                &[Signal::Requests, Signal::AbandonedRequests],
+                Signal::RequestDurations,
+            ),
+            dns_queries: rates(&tallies, Signal::Queries, &[Signal::NameFailures], Signal::QueryDurations),
+            connections: rates(&tallies, Signal::Connects, &[Signal::Connects], Signal::ConnectDurations),
             name,
             stack: String::new(),
         });
@@ -90,11 +95,12 @@ impl Summary {
     }
 }
 
-fn rates(tallies: &Tallies, all: Signal, failures: Signal, durations: Signal) -> Option<v1::Rates> {
+fn rates(tallies: &Tallies, all: Signal, failures: &[Signal], durations: Signal) -> Option<v1::Rates> {
     let (all, durations) = (tallies.total(all), tallies.total(durations).durations);
+    let failed: f64 = failures.iter().map(|signal| tallies.total_faults(*signal).amount).sum();
     (all.amount > 0.0).then(|| v1::Rates {
         count: all.amount as u64,
-        failures: tallies.total_faults(failures).amount.min(all.amount) as u64,
+        failures: failed.min(all.amount) as u64,
         per_second: all.per_second,
         p50_seconds: durations.quantile(0.5),
         p99_seconds: durations.quantile(0.99),

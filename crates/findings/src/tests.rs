@@ -164,6 +164,13 @@ fn a_healthy_service_has_no_findings() {
 }
 
 #[test]
+fn a_hung_site_is_a_finding_and_a_closed_tab_is_not() {
+    let abandoned = |count| findings(vec![responses("499", 80), counter("ingress_abandoned_requests", &[], count)]);
+    assert_eq!(abandoned(80), ["100 % of 80 requests got no answer before their clients gave up"]);
+    assert_eq!(abandoned(1), [""; 0]);
+}
+
+#[test]
 fn waiting_is_a_share_of_the_time_of_all_replicas_and_threads() {
     let replicas = vec![ran("1", 1.0), ran("2", 1.0), ran("3", 1.0), throttled(6.0)];
     assert_eq!(findings(replicas), ["throttled 20 % of the time by its CPU limit"]);

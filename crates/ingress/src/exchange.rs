@@ -52,6 +52,8 @@ pub(crate) struct Exchange {
     /// Number of attempts to send the request to a container, including those that failed.
     pub(crate) attempts: u32,
     pub(crate) status: StatusCode,
+    /// Whether the client has given up because the container did not answer.
+    pub(crate) is_abandoned: bool,
     /// Number of bytes of the response's body that were sent.
     bytes: usize,
     /// Counts the request on the container's HTTP/2 connection.
@@ -78,6 +80,7 @@ impl Exchange {
             upstream: None,
             attempts: 0,
             status: GIVEN_UP,
+            is_abandoned: false,
             bytes: 0,
             stream: None,
             load: None,
@@ -105,6 +108,9 @@ impl Drop for Exchange {
         let service = self.service.as_deref().unwrap_or(first);
         let retries = self.attempts.saturating_sub(1);
         self.in_progress.metrics().answered(host, service, self.status, took, self.upstream, retries);
+        if self.is_abandoned {
+            self.in_progress.metrics().abandoned(host, service);
+        }
         let outcome = Outcome {
             client: self.client.to_canonical(),
             status: self.status,

@@ -37,6 +37,8 @@ struct Counts {
     /// By status code.
     responses: BTreeMap<u16, u64>,
     retries: u64,
+    /// The part of the status 499 that is the fault of a container.
+    abandoned: u64,
     /// Number of requests at the last check for unused counts.
     checked: u64,
 }
@@ -48,6 +50,7 @@ impl Default for Counts {
             upstream: Histogram::EMPTY,
             responses: BTreeMap::new(),
             retries: 0,
+            abandoned: 0,
             checked: 0,
         }
     }
@@ -124,6 +127,12 @@ impl Metrics {
         }
     }
 
+    /// Records that the client of an [`answered`](Self::answered) request gave up because the container did not respond.
+    pub(crate) fn abandoned(&self, host: &str, service: &str) {
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        counts.entry(host.to_owned()).or_default().entry(service.to_owned()).or_default().abandoned += 1;
+    }
+
     /// Removes the counts of hosts and services that are not in `current`, and have had no request for [`KEPT`].
     pub(crate) fn retain<'a>(&self, current: impl FnOnce() -> HashSet<(&'a str, &'a str)>) {
         self.retain_at(Instant::now(), current);
@@ -165,8 +174,10 @@ impl Metrics {
         let requests = counts.iter().flat_map(|(host, service, counts)| {
             let labels = [("host", host.as_str()), ("backend", service.as_str())];
             let count = Measurement::Counter(counts.durations.count() as f64);
+            let abandoned = Measurement::Counter(counts.abandoned as f64);
             [
                 Series::new("warren_ingress_requests_total", &labels, count),
+                Series::new("warren_ingress_abandoned_requests_total", &labels, abandoned),
                 Series::new("warren_ingress_retries_total", &labels, Measurement::Counter(counts.retries as f64)),
                 Series::new(
                     "warren_ingress_request_duration_seconds",

@@ -2,17 +2,21 @@
 //! that it went to, so a retry does not hide a failure.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::HashMap,
     mem,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use http::StatusCode;
+use warren_measurements::Distribution;
 use warren_proto::v1;
 
 /// How long the counts of a removed container are kept at least: its replacement is compared with them.
 const KEPT: Duration = Duration::from_secs(300);
+
+/// A request counts as failed if clients have waited this long for the container in vain. Browsers cancel many sooner.
+const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The counts of all containers of a configuration, ready or not, by container ID.
 #[derive(Debug, Default)]
@@ -22,11 +26,14 @@ pub(crate) struct Samples(HashMap<String, Sampled>);
 #[derive(Debug, Default)]
 pub(crate) struct Tally(Mutex<Totals>);
 
-/// A request that awaits its response. If it is dropped, the client has given up. That is no failure, but the time
-/// counts as its latency: otherwise a container that hangs would have no samples.
+/// A request that awaits its response. If it is dropped, the client has given up.
 pub(crate) struct Unanswered<'a> {
     tally: &'a Tally,
     began: Instant,
+    /// For a request with a body: whether the container waits for the rest of it.
+    is_clients_turn: Option<&'a (dyn Fn() -> bool + Sync)>,
+    /// Set if the client gives up through the container's fault.
+    is_abandoned: &'a mut bool,
 }
 
 #[derive(Clone, Debug)]
@@ -40,8 +47,13 @@ struct Sampled {
 #[derive(Debug, Default)]
 struct Totals {
     requests: v1::Attempts,
-    /// By bucket index. Few buckets are used, and a whole histogram would take 2 KiB for each container.
-    latencies: BTreeMap<i32, u64>,
+    latencies: Distribution,
+    /// Requests without a body that await their response. An upload may take any time.
+    open: u64,
+    /// Time since the last response in which clients that gave up were waiting.
+    waited_in_vain: Duration,
+    /// When the last of them gave up.
+    given_up_at: Option<Instant>,
 }
 
 impl Samples {
@@ -73,7 +85,8 @@ impl Samples {
             v1::ContainerSample {
                 container_id: id.clone(),
                 requests: Some(totals.requests),
-                latency_buckets: totals.latencies.clone(),
+                latency_buckets: totals.latencies.buckets().collect(),
+                open_requests: totals.open,
                 ..Default::default()
             }
         });
@@ -87,8 +100,14 @@ impl Tally {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn begin(&self, began: Instant) -> Unanswered<'_> {
-        Unanswered { tally: self, began }
+    pub(crate) fn begin<'a>(
+        &'a self,
+        began: Instant,
+        is_clients_turn: Option<&'a (dyn Fn() -> bool + Sync)>,
+        is_abandoned: &'a mut bool,
+    ) -> Unanswered<'a> {
+        self.totals().open += u64::from(is_clients_turn.is_none());
+        Unanswered { tally: self, began, is_clients_turn, is_abandoned }
     }
 
     /// Counts a request whose response began after `took`.
@@ -107,27 +126,60 @@ impl Tally {
         totals.requests.count += 1;
         totals.requests.failures += u64::from(has_failed);
         if let Some(slot) = slot {
-            *totals.latencies.entry(warren_histogram::FIRST_INDEX + slot as i32).or_default() += 1;
+            totals.waited_in_vain = Duration::ZERO;
+            totals.latencies.add(Distribution::BUCKETS.start + slot as i32, 1);
         }
+    }
+}
+
+impl Totals {
+    /// Counts a request whose client has given up, and returns whether that is a failure. The waits of impatient clients
+    /// add up until the container answers; those at the same time, like the requests of one page, count once.
+    fn give_up(&mut self, began: Instant, now: Instant) -> bool {
+        let uncounted_since = self.given_up_at.replace(now).map_or(began, |previous| previous.max(began));
+        self.waited_in_vain += now - uncounted_since;
+        // Visitors leave a site with long polls in the middle of one.
+        let usual = Duration::from_secs_f64(self.latencies.quantile(0.99).unwrap_or(0.0));
+        let has_failed = self.waited_in_vain.max(now - began) >= PATIENCE.max(usual);
+        self.requests.count += 1;
+        self.requests.failures += u64::from(has_failed);
+        has_failed
     }
 }
 
 impl Unanswered<'_> {
     /// Ends the wait, and leaves it to the caller to count the outcome.
     pub(crate) fn disarm(self) {
+        self.tally.totals().open -= u64::from(self.is_clients_turn.is_none());
         mem::forget(self);
     }
 }
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        self.tally.add(false, Some(self.began.elapsed()));
+        let mut totals = self.tally.totals();
+        totals.open -= u64::from(self.is_clients_turn.is_none());
+        *self.is_abandoned =
+            !self.is_clients_turn.is_some_and(|check| check()) && totals.give_up(self.began, Instant::now());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn giving_up_is_a_failure_after_a_second_without_a_response() {
+        let (tally, start) = (Tally::default(), Instant::now());
+        let at = |milliseconds| start + Duration::from_millis(milliseconds);
+        let fails = |(from, to)| tally.totals().give_up(at(from), at(to));
+        assert_eq!([(0, 400); 6].map(fails), [false; 6], "a visitor closes a tab");
+        assert_eq!([(500, 900), (1000, 1400)].map(fails), [false, true], "the container hangs");
+        tally.answered(StatusCode::OK, Duration::ZERO);
+        assert_eq!([(2000, 2400), (0, 2500)].map(fails), [false, true]);
+        tally.answered(StatusCode::OK, Duration::from_secs(25));
+        assert!(!fails((3000, 20_000)), "a long poll");
+    }
 
     #[test]
     fn counts_expire_some_time_after_their_container_was_removed() {
@@ -138,7 +190,7 @@ mod tests {
         listed.tally("a").answered(StatusCode::OK, Duration::from_millis(2100));
         assert_eq!(listed.of(&["db".to_owned()]), []);
         let removed = listed.next(&[], now + 2 * KEPT);
-        assert_eq!(removed.of(&names)[0].latency_buckets, BTreeMap::from([(8, 1)]));
+        assert_eq!(removed.of(&names)[0].latency_buckets, [(8, 1)].into());
         assert_eq!(removed.next(&[], now + 3 * KEPT).of(&names), []);
     }
 }

@@ -8,6 +8,8 @@ use warren_telemetry::{Labels, Series, stacks};
 pub const SLOW: &str = "slow";
 /// The fault of connections that were reset, by the peer or by the isolation of stacks.
 pub const REFUSED: &str = "refused";
+/// The fault of requests that got no response.
+pub const UNANSWERED: &str = "unanswered";
 
 const CONNECTS: &str = "warren_tcp_connects_total";
 const RESPONSES: &str = "warren_ingress_responses_total";
@@ -31,6 +33,7 @@ pub struct Topic {
 pub fn signal(metric: &str) -> Option<Signal> {
     Some(match metric {
         RESPONSES => Signal::Requests,
+        "warren_ingress_abandoned_requests_total" => Signal::AbandonedRequests,
         // Not the whole request's duration: downloads and WebSockets are long without being slow.
         "warren_ingress_upstream_duration_seconds" => Signal::RequestDurations,
         "warren_dns_queries_total" => Signal::Queries,
@@ -98,6 +101,7 @@ impl Topic {
             Signal::Connects => labels.get("result").filter(|result| *result != "established"),
             Signal::Streams => labels.get("result").filter(|result| *result != "forwarded"),
             Signal::Queries => labels.get("rcode").filter(|rcode| *rcode != "noerror"),
+            Signal::AbandonedRequests => Some(UNANSWERED),
             Signal::NameFailures => labels.get("reason"),
             _ => None,
         };

@@ -200,6 +200,7 @@ metrics! {
     // Ingress
     warren_ingress_requests_total Counter Agent "{request}" ["node" "host" "stack" "backend"] &[]; "Requests through the node's ingress, by host and service (backend)"
     warren_ingress_responses_total Counter Agent "{response}" ["node" "host" "stack" "backend" "code"] &[]; "Responses of the node's ingress, by status code; 499 if the client disconnected before the response"
+    warren_ingress_abandoned_requests_total Counter Agent "{request}" ["node" "host" "stack" "backend"] &[]; "Requests with status 499 that count as failed: the client gave up after the container had left it, or those before it, waiting for a second"
     warren_ingress_retries_total Counter Agent "{retry}" ["node" "host" "stack" "backend"] &[]; "Retries of requests, because a container could not be reached, closed the connection, or gave a response that the ingress is set to retry"
     warren_ingress_request_duration_seconds Histogram Agent "s" ["node" "host" "stack" "backend"] KERNEL_FAST; "Time from the headers of a request to the end of its response"
     warren_ingress_upstream_duration_seconds Histogram Agent "s" ["node" "host" "stack" "backend"] KERNEL_FAST; "Time from forwarding a request to the beginning of the container's response, including the time to send the request's body"

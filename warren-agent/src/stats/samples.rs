@@ -55,8 +55,11 @@ impl Sampler {
         loop {
             tick.tick().await;
             let current = self.read(&request.sample_services).await;
-            let mut changed: Vec<_> =
-                current.values().filter(|sample| sent.get(&sample.container_id) != Some(*sample)).cloned().collect();
+            // The leader must tell a container that hangs from a node that no longer reports.
+            let is_news = |sample: &&v1::ContainerSample| {
+                has_open_requests(sample) || sent.get(&sample.container_id) != Some(*sample)
+            };
+            let mut changed: Vec<_> = current.values().filter(is_news).cloned().collect();
             while let Some(rest @ 1..) = changed.len().checked_sub(PART) {
                 sender.send(message(changed.split_off(rest))).await.ok()?;
             }
@@ -74,11 +77,16 @@ impl Sampler {
             maps.samples(&names.iter().filter_map(find).collect::<Vec<_>>())
         });
         let mut samples = kernel.await.unwrap_or_default();
-        for v1::ContainerSample { container_id, requests, latency_buckets, .. } in self.ingress.samples(services).await
-        {
-            let sample = samples.entry(container_id.clone()).or_default();
-            *sample = v1::ContainerSample { container_id, requests, latency_buckets, ..*sample };
+        for forwarded in self.ingress.samples(services).await {
+            let v1::ContainerSample { container_id, requests, latency_buckets, open_requests, .. } = forwarded;
+            let kernel = samples.remove(&container_id).unwrap_or_default();
+            let sample = v1::ContainerSample { container_id, requests, latency_buckets, open_requests, ..kernel };
+            samples.insert(sample.container_id.clone(), sample);
         }
         samples
     }
+}
+
+fn has_open_requests(sample: &v1::ContainerSample) -> bool {
+    sample.open_requests > 0
 }

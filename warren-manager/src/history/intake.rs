@@ -87,7 +87,7 @@ pub(super) fn service_of<'a>(state: &'a State, labels: &Labels) -> Option<&'a Ar
 
 /// Returns the topic of a series that the history keeps and, for a counter, what it counts.
 fn meaning(metric: &str, labels: &Labels) -> Option<(Topic, &'static [Count])> {
-    use Count::{Attempts, Failed, ReceivedBytes, Refused, Retransmits, SentBytes, TimedOut, Unreachable};
+    use Count::{Attempts, Failed, ReceivedBytes, Refused, Retransmits, SentBytes, TimedOut, Unanswered, Unreachable};
     let topic::Topic { signal, subject, fault } = topic::Topic::new(topic::signal(metric)?, labels);
     let peer = || Topic::Peer(subject.as_str().into());
     Some(match (signal, fault.as_str()) {
@@ -101,6 +101,7 @@ fn meaning(metric: &str, labels: &Labels) -> Option<(Topic, &'static [Count])> {
         (Signal::NameFailures, reason) => (Topic::Name { name: subject.into(), reason: reason.into() }, &[Failed]),
         (Signal::Requests, "") => (Topic::Requests, &[Attempts]),
         (Signal::Requests, _) => (Topic::Requests, &[Attempts, Failed]),
+        (Signal::AbandonedRequests, _) => (Topic::Requests, &[Unanswered]),
         (Signal::RequestDurations, _) => (Topic::Requests, &[]),
         (Signal::Streams, "") => (Topic::Streams, &[Attempts]),
         (Signal::Streams, "unreachable") => (Topic::Streams, &[Attempts, Unreachable]),

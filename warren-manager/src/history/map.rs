@@ -103,6 +103,7 @@ fn edge([from, to]: &[Vertex<'_>; 2], tally: &Tally, seconds: f64) -> v1::MapEdg
         ("refused", tally[Count::Refused]),
         ("timeout", tally[Count::TimedOut]),
         ("unreachable", tally[Count::Unreachable]),
+        ("unanswered", tally[Count::Unanswered]),
     ];
     let failures = failures.into_iter().filter(|(_, count)| *count > 0);
     v1::MapEdge {

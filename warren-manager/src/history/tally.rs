@@ -38,11 +38,12 @@ pub(super) enum Count {
     ReceivedBytes,
     /// Requests, queries or connects, including those that failed.
     Attempts,
-    /// Failures other than the next three.
+    /// Failures other than the next four.
     Failed,
     Refused,
     TimedOut,
     Unreachable,
+    Unanswered,
     Retransmits,
     CpuMicros,
     /// Memory times its duration: unlike a gauge, this adds up over both containers and steps.
@@ -132,7 +133,10 @@ impl Tally {
     }
 
     pub(super) fn failures(&self) -> f64 {
-        [Count::Failed, Count::Refused, Count::TimedOut, Count::Unreachable].iter().map(|it| self[*it] as f64).sum()
+        [Count::Failed, Count::Refused, Count::TimedOut, Count::Unreachable, Count::Unanswered]
+            .iter()
+            .map(|it| self[*it] as f64)
+            .sum()
     }
 
     /// Returns at least the failures, which may be counted a step later than their attempts.

@@ -47,7 +47,7 @@ async fn failures_count_across_changes_of_the_weight() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_connection_is_a_failure_and_an_impatient_client_is_not() {
+async fn a_refused_connection_and_an_abandoned_request_are_failures() {
     let (world, (old, received)) = (start().await, scripted("127.0.0.1:0", "never", String::new()).await);
     let (new, spec) = (SocketAddr::from(([127, 0, 0, 2], old.port())), ingress("a.example", "/", old));
     world.apply(vec![spec.clone()], deploying(old, new, 100)).await;
@@ -57,8 +57,9 @@ async fn a_refused_connection_is_a_failure_and_an_impatient_client_is_not() {
     let mut client = TcpStream::connect(world.http).await.expect("it listens");
     client.write_all(GET.as_bytes()).await.expect("sent");
     until("the request arrives", async || !received.lock().expect("no panic").is_empty()).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
     drop(client);
-    until("its wait is counted", async || counts(&world, "old").await == [1, 0, 1]).await;
+    until("it is counted", async || counts(&world, "old").await == [1, 1, 0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
