@@ -97,7 +97,14 @@ function(c, nodes) {
   connections: [
     alert(
       'WarrenConnectionsFail', 'warning', '5m',
-      '%s\n  / %s > %g' % [connects(', result!="established"'), connects(), c.connectsFailing],
+      // Clients try ::1 and then 127.0.0.1, so up to half of their attempts fail although all is well.
+      '%s\n  / %s > %g\n  unless %s\n  / %s < 0.6' % [
+        connects(', result!="established"'),
+        connects(),
+        c.connectsFailing,
+        connects(', result!="established", peer="localhost"'),
+        connects(', peer="localhost"'),
+      ],
       'TCP connections fail',
       '{{ $value | humanizePercentage }} of the connections of ' + whose + ' to {{ $labels.peer }} are not established.',
     ),

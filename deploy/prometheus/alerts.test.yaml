@@ -378,6 +378,8 @@ tests:
       - {series: 'warren_tcp_connects_total{job="warren-manager", instance="m1", node="n1", service="web", peer="redis", result="established"}', values: '0+70x30'}
       - {series: 'warren_tcp_connects_total{job="warren-manager", instance="m1", node="n1", service="web", peer="redis", result="refused"}', values: '0+30x30'}
       - {series: 'warren_tcp_connects_total{job="warren-manager", instance="m1", node="n1", service="web", peer="db", result="established"}', values: '0+900x30'}
+      - {series: 'warren_tcp_connects_total{job="warren-manager", instance="m1", node="n1", service="web", peer="localhost", result="established"}', values: '0+60x30'}
+      - {series: 'warren_tcp_connects_total{job="warren-manager", instance="m1", node="n1", service="web", peer="localhost", result="refused"}', values: '0+60x30'}
       - {series: 'warren_container_cpu_periods_total{job="warren-manager", instance="m1", node="n1", service="web"}', values: '0+600x30'}
       - {series: 'warren_container_cpu_throttled_periods_total{job="warren-manager", instance="m1", node="n1", service="web"}', values: '0+360x30'}
       - {series: 'warren_container_cpu_throttled_seconds_total{job="warren-manager", instance="m1", node="n1", service="web"}', values: '0+30x30'}
