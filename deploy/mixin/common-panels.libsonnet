@@ -30,6 +30,17 @@ function(q, filter, by, legend) {
       ],
     },
     {
+      title: 'Requests, by workload',
+      panels: [
+        graph('Requests served', 'reqps', highest(q.rate, 'warren_container_requests_total', ['protocol'])),
+        graph('Failures of requests served', 'short', highest(q.increase, 'warren_container_requests_total', ['result'], ', result=~"failed|unanswered"')),
+        graph('Time to respond, p99', 's', highest(p99, 'warren_container_request_duration_seconds')),
+        graph('Requests to peers', 'reqps', highest(q.rate, 'warren_tcp_requests_total', ['peer', 'protocol'])),
+        graph('Failures of requests to peers', 'short', highest(q.increase, 'warren_tcp_requests_total', ['peer', 'result'], ', result=~"failed|unanswered"')),
+        graph('Response time of peers, p99', 's', highest(p99, 'warren_tcp_request_duration_seconds', ['peer'])),
+      ],
+    },
+    {
       title: 'Waiting, by workload',
       panels: [
         graph('CPU throttling', 's', highest(q.rate, 'warren_container_cpu_throttled_seconds_total'), 'Time at the CPU limit, per second.'),

@@ -10,6 +10,7 @@ pub mod container;
 pub mod counter;
 pub mod dns;
 pub mod provisional;
+pub mod requests;
 pub mod runqueue;
 pub mod tcp;
 
@@ -227,6 +228,7 @@ pub const HASH: u64 = {
     hash = fnv1a(hash, dns::LAYOUT);
     hash = fnv1a(hash, provisional::LAYOUT);
     hash = fnv1a(hash, tcp::LAYOUT);
+    hash = fnv1a(hash, requests::LAYOUT);
     hash = fnv1a(hash, runqueue::LAYOUT);
     hash = fnv1a(hash, answers::LAYOUT);
     hash = fnv1a(hash, attempts::LAYOUT);

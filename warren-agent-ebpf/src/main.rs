@@ -1,5 +1,5 @@
-//! The kernel programs: they follow containers, DNS queries, TCP connections and waits for a CPU, and answer queries for
-//! service names.
+//! The kernel programs: they follow containers, DNS queries, TCP connections, requests and waits for a CPU, and answer
+//! queries for service names.
 //!
 //! Apart from those answers, programs never block, drop or change anything: they read, keep state in maps, and count
 //! what they lose.
@@ -16,6 +16,7 @@ mod kernel;
 mod lifecycle;
 mod maps;
 mod provisional;
+mod requests;
 mod runqueue;
 mod tcp;
 

@@ -4,7 +4,7 @@
 //! totals when a connection ends, and until then the agent reads them through [`tcp_sample`]. See ADR 35.
 
 pub(crate) mod peers;
-mod socket;
+pub(crate) mod socket;
 
 use aya_ebpf::{
     bindings::{
@@ -48,7 +48,7 @@ static TCP_DURATIONS: HashMap<Edge, Histogram> = HashMap::with_max_entries(MAX_E
 #[map]
 static TCP_HANDSHAKES: HashMap<u64, Handshakes> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
 
-/// Follows connections. The kernel reports changes of state only for sockets that subscribe, so not for servers.
+/// Follows connections. The kernel reports changes of state only for sockets that subscribe.
 #[sock_ops]
 pub(crate) fn tcp_events(ctx: SockOpsContext) -> u32 {
     /// Lets the kernel go on as it would without this program.
@@ -69,6 +69,13 @@ pub(crate) fn tcp_sample(ctx: TcContext) -> i32 {
         sample(cookie);
     }
     0
+}
+
+/// Returns the edge of a client's socket.
+#[inline(always)]
+pub(crate) fn edge_of(cookie: u64) -> Option<Edge> {
+    // SAFETY: the value is copied at once.
+    unsafe { TCP_OPEN.get(cookie) }.map(|connection| connection.edge)
 }
 
 #[inline(always)]

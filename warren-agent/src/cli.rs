@@ -99,9 +99,12 @@ pub struct ProbeArguments {
     /// Do not export the names that workloads look up.
     #[arg(long, env = "WARREN_NO_DNS_NAMES")]
     pub no_dns_names: bool,
-    /// Do not count TCP connections by workload and peer.
+    /// Do not count TCP connections by workload and peer, nor the requests on them.
     #[arg(long, env = "WARREN_NO_TCP_CONNECTIONS")]
     pub no_tcp_connections: bool,
+    /// Do not count and time the requests on TCP connections.
+    #[arg(long, env = "WARREN_NO_REQUESTS")]
+    pub no_requests: bool,
     /// Do not measure how long workloads wait for a CPU, and behind which others.
     #[arg(long, env = "WARREN_NO_RUNQUEUE_DELAY")]
     pub no_runqueue_delay: bool,
@@ -129,6 +132,7 @@ impl ProbeArguments {
             signals: probes::Signals {
                 dns_names: !self.no_dns_names,
                 tcp_connections: !self.no_tcp_connections,
+                requests: !self.no_requests,
                 runqueue_delay: !self.no_runqueue_delay,
                 // Only a node of a cluster has service names.
                 kernel_answers: false,

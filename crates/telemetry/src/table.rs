@@ -197,6 +197,11 @@ metrics! {
     warren_tcp_connect_duration_seconds Histogram Agent "s" ["node" "stack" "service" "peer"] KERNEL_FAST; "Time from the first SYN until the connection is established"
     warren_tcp_retransmits_total Counter Agent "{segment}" ["node" "stack" "service" "peer"] &[]; "TCP segments that containers sent again, on connections that they opened"
     warren_tcp_bytes_total Counter Agent "By" ["node" "stack" "service" "peer" "direction"] &[]; "Payload of the TCP connections that containers opened, by direction: sent or received"
+    // Requests on TCP connections, seen in the kernel at both ends
+    warren_tcp_requests_total Counter Agent "{request}" ["node" "stack" "service" "peer" "protocol" "result"] &[]; "Requests that containers sent, by protocol (http, postgresql, mysql, redis, http2, tls or other) and result: ok, failed, unanswered, or answered if the response cannot be read"
+    warren_tcp_request_duration_seconds Histogram Agent "s" ["node" "stack" "service" "peer"] KERNEL_FAST; "Time from sending the last byte of a request to receiving the first of its response"
+    warren_container_requests_total Counter Agent "{request}" ["node" "stack" "service" "protocol" "result"] &[]; "Requests that containers received from any client, with the protocols and results of `warren_tcp_requests_total`"
+    warren_container_request_duration_seconds Histogram Agent "s" ["node" "stack" "service"] KERNEL_FAST; "Time from receiving the last byte of a request to sending the first of its response"
     // Ingress
     warren_ingress_requests_total Counter Agent "{request}" ["node" "host" "stack" "backend"] &[]; "Requests through the node's ingress, by host and service (backend)"
     warren_ingress_responses_total Counter Agent "{response}" ["node" "host" "stack" "backend" "code"] &[]; "Responses of the node's ingress, by status code; 499 if the client disconnected before the response"
@@ -242,7 +247,7 @@ metrics! {
     // Logs
     warren_log_lines_lost_total Counter Node "{line}" [] &[]; "Lines of containers that could not be written to their logs, for example because the disk was full"
     // Probes
-    warren_probe_up Gauge Agent "" ["node" "probe"] &[]; "1 while all eBPF programs of a probe are attached; the probes are lifecycle, dns, tcp, runqueue and answers, unless they are turned off"
+    warren_probe_up Gauge Agent "" ["node" "probe"] &[]; "1 while all eBPF programs of a probe are attached; the probes are lifecycle, dns, tcp, requests, runqueue and answers, unless they are turned off"
     warren_probes_absent Gauge Agent "" ["node" "reason"] &[]; "1 while the eBPF programs are not loaded, with the reason; while they are loaded, the value is 0 and the label reason is `none`"
     warren_probe_events_lost_total Counter Agent "{event}" ["node" "probe" "reason"] &[]; "Events that an eBPF probe missed, by reason, for example because a buffer was full"
     warren_workload_overflows_total Counter Agent "{container}" ["node"] &[]; "Containers that are measured as `other`, because the node has more services or workloads than --max-workloads"

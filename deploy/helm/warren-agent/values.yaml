@@ -16,6 +16,8 @@ dnsPorts: []
 dnsNames: true
 # Count TCP connections by workload and peer.
 tcpConnections: true
+# Count and time the requests on those connections.
+tcpRequests: true
 # Measure how long workloads wait for a CPU.
 runqueueDelay: true
 # On exit, detach the probes and discard their counts. Without it, the kernel keeps counting while a pod is replaced, and

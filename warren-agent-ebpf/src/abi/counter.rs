@@ -62,7 +62,13 @@ counters! {
     RUNQUEUE_MAP_FULL,
     /// Context switches that were missed while the programs were paused.
     RUNQUEUE_RELOAD,
+    /// Sockets and requests for which a map had no room.
+    REQUESTS_MAP_FULL,
+    /// Sockets whose end was not seen.
+    REQUESTS_CLOSE_MISSED,
+    /// Segments with data, and new sockets, that were missed while the programs were paused.
+    REQUESTS_RELOAD,
 }
 
 /// The counters that programs add to while they are paused.
-pub const RELOADS: [u32; 4] = [LIFECYCLE_RELOAD, DNS_RELOAD, TCP_RELOAD, RUNQUEUE_RELOAD];
+pub const RELOADS: [u32; 5] = [LIFECYCLE_RELOAD, DNS_RELOAD, TCP_RELOAD, RUNQUEUE_RELOAD, REQUESTS_RELOAD];

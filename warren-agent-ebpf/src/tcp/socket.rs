@@ -22,7 +22,7 @@ static TCP_OFFSETS: SocketOffsets = unsafe { core::mem::zeroed() };
 
 /// Returns the cookie of an event's socket, which no other socket ever has.
 #[inline(always)]
-pub(super) fn cookie(ctx: &SockOpsContext) -> u64 {
+pub(crate) fn cookie(ctx: &SockOpsContext) -> u64 {
     // SAFETY: the program's own context.
     unsafe { bpf_get_socket_cookie(ctx.ops.cast()) }
 }
@@ -40,7 +40,7 @@ pub(super) fn destination(ctx: &SockOpsContext) -> Address {
 
 /// Whether an event's socket connects to its own address, as it does for `localhost`.
 #[inline(always)]
-pub(super) fn is_to_itself(ctx: &SockOpsContext) -> bool {
+pub(crate) fn is_to_itself(ctx: &SockOpsContext) -> bool {
     // SAFETY: as in `destination`.
     unsafe {
         let difference = |local: *const u32, remote: *const u32| read_volatile(local) ^ read_volatile(remote);
@@ -53,11 +53,11 @@ pub(super) fn is_to_itself(ctx: &SockOpsContext) -> bool {
 
 /// A socket, by the address of its `tcp_sock`.
 #[derive(Clone, Copy)]
-pub(super) struct TcpSocket(pub(super) u64);
+pub(crate) struct TcpSocket(pub(crate) u64);
 
 impl TcpSocket {
     #[inline(always)]
-    pub(super) fn of(ctx: &SockOpsContext) -> Option<Self> {
+    pub(crate) fn of(ctx: &SockOpsContext) -> Option<Self> {
         // SAFETY: the program's own context, and its socket.
         unsafe {
             let socket = (*ctx.ops).__bindgen_anon_2.sk;
@@ -75,26 +75,26 @@ impl TcpSocket {
     }
 
     #[inline(always)]
-    pub(super) fn cookie(self) -> u64 {
+    pub(crate) fn cookie(self) -> u64 {
         self.field(&TCP_OFFSETS.cookie)
     }
 
     #[inline(always)]
-    pub(super) fn state(self) -> u32 {
+    pub(crate) fn state(self) -> u32 {
         self.field::<u8>(&TCP_OFFSETS.state).into()
     }
 
     /// Returns the id of the cgroup in which the socket was created; 0 if unknown. Before Linux 5.15, the field is no
     /// address once `net_cls` or `net_prio` is in use, and the kernel too treats the socket as the root cgroup's.
     #[inline(always)]
-    pub(super) fn cgroup(self) -> u64 {
+    pub(crate) fn cgroup(self) -> u64 {
         Cgroup(self.field::<u64>(&TCP_OFFSETS.cgroup) as kernel::Address).id()
     }
 
     /// Returns the socket's error number, or 0. An ICMP error is only a soft one if it arrives before `connect` has
     /// released the socket, as those of the container's own host do.
     #[inline(always)]
-    pub(super) fn error(self) -> i32 {
+    pub(crate) fn error(self) -> i32 {
         match self.field(&TCP_OFFSETS.error) {
             0 => self.field(&TCP_OFFSETS.soft_error),
             error => error,

@@ -8,10 +8,11 @@ use std::{
     time::Duration,
 };
 
+use aya::{Pod, maps::MapError};
 use warren_proto::v1;
 
 pub(super) use self::records::CgroupRecords;
-use super::{Error, LifecycleEvent, LifecycleEventKind, Maps, tcp::TcpMaps};
+use super::{Error, LifecycleEvent, LifecycleEventKind, Maps, pinned::Hash, requests::RequestMaps, tcp::TcpMaps};
 
 /// How long the counts of an ended container are kept: its successor may have to be compared with them.
 const KEPT: Duration = Duration::from_secs(60);
@@ -69,10 +70,14 @@ impl Maps {
         if !self.is_up(super::tcp::PROBE.name) {
             return Ok(());
         }
-        let mut handshakes = TcpMaps::open(self.directory())?.handshakes;
-        let gone: Vec<_> = handshakes.keys().flatten().filter(|cgroup| !is_kept(cgroup)).collect();
-        gone.iter().try_for_each(|cgroup| handshakes.remove(cgroup)).map_err(Error::map("TCP_HANDSHAKES"))
+        retain(TcpMaps::open(self.directory())?.handshakes, is_kept).map_err(Error::map("TCP_HANDSHAKES"))?;
+        retain(RequestMaps::open(self.directory())?.by_cgroup, is_kept).map_err(Error::map("REQUESTS_SERVED"))
     }
+}
+
+fn retain<V: Pod>(mut by_cgroup: Hash<u64, V>, is_kept: impl Fn(&u64) -> bool) -> Result<(), MapError> {
+    let gone: Vec<_> = by_cgroup.keys().flatten().filter(|cgroup| !is_kept(cgroup)).collect();
+    gone.iter().try_for_each(|cgroup| by_cgroup.remove(cgroup))
 }
 
 fn add(sum: &mut v1::Attempts, more: v1::Attempts) {

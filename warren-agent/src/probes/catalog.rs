@@ -8,11 +8,12 @@ use super::{
     Error, Maps, Options, answers, dns, lifecycle, links, maps,
     pinned::{Merger, Pin},
     probe::Probe,
-    runqueue, tcp,
+    requests, runqueue, tcp,
 };
 
 /// All probes, in the order in which they are attached.
-pub(super) static PROBES: [Probe; 5] = [lifecycle::PROBE, dns::PROBE, tcp::PROBE, runqueue::PROBE, answers::PROBE];
+pub(super) static PROBES: [Probe; 6] =
+    [lifecycle::PROBE, dns::PROBE, tcp::PROBE, requests::PROBE, runqueue::PROBE, answers::PROBE];
 
 /// Returns the probes that these options enable.
 pub(super) fn enabled(options: &Options) -> impl Iterator<Item = &'static Probe> {

@@ -39,6 +39,8 @@ pub struct Signals {
     pub dns_names: bool,
     /// TCP connections by peer.
     pub tcp_connections: bool,
+    /// Requests on TCP connections. They need `tcp_connections`.
+    pub requests: bool,
     /// Time that containers wait for a CPU.
     pub runqueue_delay: bool,
     /// Answers to queries for service names.
@@ -47,5 +49,6 @@ pub struct Signals {
 
 impl Signals {
     /// Enables all.
-    pub const ALL: Self = Self { dns_names: true, tcp_connections: true, runqueue_delay: true, kernel_answers: true };
+    pub const ALL: Self =
+        Self { dns_names: true, tcp_connections: true, requests: true, runqueue_delay: true, kernel_answers: true };
 }

@@ -1,5 +1,5 @@
 //! Background tasks for the probes, with and without a manager: they read single events, count unanswered DNS queries
-//! and clean up the maps.
+//! and requests, and clean up the maps.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -13,7 +13,7 @@ use warren_telemetry::{Series, Source};
 
 use super::{
     DnsEvent, Error, Groups, LifecycleEvent, Maps, SearchList, describe, drain_dns, drain_lifecycle, monotonic_now,
-    sweep::Sweep,
+    requests, sweep::Sweep,
 };
 
 /// Number of events that are buffered. If they are not processed in time, the ring buffers fill up, and the kernel
@@ -69,6 +69,7 @@ pub(crate) async fn start_sweep(
     const MAX_WAIT: Duration = Duration::from_secs(2);
     let (passed, mut passes) = watch::channel(());
     tasks.spawn(sweep(Arc::clone(maps), Arc::clone(groups), search, passed, shutdown.clone()));
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(requests::count_overdue(Arc::clone(maps))));
     // The agent starts in any case.
     let _ = tokio::time::timeout(MAX_WAIT, passes.changed()).await;
 }
@@ -107,6 +108,7 @@ async fn sweep(
 /// Removes the entries of containers, groups and peers that are gone.
 fn tidy(maps: &Maps, groups: &Mutex<Groups>, now: Duration) -> Result<(), Error> {
     maps.remove_stale_operations(now);
+    let closed = requests::remove_closed(maps);
     // The lock keeps scrapes from seeing half of a change.
     let mut groups = groups.lock().unwrap_or_else(PoisonError::into_inner);
     let merged = maps.merge_provisional();
@@ -114,5 +116,5 @@ fn tidy(maps: &Maps, groups: &Mutex<Groups>, now: Duration) -> Result<(), Error>
     if count > 0 {
         tracing::info!(count, "removed the metrics of services or workloads that no longer run on this node");
     }
-    merged.and(super::expire_peers(maps, now)).and(maps.expire_samples(now))
+    closed.and(merged).and(super::expire_peers(maps, now)).and(maps.expire_samples(now))
 }

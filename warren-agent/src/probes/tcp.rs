@@ -4,18 +4,14 @@ mod exported;
 
 use std::{
     collections::{HashMap, HashSet},
-    io::ErrorKind,
     sync::PoisonError,
     time::{Duration, Instant},
 };
 
-use aya::{
-    TestRun as _, TestRunOptions,
-    programs::{ProgramError, SchedClassifier},
-};
 use warren_agent_ebpf::abi::{
     attempts::Handshakes,
     counter,
+    requests::Requests,
     tcp::{Address, Connection, Edge, MAX_CONNECTIONS, Peer, ResolvedKey, SocketOffsets, Totals, kind, unnamed},
 };
 use warren_histogram::Histogram;
@@ -26,9 +22,11 @@ use self::exported::{Counts, EXTERNAL, LOCALHOST, OTHER};
 use super::{
     Error, Groups, Maps, RETENTION,
     btf::Btf,
+    invoke::Invoker,
     names,
     pinned::{Hash, pinned_maps},
     probe::{Constant, Hook, Probe, Program, with},
+    requests::{OF_CLIENTS, RequestMaps},
 };
 
 /// The program that reads the counters of an open connection.
@@ -86,13 +84,17 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
     for connection in exported.sample_if_due(Instant::now(), || tcp.sample(maps))? {
         edges.entry(connection.edge).and_modify(|totals| exported::add(&mut totals.traffic, connection.sampled));
     }
+    let request_maps = RequestMaps::if_up(maps)?;
     let rows = edges.into_iter().filter_map(|(edge, totals)| {
         let key = (groups.resolve(edge.group)?, tcp.label(edge, groups, maps.options().signals.dns_names)?);
-        Some((key, Counts { totals, durations: tcp.durations.get(&edge, 0).unwrap_or(Histogram::EMPTY) }))
+        let durations = tcp.durations.get(&edge, 0).unwrap_or(Histogram::EMPTY);
+        let requests = request_maps.as_ref().and_then(|maps| maps.by_edge.get(&edge, 0).ok()).unwrap_or(Requests::NONE);
+        Some((key, Counts { totals, durations, requests }))
     });
-    for ((group, peer), Counts { totals, durations }) in exported.update(rows) {
+    for ((group, peer), Counts { totals, durations, requests }) in exported.update(rows) {
         let mut labels = groups.labels(group);
         labels.push(("peer", peer));
+        OF_CLIENTS.export(&requests, &labels, series);
         for (metric, label, count) in [
             ("warren_tcp_connects_total", Some(("result", "established")), durations.count()),
             ("warren_tcp_connects_total", Some(("result", "refused")), totals.refused),
@@ -123,6 +125,7 @@ pub fn expire_peers(maps: &Maps, now: Duration) -> Result<(), Error> {
         return Ok(());
     }
     let mut tcp = TcpMaps::open(maps.directory())?;
+    let mut requests = RequestMaps::open(maps.directory())?.by_edge;
     let _no_scrape = maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner);
     let connected: HashSet<u64> = tcp.sample(maps)?.iter().map(|connection| connection.edge.peer).collect();
     let mut unused = HashSet::new();
@@ -139,8 +142,9 @@ pub fn expire_peers(maps: &Maps, now: Duration) -> Result<(), Error> {
         if let Ok(edges @ 1..) = tcp.quotas.get(&edge.quota(), 0) {
             tcp.quotas.insert(edge.quota(), edges - 1, 0).map_err(Error::map("TCP_QUOTAS"))?;
         }
-        // There are no durations if all attempts have failed.
+        // There are no durations or requests if all attempts have failed.
         let _ = tcp.durations.remove(&edge);
+        let _ = requests.remove(&edge);
         tcp.totals.remove(&edge).map_err(Error::map("TCP_TOTALS"))?;
     }
     unused.iter().try_for_each(|id| tcp.peers.remove(id)).map_err(Error::map("TCP_PEERS"))
@@ -151,19 +155,10 @@ impl TcpMaps {
     fn sample(&self, maps: &Maps) -> Result<Vec<Connection>, Error> {
         // A listing begins again whenever its latest key is removed, so it has duplicates and needs a limit.
         let cookies: HashSet<u64> = self.connections.keys().take(4 * MAX_CONNECTIONS as usize).flatten().collect();
-        let Some(pin) = maps.program(SAMPLE).filter(|_| !cookies.is_empty()) else { return Ok(Vec::new()) };
-        let failed = |source| Error::Program { program: SAMPLE, source: Box::new(source) };
-        let program = SchedClassifier::from_pin(pin).map_err(failed)?;
+        let Some(program) = Invoker::open(maps, SAMPLE)? else { return Ok(Vec::new()) };
         let mut open = Vec::new();
         for cookie in cookies {
-            // A packet is at least as long as an Ethernet header.
-            let packet = [cookie.to_ne_bytes(), [0; 8]];
-            let options = TestRunOptions { data_in: Some(packet.as_flattened()), ..TestRunOptions::default() };
-            match program.test_run(options) {
-                // Older kernels report a pending signal after the program has run.
-                Err(ProgramError::SyscallError(error)) if error.io_error.kind() == ErrorKind::Interrupted => {}
-                result => _ = result.map_err(failed)?,
-            }
+            program.run([cookie, 0])?;
             open.extend(self.connections.get(&cookie, 0));
         }
         Ok(open)

@@ -87,6 +87,9 @@ spec:
             {{- if eq (toString .Values.tcpConnections) "false" }}
             - --no-tcp-connections
             {{- end }}
+            {{- if eq (toString .Values.tcpRequests) "false" }}
+            - --no-requests
+            {{- end }}
             {{- if eq (toString .Values.runqueueDelay) "false" }}
             - --no-runqueue-delay
             {{- end }}

@@ -5,7 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_agent_ebpf::abi::tcp::{MAX_PEERS, Totals, Traffic};
+use warren_agent_ebpf::abi::{
+    requests::Requests,
+    tcp::{MAX_PEERS, Totals, Traffic},
+};
 use warren_histogram::Histogram;
 
 pub(super) const EXTERNAL: &str = "external";
@@ -29,6 +32,7 @@ pub(super) struct Counts {
     /// Includes the traffic of open connections.
     pub(super) totals: Totals,
     pub(super) durations: Histogram,
+    pub(super) requests: Requests,
 }
 
 /// What is kept from one reading to the next.
@@ -87,6 +91,7 @@ impl Counts {
         self.totals.unreachable += other.totals.unreachable;
         add(&mut self.totals.traffic, other.totals.traffic);
         self.durations.merge(&other.durations);
+        self.requests.merge(&other.requests);
     }
 }
 
@@ -102,7 +107,7 @@ mod tests {
 
     fn row(group: u32, peer: &str, sent: u64) -> (Key, Counts) {
         let totals = Totals { refused: 1, traffic: Traffic { sent, ..Traffic::default() }, ..Totals::default() };
-        ((group, peer.to_owned()), Counts { totals, durations: Histogram::EMPTY })
+        ((group, peer.to_owned()), Counts { totals, durations: Histogram::EMPTY, requests: Requests::NONE })
     }
 
     #[test]

@@ -1,0 +1,280 @@
+//! Finds requests in the turns that a client and a server take on a connection; see ADR 52.
+//!
+//! A request ends when the server next sends data. The first bytes of a segment refine that rule for the protocols in
+//! the submodules. Nothing is reassembled, and nothing of a payload is kept.
+
+mod http;
+mod mysql;
+mod payload;
+mod postgresql;
+mod redis;
+#[cfg(test)]
+mod tests;
+mod tls;
+
+pub use self::payload::Payload;
+use self::payload::Word;
+use crate::abi::requests::{Ending, protocol};
+
+/// A client that leaves sooner than this after its last data has not been let down: it may have cancelled its request,
+/// or said goodbye.
+const PATIENCE_NS: u64 = 1_000_000_000;
+
+/// The state of a connection.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Conversation {
+    /// When the client last sent a part of a request; at first, when the connection was established.
+    pub asked_ns: u64,
+    /// When a TLS record arrived that is either the response or a session ticket; 0 if none has.
+    maybe_answered_ns: u64,
+    /// The length of that record.
+    ticket_len: u16,
+    /// One of [`protocol`].
+    pub protocol: u8,
+    /// One of `awaits`.
+    awaits: u8,
+    /// One of `tls::stage`.
+    tls_stage: u8,
+    /// 1 once the client has closed its direction.
+    has_client_left: u8,
+    _reserved: u16,
+}
+
+/// What a client waits for. Numbers, because a map may hold any value.
+mod awaits {
+    /// Neither side has spoken.
+    pub(super) const FIRST_DATA: u8 = 0;
+    pub(super) const NOTHING: u8 = 1;
+    pub(super) const RESPONSE: u8 = 2;
+    /// The next step of a handshake or a login, which counts only if it fails.
+    pub(super) const HANDSHAKE: u8 = 3;
+    /// A response that may take any time, so it is neither timed nor ever overdue.
+    pub(super) const EVENT: u8 = 4;
+    /// A response to a request that is counted as unanswered already.
+    pub(super) const LATE_RESPONSE: u8 = 5;
+    /// The connection carries no more requests.
+    pub(super) const END_OF_STREAM: u8 = 6;
+}
+
+/// What a client's segment is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Question {
+    /// A request, or a part of one.
+    Request,
+    /// A further part of the pending request, if there is one.
+    Continuation,
+    Handshake,
+    /// A request that waits for an event.
+    Blocking,
+    /// The last request before a stream.
+    Stream,
+    /// A message that gets no response.
+    Notice,
+}
+
+/// What a server's segment is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reply {
+    Response(Ending),
+    /// A success, which a stream follows.
+    Stream,
+    /// Something that precedes the response.
+    Interim,
+}
+
+/// What is to be counted after an event.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[must_use]
+pub struct Observation {
+    /// How a request has ended, if one has.
+    pub ending: Option<Ending>,
+    /// A response time; 0 for none.
+    pub took_ns: u64,
+}
+
+impl Conversation {
+    /// Begins with a connection that is established at this time.
+    #[inline(always)]
+    #[must_use]
+    pub fn new(now: u64) -> Self {
+        Self { asked_ns: now, ..Self::default() }
+    }
+
+    /// Whether the server owes a response that is not yet counted as missing.
+    #[inline(always)]
+    #[must_use]
+    pub fn is_pending(&self) -> bool {
+        matches!(self.awaits, awaits::RESPONSE | awaits::HANDSHAKE)
+    }
+
+    /// Whether the client still waits for a response, however late.
+    #[must_use]
+    pub fn is_in_flight(&self) -> bool {
+        self.is_pending() || (self.awaits == awaits::LATE_RESPONSE && self.has_client_left == 0)
+    }
+
+    /// Drops the pending request, because its response may have passed unseen.
+    pub fn forget_request(&mut self) {
+        if self.awaits != awaits::END_OF_STREAM {
+            self.awaits = awaits::NOTHING;
+            self.maybe_answered_ns = 0;
+        }
+    }
+
+    /// Handles new data from the client.
+    #[inline(always)]
+    pub fn client_sent(&mut self, payload: &impl Payload) -> Observation {
+        if self.awaits == awaits::END_OF_STREAM {
+            return Observation::default();
+        }
+        let previous = self.accept_possible_response();
+        let is_waiting = !matches!(self.awaits, awaits::FIRST_DATA | awaits::NOTHING);
+        match self.question(payload, is_waiting) {
+            Question::Notice => return previous,
+            Question::Stream => self.awaits = awaits::END_OF_STREAM,
+            Question::Blocking => self.awaits = awaits::EVENT,
+            // With TLS False Start, a request does not wait for the end of the handshake.
+            Question::Request if !is_waiting || self.awaits == awaits::HANDSHAKE => self.awaits = awaits::RESPONSE,
+            Question::Handshake => self.awaits = awaits::HANDSHAKE,
+            Question::Request | Question::Continuation => {}
+        }
+        self.asked_ns = payload.time_ns();
+        previous
+    }
+
+    /// Handles new data from the server.
+    #[inline(always)]
+    pub fn server_sent(&mut self, payload: &impl Payload) -> Observation {
+        let is_idle = self.awaits == awaits::NOTHING && self.tls_stage != tls::stage::TICKETS;
+        if is_idle || self.awaits == awaits::END_OF_STREAM {
+            return Observation::default();
+        }
+        let (ending, next) = match self.reply(payload) {
+            Reply::Interim => return Observation::default(),
+            Reply::Response(ending) => (ending, awaits::NOTHING),
+            Reply::Stream => (Ending::Ok, awaits::END_OF_STREAM),
+        };
+        let observation = self.answer(ending, payload.time_ns());
+        self.awaits = next;
+        observation
+    }
+
+    /// Handles the client's FIN. Some clients send it before they read the response.
+    #[inline(always)]
+    pub fn client_left(&mut self, now: u64) -> Observation {
+        self.has_client_left = 1;
+        if now >= self.asked_ns + PATIENCE_NS { self.give_up() } else { Observation::default() }
+    }
+
+    /// Handles the end of the connection by the client's reset.
+    #[inline(always)]
+    pub fn client_aborted(&mut self, now: u64) -> Observation {
+        if now >= self.asked_ns + PATIENCE_NS { self.give_up() } else { self.accept_possible_response() }
+    }
+
+    /// Handles any other end of the connection.
+    #[inline(always)]
+    pub fn closed(&mut self, now: u64) -> Observation {
+        let is_cut_off = protocol::is_readable(self.protocol) || now >= self.asked_ns + PATIENCE_NS;
+        if is_cut_off && self.has_client_left == 0 { self.give_up() } else { self.accept_possible_response() }
+    }
+
+    /// Counts the pending request as unanswered. If its response comes after all, only its time is recorded.
+    #[inline(always)]
+    pub fn give_up(&mut self) -> Observation {
+        if self.maybe_answered_ns != 0 || !self.is_pending() {
+            return self.accept_possible_response();
+        }
+        self.awaits = awaits::LATE_RESPONSE;
+        Observation { ending: Some(Ending::Unanswered), took_ns: 0 }
+    }
+
+    /// Takes a TLS record that might have been a ticket for the response, because nothing has followed it.
+    #[inline(always)]
+    fn accept_possible_response(&mut self) -> Observation {
+        if self.maybe_answered_ns == 0 {
+            return Observation::default();
+        }
+        self.tls_stage = tls::stage::OPEN;
+        self.answer(Ending::Answered, self.maybe_answered_ns)
+    }
+
+    #[inline(always)]
+    fn answer(&mut self, ending: Ending, at: u64) -> Observation {
+        let took_ns = at.saturating_sub(self.asked_ns);
+        self.maybe_answered_ns = 0;
+        match core::mem::replace(&mut self.awaits, awaits::NOTHING) {
+            awaits::RESPONSE => Observation { ending: Some(ending), took_ns },
+            awaits::LATE_RESPONSE => Observation { ending: None, took_ns },
+            awaits::EVENT => Observation { ending: Some(ending), took_ns: 0 },
+            awaits::HANDSHAKE if ending == Ending::Failed => Observation { ending: Some(Ending::Denied), took_ns: 0 },
+            _ => Observation::default(),
+        }
+    }
+
+    #[inline(always)]
+    fn question(&mut self, payload: &impl Payload, is_waiting: bool) -> Question {
+        let head = Word::at(payload, 0);
+        // At any time: databases and mail servers switch to TLS after a first exchange.
+        if !is_waiting && tls::is_client_hello(head) {
+            self.protocol = protocol::TLS;
+        } else if self.awaits == awaits::FIRST_DATA {
+            self.protocol = recognize(head, payload.size());
+        }
+        match self.protocol {
+            protocol::TLS => tls::question(self, head, payload),
+            protocol::HTTP => http::question(head),
+            protocol::HTTP2 => Question::Blocking,
+            protocol::POSTGRESQL => postgresql::question(head, payload.size(), is_waiting),
+            protocol::MYSQL if mysql::is_request_for_tls(head) => {
+                self.protocol = protocol::TLS;
+                self.tls_stage = tls::stage::HELLO;
+                Question::Handshake
+            }
+            protocol::MYSQL => mysql::question(head, payload.size(), is_waiting),
+            protocol::REDIS => redis::question(head, payload, is_waiting),
+            _ => Question::Request,
+        }
+    }
+
+    #[inline(always)]
+    fn reply(&mut self, payload: &impl Payload) -> Reply {
+        let head = Word::at(payload, 0);
+        let is_first = self.awaits == awaits::FIRST_DATA;
+        if self.protocol == protocol::OTHER && http::is_response(head) {
+            self.protocol = protocol::HTTP;
+            // With `TCP_DEFER_ACCEPT`, the request arrives before the server's socket exists.
+            if is_first {
+                self.awaits = awaits::RESPONSE;
+            }
+        } else if is_first && mysql::is_greeting(head, payload.size()) {
+            self.protocol = protocol::MYSQL;
+            self.awaits = awaits::HANDSHAKE;
+        }
+        match self.protocol {
+            protocol::TLS => tls::reply(self, head, payload),
+            protocol::HTTP => http::reply(head, payload),
+            protocol::POSTGRESQL => postgresql::reply(head, payload),
+            protocol::MYSQL => mysql::reply(head),
+            protocol::REDIS => redis::reply(head, payload),
+            _ => Reply::Response(Ending::Answered),
+        }
+    }
+}
+
+/// Returns the protocol of a client that speaks first.
+#[inline(always)]
+fn recognize(head: Word, size: u32) -> u8 {
+    if head.starts_with(b"PRI * HT") {
+        protocol::HTTP2
+    } else if http::is_common_request(head) {
+        protocol::HTTP
+    } else if redis::is_command(head) {
+        protocol::REDIS
+    } else if postgresql::is_startup(head, size) {
+        protocol::POSTGRESQL
+    } else {
+        protocol::OTHER
+    }
+}

@@ -1,0 +1,52 @@
+//! HTTP/1 (RFC 9112). A status of 500 or above is a failure.
+
+use super::{Ending, Payload, Question, Reply, Word};
+
+/// Offset of the status code in a response.
+const STATUS: u32 = "HTTP/1.1 ".len() as u32;
+const CONTINUE_LEN: u32 = "HTTP/1.1 100 Continue\r\n\r\n".len() as u32;
+
+/// Whether this begins a request. With other methods, the first response shows the protocol.
+#[inline(always)]
+pub(super) fn is_common_request(head: Word) -> bool {
+    head.starts_with(b"GET /")
+        || head.starts_with(b"POST /")
+        || head.starts_with(b"PUT /")
+        || head.starts_with(b"HEAD /")
+        || head.starts_with(b"PATCH /")
+        || head.starts_with(b"DELETE /")
+}
+
+#[inline(always)]
+pub(super) fn is_response(head: Word) -> bool {
+    head.starts_with(b"HTTP/1.")
+}
+
+#[inline(always)]
+pub(super) fn question(head: Word) -> Question {
+    // A body may go on after an early response.
+    let is_method = (0..3).all(|index| head.byte(index).is_ascii_uppercase());
+    if is_method { Question::Request } else { Question::Continuation }
+}
+
+#[inline(always)]
+pub(super) fn reply(head: Word, payload: &impl Payload) -> Reply {
+    // For CGI scripts, BusyBox sends the version and the status in two segments.
+    let mut status = match is_response(head) {
+        true if payload.size() == STATUS => return Reply::Interim,
+        true => Word::at(payload, STATUS),
+        false if head.byte(1).is_ascii_digit() && head.byte(2).is_ascii_digit() && head.byte(3) == b' ' => head,
+        false => return Reply::Response(Ending::Answered),
+    };
+    if status.starts_with(b"100") && is_response(Word::at(payload, CONTINUE_LEN)) {
+        status = Word::at(payload, CONTINUE_LEN + STATUS);
+    }
+    match status.byte(0) {
+        b'1' if status.starts_with(b"101") => Reply::Stream,
+        b'1' if status.starts_with(b"100") => Reply::Interim,
+        b'2'..=b'4' => Reply::Response(Ending::Ok),
+        b'5' => Reply::Response(Ending::Failed),
+        // The final response may be anywhere after Early Hints.
+        _ => Reply::Response(Ending::Answered),
+    }
+}

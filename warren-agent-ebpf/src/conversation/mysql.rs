@@ -1,0 +1,62 @@
+//! The protocol of MySQL. A packet begins with three bytes of length, and its number within the exchange.
+
+use super::{Ending, Question, Reply, Word};
+
+const HEADER_LEN: u32 = 4;
+const VERSION: u8 = 10;
+const ERROR: u8 = 0xff;
+
+const COM_QUIT: u8 = 0x01;
+const COM_BINLOG_DUMP: u8 = 0x12;
+const COM_STMT_CLOSE: u8 = 0x19;
+const COM_BINLOG_DUMP_GTID: u8 = 0x1e;
+
+const ER_DUP_ENTRY: u16 = 1062;
+const ER_LOCK_DEADLOCK: u16 = 1213;
+const ER_ROW_IS_REFERENCED: u16 = 1451;
+const ER_NO_REFERENCED_ROW: u16 = 1452;
+const ER_SIGNAL_EXCEPTION: u16 = 1644;
+const ER_LOCK_NOWAIT: u16 = 3572;
+
+/// Whether a segment is exactly the first packet of an exchange.
+#[inline(always)]
+fn is_first_packet(head: Word, size: u32) -> bool {
+    head.little_endian().wrapping_add(HEADER_LEN) == size
+}
+
+/// A server that has too many connections greets with an error.
+#[inline(always)]
+pub(super) fn is_greeting(head: Word, size: u32) -> bool {
+    is_first_packet(head, size) && matches!(head.byte(HEADER_LEN), VERSION | ERROR)
+}
+
+/// Whether this is the answer to the greeting that ends before the user's name.
+#[inline(always)]
+pub(super) fn is_request_for_tls(head: Word) -> bool {
+    head.starts_with(&[32, 0, 0, 1])
+}
+
+#[inline(always)]
+pub(super) fn question(head: Word, size: u32, is_waiting: bool) -> Question {
+    match head.byte(HEADER_LEN) {
+        COM_QUIT | COM_STMT_CLOSE if is_first_packet(head, size) => Question::Notice,
+        _ if is_waiting => Question::Continuation,
+        _ if head.byte(3) != 0 => Question::Handshake,
+        COM_BINLOG_DUMP | COM_BINLOG_DUMP_GTID => Question::Stream,
+        _ => Question::Request,
+    }
+}
+
+#[inline(always)]
+pub(super) fn reply(head: Word) -> Reply {
+    let is_expected = matches!(
+        head.skip(HEADER_LEN + 1).little_endian() as u16,
+        ER_DUP_ENTRY
+            | ER_LOCK_DEADLOCK
+            | ER_ROW_IS_REFERENCED
+            | ER_NO_REFERENCED_ROW
+            | ER_SIGNAL_EXCEPTION
+            | ER_LOCK_NOWAIT
+    );
+    Reply::Response(if head.byte(HEADER_LEN) == ERROR && !is_expected { Ending::Failed } else { Ending::Ok })
+}

@@ -1,0 +1,153 @@
+use std::{format, string::String, vec, vec::Vec};
+
+use super::*;
+
+const MILLISECOND: u64 = 1_000_000;
+const GET: &[u8] = b"GET / HTTP/1.1\r\n\r\n";
+const OK: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
+const STARTUP: &[u8] = b"\0\0\0\x09\0\x03\0\0\0";
+const HELLO: &[u8] = &[22, 3, 1, 0, 1, 1];
+
+struct Bytes<'a>(&'a [u8], u64);
+
+impl Payload for Bytes<'_> {
+    fn size(&self) -> u32 {
+        self.0.len() as u32
+    }
+
+    fn load(&self, offset: u32) -> u64 {
+        u64::from_le_bytes(core::array::from_fn(|index| self.0.get(offset as usize + index).copied().unwrap_or(0)))
+    }
+
+    fn time_ns(&self) -> u64 {
+        self.1
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Step<'a> {
+    Client(&'a [u8]),
+    Server(&'a [u8]),
+    /// Milliseconds.
+    Wait(u64),
+    Fin,
+    Sweep,
+}
+use Step::{Client, Fin, Server, Sweep, Wait};
+
+/// Returns the protocol of a connection, and the endings and milliseconds that are counted until it is closed.
+fn counted(steps: &[Step<'_>]) -> String {
+    let mut now = MILLISECOND;
+    let mut conversation = Conversation::new(now);
+    let mut observations = Vec::new();
+    for step in steps {
+        match *step {
+            Client(bytes) => observations.push(conversation.client_sent(&Bytes(bytes, now))),
+            Server(bytes) => observations.push(conversation.server_sent(&Bytes(bytes, now))),
+            Wait(milliseconds) => now += milliseconds * MILLISECOND,
+            Fin => observations.push(conversation.client_left(now)),
+            Sweep => observations.push(conversation.give_up()),
+        }
+    }
+    observations.push(conversation.closed(now));
+    let mut words = vec![protocol::NAMES[usize::from(conversation.protocol)].into()];
+    for Observation { ending, took_ns } in observations {
+        words.extend(ending.map(|ending| format!("{ending:?}")));
+        words.extend((took_ns > 0).then(|| format!("{}", took_ns / MILLISECOND)));
+    }
+    words.join(" ")
+}
+
+fn record(content_type: u8, len: u16) -> Vec<u8> {
+    [&[content_type, 3, 3][..], &len.to_be_bytes(), &vec![0xaa; len.into()]].concat()
+}
+
+fn message(letter: u8, body: &str) -> Vec<u8> {
+    [&[letter][..], &(body.len() as u32 + 4).to_be_bytes(), body.as_bytes()].concat()
+}
+
+#[test]
+fn a_request_lasts_from_its_last_byte_to_the_first_of_the_response() {
+    let steps =
+        [Server(b"220 hello"), Client(b"a"), Wait(9), Client(b"b"), Wait(5), Server(b"c"), Wait(9), Server(b"d")];
+    assert_eq!(counted(&steps), "other Answered 5");
+}
+
+#[test]
+fn http_counts_final_responses() {
+    let go_on = b"HTTP/1.1 100 Continue\r\n\r\n";
+    assert_eq!(counted(&[Client(GET), Server(go_on), Client(b"body"), Wait(5), Server(OK)]), "http Ok 5");
+    assert_eq!(counted(&[Client(GET), Server(&[go_on, &b"HTTP/1.1 503"[..]].concat())]), "http Failed");
+    assert_eq!(counted(&[Client(b"PROPFIND /"), Server(b"HTTP/1.0 413"), Client(b"rest"), Sweep]), "http Ok");
+    assert_eq!(counted(&[Wait(5), Server(OK)]), "http Ok 5", "a deferred accept");
+}
+
+#[test]
+fn an_unanswered_request_counts_once_and_a_cancelled_one_does_not() {
+    assert_eq!(counted(&[Client(GET), Wait(5000), Fin, Sweep]), "http Unanswered");
+    assert_eq!(counted(&[Client(GET), Sweep, Sweep, Wait(20_000), Server(OK)]), "http Unanswered 20000");
+    assert_eq!(counted(&[Client(GET)]), "http Unanswered", "the server has closed the connection");
+    assert_eq!(counted(&[Client(GET), Wait(100), Fin, Wait(2000)]), "http");
+    assert_eq!(counted(&[Client(GET), Fin, Wait(5), Server(OK)]), "http Ok 5");
+    assert_eq!(counted(&[Client(b"goodbye")]), "other");
+}
+
+#[test]
+fn streams_and_blocking_commands_are_never_late() {
+    assert_eq!(counted(&[Client(GET), Server(b"HTTP/1.1 101"), Client(b"PING"), Sweep]), "http Ok");
+    assert_eq!(counted(&[Client(b"PRI * HTTP/2.0"), Sweep, Wait(9000), Server(b"frame")]), "http2 Answered");
+    for command in ["*3\r\n$5\r\nbrpop", "*12\r\n$5\r\nBLPOP", "*4\r\n$10\r\nBRPOPLPUSH", "*11\r\n$10\r\nXREADGROUP"] {
+        assert_eq!(counted(&[Client(command.as_bytes()), Wait(9000), Sweep, Server(b"*-1")]), "redis Ok", "{command}");
+    }
+    let replication = [Client(STARTUP), Server(b"Z"), Client(b"Q"), Server(b"W\0\0\0\x07"), Client(b"d"), Sweep];
+    assert_eq!(counted(&replication), "postgresql Ok");
+}
+
+#[test]
+fn what_follows_a_request_does_not_hide_its_wait() {
+    let get = b"*2\r\n$3\r\nGET";
+    assert_eq!(counted(&[Client(get), Wait(5000), Client(get), Fin]), "redis Unanswered");
+    assert_eq!(counted(&[Client(STARTUP), Wait(5000), Client(&message(b'X', "")), Fin]), "postgresql Unanswered");
+}
+
+#[test]
+fn errors_of_postgresql_are_found_behind_confirmations_and_in_any_language() {
+    for (severity, code, ending) in [("ERROR", "53100", "Failed"), ("ERROR", "23505", "Ok"), ("ОШИБКА", "40001", "Ok")]
+    {
+        let error = message(b'E', &format!("S{severity}\0VERROR\0C{code}\0"));
+        let response = [message(b'1', ""), message(b'2', ""), message(b'T', "columns"), error].concat();
+        let steps = [Client(STARTUP), Server(b"Z"), Client(b"P"), Server(&response)];
+        assert_eq!(counted(&steps), format!("postgresql {ending}"));
+    }
+}
+
+#[test]
+fn the_rest_of_an_earlier_response_is_no_error() {
+    let rows = [Client(STARTUP), Server(b"Z"), Client(b"Q"), Server(b"Wales"), Client(b"Q"), Server(b"England")];
+    assert_eq!(counted(&rows), "postgresql Ok Ok");
+    assert_eq!(counted(&[Client(b"*2\r\n$3\r\nGET"), Server(b"-4f2a-")]), "redis Ok");
+}
+
+#[test]
+fn a_mysql_server_may_greet_with_an_error() {
+    assert_eq!(counted(&[Server(&[3, 0, 0, 0, 0xff, 0x10, 0x04])]), "mysql Denied");
+}
+
+#[test]
+fn session_tickets_are_not_responses() {
+    let (server_hello, finished) = (record(22, 90), [record(20, 1), record(23, 69)].concat());
+    let [request, ticket, response, alert] = [100, 250, 180, 19].map(|len| record(23, len));
+    let both = ticket.repeat(2);
+    let after_request = |steps: &[Step<'_>]| {
+        let handshake = [Client(HELLO), Wait(1), Server(&server_hello), Client(&finished), Client(&request), Wait(1)];
+        counted(&[&handshake[..], steps, &[Wait(5000), Client(&alert), Fin]].concat())
+    };
+    for tickets in [&[][..], &[Server(&ticket)], &[Server(&ticket); 2], &[Server(&both)]] {
+        assert_eq!(after_request(&[tickets, &[Wait(49), Server(&response)]].concat()), "tls Answered 50");
+    }
+    assert_eq!(after_request(&[Server(&both)]), "tls Unanswered");
+
+    let eager = [finished.as_slice(), &request].concat();
+    let steps = [Client(HELLO), Server(&server_hello), Client(&eager), Wait(7), Server(&response)];
+    assert_eq!(counted(&steps), "tls Answered 7");
+}
