@@ -4,7 +4,7 @@ use std::{net::SocketAddr, thread, time::Duration};
 
 use regex::Regex;
 use serde_json::{Value, json};
-use warren_tests::{Cli as _, DnsServer, Requests, Server, Target, World, image_name, until};
+use warren_tests::{Cli as _, DnsServer, EXIT_ON_SIGTERM, Requests, Server, Target, World, image_name, until};
 
 const WAIT: [&str; 3] = ["--wait", "--timeout", "180"];
 const ROLLED_BACK: &str = "DEPLOYMENT_PHASE_ROLLED_BACK";
@@ -83,6 +83,36 @@ fn a_healthy_version_that_answers_500_is_rolled_back_after_its_first_container()
     assert_ne!(judged["phase"], ROLLED_BACK);
     let why = world.warren(&["why", "api"]).stdout;
     assert!(matches(SENTENCE, &why.as_str().into()), "{why}");
+}
+
+#[test]
+fn a_version_that_hangs_or_fails_behind_another_service_is_rolled_back() {
+    let world = World::with_warren("verdict-served");
+    let more = "  healthCheck: {type: http, endpoint: \"http://:8000/healthz\", interval: 1s}\n  \
+                updateConfig: {onFailure: rollback}\n";
+    let hangs = (", LATENCY_MS: \"3600000\"", r"answered none of their last \d+ requests|100 % of \d+ requests failed");
+    let fails = (", FAIL_PERCENT: \"100\"", r"100 % of \d+ requests failed, before 0 %");
+    let services = [("site", hangs), ("hung", hangs), ("broken", fails)]
+        .map(|(name, (env, sentence))| (Server { name, delay_ms: 0, more, ..Server::new(1) }, env, sentence));
+    let _ = world.apply(&services.each_ref().map(|(good, ..)| good.manifest()).join("---\n"), &WAIT).succeeded();
+    let _visitors = start_load(&world, &["site"], 4);
+    // These clients never give up.
+    let calls = "for to in hung hung hung hung broken broken; do
+        while :; do wget -q -O - http://$to:8000/; sleep 0.2; done >/dev/null 2>&1 &
+    done";
+    world.create("front", 1, &[], &format!("{calls}; {EXIT_ON_SIGTERM}"));
+    until("the old containers have served", || {
+        (world.agent_metrics().sum("warren_container_requests_total", &["service=\"broken\""]) >= 20.0).then_some(())
+    });
+
+    let bad = services.each_ref().map(|(good, env, _)| Server { env, ..good.clone() }.manifest());
+    let _ = world.apply(&bad.join("---\n"), &[]).succeeded();
+    for (Server { name, .. }, _, sentence) in services {
+        let ended = deployment_when(&world, name, 2, has_ended);
+        assert!(ended["phase"] == ROLLED_BACK && matches(sentence, &ended["message"]), "{name}: {ended}");
+    }
+    let abandoned = world.agent_metrics().sum("warren_ingress_abandoned_requests_total", &[]);
+    assert!(abandoned >= 4.0, "{abandoned}");
 }
 
 #[test]

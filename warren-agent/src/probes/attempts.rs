@@ -44,11 +44,13 @@ impl Maps {
         let ended = records.ended.values().filter(|end| groups.contains(&end.container.group));
         owners.extend(ended.map(|end| (end.cgroup, end.id.clone())));
 
+        let served = RequestMaps::if_up(self).ok().flatten().map(|maps| maps.served(&owners)).unwrap_or_default();
         let mut samples = BTreeMap::<_, v1::ContainerSample>::new();
         for (cgroup, id) in owners {
             let container = self.container(&id).map(|(_, container)| container);
             let container = container.or_else(|| Some(records.ended.get(&cgroup)?.container));
             let sample = samples.entry(id.clone()).or_default();
+            sample.served = served.get(&id).cloned();
             sample.container_id = id;
             sample.oom_kills = container.map_or(0, |container| container.oom_kills.into());
             add(sample.dns_queries.get_or_insert_default(), records.queries.get(&cgroup).copied().unwrap_or_default());

@@ -1,6 +1,7 @@
 //! Requests on TCP connections: exports what the programs have counted; see ADR 52.
 
 mod overdue;
+mod served;
 
 use std::{
     collections::{BTreeMap, HashMap},

@@ -16,8 +16,8 @@ use crate::{
     probes::{Groups, Maps},
 };
 
-/// Number of samples in one message. Each has at most about 2 KB.
-const PART: usize = 1000;
+/// Number of samples in one message. Each has at most about 4 KB.
+const PART: usize = 500;
 
 /// Reads what the node's ingress and probes have counted of single containers. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -88,5 +88,5 @@ impl Sampler {
 }
 
 fn has_open_requests(sample: &v1::ContainerSample) -> bool {
-    sample.open_requests > 0
+    sample.open_requests > 0 || sample.served.as_ref().is_some_and(|served| served.open_requests > 0)
 }

@@ -246,8 +246,15 @@ impl Controller {
         let stale = last.stale(&state, |node| self.liveness.health(node), now);
         last.due.retain(|id, _| matches!(&stale, Stale::Services(services) if !services.contains(id)));
         let judge = |deployment: &Deployment| Some(self.verdicts.of(&state, deployment));
+        let is_suspect = |deployment: &Deployment| self.verdicts.is_suspect(deployment);
         let plan_with = |lost_blobs: &BTreeMap<_, _>| {
-            reconciler::plan_stale(&state, &stale, &standing, Insight { judge: &judge, lost_blobs }, moment)
+            reconciler::plan_stale(
+                &state,
+                &stale,
+                &standing,
+                Insight { judge: &judge, is_suspect: &is_suspect, lost_blobs },
+                moment,
+            )
         };
         // Blobs are looked up only when a rollback is due.
         let mut plan = plan_with(&BTreeMap::new());

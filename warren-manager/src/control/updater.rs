@@ -32,6 +32,8 @@ use crate::{
 pub(super) struct Insight<'a> {
     /// Compares the new containers of a deployment with the old ones; `None` if nothing is measured.
     pub(super) judge: &'a dyn Fn(&Deployment) -> Option<v1::Verdict>,
+    /// Whether its new containers look broken, proven or not.
+    pub(super) is_suspect: &'a dyn Fn(&Deployment) -> bool,
     /// For each service whose rollback needs a blob that is gone, the error that names it.
     pub(super) lost_blobs: &'a BTreeMap<ServiceId, String>,
 }
@@ -41,13 +43,14 @@ pub(super) fn plan<'a>(
     plan: &mut ReconcilePlan,
     view: &ServiceView<'_>,
     slots: Vec<Slot<'a>>,
-    Insight { judge, lost_blobs }: Insight<'_>,
+    Insight { judge, is_suspect, lost_blobs }: Insight<'_>,
 ) -> Vec<SlotGroup<'a>> {
     let (policy, now) = (view.service.spec.update_policy(), view.moment.now);
     let Some(stored) = view.state.active_deployment(&view.service.id) else {
         return vec![SlotGroup { pace: targets::default_pace(view, &policy, &slots), slots }];
     };
-    let survey = Survey::new(view, &policy, &slots, stored);
+    let mut survey = Survey::new(view, &policy, &slots, stored);
+    survey.awaits_proof = stored.is_judged() && stored.failure().is_none() && is_suspect(stored);
     let measured = stored.is_judged().then(|| failure::dead_end(stored, &survey).or_else(|| judge(stored))).flatten();
     let mut next = Deployment::clone(stored);
 

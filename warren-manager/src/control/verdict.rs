@@ -6,9 +6,12 @@ mod comparison;
 mod crashes;
 mod evidence;
 mod figures;
+mod growth;
 mod judge;
+mod silence;
 #[cfg(test)]
 mod tests;
+mod traffic;
 
 use std::{
     collections::BTreeMap,
@@ -41,6 +44,13 @@ impl Verdicts {
             service.spec.update_policy().failure_threshold_percent,
             &deployment.accepted,
         )
+    }
+
+    /// Whether the new containers of a deployment look broken, so that it is worth waiting for the proof.
+    pub(crate) fn is_suspect(&self, deployment: &Deployment) -> bool {
+        let all = self.lock();
+        all.get(&deployment.service)
+            .is_some_and(|evidence| evidence.subject == subject(deployment) && evidence.is_suspect())
     }
 
     /// Returns the counts behind the verdict on a service's deployment, while it is being judged.

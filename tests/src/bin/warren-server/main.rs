@@ -4,7 +4,7 @@
 //! Environment variables: `PORT` (default: 8000), `DELAY_MS` before listening (default: 3000), `ADDRESS` (default:
 //! 0.0.0.0), `RESETS` to reset connections instead of closing them. Responses contain `VERSION` and `SECRET`,
 //! and the hostname in a header. Except for `/healthz`, a random `FAIL_PERCENT` of them have status 500, and each takes a
-//! random time below `JITTER_MS`.
+//! random time below `JITTER_MS`, in addition to `LATENCY_MS`.
 
 use std::{
     env,
@@ -59,6 +59,7 @@ async fn answer(client: TcpStream, body: &str) -> std::io::Result<()> {
     let (mut client, hostname) = (BufReader::new(client), setting("HOSTNAME", ""));
     let number = |name| setting(name, "0").parse::<u64>().map_err(std::io::Error::other);
     let (fail_percent, jitter_ms) = (number("FAIL_PERCENT")?, number("JITTER_MS")?);
+    let latency_ms = number("LATENCY_MS")?;
     loop {
         let (mut head, mut line) = (String::new(), String::new());
         while line != "\r\n" {
@@ -69,8 +70,8 @@ async fn answer(client: TcpStream, body: &str) -> std::io::Result<()> {
             head.push_str(&line.to_ascii_lowercase());
         }
         let is_check = head.starts_with("get /healthz ");
-        if !is_check && jitter_ms > 0 {
-            tokio::time::sleep(Duration::from_millis(random(jitter_ms))).await;
+        if !is_check && latency_ms + jitter_ms > 0 {
+            tokio::time::sleep(Duration::from_millis(latency_ms + random(jitter_ms))).await;
         }
         let status = if !is_check && random(100) < fail_percent { "500 Internal Server Error" } else { "200 OK" };
         let closes = head.contains("connection: close");

@@ -13,6 +13,8 @@ pub(super) struct Survey<'a> {
     pub(super) policy: &'a UpdatePolicy,
     /// The slots that a deployment waits for.
     pub(super) slots: Vec<SurveyedSlot<'a>>,
+    /// Whether the new containers look broken, but the verdict is not yet "worse".
+    pub(super) awaits_proof: bool,
 }
 
 /// A slot's old and new containers. Those on nodes that a new leader has not heard from count as they were reported.
@@ -46,7 +48,12 @@ impl<'a> Survey<'a> {
         let awaited = slots.iter().filter(|slot| awaits_all || is_awaited(slot));
         // Otherwise a service whose health check never succeeds could not be updated, nor a rollback to it end.
         let accepts_unhealthy = deployment.served == 0 || deployment.restores.is_some();
-        Self { view, policy, slots: awaited.map(|slot| SurveyedSlot::new(view, slot, accepts_unhealthy)).collect() }
+        Self {
+            view,
+            policy,
+            awaits_proof: false,
+            slots: awaited.map(|slot| SurveyedSlot::new(view, slot, accepts_unhealthy)).collect(),
+        }
     }
 
     pub(super) fn count(&self, is_counted: impl Fn(&SurveyedSlot<'_>) -> bool) -> usize {

@@ -17,6 +17,9 @@ use crate::{
     state::{Container, Deployment, Desired, RollingBounds, UpdatePolicy},
 };
 
+/// How much longer the first new container is watched while it looks broken.
+const OVERTIME: Duration = Duration::from_secs(30);
+
 /// Gives each slot its target revision.
 ///
 /// A slot that runs an old and a new container side by side appears twice, each time with its containers of one side.
@@ -102,6 +105,10 @@ pub(super) fn pace(deployment: &Deployment, survey: &Survey<'_>) -> Pace {
     if !is_proven && deployment.is_trial {
         // Samples are in the leader's memory, so a new leader watches anew.
         pace.watch.since = view.moment.leads_since;
+        if survey.awaits_proof {
+            pace.watch.lasts += OVERTIME;
+            pace.watch.lasts_after_failure += OVERTIME;
+        }
     }
     pace
 }

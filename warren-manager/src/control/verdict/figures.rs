@@ -12,6 +12,7 @@ use crate::state::Container;
 /// Returns the figures of both cohorts. `containers` are those of the service, including the ended ones.
 pub(super) fn figures(evidence: &Evidence, containers: &[&Container]) -> v1::CompareRevisionsResponse {
     let subject = evidence.subject;
+    let traffic = evidence.main_traffic();
     let of = |cohort: Cohort, revision| {
         let attempts = |comparison: &Comparison| {
             let counted = comparison.clone().counted(cohort);
@@ -20,9 +21,9 @@ pub(super) fn figures(evidence: &Evidence, containers: &[&Container]) -> v1::Com
         let members = || containers.iter().copied().filter(|it| crashes::counts_for(subject, cohort, it));
         v1::RevisionFigures {
             revision,
-            requests: attempts(&evidence.requests),
-            slow_requests: attempts(&evidence.latency.slow),
-            request_times: evidence.request_times[cohort as usize].summary(),
+            requests: attempts(&traffic.failures),
+            slow_requests: attempts(&traffic.latency.slow),
+            request_times: traffic.times[cohort as usize].summary(),
             dns_queries: attempts(&evidence.dns_queries),
             connects: attempts(&evidence.connects),
             container_failures: members().map(crashes::failures).sum(),
@@ -33,6 +34,6 @@ pub(super) fn figures(evidence: &Evidence, containers: &[&Container]) -> v1::Com
         old_revision: Some(of(Cohort::Old, subject.from)),
         new_revision: Some(of(Cohort::New, subject.to)),
         since: Some(evidence.since.to_proto()),
-        slow_limit: evidence.latency.limit.unwrap_or(0.0),
+        slow_limit: traffic.latency.limit.unwrap_or(0.0),
     }
 }

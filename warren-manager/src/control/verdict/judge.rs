@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use warren_proto::v1::{self, VerdictOutcome, VerdictReason};
 
 use super::{
-    comparison::{Compared, Conclusion, MIN_SAMPLES, Ratio},
+    comparison::{Cohort, Compared, Conclusion, MIN_SAMPLES, Ratio},
     crashes,
     evidence::Evidence,
 };
@@ -26,12 +26,20 @@ pub(super) fn judge(
     let restarts = crashes::compare(subject, containers, threshold, crashes::failures)
         .map(|(new, old)| worse(VerdictReason::Restarts, format!("new containers failed {new} times, before {old}")));
 
-    let slow = format!("took over {:.0} ms", evidence.latency.limit.unwrap_or(0.0) * 1000.0);
+    let Evidence { forwarded, served, .. } = evidence;
+    let hang = forwarded.hung_requests().or_else(|| served.hung_requests()).map(|requests| {
+        worse(VerdictReason::RequestFailures, format!("new containers answered none of their last {requests} requests"))
+    });
+
+    let [slow_forwarded, slow_served] =
+        [forwarded, served].map(|traffic| format!("took over {:.0} ms", traffic.latency.limit.unwrap_or(0.0) * 1000.0));
     let mut signals = [
-        (&evidence.requests, VerdictReason::RequestFailures, "requests", "failed"),
+        (&forwarded.failures, VerdictReason::RequestFailures, "requests", "failed"),
+        (&served.failures, VerdictReason::RequestFailures, "requests", "failed"),
         (&evidence.dns_queries, VerdictReason::DnsFailures, "DNS queries", "failed"),
         (&evidence.connects, VerdictReason::ConnectFailures, "connections", "failed"),
-        (&evidence.latency.slow, VerdictReason::Latency, "requests", slow.as_str()),
+        (&forwarded.latency.slow, VerdictReason::Latency, "requests", slow_forwarded.as_str()),
+        (&served.latency.slow, VerdictReason::Latency, "requests", slow_served.as_str()),
     ]
     .map(|(comparison, reason, operations, fault)| {
         let compared = comparison.clone().conclude(threshold);
@@ -39,8 +47,24 @@ pub(super) fn judge(
     });
     signals.sort_by_key(|(compared, _)| Reverse((compared.conclusion, compared.new.count > 0.0)));
 
-    let all = oom_kills.into_iter().chain(restarts).chain(signals.map(|(_, verdict)| verdict));
+    let (compared, leading) = &mut signals[0];
+    if compared.conclusion != Conclusion::Worse
+        && let Some(remark) = blind_spot(evidence)
+    {
+        leading.set_outcome(VerdictOutcome::Inconclusive);
+        leading.message = if compared.new.count > 0.0 { format!("{}; {remark}", leading.message) } else { remark };
+    }
+
+    let all = oom_kills.into_iter().chain(restarts).chain(hang).chain(signals.map(|(_, verdict)| verdict));
     all.min_by_key(|it| (it.outcome() != VerdictOutcome::Worse, accepted.contains(&it.reason()))).unwrap_or_default()
+}
+
+/// Says so if the results of most requests to the new containers cannot be seen.
+fn blind_spot(evidence: &Evidence) -> Option<String> {
+    let seen = evidence.main_traffic().failures.clone().counted(Cohort::New).count;
+    let is_forwarded = evidence.forwarded.times[Cohort::New as usize].count() > 0;
+    (!is_forwarded && evidence.unreadable_responses() as f64 > seen)
+        .then(|| "the results of its requests cannot be seen: they are encrypted, or in another protocol".to_owned())
 }
 
 fn describe(compared: Compared, reason: VerdictReason, operations: &str, fault: &str) -> v1::Verdict {

@@ -25,6 +25,7 @@ const DOWN: Counts = (100, 100);
 
 type Field = fn(&mut v1::ContainerSample) -> &mut Option<v1::Attempts>;
 const REQUESTS: Field = |sample| &mut sample.requests;
+const SERVED: Field = |sample| &mut sample.served.get_or_insert_default().requests;
 const QUERIES: Field = |sample| &mut sample.dns_queries;
 const CONNECTS: Field = |sample| &mut sample.connects;
 
@@ -106,6 +107,38 @@ fn failures_decide_if_they_last_and_exceed_the_threshold() {
     let mut trial = Trial::new(REQUESTS, GOOD);
     assert_eq!(trial.run(10, (100_000, 2000), (100_000, 6000)), NoWorse);
     assert_eq!(trial.run(1, (1_000_000, 0), (1_000_000, 1_000_000)), Inconclusive, "one burst");
+}
+
+#[test]
+fn requests_count_wherever_they_come_from() {
+    let mut trial = Trial::new(SERVED, GOOD);
+    assert_eq!((trial.run(4, GOOD, (1, 1)), trial.evidence.is_suspect()), (Inconclusive, true));
+    trial.run(2, GOOD, DOWN);
+    trial.assert_worse(VerdictReason::RequestFailures, "100 % of 204 requests failed, before 0 %");
+
+    let mut trial = Trial::new(SERVED, IDLE);
+    trial.samples[NEW].served.as_mut().unwrap().unreadable_responses = 500;
+    assert_eq!(trial.run(1, IDLE, IDLE), Inconclusive);
+    assert!(trial.verdict(5).message.starts_with("the results of its requests cannot be seen"));
+}
+
+#[test]
+fn new_containers_that_answer_nothing_are_worse_unless_the_old_ones_hang_too() {
+    let hanging = |open: [u64; 2]| {
+        let mut trial = Trial::new(REQUESTS, GOOD);
+        [trial.samples[OLD].open_requests, trial.samples[NEW].open_requests] = open;
+        assert_eq!(trial.run(10, IDLE, IDLE), Inconclusive);
+        trial
+    };
+    let mut trial = hanging([0, 4]);
+    assert!(trial.evidence.is_suspect());
+    (0..60).for_each(|_| trial.evidence.end_period());
+    assert_eq!(trial.verdict(5).outcome(), Inconclusive, "the node no longer reports");
+    trial.run(10, IDLE, IDLE);
+    trial.assert_worse(VerdictReason::RequestFailures, "new containers answered none of their last 4 requests");
+
+    assert_eq!(hanging([4, 4]).run(60, IDLE, IDLE), Inconclusive);
+    assert_eq!(hanging([0, 4]).run(60, GOOD, GOOD), NoWorse, "a cold start");
 }
 
 #[test]

@@ -1,0 +1,35 @@
+//! What a cumulative count of a sample adds to a comparison.
+
+use warren_measurements::{Cumulative as _, Fall};
+use warren_proto::v1;
+
+use super::comparison::{Cohort, Comparison, Ratio};
+
+/// What a counter shows since its previous reading.
+#[derive(Clone, Copy)]
+pub(super) enum Growth {
+    /// There is no previous reading, so the counts have no time.
+    Undated(Ratio),
+    Grown(Ratio),
+}
+
+impl Growth {
+    /// Replaces the last reading of a counter.
+    pub(super) fn read(last: &mut Option<v1::Attempts>, current: v1::Attempts, fall: Fall) -> Self {
+        let ratio =
+            |v1::Attempts { count, failures }| Ratio { count: count as f64, failures: failures.min(count) as f64 };
+        match last.replace(current) {
+            None => Self::Undated(ratio(current)),
+            Some(last) => Self::Grown(ratio(current.since(&last, fall))),
+        }
+    }
+
+    pub(super) fn add_to(self, comparison: &mut Comparison, cohort: Cohort) {
+        match (self, cohort) {
+            (Self::Grown(ratio), _) => comparison.count(cohort, ratio),
+            (Self::Undated(ratio), Cohort::Old) => comparison.count_earlier(ratio),
+            // These may be from an outage that the old containers have had too.
+            (Self::Undated(_), Cohort::New) => {}
+        }
+    }
+}
