@@ -11,8 +11,8 @@ use crate::application;
 
 /// Returns the findings with which the output of a command ends.
 fn findings(output: &str) -> Vec<&str> {
-    let section = output.lines().skip_while(|line| !line.contains(" in the last ")).skip(1);
-    section.map_while(|line| line.strip_prefix("   ")).collect()
+    let section = output.rsplit_once(" in the last ").map_or("", |(_, section)| section);
+    section.lines().skip(1).map_while(|line| line.strip_prefix("   ")).collect()
 }
 
 /// Like [`findings`], without the delays that other tests may cause.

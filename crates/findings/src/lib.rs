@@ -3,6 +3,7 @@
 //! Each agent keeps a [`Window`] of the increases of its series. On request, a [`Summary`] adds up the windows of one
 //! or many nodes, and judges each service by fixed rules. This crate does no I/O and reads no clock.
 
+mod chain;
 mod rules;
 mod summary;
 mod tally;

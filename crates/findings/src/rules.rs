@@ -1,5 +1,7 @@
 //! What counts as a problem, how it is worded, and which one is the worst. docs/troubleshooting.md lists the thresholds.
 
+mod requests;
+
 use std::time::Duration;
 
 use warren_measurements::topic::{REFUSED, Topic};
@@ -33,6 +35,8 @@ const WAITING: Threshold = Threshold { amount: 1.0, share: 0.1 };
 /// Healthy databases wait for their disks, too.
 const PRESSURE: Threshold = Threshold { amount: 5.0, share: 0.25 };
 
+pub(crate) const LOCALHOST: &str = "localhost";
+
 /// Seconds without an increase after which a steady problem is over.
 const QUIET: f64 = 15.0;
 /// A share of failed operations is as bad as this multiple of it in delayed operations, or in lost time.
@@ -52,12 +56,13 @@ pub(crate) fn findings(workload: &str, tallies: &Tallies, is_isolated: IsIsolate
         .chain(slowness(tallies, Kind::SlowDns, Signal::QueryDurations))
         .chain(slowness(tallies, Kind::SlowConnects, Signal::ConnectDurations))
         .chain(retransmits(tallies))
-        .chain(request_failures(tallies))
-        .chain(abandoned_requests(tallies))
-        .chain(slowness(tallies, Kind::SlowRequests, Signal::RequestDurations))
+        .chain(requests::findings(tallies))
         .chain(refused_clients(workload, tallies, is_isolated))
         .collect();
-    let class = |finding: &Finding| (finding.over_for.is_some(), is_symptom(finding.kind()));
+    // On a busy node every service waits behind the host, whatever else is wrong with it.
+    let is_behind_host = leading(tallies.of(Signal::Preempted)).iter().all(|topic| topic.subject == "host");
+    let is_background = |finding: &Finding| is_behind_host && finding.kind() == Kind::CpuContention;
+    let class = |finding: &Finding| (finding.over_for.is_some(), is_background(finding), is_symptom(finding.kind()));
     findings.sort_by(|a, b| class(a).cmp(&class(b)).then(harm(b).total_cmp(&harm(a))));
     findings
 }
@@ -68,9 +73,12 @@ fn is_symptom(kind: Kind) -> bool {
 
 fn harm(finding: &Finding) -> f64 {
     match finding.kind() {
-        Kind::OomKills | Kind::DnsFailures | Kind::ConnectFailures | Kind::NotAllowed | Kind::RequestFailures => {
-            finding.share * FAILURE_WEIGHT
-        }
+        Kind::OomKills
+        | Kind::DnsFailures
+        | Kind::ConnectFailures
+        | Kind::NotAllowed
+        | Kind::PeerFailures
+        | Kind::RequestFailures => finding.share * FAILURE_WEIGHT,
         // The harm is to the client.
         Kind::ClientNotAllowed => 0.0,
         _ => finding.share,
@@ -132,7 +140,7 @@ fn connect_failures(workload: &str, tallies: &Tallies, is_isolated: IsIsolated<'
             return NOT_ALLOWED.judge(Kind::NotAllowed, &topic.subject, failed, all, word);
         }
         // Clients try ::1 and then 127.0.0.1, so up to half of their attempts fail although all is well.
-        let threshold = if topic.subject == "localhost" { Threshold { share: 0.6, ..OPERATIONS } } else { OPERATIONS };
+        let threshold = if topic.subject == LOCALHOST { Threshold { share: 0.6, ..OPERATIONS } } else { OPERATIONS };
         let fault = match topic.fault.as_str() {
             "timeout" => "timed out",
             "unreachable" => "found no route",
@@ -224,22 +232,6 @@ fn retransmits(tallies: &Tallies) -> impl Iterator<Item = Finding> {
         let word = |_| format!("{} segments to {} retransmitted", repeated.amount, peer(topic));
         RETRANSMITS.judge(Kind::Retransmits, &topic.subject, repeated, segments, word)
     })
-}
-
-fn request_failures(tallies: &Tallies) -> Option<Finding> {
-    let (failed, all) = (tallies.total_faults(Signal::Requests), tallies.total(Signal::Requests));
-    let codes: Vec<_> =
-        leading(tallies.faults(Signal::Requests)).into_iter().map(|topic| topic.fault.as_str()).collect();
-    let tail = tail(&tallies.total(Signal::RequestDurations));
-    let word = |share| format!("{share} of requests answered {}{tail}", codes.join(" or "));
-    OPERATIONS.judge(Kind::RequestFailures, "", &failed, all.amount, word)
-}
-
-fn abandoned_requests(tallies: &Tallies) -> Option<Finding> {
-    let abandoned = tallies.total(Signal::AbandonedRequests);
-    let all = tallies.total(Signal::Requests).amount;
-    let word = |share| format!("{share} of {all} requests got no answer before their clients gave up");
-    OPERATIONS.judge(Kind::RequestFailures, "", &abandoned, all, word)
 }
 
 /// Returns the topic with the largest amount, and up to two more that have at least a tenth of that.

@@ -6,6 +6,7 @@ use warren_proto::v1::{self, ActivitySignal as Signal};
 use warren_spec::Stack;
 
 use crate::{
+    chain,
     rules::{self, IsIsolated},
     tally::Tallies,
     window::{INTERVAL, LENGTH},
@@ -60,7 +61,9 @@ impl Summary {
     /// Returns the findings and rates of each workload, under its whole name.
     #[must_use]
     pub fn report(self) -> v1::GetFindingsResponse {
-        self.judge(&|_, _| false)
+        let mut report = self.judge(&|_, _| false);
+        chain::explain(&mut report.services);
+        report
     }
 
     /// Returns the findings and rates of a cluster's services, by stack and name. `is_isolated` gets the qualified names
@@ -73,6 +76,7 @@ impl Summary {
             (service.stack, service.name) = (stack.to_proto(), name.to_owned());
         }
         report.services.sort_by(|a, b| (&a.stack, &a.name).cmp(&(&b.stack, &b.name)));
+        chain::explain(&mut report.services);
         report
     }
 
@@ -87,6 +91,8 @@ impl Summary {
             ),
             dns_queries: rates(&tallies, Signal::Queries, &[Signal::NameFailures], Signal::QueryDurations),
             connections: rates(&tallies, Signal::Connects, &[Signal::Connects], Signal::ConnectDurations),
+            served_requests: rates(&tallies, Signal::Served, &[Signal::Served], Signal::ServedDurations),
+            cause: None,
             name,
             stack: String::new(),
         });

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, iter::Sum};
 
-use warren_measurements::{Distribution, topic::Topic};
+use warren_measurements::{
+    Distribution,
+    topic::{MAYBE_UNANSWERED, Topic},
+};
 use warren_proto::v1::{self, ActivitySignal as Signal};
 
 /// A sum of increases. Times are in seconds.
@@ -72,8 +75,9 @@ impl Tallies {
         self.of(signal).map(|(_, tally)| tally).sum()
     }
 
+    /// Returns the sum of the faults that are certain.
     pub(crate) fn total_faults(&self, signal: Signal) -> Tally {
-        self.faults(signal).map(|(_, tally)| tally).sum()
+        self.faults(signal).filter(|(topic, _)| topic.fault != MAYBE_UNANSWERED).map(|(_, tally)| tally).sum()
     }
 
     pub(crate) fn total_about(&self, signal: Signal, subject: &str) -> Tally {

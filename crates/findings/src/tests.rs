@@ -1,3 +1,5 @@
+mod chains;
+
 use std::time::{Duration, Instant};
 
 use warren_histogram::Histogram;

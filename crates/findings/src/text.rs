@@ -1,6 +1,6 @@
 //! Formats findings for people.
 
-use std::time::Duration;
+use std::{cmp::Reverse, collections::BTreeSet, time::Duration};
 
 use warren_proto::v1;
 use warren_spec::coarse;
@@ -8,13 +8,30 @@ use warren_spec::coarse;
 /// Number of a service's findings, and of gaps, that are shown.
 const SHOWN: usize = 10;
 
-/// Describes the services that have findings, or says that none has, and then the gaps.
+/// Names the causes of the services' trouble, each once.
+#[must_use]
+pub fn causes(report: &v1::GetFindingsResponse) -> Vec<String> {
+    let mut causes = Vec::from_iter(report.services.iter().filter_map(|service| service.cause.as_ref()));
+    // The longest chain to a service begins nearest to the users.
+    causes.sort_by_key(|cause| Reverse(cause.chain.len()));
+    let mut named = BTreeSet::new();
+    causes.retain(|cause| named.insert(cause.chain.last()));
+    causes.iter().take(SHOWN).map(|cause| cause.message.clone()).collect()
+}
+
+/// Describes the services that have findings, or says that none has, and then the gaps. A report on one service begins
+/// with the service that is at fault.
 #[must_use]
 pub fn lines(report: &v1::GetFindingsResponse) -> Vec<String> {
     let (window, mut lines) = (window(report), Vec::new());
-    for service in report.services.iter().filter(|service| !service.findings.is_empty()) {
-        lines.push(format!("{} in the last {window}:", service.name));
-        lines.extend(list(&service.findings, |finding| match finding.over_for.map(Duration::try_from) {
+    let culprit = match report.services.as_slice() {
+        [v1::ServiceFindings { cause: Some(cause), .. }] => cause.chain.last().map(|name| (name, &cause.findings)),
+        _ => None,
+    };
+    let sections = culprit.into_iter().chain(report.services.iter().map(|service| (&service.name, &service.findings)));
+    for (name, findings) in sections.filter(|(_, findings)| !findings.is_empty()) {
+        lines.push(format!("{name} in the last {window}:"));
+        lines.extend(list(findings, |finding| match finding.over_for.map(Duration::try_from) {
             Some(Ok(age)) => format!("{}; last seen {} ago", finding.message, coarse(age)),
             _ => finding.message.clone(),
         }));

@@ -10,6 +10,8 @@ pub const SLOW: &str = "slow";
 pub const REFUSED: &str = "refused";
 /// The fault of requests that got no response.
 pub const UNANSWERED: &str = "unanswered";
+/// The same in a protocol that cannot be read, in which the client may not have expected one.
+pub const MAYBE_UNANSWERED: &str = "maybe_unanswered";
 
 const CONNECTS: &str = "warren_tcp_connects_total";
 const RESPONSES: &str = "warren_ingress_responses_total";
@@ -22,7 +24,7 @@ pub const EDGES: [&str; 3] = [CONNECTS, RESPONSES, STREAMS];
 pub struct Topic {
     /// The kind of operation or of waiting.
     pub signal: Signal,
-    /// The DNS name, peer, neighbour or resource, if the signal has one.
+    /// The DNS name, peer, neighbour, resource or protocol, if the signal has one.
     pub subject: String,
     /// What went wrong; empty for successes.
     pub fault: String,
@@ -41,6 +43,10 @@ pub fn signal(metric: &str) -> Option<Signal> {
         "warren_dns_name_failures_total" => Signal::NameFailures,
         CONNECTS => Signal::Connects,
         "warren_tcp_connect_duration_seconds" => Signal::ConnectDurations,
+        "warren_tcp_requests_total" => Signal::Calls,
+        "warren_tcp_request_duration_seconds" => Signal::CallDurations,
+        "warren_container_requests_total" => Signal::Served,
+        "warren_container_request_duration_seconds" => Signal::ServedDurations,
         "warren_tcp_retransmits_total" => Signal::Retransmits,
         "warren_tcp_bytes_total" => Signal::Bytes,
         "warren_container_oom_kills_total" => Signal::OomKills,
@@ -91,28 +97,45 @@ pub fn lacks_probes(series: &Series) -> Option<bool> {
     (series.metric == "warren_probes_absent").then(|| series.labels.get("reason") != Some("none"))
 }
 
+/// Whether the kernel can tell the requests of a protocol from other messages, and failures from successes.
+#[must_use]
+pub fn is_readable(protocol: &str) -> bool {
+    !matches!(protocol, "other" | "tls" | "http2")
+}
+
+fn request_fault(labels: &Labels) -> Option<&str> {
+    match labels.get("result")? {
+        "ok" | "answered" => None,
+        UNANSWERED if !is_readable(labels.get("protocol")?) => Some(MAYBE_UNANSWERED),
+        fault => Some(fault),
+    }
+}
+
 impl Topic {
     /// Returns the topic of a series with this signal.
     #[must_use]
     pub fn new(signal: Signal, labels: &Labels) -> Self {
-        let subject = ["name", "peer", "by", "resource"].into_iter().find_map(|label| labels.get(label));
+        let subject = ["name", "peer", "by", "resource", "protocol"].into_iter().find_map(|label| labels.get(label));
         let fault = match signal {
             Signal::Requests => labels.get("code").filter(|code| code.starts_with('5')),
             Signal::Connects => labels.get("result").filter(|result| *result != "established"),
             Signal::Streams => labels.get("result").filter(|result| *result != "forwarded"),
             Signal::Queries => labels.get("rcode").filter(|rcode| *rcode != "noerror"),
             Signal::AbandonedRequests => Some(UNANSWERED),
+            Signal::Calls | Signal::Served => request_fault(labels),
             Signal::NameFailures => labels.get("reason"),
             _ => None,
         };
         let is_own_threads = signal == Signal::Preempted && subject == labels.get("service");
         let subject = if is_own_threads { workload(labels) } else { subject.unwrap_or_default().to_owned() };
+        // The turns of a connection that multiplexes are not requests.
+        let signal = if labels.get("protocol") == Some("http2") { Signal::Unspecified } else { signal };
         Self { signal, subject, fault: fault.unwrap_or_default().to_owned() }
     }
 
     /// The duration in seconds above which an operation is slow. A lost SYN delays a connection by 1 s.
     #[must_use]
     pub fn slow_from(&self) -> f64 {
-        if self.signal == Signal::RequestDurations { 1.0 } else { 0.5 }
+        if matches!(self.signal, Signal::QueryDurations | Signal::ConnectDurations) { 0.5 } else { 1.0 }
     }
 }

@@ -59,7 +59,7 @@ function summary(stack: Stack): string {
 
 function Contents({ stack, jobs }: { stack: string; jobs: string[] }): VNode {
   const services = useQuery(list.services, { stack });
-  const findings = useQuery(api.stats.getFindings, { stack }, FINDINGS_MS);
+  const findings = useQuery(api.stats.getFindings, { stack, allKinds: true }, FINDINGS_MS);
   return (
     <>
       <ServiceMap

@@ -19,6 +19,7 @@ use tokio_rustls::{
     rustls::pki_types::{CertificateDer, pem::PemObject as _},
 };
 use tokio_util::{either::Either, task::AbortOnDropHandle};
+use warren_findings::text;
 use warren_proto::v1;
 
 use crate::{findings, health};
@@ -71,7 +72,7 @@ pub(super) async fn run(mut arguments: WhyArguments) -> anyhow::Result<()> {
     let text = match arguments.format {
         ReportFormat::Json => serde_json::to_string_pretty(&report)?,
         ReportFormat::Text => {
-            let lines = warren_findings::text::lines(&report);
+            let lines = [text::causes(&report), text::lines(&report)].concat();
             Vec::from_iter(lines.iter().map(|line| line.replace(char::is_control, "?"))).join("\n")
         }
     };

@@ -21,9 +21,9 @@ use crate::{
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
-    /// Service or container: name, ID or unique ID prefix
+    /// Service or container: name, ID or unique ID prefix [default: the findings of all services of the stack]
     #[arg(value_name = "SERVICE|CONTAINER", add = complete::services())]
-    name: String,
+    name: Option<String>,
     /// Show only what the last minutes of measurements say about the service; in JSON and YAML, with its rates.
     #[arg(long)]
     findings: bool,
@@ -59,6 +59,9 @@ struct Story<'a> {
     /// Those of its service.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     findings: &'a [v1::Finding],
+    /// Where the trouble of its service comes from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<&'a v1::RootCause>,
     /// The latest one of its service.
     #[serde(skip_serializing_if = "Option::is_none")]
     deployment: Option<&'a v1::Deployment>,
@@ -82,12 +85,17 @@ struct Step {
 }
 
 pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    let Some(name) = &arguments.name else {
+        let request =
+            v1::GetFindingsRequest { stack: client.stack().to_proto(), all_kinds: true, ..Default::default() };
+        return show_findings(client, request, arguments.format.format).await;
+    };
     let is_unknown = |error: &Error| matches!(error, Error::Refused(status) if status.code() == Code::NotFound);
-    let (service, wanted) = match service::get(client, &arguments.name).await {
+    let (service, wanted) = match service::get(client, name).await {
         Ok(found) => (Some(found), None),
-        Err(error) if is_unknown(&error) => match container::get(client, arguments.name.clone()).await {
+        Err(error) if is_unknown(&error) => match container::get(client, name.clone()).await {
             Err(error) if is_unknown(&error) => {
-                let why = format!("there is no service or container {:?}", client.qualify(&arguments.name));
+                let why = format!("there is no service or container {:?}", client.qualify(name));
                 return Err(Status::not_found(why).into());
             }
             found => (None, Some(found?)),
@@ -97,15 +105,15 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     // From here on, references are complete IDs, which need no stack.
     let client = &client.in_stack(Stack::DEFAULT);
     let of_service = service.as_ref().map(|found| &found.id).or(wanted.as_ref().map(|found| &found.service_id));
-    let request = v1::GetFindingsRequest { service: of_service.cloned().unwrap_or_default(), ..Default::default() };
-    let report = stats::findings(client, request);
+    let request = v1::GetFindingsRequest {
+        service: of_service.cloned().unwrap_or_default(),
+        all_kinds: true,
+        ..Default::default()
+    };
     if arguments.findings {
-        let report = report.await?.ok_or_else(|| Status::unimplemented("the manager has no findings: upgrade it"))?;
-        if !output::print_structured(arguments.format.format, &report)? {
-            print_findings(&report);
-        }
-        return Ok(());
+        return show_findings(client, request, arguments.format.format).await;
     }
+    let report = stats::findings(client, request);
     let max_pending = (wanted.is_some() || matches!(arguments.format.format, Format::Table)).then_some(PENDING_SHOWN);
     let listed = container::list_some(client, of_service.cloned().unwrap_or_default(), String::new(), max_pending);
     let (listed, events, nodes, report) = tokio::try_join!(listed, events(client), node::list(client), report.map(Ok))?;
@@ -151,6 +159,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
             steps,
             last_output: Vec::new(),
             findings,
+            cause: report.services.first().and_then(|service| service.cause.as_ref()),
             deployment: latest,
         });
     }
@@ -163,6 +172,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     if output::print_structured(arguments.format.format, &stories)? {
         return Ok(());
     }
+    print_causes(&report);
     if let Some(remark) = &remark {
         let name = owner.as_ref().and_then(|owner| owner.spec.as_ref()).map_or("", |spec| &spec.name);
         say!("{name}: {}\n", output::printable(remark));
@@ -174,7 +184,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         } else {
             ""
         };
-        say!("{} has no containers{why}", arguments.name);
+        say!("{name} has no containers{why}");
     } else if let Some(service) = &service
         && let status = service.status.unwrap_or_default()
         && status.updated < status.ready
@@ -206,6 +216,20 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         print_findings(&report);
     }
     Ok(())
+}
+
+async fn show_findings(client: &ClientArguments, request: v1::GetFindingsRequest, format: Format) -> Result<(), Error> {
+    let report = stats::findings(client, request).await?;
+    let report = report.ok_or_else(|| Status::unimplemented("the manager has no findings: upgrade it"))?;
+    if !output::print_structured(format, &report)? {
+        print_causes(&report);
+        print_findings(&report);
+    }
+    Ok(())
+}
+
+fn print_causes(report: &v1::GetFindingsResponse) {
+    warren_findings::text::causes(report).iter().for_each(|line| say!("{}\n", output::printable(line)));
 }
 
 fn print_findings(report: &v1::GetFindingsResponse) {

@@ -30,7 +30,7 @@ interface AttentionProps {
 
 export function Attention({ nodes, services, containers, jobs }: AttentionProps): VNode {
   const health = useQuery(api.cluster.getClusterHealth, {}, POLL_MS);
-  const findings = useQuery(api.stats.getFindings, ALL_STACKS, FINDINGS_MS);
+  const findings = useQuery(api.stats.getFindings, { ...ALL_STACKS, allKinds: true }, FINDINGS_MS);
   const ingresses = useQuery(list.ingresses, ALL_STACKS);
   const certificates = useQuery(list.certificates, ALL_STACKS);
   const snapshot = {

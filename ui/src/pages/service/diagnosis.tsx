@@ -20,7 +20,7 @@ const REFRESH_MS = 5000;
 const SHOWN = 5;
 
 export function Diagnosis({ service }: { service: Service }): VNode {
-  const report = useQuery(api.stats.getFindings, { service: service.id }, REFRESH_MS);
+  const report = useQuery(api.stats.getFindings, { service: service.id, allKinds: true }, REFRESH_MS);
   const listing = useQuery(listContainers, service.id);
   const now = useNow(1000) / 1000;
 
@@ -32,12 +32,14 @@ export function Diagnosis({ service }: { service: Service }): VNode {
   const output = useQuery(lastOutput, quoted && witness(quoted)?.id, REFRESH_MS).data;
 
   const findings = report.data?.services[0]?.findings ?? [];
+  const cause = report.data?.services[0]?.cause;
   const window = report.data?.window && duration(seconds(report.data.window));
   const error = listing.error ?? report.error;
   const isLoading = !error && !(report.data && listing.data);
   return (
     <Card title="Findings" hint={window && `in the last ${window}`}>
       {error && <Notice tone="warn">Findings may be missing: {error.rawMessage}</Notice>}
+      {cause && cause.chain.length > 1 && <Notice tone="warn">{cause.message}</Notice>}
       <ul class="findings" aria-busy={isLoading}>
         {shown.map((replica) => {
           const { tone } = containerState(replica.latest);

@@ -23,6 +23,7 @@ pub(super) async fn lines(client: &ClientArguments, watch: &WatchArguments) -> V
         window: Some(WINDOW.into()),
         stack: client.stack().to_proto(),
         all_stacks: watch.stacks.all_stacks,
+        all_kinds: true,
     };
     let lines = match stats::findings(client, request).await {
         Ok(report) => table(report.unwrap_or_default(), watch),
@@ -34,6 +35,9 @@ pub(super) async fn lines(client: &ClientArguments, watch: &WatchArguments) -> V
 /// Renders the services with traffic: those with the most failures first, then the busiest.
 fn table(mut report: v1::GetFindingsResponse, watch: &WatchArguments) -> Vec<String> {
     let shown = if watch.once { usize::MAX } else { SHOWN_LIVE };
+    for service in &mut report.services {
+        service.requests = service.requests.or(service.served_requests);
+    }
     report.services.retain(|service| service.requests.or(service.dns_queries).is_some());
     if report.services.is_empty() {
         return Vec::new();

@@ -29,6 +29,27 @@ impl Stats {
         state: &State,
         request: &v1::GetFindingsRequest,
     ) -> Result<v1::GetFindingsResponse, Error> {
+        let mut report = self.gather(state, request).await?;
+        // Only a service that blames a peer is worth asking the nodes about all others.
+        if !request.service.is_empty()
+            && let [service] = report.services.as_mut_slice()
+            && service.cause.as_ref().is_some_and(|cause| cause.chain.len() > 1)
+        {
+            let stack = service.stack.clone();
+            let request =
+                v1::GetFindingsRequest { service: String::new(), stack, all_stacks: false, ..request.clone() };
+            let mut members = self.gather(state, &request).await?.services.into_iter();
+            if let Some(cause) = members.find(|member| member.name == service.name).and_then(|member| member.cause) {
+                service.cause = Some(cause);
+            }
+        }
+        for service in report.services.iter_mut().filter(|_| !request.all_kinds) {
+            service.findings.retain(|finding| finding.kind() <= v1::FindingKind::ClientNotAllowed);
+        }
+        Ok(report)
+    }
+
+    async fn gather(&self, state: &State, request: &v1::GetFindingsRequest) -> Result<v1::GetFindingsResponse, Error> {
         let window = request.window.as_ref().map_or(LENGTH, convert::duration);
         if !(MIN_WINDOW..=LENGTH).contains(&window) {
             return Err(Invalid::new("window", "must be between 1 s and 5 min").into());

@@ -1,0 +1,90 @@
+//! Findings about the requests that a service receives, and those that it sends to its peers.
+
+use warren_measurements::topic::{MAYBE_UNANSWERED, UNANSWERED, is_readable};
+use warren_proto::v1::{ActivitySignal as Signal, Finding, FindingKind as Kind};
+
+use super::{LOCALHOST, OPERATIONS, leading, peer, slowness, tail};
+use crate::{
+    tally::{Tallies, Tally},
+    text::seconds,
+};
+
+pub(super) fn findings(tallies: &Tallies) -> Vec<Finding> {
+    // The kernel sees the ingress's requests too, but the ingress knows more about them.
+    let failures =
+        either(request_failures(tallies).into_iter().chain(abandoned_requests(tallies)), served_failures(tallies));
+    let delays = either(slowness(tallies, Kind::SlowRequests, Signal::RequestDurations), slowly_served(tallies));
+    let mut findings = [failures, delays].concat();
+
+    // A worker may wait for its queue as long as it likes. Waits matter if the service's own clients suffer.
+    let do_clients_suffer = findings.iter().any(|finding| finding.over_for.is_none());
+    findings.extend(peer_failures(tallies, do_clients_suffer));
+    findings.extend(slow_peers(tallies).filter(|_| do_clients_suffer));
+    findings
+}
+
+/// Returns the preferred findings, unless there are none, or only the others are ongoing.
+fn either(preferred: impl Iterator<Item = Finding>, others: impl Iterator<Item = Finding>) -> Vec<Finding> {
+    let urgency = |findings: &[Finding]| findings.iter().map(|finding| finding.over_for.is_none()).max();
+    let preferred = Vec::from_iter(preferred);
+    let others = Vec::from_iter(others);
+    if urgency(&others) > urgency(&preferred) { others } else { preferred }
+}
+
+fn request_failures(tallies: &Tallies) -> Option<Finding> {
+    let (failed, all) = (tallies.total_faults(Signal::Requests), tallies.total(Signal::Requests));
+    let codes: Vec<_> =
+        leading(tallies.faults(Signal::Requests)).into_iter().map(|topic| topic.fault.as_str()).collect();
+    let tail = tail(&tallies.total(Signal::RequestDurations));
+    let word = |share| format!("{share} of requests answered {}{tail}", codes.join(" or "));
+    OPERATIONS.judge(Kind::RequestFailures, "", &failed, all.amount, word)
+}
+
+fn abandoned_requests(tallies: &Tallies) -> Option<Finding> {
+    let abandoned = tallies.total(Signal::AbandonedRequests);
+    let all = tallies.total(Signal::Requests).amount;
+    let word = |share| format!("{share} of {all} requests got no answer before their clients gave up");
+    OPERATIONS.judge(Kind::RequestFailures, "", &abandoned, all, word)
+}
+
+fn served_failures(tallies: &Tallies) -> impl Iterator<Item = Finding> {
+    tallies.faults(Signal::Served).filter(|(topic, _)| topic.fault != MAYBE_UNANSWERED).filter_map(|(topic, failed)| {
+        let all = tallies.total_about(Signal::Served, &topic.subject).amount;
+        let word = |share| format!("{share} of {all} requests {}", verb(&topic.fault));
+        OPERATIONS.judge(Kind::RequestFailures, "", failed, all, word)
+    })
+}
+
+/// In protocols that cannot be read, a slow response cannot be told from an event that a client has waited for.
+fn slowly_served(tallies: &Tallies) -> impl Iterator<Item = Finding> {
+    let unreadable: Tally =
+        tallies.of(Signal::Served).filter(|(topic, _)| !is_readable(&topic.subject)).map(|(_, tally)| tally).sum();
+    slowness(tallies, Kind::SlowRequests, Signal::ServedDurations)
+        .filter(move |slow| slow.amount >= unreadable.amount + OPERATIONS.amount)
+}
+
+fn peer_failures(tallies: &Tallies, with_doubtful: bool) -> impl Iterator<Item = Finding> {
+    let faults =
+        tallies.faults(Signal::Calls).filter(move |(topic, _)| with_doubtful || topic.fault != MAYBE_UNANSWERED);
+    // The commands of health checks ask `localhost`, and fail while a container starts.
+    faults.filter(|(topic, _)| topic.subject != LOCALHOST).filter_map(|(topic, failed)| {
+        let all = tallies.total_about(Signal::Calls, &topic.subject).amount;
+        let word = |share| format!("{share} of {all} requests to {} {}", peer(topic), verb(&topic.fault));
+        let kind = if topic.fault == MAYBE_UNANSWERED { Kind::SlowPeer } else { Kind::PeerFailures };
+        OPERATIONS.judge(kind, &topic.subject, failed, all, word)
+    })
+}
+
+fn slow_peers(tallies: &Tallies) -> impl Iterator<Item = Finding> {
+    tallies.faults(Signal::CallDurations).filter(|(topic, _)| topic.subject != LOCALHOST).filter_map(|(topic, slow)| {
+        let all = tallies.total_about(Signal::CallDurations, &topic.subject).amount;
+        let median = seconds(slow.durations.quantile(0.5)?);
+        let takes = if peer(topic) == topic.subject { "takes" } else { "take" };
+        let word = |share| format!("{} {takes} {median} for {share} of {all} requests", peer(topic));
+        OPERATIONS.judge(Kind::SlowPeer, &topic.subject, slow, all, word)
+    })
+}
+
+fn verb(fault: &str) -> &'static str {
+    if matches!(fault, UNANSWERED | MAYBE_UNANSWERED) { "got no answer" } else { "failed" }
+}
