@@ -35,7 +35,7 @@ use self::{
 use crate::{clock::Timestamp, ids::NodeId, store::Store};
 
 /// The bound on the memory of all steps, in bytes. A day of 1,000 busy services fits.
-const MAX_MEMORY_SIZE: usize = 128 << 20;
+const MAX_MEMORY_SIZE: usize = 144 << 20;
 /// The windows that can be read.
 pub(crate) const WINDOWS: RangeInclusive<Duration> =
     Duration::from_millis(Tier::Fine.step())..=Duration::from_millis(Tier::Coarse.retention());

@@ -6,7 +6,7 @@ import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { ServiceFindingsSchema } from "#proto/findings";
 import { GetServiceMapResponseSchema, MapEdgeSchema, MapVertexKind } from "#proto/history";
 import { ServiceSchema } from "#proto/service";
-import { capped, ends, failures, graphOf, LIMITS, traffic } from "./graph";
+import { capped, ends, failures, graphOf, LIMITS, traffic, withRequests } from "./graph";
 
 /** 1,000 services, the first 900 in a chain. Connects of s800 fail; s700 and s990 have a finding. */
 function drawn(rateOf: (index: number) => number) {
@@ -48,4 +48,13 @@ test("a label tells connects from a pool, and names the cause of failures", () =
     "2/s",
     "100 % failed",
   ]);
+});
+
+test("an edge shows its requests rather than its connects", () => {
+  const requests = { count: 90n, failures: 10n, perSecond: 9, p50Seconds: 2, p99Seconds: 3 };
+  const edge = withRequests(
+    create(MapEdgeSchema, { rate: 2, failureShare: 0.5, failures: { refused: 10n }, requests }),
+  );
+  assert.deepEqual([edge.rate, edge.failureShare, edge.times?.p50], [10, 0.2, 2]);
+  assert.match(failures(edge), /failed$/);
 });

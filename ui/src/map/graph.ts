@@ -1,7 +1,15 @@
 // What a service map says, and which part of it is drawn.
 
+import { create } from "@bufbuild/protobuf";
+
 import type { ServiceFindings } from "#proto/findings";
-import { MapVertexKind, type GetServiceMapResponse, type MapEdge, type MapVertex } from "#proto/history";
+import {
+  DurationSummarySchema,
+  MapVertexKind,
+  type GetServiceMapResponse,
+  type MapEdge,
+  type MapVertex,
+} from "#proto/history";
 import type { Service } from "#proto/service";
 import type { Tone } from "../components/states";
 import { bytes, duration, percent, rate } from "../format";
@@ -91,9 +99,24 @@ function worstFirst(a: Edge, b: Edge): number {
   );
 }
 
+/** Returns an edge with the figures of its requests, if it has any. A failed connect counts as a failed request. */
+export function withRequests(edge: MapEdge): MapEdge {
+  if (!edge.requests) return edge;
+  const { count, failures, perSecond, p50Seconds: p50, p99Seconds: p99 } = edge.requests;
+  const unconnected = edge.rate * edge.failureShare;
+  const rate = perSecond + unconnected;
+  return {
+    ...edge,
+    rate,
+    failureShare: ((perSecond * Number(failures)) / Number(count) + unconnected) / rate,
+    failures: { ...edge.failures, failed: failures },
+    times: p50 && p99 ? create(DurationSummarySchema, { count, p50, p99 }) : undefined,
+  };
+}
+
 export function graphOf(map: GetServiceMapResponse, members: Members): ServiceGraph {
   const vertices = new Map(map.vertices.map(describer(members)).map((vertex) => [vertex.id, vertex]));
-  const edges = map.edges.flatMap((figures): Edge[] => {
+  const edges = map.edges.map(withRequests).flatMap((figures): Edge[] => {
     const [source, target] = [vertices.get(figures.from), vertices.get(figures.to)];
     return source && target ? [{ source, target, figures, tone: toneOf(figures) }] : [];
   });
@@ -120,7 +143,7 @@ export function capped(graph: ServiceGraph): ServiceGraph {
   return { edges, unconnected: graph.unconnected.slice(0, LIMITS.unconnected) };
 }
 
-/** Describes an edge's use, like "12/s" and "85 µs". A pool of open connections has bytes, but no rate. */
+/** Describes an edge's use, like "12/s" and "85 µs". A stream has bytes, but no rate. */
 export function traffic(edge: MapEdge): string[] {
   if (edge.idle) return ["idle"];
   if (edge.rate === 0) return [`${bytes(edge.sentBytesRate + edge.receivedBytesRate)}/s`];

@@ -21,15 +21,24 @@ enum Vertex<'a> {
     Service(&'a Stack, &'a str),
 }
 
+#[derive(Debug, Default)]
+struct EdgeSums {
+    /// From the ingress, its requests too.
+    connections: Tally,
+    calls: Tally,
+}
+
 impl Excerpt<'_> {
     /// Returns the map of a stack.
     pub(crate) fn map(&self, stack: &Stack) -> v1::GetServiceMapResponse {
         let state = self.present.state;
-        let mut sums = BTreeMap::<[Vertex<'_>; 2], Tally>::new();
+        let mut sums = BTreeMap::<[Vertex<'_>; 2], EdgeSums>::new();
         for service in state.services() {
             for (topic, tally, _) in self.sums(service, |topic| ends(state, stack, service, topic).is_some()) {
                 if let Some(ends) = ends(state, stack, service, topic) {
-                    sums.entry(ends).or_default().merge(&tally);
+                    let EdgeSums { connections, calls } = sums.entry(ends).or_default();
+                    let sum = if matches!(topic, Topic::Calls(_)) { calls } else { connections };
+                    sum.merge(&tally);
                 }
             }
         }
@@ -44,7 +53,7 @@ impl Excerpt<'_> {
 
         let own = state.services().filter(|service| service.stack == *stack).map(|service| Vertex::of(service));
         let vertices: BTreeMap<_, _> = own.chain(sums.keys().flatten().cloned()).map(|it| (it.id(), it)).collect();
-        let mut edges: Vec<_> = sums.iter().map(|(ends, tally)| edge(ends, tally, self.seconds())).collect();
+        let mut edges: Vec<_> = sums.iter().map(|(ends, sums)| edge(ends, sums, self.seconds())).collect();
         edges.sort_by(|a, b| (&a.from, &a.to).cmp(&(&b.from, &b.to)));
         v1::GetServiceMapResponse {
             vertices: vertices.values().map(|vertex| vertex.to_proto(stack)).collect(),
@@ -87,7 +96,7 @@ impl<'a> Vertex<'a> {
 fn ends<'a>(state: &'a State, stack: &Stack, service: &'a Service, topic: &Topic) -> Option<[Vertex<'a>; 2]> {
     let ends = match topic {
         Topic::Requests | Topic::Streams => [Vertex::Ingress, Vertex::of(service)],
-        Topic::Peer(peer) if &**peer != "localhost" => {
+        Topic::Peer(peer) | Topic::Calls(peer) if &**peer != "localhost" => {
             let (of, name) = service.stack.resolve(peer);
             let known = state.service_named(&of, name).map(|peer| Vertex::of(peer));
             [Vertex::of(service), known.unwrap_or_else(|| Vertex::Outside(peer.clone()))]
@@ -97,7 +106,8 @@ fn ends<'a>(state: &'a State, stack: &Stack, service: &'a Service, topic: &Topic
     ends.iter().any(|end| matches!(end, Vertex::Service(of, _) if *of == stack)).then_some(ends)
 }
 
-fn edge([from, to]: &[Vertex<'_>; 2], tally: &Tally, seconds: f64) -> v1::MapEdge {
+fn edge([from, to]: &[Vertex<'_>; 2], sums: &EdgeSums, seconds: f64) -> v1::MapEdge {
+    let EdgeSums { connections: tally, calls } = sums;
     let failures = [
         ("5xx", tally[Count::Failed]),
         ("refused", tally[Count::Refused]),
@@ -116,6 +126,13 @@ fn edge([from, to]: &[Vertex<'_>; 2], tally: &Tally, seconds: f64) -> v1::MapEdg
         sent_bytes_rate: tally[Count::SentBytes] as f64 / seconds,
         received_bytes_rate: tally[Count::ReceivedBytes] as f64 / seconds,
         retransmits: tally[Count::Retransmits],
-        idle: tally.is_empty(),
+        idle: tally.is_empty() && calls.is_empty(),
+        requests: (calls.attempts() > 0.0).then(|| v1::Rates {
+            count: calls.attempts() as u64,
+            failures: calls.failures() as u64,
+            per_second: calls.attempts() / seconds,
+            p50_seconds: calls.durations.quantile(0.5),
+            p99_seconds: calls.durations.quantile(0.99),
+        }),
     }
 }

@@ -24,6 +24,8 @@ pub(super) enum Topic {
     Streams,
     /// TCP connections to a peer.
     Peer(Box<str>),
+    /// Requests to a peer.
+    Calls(Box<str>),
     /// Failed lookups of a DNS name.
     Name {
         name: Box<str>,
@@ -66,6 +68,7 @@ impl Topic {
     pub(super) fn unnamed(&self) -> Self {
         match self {
             Self::Peer(_) => Self::Peer("other".into()),
+            Self::Calls(_) => Self::Calls("other".into()),
             Self::Name { .. } => Self::Name { name: "other".into(), reason: "other".into() },
             _ => self.clone(),
         }
@@ -74,7 +77,9 @@ impl Topic {
     /// Whether both count towards one limit. The many DNS names of a crawler must not displace its database.
     pub(super) fn shares_limit_with(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Peer(own), Self::Peer(other)) => own.contains('.') == other.contains('.'),
+            (Self::Peer(own), Self::Peer(other)) | (Self::Calls(own), Self::Calls(other)) => {
+                own.contains('.') == other.contains('.')
+            }
             (Self::Name { .. }, Self::Name { .. }) => true,
             _ => false,
         }
@@ -82,7 +87,7 @@ impl Topic {
 
     pub(super) fn heap_size(&self) -> usize {
         match self {
-            Self::Peer(name) => name.len(),
+            Self::Peer(name) | Self::Calls(name) => name.len(),
             Self::Name { name, reason } => name.len() + reason.len(),
             _ => 0,
         }
