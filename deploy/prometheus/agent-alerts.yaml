@@ -170,6 +170,8 @@ groups:
     expr: |
       sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job="warren-agent", result!="established"}[5m]))
         / sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job="warren-agent"}[5m])) > 0.05
+        unless sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job="warren-agent", result!="established", peer="localhost"}[5m]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job="warren-agent", peer="localhost"}[5m])) < 0.6
     for: "5m"
     labels:
       severity: "warning"

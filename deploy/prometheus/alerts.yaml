@@ -216,6 +216,17 @@ groups:
     for: "5m"
     labels:
       severity: "warning"
+  - alert: "WarrenIngressUnanswered"
+    annotations:
+      description: "{{ $value | humanizePercentage }} of the requests for {{ $labels.host }} are abandoned because {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }} does not answer. `warren why {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }}` says why."
+      summary: "HTTP requests get no answer"
+    expr: |
+      sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_abandoned_requests_total{job="warren-manager"})[5m:]))
+        / sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager"})[5m:])) > 0.05
+        and sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_abandoned_requests_total{job="warren-manager"})[5m:])) > 0.02
+    for: "2m"
+    labels:
+      severity: "critical"
   - alert: "WarrenIngressUnavailable"
     annotations:
       description: "Requests for {{ $labels.host }} get status 503: {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }} has no ready container. `warren service ps {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }}` says why."
@@ -281,6 +292,8 @@ groups:
     expr: |
       sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager", result!="established"})[5m:]))
         / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager"})[5m:])) > 0.05
+        unless sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager", result!="established", peer="localhost"})[5m:]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager", peer="localhost"})[5m:])) < 0.6
     for: "5m"
     labels:
       severity: "warning"

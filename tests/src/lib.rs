@@ -24,6 +24,7 @@ mod site;
 mod terminal;
 mod tokens;
 mod watch;
+mod workload;
 mod world;
 
 pub use cli::Cli;
@@ -54,4 +55,5 @@ pub use watch::Watch;
 /// Shell script that runs until it receives SIGTERM, then exits with code 0. It takes no processor time meanwhile.
 pub const EXIT_ON_SIGTERM: &str = "trap 'exit 0' TERM; while :; do sleep 86400 & wait; done";
 
+pub use workload::Workload;
 pub use world::{CONTAINERD_VERSIONS, Output, World, image_name, is_first_release, of_previous_release, run};

@@ -3,67 +3,28 @@
 //! An observer names peers after all containers of the machine, so these tests use addresses that no others do.
 
 use std::{
-    fs::{self, File},
     io::{self, ErrorKind, Read as _, Write as _},
     net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket},
-    os::fd::{AsFd as _, AsRawFd as _},
-    path::PathBuf,
-    process, thread,
+    os::fd::AsRawFd as _,
+    thread,
     time::Duration,
 };
 
-use rustix::{net::sockopt, thread::move_into_link_name_space};
+use rustix::net::sockopt;
 use socket2::{Domain, Socket, Type};
 use warren_agent::{
     host::HostPaths,
     probes::{Maps, Options, Signals, expire_peers, monotonic_now},
 };
 use warren_agent_ebpf::abi::tcp::MAX_PEERS;
-use warren_tests::{Cli as _, Docker, EXIT_ON_SIGTERM, Inside, Metrics, World, image_name, query, run, until};
+use warren_tests::{
+    Cli as _, Docker, EXIT_ON_SIGTERM, Inside, Metrics, Workload, World, image_name, query, run, until,
+};
 
 const PORT: u16 = 80;
 const CLOSED_PORT: u16 = 81;
 const REQUEST: [u8; 100] = [0; 100];
 const RESPONSE: [u8; 3000] = [0; 3000];
-
-/// A cgroup and a network namespace, in which the test can act as a workload.
-struct Workload {
-    cgroup: PathBuf,
-    network: File,
-}
-
-impl Workload {
-    fn of(process: &str) -> Self {
-        let membership = fs::read_to_string(format!("/proc/{process}/cgroup")).expect("a process");
-        let cgroup = cgroup(membership.lines().find_map(|line| line.strip_prefix("0::")).expect("a v2 cgroup"));
-        Self { cgroup, network: File::open(format!("/proc/{process}/ns/net")).expect("a process") }
-    }
-
-    /// Starts an observer of only the returned workload, which it calls `host`.
-    fn observed(world: &mut World, arguments: &[&str]) -> Self {
-        let parent = world.cgroup_parent();
-        world.start_observer(&[&["--dns-cgroup", &parent], arguments].concat());
-        Self { cgroup: cgroup(&parent), ..Self::of("thread-self") }
-    }
-
-    /// Runs `work` as this workload. The sockets that it opens stay the workload's.
-    fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        let join = |it: &Self| fs::write(it.cgroup.join("cgroup.procs"), process::id().to_string()).expect("a cgroup");
-        let own = Self::of("thread-self");
-        join(self);
-        let inside = || {
-            move_into_link_name_space(self.network.as_fd(), None).expect("a namespace");
-            work()
-        };
-        let result = thread::scope(|scope| scope.spawn(inside).join());
-        join(&own);
-        result.expect("no panic")
-    }
-}
-
-fn cgroup(path: &str) -> PathBuf {
-    HostPaths::default().cgroup2().expect("cgroup v2").join(path.trim_start_matches('/'))
-}
 
 fn ip(arguments: &str) {
     let _ = run("ip", &arguments.split(' ').collect::<Vec<_>>()).succeeded();

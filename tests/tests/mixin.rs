@@ -122,7 +122,7 @@ fn dashboard_and_alert_queries_return_data() {
     );
     let panels = panels("warren.json");
     let alerts = alerts(&prometheus);
-    assert!(panels.len() > 30 && alerts.len() == 30, "{} queries, {} alerts", panels.len(), alerts.len());
+    assert!(panels.len() > 30 && alerts.len() == 31, "{} queries, {} alerts", panels.len(), alerts.len());
     panels.iter().chain(&alerts).for_each(uses_known_metrics);
     // Starts containers and stops one of them by SIGKILL, so that the metrics of these events have series.
     let site = format!("mkdir -p /tmp/site; echo site >/tmp/site/index.html; httpd -h /tmp/site; {EXIT_ON_SIGTERM}");
@@ -152,6 +152,9 @@ fn dashboard_and_alert_queries_return_data() {
         "Time to connect, p99",
         "TCP retransmissions",
         "Traffic",
+        "Requests to peers",
+        "Failures of requests to peers",
+        "Response time of peers, p99",
     ];
     let nothing_to_show = |title: &str| empty.contains(&title) || OCCASIONAL.contains(&title);
     for (title, query) in panels.iter().filter(|(title, _)| !nothing_to_show(title)) {
@@ -274,7 +277,8 @@ fn the_dashboard_of_agents_shows_workloads_without_a_manager() {
         assert!(!query.contains("warren-manager") && prometheus.series(&query).is_some(), "{name}: {query}");
     }
 
-    let script = repeated_dns_query_script(world.dns_port);
+    let serve = "httpd -p 8000; while :; do wget -q -O - http://127.0.0.1:8000/; sleep 1; done >/dev/null 2>&1 &";
+    let script = format!("{serve} {}", repeated_dns_query_script(world.dns_port));
     for name in ["api-1", "api-2"] {
         let labels = ["com.docker.compose.project=shop", "com.docker.compose.service=api"];
         let options =

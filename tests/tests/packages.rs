@@ -252,7 +252,7 @@ fn the_helm_chart_matches_the_manifest_and_validates_values() {
 }
 
 /// Each value of the chart with an example, as JSON. Texts that look like numbers must stay texts in the objects.
-const EXAMPLES: [(&str, &str); 36] = [
+const EXAMPLES: [(&str, &str); 37] = [
     ("affinity", r#"{"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}}"#),
     ("capabilities", r#"["BPF", "PERFMON", "NET_ADMIN"]"#),
     ("detachOnExit", "true"),
@@ -287,6 +287,7 @@ const EXAMPLES: [(&str, &str); 36] = [
     ("runqueueDelay", "false"),
     ("seccompProfile", r#"{"type": "Localhost", "localhostProfile": "agent.json"}"#),
     ("tcpConnections", "false"),
+    ("tcpRequests", "false"),
     ("tolerations", r#"[{"key": "example.com/batch", "operator": "Exists", "effect": "NoSchedule"}]"#),
     ("updateStrategy", r#"{"type": "OnDelete"}"#),
 ];

@@ -77,6 +77,7 @@ const SHORT: Boot = Boot {
         APPARMOR,
         FAILING_NAMES,
         CONNECTIONS,
+        REQUESTS,
         CONTENTION,
         ANSWERS,
         ISOLATION,
@@ -157,11 +158,13 @@ const RESOLVER: Suite = Suite { name: "dns", tests: Tests::Only(&["to_a_real_res
 const APPARMOR: Suite = Suite { name: "registries", tests: Tests::Only(&["apparmor_confines"]) };
 const FAILING_NAMES: Suite = Suite { name: "failing_names", tests: Tests::Only(&["unanswered_names"]) };
 const CONNECTIONS: Suite = Suite { name: "connections", tests: Tests::Only(&["bytes_are_exact", "peers_from_dns"]) };
+const REQUESTS: Suite = Suite { name: "requests", tests: Tests::Only(&["however_they_end"]) };
 const CONTENTION: Suite =
     Suite { name: "contention", tests: Tests::Only(&["observed_workload_that_run_out", "a_busy_observed"]) };
 const ANSWERS: Suite = Suite { name: "answers", tests: Tests::Only(&["names_resolve_while"]) };
 const ISOLATION: Suite = Suite { name: "isolation", tests: Tests::Only(&["before_it_is_listed"]) };
-const SUITES: [Suite; 13] = [
+const SUITES: [Suite; 14] = [
+    REQUESTS,
     ISOLATION,
     FAILING_NAMES,
     CONNECTIONS,

@@ -50,7 +50,7 @@ const TOOLS: [Tool; 9] = [
     tool("git", "git", "names the commit a binary is built from"),
 ];
 
-const TEST_TOOLS: [Tool; 35] = [
+const TEST_TOOLS: [Tool; 37] = [
     tool("shellcheck", "shellcheck", "lints shell scripts"),
     tool("prometheus", "prometheus", "scrapes Warren in tests"),
     tool("promtool", "prometheus", "checks metrics in tests"),
@@ -68,6 +68,8 @@ const TEST_TOOLS: [Tool; 35] = [
     tool("nginx", "nginx", "is the front of an application in tests"),
     tool("redis-server", "redis-server", "stores the test application's counters"),
     tool("pg_lsclusters", "postgresql", "is the test application's database"),
+    tool("mariadbd", "mariadb-server-core", "answers the requests that a test counts"),
+    tool("mariadb", "mariadb-client-core", "sends those requests"),
     tool("pebble", "pebble", "issues certificates in tests"),
     tool("h2load", "nghttp2-client", "sends requests over HTTP/2 in tests"),
     tool("slowhttptest", "slowhttptest", "is a client that is slow on purpose"),

@@ -112,7 +112,7 @@ impl Api {
             header.clear();
             (&mut stream).take(8192).read_line(&mut header).await?;
         }
-        let path = line.split(' ').nth(1).unwrap_or_default();
+        let path = line.split([' ', '?']).nth(1).unwrap_or_default();
         let answered = tokio::time::timeout(MAX_WAIT, self.answer(path)).await;
         let (status, text) = match answered {
             Ok(Ok(text)) => ("200 OK", text),

@@ -1,0 +1,136 @@
+//! When requests fail or are slow, all views agree on the figures, and `warren why` names the cause first.
+
+use std::{net::SocketAddr, process::Command, thread, time::Duration};
+
+use regex::Regex;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+use warren_pki::Dialer;
+use warren_proto::v1::{self, history_client::HistoryClient};
+use warren_tests::{
+    Cli as _, Inside, Process, Prometheus, Registry, RegistryOptions, Requests, Server, Target, World, free_port, run,
+    until,
+};
+
+use crate::application;
+
+const WAIT: [&str; 3] = ["--wait", "--timeout", "180"];
+
+fn expose(world: &World, service: &str, port: &str) {
+    let _ = world.warren(&["ingress", "create", "site", "--service", service, "--port", port]).succeeded();
+    until("the ingress has a container", || {
+        (world.agent_metrics().sum("warren_ingress_backend_up", &[]) > 0.0).then_some(())
+    });
+}
+
+/// Waits until the first line of a command matches a pattern, and returns all lines.
+fn until_first_line(world: &World, command: &str, pattern: &str) -> String {
+    let expected = Regex::new(pattern).expect("a pattern");
+    until(&format!("{command} begins with {pattern}"), || {
+        // Each answer reads all measurements.
+        thread::sleep(Duration::from_secs(1));
+        let told = world.warren_line(command).succeeded();
+        let first = told.lines().next()?;
+        eprintln!("{first}");
+        expected.is_match(first).then_some(told)
+    })
+}
+
+#[test]
+fn top_why_the_history_the_verdict_and_prometheus_agree_on_one_load() {
+    const REQUESTS: u64 = 200;
+    let world = World::with_warren("agreement");
+    let more = "  updateConfig: {strategy: canary, promotion: manual}\n";
+    let server = Server { delay_ms: 0, env: ", LATENCY_MS: \"130\", FAIL_PERCENT: \"20\"", more, ..Server::new(1) };
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
+    expose(&world, "api", "8000");
+    world.wait_for_reports(2);
+    let url = format!("http://127.0.0.1/?[1-{REQUESTS}]");
+    let statuses = run("curl", &["-s", "--parallel", "--write-out", "status %{http_code}\n", &url]).succeeded();
+    let failures = statuses.matches("status 500").count() as u64;
+    until("the agent has the ingress's counts", || {
+        (world.agent_metrics().sum("warren_ingress_responses_total", &[]) == REQUESTS as f64).then_some(())
+    });
+
+    let top = world.warren_line("top --once --interval 200ms").succeeded();
+    let why: Value = serde_json::from_str(&world.warren_line("why --format json").succeeded()).expect("JSON");
+    let why: v1::ServiceFindings = serde_json::from_value(why["services"][0].clone()).expect("findings");
+    for rates in [why.requests, why.served_requests] {
+        assert_eq!(rates.map(|rates| (rates.count, rates.failures)), Some((REQUESTS, failures)));
+    }
+    let p99 = why.requests.and_then(|rates| rates.p99_seconds).expect("a quantile");
+    let agrees = |other: f64| assert!((other / p99 - 1.0).abs() < 0.002, "{other} s, but why has {p99} s");
+    let row = Vec::from_iter(top.lines().last().expect("a row").split_whitespace());
+    assert_eq!(
+        [row[1], row[3], row[7]],
+        [REQUESTS, failures, (p99 * 1e3 + 0.0005) as u64].map(|figure| figure.to_string()),
+        "{top}"
+    );
+
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let dialer = Dialer::socket(world.path("w.sock")).expect("a path");
+    let mut history = runtime.block_on(async { HistoryClient::new(dialer.lazy()) });
+    let edge = until("the map has all requests", || {
+        let map = runtime.block_on(history.get_service_map(v1::GetServiceMapRequest::default())).ok()?;
+        map.into_inner().edges.pop().filter(|edge| edge.times.is_some_and(|times| times.count == REQUESTS))
+    });
+    assert_eq!(edge.failures["5xx"], failures);
+    agrees(edge.times.expect("times").p99);
+
+    let _ = world.apply(&Server { version: 2, ..server }.manifest(), &[]).succeeded();
+    let judged = until("the verdict has the old container's counts", || {
+        let compared =
+            runtime.block_on(history.compare_revisions(v1::CompareRevisionsRequest { service: "api".into() }));
+        compared.ok()?.into_inner().old_revision.filter(|figures| figures.request_times.is_some())
+    });
+    assert_eq!(judged.requests, Some(v1::Attempts { count: REQUESTS, failures }));
+    agrees(judged.request_times.expect("times").p99);
+
+    let prometheus = Prometheus::scraping(world.agent_port, world.directory.path(), true);
+    assert_eq!(prometheus.query("warren_ingress_responses_total{code=\"500\"}"), Some(failures as f64));
+    agrees(prometheus.query("histogram_quantile(0.99, warren_ingress_upstream_duration_seconds)").expect("a quantile"));
+}
+
+#[test]
+fn a_hung_site_is_named_first() {
+    let world = World::with_warren("hung");
+    let _ = world.apply(&Server { delay_ms: 0, ..Server::new(1) }.manifest(), &WAIT).succeeded();
+    expose(&world, "api", "8000");
+    let process = Pid::from_raw(Inside::only(&world, "api").pid as i32).expect("a process");
+    kill_process(process, Signal::STOP).expect("it runs");
+    let _visitors = Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], 80))), false, 4, Duration::ZERO);
+    until_first_line(&world, "why api", r"^api: 100 % of \d+ requests got no answer before their clients gave up$");
+    kill_process(process, Signal::CONT).expect("it runs");
+}
+
+#[test]
+fn why_follows_the_example_application_from_its_front_to_its_database() {
+    let world = World::with_warren("chain");
+    let registry = Registry::start(&world, "registry", RegistryOptions::default());
+    application::push_images(&world, &registry);
+    let manifest = application::manifest(&registry, free_port()).replace("replicas: 2", "replicas: 1");
+    // This check would wait behind the slow queries.
+    let manifest =
+        manifest.replace("type: http, endpoint: \"http://:8000/health\"", "type: tcp, endpoint: \"tcp://:8000\"");
+    let _ = world.apply(&manifest, &WAIT).succeeded();
+    expose(&world, "front", "80");
+    until("the shop works", || world.get(80, "/hit").filter(|(status, _)| *status == 200));
+    let database = Inside::only(&world, "db");
+    let plant = |statement: &str| {
+        let login = "host=127.0.0.1 user=app dbname=postgres password='correct horse battery staple'";
+        assert!(database.enter(&["psql", "-X", login, "-c", statement]).contains("ALTER TABLE"));
+    };
+
+    plant("ALTER TABLE hits ADD CHECK (pg_sleep(1.5)::text = '') NOT VALID");
+    let mut curl = Command::new("curl");
+    curl.args(["-s", "--noproxy", "*", "--rate", "5/s", "http://127.0.0.1/hit?[1-100000]"]);
+    let _visitor = Process::start("visitor", &mut curl, world.directory.path());
+    let told =
+        until_first_line(&world, "why front", r"^api is slow because db takes [\d.]+ s for \d+ % of \d+ requests");
+    assert!(told.contains("\ndb in the last "), "{told}");
+
+    plant("ALTER TABLE hits RENAME TO gone");
+    for command in ["why front", "why"] {
+        until_first_line(&world, command, r"^api fails because \d+ % of \d+ requests to db failed");
+    }
+}

@@ -1,0 +1,220 @@
+//! The kernel counts and times requests, at the client and at the server.
+
+use std::{
+    fs,
+    io::{Read as _, Write as _},
+    net::{TcpListener, TcpStream},
+    os::unix::{fs::PermissionsExt as _, net::UnixListener},
+    process::Command,
+    thread,
+    time::{Duration, Instant},
+};
+
+use warren_tests::{Metrics, Process, Workload, World, until};
+
+use crate::application::postgres;
+
+const HOSTS: [&str; 2] = ["127.0.0.1", "::1"];
+/// The prefixes of the metrics of clients and of servers.
+const ENDS: [&str; 2] = ["warren_tcp", "warren_container"];
+const GET: &[u8] = b"GET / HTTP/1.1\r\n\r\n";
+/// How long a slow request takes in its server.
+const DELAY: Duration = Duration::from_millis(200);
+
+/// An observer, and a workload that is both client and server.
+struct Observed {
+    world: World,
+    workload: Workload,
+}
+
+impl Observed {
+    fn new(name: &str) -> Self {
+        let mut world = World::empty(name);
+        Self { workload: Workload::observed(&mut world, &[]), world }
+    }
+
+    fn shell(&self, script: &str) -> Command {
+        let mut command = Command::new("sh");
+        command.current_dir(self.world.directory.path()).args(["-c", &format!("PATH=$PATH:/usr/sbin; {script}")]);
+        command
+    }
+
+    /// Starts a server, and waits until it listens.
+    fn serve(&self, port: u16, script: &str) -> Process {
+        let (mut command, directory) = (self.shell(script), self.world.directory.path());
+        let server = self.workload.run(|| Process::start("server", &mut command, directory));
+        until("the server listens", || TcpStream::connect((HOSTS[0], port)).ok());
+        server
+    }
+
+    /// Runs a client, and checks what both ends count of it: see [`counts`]. `slow` of its requests take [`DELAY`].
+    #[track_caller]
+    fn expect(&self, script: &str, protocol: &str, expected: [u32; 4], slow: u32) {
+        let before = self.world.agent_metrics();
+        let mut command = self.shell(script);
+        let began = Instant::now();
+        let output = self.workload.run(|| World::run(&mut command));
+        let possible = (DELAY * slow).as_secs_f64()..began.elapsed().as_secs_f64();
+        let after = self.world.agent_metrics();
+        for end in ENDS {
+            let [earlier, now] = [&before, &after].map(|metrics| counts(metrics, end, protocol));
+            assert_eq!([0, 1, 2, 3].map(|at| now[at] - earlier[at]), expected, "{end}: {script}: {output:?}");
+            let took = seconds(&after, end) - seconds(&before, end);
+            assert!(possible.contains(&took), "{end}: {script}: {took} s is not in {possible:?}");
+        }
+    }
+}
+
+/// Returns the requests that were ok, failed, were unanswered, and were answered with an unknown result.
+fn counts(metrics: &Metrics, end: &str, protocol: &str) -> [u32; 4] {
+    ["ok", "failed", "unanswered", "answered"].map(|result| {
+        let labels = [&*format!("protocol=\"{protocol}\""), &format!("result=\"{result}\"")];
+        metrics.sum(&format!("{end}_requests_total"), &labels) as u32
+    })
+}
+
+fn seconds(metrics: &Metrics, end: &str) -> f64 {
+    metrics.sum(&format!("{end}_request_duration_seconds_sum"), &[])
+}
+
+fn pass(mut from: &TcpStream, mut to: &TcpStream, bytes: &[u8]) {
+    from.write_all(bytes).expect("open");
+    to.read_exact(&mut vec![0; bytes.len()]).expect("open");
+}
+
+#[test]
+fn requests_count_once_however_they_end() {
+    let Observed { mut world, workload } = Observed::new("requests");
+    let listener = workload.run(|| TcpListener::bind("[::]:80").expect("a free port"));
+    let ask = |host: &str| {
+        let client = workload.run(|| TcpStream::connect((host, 80)).expect("it listens"));
+        let (server, _) = listener.accept().expect("a client");
+        pass(&client, &server, GET);
+        (client, server)
+    };
+    let counted = |world: &World| ENDS.map(|end| counts(&world.agent_metrics(), end, "http"));
+    let (websocket, its_server) = ask(HOSTS[0]);
+    pass(&its_server, &websocket, b"HTTP/1.1 101 Switching Protocols\r\n\r\n");
+    pass(&websocket, &its_server, b"A MESSAGE");
+
+    world.agent.take().expect("it runs").kill();
+    let [(patient, late), (impatient, _hung)] = HOSTS.map(|host| {
+        let (client, server) = ask(host);
+        for status in [200, 404, 500].repeat(10) {
+            pass(&server, &client, format!("HTTP/1.1 {status} \r\n\r\n").as_bytes());
+            pass(&server, &client, &[0; 30_000]);
+            pass(&client, &server, GET);
+        }
+        (client, server)
+    });
+    thread::sleep(Duration::from_secs(1));
+    drop(impatient);
+    Workload::observed(&mut world, &[]);
+    until("a request on an open connection is overdue", || (counted(&world) == [[41, 20, 2, 0]; 2]).then_some(()));
+
+    pass(&late, &patient, b"HTTP/1.1 200 OK\r\n\r\n");
+    assert_eq!(counted(&world), [[41, 20, 2, 0]; 2]);
+    assert!(ENDS.iter().all(|end| seconds(&world.agent_metrics(), end) > 10.0), "the late response is timed");
+
+    world.agent.take().expect("it runs").kill();
+    Workload::observed(&mut world, &["--no-requests"]);
+    assert_eq!(counted(&world), [[0; 4]; 2]);
+}
+
+#[test]
+fn requests_to_nginx_are_counted_and_timed_also_under_tls() {
+    const CONFIG: &str = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {}
+        http { access_log off; server {
+            listen [::]:80 ipv6only=off deferred; listen [::]:443 ipv6only=off ssl;
+            ssl_certificate site.pem; ssl_certificate_key site.pem; ssl_protocols TLSv1.2 TLSv1.3;
+            location /large { root .; } location /broken { return 500; } location /slow { proxy_pass http://unix:slow.sock; }
+        } }";
+    let observed = Observed::new("requests-nginx");
+    let site = rcgen::generate_simple_self_signed(["site".to_owned()]).expect("a certificate");
+    let pem = site.cert.pem() + &site.signing_key.serialize_pem();
+    // Over a Unix socket, so that only the requests to nginx are seen.
+    let upstream = UnixListener::bind(observed.world.path("slow.sock")).expect("writable");
+    for (name, content) in [("nginx.conf", CONFIG), ("site.pem", &pem), ("large", &"x".repeat(200_000))] {
+        fs::write(observed.world.path(name), content).expect("writable");
+    }
+    thread::spawn(move || {
+        for mut client in upstream.incoming().flatten() {
+            assert!(client.read(&mut [0; 1000]).expect("a request") > 0);
+            thread::sleep(DELAY);
+            client.write_all(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n").expect("open");
+        }
+    });
+    let _nginx = observed.serve(443, "exec nginx -c nginx.conf -p $PWD");
+
+    for host in ["127.0.0.1", "[::1]"] {
+        let curl = |scheme: &str, options: &str| {
+            let urls =
+                ["slow?[1-2]", "large?[1-18]", "broken?[1-10]"].map(|path| format!("'{scheme}://{host}/{path}'"));
+            format!("curl -sSk --noproxy '*' {options} {} >/dev/null", urls.join(" "))
+        };
+        observed.expect(&curl("http", ""), "http", [20, 10, 0, 0], 2);
+        for version in ["--tls-max 1.2", "--tlsv1.3"] {
+            observed.expect(&curl("https", version), "tls", [0, 0, 0, 30], 2);
+        }
+    }
+}
+
+#[test]
+fn requests_to_redis_are_counted_and_a_blocking_one_is_not_timed() {
+    let observed = Observed::new("requests-redis");
+    let _redis = observed.serve(6379, "exec redis-server --save '' --enable-debug-command yes");
+    for host in HOSTS {
+        let calls = ["-r 100 INCR n", "-r 10 LPOP n", "EVALSHA 0 0", "DEBUG SLEEP 0.2"];
+        observed.expect(
+            &calls.map(|call| format!("redis-cli -h {host} {call}")).join(";"),
+            "redis",
+            [102, 10, 0, 0],
+            1,
+        );
+    }
+    let timed = || ENDS.map(|end| seconds(&observed.world.agent_metrics(), end));
+    let before = timed();
+    observed.expect("redis-cli brpop queue 0.2", "redis", [1, 0, 0, 0], 0);
+    assert_eq!(timed(), before);
+}
+
+/// Returns six statements, of which two fail and one is slow. A violated constraint is no failure.
+fn statements(sleep: &str) -> String {
+    let table = "CREATE TEMPORARY TABLE t (n int PRIMARY KEY); INSERT INTO t VALUES (1); INSERT INTO t VALUES (1);";
+    format!("{table} SELECT {sleep}(0.2); SELECT missing FROM t; nonsense;").replace("; ", ";\n")
+}
+
+#[test]
+fn requests_to_postgresql_are_counted_and_logins_only_if_they_fail() {
+    let observed = Observed::new("requests-pg");
+    fs::set_permissions(observed.world.directory.path(), fs::Permissions::from_mode(0o777)).expect("a directory");
+    let as_user = format!("setpriv --reuid postgres --regid postgres --clear-groups {}/bin", postgres().0.display());
+    let start = format!(
+        "echo sesame >password; {as_user}/initdb -D pg --no-sync --locale C --auth scram-sha-256 --pwfile password
+         exec {as_user}/postgres -D pg -h '*' -k ''"
+    );
+    let server = observed.serve(5432, &start);
+    until("it has started", || server.log().contains("ready to accept connections").then_some(()));
+    for host in HOSTS {
+        let psql = |password| {
+            format!("echo '{}' | PGPASSWORD={password} psql -X -h {host} -U postgres", statements("pg_sleep"))
+        };
+        observed.expect(&psql("sesame"), "postgresql", [4, 2, 0, 0], 1);
+        observed.expect(&psql("wrong"), "postgresql", [0, 1, 0, 0], 0);
+    }
+    let _ = server.terminate();
+}
+
+#[test]
+fn requests_to_mariadb_are_counted_and_logins_only_if_they_fail() {
+    let observed = Observed::new("requests-mysql");
+    let start = "mkdir -p data/shop; exec mariadbd --no-defaults --user root --datadir $PWD/data --socket $PWD/socket \
+                 --skip-grant-tables --skip-name-resolve --skip-innodb --default-storage-engine memory";
+    let _server = observed.serve(3306, start);
+    for host in HOSTS {
+        let client =
+            |database| format!("echo '{}' | mariadb --no-defaults --force -h {host} {database}", statements("sleep"));
+        observed.expect(&client("shop"), "mysql", [4, 2, 0, 0], 1);
+        observed.expect(&client("missing"), "mysql", [0, 1, 0, 0], 0);
+    }
+}
