@@ -46,7 +46,7 @@ fn main() {
         ("network", network::measure, &["containerd", "iptables", "/usr/lib/cni/bridge"]),
         ("names", names::measure, &["containerd", "dnsmasq", "unbound", "dnsperf"]),
         ("observe", observe::measure, &["containerd", "runc", "unbound", "dnsperf"]),
-        ("probes", probes::measure, &["containerd", "nginx", "ab"]),
+        ("probes", probes::measure, &["containerd", "nginx", "ab", "redis-server", "redis-benchmark"]),
         ("ingress", ingress::measure, &["nginx", "haproxy", "caddy", "h2load"]),
         ("packets", packets, &[]),
         ("raft", raft, &[]),

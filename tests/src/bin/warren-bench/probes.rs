@@ -1,9 +1,10 @@
 //! Benchmark of what all probes together cost the applications of a node, where they run most often: for each new TCP
-//! connection, and at each context switch.
+//! connection, for each segment, and at each context switch.
 
 use std::{
     fs,
     io::{self, Read as _, Write as _},
+    net::{TcpListener, TcpStream},
     process::Command,
     thread,
     time::Instant,
@@ -11,7 +12,7 @@ use std::{
 
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
 use warren_agent::probes::Maps;
-use warren_tests::{Inside, Process, World, until};
+use warren_tests::{Inside, Process, Workload, World, until};
 
 use crate::{
     median,
@@ -22,6 +23,7 @@ use crate::{
 const ROUNDS: usize = 21;
 const REQUESTS: u32 = 10_000;
 const ROUND_TRIPS: u32 = 100_000;
+const BULK_MIB: u32 = 1024;
 const NGINX: &str = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {} \
                      http { access_log off; server { listen 8000; return 200 ok; } }";
 
@@ -29,7 +31,9 @@ pub(crate) fn measure() {
     let mut world = World::with_warren("bench-probes");
     let [client, server] = ["client", "server"].map(|name| Inside::of(&world, name, &[]));
     let url = format!("http://{}:8000/", server.addresses[0]);
-    let _nginx = start_nginx(&world, &server);
+    fs::write(world.path("nginx.conf"), NGINX).expect("writable");
+    let _nginx = start(&world, &server, &["nginx", "-c", "nginx.conf", "-p", "."]);
+    let _redis = start(&world, &server, &["redis-server", "--save", "", "--protected-mode", "no"]);
     until("nginx answers", || (client.enter(&["curl", "--silent", "--noproxy", "*", &url]) == "ok").then_some(()));
 
     let (mut with, mut without) = (Vec::new(), Vec::new());
@@ -37,7 +41,15 @@ pub(crate) fn measure() {
         // Each goes first in every other round.
         for has_probes in [round % 2 == 0, round % 2 == 1] {
             restart_agent(&mut world, has_probes);
-            let rates = in_cgroup(&cgroup(client.pid), || [requests(&client, &url), switches()]);
+            let rates = in_cgroup(&cgroup(client.pid), || {
+                [
+                    requests(&client, &[&url]),
+                    requests(&client, &["-k", &url]),
+                    commands(&client, &server),
+                    bulk(&client, &server),
+                    switches(),
+                ]
+            });
             if has_probes {
                 assert_measured(&world);
                 with.push(rates);
@@ -47,7 +59,13 @@ pub(crate) fn measure() {
         }
     }
     println!("all probes against none, in containers, in turns; medians of {ROUNDS} rounds, quartiles of their ratios");
-    let loads = [("requests to nginx, a new connection each", 0.98), ("context switches over a pipe", 0.95)];
+    let loads = [
+        ("requests to nginx, a new connection each", 0.98),
+        ("requests to nginx on kept connections", 0.97),
+        ("commands to Redis from 50 clients", 0.95),
+        ("MiB of one bulk transfer", 0.98),
+        ("context switches over a pipe", 0.95),
+    ];
     for (at, (load, goal)) in loads.into_iter().enumerate() {
         let mut ratios: Vec<_> = with.iter().zip(&without).map(|(with, without)| with[at] / without[at]).collect();
         let ratio = median(&mut ratios);
@@ -55,7 +73,21 @@ pub(crate) fn measure() {
         let rate = median(&mut without.iter().map(|rates| rates[at]).collect::<Vec<_>>());
         println!("  {load:42}  {ratio:.3} of {rate:.0} /s   {low:.3} to {high:.3}   (goal: {goal})");
     }
+    restart_agent(&mut world, true);
+    time_in_programs(&world, || in_cgroup(&cgroup(client.pid), || requests(&client, &["-k", &url])));
     println!();
+}
+
+/// Prints the time that the programs take for one request, by the kernel's statistics.
+fn time_in_programs(world: &World, send: impl FnOnce() -> f64) {
+    let Ok(_statistics) = aya::sys::enable_stats(aya::sys::Stats::RunTime) else {
+        return println!("  time in the programs: SKIPPED, the kernel keeps no statistics of BPF programs");
+    };
+    send();
+    let metrics = world.agent_metrics();
+    let [all, own] = ["program=", "program=\"request_"]
+        .map(|programs| metrics.sum("warren_probe_run_seconds_total", &[programs]) * 1e6 / f64::from(REQUESTS));
+    println!("  time in the programs for a request: {all:.2} µs, of which {own:.2} in those for requests   (goal: 1)");
 }
 
 /// Restarts the agent with new probes or none. Its containers keep running.
@@ -71,24 +103,48 @@ fn assert_measured(world: &World) {
     let metrics = world.agent_metrics();
     let connects = metrics.sum("warren_tcp_connects_total", &["service=\"client\""]);
     assert!(connects >= f64::from(REQUESTS), "only {connects} connections were counted");
+    let served = metrics.sum("warren_container_requests_total", &["service=\"server\""]);
+    assert!(served >= f64::from(3 * REQUESTS), "only {served} requests were counted");
     assert!(metrics.sum("warren_probe_up", &["probe=\"runqueue\""]) > 0.0, "context switches are not probed");
 }
 
-/// Starts the machine's nginx with the network and cgroup of a container.
-fn start_nginx(world: &World, container: &Inside) -> Process {
+/// Starts a program of the machine with the network and cgroup of a container.
+fn start(world: &World, container: &Inside, words: &[&str]) -> Process {
     let directory = world.directory.path();
-    fs::write(directory.join("nginx.conf"), NGINX).expect("writable");
     let mut command = Command::new("nsenter");
-    command.args(["--net", "--target", &container.pid.to_string(), "nginx", "-c", "nginx.conf", "-p"]).arg(directory);
-    in_cgroup(&cgroup(container.pid), || Process::start("nginx", &mut command, directory))
+    command.args(["--net", "--target", &container.pid.to_string()]).args(words).current_dir(directory);
+    in_cgroup(&cgroup(container.pid), || Process::start(words[0], &mut command, directory))
 }
 
-/// Returns the requests per second of a client that connects for each.
-fn requests(client: &Inside, url: &str) -> f64 {
-    let report = client.enter(&["ab", "-q", "-c", "16", "-n", &REQUESTS.to_string(), url]);
+/// Returns the requests per second of `ab` with these further arguments.
+fn requests(client: &Inside, arguments: &[&str]) -> f64 {
+    let report = client.enter(&[&["ab", "-q", "-c", "16", "-n", &REQUESTS.to_string()], arguments].concat());
     let figure = |name: &str| report.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next());
     assert_eq!(figure("Failed requests:"), Some("0"), "{report}");
     figure("Requests per second:").and_then(|rate| rate.parse().ok()).expect("a rate")
+}
+
+/// Returns the commands per second of 50 clients of Redis.
+fn commands(client: &Inside, server: &Inside) -> f64 {
+    let count = (2 * REQUESTS).to_string();
+    let report = client.enter(&["redis-benchmark", "-h", &server.addresses[0], "-t", "get", "-n", &count, "--csv"]);
+    report.lines().last().and_then(|row| row.split('"').nth(3)?.parse().ok()).expect("a rate")
+}
+
+/// Returns the MiB per second of one connection.
+fn bulk(client: &Inside, server: &Inside) -> f64 {
+    let listener = Workload::of(&server.pid.to_string()).run(|| TcpListener::bind((&*server.addresses[0], 0)));
+    let listener = listener.expect("a free port");
+    let sender = Workload::of(&client.pid.to_string()).run(|| TcpStream::connect(listener.local_addr()?));
+    let mut sender = sender.expect("it listens");
+    let (mut receiver, _) = listener.accept().expect("a client");
+    let (sent, mut received) = (vec![0; 1 << 20], vec![0; 1 << 20]);
+    let began = Instant::now();
+    thread::scope(|scope| {
+        scope.spawn(|| (0..BULK_MIB).for_each(|_| sender.write_all(&sent).expect("sent")));
+        (0..BULK_MIB).for_each(|_| receiver.read_exact(&mut received).expect("received"));
+    });
+    f64::from(BULK_MIB) / began.elapsed().as_secs_f64()
 }
 
 /// Returns the context switches per second of two threads on one processor that pass a byte back and forth.
