@@ -363,3 +363,23 @@ fn a_draining_container_runs_until_all_nodes_confirm() {
     second.signal(rustix::process::Signal::CONT);
     until_within(Duration::from_secs(60), "it is stopped", || (!running(&world).contains(&before[0])).then_some(()));
 }
+
+#[test]
+fn a_drain_waits_for_a_slow_request_and_a_slow_upload() {
+    let world = World::with_warren("in-flight");
+    let more = "  updateConfig: {monitor: 0s}\n";
+    let server = Server { more, delay_ms: 0, env: ", LATENCY_MS: \"4000\"", ..Server::new(1) };
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
+    let [mut client, _idle] =
+        [(); 2].map(|()| until("it is published", || TcpStream::connect(("127.0.0.1", server.port)).ok()));
+    client.write_all(b"POST / HTTP/1.1\r\nConnection: close\r\n").expect("open");
+
+    let _ = world.apply(&Server { version: 2, ..server }.manifest(), &[]).succeeded();
+    let drains = |container: &Value| container["desiredState"] == "CONTAINER_STATE_DRAINING";
+    until("the old one drains", || world.containers("api").iter().any(drains).then_some(()));
+    world.wait_for_reports(2);
+    client.write_all(b"\r\n").expect("open");
+    let response = std::io::read_to_string(client).expect("a response");
+    assert!(response.ends_with("version=1\n"), "{response:?}");
+    until("the old one has stopped", || (running(&world).len() == 1).then_some(()));
+}

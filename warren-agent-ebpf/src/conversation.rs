@@ -26,6 +26,8 @@ const PATIENCE_NS: u64 = 1_000_000_000;
 pub struct Conversation {
     /// When the client last sent a part of a request; at first, when the connection was established.
     pub asked_ns: u64,
+    /// When it sent the first part of that request.
+    pub began_ns: u64,
     /// When a TLS record arrived that is either the response or a session ticket; 0 if none has.
     maybe_answered_ns: u64,
     /// The length of that record.
@@ -98,7 +100,7 @@ impl Conversation {
     #[inline(always)]
     #[must_use]
     pub fn new(now: u64) -> Self {
-        Self { asked_ns: now, ..Self::default() }
+        Self { asked_ns: now, began_ns: now, ..Self::default() }
     }
 
     /// Whether the server owes a response that is not yet counted as missing.
@@ -112,6 +114,12 @@ impl Conversation {
     #[must_use]
     pub fn is_in_flight(&self) -> bool {
         self.is_pending() || (self.awaits == awaits::LATE_RESPONSE && self.has_client_left == 0)
+    }
+
+    /// Whether no data has been seen. With `TCP_DEFER_ACCEPT`, the server has a request all the same.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.awaits == awaits::FIRST_DATA
     }
 
     /// Drops the pending request, because its response may have passed unseen.
@@ -140,6 +148,9 @@ impl Conversation {
             Question::Request | Question::Continuation => {}
         }
         self.asked_ns = payload.time_ns();
+        if !is_waiting {
+            self.began_ns = self.asked_ns;
+        }
         previous
     }
 

@@ -94,7 +94,13 @@ impl Dispatcher {
         let reports = Reports::start(store.clone());
         let (directory, followed) = directory::keep(&store, liveness.clone(), leads.clone());
         let confirmations = Confirmations::new(liveness.clone(), followed.clone());
-        tokio::spawn(draining::run(store.clone(), directory.clone(), confirmations.clone(), leads.clone()));
+        tokio::spawn(draining::run(
+            store.clone(),
+            directory.clone(),
+            confirmations.clone(),
+            relay.clone(),
+            leads.clone(),
+        ));
         Self {
             managers: follow_managers(store.raft().clone()),
             store,

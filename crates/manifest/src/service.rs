@@ -186,7 +186,7 @@ workload! {
         serve_unready: Option<bool> => serve_unready,
         /// Time after which a container that is not ready has failed. Default: 5m.
         ready_timeout: Option<Duration> => container.ready_timeout,
-        /// Time for requests in progress before the stop signal. Default: 1s, or 6s with `dnsrr` or a named port.
+        /// Time for requests in progress before the stop signal. Default: until they have ended, at most 30s.
         drain_delay: Option<Duration> => drain_delay,
         /// How containers are replaced.
         update_config: Option<UpdateConfig> => update_config,

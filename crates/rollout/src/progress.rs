@@ -30,7 +30,11 @@ pub(crate) fn stalled_for(
         }
     }
     if containers.iter().any(|it| it.desired_state() != ContainerState::Running && !container::has_ended(it)) {
-        latest = latest.saturating_add(span(spec.drain_delay) + span(template.stop_timeout));
+        /// The longest drain without `drain_delay`.
+        const MAX_DRAIN: Duration = Duration::from_secs(35);
+        let is_draining = containers.iter().any(|container| container.desired_state() == ContainerState::Draining);
+        let drain = if is_draining && spec.drain_delay.is_none() { MAX_DRAIN } else { span(spec.drain_delay) };
+        latest = latest.saturating_add(drain + span(template.stop_timeout));
     }
     now.saturating_sub(latest)
 }

@@ -54,7 +54,9 @@ impl Sampler {
         let mut sent = BTreeMap::new();
         loop {
             tick.tick().await;
+            let began = tokio::time::Instant::now();
             let current = self.read(&request.sample_services).await;
+            let took = began.elapsed();
             // The leader must tell a container that hangs from a node that no longer reports.
             let is_news = |sample: &&v1::ContainerSample| {
                 has_open_requests(sample) || sent.get(&sample.container_id) != Some(*sample)
@@ -65,6 +67,8 @@ impl Sampler {
             }
             sender.send(message(changed)).await.ok()?;
             sent = current;
+            // Each reading lists all sockets of the node, which must not keep a core busy.
+            tokio::time::sleep(3 * took).await;
         }
     }
 

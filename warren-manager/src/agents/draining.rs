@@ -1,6 +1,9 @@
 //! Draining: a container is stopped once every node has confirmed that it sends no new connections to it, and requests
 //! in flight have had time to finish. A new leader restarts the wait for containers that are still draining.
 
+mod grace;
+mod occupancy;
+
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -8,13 +11,16 @@ use std::{
 };
 
 use tokio::{sync::watch, time::Instant};
-use warren_proto::v1;
 
-use super::directory::{Directory, Followed, Position};
+use self::{grace::Grace, occupancy::Occupancies};
+use super::{
+    directory::{Directory, Followed, Position},
+    relay::Relay,
+};
 use crate::{
     control::liveness::{Health, Liveness},
     ids::{ContainerId, NodeId},
-    state::{Change, Container, Node, State, duration},
+    state::{Change, Node, State},
     store::Store,
     telemetry::SessionNumber,
 };
@@ -23,10 +29,6 @@ use crate::{
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks while containers drain: nodes may go down, or fail to confirm in time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Time for requests in flight to finish after the last new connection.
-const IN_FLIGHT: Duration = Duration::from_secs(1);
-/// TTL of DNS records (`warren_dns`), which may contain the containers' own addresses.
-const DNS_TTL: Duration = Duration::from_secs(5);
 
 /// What an agent has confirmed in its session.
 #[derive(Debug)]
@@ -114,22 +116,8 @@ struct Leaving {
     since: Instant,
     /// When all nodes had confirmed, or the wait for them timed out.
     left: Option<Instant>,
-}
-
-/// How long a container keeps running after nodes have stopped sending it connections.
-fn delay(state: &State, container: &Container) -> Duration {
-    let service = state.service(&container.service);
-    let is_reached =
-        container.revision.spec.network() == v1::NetworkMode::Host || !container.status.addresses.is_empty();
-    let has_named_ports = container.revision.ports.iter().any(|port| !port.name.is_empty());
-    match service.map(|service| (service.spec.drain_delay, service.spec.endpoint_mode())) {
-        Some((Some(delay), _)) => duration(&delay),
-        _ if !is_reached => Duration::ZERO,
-        Some((None, v1::EndpointMode::Dnsrr)) => DNS_TTL + IN_FLIGHT,
-        // Named ports have SRV records, which point to single containers and may be cached by clients.
-        _ if has_named_ports => DNS_TTL + IN_FLIGHT,
-        _ => IN_FLIGHT,
-    }
+    /// See [`Grace::end`].
+    held_at: Option<Instant>,
 }
 
 /// Stops drained containers while this manager leads, until the store is dropped.
@@ -137,15 +125,23 @@ pub(super) async fn run(
     store: Store,
     mut directory: watch::Receiver<Directory>,
     confirmations: Confirmations,
+    relay: Relay,
     leads: watch::Receiver<bool>,
 ) {
+    let mut occupancies = Occupancies::default();
     let mut leaving = HashMap::<ContainerId, Leaving>::new();
     let mut wakeup = confirmations.wakeup.subscribe();
     loop {
         let known = directory.borrow_and_update().clone();
         let mut next_check = Instant::now() + POLL_INTERVAL;
         if *leads.borrow() {
-            let (gone, next_end) = find_drained(&store.view(), &known, &confirmations, &mut leaving);
+            let state = store.view();
+            let draining = known.draining().filter_map(|(id, _)| state.container(id)).map(Arc::as_ref);
+            occupancies.follow(
+                &relay,
+                draining.filter(|container| matches!(Grace::of(&state, container), Grace::UntilIdle { .. })),
+            );
+            let (gone, next_end) = find_drained(&state, &known, &confirmations, &occupancies, &mut leaving);
             next_check = next_end.map_or(next_check, |end| end.min(next_check));
             if !gone.is_empty()
                 && let Err(error) = store.transact_each(gone).await
@@ -154,6 +150,7 @@ pub(super) async fn run(
             }
         } else {
             leaving.clear();
+            occupancies.follow(&relay, std::iter::empty());
         }
         let is_idle = known.draining().next().is_none();
         tokio::select! {
@@ -169,6 +166,7 @@ fn find_drained(
     state: &State,
     directory: &Directory,
     confirmations: &Confirmations,
+    occupancies: &Occupancies,
     leaving: &mut HashMap<ContainerId, Leaving>,
 ) -> (Vec<Change>, Option<Instant>) {
     let now = Instant::now();
@@ -178,7 +176,7 @@ fn find_drained(
     let (mut gone, mut next_end) = (Vec::new(), None);
     for (id, position) in directory.draining() {
         let Some(container) = state.container(id) else { continue };
-        let known = leaving.entry(id.clone()).or_insert(Leaving { since: now, left: None });
+        let known = leaving.entry(id.clone()).or_insert(Leaving { since: now, left: None, held_at: None });
         if known.left.is_none() {
             match confirmations.silent(state, position).next() {
                 None => known.left = Some(now),
@@ -192,7 +190,9 @@ fn find_drained(
                 Some(_) => {}
             }
         }
-        let end = known.left.and_then(|left| left.checked_add(delay(state, container)));
+        let end = known
+            .left
+            .and_then(|left| Grace::of(state, container).end(left, occupancies.of(container), &mut known.held_at));
         let is_down = |node: &NodeId| confirmations.liveness.health(node) == Health::Down;
         // A node that is down receives no connections, and the container may have been replaced already.
         if container.node.as_ref().is_some_and(is_down) || end.is_some_and(|end| end <= now) {
@@ -206,7 +206,7 @@ fn find_drained(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{grace::IN_FLIGHT, *};
     use crate::{
         clock::Timestamp,
         control::liveness::HeartbeatOptions,
@@ -235,7 +235,8 @@ mod tests {
         let confirmations = Confirmations::new(Liveness::new(HeartbeatOptions::default()), watch::channel((0, 0)).1);
         confirmations.opened(&id, 1, true);
         let mut check = || {
-            let (gone, next_end) = find_drained(&state, &directory, &confirmations, &mut leaving);
+            let (gone, next_end) =
+                find_drained(&state, &directory, &confirmations, &Occupancies::default(), &mut leaving);
             (gone.len(), next_end)
         };
         assert_eq!(check(), (0, None));

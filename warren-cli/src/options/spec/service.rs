@@ -113,8 +113,8 @@ pub(crate) struct ServiceOptions {
     /// before it is replaced [default: 5m]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Updates")]
     ready_timeout: Option<pbjson_types::Duration>,
-    /// Time for requests in progress, from when a container gets no new connections to its stop signal [default: 1s, or
-    /// 6s with --endpoint-mode dnsrr or if a port has a name]
+    /// Time for requests in progress, from when a container gets no new connections to its stop signal [default: until
+    /// they have ended, at most 30s]
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, help_heading = "Updates")]
     drain_delay: Option<pbjson_types::Duration>,
     #[command(flatten)]
