@@ -116,6 +116,32 @@ fn a_version_that_hangs_or_fails_behind_another_service_is_rolled_back() {
 }
 
 #[test]
+fn a_version_whose_results_cannot_be_seen_is_judged_by_its_callers() {
+    let world = World::with_warren("verdict-callers");
+    let manifest = |status: &str| {
+        let script = format!("nc -ll -p 7000 -e sh -c 'read line; echo {status}' & {EXIT_ON_SIGTERM}");
+        let spec = serde_json::json!({
+            "image": warren_tests::image_name(), "command": ["sh", "-c", script], "ports": [{"containerPort": 7000}],
+            "updateConfig": {"onFailure": "rollback", "monitor": "5m"},
+        });
+        format!("apiVersion: warren.io/v1\nkind: Service\nmetadata: {{name: oracle}}\nspec: {spec}")
+    };
+    let _ = world.apply(&manifest("200"), &WAIT).succeeded();
+    let front = r#"mkdir /tmp/cgi-bin; cd /tmp
+        printf '#!/bin/sh\nprintf "Status: $(echo how | nc oracle 7000) So\r\n\r\n"' >cgi-bin/ask; chmod +x cgi-bin/ask; httpd -p 80"#;
+    world.create("front", 1, &[], &format!("{front}; {EXIT_ON_SIGTERM}"));
+    let visits = "while :; do wget -q -O - http://front/cgi-bin/ask; sleep 0.05; done >/dev/null 2>&1";
+    world.create("visitor", 1, &[], &format!("{visits} & {EXIT_ON_SIGTERM}"));
+    until("the leader knows the caller", || {
+        (world.manager_metrics().sum("warren_tcp_requests_total", &["peer=\"oracle\""]) >= 60.0).then_some(())
+    });
+
+    let _ = world.apply(&manifest("500"), &[]).succeeded();
+    let ended = deployment_when(&world, "oracle", 2, has_ended);
+    assert!(ended["phase"] == ROLLED_BACK && matches("requests to its callers failed", &ended["message"]), "{ended}");
+}
+
+#[test]
 fn the_kernel_tells_the_faults_of_new_containers_from_old_ones_on_the_same_node() {
     const WORK: &str = "nc db-1.warren 80 </dev/null";
     let mut world = World::with_containerd("verdict-kernel");

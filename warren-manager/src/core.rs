@@ -188,6 +188,7 @@ impl Core {
         let collector = SampleCollector {
             store: store.clone(),
             relay,
+            history: context.history.clone(),
             verdicts: verdicts.clone(),
             environment: Arc::clone(&environment),
         };

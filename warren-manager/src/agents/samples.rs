@@ -1,6 +1,10 @@
 //! Collects the nodes' samples for the verdicts, while this manager leads and deployments are judged.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{
     sync::watch,
@@ -11,7 +15,13 @@ use warren_proto::v1;
 
 use super::relay::Relay;
 use crate::{
-    clock::Environment, control::verdict::Verdicts, ids::NodeId, messages::convert, state::State, store::Store,
+    clock::Environment,
+    control::verdict::Verdicts,
+    history::History,
+    ids::NodeId,
+    messages::convert,
+    state::{Deployment, State},
+    store::Store,
 };
 
 /// Time between a node's samples, and so the length of a period.
@@ -22,12 +32,15 @@ const INTERVAL_PER_NODE: Duration = Duration::from_millis(5);
 const MAX_SILENT_INTERVALS: u32 = 10;
 /// Time after which an agent that is too old to send samples is asked again.
 const UPGRADE_POLL: Duration = Duration::from_secs(60);
+/// A service is a caller if it has sent a request within this time.
+const CALLERS_WINDOW: Duration = Duration::from_secs(300);
 
 /// Asks all nodes, because the ingress of each may send requests to any container.
 #[derive(Clone, Debug)]
 pub(crate) struct SampleCollector {
     pub(crate) store: Store,
     pub(crate) relay: Relay,
+    pub(crate) history: History,
     pub(crate) verdicts: Verdicts,
     pub(crate) environment: Arc<dyn Environment>,
 }
@@ -44,8 +57,7 @@ impl SampleCollector {
             let judged: Vec<_> = state.active_deployments().filter(|it| is_leader && it.is_judged()).collect();
             // Only a further deployment is worth new calls. Samples for those that have ended are ignored until then.
             if self.verdicts.follow(&state, &judged, self.store.now()) {
-                let names = judged.iter().filter_map(|it| Some(state.service(&it.service)?.qualified_name()));
-                services.send_replace(names.collect());
+                services.send_replace(self.with_callers(&state, &judged));
             }
             if judged.is_empty() {
                 streams.clear();
@@ -68,6 +80,17 @@ impl SampleCollector {
                 () = sleep_until(period_ends), if !streams.is_empty() => {}
             }
         }
+    }
+
+    /// Tells the verdicts who calls the services of these deployments, and returns the names of both.
+    fn with_callers(&self, state: &State, deployments: &[&Arc<Deployment>]) -> Vec<String> {
+        let mut sampled = BTreeSet::new();
+        for service in deployments.iter().filter_map(|deployment| state.service(&deployment.service)) {
+            let callers = self.history.read(CALLERS_WINDOW, |excerpt| excerpt.callers(service));
+            sampled.extend(callers.iter().chain([&service.id]).cloned());
+            self.verdicts.set_callers(&service.id, callers);
+        }
+        sampled.iter().filter_map(|id| Some(state.service(id)?.qualified_name())).collect()
     }
 
     /// Keeps a call of a node open, for the latest list of services.

@@ -2,6 +2,7 @@
 //!
 //! The counts are only in the leader's memory. Nothing here reads a clock or acts on a verdict.
 
+mod callers;
 mod comparison;
 mod crashes;
 mod evidence;
@@ -14,13 +15,16 @@ mod tests;
 mod traffic;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use warren_proto::v1;
 
-use self::evidence::{Evidence, Subject};
+use self::{
+    comparison::Cohort,
+    evidence::{Evidence, Subject},
+};
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId, ServiceId},
@@ -71,16 +75,32 @@ impl Verdicts {
         has_added
     }
 
+    /// Sets the services that call one whose deployment is being judged.
+    pub(crate) fn set_callers(&self, service: &ServiceId, callers: BTreeSet<ServiceId>) {
+        if let Some(evidence) = self.lock().get_mut(service) {
+            evidence.callers.services = callers;
+        }
+    }
+
     /// Adds a node's samples to the current period. Ignores those of other containers.
     pub(crate) fn record(&self, state: &State, node: &NodeId, samples: Vec<v1::ContainerSample>, now: Timestamp) {
         let mut all = self.lock();
         for sample in samples {
             let id = ContainerId::from(sample.container_id.as_str());
             let container = state.container(&id).or_else(|| all.values().find_map(|it| it.originals.get(&id))).cloned();
-            if let Some(container) = container
-                && let Some(evidence) = all.get_mut(&container.service)
-            {
+            let Some(container) = container else { continue };
+            // The failures of a caller that is being deployed itself may be its own.
+            if let Some(evidence) = all.get_mut(&container.service) {
                 evidence.record(node, &container, sample, now);
+            } else if container.node.as_ref() == Some(node)
+                && let Some(served) = sample.served.and_then(|served| served.requests)
+            {
+                let mut callees =
+                    all.iter_mut().filter(|(_, evidence)| evidence.callers.services.contains(&container.service));
+                // Of several that are being deployed, any may be at fault.
+                if let (Some((callee, evidence)), None) = (callees.next(), callees.next()) {
+                    evidence.callers.record(&id, served, newest_serving(state, callee, evidence.subject));
+                }
             }
         }
     }
@@ -103,6 +123,12 @@ impl Verdicts {
 fn containers<'a>(state: &'a State, service: &'a ServiceId, evidence: &'a Evidence) -> Vec<&'a Container> {
     let dropped = evidence.originals.values().filter(|original| state.container(&original.id).is_none());
     state.containers_of(service).chain(dropped).map(Arc::as_ref).collect()
+}
+
+/// Returns the newest cohort of a service that gets requests.
+fn newest_serving(state: &State, service: &ServiceId, subject: Subject) -> Cohort {
+    let mut serving = state.containers_of(service).filter(|container| container.status.serves());
+    if serving.any(|container| subject.cohort(container) == Some(Cohort::New)) { Cohort::New } else { Cohort::Old }
 }
 
 fn subject(deployment: &Deployment) -> Subject {

@@ -1,6 +1,6 @@
 //! Answers `GetServiceMap`: the connections from and to the services of a stack.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use warren_proto::v1::{self, MapVertexKind};
 use warren_spec::Stack;
@@ -11,7 +11,10 @@ use super::{
     intake::service_of,
     tally::{Count, Tally, Topic},
 };
-use crate::state::{Service, State};
+use crate::{
+    ids::ServiceId,
+    state::{Service, State},
+};
 
 /// An end of an edge.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,6 +32,16 @@ struct EdgeSums {
 }
 
 impl Excerpt<'_> {
+    /// Returns the other services of its stack that have sent requests to a service.
+    pub(crate) fn callers(&self, callee: &Service) -> BTreeSet<ServiceId> {
+        let calls = Topic::Calls(callee.spec.name.as_str().into());
+        let others = self.present.state.services().filter(|other| other.stack == callee.stack && other.id != callee.id);
+        others
+            .filter(|other| !self.sums(other, |topic| *topic == calls).is_empty())
+            .map(|caller| caller.id.clone())
+            .collect()
+    }
+
     /// Returns the map of a stack.
     pub(crate) fn map(&self, stack: &Stack) -> v1::GetServiceMapResponse {
         let state = self.present.state;

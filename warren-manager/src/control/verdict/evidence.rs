@@ -6,6 +6,7 @@ use warren_measurements::Fall;
 use warren_proto::v1;
 
 use super::{
+    callers::Callers,
     comparison::{Cohort, Comparison},
     growth::Growth,
     traffic::{Provenance, RequestSample, Traffic},
@@ -38,6 +39,7 @@ pub(super) struct Evidence {
     pub(super) forwarded: Traffic,
     /// Requests from anywhere, as the containers' kernels have seen them.
     pub(super) served: Traffic,
+    pub(super) callers: Callers,
     pub(super) dns_queries: Comparison,
     pub(super) connects: Comparison,
     pub(super) since: Timestamp,
@@ -77,6 +79,7 @@ impl Evidence {
             originals: containers.into_iter().map(|container| (container.id.clone(), Arc::clone(container))).collect(),
             forwarded: Traffic::new(Fall::Reset),
             served: Traffic::new(Fall::LostPart),
+            callers: Callers::new(),
             dns_queries: Comparison::outgoing(),
             connects: Comparison::outgoing(),
             since: now,
@@ -135,6 +138,7 @@ impl Evidence {
     pub(super) fn end_period(&mut self) {
         self.forwarded.end_period();
         self.served.end_period();
+        self.callers.failures.end_period();
         self.dns_queries.end_period();
         self.connects.end_period();
     }

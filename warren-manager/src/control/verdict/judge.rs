@@ -51,8 +51,13 @@ pub(super) fn judge(
     if compared.conclusion != Conclusion::Worse
         && let Some(remark) = blind_spot(evidence)
     {
-        leading.set_outcome(VerdictOutcome::Inconclusive);
-        leading.message = if compared.new.count > 0.0 { format!("{}; {remark}", leading.message) } else { remark };
+        let callers = evidence.callers.failures.clone().conclude(threshold);
+        if callers.conclusion < compared.conclusion.max(Conclusion::NoWorse) {
+            leading.set_outcome(VerdictOutcome::Inconclusive);
+            leading.message = if compared.new.count > 0.0 { format!("{}; {remark}", leading.message) } else { remark };
+        } else {
+            *leading = describe(callers, VerdictReason::RequestFailures, "requests to its callers", "failed");
+        }
     }
 
     let all = oom_kills.into_iter().chain(restarts).chain(hang).chain(signals.map(|(_, verdict)| verdict));
