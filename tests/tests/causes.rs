@@ -1,6 +1,11 @@
 //! When requests fail or are slow, all views agree on the figures, and `warren why` names the cause first.
 
-use std::{net::SocketAddr, process::Command, thread, time::Duration};
+use std::{
+    net::{SocketAddr, TcpListener, TcpStream},
+    process::Command,
+    thread,
+    time::Duration,
+};
 
 use regex::Regex;
 use rustix::process::{Pid, Signal, kill_process};
@@ -8,8 +13,8 @@ use serde_json::Value;
 use warren_pki::Dialer;
 use warren_proto::v1::{self, history_client::HistoryClient};
 use warren_tests::{
-    Cli as _, Inside, Process, Prometheus, Registry, RegistryOptions, Requests, Server, Target, World, free_port, run,
-    until,
+    Cli as _, EXIT_ON_SIGTERM, Inside, Process, Prometheus, Registry, RegistryOptions, Requests, Server, Target,
+    Workload, World, free_port, run, until,
 };
 
 use crate::application;
@@ -133,4 +138,32 @@ fn why_follows_the_example_application_from_its_front_to_its_database() {
     for command in ["why front", "why"] {
         until_first_line(&world, command, r"^api fails because \d+ % of \d+ requests to db failed");
     }
+}
+
+#[test]
+fn containers_near_their_limits_are_named() {
+    let world = World::with_warren("limits");
+    let script = "head -c 61m /dev/zero >/dev/shm/full
+        (exec 3<&0 4<&0 5<&0 6<&0 7<&0 8<&0 9<&0; ulimit -n 10; exec sleep 1000) &
+        sh -c 'while :; do :; done' &";
+    world.create("full", 1, &["--limit-memory", "67M"], &format!("{script} {EXIT_ON_SIGTERM}"));
+    let container = Inside::only(&world, "full");
+    let listener = Workload::of(&container.pid.to_string())
+        .run(|| TcpListener::bind((&*container.addresses[0], 80)).expect("a free port"));
+    rustix::net::listen(&listener, 0).expect("a listener");
+
+    let mut missing = vec![
+        "the disk of /dev/shm is 95 % full",
+        "100 % of its limit of open files",
+        "% of its memory limit",
+        "a thread uses a whole core",
+        "its accept queue is full",
+    ];
+    until("each limit has its finding", || {
+        let _ = TcpStream::connect_timeout(&listener.local_addr().ok()?, Duration::from_secs(1));
+        let told = world.warren_line("why full --findings").succeeded();
+        missing.retain(|finding| !told.contains(finding));
+        eprintln!("{missing:?}");
+        missing.is_empty().then_some(())
+    });
 }

@@ -279,6 +279,16 @@ impl Hierarchies {
         (cpu, Some((memory, Some(files.number(limit)).filter(|limit| *limit < NO_LIMIT).unwrap_or(0))))
     }
 
+    /// Returns the share of a cgroup's memory limit that is not page cache, which fills any limit in time.
+    pub(crate) fn memory_share(&self, cgroups: &str) -> Option<f64> {
+        let (files, v2) = self.files("memory", cgroups)?;
+        let [limit, anonymous, shared] =
+            if v2 { ["memory.max", "anon", "shmem"] } else { ["memory.limit_in_bytes", "total_rss", "total_shmem"] };
+        let limit = Some(files.number(limit)).filter(|limit| (1..NO_LIMIT).contains(limit))?;
+        let stat = files.read("memory.stat");
+        Some((entry(&stat, anonymous) + entry(&stat, shared)) as f64 / limit as f64)
+    }
+
     /// Returns the throttling and pressure of a process's cgroups.
     pub(crate) fn waits(&self, cgroups: &str) -> Waits {
         let mut waits = Waits::default();

@@ -84,7 +84,7 @@ pub async fn report_absence(
             tokio::time::sleep(duration).await;
             end.cancel();
         }));
-        serve(&options, listener, ProbesAbsent(reason), ready, TaskTracker::new(), shutdown).await?;
+        serve(&options, listener, vec![Arc::new(ProbesAbsent(reason))], ready, TaskTracker::new(), shutdown).await?;
     }
     Err(anyhow::Error::msg(absence))
 }
@@ -124,6 +124,7 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     // Start the sweep only after containers are named: otherwise it would count what was recorded while no agent ran as
     // `unknown`.
     start_sweep(&maps, &groups, probes::SearchList::of_host(), &tracker, &shutdown).await;
+    let sources = vec![probes::Saturation::start(&maps, &groups, &tracker, &shutdown), Arc::new(source)];
     tracker.spawn(attribution.run(to_name, shutdown.clone()));
     let reader = tracker.spawn(report(events, (maps, groups), started, shutdown.clone())).abort_handle();
 
@@ -131,17 +132,16 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     ready.add("probes", move || {
         if reader.is_finished() { Err("the kernel's events are no longer read".to_owned()) } else { Ok(()) }
     });
-    let source: Arc<dyn Source> = Arc::new(source);
-    let listener = Recorder::start(vec![Arc::clone(&source)], || true, &tracker, &shutdown).await.serve(listener);
+    let listener = Recorder::start(sources.clone(), || true, &tracker, &shutdown).await.serve(listener);
     tracing::info!(address = %listener.local_addr()?, "observing");
-    serve(&options, listener, source, ready, tracker, shutdown).await
+    serve(&options, listener, sources, ready, tracker, shutdown).await
 }
 
-/// Serves and pushes the metrics of `source` until `shutdown` is cancelled, then waits for the tasks of `tracker`.
+/// Serves and pushes the metrics of `sources` until `shutdown` is cancelled, then waits for the tasks of `tracker`.
 async fn serve(
     options: &Options,
     listener: endpoint::Listener,
-    source: impl Source + 'static,
+    sources: Vec<Arc<dyn Source>>,
     ready: Checks,
     tracker: TaskTracker,
     shutdown: CancellationToken,
@@ -150,7 +150,9 @@ async fn serve(
     meters.add_source(Arc::new(ProcessSource));
     meters.add_source(Arc::new(BuildInfo));
     let hostname = Arc::new(ArcSwap::from_pointee(options.hostname.clone()));
-    meters.add_source(Arc::new(Labelled { hostname, source }));
+    for source in sources {
+        meters.add_source(Arc::new(Labelled { hostname: Arc::clone(&hostname), source }));
+    }
     if let Some(otlp) = &options.telemetry.otlp {
         tracker.spawn(otlp::exporter(otlp, meters.clone(), shutdown.clone().cancelled_owned())?);
     }

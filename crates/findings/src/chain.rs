@@ -1,52 +1,120 @@
 //! Follows the peers that fail or are slow, from a service to the one that is at fault.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use warren_proto::v1::{Finding, FindingKind as Kind, RootCause, ServiceFindings};
 
 use crate::rules::LOCALHOST;
+
+/// The share from which a disk's writes may fail.
+const FULL: f64 = 0.99;
 
 /// Sets the cause of each service that is in trouble. A chain ends at a peer that is not among these services, or is in
 /// another stack.
 pub(crate) fn explain(services: &mut [ServiceFindings]) {
     for index in 0..services.len() {
-        services[index].cause = cause(&services[index], services);
+        services[index].cause = CallGraph(services).cause(&services[index]);
     }
 }
 
-fn cause(start: &ServiceFindings, all: &[ServiceFindings]) -> Option<RootCause> {
-    let mut chain = vec![start.name.clone()];
-    let Some(mut lead) = lead_of(start) else {
-        let symptom = symptom(start)?;
-        let own = own_cause(start).map(|own| format!("{}; ", own.message)).unwrap_or_default();
-        return Some(RootCause {
-            message: format!("{}: {own}{}", start.name, symptom.message),
-            chain,
-            findings: Vec::new(),
-        });
-    };
-    let mut client = start;
-    let culprit = loop {
-        chain.push(lead.subject.clone());
-        let peer = all.iter().find(|service| service.stack == start.stack && is_named(service, &lead.subject));
-        // Services may call each other in a circle.
-        let next = peer.and_then(lead_of).filter(|next| !chain.contains(&next.subject));
-        match peer.zip(next) {
-            Some((peer, next)) => (client, lead) = (peer, next),
-            None => break peer,
-        }
-    };
-    let state = match symptom(client).map(Finding::kind) {
-        Some(Kind::RequestFailures) => " fails because",
-        Some(_) => " is slow because",
-        None => ":",
-    };
-    let own = culprit.and_then(own_cause).map(|own| format!("; {}: {}", lead.subject, own.message)).unwrap_or_default();
-    let findings = culprit.map(|service| service.findings.clone()).unwrap_or_default();
-    Some(RootCause { message: format!("{}{state} {}{own}", client.name, lead.message), chain, findings })
-}
+#[derive(Clone, Copy)]
+struct CallGraph<'a>(&'a [ServiceFindings]);
 
-/// Another engine's peers are workloads, whose findings are by container.
-fn is_named(service: &ServiceFindings, peer: &str) -> bool {
-    service.name.strip_prefix(peer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+impl<'a> CallGraph<'a> {
+    fn cause(self, start: &'a ServiceFindings) -> Option<RootCause> {
+        if let Some(lead) = self.lead(start) {
+            return Some(self.follow(start, lead));
+        }
+        let Some(symptom) = symptom(start) else { return self.faulty_dependency(start) };
+        let own = own_cause(start).map(|own| format!("{}; ", own.message)).unwrap_or_default();
+        let message = format!("{}: {own}{}", start.name, symptom.message);
+        Some(RootCause { message, chain: vec![start.name.clone()], findings: Vec::new() })
+    }
+
+    fn follow(self, mut client: &'a ServiceFindings, mut lead: &'a Finding) -> RootCause {
+        let mut chain = vec![client.name.clone()];
+        let culprit = loop {
+            let peer = self.peer(client, &lead.subject);
+            chain.push(peer.map_or(&lead.subject, |peer| &peer.name).clone());
+            // Services may call each other in a circle.
+            let leads_on = |(peer, next): &(&ServiceFindings, &Finding)| {
+                self.peer(peer, &next.subject).is_none_or(|after| !chain.contains(&after.name))
+            };
+            match peer.and_then(|peer| Some((peer, self.lead(peer)?))).filter(leads_on) {
+                Some(next) => (client, lead) = next,
+                None => break peer,
+            }
+        };
+        let state = match symptom(client).map(Finding::kind) {
+            Some(Kind::RequestFailures) => " fails because",
+            Some(_) => " is slow because",
+            None => ":",
+        };
+        let own = culprit.and_then(|culprit| Some(format!("; {}: {}", culprit.name, own_cause(culprit)?.message)));
+        let message = format!("{}{state} {}{}", client.name, lead.message, own.unwrap_or_default());
+        RootCause { message, chain, findings: culprit.map(|service| service.findings.clone()).unwrap_or_default() }
+    }
+
+    /// Finds the nearest dependency with a fault that the service's requests do not show: a fallback may hide it, or its
+    /// delays may be too short to count as slow.
+    fn faulty_dependency(self, start: &'a ServiceFindings) -> Option<RootCause> {
+        if own_cause(start).is_some() {
+            return None;
+        }
+        let mut seen = BTreeSet::from([&start.name]);
+        let mut todo = VecDeque::from([(start, vec![start.name.clone()])]);
+        while let Some((client, path)) = todo.pop_front() {
+            for peer in
+                client.peers.iter().filter_map(|name| self.peer(client, name)).filter(|peer| seen.insert(&peer.name))
+            {
+                let mut chain = path.clone();
+                if let Some(lead) = self.lead(peer) {
+                    let cause = self.follow(peer, lead);
+                    chain.extend(cause.chain);
+                    return Some(RootCause { chain, ..cause });
+                }
+                chain.push(peer.name.clone());
+                if let Some(fault) = own_cause(peer).or_else(|| worst(peer, is_stalled)) {
+                    let message = format!("{} depends on {1}; {1}: {2}", client.name, peer.name, fault.message);
+                    return Some(RootCause { message, chain, findings: peer.findings.clone() });
+                }
+                todo.push_back((peer, chain));
+            }
+        }
+        None
+    }
+
+    /// Returns the service that a client means by a peer or a DNS name. Of a pod's containers, that with most findings.
+    fn peer(self, client: &ServiceFindings, name: &str) -> Option<&'a ServiceFindings> {
+        let namespace =
+            client.name.split_inclusive('/').next().filter(|first| first.ends_with('/')).unwrap_or_default();
+        // A service of a cluster is `NAME.warren`, or `NAME.STACK.warren`.
+        let name = name.strip_suffix(".warren").map_or(name, |name| {
+            name.strip_suffix(&client.stack).and_then(|name| name.strip_suffix('.')).unwrap_or(name)
+        });
+        let is_meant = |own: &str| own.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
+        let meant = self.0.iter().filter(|service| {
+            service.stack == client.stack
+                && (is_meant(&service.name) || service.name.strip_prefix(namespace).is_some_and(is_meant))
+        });
+        meant.max_by_key(|service| service.findings.len())
+    }
+
+    /// Returns the finding that blames a peer, unless a fault of the service itself is worse.
+    fn lead(self, service: &'a ServiceFindings) -> Option<&'a Finding> {
+        let blames_peer = |finding: &Finding| match finding.kind() {
+            Kind::PeerFailures | Kind::SlowPeer | Kind::ConnectFailures | Kind::SlowConnects => {
+                finding.subject != LOCALHOST
+            }
+            // The name of a container that has ended does not resolve.
+            Kind::DnsFailures => self.peer(service, &finding.subject).is_some(),
+            _ => false,
+        };
+        // Three failed calls do not explain a thousand failed requests, though one slow call may hold up several.
+        let least = symptom(service).map_or(0.0, |symptom| symptom.amount / 10.0);
+        worst(service, |finding| (blames_peer(finding) && finding.amount >= least) || is_own_fault(finding))
+            .filter(|finding| blames_peer(finding))
+    }
 }
 
 /// Returns the worst of the ongoing findings that are wanted.
@@ -59,27 +127,27 @@ fn symptom(service: &ServiceFindings) -> Option<&Finding> {
     worst(service, |finding| matches!(finding.kind(), Kind::RequestFailures | Kind::SlowRequests))
 }
 
-/// Returns the finding that blames a peer, unless a fault of the service itself is worse.
-fn lead_of(service: &ServiceFindings) -> Option<&Finding> {
-    // Three failed calls do not explain a thousand failed requests, though one slow call may hold up several.
-    let least = symptom(service).map_or(0.0, |symptom| symptom.amount / 10.0);
-    worst(service, |finding| (blames_peer(finding) && finding.amount >= least) || is_own_fault(finding))
-        .filter(|finding| blames_peer(finding))
-}
-
+/// Returns the finding that best explains the trouble of a service that blames no peer.
 fn own_cause(service: &ServiceFindings) -> Option<&Finding> {
-    // Waits for a CPU or a disk are common, and make nothing fail.
-    let is_slow = symptom(service).is_some_and(|symptom| symptom.kind() == Kind::SlowRequests);
-    let is_wait =
+    // Each of these may lead to those after it.
+    let kinds = [Kind::DiskFull, Kind::OpenFiles, Kind::CrashLoop, Kind::BusyThread, Kind::AcceptQueue];
+    let of_kind =
+        |kind| worst(service, |finding| finding.kind() == kind && (kind != Kind::DiskFull || finding.share >= FULL));
+    let fault = worst(service, is_own_fault).or_else(|| kinds.into_iter().find_map(of_kind));
+
+    // Waits are common, and make nothing fail.
+    let is_slow = worst(service, |finding| finding.kind() == Kind::SlowRequests).is_some();
+    let is_crowded =
         |finding: &Finding| matches!(finding.kind(), Kind::Pressure | Kind::CpuContention) && finding.subject != "host";
-    worst(service, is_own_fault).or_else(|| worst(service, is_wait).filter(|_| is_slow))
+    fault.or_else(|| worst(service, is_stalled).or_else(|| worst(service, is_crowded)).filter(|_| is_slow))
 }
 
-fn blames_peer(finding: &Finding) -> bool {
-    matches!(finding.kind(), Kind::PeerFailures | Kind::SlowPeer | Kind::ConnectFailures | Kind::SlowConnects)
-        && finding.subject != LOCALHOST
+/// Whether a service waits for its disk or for memory.
+fn is_stalled(finding: &Finding) -> bool {
+    finding.kind() == Kind::Pressure && finding.subject != "cpu"
 }
 
+/// Whether no peer can have caused this.
 fn is_own_fault(finding: &Finding) -> bool {
     matches!(
         finding.kind(),

@@ -1,5 +1,6 @@
 //! What counts as a problem, how it is worded, and which one is the worst. docs/troubleshooting.md lists the thresholds.
 
+mod limits;
 mod requests;
 
 use std::time::Duration;
@@ -50,6 +51,7 @@ pub(crate) fn findings(workload: &str, tallies: &Tallies, is_isolated: IsIsolate
         .into_iter()
         .chain(dns_failures(tallies))
         .chain(connect_failures(workload, tallies, is_isolated))
+        .chain(limits::findings(tallies))
         .chain(throttling(tallies))
         .chain(contention(workload, tallies))
         .chain(pressure(tallies))
@@ -79,6 +81,8 @@ fn harm(finding: &Finding) -> f64 {
         | Kind::NotAllowed
         | Kind::PeerFailures
         | Kind::RequestFailures => finding.share * FAILURE_WEIGHT,
+        // These may last for ever without harm.
+        Kind::BusyThread | Kind::MemoryLimit => finding.share * WAITING.share,
         // The harm is to the client.
         Kind::ClientNotAllowed => 0.0,
         _ => finding.share,

@@ -1,6 +1,9 @@
 //! Adds up the activity of nodes, and reports on services.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use warren_proto::v1::{self, ActivitySignal as Signal};
 use warren_spec::Stack;
@@ -93,12 +96,18 @@ impl Summary {
             connections: rates(&tallies, Signal::Connects, &[Signal::Connects], Signal::ConnectDurations),
             served_requests: rates(&tallies, Signal::Served, &[Signal::Served], Signal::ServedDurations),
             cause: None,
+            peers: peers(&tallies),
             name,
             stack: String::new(),
         });
         self.gaps.sort_by(|a, b| a.hostname.cmp(&b.hostname));
         v1::GetFindingsResponse { window: Some(self.window.into()), services: services.collect(), gaps: self.gaps }
     }
+}
+
+fn peers(tallies: &Tallies) -> Vec<String> {
+    let topics = tallies.of(Signal::Connects).chain(tallies.of(Signal::Calls));
+    BTreeSet::from_iter(topics.map(|(topic, _)| topic.subject.clone())).into_iter().collect()
 }
 
 fn rates(tallies: &Tallies, all: Signal, failures: &[Signal], durations: Signal) -> Option<v1::Rates> {

@@ -11,7 +11,7 @@ use warren_measurements::{
     topic::{self, SLOW, Topic},
 };
 use warren_proto::v1::{self, ActivitySignal as Signal};
-use warren_telemetry::{Labels, Series};
+use warren_telemetry::{Labels, Measurement, Series};
 
 use crate::tally::{Tallies, Tally};
 
@@ -28,6 +28,8 @@ const MAX_MEMORY_SIZE: usize = 8 << 20;
 /// Intervals in which a workload waits for less than this share of the time are left out. So calm minutes do not hide
 /// a problem that has just begun.
 const MIN_WAITING: f64 = 0.05;
+/// Likewise, those in which it uses less than this share of a limit.
+const NEAR_LIMIT: f64 = 0.9;
 
 /// The series of a node at one time.
 #[derive(Debug)]
@@ -148,7 +150,17 @@ impl Window {
     fn interval_until(&self, reading: &Reading) -> Option<Interval> {
         let (begin, was_complete) = self.latest.filter(|(at, _)| reading.at - *at <= MAX_PAUSE)?;
         let now = reading.at - self.origin?;
+        let seconds = (reading.at - begin).as_secs_f64();
         let changes = reading.signals().filter_map(|(signal, series)| {
+            if let Measurement::Gauge(share) = series.value {
+                return (share >= NEAR_LIMIT).then(|| Change {
+                    signal,
+                    labels: series.labels.clone(),
+                    amount: share * seconds,
+                    out_of: seconds,
+                    durations: Distribution::EMPTY,
+                });
+            }
             let Increase { labels, amount, durations } = self.baselines.increase(series, was_complete, now)?;
             Some(Change { signal, labels, amount, out_of: 0.0, durations })
         });
@@ -156,7 +168,7 @@ impl Window {
         if self.intervals.len() < BACKLOG_INTERVALS {
             self.drop_backlog(&mut changes);
         }
-        Some(Interval { begin, end: reading.at, changes: weigh_waiting(changes, (reading.at - begin).as_secs_f64()) })
+        Some(Interval { begin, end: reading.at, changes: weigh_waiting(changes, seconds) })
     }
 
     /// Drops failures by name that outnumber the failed queries in the window. The kernel counts a query at once, but

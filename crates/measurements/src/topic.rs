@@ -24,7 +24,7 @@ pub const EDGES: [&str; 3] = [CONNECTS, RESPONSES, STREAMS];
 pub struct Topic {
     /// The kind of operation or of waiting.
     pub signal: Signal,
-    /// The DNS name, peer, neighbour, resource or protocol, if the signal has one.
+    /// The DNS name, peer, neighbour, resource, path or protocol, if the signal has one.
     pub subject: String,
     /// What went wrong; empty for successes.
     pub fault: String,
@@ -55,6 +55,10 @@ pub fn signal(metric: &str) -> Option<Signal> {
         "warren_container_preempted_seconds_total" => Signal::Preempted,
         "warren_container_pressure_seconds_total" => Signal::Pressure,
         "warren_dns_lookup_failures_total" => Signal::LookupFailures,
+        "warren_container_exits_total" => Signal::Exits,
+        "warren_container_limit_usage_ratio" => Signal::LimitUsage,
+        "warren_container_disk_usage_ratio" => Signal::DiskUsage,
+        "warren_container_listen_overflows_total" => Signal::ListenOverflows,
         STREAMS => Signal::Streams,
         "warren_container_create_duration_seconds" => Signal::CreateDurations,
         "warren_container_start_duration_seconds" => Signal::StartDurations,
@@ -115,7 +119,8 @@ impl Topic {
     /// Returns the topic of a series with this signal.
     #[must_use]
     pub fn new(signal: Signal, labels: &Labels) -> Self {
-        let subject = ["name", "peer", "by", "resource", "protocol"].into_iter().find_map(|label| labels.get(label));
+        let subject =
+            ["name", "peer", "by", "resource", "path", "protocol"].into_iter().find_map(|label| labels.get(label));
         let fault = match signal {
             Signal::Requests => labels.get("code").filter(|code| code.starts_with('5')),
             Signal::Connects => labels.get("result").filter(|result| *result != "established"),
@@ -123,6 +128,7 @@ impl Topic {
             Signal::Queries => labels.get("rcode").filter(|rcode| *rcode != "noerror"),
             Signal::AbandonedRequests => Some(UNANSWERED),
             Signal::Calls | Signal::Served => request_fault(labels),
+            Signal::Exits => labels.get("reason").filter(|reason| matches!(*reason, "error" | "oom")),
             Signal::NameFailures => labels.get("reason"),
             _ => None,
         };

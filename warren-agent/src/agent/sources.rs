@@ -21,7 +21,7 @@ pub(super) struct Sources {
     /// Those that managers get.
     pub(super) reported: Vec<Arc<dyn Source>>,
     /// Resource usage. Managers do not get these series: there are several per container, for every node.
-    used: Arc<dyn Source>,
+    used: Vec<Arc<dyn Source>>,
 }
 
 impl Sources {
@@ -32,6 +32,7 @@ impl Sources {
         tasks: &TaskTracker,
         shutdown: &CancellationToken,
     ) -> Self {
+        let mut used: Vec<Arc<dyn Source>> = vec![Arc::new(stats::Used::new(components.board.clone()))];
         let probes: Arc<dyn Source> = match &components.probing {
             Probing::Kernel(maps, groups) => {
                 let source = ProbeSource::new(Arc::clone(maps), Arc::clone(groups));
@@ -39,13 +40,14 @@ impl Sources {
                 start_sweep(maps, groups, search, tasks, shutdown).await;
                 let tables = components.directory.tables();
                 tasks.spawn(probes::peers::follow_directory(Arc::clone(maps), tables, shutdown.clone()));
+                used.push(probes::Saturation::start(maps, groups, tasks, shutdown));
                 Arc::new(source)
             }
             Probing::Absent(absence) => Arc::new(probes::ProbesAbsent(absence.reason.name().to_owned())),
         };
         let timings = Arc::new(Timings::new(matches!(components.probing, Probing::Absent(_))));
         let reported = vec![Arc::clone(&timings) as Arc<dyn Source>, probes, Arc::new(components.ingress.clone())];
-        Self { timings, reported, used: Arc::new(stats::Used::new(components.board.clone())) }
+        Self { timings, reported, used }
     }
 
     /// Adds all series to the agent's endpoint, and starts their export with OTLP.
@@ -62,7 +64,7 @@ impl Sources {
         meters.add_source(Arc::new(ProcessSource));
         meters.add_source(Arc::new(BuildInfo));
         let backends: Arc<dyn Source> = Arc::new(components.ingress.backends());
-        for source in self.reported.iter().chain([&self.used, &backends]) {
+        for source in self.reported.iter().chain(&self.used).chain([&backends]) {
             meters.add_source(Arc::new(Labelled { hostname: options.hostname.shared(), source: Arc::clone(source) }));
         }
         if let Some(otlp) = &options.telemetry.otlp {
@@ -78,7 +80,7 @@ impl Sources {
         tasks: &TaskTracker,
         shutdown: &CancellationToken,
     ) -> Arc<Recorder> {
-        let recorded = self.reported.iter().chain([&self.used]).cloned().collect();
+        let recorded = self.reported.iter().chain(&self.used).cloned().collect();
         let ingress = ingress.clone();
         Recorder::start(recorded, move || ingress.has_reported(), tasks, shutdown).await
     }

@@ -146,8 +146,7 @@ fn read(maps: &Maps, containers: HashMap<u64, Container>) -> Vec<CgroupReading> 
     let wanted = created.filter_map(|(cgroup, container)| {
         Some((cgroup, (cgroup, maps.group(cgroup)?, container.flags, container.state)))
     });
-    let parent = if options.registered_only { options.dns_cgroup.as_path() } else { Path::new("/") };
-    let found = locate(&mount, parent, wanted.collect());
+    let found = locate(&mount, parent(maps), wanted.collect());
     let readings = found.into_iter().map(|(path, (cgroup, group, flags, state))| {
         let cgroups = everywhere(&path, CONTROLLERS);
         let (used, memory) = if options.registered_only { (0, None) } else { hierarchies.cpu_and_memory(&cgroups) };
@@ -163,9 +162,14 @@ fn read(maps: &Maps, containers: HashMap<u64, Container>) -> Vec<CgroupReading> 
     readings.collect()
 }
 
+/// Returns the cgroup below which all measured containers are.
+pub(super) fn parent(maps: &Maps) -> &Path {
+    if maps.options().registered_only { &maps.options().dns_cgroup } else { Path::new("/") }
+}
+
 /// Searches the cgroups below `parent` for those with the wanted ids, and returns their paths in the hierarchy. Their
 /// processes would not tell: these may have ended, or be in a namespace that the agent cannot see.
-fn locate<T>(mount: &Path, parent: &Path, mut wanted: HashMap<u64, T>) -> Vec<(PathBuf, T)> {
+pub(super) fn locate<T>(mount: &Path, parent: &Path, mut wanted: HashMap<u64, T>) -> Vec<(PathBuf, T)> {
     let mut found = Vec::new();
     let mut todo = VecDeque::from([parent.strip_prefix("/").unwrap_or(parent).to_owned()]);
     while !wanted.is_empty()

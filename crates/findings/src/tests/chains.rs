@@ -77,3 +77,25 @@ fn waiting_behind_the_host_comes_last() {
     let expected = ["100 % of requests answered 500", "waits for CPU behind processes of the host, 90 % of the time"];
     assert_eq!(findings(vec![behind("host", 9.0), responses("500", 9)]), expected);
 }
+
+#[test]
+fn a_fault_that_no_request_shows_is_found_among_the_dependencies() {
+    let shop = [calls("front", "api", "http", "ok", 300), calls("api", "db", "postgresql", "ok", 300)].concat();
+    let disk =
+        |share| vec![of("db", series("container_disk_usage_ratio", &[("path", "/data")], Measurement::Gauge(share)))];
+    assert_eq!(causes(&[shop.clone(), disk(0.96)]), "");
+    assert_eq!(causes(&[shop, disk(1.0)]), "api depends on db; db: the disk of /data is 100 % full");
+}
+
+#[test]
+fn a_name_that_does_not_resolve_leads_to_its_service() {
+    let lookups = vec![of("api", counter("dns_name_failures", &[("name", "db"), ("reason", "nxdomain")], 9))];
+    let exits = vec![of("db", counter("container_exits", &[("reason", "error")], 4))];
+    assert_eq!(causes(&[lookups, exits]), "api: db: 9 NXDOMAIN; db: crashed 4 times");
+}
+
+#[test]
+fn an_error_code_after_a_stop_signal_is_no_crash() {
+    let exits = counter("container_exits", &[("reason", "error")], 5);
+    assert_eq!(findings(vec![exits, durations("container_stop", &[], &[(5, 100)])]), [""; 0]);
+}

@@ -30,10 +30,10 @@ impl Stats {
         request: &v1::GetFindingsRequest,
     ) -> Result<v1::GetFindingsResponse, Error> {
         let mut report = self.gather(state, request).await?;
-        // Only a service that blames a peer is worth asking the nodes about all others.
+        // Only a service that has peers is worth asking the nodes about all others.
         if !request.service.is_empty()
             && let [service] = report.services.as_mut_slice()
-            && service.cause.as_ref().is_some_and(|cause| cause.chain.len() > 1)
+            && has_peers(service)
         {
             let stack = service.stack.clone();
             let request =
@@ -101,6 +101,12 @@ impl Stats {
         }
         Ok(whole)
     }
+}
+
+/// A name that does not resolve may be that of a peer, too.
+fn has_peers(service: &v1::ServiceFindings) -> bool {
+    service.peers.iter().any(|peer| peer != "localhost")
+        || service.dns_queries.is_some_and(|queries| queries.failures > 0)
 }
 
 /// Whether nodes refuse the connections of one service to another. Both names are qualified.
