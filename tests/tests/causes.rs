@@ -14,7 +14,7 @@ use warren_pki::Dialer;
 use warren_proto::v1::{self, history_client::HistoryClient};
 use warren_tests::{
     Cli as _, EXIT_ON_SIGTERM, Inside, Process, Prometheus, Registry, RegistryOptions, Requests, Server, Target,
-    Workload, World, free_port, run, until,
+    Workload, World, free_port, run, start_two_nodes, until,
 };
 
 use crate::application;
@@ -165,5 +165,23 @@ fn containers_near_their_limits_are_named() {
         missing.retain(|finding| !told.contains(finding));
         eprintln!("{missing:?}");
         missing.is_empty().then_some(())
+    });
+}
+
+#[test]
+fn packet_loss_between_nodes_is_named() {
+    let (world, _other, _agent) = start_two_nodes("lossy", &[]);
+    let server = Server { delay_ms: 0, more: "  constraints: [node.hostname==node-2]\n", ..Server::new(1) };
+    let _ = world.apply(&server.manifest(), &WAIT).succeeded();
+    let calls = format!("while :; do wget -q -O - http://api:8000/; sleep 0.1; done & {EXIT_ON_SIGTERM}");
+    world.create("front", 1, &["--constraint", "node.hostname==node-1"], &calls);
+
+    let rule = "iifname wire meta l4proto udp numgen random mod 5 == 0 drop";
+    let _ =
+        run("nft", &[&format!("table inet lossy {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}")])
+            .succeeded();
+    until("the loss is named", || {
+        thread::sleep(Duration::from_secs(1));
+        world.warren_line("why front").succeeded().contains(" % packet loss between node-1 and node-2").then_some(())
     });
 }

@@ -10,6 +10,8 @@ fn is_absent(metric: &str) -> bool {
     match metric {
         // They need other managers, and observe mode.
         "warren_raft_replication_lag_entries" | "warren_dns_forwarded_failures_total" => true,
+        // It begins with the first lost ping.
+        "warren_network_pings_total" => true,
         "warren_container_pressure_seconds_total" => fs::read("/proc/pressure/cpu").is_err(),
         _ => false,
     }
@@ -168,7 +170,8 @@ fn exactly_the_documented_metrics_are_exported() {
 }
 
 /// Metrics that this test does not trigger; other tests do.
-const UNTRIGGERED: [&str; 21] = [
+const UNTRIGGERED: [&str; 22] = [
+    "warren_container_listen_overflows_total",
     "warren_ingress_abandoned_requests_total",
     "warren_container_oom_kills_total",
     "warren_container_preempted_seconds_total",

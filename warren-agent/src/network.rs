@@ -16,6 +16,7 @@ mod files;
 mod host;
 mod isolation;
 mod listeners;
+mod loss;
 mod names;
 mod namespace;
 mod netlink;
@@ -238,6 +239,7 @@ struct SharedNetwork {
     /// Whether containers on this node have IPv6.
     v6: AtomicBool,
     changing: Mutex<NetworkState>,
+    loss: Arc<loss::PacketLoss>,
     /// Notified when a container waits for `isolated` to include it.
     attaching: Notify,
     isolated: watch::Sender<Isolated>,
@@ -293,6 +295,7 @@ impl Network {
             first_address: address,
             key,
             changing: Mutex::default(),
+            loss: Arc::default(),
             attaching: Notify::new(),
             isolated: watch::Sender::default(),
             directory,
@@ -395,6 +398,11 @@ impl Network {
             }
         }
         (changing.pool, changing.subnets) = (pool, subnets);
+    }
+
+    /// Returns the counts of the pings to other nodes.
+    pub(crate) fn packet_loss(&self) -> Arc<loss::PacketLoss> {
+        Arc::clone(&self.0.loss)
     }
 
     /// Registers the network's metrics.

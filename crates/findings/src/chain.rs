@@ -1,37 +1,52 @@
 //! Follows the peers that fail or are slow, from a service to the one that is at fault.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use warren_proto::v1::{Finding, FindingKind as Kind, RootCause, ServiceFindings};
 
-use crate::rules::LOCALHOST;
-
-/// The share from which a disk's writes may fail.
-const FULL: f64 = 0.99;
+use crate::{rules::LOCALHOST, window::FULL};
 
 /// Sets the cause of each service that is in trouble. A chain ends at a peer that is not among these services, or is in
 /// another stack.
 pub(crate) fn explain(services: &mut [ServiceFindings]) {
-    for index in 0..services.len() {
-        services[index].cause = CallGraph(services).cause(&services[index]);
+    let graph = CallGraph::new(services);
+    let causes = Vec::from_iter(services.iter().map(|service| graph.cause(service)));
+    for (service, cause) in services.iter_mut().zip(causes) {
+        service.cause = cause;
     }
 }
 
-#[derive(Clone, Copy)]
-struct CallGraph<'a>(&'a [ServiceFindings]);
+/// The services, by their stacks and their names as peers.
+struct CallGraph<'a>(BTreeMap<&'a str, BTreeMap<&'a str, &'a ServiceFindings>>);
 
 impl<'a> CallGraph<'a> {
-    fn cause(self, start: &'a ServiceFindings) -> Option<RootCause> {
+    fn new(services: &'a [ServiceFindings]) -> Self {
+        let mut stacks = BTreeMap::<_, BTreeMap<_, &ServiceFindings>>::new();
+        for service in services {
+            // A pod is one peer, for which the container with most findings stands.
+            let pod = service.name.rsplit_once('/').map(|(pod, _)| pod);
+            for name in pod.into_iter().chain([service.name.as_str()]) {
+                let known = stacks.entry(service.stack.as_str()).or_default().entry(name).or_insert(service);
+                if service.findings.len() > known.findings.len() {
+                    *known = service;
+                }
+            }
+        }
+        Self(stacks)
+    }
+
+    fn cause(&self, start: &'a ServiceFindings) -> Option<RootCause> {
         if let Some(lead) = self.lead(start) {
             return Some(self.follow(start, lead));
         }
         let Some(symptom) = symptom(start) else { return self.faulty_dependency(start) };
-        let own = own_cause(start).map(|own| format!("{}; ", own.message)).unwrap_or_default();
+        let own =
+            own_cause(start).or_else(|| packet_loss(start)).map(|own| format!("{}; ", own.message)).unwrap_or_default();
         let message = format!("{}: {own}{}", start.name, symptom.message);
         Some(RootCause { message, chain: vec![start.name.clone()], findings: Vec::new() })
     }
 
-    fn follow(self, mut client: &'a ServiceFindings, mut lead: &'a Finding) -> RootCause {
+    fn follow(&self, mut client: &'a ServiceFindings, mut lead: &'a Finding) -> RootCause {
         let mut chain = vec![client.name.clone()];
         let culprit = loop {
             let peer = self.peer(client, &lead.subject);
@@ -51,16 +66,19 @@ impl<'a> CallGraph<'a> {
             None => ":",
         };
         let own = culprit.and_then(|culprit| Some(format!("; {}: {}", culprit.name, own_cause(culprit)?.message)));
+        let own = own.or_else(|| Some(format!("; {}", packet_loss(client)?.message)));
         let message = format!("{}{state} {}{}", client.name, lead.message, own.unwrap_or_default());
         RootCause { message, chain, findings: culprit.map(|service| service.findings.clone()).unwrap_or_default() }
     }
 
     /// Finds the nearest dependency with a fault that the service's requests do not show: a fallback may hide it, or its
     /// delays may be too short to count as slow.
-    fn faulty_dependency(self, start: &'a ServiceFindings) -> Option<RootCause> {
+    fn faulty_dependency(&self, start: &'a ServiceFindings) -> Option<RootCause> {
         if own_cause(start).is_some() {
             return None;
         }
+        // Many programs look up names that need not exist.
+        let is_harmful = |finding: &&Finding| finding.kind() != Kind::DnsFailures;
         let mut seen = BTreeSet::from([&start.name]);
         let mut todo = VecDeque::from([(start, vec![start.name.clone()])]);
         while let Some((client, path)) = todo.pop_front() {
@@ -74,7 +92,7 @@ impl<'a> CallGraph<'a> {
                     return Some(RootCause { chain, ..cause });
                 }
                 chain.push(peer.name.clone());
-                if let Some(fault) = own_cause(peer).or_else(|| worst(peer, is_stalled)) {
+                if let Some(fault) = own_cause(peer).filter(is_harmful).or_else(|| worst(peer, is_stalled)) {
                     let message = format!("{} depends on {1}; {1}: {2}", client.name, peer.name, fault.message);
                     return Some(RootCause { message, chain, findings: peer.findings.clone() });
                 }
@@ -84,24 +102,20 @@ impl<'a> CallGraph<'a> {
         None
     }
 
-    /// Returns the service that a client means by a peer or a DNS name. Of a pod's containers, that with most findings.
-    fn peer(self, client: &ServiceFindings, name: &str) -> Option<&'a ServiceFindings> {
+    /// Returns the service that a client means by a peer or a DNS name.
+    fn peer(&self, client: &ServiceFindings, name: &str) -> Option<&'a ServiceFindings> {
         let namespace =
             client.name.split_inclusive('/').next().filter(|first| first.ends_with('/')).unwrap_or_default();
         // A service of a cluster is `NAME.warren`, or `NAME.STACK.warren`.
         let name = name.strip_suffix(".warren").map_or(name, |name| {
             name.strip_suffix(&client.stack).and_then(|name| name.strip_suffix('.')).unwrap_or(name)
         });
-        let is_meant = |own: &str| own.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
-        let meant = self.0.iter().filter(|service| {
-            service.stack == client.stack
-                && (is_meant(&service.name) || service.name.strip_prefix(namespace).is_some_and(is_meant))
-        });
-        meant.max_by_key(|service| service.findings.len())
+        let services = self.0.get(client.stack.as_str())?;
+        services.get(format!("{namespace}{name}").as_str()).or_else(|| services.get(name)).copied()
     }
 
     /// Returns the finding that blames a peer, unless a fault of the service itself is worse.
-    fn lead(self, service: &'a ServiceFindings) -> Option<&'a Finding> {
+    fn lead(&self, service: &'a ServiceFindings) -> Option<&'a Finding> {
         let blames_peer = |finding: &Finding| match finding.kind() {
             Kind::PeerFailures | Kind::SlowPeer | Kind::ConnectFailures | Kind::SlowConnects => {
                 finding.subject != LOCALHOST
@@ -140,6 +154,11 @@ fn own_cause(service: &ServiceFindings) -> Option<&Finding> {
     let is_crowded =
         |finding: &Finding| matches!(finding.kind(), Kind::Pressure | Kind::CpuContention) && finding.subject != "host";
     fault.or_else(|| worst(service, is_stalled).or_else(|| worst(service, is_crowded)).filter(|_| is_slow))
+}
+
+/// The last explanation: the service's own packets may take another path.
+fn packet_loss(service: &ServiceFindings) -> Option<&Finding> {
+    worst(service, |finding| finding.kind() == Kind::PacketLoss)
 }
 
 /// Whether a service waits for its disk or for memory.

@@ -32,6 +32,7 @@ const NOT_ALLOWED: Threshold = Threshold { amount: 1.0, share: 0.0 };
 const NAME_FAILURES: Threshold = Threshold { amount: 3.0, share: 0.0 };
 const OPERATIONS: Threshold = Threshold { amount: 3.0, share: 0.01 };
 const RETRANSMITS: Threshold = Threshold { amount: 50.0, share: 0.02 };
+const LOST_PINGS: Threshold = Threshold { amount: 10.0, share: 0.02 };
 const WAITING: Threshold = Threshold { amount: 1.0, share: 0.1 };
 /// Healthy databases wait for their disks, too.
 const PRESSURE: Threshold = Threshold { amount: 5.0, share: 0.25 };
@@ -57,6 +58,7 @@ pub(crate) fn findings(workload: &str, tallies: &Tallies, is_isolated: IsIsolate
         .chain(pressure(tallies))
         .chain(slowness(tallies, Kind::SlowDns, Signal::QueryDurations))
         .chain(slowness(tallies, Kind::SlowConnects, Signal::ConnectDurations))
+        .chain(packet_loss(tallies))
         .chain(retransmits(tallies))
         .chain(requests::findings(tallies))
         .chain(refused_clients(workload, tallies, is_isolated))
@@ -79,6 +81,7 @@ fn harm(finding: &Finding) -> f64 {
         | Kind::DnsFailures
         | Kind::ConnectFailures
         | Kind::NotAllowed
+        | Kind::PacketLoss
         | Kind::PeerFailures
         | Kind::RequestFailures => finding.share * FAILURE_WEIGHT,
         // These may last for ever without harm.
@@ -225,6 +228,14 @@ fn slowness(tallies: &Tallies, kind: Kind, durations: Signal) -> impl Iterator<I
         };
         let word = |share| format!("{share} of {operations} took over {}{}", seconds(topic.slow_from()), tail(&all));
         OPERATIONS.judge(kind, &topic.subject, slow, all.amount, word)
+    })
+}
+
+fn packet_loss(tallies: &Tallies) -> impl Iterator<Item = Finding> {
+    tallies.faults(Signal::Pings).filter_map(|(topic, lost)| {
+        let all = tallies.total_about(Signal::Pings, &topic.subject).amount;
+        let word = |share| format!("{share} packet loss between {}", topic.subject);
+        LOST_PINGS.judge(Kind::PacketLoss, &topic.subject, lost, all, word)
     })
 }
 

@@ -44,7 +44,8 @@ impl Summary {
         if window + INTERVAL < self.expected {
             self.add_gap(hostname, &format!("has only the last {}", warren_spec::coarse(window)), Some(window));
         }
-        for increase in activity.increases {
+        let pings = pings_of_senders(hostname, &activity);
+        for increase in activity.increases.into_iter().chain(pings) {
             if let Some(tallies) = self.services.get_mut(&increase.workload) {
                 tallies.add_increase(increase, activity.window_seconds);
             }
@@ -103,6 +104,26 @@ impl Summary {
         self.gaps.sort_by(|a, b| a.hostname.cmp(&b.hostname));
         v1::GetFindingsResponse { window: Some(self.window.into()), services: services.collect(), gaps: self.gaps }
     }
+}
+
+/// Returns a node's pings once for each workload that their loss may explain: its segments are retransmitted, or the
+/// ingress's requests to it fail or are slow.
+fn pings_of_senders(hostname: &str, activity: &v1::Activity) -> Vec<v1::Increase> {
+    let suffers = |increase: &&v1::Increase| match increase.signal() {
+        // Healthy connections have one now and then.
+        Signal::Retransmits => increase.amount >= 3.0,
+        Signal::Requests | Signal::RequestDurations => !increase.fault.is_empty(),
+        _ => false,
+    };
+    let senders = BTreeSet::from_iter(activity.increases.iter().filter(suffers).map(|increase| &increase.workload));
+    let mut copies = Vec::new();
+    for pings in activity.increases.iter().filter(|increase| increase.signal() == Signal::Pings) {
+        let mut ends = [hostname, &pings.subject];
+        ends.sort_unstable();
+        let pings = v1::Increase { subject: ends.join(" and "), ..pings.clone() };
+        copies.extend(senders.iter().map(|sender| v1::Increase { workload: String::clone(sender), ..pings.clone() }));
+    }
+    copies
 }
 
 fn peers(tallies: &Tallies) -> Vec<String> {

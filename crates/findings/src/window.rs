@@ -30,6 +30,9 @@ const MAX_MEMORY_SIZE: usize = 8 << 20;
 const MIN_WAITING: f64 = 0.05;
 /// Likewise, those in which it uses less than this share of a limit.
 const NEAR_LIMIT: f64 = 0.9;
+const NEARLY_FULL: f64 = 0.95;
+/// The share from which a disk's writes may fail.
+pub(crate) const FULL: f64 = 0.99;
 
 /// The series of a node at one time.
 #[derive(Debug)]
@@ -129,7 +132,7 @@ impl Window {
             window_seconds = age(interval.begin).max(window_seconds);
             for change in &interval.changes {
                 let workload = topic::workload(&change.labels);
-                if is_wanted(&workload) {
+                if is_wanted(&workload) || change.signal == Signal::Pings {
                     change.add_to(workloads.entry(workload).or_default(), age(interval.end));
                 }
                 if let Some((target, topic)) = topic::refusing_service(change.signal, &change.labels)
@@ -153,7 +156,8 @@ impl Window {
         let seconds = (reading.at - begin).as_secs_f64();
         let changes = reading.signals().filter_map(|(signal, series)| {
             if let Measurement::Gauge(share) = series.value {
-                return (share >= NEAR_LIMIT).then(|| Change {
+                let near_limit = if signal == Signal::DiskUsage { NEARLY_FULL } else { NEAR_LIMIT };
+                return (share >= near_limit).then(|| Change {
                     signal,
                     labels: series.labels.clone(),
                     amount: share * seconds,
@@ -233,7 +237,11 @@ impl Change {
     }
 
     fn add_to(&self, tallies: &mut Tallies, age: f64) {
-        let topic = Topic::new(self.signal, &self.labels);
+        let mut topic = Topic::new(self.signal, &self.labels);
+        // Apart from the minutes before and from other nodes, whose mean would hide it.
+        if self.signal == Signal::DiskUsage && self.amount >= FULL * self.out_of {
+            "full".clone_into(&mut topic.fault);
+        }
         let tally = self.tally(age);
         if self.durations == Distribution::EMPTY {
             return tallies.add(topic, &tally);

@@ -59,6 +59,7 @@ pub fn signal(metric: &str) -> Option<Signal> {
         "warren_container_limit_usage_ratio" => Signal::LimitUsage,
         "warren_container_disk_usage_ratio" => Signal::DiskUsage,
         "warren_container_listen_overflows_total" => Signal::ListenOverflows,
+        "warren_network_pings_total" => Signal::Pings,
         STREAMS => Signal::Streams,
         "warren_container_create_duration_seconds" => Signal::CreateDurations,
         "warren_container_start_duration_seconds" => Signal::StartDurations,
@@ -129,6 +130,7 @@ impl Topic {
             Signal::AbandonedRequests => Some(UNANSWERED),
             Signal::Calls | Signal::Served => request_fault(labels),
             Signal::Exits => labels.get("reason").filter(|reason| matches!(*reason, "error" | "oom")),
+            Signal::Pings => labels.get("result").filter(|result| *result != "answered"),
             Signal::NameFailures => labels.get("reason"),
             _ => None,
         };

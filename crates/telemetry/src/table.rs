@@ -240,6 +240,7 @@ metrics! {
     warren_dns_server_kernel_omitted_names Gauge Node "{name}" [] &[]; "Names of the cluster that the kernel's maps have no room for, which only the running agent answers"
     // Network
     warren_network_repairs_total Counter Node "{repair}" ["part"] &[]; "Repairs of the node's network after another program had changed it, by part: addresses, links, routes, overlay or rules"
+    warren_network_pings_total Counter Node "{ping}" ["node" "peer" "result"] &[]; "Pings to another node since the first one was lost, by result: answered or lost; absent while that node is silent"
     warren_network_silent_peers Gauge Node "{node}" [] &[]; "Other nodes that have stopped answering this node's pings, and whose containers it avoids"
     // Health checks
     warren_health_checks_total Counter Node "{check}" ["type" "result"] &[]; "Health checks, by kind and result: success or failure"

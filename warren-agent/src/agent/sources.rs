@@ -20,7 +20,7 @@ pub(super) struct Sources {
     pub(super) timings: Arc<Timings>,
     /// Those that managers get.
     pub(super) reported: Vec<Arc<dyn Source>>,
-    /// Resource usage. Managers do not get these series: there are several per container, for every node.
+    /// Resource usage and pings. Managers do not get these series: there are several per container or peer, for every node.
     used: Vec<Arc<dyn Source>>,
 }
 
@@ -32,7 +32,8 @@ impl Sources {
         tasks: &TaskTracker,
         shutdown: &CancellationToken,
     ) -> Self {
-        let mut used: Vec<Arc<dyn Source>> = vec![Arc::new(stats::Used::new(components.board.clone()))];
+        let mut used: Vec<Arc<dyn Source>> =
+            vec![Arc::new(stats::Used::new(components.board.clone())), components.network.packet_loss()];
         let probes: Arc<dyn Source> = match &components.probing {
             Probing::Kernel(maps, groups) => {
                 let source = ProbeSource::new(Arc::clone(maps), Arc::clone(groups));

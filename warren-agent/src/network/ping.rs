@@ -5,13 +5,17 @@ use std::{
     collections::BTreeSet,
     io,
     net::{Ipv4Addr, SocketAddr, UdpSocket},
+    sync::Arc,
 };
 
 use libc::{BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET, BPF_W};
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, SockFilter, SockRef, Socket, Type};
 
-use super::silence::{Detector, ROUND};
+use super::{
+    loss::PacketLoss,
+    silence::{Detector, ROUND},
+};
 use crate::directory::Directory;
 
 /// Type and code of ICMP messages (RFC 792).
@@ -21,7 +25,7 @@ const ECHO_REPLY: u16 = 0;
 const BUFFER: usize = 2 << 20;
 
 /// Keeps the directory's silent nodes up to date. `link` returns the name of the overlay's link for this node's id.
-pub(super) async fn watch(directory: Directory, link: impl Fn(&str) -> String) {
+pub(super) async fn watch(directory: Directory, loss: Arc<PacketLoss>, link: impl Fn(&str) -> String) {
     let pinger = match Pinger::open(rand::random()) {
         Ok(pinger) => pinger,
         Err(error) => {
@@ -42,7 +46,9 @@ pub(super) async fn watch(directory: Directory, link: impl Fn(&str) -> String) {
         loop {
             let pinged = pinger.ping(&link, detector.next_round());
             tokio::time::sleep(ROUND).await;
-            detector.record(&pinged, &pinger.answers());
+            let answers = pinger.answers();
+            detector.record(&pinged, &answers.iter().copied().collect());
+            loss.record(&detector.answering(), &pinged, &answers);
             directory.set_silent(detector.silent());
             if tables.has_changed().unwrap_or(false) {
                 break;
@@ -78,11 +84,11 @@ impl Pinger {
         addresses
     }
 
-    /// Returns the addresses that have answered since the last call.
-    fn answers(&self) -> BTreeSet<Ipv4Addr> {
-        let mut answered = BTreeSet::new();
+    /// Returns the sender of each answer since the last call.
+    fn answers(&self) -> Vec<Ipv4Addr> {
+        let mut answered = Vec::new();
         while let Ok((_, SocketAddr::V4(from))) = self.socket.recv_from(&mut [0]) {
-            answered.insert(*from.ip());
+            answered.push(*from.ip());
         }
         answered
     }
@@ -129,9 +135,9 @@ mod tests {
         assert!(own.ping("absent", target.clone()).is_empty());
         assert_eq!(own.ping("lo", target.clone()), target);
         let deadline = Instant::now() + Duration::from_secs(30);
-        while own.answers() != target {
+        while BTreeSet::from_iter(own.answers()) != target {
             assert!(Instant::now() < deadline, "no reply");
         }
-        assert!(!other.answers().is_superset(&target));
+        assert!(!BTreeSet::from_iter(other.answers()).is_superset(&target));
     }
 }

@@ -102,7 +102,7 @@ impl Network {
         let drifted = Arc::new(Notify::new());
         tokio::spawn(drift::watch(Arc::clone(&drifted), shutdown.clone()));
         let overlay = self.0.options.overlay;
-        let pings = ping::watch(self.0.directory.clone(), move |node_id| overlay.link(node_id));
+        let pings = ping::watch(self.0.directory.clone(), self.packet_loss(), move |node_id| overlay.link(node_id));
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(pings));
         let mut applied = AppliedState::default();
         let mut stored = None;

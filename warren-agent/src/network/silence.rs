@@ -34,6 +34,7 @@ enum Verdict {
 #[derive(Debug)]
 struct Watched {
     node_id: String,
+    hostname: String,
     verdict: Verdict,
     /// Number of pings in a row whose outcome contradicts the verdict.
     doubts: u8,
@@ -85,7 +86,7 @@ impl Detector {
             let peer = known.remove(&address).filter(|peer| peer.node_id == node.id).unwrap_or_else(|| {
                 // An earlier agent process may have found it silent.
                 let verdict = if tables.silent.contains(&node.id) { Verdict::Silent } else { Verdict::Unknown };
-                Watched { node_id: node.id.clone(), verdict, doubts: 0 }
+                Watched { node_id: node.id.clone(), hostname: node.hostname.clone(), verdict, doubts: 0 }
             });
             self.peers.insert(address, peer);
         }
@@ -114,6 +115,12 @@ impl Detector {
     /// Returns the ids of the silent nodes.
     pub(super) fn silent(&self) -> BTreeSet<String> {
         self.peers.values().filter(|peer| peer.verdict == Verdict::Silent).map(|peer| peer.node_id.clone()).collect()
+    }
+
+    /// Returns the hostnames of the peers that answer.
+    pub(super) fn answering(&self) -> BTreeMap<Ipv4Addr, &str> {
+        let answering = self.peers.iter().filter(|(_, peer)| peer.verdict == Verdict::Answering);
+        answering.map(|(address, peer)| (*address, peer.hostname.as_str())).collect()
     }
 
     /// Whether there is no peer to watch.

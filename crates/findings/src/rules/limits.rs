@@ -9,9 +9,6 @@ const CRASHES: Threshold = Threshold { amount: 3.0, share: 0.0 };
 const OVERFLOWS: Threshold = Threshold { amount: 3.0, share: 0.0 };
 /// The window has only the times near a limit.
 const LIMIT: Threshold = Threshold { amount: 1.0, share: 0.0 };
-/// Many programs compute for some seconds when they start.
-const CORE: Threshold = Threshold { amount: 12.0, share: 0.0 };
-const DISK: Threshold = Threshold { amount: 1.0, share: 0.95 };
 
 pub(super) fn findings(tallies: &Tallies) -> impl Iterator<Item = Finding> {
     full_disks(tallies).chain(near_limits(tallies)).chain(crashes(tallies)).chain(accept_queue(tallies))
@@ -35,7 +32,7 @@ fn near_limits(tallies: &Tallies) -> impl Iterator<Item = Finding> {
         }
         // A throttled thread never sleeps either.
         "core" if throttling(tallies).is_none_or(|throttled| throttled.over_for.is_some()) => {
-            CORE.judge(Kind::BusyThread, "", used, used.out_of, |_| "a thread uses a whole core".to_owned())
+            LIMIT.judge(Kind::BusyThread, "", used, used.out_of, |_| "a thread uses a whole core".to_owned())
         }
         _ => None,
     })
@@ -44,7 +41,7 @@ fn near_limits(tallies: &Tallies) -> impl Iterator<Item = Finding> {
 fn full_disks(tallies: &Tallies) -> impl Iterator<Item = Finding> {
     tallies.of(Signal::DiskUsage).filter_map(|(topic, used)| {
         let word = |share| format!("the disk of {} is {share} full", topic.subject);
-        DISK.judge(Kind::DiskFull, &topic.subject, used, used.out_of, word)
+        LIMIT.judge(Kind::DiskFull, &topic.subject, used, used.out_of, word)
     })
 }
 

@@ -31,6 +31,8 @@ struct ThreadTimes {
     at: Instant,
     ran_ns: u64,
     waited_ns: u64,
+    /// Its shares of a core between the last readings, latest first. Many programs are busy for one or two as they start.
+    shares: [f64; 3],
 }
 
 impl Threads {
@@ -43,7 +45,7 @@ impl Threads {
         self.current.process_ticks.len() + self.current.threads.len()
     }
 
-    /// Returns the highest share of a core that one thread has used since the previous reading.
+    /// Returns the highest share of a core that one thread has kept up for the last three readings.
     pub(super) fn busiest(&mut self, process: &Path, now: Instant) -> Option<f64> {
         let ticks = ticks(process)?;
         self.current.process_ticks.insert(process.to_owned(), ticks);
@@ -52,10 +54,12 @@ impl Threads {
         }
         let threads = fs::read_dir(process.join("task")).ok()?.flatten().take(MAX_THREADS);
         let shares = threads.map(|entry| entry.path()).filter_map(|thread| {
-            let times = ThreadTimes::read(&thread, now)?;
-            let share = self.previous.threads.get(&thread).map(|earlier| times.share_since(*earlier));
+            let mut times = ThreadTimes::read(&thread, now)?;
+            if let Some(earlier) = self.previous.threads.get(&thread) {
+                times.shares = [times.share_since(*earlier), earlier.shares[0], earlier.shares[1]];
+            }
             self.current.threads.insert(thread, times);
-            share
+            times.shares.into_iter().reduce(f64::min)
         });
         Some(shares.fold(0.0, f64::max))
     }
@@ -65,7 +69,12 @@ impl ThreadTimes {
     fn read(thread: &Path, at: Instant) -> Option<Self> {
         let text = fs::read_to_string(thread.join("schedstat")).ok()?;
         let mut fields = text.split(' ');
-        Some(Self { at, ran_ns: fields.next()?.parse().ok()?, waited_ns: fields.next()?.parse().ok()? })
+        Some(Self {
+            at,
+            ran_ns: fields.next()?.parse().ok()?,
+            waited_ns: fields.next()?.parse().ok()?,
+            shares: [0.0; 3],
+        })
     }
 
     /// Waits for a CPU are left out, so that a thread that never sleeps has a share of 1 on a busy node too.
