@@ -18,6 +18,9 @@ pub(super) const ROUND: Duration = Duration::from_millis(200);
 const FALL: u8 = 5;
 /// Answered pings in a row after which a silent peer is back.
 const RISE: u8 = 3;
+/// A silent peer must first answer as many pings as it has missed, up to this number. It may have rebooted, and its kernel
+/// answers before its agent has reported which containers are gone.
+const MAX_OWED: u8 = 25;
 /// Maximum number of peers whose turn it is in a round. At most as many are pinged out of turn.
 const PER_ROUND: usize = 64;
 /// Maximum number of watched peers. Each may take an entry of the kernel's ARP table, which by default has 1024.
@@ -38,6 +41,8 @@ struct Watched {
     verdict: Verdict,
     /// Number of pings in a row whose outcome contradicts the verdict.
     doubts: u8,
+    /// Number of pings that it must answer before it can be back.
+    owed: u8,
 }
 
 impl Watched {
@@ -45,9 +50,13 @@ impl Watched {
         let (needed, next) = match (self.verdict, is_answered) {
             (Verdict::Unknown, true) => (1, Verdict::Answering),
             (Verdict::Answering, false) => (FALL, Verdict::Silent),
+            (Verdict::Silent, true) if self.owed > 0 => (1, Verdict::Silent),
             (Verdict::Silent, true) => (RISE, Verdict::Answering),
             (confirmed, _) => (1, confirmed),
         };
+        if self.verdict == Verdict::Silent {
+            self.owed = if is_answered { self.owed.saturating_sub(1) } else { MAX_OWED.min(self.owed + 1) };
+        }
         self.doubts += 1;
         if self.doubts >= needed {
             (self.verdict, self.doubts) = (next, 0);
@@ -86,7 +95,7 @@ impl Detector {
             let peer = known.remove(&address).filter(|peer| peer.node_id == node.id).unwrap_or_else(|| {
                 // An earlier agent process may have found it silent.
                 let verdict = if tables.silent.contains(&node.id) { Verdict::Silent } else { Verdict::Unknown };
-                Watched { node_id: node.id.clone(), hostname: node.hostname.clone(), verdict, doubts: 0 }
+                Watched { node_id: node.id.clone(), hostname: node.hostname.clone(), verdict, doubts: 0, owed: 0 }
             });
             self.peers.insert(address, peer);
         }
@@ -99,7 +108,8 @@ impl Detector {
         let period = self.nodes.div_ceil(PER_ROUND).max(1);
         self.round = (self.round + 1) % period;
         let in_turn = self.peers.iter().skip(self.round).step_by(period);
-        let in_doubt = self.peers.iter().filter(|(_, peer)| peer.doubts > 0).take(PER_ROUND);
+        let in_doubt =
+            self.peers.iter().filter(|(_, peer)| peer.doubts > 0 || (1..MAX_OWED).contains(&peer.owed)).take(PER_ROUND);
         in_turn.chain(in_doubt).map(|(address, _)| *address).collect()
     }
 
@@ -177,6 +187,17 @@ mod tests {
                 run(&mut detector, 1, |_| answer == '+');
             }
             assert_eq!(detector.silent().contains("1"), is_silent, "{answers}");
+        }
+    }
+
+    #[test]
+    fn a_peer_that_may_have_rebooted_must_answer_for_longer() {
+        let mut detector = watching(&tables(2));
+        for (rounds, answers, is_silent) in
+            [(1, true, false), (40, false, true), (15, true, true), (1, false, true), (15, true, false)]
+        {
+            run(&mut detector, rounds, |_| answers);
+            assert_eq!(detector.silent().contains("1"), is_silent);
         }
     }
 
