@@ -4,6 +4,7 @@
 //! or many nodes, and judges each service by fixed rules. This crate does no I/O and reads no clock.
 
 mod chain;
+pub mod logs;
 mod rules;
 mod summary;
 mod tally;

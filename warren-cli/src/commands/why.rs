@@ -1,6 +1,8 @@
 //! `warren why`: explains the steps of a container from created to ready or failed, and how long each took; then what
 //! the measurements of its service show.
 
+mod report;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use clap::Args;
@@ -88,7 +90,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let Some(name) = &arguments.name else {
         let request =
             v1::GetFindingsRequest { stack: client.stack().to_proto(), all_kinds: true, ..Default::default() };
-        return show_findings(client, request, arguments.format.format).await;
+        return report::show(client, request, arguments.format.format).await;
     };
     let is_unknown = |error: &Error| matches!(error, Error::Refused(status) if status.code() == Code::NotFound);
     let (service, wanted) = match service::get(client, name).await {
@@ -111,7 +113,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         ..Default::default()
     };
     if arguments.findings {
-        return show_findings(client, request, arguments.format.format).await;
+        return report::show(client, request, arguments.format.format).await;
     }
     let report = stats::findings(client, request);
     let max_pending = (wanted.is_some() || matches!(arguments.format.format, Format::Table)).then_some(PENDING_SHOWN);
@@ -172,7 +174,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     if output::print_structured(arguments.format.format, &stories)? {
         return Ok(());
     }
-    print_causes(&report);
+    report::print_causes(client, &report).await;
     if let Some(remark) = &remark {
         let name = owner.as_ref().and_then(|owner| owner.spec.as_ref()).map_or("", |spec| &spec.name);
         say!("{name}: {}\n", output::printable(remark));
@@ -211,29 +213,12 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     if let Some(latest) = latest.filter(|_| remark.is_none()) {
         say!("\nlatest deployment: {}", output::printable(&deployment::summary(latest)));
     }
-    if !findings.is_empty() || !report.gaps.is_empty() {
+    let has_cause = report.services.iter().any(|service| service.cause.is_some());
+    if has_cause || !findings.is_empty() || !report.gaps.is_empty() {
         say!("");
-        print_findings(&report);
+        report::print_findings(&report);
     }
     Ok(())
-}
-
-async fn show_findings(client: &ClientArguments, request: v1::GetFindingsRequest, format: Format) -> Result<(), Error> {
-    let report = stats::findings(client, request).await?;
-    let report = report.ok_or_else(|| Status::unimplemented("the manager has no findings: upgrade it"))?;
-    if !output::print_structured(format, &report)? {
-        print_causes(&report);
-        print_findings(&report);
-    }
-    Ok(())
-}
-
-fn print_causes(report: &v1::GetFindingsResponse) {
-    warren_findings::text::causes(report).iter().for_each(|line| say!("{}\n", output::printable(line)));
-}
-
-fn print_findings(report: &v1::GetFindingsResponse) {
-    warren_findings::text::lines(report).iter().for_each(|line| say!("{}", output::printable(line)));
 }
 
 /// Fetches the events of containers, by container ID. The leader has them in memory; after a change of the leader,

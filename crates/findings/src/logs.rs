@@ -1,0 +1,129 @@
+//! Finds the lines that have become frequent in a log.
+
+use std::{cmp::Reverse, collections::HashMap, time::Duration};
+
+/// Lines of this age at most are recent. Their rate is compared with that of the older ones.
+pub const RECENT: Duration = Duration::from_secs(60);
+/// A frequent line has been written this often, and at least once recently.
+const MIN_COUNT: usize = 3;
+/// The factor by which its rate must have risen, unless it reads like an error.
+const RISE: f64 = 3.0;
+const SHOWN: usize = 3;
+
+/// Parts of the words with which programs report errors.
+const ERROR_WORDS: [&str; 15] = [
+    "error",
+    "fatal",
+    "panic",
+    "exception",
+    "fail",
+    "refused",
+    "denied",
+    "timeout",
+    "timed out",
+    "exhausted",
+    "too many",
+    "cannot",
+    "could not",
+    "unavailable",
+    "no space",
+];
+
+/// Lines that differ only in their numbers and ids.
+#[derive(Debug)]
+pub struct FrequentLine<'a> {
+    /// The latest of them.
+    pub text: &'a str,
+    /// How many are recent.
+    pub count: usize,
+    earlier: usize,
+    first_age: Duration,
+    last_age: Duration,
+}
+
+/// Returns the most telling of the frequent lines. Each line of the log comes with its age.
+#[must_use]
+pub fn frequent(log: &[(Duration, String)]) -> Vec<FrequentLine<'_>> {
+    let mut by_pattern = HashMap::new();
+    for (age, text) in log.iter().filter(|(_, text)| !text.trim().is_empty()) {
+        let first = FrequentLine { text, count: 0, earlier: 0, first_age: *age, last_age: *age };
+        by_pattern.entry(pattern(text)).or_insert(first).add(*age, text);
+    }
+    let earlier_span = log.iter().map(|(age, _)| age.saturating_sub(RECENT)).max().unwrap_or_default();
+    let mut lines = Vec::from_iter(by_pattern.into_values());
+    lines.retain(|line| {
+        line.count > 0
+            && line.count + line.earlier >= MIN_COUNT
+            && (is_error(line.text) || line.has_risen(earlier_span))
+    });
+    lines.sort_by_cached_key(|line| {
+        // Of two faults in a row, the second matters.
+        let has_ceased = line.last_age > RECENT / 4;
+        // The frames of a stack trace are indented.
+        let is_frame = line.text.starts_with(char::is_whitespace);
+        (is_frame, has_ceased, !is_error(line.text), !line.has_risen(earlier_span), Reverse(line.count), line.first_age)
+    });
+    lines.truncate(SHOWN);
+    lines
+}
+
+impl<'a> FrequentLine<'a> {
+    fn add(&mut self, age: Duration, text: &'a str) {
+        if age <= RECENT {
+            self.count += 1;
+        } else {
+            self.earlier += 1;
+        }
+        self.first_age = self.first_age.max(age);
+        if age <= self.last_age {
+            self.last_age = age;
+            self.text = text;
+        }
+    }
+
+    /// Nothing has risen in a log that has only recent lines.
+    fn has_risen(&self, earlier_span: Duration) -> bool {
+        self.count as f64 * earlier_span.as_secs_f64() > RISE * self.earlier as f64 * RECENT.as_secs_f64()
+    }
+}
+
+/// Returns the words of a line that are not numbers or ids.
+fn pattern(text: &str) -> Vec<&str> {
+    let words = text.split(|character: char| !character.is_alphanumeric() && character != '-');
+    words
+        .filter(|word| !word.is_empty() && !word.contains(|character: char| character.is_ascii_digit()))
+        .chain(server_error(text))
+        .collect()
+}
+
+/// Returns the status in a line of an access log, if it is that of an error.
+fn server_error(text: &str) -> Option<&str> {
+    let is_status = |word: &&str| word.len() == 3 && word.parse::<u16>().is_ok();
+    text.split(' ').find(is_status).filter(|status| matches!(*status, "500" | "502" | "503" | "504"))
+}
+
+fn is_error(text: &str) -> bool {
+    let lower = text.to_lowercase();
+    server_error(text).is_some() || ERROR_WORDS.iter().any(|word| lower.contains(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_errors_come_first_and_steady_lines_never() {
+        let mut log = Vec::new();
+        for (since, text) in [
+            (600, "GET /items/N 200"),
+            (600, "error: no metrics server"),
+            (50, "waiting for slot N"),
+            (20, "GET /items/N 500"),
+            (2, "fatal: twice"),
+        ] {
+            log.extend((0..since).map(|age| (Duration::from_secs(age), text.replace('N', &format!("a{age}")))));
+        }
+        let found = Vec::from_iter(frequent(&log).iter().map(|line| (line.count, line.text)));
+        assert_eq!(found, [(20, "GET /items/a0 500"), (61, "error: no metrics server"), (50, "waiting for slot a0")]);
+    }
+}
