@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_tests::{Metrics, Process, Workload, World, until};
+use warren_tests::{Docker, Metrics, Process, Workload, World, image_name, until};
 
 use crate::application::postgres;
 
@@ -217,4 +217,68 @@ fn requests_to_mariadb_are_counted_and_logins_only_if_they_fail() {
         observed.expect(&client("shop"), "mysql", [4, 2, 0, 0], 1);
         observed.expect(&client("missing"), "mysql", [0, 1, 0, 0], 0);
     }
+}
+
+#[test]
+fn an_observer_follows_docker_containers_from_before_its_start() {
+    let mut world = World::with_containerd("requests-docker");
+    let parent = world.cgroup_parent();
+    let daemon = Docker::start(&world, &["--cgroup-parent", &parent, "--bip", "198.18.7.1/24"]);
+    let docker = |line: &str| daemon.run(&Vec::from_iter(line.split(' '))).succeeded().trim().to_owned();
+    let compose = "-l com.docker.compose.project=mall -l com.docker.compose.service";
+    let [client, server] =
+        ["--name caller".to_owned(), format!("--name mall-api-1 {compose}=api -p 8080:80")].map(|options| {
+            let id = docker(&format!("run --detach {options} {} sleep 600", image_name()));
+            Workload::of(&docker(&format!("inspect --format {{{{.State.Pid}}}} {id}")))
+        });
+    let listener = server.run(|| TcpListener::bind("0.0.0.0:80").expect("a free port"));
+    let connect = |address: &str| {
+        (client.run(|| TcpStream::connect(address).expect("it listens")), listener.accept().expect("a client").0)
+    };
+    let ask = |(client, server): &(TcpStream, TcpStream)| {
+        pass(client, server, GET);
+        pass(server, client, b"HTTP/1.1 200 OK\r\n\r\n");
+    };
+    let old = connect("198.18.7.3:80");
+    pass(&old.1, &old.0, &[0; 30_000]);
+
+    world.start_observer(&["--docker-socket", &daemon.socket, "--dns-cgroup", &parent]);
+    let sum = |metric: &str, label: &str| world.agent_metrics().sum(metric, &["peer=\"mall/api\"", label]);
+    let calls = |from: &str| sum("warren_tcp_requests_total", &format!("workload=\"{from}\""));
+    let until_counted = |what: &str, from: &str, call: &dyn Fn()| {
+        let before = calls(from);
+        until(what, || {
+            call();
+            (calls(from) > before).then_some(())
+        });
+    };
+    until_counted("the old connection counts", "caller", &|| ask(&old));
+    let counted = || ENDS.map(|end| counts(&world.agent_metrics(), end, "http")[0]);
+    let before = counted();
+    (0..10).for_each(|_| ask(&old));
+    assert_eq!(counted(), before.map(|count| count + 10));
+    assert_eq!(sum("warren_tcp_bytes_total", "direction=\"received\""), 19.0 * calls("caller"));
+
+    until_counted("a published port is named", "caller", &|| ask(&connect("198.18.7.1:8080")));
+    for line in [
+        "network create --subnet 198.18.8.0/24 back",
+        "network connect back mall-api-1",
+        "network connect back caller",
+        "rename caller visitor",
+    ] {
+        docker(line);
+    }
+    until_counted("the new name counts", "visitor", &|| ask(&old));
+    until_counted("the new address is named", "visitor", &|| ask(&connect("198.18.8.2:80")));
+
+    docker(&format!(
+        "run --detach --restart on-failure:4 --network none --name mall-job-1 {compose}=job {} false",
+        image_name()
+    ));
+    let address = format!("127.0.0.1:{}", world.agent_port);
+    let agent = |arguments: [&str; 2]| {
+        World::run(World::binary("warren-agent").args(arguments).args(["--metrics-addr", &address])).stdout
+    };
+    until("the crash loop is named", || agent(["why", "mall-job-1"]).contains("crashed 5 times").then_some(()));
+    docker("rm --force visitor mall-api-1 mall-job-1");
 }

@@ -103,6 +103,23 @@ impl Conversation {
         Self { asked_ns: now, began_ns: now, ..Self::default() }
     }
 
+    /// Begins in the middle of a connection, before this data of the client.
+    #[inline(always)]
+    #[must_use]
+    pub fn joined(payload: &impl Payload) -> Self {
+        let head = Word::at(payload, 0);
+        let protocol = if tls::is_application_data(head) {
+            protocol::TLS
+        } else if mysql::is_statement(head, payload.size()) {
+            protocol::MYSQL
+        } else if postgresql::is_statement(head) {
+            protocol::POSTGRESQL
+        } else {
+            recognize(head, payload.size())
+        };
+        Self { protocol, awaits: awaits::NOTHING, ..Self::default() }
+    }
+
     /// Whether the server owes a response that is not yet counted as missing.
     #[inline(always)]
     #[must_use]

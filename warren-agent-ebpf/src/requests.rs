@@ -2,6 +2,7 @@
 //!
 //! [`request_sockets`] lists the sockets, and two programs pass their data to a [`Conversation`].
 
+mod adoption;
 mod segment;
 
 use core::ptr::read_volatile;
@@ -132,7 +133,8 @@ fn established(ctx: &SockOpsContext) -> Option<()> {
         unsafe { (read_volatile(&raw const (*ctx.ops).snd_nxt), read_volatile(&raw const (*ctx.ops).rcv_nxt)) };
     let conversation = Conversation::new(now());
     let is_local = (edge.kind == SERVED && edge.group != group::HOST && is_to_itself(ctx)).into();
-    let socket = Socket { edge, cgroup, is_local, address: socket.0, sent_to, received_to, conversation };
+    let socket =
+        Socket { edge, cgroup, is_local, is_adopted: 0, address: socket.0, sent_to, received_to, conversation };
     if REQUEST_SOCKETS.insert(cookie(ctx), socket, BPF_ANY.into()).is_err() {
         return lost(counter::REQUESTS_MAP_FULL);
     }
@@ -176,7 +178,13 @@ fn passing(packet: *mut __sk_buff, direction: Direction) -> Option<()> {
     if is_paused() {
         return lost(counter::REQUESTS_RELOAD);
     }
-    let socket = listed(segment.cookie())?;
+    let socket = match listed(segment.cookie()) {
+        Some(socket) => socket,
+        None => {
+            adoption::adopt(packet, &segment, direction)?;
+            listed(segment.cookie())?
+        }
+    };
     if !segment.advances(if direction == Direction::Egress { &mut socket.sent_to } else { &mut socket.received_to }) {
         return None;
     }
@@ -192,9 +200,10 @@ fn expire(cookie: u64, asked_ns: u64) -> Option<()> {
     let socket = listed(cookie)?;
     let kernels = TcpSocket(socket.address);
     if kernels.state() == BPF_TCP_CLOSE || kernels.cookie() != cookie {
-        // It was closed during an upgrade, or another program has reset its flags.
+        // Any other was closed during an upgrade, or another program has reset its flags.
+        let is_expected = socket.is_adopted != 0;
         REQUEST_SOCKETS.remove(cookie).ok()?;
-        return lost(counter::REQUESTS_CLOSE_MISSED);
+        return if is_expected { None } else { lost(counter::REQUESTS_CLOSE_MISSED) };
     }
     // The client may be at its next request by now.
     let observation = (socket.conversation.asked_ns == asked_ns).then(|| socket.conversation.give_up())?;

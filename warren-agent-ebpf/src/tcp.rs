@@ -19,7 +19,7 @@ use aya_ebpf::{
 use warren_agent_ebpf::abi::{
     attempts::Handshakes,
     counter,
-    tcp::{Connection, Edge, MAX_CONNECTIONS, Totals, Traffic},
+    tcp::{Connection, Destination, Edge, MAX_CONNECTIONS, Totals, Traffic},
 };
 use warren_histogram::Histogram;
 
@@ -31,6 +31,8 @@ use crate::{
 };
 
 const MAX_EDGES: u32 = 4096;
+/// The [`Connection::began_ns`] of one that is older than the programs.
+const ADOPTED: u64 = 0;
 
 const ETIMEDOUT: i32 = 110;
 const ECONNREFUSED: i32 = 111;
@@ -38,6 +40,9 @@ const ECONNREFUSED: i32 = 111;
 /// Open connections and attempts, by the socket's cookie.
 #[map]
 static TCP_OPEN: HashMap<u64, Connection> = HashMap::with_max_entries(MAX_CONNECTIONS, BPF_F_NO_PREALLOC);
+/// What those that are older than the programs had transferred when they were found.
+#[map]
+static TCP_UNCOUNTED: HashMap<u64, Traffic> = HashMap::with_max_entries(MAX_CONNECTIONS, BPF_F_NO_PREALLOC);
 /// Failed attempts, and the traffic of closed connections. An edge is here from its first attempt.
 #[map]
 static TCP_TOTALS: HashMap<Edge, Totals> = HashMap::with_max_entries(MAX_EDGES, BPF_F_NO_PREALLOC);
@@ -76,6 +81,38 @@ pub(crate) fn tcp_sample(ctx: TcContext) -> i32 {
 pub(crate) fn edge_of(cookie: u64) -> Option<Edge> {
     // SAFETY: the value is copied at once.
     unsafe { TCP_OPEN.get(cookie) }.map(|connection| connection.edge)
+}
+
+/// Returns the edge of a client's socket that may be older than the programs, and counts its traffic from now on.
+#[inline(always)]
+pub(crate) fn adopt(cookie: u64, socket: TcpSocket, destination: Destination) -> Option<Edge> {
+    if let Some(edge) = edge_of(cookie) {
+        return Some(edge);
+    }
+    // SAFETY: no arguments, no requirements.
+    let edge = peers::edge(socket.cgroup(), destination, unsafe { bpf_ktime_get_ns() })?;
+    TCP_UNCOUNTED.insert(cookie, socket.traffic(BPF_TCP_ESTABLISHED), BPF_ANY.into()).ok()?;
+    let connection = Connection { edge, socket: socket.0, began_ns: ADOPTED, sampled: Traffic::default() };
+    if TCP_OPEN.insert(cookie, connection, BPF_ANY.into()).is_err() {
+        TCP_UNCOUNTED.remove(cookie).ok()?;
+    }
+    Some(edge)
+}
+
+/// Returns what a connection has transferred since it was listed.
+#[inline(always)]
+fn counted(cookie: u64, connection: &Connection, state: u32) -> Traffic {
+    let all = TcpSocket(connection.socket).traffic(state);
+    if connection.began_ns != ADOPTED {
+        return all;
+    }
+    // SAFETY: the value is copied at once.
+    let before = unsafe { TCP_UNCOUNTED.get(cookie) }.copied().unwrap_or(all);
+    Traffic {
+        sent: all.sent.saturating_sub(before.sent),
+        received: all.received.saturating_sub(before.received),
+        retransmits: all.retransmits.saturating_sub(before.retransmits),
+    }
 }
 
 #[inline(always)]
@@ -123,9 +160,9 @@ fn established(ctx: &SockOpsContext) -> Option<()> {
 fn closed(ctx: &SockOpsContext) -> Option<()> {
     let (cookie, state) = (cookie(ctx), ctx.arg(0));
     // SAFETY: the value is copied at once.
-    let Connection { edge, socket, .. } = *unsafe { TCP_OPEN.get(cookie) }?;
-    let socket = TcpSocket(socket);
-    let totals = finish(cookie, edge, socket.traffic(state))?;
+    let connection = *unsafe { TCP_OPEN.get(cookie) }?;
+    let socket = TcpSocket(connection.socket);
+    let totals = finish(cookie, &connection, counted(cookie, &connection, state))?;
     if matches!(state, BPF_TCP_SYN_SENT | BPF_TCP_SYN_RECV) {
         // SAFETY: map values.
         unsafe {
@@ -157,17 +194,19 @@ fn handshakes(ctx: &SockOpsContext, socket: TcpSocket) -> Option<*mut Handshakes
 fn sample(cookie: u64) -> Option<()> {
     let connection = TCP_OPEN.get_ptr_mut(cookie)?;
     // SAFETY: a map value.
-    let Connection { edge, socket, sampled, .. } = unsafe { *connection };
-    let socket = TcpSocket(socket);
+    let listed = unsafe { *connection };
+    let socket = TcpSocket(listed.socket);
     // Nothing keeps the socket alive: what was read is valid only if it is still the same open one afterwards.
-    let traffic = socket.traffic(socket.state());
+    let traffic = counted(cookie, &listed, socket.state());
     if socket.state() != BPF_TCP_CLOSE && socket.cookie() == cookie {
         // SAFETY: a map value.
         unsafe { (*connection).sampled = traffic };
     } else {
-        // If it is still listed, it was closed during an upgrade, or another program has reset its flags.
-        finish(cookie, edge, sampled)?;
-        count(counter::TCP_CLOSE_MISSED);
+        finish(cookie, &listed, listed.sampled)?;
+        if listed.began_ns != ADOPTED {
+            // It was closed during an upgrade, or another program has reset its flags.
+            count(counter::TCP_CLOSE_MISSED);
+        }
     }
     Some(())
 }
@@ -175,9 +214,13 @@ fn sample(cookie: u64) -> Option<()> {
 /// Moves a connection's traffic to the totals of its edge, and returns them. The connection is removed first, so that
 /// only one caller accounts for it, and the agent never finds its traffic in both places.
 #[inline(always)]
-fn finish(cookie: u64, edge: Edge, traffic: Traffic) -> Option<*mut Totals> {
+fn finish(cookie: u64, connection: &Connection, traffic: Traffic) -> Option<*mut Totals> {
     TCP_OPEN.remove(cookie).ok()?;
-    let totals = TCP_TOTALS.get_ptr_mut(edge)?;
+    if connection.began_ns == ADOPTED {
+        // It can only be missing.
+        let _ = TCP_UNCOUNTED.remove(cookie);
+    }
+    let totals = TCP_TOTALS.get_ptr_mut(connection.edge)?;
     // SAFETY: a map value.
     unsafe {
         add(&raw mut (*totals).traffic.sent, traffic.sent);

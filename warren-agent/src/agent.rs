@@ -190,7 +190,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     components.spawn_loops(&options, &tasks, &shutdown);
     let checks = NodeChecks::start(&options, &components, &tasks, &shutdown).await;
     let recorder = sources.record(&components.ingress, &tasks, &shutdown).await;
-    let listener = recorder.serve(listener);
+    let listener = recorder.serve(listener, Default::default);
 
     let link = SessionStatus::new();
     let endpoint = Endpoint {

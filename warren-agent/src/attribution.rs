@@ -4,6 +4,7 @@
 //! probes and from the cgroup tree, so a lost event or a slow engine only delays a name. A container that has been
 //! removed is found in the [`History`]. One that no engine knows is named after its runtime and the beginning of its id.
 
+mod aliases;
 mod cgroups;
 mod containerd;
 mod cri;
@@ -16,6 +17,7 @@ use std::{
     cell::LazyCell,
     collections::{HashMap, HashSet},
     fmt,
+    net::SocketAddr,
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, Once, PoisonError},
@@ -28,13 +30,18 @@ use tokio::{
     time::MissedTickBehavior,
 };
 use tokio_util::sync::CancellationToken;
-use warren_agent_ebpf::abi::{container::DEFAULT_STOP_SIGNALS, group::UNASSIGNED, provisional::is_unnamed};
+use warren_agent_ebpf::abi::{
+    container::DEFAULT_STOP_SIGNALS,
+    group::{FIRST_ASSIGNED, UNASSIGNED},
+    provisional::is_unnamed,
+};
 use warren_spec::short_id;
 
 use crate::{
     host::HostPaths,
-    probes::{self, Groups, Maps},
+    probes::{self, Groups, Maps, peers::PublishedPorts},
 };
+use aliases::EngineAliases;
 use history::History;
 
 /// Timeout for listing an engine's containers.
@@ -80,16 +87,18 @@ struct Workload {
     name: String,
     /// Name of the container in its pod; empty if it is in none.
     container: String,
-    /// The pod and image as the CRI reports them, for the log. They may differ between the containers of a workload.
+    /// What may differ between the containers of a workload.
     instance: Instance,
 }
 
-/// A Kubernetes container's pod and image.
+/// A Kubernetes container's pod and image, or the name and published TCP ports of one of Docker or Podman.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Instance {
     pod: String,
     pod_uid: String,
     image: String,
+    name: String,
+    ports: Vec<SocketAddr>,
 }
 
 impl fmt::Display for Workload {
@@ -184,6 +193,7 @@ pub(crate) struct Attribution {
     /// The most specific first: Docker's containers are containerd's too.
     engines: Vec<Box<dyn Attributor>>,
     history: History,
+    pub(crate) aliases: EngineAliases,
     /// Notified when containers need names: an engine may have started.
     naming: Notify,
     /// For the warning about the first container with a fallback name.
@@ -203,18 +213,28 @@ impl Attribution {
             Box::new(podman::Podman::new(sockets.podman.clone())),
             Box::new(containerd::ContainerdLabels::new(sockets.containerd.clone())),
         ];
-        Self { host, maps, groups, engines, history: History::default(), naming: Notify::new(), warned: Once::new() }
+        Self {
+            host,
+            maps,
+            groups,
+            engines,
+            history: History::default(),
+            aliases: EngineAliases::default(),
+            naming: Notify::new(),
+            warned: Once::new(),
+        }
     }
 
     /// Adds the containers that run already, so that their stops are timed, and names all of them.
     pub(crate) async fn begin(&self) {
         self.scan().await;
-        self.name_all(&mut HashMap::new(), true).await;
+        let mut retried = Retried::new();
+        tokio::join!(self.name_all(&mut retried, true), self.relist());
     }
 
     /// Names containers until `shutdown`. `started` has those that have just been created or started.
     pub(crate) async fn run(self, started: mpsc::Receiver<ContainerCgroup>, shutdown: CancellationToken) {
-        let (named, changes) = watch::channel(());
+        let (named, changes) = watch::channel(self.aliases.published_ports());
         tokio::spawn(probes::peers::follow_containers(Arc::clone(&self.maps), Arc::clone(&self.groups), changes));
         let events = join_all(self.engines.iter().map(|engine| self.follow(&**engine)));
         shutdown.run_until_cancelled(future::join(events, self.keep_naming(started, named))).await;
@@ -231,7 +251,7 @@ impl Attribution {
     }
 
     /// Names containers as they start, and tells `named` after each round.
-    async fn keep_naming(&self, mut started: mpsc::Receiver<ContainerCgroup>, named: watch::Sender<()>) {
+    async fn keep_naming(&self, mut started: mpsc::Receiver<ContainerCgroup>, named: watch::Sender<PublishedPorts>) {
         let every = |period| {
             let mut interval = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
             interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -255,12 +275,17 @@ impl Attribution {
                     }
                 }
                 _ = retries.tick(), if !is_complete => is_complete = self.name_all(&mut retried, false).await,
+                () = self.history.changed.notified() => self.relist().await,
                 _ = scans.tick() => {
                     self.scan().await;
                     is_complete = self.name_all(&mut retried, true).await;
+                    // Podman's events are not followed, and the list after one of Docker's may have failed.
+                    if !self.aliases.containers().is_empty() {
+                        self.relist().await;
+                    }
                 }
             }
-            named.send_replace(());
+            named.send_replace(self.aliases.published_ports());
         }
     }
 
@@ -286,6 +311,34 @@ impl Attribution {
         scanned.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     }
 
+    /// Lists the containers again, and moves those that were renamed to the workloads of their new names.
+    async fn relist(&self) {
+        let running = self.maps.in_group(|group| !is_unnamed(group));
+        if running.is_empty() {
+            return;
+        }
+        let listed = join_all(self.engines.iter().map(|engine| list(&**engine))).await;
+        self.aliases.update(&listed);
+        let renamed = Vec::from_iter(running.into_iter().filter_map(|(id, cgroup)| {
+            let workload = listed.iter().find_map(|listed| listed.name(&id))?;
+            let name = (workload.name == workload.instance.name).then(|| workload.to_string())?;
+            let group = self.groups.lock().unwrap_or_else(PoisonError::into_inner).find(&name);
+            (group != self.maps.group(cgroup)).then_some((cgroup, Some(name)))
+        }));
+        if renamed.is_empty() {
+            return;
+        }
+        let former = Vec::from_iter(renamed.iter().filter_map(|(cgroup, _)| self.maps.group(*cgroup)));
+        self.assign(renamed);
+        let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        // Beyond `--max-workloads`, a container stays in `other`.
+        let is_former =
+            |group| groups.resolve(group).is_some_and(|group| group >= FIRST_ASSIGNED && former.contains(&group));
+        if let Err(error) = self.maps.release_sockets(is_former) {
+            tracing::warn!(error = probes::describe(&error), "open connections keep a container's former name");
+        }
+    }
+
     /// Names all unnamed containers as [`Self::name`] does, and with `again` also those with a fallback name.
     async fn name_all(&self, retried: &mut Retried, again: bool) -> bool {
         let mut unnamed = self.maps.in_group(is_unnamed);
@@ -309,6 +362,7 @@ impl Attribution {
         }
         self.naming.notify_waiters();
         let listed = join_all(self.engines.iter().map(|engine| list(&**engine))).await;
+        self.aliases.update(&listed);
         let max_retries = if listed.iter().all(|listed| matches!(listed, Listed::Absent)) {
             0
         } else if listed.iter().any(|listed| matches!(listed, Listed::Late)) {
@@ -331,7 +385,7 @@ impl Attribution {
             let workload = find(&id, cgroup);
             let known = workload.as_ref().map(ToString::to_string);
             if let Some((workload, name)) = workload.zip(known.as_deref()) {
-                let Instance { pod, pod_uid, image } = &workload.instance;
+                let Instance { pod, pod_uid, image, .. } = &workload.instance;
                 let [pod, pod_uid, image] =
                     [pod, pod_uid, image].map(|text| (!text.is_empty()).then_some(text.as_str()));
                 tracing::info!(

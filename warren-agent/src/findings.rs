@@ -1,6 +1,7 @@
 //! Keeps the last minutes of the node's measurements, for `warren why` and `warren-agent why`.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -43,14 +44,23 @@ impl Recorder {
         recorder
     }
 
-    /// Serves the findings of all workloads at [`PATH`].
-    pub(crate) fn serve(self: &Arc<Self>, listener: Listener) -> Listener {
+    /// Serves the findings of all workloads at [`PATH`]. `containers` returns the names that their engines list.
+    pub(crate) fn serve(
+        self: &Arc<Self>,
+        listener: Listener,
+        containers: impl Fn() -> BTreeMap<String, Vec<String>> + Send + Sync + 'static,
+    ) -> Listener {
         let recorder = Arc::clone(self);
         listener.with_document(PATH, move || {
             recorder.read(|window, reading| {
                 let mut summary = Summary::new(reading.workloads(), Duration::ZERO);
                 summary.add("this node", window.activity(reading, LENGTH, None));
-                summary.report()
+                let mut report = summary.report();
+                let mut containers = containers();
+                for workload in &mut report.services {
+                    workload.containers = containers.remove(&workload.name).unwrap_or_default();
+                }
+                report
             })
         })
     }

@@ -125,6 +125,7 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     // `unknown`.
     start_sweep(&maps, &groups, probes::SearchList::of_host(), &tracker, &shutdown).await;
     let sources = vec![probes::Saturation::start(&maps, &groups, &tracker, &shutdown), Arc::new(source)];
+    let aliases = attribution.aliases.clone();
     tracker.spawn(attribution.run(to_name, shutdown.clone()));
     let reader = tracker.spawn(report(events, (maps, groups), started, shutdown.clone())).abort_handle();
 
@@ -132,7 +133,9 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     ready.add("probes", move || {
         if reader.is_finished() { Err("the kernel's events are no longer read".to_owned()) } else { Ok(()) }
     });
-    let listener = Recorder::start(sources.clone(), || true, &tracker, &shutdown).await.serve(listener);
+    let listener = Recorder::start(sources.clone(), || true, &tracker, &shutdown)
+        .await
+        .serve(listener, move || aliases.containers());
     tracing::info!(address = %listener.local_addr()?, "observing");
     serve(&options, listener, sources, ready, tracker, shutdown).await
 }

@@ -97,6 +97,7 @@ impl Summary {
             connections: rates(&tallies, Signal::Connects, &[Signal::Connects], Signal::ConnectDurations),
             served_requests: rates(&tallies, Signal::Served, &[Signal::Served], Signal::ServedDurations),
             cause: None,
+            containers: Vec::new(),
             peers: peers(&tallies),
             name,
             stack: String::new(),

@@ -1,13 +1,14 @@
 //! Requests on TCP connections, as the kernel sees them at the sockets of clients and servers.
 
+mod socket;
+
 use warren_histogram::Histogram;
 
-use super::tcp::Edge;
-use crate::conversation::Conversation;
+pub use self::socket::Socket;
 
 /// Maximum number of sockets that are followed.
 pub const MAX_SOCKETS: u32 = 131_072;
-/// The [`Edge::kind`] under which a group's servers count. Such an edge has no peer.
+/// The [`super::tcp::Edge::kind`] under which a group's servers count. Such an edge has no peer.
 pub const SERVED: u32 = u32::MAX;
 
 /// Protocols, which are told by content and never by port.
@@ -89,26 +90,6 @@ impl Requests {
         }
         self.durations.merge(&other.durations);
     }
-}
-
-/// One end of an established connection. Its key is the socket's cookie.
-#[repr(C)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Socket {
-    /// What its requests are accounted to. That of a server has the kind [`SERVED`].
-    pub edge: Edge,
-    /// The cgroup of a server in a cluster, for which its requests count too; otherwise 0.
-    pub cgroup: u64,
-    /// 1 for a server whose client is in the same container, and so may be a health check.
-    pub is_local: u64,
-    /// Address of the socket in the kernel.
-    pub address: u64,
-    /// The sequence number after the latest data that it has sent.
-    pub sent_to: u32,
-    /// The sequence number after the latest data that it has received.
-    pub received_to: u32,
-    /// Whose turn it is.
-    pub conversation: Conversation,
 }
 
 super::shared!(Requests, Socket);

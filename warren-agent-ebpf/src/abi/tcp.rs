@@ -17,6 +17,16 @@ pub const fn mapped(ipv4: u32) -> Address {
     [0, 0, 0xffff_u32.to_be(), ipv4]
 }
 
+/// What a client connects to.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Destination {
+    /// The address.
+    pub address: Address,
+    /// The port, in host byte order.
+    pub port: u32,
+}
+
 /// Sources of peers' names.
 pub mod kind {
     /// The agent has listed the address as that of a service or workload. The name is text.
@@ -114,7 +124,7 @@ pub struct Connection {
     pub edge: Edge,
     /// Address of the socket in the kernel.
     pub socket: u64,
-    /// When the attempt began.
+    /// When the attempt began; 0 if it is older than the programs.
     pub began_ns: u64,
     /// What it had transferred when the agent last sampled it.
     pub sampled: Traffic,
@@ -146,6 +156,8 @@ pub struct SocketOffsets {
     pub snd_una: u32,
     /// `tcp_sock.write_seq`: the sequence number after all that is queued.
     pub write_seq: u32,
+    /// `sock.sk_max_ack_backlog`
+    pub backlog: u32,
 }
 
-super::shared!(Peer, ResolvedKey, Edge, Totals, Connection, SocketOffsets);
+super::shared!(Destination, Traffic, Peer, ResolvedKey, Edge, Totals, Connection, SocketOffsets);

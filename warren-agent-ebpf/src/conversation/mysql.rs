@@ -7,7 +7,11 @@ const VERSION: u8 = 10;
 const ERROR: u8 = 0xff;
 
 const COM_QUIT: u8 = 0x01;
+const COM_QUERY: u8 = 0x03;
+const COM_PING: u8 = 0x0e;
 const COM_BINLOG_DUMP: u8 = 0x12;
+const COM_STMT_PREPARE: u8 = 0x16;
+const COM_STMT_EXECUTE: u8 = 0x17;
 const COM_STMT_CLOSE: u8 = 0x19;
 const COM_BINLOG_DUMP_GTID: u8 = 0x1e;
 
@@ -22,6 +26,12 @@ const ER_LOCK_NOWAIT: u16 = 3572;
 #[inline(always)]
 fn is_first_packet(head: Word, size: u32) -> bool {
     head.little_endian().wrapping_add(HEADER_LEN) == size
+}
+
+#[inline(always)]
+pub(super) fn is_statement(head: Word, size: u32) -> bool {
+    is_first_packet(head, size)
+        && matches!(head.byte(HEADER_LEN), COM_QUERY | COM_PING | COM_STMT_PREPARE | COM_STMT_EXECUTE)
 }
 
 /// A server that has too many connections greets with an error.

@@ -17,6 +17,12 @@ pub(super) fn is_startup(head: Word, size: u32) -> bool {
     head.big_endian() == size && (code >> 16 == 3 || matches!(code, 80_877_103 | 80_877_104))
 }
 
+/// Whether this is a short `Query`, `Parse` or `Bind`.
+#[inline(always)]
+pub(super) fn is_statement(head: Word) -> bool {
+    matches!(head.byte(0), b'Q' | b'P' | b'B') && head.skip(1).starts_with(&[0, 0])
+}
+
 #[inline(always)]
 pub(super) fn question(head: Word, size: u32, is_waiting: bool) -> Question {
     match head.byte(0) {

@@ -151,3 +151,12 @@ fn session_tickets_are_not_responses() {
     let steps = [Client(HELLO), Server(&server_hello), Client(&eager), Wait(7), Server(&response)];
     assert_eq!(counted(&steps), "tls Answered 7");
 }
+
+#[test]
+fn protocols_are_recognized_in_the_middle_of_a_connection() {
+    let like_postgresql = [&b"Q\0\0\0\x03"[..], &[b' '; 80]].concat();
+    let segments =
+        [GET, b"Q\0\0\0\x06;\0", &like_postgresql, b"*1\r\n$4\r\nPING\r\n", &[23, 3, 3, 0, 1, 0], b"QUIT\r\n"];
+    let names = segments.map(|bytes| protocol::NAMES[usize::from(Conversation::joined(&Bytes(bytes, 0)).protocol)]);
+    assert_eq!(names, ["http", "postgresql", "mysql", "redis", "tls", "other"]);
+}

@@ -47,6 +47,11 @@ fn is_alert(head: Word) -> bool {
 }
 
 #[inline(always)]
+pub(super) fn is_application_data(head: Word) -> bool {
+    is_record(head, APPLICATION_DATA)
+}
+
+#[inline(always)]
 pub(super) fn is_client_hello(head: Word) -> bool {
     head.starts_with(&[HANDSHAKE, 3]) && head.byte(2) <= 3 && head.byte(HEADER_LEN) == CLIENT_HELLO
 }

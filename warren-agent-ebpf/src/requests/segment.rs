@@ -22,7 +22,8 @@ pub(super) struct DataSegment {
     /// Offset of the data in the packet.
     start: u32,
     size: u32,
-    sequence: u32,
+    pub(super) sequence: u32,
+    pub(super) acknowledged: u32,
 }
 
 impl DataSegment {
@@ -47,7 +48,8 @@ impl DataSegment {
             }
             let start = ip_len as u32 + u32::from(*tcp.add(12) >> 4) * 4;
             let size = (*packet).len.checked_sub(start).filter(|size| *size > 0)?;
-            Some(Self { packet, start, size, sequence: u32::from_be(tcp.add(4).cast::<u32>().read_unaligned()) })
+            let number = |offset| u32::from_be(tcp.add(offset).cast::<u32>().read_unaligned());
+            Some(Self { packet, start, size, sequence: number(4), acknowledged: number(8) })
         }
     }
 

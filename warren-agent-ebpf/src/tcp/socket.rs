@@ -3,15 +3,15 @@
 use core::ptr::read_volatile;
 
 use aya_ebpf::{
-    bindings::{BPF_TCP_CLOSING, BPF_TCP_FIN_WAIT1, BPF_TCP_FIN_WAIT2, BPF_TCP_LAST_ACK},
+    bindings::{BPF_TCP_CLOSING, BPF_TCP_FIN_WAIT1, BPF_TCP_FIN_WAIT2, BPF_TCP_LAST_ACK, bpf_sock},
     helpers::generated::{bpf_get_socket_cookie, bpf_skc_to_tcp_sock},
     programs::SockOpsContext,
 };
-use warren_agent_ebpf::abi::tcp::{Address, SocketOffsets, Traffic, mapped};
+use warren_agent_ebpf::abi::tcp::{Destination, SocketOffsets, Traffic, mapped};
 
 use crate::kernel::{self, Cgroup, constant, read};
 
-const AF_INET6: u32 = 10;
+pub(crate) const AF_INET6: u32 = 10;
 /// Flag of a socket that has received a FIN.
 const SOCK_DONE: u64 = 1 << 1;
 
@@ -27,14 +27,15 @@ pub(crate) fn cookie(ctx: &SockOpsContext) -> u64 {
     unsafe { bpf_get_socket_cookie(ctx.ops.cast()) }
 }
 
-/// Returns the address that an event's socket connects to, before any translation by netfilter.
+/// Returns what an event's socket connects to, before any translation by netfilter.
 #[inline(always)]
-pub(super) fn destination(ctx: &SockOpsContext) -> Address {
+pub(super) fn destination(ctx: &SockOpsContext) -> Destination {
     // SAFETY: the program's own context. The verifier accepts only single words at fixed offsets, hence volatile.
     unsafe {
         let word = |index: usize| read_volatile(&raw const (*ctx.ops).remote_ip6[index]);
         let (ipv4, ipv6) = (read_volatile(&raw const (*ctx.ops).remote_ip4), [word(0), word(1), word(2), word(3)]);
-        if ctx.family() == AF_INET6 { ipv6 } else { mapped(ipv4) }
+        let port = u32::from_be(read_volatile(&raw const (*ctx.ops).remote_port));
+        Destination { address: if ctx.family() == AF_INET6 { ipv6 } else { mapped(ipv4) }, port }
     }
 }
 
@@ -58,15 +59,17 @@ pub(crate) struct TcpSocket(pub(crate) u64);
 impl TcpSocket {
     #[inline(always)]
     pub(crate) fn of(ctx: &SockOpsContext) -> Option<Self> {
-        // SAFETY: the program's own context, and its socket.
-        unsafe {
-            let socket = (*ctx.ops).__bindgen_anon_2.sk;
-            if socket.is_null() {
-                return None;
-            }
-            let socket = bpf_skc_to_tcp_sock(socket.cast());
-            (!socket.is_null()).then_some(Self(socket as u64))
-        }
+        // SAFETY: the program's own context.
+        let socket = unsafe { (*ctx.ops).__bindgen_anon_2.sk };
+        if socket.is_null() { None } else { Self::of_fields(socket) }
+    }
+
+    /// Returns the socket of which programs see these fields.
+    #[inline(always)]
+    pub(crate) fn of_fields(socket: *mut bpf_sock) -> Option<Self> {
+        // SAFETY: the verifier checks that it is a socket.
+        let socket = unsafe { bpf_skc_to_tcp_sock(socket.cast()) };
+        (!socket.is_null()).then_some(Self(socket as u64))
     }
 
     #[inline(always)]
@@ -82,6 +85,12 @@ impl TcpSocket {
     #[inline(always)]
     pub(crate) fn state(self) -> u32 {
         self.field::<u8>(&TCP_OFFSETS.state).into()
+    }
+
+    /// Whether it is a server's. Only these have a backlog, which they inherit from their listener.
+    #[inline(always)]
+    pub(crate) fn was_accepted(self) -> bool {
+        self.field::<u32>(&TCP_OFFSETS.backlog) != 0
     }
 
     /// Returns the id of the cgroup in which the socket was created; 0 if unknown. Before Linux 5.15, the field is no

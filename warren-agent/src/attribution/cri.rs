@@ -96,7 +96,7 @@ impl Cri {
             .filter_map(|sandbox| {
                 let metadata = sandbox.metadata?;
                 let workload = pods::workload(&metadata.namespace, &metadata.name, &sandbox.labels);
-                let instance = Instance { pod: metadata.name, pod_uid: metadata.uid, image: String::new() };
+                let instance = Instance { pod: metadata.name, pod_uid: metadata.uid, ..Instance::default() };
                 Some((sandbox.id, Workload { container: PAUSE.to_owned(), instance, ..workload }))
             })
             .collect();

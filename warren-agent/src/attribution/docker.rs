@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    net::SocketAddr,
     path::{Path, PathBuf},
     time::SystemTime,
 };
@@ -30,13 +31,17 @@ const SANDBOX_ID: &str = "io.kubernetes.sandbox.id";
 const MAX_LIST: usize = 64 << 20;
 /// Maximum size of an event, in bytes.
 const MAX_EVENT: usize = 1 << 20;
-/// `{"type":["container"],"event":["create","start"]}`, percent-encoded.
-const EVENT_FILTERS: &str = "%7B%22type%22:%5B%22container%22%5D,%22event%22:%5B%22create%22,%22start%22%5D%7D";
+/// `{"type":["container","network"],"event":["create","start","rename","connect"]}`, percent-encoded.
+const EVENT_FILTERS: &str = "%7B%22type%22:%5B%22container%22,%22network%22%5D,%22event%22:%5B%22create%22,%22start%22,%22rename%22,%22connect%22%5D%7D";
 
 /// An event as Docker and Podman send it.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct EngineEvent {
+    #[serde(default, rename = "Type")]
+    kind: String,
+    #[serde(default)]
+    action: String,
     actor: Actor,
 }
 
@@ -57,12 +62,25 @@ pub(super) struct Container {
     #[serde(default)]
     pub(super) names: Vec<String>,
     pub(super) labels: Option<HashMap<String, String>>,
+    ports: Option<Vec<ListedPort>>,
     /// Podman only.
     #[serde(default)]
     pub(super) pod_name: String,
     /// Podman only: whether this is the infra container, which holds the namespaces of its pod.
     #[serde(default)]
     pub(super) is_infra: bool,
+}
+
+/// A port of a container as Docker lists it. Podman's fields have other names.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct ListedPort {
+    #[serde(rename = "IP")]
+    address: String,
+    #[serde(rename = "PublicPort")]
+    published: Option<u16>,
+    #[serde(rename = "Type")]
+    protocol: String,
 }
 
 pub(super) struct Docker {
@@ -132,6 +150,10 @@ pub(super) fn named(container: Container) -> Option<(String, Workload)> {
             workload.container = PAUSE.to_owned();
         }
     }
+    let ports = container.ports.into_iter().flatten().filter(|port| port.protocol == "tcp");
+    workload.instance.ports =
+        ports.filter_map(|port| Some(SocketAddr::new(port.address.parse().ok()?, port.published?))).collect();
+    name.clone_into(&mut workload.instance.name);
     Some((container.id, workload))
 }
 
@@ -155,7 +177,11 @@ pub(super) async fn read_events(socket: &Path, path: &str, since: SystemTime, hi
     while let Some(frame) = body.frame().await {
         received.extend_from_slice(&frame.map_err(Error::api)?.into_data().unwrap_or_default());
         while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
-            if let Some((id, workload)) = named_in_event(&received.split_to(end + 1)) {
+            let Ok(event) = serde_json::from_slice::<EngineEvent>(&received.split_to(end + 1)) else { continue };
+            if event.action != "create" {
+                history.changed.notify_one();
+            }
+            if let Some((id, workload)) = named_in_event(event) {
                 history.add(id, workload);
             }
         }
@@ -167,9 +193,9 @@ pub(super) async fn read_events(socket: &Path, path: &str, since: SystemTime, hi
 }
 
 /// Returns the id and workload of an event's container, unless it is in a Kubernetes pod, whose labels no event has.
-fn named_in_event(json: &[u8]) -> Option<(String, Workload)> {
-    let EngineEvent { actor: Actor { id, attributes } } = serde_json::from_slice(json).ok()?;
-    let name = attributes.get("name").filter(|_| !attributes.contains_key(KIND))?;
+fn named_in_event(event: EngineEvent) -> Option<(String, Workload)> {
+    let Actor { id, attributes } = event.actor;
+    let name = attributes.get("name").filter(|_| event.kind != "network" && !attributes.contains_key(KIND))?;
     Some((id, workload(&attributes, name)))
 }
 

@@ -6,6 +6,8 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use tokio::sync::Notify;
+
 use super::Workload;
 
 /// Number of names that are kept.
@@ -13,9 +15,14 @@ const CAPACITY: usize = 2048;
 /// Age of the oldest events that are requested, for containers that ran while no agent did.
 const MAX_AGE: Duration = Duration::from_secs(3600);
 
-/// The workloads of the latest containers by id, oldest first.
+/// What the engines' events have told.
 #[derive(Debug, Default)]
-pub(super) struct History(Mutex<VecDeque<(String, Workload)>>);
+pub(super) struct History {
+    /// The workloads of the latest containers by id, oldest first.
+    names: Mutex<VecDeque<(String, Workload)>>,
+    /// Notified when a container may have another name, address or published port.
+    pub(super) changed: Notify,
+}
 
 impl History {
     /// Returns the time of the oldest events that are of interest.
@@ -24,7 +31,7 @@ impl History {
     }
 
     pub(super) fn add(&self, id: String, workload: Workload) {
-        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         names.retain(|(known, _)| *known != id);
         if names.len() == CAPACITY {
             names.pop_front();
@@ -33,7 +40,7 @@ impl History {
     }
 
     pub(super) fn get(&self, id: &str) -> Option<Workload> {
-        let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
         names.iter().rfind(|(known, _)| known == id).map(|(_, workload)| workload.clone())
     }
 }

@@ -30,7 +30,8 @@ const MAX_ANSWER: usize = 64 << 20;
 
 #[derive(Args, Debug)]
 pub(super) struct WhyArguments {
-    /// Only this workload: NAMESPACE/WORKLOAD/CONTAINER or a part of that, like `web` or `shop/web` [default: all]
+    /// Only this workload: NAMESPACE/WORKLOAD/CONTAINER or a part of that, like `web` or `shop/web`, or the name of one of
+    /// its containers in Docker or Podman [default: all]
     workload: Option<String>,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
@@ -63,7 +64,7 @@ pub(super) async fn run(mut arguments: WhyArguments) -> anyhow::Result<()> {
     let fetched = tokio::time::timeout(TIMEOUT, fetch(&arguments)).await.context("it does not answer").flatten();
     let mut report = fetched.with_context(|| format!("cannot ask the agent at {}", arguments.metrics_addr))?;
     if let Some(wanted) = &arguments.workload {
-        report.services.retain(|service| is_part(wanted, &service.name));
+        report.services.retain(|service| is_part(wanted, &service.name) || service.containers.contains(wanted));
         ensure!(
             !report.services.is_empty(),
             "there is no workload {wanted:?} on this node; `--format json` without a name lists all"

@@ -234,6 +234,13 @@ impl Groups {
         if self.are_services { stacks::relative_name(&self.split_name(number).0, other) } else { other.to_owned() }
     }
 
+    /// Returns the peer `PROJECT/SERVICE`, if a group's Compose project has a service of this name. Clients resolve the
+    /// address of a container that has just started before the agent has found it.
+    pub(super) fn sibling(&self, number: u32, name: &str) -> Option<String> {
+        let (project, _) = self.name(number).split_once('/').filter(|(project, _)| !project.is_empty())?;
+        self.find(&format!("{project}/{name}/")).map(|_| format!("{project}/{name}"))
+    }
+
     /// Returns the name of a group. That of a service is qualified.
     #[must_use]
     pub fn name(&self, number: u32) -> &str {

@@ -4,17 +4,19 @@ mod local;
 
 use std::{
     collections::HashMap,
-    net::IpAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
+use aya::{Pod, maps::MapError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use warren_agent_ebpf::abi::tcp::{Address, NAME_LEN, Peer, mapped};
+use warren_agent_ebpf::abi::tcp::{Address, Destination, NAME_LEN, Peer, mapped};
 
 use super::{
     Error, Groups, Maps, describe,
+    pinned::Hash,
     tcp::{PROBE, TcpMaps},
 };
 use crate::directory::{self, Tables};
@@ -22,17 +24,33 @@ use crate::directory::{self, Tables};
 /// Names of services or workloads, by address.
 type Owners = HashMap<IpAddr, String>;
 
+/// Names of workloads, by the address and port of the host at which their engine publishes them.
+pub(crate) type PublishedPorts = HashMap<SocketAddr, String>;
+
 /// Names peers after the cluster's services, until `shutdown` is cancelled.
 pub(crate) async fn follow_directory(maps: Arc<Maps>, tables: watch::Receiver<Tables>, shutdown: CancellationToken) {
     let current = tables.clone();
-    shutdown.run_until_cancelled(follow(maps, tables, Duration::ZERO, move |_| services(&current.borrow()))).await;
+    shutdown
+        .run_until_cancelled(follow(maps, tables, Duration::ZERO, move |_| {
+            (services(&current.borrow()), PublishedPorts::new())
+        }))
+        .await;
 }
 
 /// Names peers after the workloads of this host, each time that containers were `named`, until its sender is dropped.
-pub(crate) async fn follow_containers(maps: Arc<Maps>, groups: Arc<Mutex<Groups>>, named: watch::Receiver<()>) {
+pub(crate) async fn follow_containers(
+    maps: Arc<Maps>,
+    groups: Arc<Mutex<Groups>>,
+    named: watch::Receiver<PublishedPorts>,
+) {
     /// Each update reads files of every container, and many may start at once.
     const PAUSE: Duration = Duration::from_millis(500);
-    follow(maps, named, PAUSE, move |maps| local::workloads(maps, &groups)).await;
+    let current = named.clone();
+    let owners = move |maps: &Maps| {
+        let ports = current.borrow().clone();
+        (local::workloads(maps, &groups), local::on_each_address(maps, &ports))
+    };
+    follow(maps, named, PAUSE, owners).await;
 }
 
 /// Publishes `owners` at once and after each change, with at least `pause` in between.
@@ -40,7 +58,7 @@ async fn follow<T>(
     maps: Arc<Maps>,
     mut changes: watch::Receiver<T>,
     pause: Duration,
-    owners: impl Fn(&Maps) -> Owners + Clone + Send + 'static,
+    owners: impl Fn(&Maps) -> (Owners, PublishedPorts) + Clone + Send + 'static,
 ) {
     changes.mark_changed();
     while maps.is_up(PROBE.name) && changes.changed().await.is_ok() {
@@ -52,19 +70,30 @@ async fn follow<T>(
     }
 }
 
-/// Makes the probe's directory equal to `owners`.
-fn publish(maps: &Maps, owners: &Owners) -> Result<(), Error> {
-    let mut directory = TcpMaps::open(maps.directory())?.directory;
-    let mut missing: HashMap<_, _> = owners.iter().map(|(address, name)| (key(*address), peer(name))).collect();
-    for (address, listed) in directory.iter().flatten().collect::<Vec<_>>() {
-        match missing.get(&address) {
-            None => directory.remove(&address).map_err(Error::map("TCP_DIRECTORY"))?,
-            Some(peer) if *peer == listed => _ = missing.remove(&address),
+/// Replaces the probe's directory.
+fn publish(maps: &Maps, (owners, ports): &(Owners, PublishedPorts)) -> Result<(), Error> {
+    let TcpMaps { directory, published, mut are_named, .. } = TcpMaps::open(maps.directory())?;
+    let by_address = owners.iter().map(|(address, name)| (key(*address), peer(name)));
+    replace(directory, by_address.collect()).map_err(Error::map("TCP_DIRECTORY"))?;
+    let by_port =
+        ports.iter().map(|(at, name)| (Destination { address: key(at.ip()), port: at.port().into() }, peer(name)));
+    let replaced = replace(published, by_port.collect()).map_err(Error::map("TCP_PUBLISHED"));
+    are_named.set(0, 1, 0).map_err(Error::map("TCP_NAMED")).and(replaced)
+}
+
+/// Gives a map exactly these entries, and leaves those alone that it has.
+fn replace<K: Pod + Eq + std::hash::Hash>(
+    mut map: Hash<K, Peer>,
+    mut missing: HashMap<K, Peer>,
+) -> Result<(), MapError> {
+    for (key, listed) in map.iter().flatten().collect::<Vec<_>>() {
+        match missing.get(&key) {
+            None => map.remove(&key)?,
+            Some(peer) if *peer == listed => _ = missing.remove(&key),
             Some(_) => {}
         }
     }
-    let added = missing.into_iter().try_for_each(|(address, peer)| directory.insert(address, peer, 0));
-    added.map_err(Error::map("TCP_DIRECTORY"))
+    missing.into_iter().try_for_each(|(key, peer)| map.insert(key, peer, 0))
 }
 
 /// Returns the virtual addresses of services and the addresses of their containers. Containers in the host's network

@@ -12,7 +12,7 @@ use aya::programs::CgroupSkbAttachType::{Egress, Ingress};
 use warren_agent_ebpf::abi::{
     counter,
     requests::{Ending, MAX_SOCKETS, Requests, SERVED, Socket, protocol},
-    tcp::Edge,
+    tcp::{Connection, Edge},
 };
 use warren_telemetry::{Measurement, Series, exponential};
 
@@ -79,6 +79,20 @@ impl RequestMaps {
     fn list_sockets(&self) -> HashMap<u64, Socket> {
         // A listing begins again whenever its latest key is removed, so it has duplicates and needs a limit.
         self.sockets.iter().take(2 * MAX_SOCKETS as usize).flatten().collect()
+    }
+}
+
+impl Maps {
+    /// Removes the open sockets of some groups. The programs find each again at its next request, in its current group.
+    pub(crate) fn release_sockets(&self, is_wanted: impl Fn(u32) -> bool) -> Result<(), Error> {
+        let Some(mut requests) = RequestMaps::if_up(self)? else { return Ok(()) };
+        let mut connections: Hash<u64, Connection> = open(self.directory(), "TCP_OPEN")?;
+        for (cookie, _) in requests.list_sockets().iter().filter(|(_, socket)| is_wanted(socket.edge.group)) {
+            // Each may have ended meanwhile.
+            let _ = connections.remove(cookie);
+            let _ = requests.sockets.remove(cookie);
+        }
+        Ok(())
     }
 }
 

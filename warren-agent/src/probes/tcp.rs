@@ -8,11 +8,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use aya::maps::{Array, MapData};
 use warren_agent_ebpf::abi::{
     attempts::Handshakes,
     counter,
     requests::Requests,
-    tcp::{Address, Connection, Edge, MAX_CONNECTIONS, Peer, ResolvedKey, SocketOffsets, Totals, kind, unnamed},
+    tcp::{
+        Address, Connection, Destination, Edge, MAX_CONNECTIONS, Peer, ResolvedKey, SocketOffsets, Totals, Traffic,
+        kind, unnamed,
+    },
 };
 use warren_histogram::Histogram;
 use warren_telemetry::{Measurement, Series, exponential};
@@ -56,6 +60,9 @@ pinned_maps! {
         handshakes: Hash<u64, Handshakes> = "TCP_HANDSHAKES",
         peers: Hash<u64, Peer> = "TCP_PEERS".copied(),
         directory: Hash<Address, Peer> = "TCP_DIRECTORY".copied(),
+        published: Hash<Destination, Peer> = "TCP_PUBLISHED".copied(),
+        are_named: Array<MapData, u32> = "TCP_NAMED",
+        _uncounted: Hash<u64, Traffic> = "TCP_UNCOUNTED".copied(),
         _resolved: Hash<ResolvedKey, Peer> = "TCP_RESOLVED".copied(),
     }
 }
@@ -73,6 +80,7 @@ fn offsets(btf: &Btf) -> Result<SocketOffsets, Error> {
         total_retrans: btf.offset("tcp_sock", "total_retrans")?,
         snd_una: btf.offset("tcp_sock", "snd_una")?,
         write_seq: btf.offset("tcp_sock", "write_seq")?,
+        backlog: btf.offset("sock", "sk_max_ack_backlog")?,
     })
 }
 
@@ -172,7 +180,10 @@ impl TcpMaps {
                 groups.relative_name(edge.group, String::from_utf8_lossy(&name()?).trim_end_matches('\0'))
             }
             // The maps may hold names from before they were turned off.
-            (kind::DNS, _) if has_dns_names => names::label(&name()?),
+            (kind::DNS, _) if has_dns_names => {
+                let name = names::label(&name()?);
+                groups.sibling(edge.group, &name).unwrap_or(name)
+            }
             (kind::UNNAMED, unnamed::LOCALHOST) => LOCALHOST.to_owned(),
             (kind::UNNAMED, unnamed::OTHER) => OTHER.to_owned(),
             _ => EXTERNAL.to_owned(),

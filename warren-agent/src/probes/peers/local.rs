@@ -3,21 +3,19 @@
 use std::{
     collections::HashSet,
     fs,
-    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::Path,
     sync::{Mutex, PoisonError},
 };
 
 use warren_agent_ebpf::abi::{container::state, group};
 
-use super::Owners;
+use super::{Owners, PublishedPorts};
 use crate::probes::{Groups, Maps};
 
 /// Returns the addresses of this host's workloads, which are named `NAMESPACE/WORKLOAD` or `WORKLOAD`.
 pub(super) fn workloads(maps: &Maps, groups: &Mutex<Groups>) -> Owners {
-    let addresses = |pid| {
-        let read = |file| fs::read_to_string(maps.options().host.process(pid).join(file)).unwrap_or_default();
-        parse(&read("net/fib_trie"), &read("net/if_inet6"))
-    };
+    let addresses = |pid| addresses_of(&maps.options().host.process(pid));
     let name = |number| {
         let groups = groups.lock().unwrap_or_else(PoisonError::into_inner);
         let labels = groups.labels(groups.resolve(number).filter(|number| *number >= group::FIRST_ASSIGNED)?);
@@ -29,6 +27,23 @@ pub(super) fn workloads(maps: &Maps, groups: &Mutex<Groups>) -> Owners {
     let running = containers.iter().filter(|(_, container)| container.state != state::EXITED);
     let claims = running.filter_map(|(cgroup, it)| Some((name(maps.group(*cgroup)?)?, addresses(it.init_tgid))));
     exclusive(claims, addresses(1))
+}
+
+/// Lists the ports that are published on all addresses once for each address of the host. Loopback is left out: in a
+/// container, it is not the host's.
+pub(super) fn on_each_address(maps: &Maps, ports: &PublishedPorts) -> PublishedPorts {
+    // The agent may be in a container, or in the network namespace of an engine that is not in that of the first process.
+    let own = &addresses_of(&maps.options().host.process(1)) | &addresses_of(Path::new("/proc/self"));
+    let each = ports.iter().flat_map(|(bound, name)| {
+        let addresses = own.iter().filter(|address| bound.ip().is_unspecified() || bound.ip() == **address);
+        addresses.map(|address| (SocketAddr::new(*address, bound.port()), name.clone()))
+    });
+    each.collect()
+}
+
+fn addresses_of(process: &Path) -> HashSet<IpAddr> {
+    let read = |file| fs::read_to_string(process.join(file)).unwrap_or_default();
+    parse(&read("net/fib_trie"), &read("net/if_inet6"))
 }
 
 /// Returns the addresses that only one workload has, and that are not `shared` with the host.

@@ -1,0 +1,53 @@
+//! The other names by which users and clients know a workload: those of its containers, and its published ports.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use super::{Listed, Workload};
+use crate::probes::peers::PublishedPorts;
+
+/// The containers that each engine has last listed, by the engine's position. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct EngineAliases(Arc<Mutex<BTreeMap<usize, Vec<Workload>>>>);
+
+impl EngineAliases {
+    /// Takes the lists of the engines that have answered.
+    pub(super) fn update(&self, listed: &[Listed]) {
+        for (engine, listed) in listed.iter().enumerate() {
+            if let Listed::Names(names) = listed {
+                let named = names.values().filter(|workload| !workload.instance.name.is_empty());
+                self.lock().insert(engine, named.cloned().collect());
+            }
+        }
+    }
+
+    /// Returns the sorted names of containers, by the name that their workload has in findings.
+    pub(crate) fn containers(&self) -> BTreeMap<String, Vec<String>> {
+        let mut by_workload = BTreeMap::<_, Vec<_>>::new();
+        for workload in self.lock().values().flatten() {
+            by_workload.entry(short_name(workload)).or_default().push(workload.instance.name.clone());
+        }
+        by_workload.values_mut().for_each(|names| names.sort());
+        by_workload
+    }
+
+    pub(super) fn published_ports(&self) -> PublishedPorts {
+        let all = self.lock();
+        let ports = all
+            .values()
+            .flatten()
+            .flat_map(|workload| workload.instance.ports.iter().map(|port| (*port, short_name(workload))));
+        ports.collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<usize, Vec<Workload>>> {
+        // Every change is a single insertion.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn short_name(workload: &Workload) -> String {
+    workload.to_string().trim_matches('/').to_owned()
+}
