@@ -280,5 +280,9 @@ fn an_observer_follows_docker_containers_from_before_its_start() {
         World::run(World::binary("warren-agent").args(arguments).args(["--metrics-addr", &address])).stdout
     };
     until("the crash loop is named", || agent(["why", "mall-job-1"]).contains("crashed 5 times").then_some(()));
+    let top = agent(["top", "--once"]);
+    for row in [r"mall/api +\d+  [\d.]+/s +0 ", r"mall/job[ -]+(5  [\d.]+ m?s +){2}-"] {
+        assert!(regex::Regex::new(row).expect("a pattern").is_match(&top), "{top}");
+    }
     docker("rm --force visitor mall-api-1 mall-job-1");
 }

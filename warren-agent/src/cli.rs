@@ -1,7 +1,9 @@
 //! The agent's command line.
 
+mod endpoint;
 mod privileges;
 mod reset;
+mod top;
 mod why;
 
 use std::{
@@ -55,6 +57,9 @@ enum Command {
     /// Show what the last five minutes of measurements say about this host's workloads, worst first. Asks the running
     /// agent.
     Why(why::WhyArguments),
+    /// Show the requests, DNS queries, and create, start and stop times of this host's workloads in the last five minutes.
+    /// Asks the running agent.
+    Top(top::TopArguments),
     /// Remove what the agent has set up on this machine: containers, network, eBPF programs, secrets and cgroups.
     /// Containers that still run are stopped. Stop the agent first.
     #[command(mut_args(|argument| {
@@ -540,6 +545,7 @@ async fn run(command: Command, absence: Option<String>) -> anyhow::Result<()> {
             outcome?;
         }
         Command::Why(arguments) => shutdown.run_until_cancelled(why::run(arguments)).await.context("interrupted")??,
+        Command::Top(arguments) => shutdown.run_until_cancelled(top::run(arguments)).await.unwrap_or(Ok(()))?,
         Command::Reset(arguments) => {
             let reset = reset::run(&arguments.agent, arguments.delete_data);
             shutdown.run_until_cancelled(reset).await.context("interrupted")??;

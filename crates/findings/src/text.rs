@@ -67,7 +67,8 @@ pub(crate) fn percent(share: f64) -> String {
 }
 
 /// Formats a duration in seconds.
-pub(crate) fn seconds(seconds: f64) -> String {
+#[must_use]
+pub fn seconds(seconds: f64) -> String {
     let (number, unit) = if seconds < 1.0 { (seconds * 1e3, "ms") } else { (seconds, "s") };
     let steps = if number < 10.0 { 10.0 } else { 1.0 };
     format!("{} {unit}", (number * steps).round() / steps)
