@@ -94,6 +94,8 @@ function(c, nodes) {
   ],
 
   local connects(filter='') = rate('warren_tcp_connects_total', workload + ', peer', filter),
+  // In other protocols, a message may expect no response.
+  local requests(filter='') = rate('warren_tcp_requests_total', workload + ', peer', ', protocol!~"tls|http2|other", peer!="localhost"' + filter),
   connections: [
     alert(
       'WarrenConnectionsFail', 'warning', '5m',
@@ -107,6 +109,12 @@ function(c, nodes) {
       ],
       'TCP connections fail',
       '{{ $value | humanizePercentage }} of the connections of ' + whose + ' to {{ $labels.peer }} are not established.',
+    ),
+    alert(
+      'WarrenRequestsFail', 'warning', '5m',
+      '%s\n  / %s > %g' % [requests(', result=~"failed|unanswered"'), requests(), c.requestsFailing],
+      'Requests to a peer fail',
+      '{{ $value | humanizePercentage }} of the requests of ' + whose + ' to {{ $labels.peer }} fail or get no answer.',
     ),
   ],
 

@@ -19,6 +19,7 @@
     apiFailing: 0.01,
     ingressFailing: 0.05,
     connectsFailing: 0.05,
+    requestsFailing: 0.05,
     periodsThrottled: 0.25,
     // Seconds per second.
     throttled: 0.05,

@@ -314,6 +314,21 @@ tests:
               summary: HTTP requests get no answer
               description: 100% of the requests for a.example are abandoned because web does not answer. `warren why web` says why.
 
+  - name: a database that fails, and a log server that never answers
+    interval: 1m
+    input_series:
+      - {series: 'warren_tcp_requests_total{job="warren-manager", instance="m1", node="n1", service="api", peer="db", protocol="postgresql", result="ok"}', values: '0+90x15'}
+      - {series: 'warren_tcp_requests_total{job="warren-manager", instance="m1", node="n1", service="api", peer="db", protocol="postgresql", result="failed"}', values: '0+30x15'}
+      - {series: 'warren_tcp_requests_total{job="warren-manager", instance="m1", node="n1", service="api", peer="logs", protocol="other", result="unanswered"}', values: '0+6x15'}
+    alert_rule_test:
+      - eval_time: 12m
+        alertname: WarrenRequestsFail
+        exp_alerts:
+          - exp_labels: {severity: warning, node: n1, service: api, peer: db}
+            exp_annotations:
+              summary: Requests to a peer fail
+              description: 25% of the requests of api on n1 to db fail or get no answer.
+
   - name: an ingress whose service has no ready container
     interval: 1m
     input_series:

@@ -297,6 +297,16 @@ groups:
     for: "5m"
     labels:
       severity: "warning"
+  - alert: "WarrenRequestsFail"
+    annotations:
+      description: "{{ $value | humanizePercentage }} of the requests of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} to {{ $labels.peer }} fail or get no answer."
+      summary: "Requests to a peer fail"
+    expr: |
+      sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_requests_total{job="warren-manager", protocol!~"tls|http2|other", peer!="localhost", result=~"failed|unanswered"})[5m:]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_requests_total{job="warren-manager", protocol!~"tls|http2|other", peer!="localhost"})[5m:])) > 0.05
+    for: "5m"
+    labels:
+      severity: "warning"
 - name: "warren-waiting"
   rules:
   - alert: "WarrenCpuThrottled"
