@@ -2,7 +2,7 @@
 
 use std::{
     io::{Read as _, Write as _},
-    net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -10,6 +10,8 @@ use std::{
     thread::JoinHandle,
     time::Duration,
 };
+
+use crate::ExternalHost;
 
 /// Transport protocol and IP version of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,8 +36,8 @@ pub enum Answer {
 }
 
 /// DNS server on one port, over UDP and TCP, IPv4 and IPv6. The prefix of the queried name selects the response: `nx`
-/// gives NXDOMAIN, `fail` SERVFAIL, `drop` no response, `second` a response from the second query on, any other name
-/// NOERROR.
+/// gives NXDOMAIN, `fail` SERVFAIL, `drop` no response, `second` a response from the second query on, `tardy` one after
+/// 700 ms, `there` the address of the [`ExternalHost`], any other name NOERROR.
 #[derive(Debug)]
 pub struct DnsServer {
     stop: Arc<AtomicBool>,
@@ -101,7 +103,26 @@ fn respond(query: &[u8], seen: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
     let mut response = query.to_vec();
     response[2] = 0x81;
     response[3] = 0x80 | code;
+    if label.starts_with(b"tardy") {
+        std::thread::sleep(Duration::from_millis(700));
+    } else if label.starts_with(b"there") {
+        add_address(&mut response, ExternalHost::THERE.parse().ok()?)?;
+    }
     Some(response)
+}
+
+/// Replaces what follows the question with an A record, if it asks for one.
+fn add_address(response: &mut Vec<u8>, address: Ipv4Addr) -> Option<()> {
+    const HEADER_LEN: usize = 12;
+    const A_IN: [u8; 4] = [0, 1, 0, 1];
+    let name_len = response[HEADER_LEN..].iter().position(|byte| *byte == 0)? + 1;
+    if response[HEADER_LEN + name_len..].starts_with(&A_IN) {
+        response.truncate(HEADER_LEN + name_len + A_IN.len());
+        response[6..HEADER_LEN].copy_from_slice(&[0, 1, 0, 0, 0, 0]);
+        // A pointer to the name; type and class; a TTL of 60 s and the length.
+        response.extend([&[0xc0, HEADER_LEN as u8][..], &A_IN, &[0, 0, 0, 60, 0, 4], &address.octets()].concat());
+    }
+    Some(())
 }
 
 fn serve_udp(socket: &UdpSocket, stop: &AtomicBool, answered: &AtomicU64) {

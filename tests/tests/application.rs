@@ -106,7 +106,7 @@ if [ ! -s /data/pg/PG_VERSION ]; then
   echo 'host all all all scram-sha-256' >> /data/new/pg_hba.conf
   mv /data/new /data/pg
 fi
-exec postgres -D /data/pg -c listen_addresses='*' -c unix_socket_directories=/tmp
+exec postgres -D /data/pg -c listen_addresses='*' -c unix_socket_directories=/tmp "$@"
 "#;
 
 /// Pushes the application's images to the registry.

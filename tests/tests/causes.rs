@@ -1,8 +1,10 @@
 //! When requests fail or are slow, all views agree on the figures, and `warren why` names the cause first.
 
+mod planted;
+mod shop;
+
 use std::{
     net::{SocketAddr, TcpListener, TcpStream},
-    process::Command,
     thread,
     time::Duration,
 };
@@ -13,11 +15,11 @@ use serde_json::Value;
 use warren_pki::Dialer;
 use warren_proto::v1::{self, history_client::HistoryClient};
 use warren_tests::{
-    Cli as _, EXIT_ON_SIGTERM, Inside, Process, Prometheus, Registry, RegistryOptions, Requests, Server, Target,
-    Workload, World, free_port, run, start_two_nodes, until,
+    Cli as _, EXIT_ON_SIGTERM, Inside, Prometheus, Requests, Server, Target, Workload, World, run, start_two_nodes,
+    until,
 };
 
-use crate::application;
+use self::shop::Shop;
 
 const WAIT: [&str; 3] = ["--wait", "--timeout", "180"];
 
@@ -28,17 +30,17 @@ fn expose(world: &World, service: &str, port: &str) {
     });
 }
 
-/// Waits until the first line of a command matches a pattern, and returns all lines.
-fn until_first_line(world: &World, command: &str, pattern: &str) -> String {
-    let expected = Regex::new(pattern).expect("a pattern");
-    until(&format!("{command} begins with {pattern}"), || {
+/// Waits until the output of a command begins with a pattern.
+fn until_told(world: &World, command: &str, pattern: &str) {
+    let expected = Regex::new(&format!("^(?:{pattern})")).expect("a pattern");
+    let told = until(&format!("{command} begins with {pattern}"), || {
         // Each answer reads all measurements.
         thread::sleep(Duration::from_secs(1));
         let told = world.warren_line(command).succeeded();
-        let first = told.lines().next()?;
-        eprintln!("{first}");
-        expected.is_match(first).then_some(told)
-    })
+        eprintln!("{}", told.lines().next()?);
+        expected.is_match(&told).then_some(told)
+    });
+    eprintln!("{told}");
 }
 
 #[test]
@@ -104,39 +106,18 @@ fn a_hung_site_is_named_first() {
     let process = Pid::from_raw(Inside::only(&world, "api").pid as i32).expect("a process");
     kill_process(process, Signal::STOP).expect("it runs");
     let _visitors = Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], 80))), false, 4, Duration::ZERO);
-    until_first_line(&world, "why api", r"^api: 100 % of \d+ requests got no answer before their clients gave up$");
+    until_told(&world, "why api", r"api: 100 % of \d+ requests got no answer before their clients gave up\n");
     kill_process(process, Signal::CONT).expect("it runs");
 }
 
 #[test]
 fn why_follows_the_example_application_from_its_front_to_its_database() {
-    let world = World::with_warren("chain");
-    let registry = Registry::start(&world, "registry", RegistryOptions::default());
-    application::push_images(&world, &registry);
-    let manifest = application::manifest(&registry, free_port()).replace("replicas: 2", "replicas: 1");
-    // This check would wait behind the slow queries.
-    let manifest =
-        manifest.replace("type: http, endpoint: \"http://:8000/health\"", "type: tcp, endpoint: \"tcp://:8000\"");
-    let _ = world.apply(&manifest, &WAIT).succeeded();
-    expose(&world, "front", "80");
-    until("the shop works", || world.get(80, "/hit").filter(|(status, _)| *status == 200));
-    let database = Inside::only(&world, "db");
-    let plant = |statement: &str| {
-        let login = "host=127.0.0.1 user=app dbname=postgres password='correct horse battery staple'";
-        assert!(database.enter(&["psql", "-X", login, "-c", statement]).contains("ALTER TABLE"));
-    };
-
-    plant("ALTER TABLE hits ADD CHECK (pg_sleep(1.5)::text = '') NOT VALID");
-    let mut curl = Command::new("curl");
-    curl.args(["-s", "--noproxy", "*", "--rate", "5/s", "http://127.0.0.1/hit?[1-100000]"]);
-    let _visitor = Process::start("visitor", &mut curl, world.directory.path());
-    let told =
-        until_first_line(&world, "why front", r"^api is slow because db takes [\d.]+ s for \d+ % of \d+ requests");
-    assert!(told.contains("\ndb in the last "), "{told}");
-
-    plant("ALTER TABLE hits RENAME TO gone");
+    let shop = Shop::open(World::with_containerd("chain"), |manifest| manifest);
+    shop.sql("ALTER TABLE hits RENAME TO gone");
+    let _visitor = shop.visit("hit", 1);
     for command in ["why front", "why"] {
-        until_first_line(&world, command, r"^api fails because \d+ % of \d+ requests to db failed");
+        let expected = r"api fails because \d+ % of \d+ requests to db failed(?s:.*)log of db.*\n.*does not exist(?s:.*)\ndb in the last";
+        until_told(&shop.world, command, expected);
     }
 }
 

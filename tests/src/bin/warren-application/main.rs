@@ -3,14 +3,23 @@
 //!
 //! `/hit` increments the counter and stores the hit, `/count` returns the number of stored hits, `/health` returns 200
 //! while both databases respond.
+//!
+//! Other paths are bugs: `/leak` never returns its place in the pool, `/block` and `/spin` hold up the only thread, and
+//! `/hook` runs the script `/tmp/hook`.
 
-use std::{env, fs, io, process::ExitCode, sync::Arc, time::Duration};
+use std::{
+    env, fs, io,
+    process::ExitCode,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
-    net::{TcpListener, TcpStream},
+    net::{TcpSocket, TcpStream},
+    process::Command,
     signal::unix::{SignalKind, signal},
-    sync::Mutex,
+    sync::{Mutex, Semaphore},
 };
 use tokio_postgres::{Client, Config, NoTls};
 use tokio_util::task::TaskTracker;
@@ -21,6 +30,9 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 const MAX_WAIT: Duration = Duration::from_secs(5);
 /// How long requests in flight may take at shutdown.
 const LAST: Duration = Duration::from_secs(8);
+/// Number of requests that may be handled at once, and of connections that may wait to be accepted.
+const POOL: usize = 64;
+const BACKLOG: u32 = 16;
 
 struct Api {
     database: Config,
@@ -31,6 +43,7 @@ struct Api {
     hostname: String,
     /// Shared connection; replaced when it has closed.
     client: Mutex<Option<Arc<Client>>>,
+    pool: Semaphore,
 }
 
 fn setting(name: &str, default: &str) -> String {
@@ -54,6 +67,7 @@ impl Api {
             greeting: file("/run/configs/greeting")?,
             hostname: file("/etc/hostname")?,
             client: Mutex::default(),
+            pool: Semaphore::new(POOL),
         })
     }
 
@@ -81,6 +95,7 @@ impl Api {
     }
 
     async fn answer(&self, path: &str) -> Result<String, Error> {
+        let place = self.pool.try_acquire().map_err(|_| "the pool is exhausted")?;
         match path {
             "/hit" => {
                 let n: i64 = self.redis("INCR hits").await?.parse()?;
@@ -97,6 +112,24 @@ impl Api {
                 self.redis("PING").await?;
                 self.database().await?.simple_query("SELECT 1").await?;
                 Ok("well".to_owned())
+            }
+            "/leak" => {
+                place.forget();
+                Ok(String::new())
+            }
+            "/block" => {
+                std::thread::sleep(Duration::from_millis(100));
+                Ok(String::new())
+            }
+            "/spin" => {
+                let began = Instant::now();
+                while began.elapsed() < Duration::from_millis(1200) {}
+                Ok(String::new())
+            }
+            "/hook" => {
+                let output = Command::new("sh").arg("/tmp/hook").output().await?;
+                let text = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+                if output.status.success() { Ok(text) } else { Err(text.into()) }
             }
             _ => Err(format!("there is no {path}").into()),
         }
@@ -133,7 +166,10 @@ impl Api {
 
 async fn run() -> io::Result<()> {
     let api = Arc::new(Api::new()?);
-    let listener = TcpListener::bind("[::]:8000").await?;
+    let socket = TcpSocket::new_v6()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(([0_u16; 8], 8000).into())?;
+    let listener = socket.listen(BACKLOG)?;
     let mut terminated = signal(SignalKind::terminate())?;
     let requests = TaskTracker::new();
     eprintln!("version {} serves", api.version);
