@@ -19,6 +19,7 @@ use crate::abi::requests::{Ending, protocol};
 /// A client that leaves sooner than this after its last data has not been let down: it may have cancelled its request,
 /// or said goodbye.
 const PATIENCE_NS: u64 = 1_000_000_000;
+const HTTP2_PREFACE: &[u8; 8] = b"PRI * HT";
 
 /// The state of a connection.
 #[repr(C)]
@@ -249,6 +250,9 @@ impl Conversation {
             self.protocol = protocol::TLS;
         } else if self.awaits == awaits::FIRST_DATA {
             self.protocol = recognize(head, payload.size());
+        } else if self.protocol == protocol::OTHER && head.starts_with(HTTP2_PREFACE) {
+            // The server's settings may come first.
+            self.protocol = protocol::HTTP2;
         }
         match self.protocol {
             protocol::TLS => tls::question(self, head, payload),
@@ -294,7 +298,7 @@ impl Conversation {
 /// Returns the protocol of a client that speaks first.
 #[inline(always)]
 fn recognize(head: Word, size: u32) -> u8 {
-    if head.starts_with(b"PRI * HT") {
+    if head.starts_with(HTTP2_PREFACE) {
         protocol::HTTP2
     } else if http::is_common_request(head) {
         protocol::HTTP

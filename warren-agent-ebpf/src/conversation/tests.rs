@@ -160,3 +160,8 @@ fn protocols_are_recognized_in_the_middle_of_a_connection() {
     let names = segments.map(|bytes| protocol::NAMES[usize::from(Conversation::joined(&Bytes(bytes, 0)).protocol)]);
     assert_eq!(names, ["http", "postgresql", "mysql", "redis", "tls", "other"]);
 }
+
+#[test]
+fn http2_is_recognized_if_its_server_speaks_first() {
+    assert_eq!(counted(&[Server(&[0, 0, 0, 4, 0, 0, 0, 0, 0]), Client(b"PRI * HTTP/2.0\r\n"), Wait(5000)]), "http2");
+}
