@@ -526,7 +526,8 @@ pub(crate) fn seed(host: &HostPaths, maps: &Maps, groups: &Mutex<Groups>, found:
     for container in found {
         let Some((TaskState::Running, pid)) = container.task else { continue };
         let Some(cgroup) = host.cgroup_of(pid) else { continue };
-        let group = match container.labels.get(runtime::SERVICE_LABEL) {
+        // An observer names its groups differently, and two groups must not have the same labels.
+        let group = match container.labels.get(runtime::SERVICE_LABEL).filter(|_| maps.options().registered_only) {
             Some(service) => groups.number(maps, service),
             None => Ok(group::UNASSIGNED),
         };
