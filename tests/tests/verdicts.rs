@@ -142,6 +142,20 @@ fn a_version_whose_results_cannot_be_seen_is_judged_by_its_callers() {
 }
 
 #[test]
+fn a_version_that_clients_reach_only_when_the_old_one_stops_is_rolled_back() {
+    let world = World::with_warren("verdict-pooled");
+    let good = Server { delay_ms: 0, more: "  updateConfig: {onFailure: rollback}\n", ..Server::new(1) };
+    let _ = world.apply(&good.manifest(), &WAIT).succeeded();
+    let port = Target::Address(SocketAddr::from(([127, 0, 0, 1], good.port)));
+    let pool = Requests::start(&port, true, 2, Duration::from_millis(20));
+    until("the old container has served", || (pool.answered() >= 50).then_some(()));
+
+    let _ = world.apply(&Server { env: ", FAIL_PERCENT: \"100\"", ..good }.manifest(), &[]).succeeded();
+    let ended = deployment_when(&world, "api", 2, has_ended);
+    assert!(ended["phase"] == ROLLED_BACK && matches("requests failed", &ended["message"]), "{ended}");
+}
+
+#[test]
 fn the_kernel_tells_the_faults_of_new_containers_from_old_ones_on_the_same_node() {
     const WORK: &str = "nc db-1.warren 80 </dev/null";
     let mut world = World::with_containerd("verdict-kernel");

@@ -246,13 +246,13 @@ impl Controller {
         let stale = last.stale(&state, |node| self.liveness.health(node), now);
         last.due.retain(|id, _| matches!(&stale, Stale::Services(services) if !services.contains(id)));
         let judge = |deployment: &Deployment| Some(self.verdicts.of(&state, deployment));
-        let is_suspect = |deployment: &Deployment| self.verdicts.is_suspect(deployment);
+        let doubts = |deployment: &Deployment| self.verdicts.doubts(deployment);
         let plan_with = |lost_blobs: &BTreeMap<_, _>| {
             reconciler::plan_stale(
                 &state,
                 &stale,
                 &standing,
-                Insight { judge: &judge, is_suspect: &is_suspect, lost_blobs },
+                Insight { judge: &judge, doubts: &doubts, lost_blobs },
                 moment,
             )
         };

@@ -44,7 +44,7 @@ pub fn plan<S: Into<Standing>>(
     standing: impl Fn(&NodeId) -> S,
     moment: impl Into<Moment>,
 ) -> ReconcilePlan {
-    let insight = Insight { judge: &|_| None, is_suspect: &|_| false, lost_blobs: &BTreeMap::new() };
+    let insight = Insight { judge: &|_| None, doubts: &|_| Default::default(), lost_blobs: &BTreeMap::new() };
     plan_stale(state, &Stale::All, &|node| standing(node).into(), insight, moment.into())
 }
 

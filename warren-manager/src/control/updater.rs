@@ -20,6 +20,7 @@ use self::survey::Survey;
 use super::{
     plan::ReconcilePlan,
     slots::{SlotGroup, slot::Slot},
+    verdict::Doubts,
     view::ServiceView,
 };
 use crate::{
@@ -32,8 +33,7 @@ use crate::{
 pub(super) struct Insight<'a> {
     /// Compares the new containers of a deployment with the old ones; `None` if nothing is measured.
     pub(super) judge: &'a dyn Fn(&Deployment) -> Option<v1::Verdict>,
-    /// Whether its new containers look broken, proven or not.
-    pub(super) is_suspect: &'a dyn Fn(&Deployment) -> bool,
+    pub(super) doubts: &'a dyn Fn(&Deployment) -> Doubts,
     /// For each service whose rollback needs a blob that is gone, the error that names it.
     pub(super) lost_blobs: &'a BTreeMap<ServiceId, String>,
 }
@@ -43,14 +43,16 @@ pub(super) fn plan<'a>(
     plan: &mut ReconcilePlan,
     view: &ServiceView<'_>,
     slots: Vec<Slot<'a>>,
-    Insight { judge, is_suspect, lost_blobs }: Insight<'_>,
+    Insight { judge, doubts, lost_blobs }: Insight<'_>,
 ) -> Vec<SlotGroup<'a>> {
     let (policy, now) = (view.service.spec.update_policy(), view.moment.now);
     let Some(stored) = view.state.active_deployment(&view.service.id) else {
         return vec![SlotGroup { pace: targets::default_pace(view, &policy, &slots), slots }];
     };
     let mut survey = Survey::new(view, &policy, &slots, stored);
-    survey.awaits_proof = stored.is_judged() && stored.failure().is_none() && is_suspect(stored);
+    if stored.is_judged() && stored.failure().is_none() {
+        survey.doubts = doubts(stored);
+    }
     let measured = stored.is_judged().then(|| failure::dead_end(stored, &survey).or_else(|| judge(stored))).flatten();
     let mut next = Deployment::clone(stored);
 

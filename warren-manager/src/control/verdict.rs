@@ -8,6 +8,7 @@ mod crashes;
 mod evidence;
 mod figures;
 mod growth;
+mod handover;
 mod judge;
 mod silence;
 #[cfg(test)]
@@ -35,6 +36,15 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Verdicts(Arc<Mutex<BTreeMap<ServiceId, Evidence>>>);
 
+/// Why a verdict that is not "worse" may be premature.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Doubts {
+    /// The new containers look broken.
+    pub(super) is_suspect: bool,
+    /// Clients have stayed with the old containers until this time.
+    pub(super) handed_over_at: Option<Timestamp>,
+}
+
 impl Verdicts {
     /// Judges a deployment by the state, and by the samples so far.
     pub(crate) fn of(&self, state: &State, deployment: &Deployment) -> v1::Verdict {
@@ -50,11 +60,14 @@ impl Verdicts {
         )
     }
 
-    /// Whether the new containers of a deployment look broken, so that it is worth waiting for the proof.
-    pub(crate) fn is_suspect(&self, deployment: &Deployment) -> bool {
+    /// Returns the reasons to watch a deployment for longer.
+    pub(super) fn doubts(&self, deployment: &Deployment) -> Doubts {
         let all = self.lock();
-        all.get(&deployment.service)
-            .is_some_and(|evidence| evidence.subject == subject(deployment) && evidence.is_suspect())
+        let evidence = all.get(&deployment.service).filter(|evidence| evidence.subject == subject(deployment));
+        evidence.map_or_else(Doubts::default, |evidence| Doubts {
+            is_suspect: evidence.is_suspect(),
+            handed_over_at: evidence.handover.at,
+        })
     }
 
     /// Returns the counts behind the verdict on a service's deployment, while it is being judged.
@@ -99,7 +112,8 @@ impl Verdicts {
                     all.iter_mut().filter(|(_, evidence)| evidence.callers.services.contains(&container.service));
                 // Of several that are being deployed, any may be at fault.
                 if let (Some((callee, evidence)), None) = (callees.next(), callees.next()) {
-                    evidence.callers.record(&id, served, newest_serving(state, callee, evidence.subject));
+                    let cohort = called_cohort(state, callee, evidence);
+                    evidence.callers.record(&id, served, cohort);
                 }
             }
         }
@@ -125,10 +139,14 @@ fn containers<'a>(state: &'a State, service: &'a ServiceId, evidence: &'a Eviden
     state.containers_of(service).chain(dropped).map(Arc::as_ref).collect()
 }
 
-/// Returns the newest cohort of a service that gets requests.
-fn newest_serving(state: &State, service: &ServiceId, subject: Subject) -> Cohort {
+/// Returns the cohort that is to blame for failures of a service's callers; `None` while the new containers are ready,
+/// but not known to be called.
+fn called_cohort(state: &State, service: &ServiceId, evidence: &Evidence) -> Option<Cohort> {
+    if evidence.unreadable_responses() > 0 {
+        return Some(Cohort::New);
+    }
     let mut serving = state.containers_of(service).filter(|container| container.status.serves());
-    if serving.any(|container| subject.cohort(container) == Some(Cohort::New)) { Cohort::New } else { Cohort::Old }
+    serving.all(|container| evidence.subject.cohort(container) != Some(Cohort::New)).then_some(Cohort::Old)
 }
 
 fn subject(deployment: &Deployment) -> Subject {

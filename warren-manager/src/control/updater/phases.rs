@@ -114,7 +114,8 @@ fn roll(deployment: &mut Deployment, survey: &Survey<'_>) -> Awaited {
         container if is_complete || slot.old > 0 => Some(pace.watch.stable_at(container, moment)),
         container => Some(pace.turn_ends_at(slot.slot, container, moment)),
     });
-    match waits.filter(|until| *until > moment.now).min() {
+    let last_watch = end_of_last_watch(survey).filter(|_| is_complete);
+    match waits.chain(last_watch).filter(|until| *until > moment.now).min() {
         Some(until) => Awaited::Time(until),
         None if is_complete => {
             deployment.note_progress();
@@ -123,4 +124,12 @@ fn roll(deployment: &mut Deployment, survey: &Survey<'_>) -> Awaited {
         }
         None => Awaited::Progress,
     }
+}
+
+/// If clients have stayed with the old containers, the new ones are watched again once they have the requests.
+fn end_of_last_watch(survey: &Survey<'_>) -> Option<Timestamp> {
+    let usual = Watch::new(survey.policy.monitor).lasts.min(targets::OVERTIME);
+    let lasts = if survey.doubts.is_suspect { usual + targets::OVERTIME } else { usual };
+    // After the clock was set back, that time may be far ahead.
+    survey.doubts.handed_over_at.filter(|at| *at <= survey.view.moment.now).map(|at| at.after(lasts))
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use crate::{
-    control::{liveness::Health, slots::slot::Slot, view::ServiceView},
+    control::{liveness::Health, slots::slot::Slot, verdict::Doubts, view::ServiceView},
     state::{Container, ContainerState, Deployment, Desired, UpdatePolicy},
 };
 
@@ -13,8 +13,7 @@ pub(super) struct Survey<'a> {
     pub(super) policy: &'a UpdatePolicy,
     /// The slots that a deployment waits for.
     pub(super) slots: Vec<SurveyedSlot<'a>>,
-    /// Whether the new containers look broken, but the verdict is not yet "worse".
-    pub(super) awaits_proof: bool,
+    pub(super) doubts: Doubts,
 }
 
 /// A slot's old and new containers. Those on nodes that a new leader has not heard from count as they were reported.
@@ -51,7 +50,7 @@ impl<'a> Survey<'a> {
         Self {
             view,
             policy,
-            awaits_proof: false,
+            doubts: Doubts::default(),
             slots: awaited.map(|slot| SurveyedSlot::new(view, slot, accepts_unhealthy)).collect(),
         }
     }

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// How much longer the first new container is watched while it looks broken.
-const OVERTIME: Duration = Duration::from_secs(30);
+pub(super) const OVERTIME: Duration = Duration::from_secs(30);
 
 /// Gives each slot its target revision.
 ///
@@ -105,7 +105,7 @@ pub(super) fn pace(deployment: &Deployment, survey: &Survey<'_>) -> Pace {
     if !is_proven && deployment.is_trial {
         // Samples are in the leader's memory, so a new leader watches anew.
         pace.watch.since = view.moment.leads_since;
-        if survey.awaits_proof {
+        if survey.doubts.is_suspect {
             pace.watch.lasts += OVERTIME;
             pace.watch.lasts_after_failure += OVERTIME;
         }

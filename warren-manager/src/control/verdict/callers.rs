@@ -26,11 +26,11 @@ impl Callers {
     }
 
     /// Adds what a caller's container has served since its previous sample. `cohort` gets the blame.
-    pub(super) fn record(&mut self, container: &ContainerId, served: v1::Attempts, cohort: Cohort) {
+    pub(super) fn record(&mut self, container: &ContainerId, served: v1::Attempts, cohort: Option<Cohort>) {
         match Growth::read(self.latest.entry(container.clone()).or_default(), served, Fall::LostPart) {
             // Callers are older than the deployment.
             Growth::Undated(past) => self.failures.count_earlier(past),
-            Growth::Grown(ratio) => self.failures.count(cohort, ratio),
+            Growth::Grown(ratio) => cohort.into_iter().for_each(|cohort| self.failures.count(cohort, ratio)),
         }
     }
 }

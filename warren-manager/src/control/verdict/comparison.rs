@@ -11,6 +11,10 @@ pub(super) const MIN_SAMPLES: f64 = 20.0;
 const ENOUGH_SAMPLES: f64 = 60.0;
 /// Bound on the probability that independent failures at equal rates ever look significant, however often one looks.
 const FALSE_ALARMS: f64 = 1e-4;
+/// Number of failed or unanswered operations that are more than a mishap.
+pub(super) const SEVERAL: u64 = 3;
+/// A difference between the shares of failures that is worth waiting for its proof.
+const GROSS_DIFFERENCE: f64 = 0.5;
 
 /// Old or new containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +154,12 @@ impl Comparison {
             Cohort::Old if self.together.sum.old.count > 0.0 => self.together.sum.old,
             Cohort::Old => self.earlier.unwrap_or_default(),
         }
+    }
+
+    /// Whether the new containers look broken, proven or not.
+    pub(super) fn differs_grossly(&self) -> bool {
+        let [old, new] = [Cohort::Old, Cohort::New].map(|cohort| self.clone().counted(cohort));
+        old.count > 0.0 && new.failures >= SEVERAL as f64 && new.share() > old.share() + GROSS_DIFFERENCE
     }
 
     /// Concludes from all counts so far. `threshold` is the difference between the shares that is tolerated.

@@ -9,6 +9,7 @@ use super::{
     callers::Callers,
     comparison::{Cohort, Comparison},
     growth::Growth,
+    handover::Handover,
     traffic::{Provenance, RequestSample, Traffic},
 };
 use crate::{
@@ -40,6 +41,7 @@ pub(super) struct Evidence {
     /// Requests from anywhere, as the containers' kernels have seen them.
     pub(super) served: Traffic,
     pub(super) callers: Callers,
+    pub(super) handover: Handover,
     pub(super) dns_queries: Comparison,
     pub(super) connects: Comparison,
     pub(super) since: Timestamp,
@@ -49,6 +51,8 @@ pub(super) struct Evidence {
 /// The latest counts of a container.
 #[derive(Debug, Default)]
 struct Sampled {
+    /// In any protocol.
+    responses: Option<u64>,
     /// Only of a new container.
     unreadable_responses: u64,
     dns_queries: Option<v1::Attempts>,
@@ -80,6 +84,7 @@ impl Evidence {
             forwarded: Traffic::new(Fall::Reset),
             served: Traffic::new(Fall::LostPart),
             callers: Callers::new(),
+            handover: Handover::default(),
             dns_queries: Comparison::outgoing(),
             connects: Comparison::outgoing(),
             since: now,
@@ -105,6 +110,9 @@ impl Evidence {
         }
         if let Some(served) = sample.served {
             let requests = served.requests.unwrap_or_default();
+            let responses = requests.count.saturating_add(served.unreadable_responses);
+            let before = sampled.responses.replace(responses).unwrap_or(responses);
+            self.handover.count(cohort, responses.saturating_sub(before), now);
             let durations = served.latency_buckets.into_iter().collect();
             self.served.record(provenance, RequestSample { requests, durations, open: served.open_requests }, now);
             if cohort == Cohort::New {
@@ -145,7 +153,10 @@ impl Evidence {
 
     /// Whether the new containers look broken, proven or not.
     pub(super) fn is_suspect(&self) -> bool {
-        self.forwarded.is_suspect() || self.served.is_suspect()
+        let comparisons = [&self.dns_queries, &self.connects, &self.callers.failures];
+        self.forwarded.is_suspect()
+            || self.served.is_suspect()
+            || comparisons.iter().any(|comparison| comparison.differs_grossly())
     }
 
     /// Returns the requests from the ingresses, or all if none of those was answered.

@@ -6,7 +6,7 @@ use warren_measurements::{Cumulative as _, Distribution, Fall};
 use warren_proto::v1;
 
 use super::{
-    comparison::{Cohort, Comparison, MIN_SAMPLES, Ratio},
+    comparison::{Cohort, Comparison, MIN_SAMPLES, Ratio, SEVERAL},
     growth::Growth,
     silence::Silence,
 };
@@ -22,10 +22,6 @@ const USUAL_QUANTILE: f64 = 0.9;
 const MIN_SLOWDOWN: Duration = Duration::from_millis(50);
 /// Seconds within which old containers must answer nearly always, for a silence of the new ones to be a hang.
 const MAX_USUAL: f64 = 10.0;
-/// Number of failed or unanswered requests that are more than a mishap.
-const SEVERAL: u64 = 3;
-/// A difference between the shares of failures that is worth waiting for its proof.
-const GROSS_DIFFERENCE: f64 = 0.5;
 
 /// The requests to a deployment's containers, as either the ingresses or the kernels count them.
 #[derive(Debug)]
@@ -133,9 +129,7 @@ impl Traffic {
 
     /// Whether the new containers look broken, proven or not.
     pub(super) fn is_suspect(&self) -> bool {
-        let [old, new] = [Cohort::Old, Cohort::New].map(|cohort| self.failures.clone().counted(cohort));
-        let fail_grossly = new.failures >= SEVERAL as f64 && new.share() > old.share() + GROSS_DIFFERENCE;
-        (fail_grossly && old.count > 0.0) || self.unusual_silence().is_some()
+        self.failures.differs_grossly() || self.unusual_silence().is_some()
     }
 
     /// Returns the silence of the new containers, unless the old ones are silent too, or known for long waits.

@@ -106,8 +106,11 @@ impl Rig {
         };
         let verdict = v1::Verdict { outcome: self.verdict.into(), reason: reason.into(), message };
         let standing = |node: &NodeId| self.health(node).into();
-        let insight =
-            Insight { judge: &|_| Some(verdict.clone()), is_suspect: &|_| false, lost_blobs: &BTreeMap::new() };
+        let insight = Insight {
+            judge: &|_| Some(verdict.clone()),
+            doubts: &|_| Default::default(),
+            lost_blobs: &BTreeMap::new(),
+        };
         let plan = plan_stale(&self.world.state, &Stale::All, &standing, insight, moment);
         let new_id = |_: &Creation| {
             self.world.made += 1;
