@@ -112,6 +112,9 @@ fn requests_count_once_however_they_end() {
     Workload::observed(&mut world, &[]);
     until("a request on an open connection is overdue", || (counted(&world) == [[41, 20, 2, 0]; 2]).then_some(()));
 
+    until("its client still waits", || {
+        (world.agent_metrics().sum("warren_tcp_requests_overdue", &[]) == 1.0).then_some(())
+    });
     pass(&late, &patient, b"HTTP/1.1 200 OK\r\n\r\n");
     assert_eq!(counted(&world), [[41, 20, 2, 0]; 2]);
     assert!(ENDS.iter().all(|end| seconds(&world.agent_metrics(), end) > 10.0), "the late response is timed");

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use warren_measurements::topic::UNANSWERED;
 use warren_proto::v1::{Finding, FindingKind as Kind, RootCause, ServiceFindings};
 
 use crate::{rules::LOCALHOST, window::FULL};
@@ -117,7 +118,7 @@ impl<'a> CallGraph<'a> {
     /// Returns the finding that blames a peer, unless a fault of the service itself is worse.
     fn lead(&self, service: &'a ServiceFindings) -> Option<&'a Finding> {
         let blames_peer = |finding: &Finding| match finding.kind() {
-            Kind::PeerFailures | Kind::SlowPeer | Kind::ConnectFailures | Kind::SlowConnects => {
+            Kind::PeerFailures | Kind::HungPeer | Kind::SlowPeer | Kind::ConnectFailures | Kind::SlowConnects => {
                 finding.subject != LOCALHOST
             }
             // The name of a container that has ended does not resolve.
@@ -126,7 +127,14 @@ impl<'a> CallGraph<'a> {
         };
         // Three failed calls do not explain a thousand failed requests, though one slow call may hold up several.
         let least = symptom(service).map_or(0.0, |symptom| symptom.amount / 10.0);
-        worst(service, |finding| (blames_peer(finding) && finding.amount >= least) || is_own_fault(finding))
+        // A single hung call may be a report or a stream, unless the service has stopped answering.
+        let is_enough = |finding: &Finding| match finding.kind() {
+            Kind::HungPeer => {
+                finding.amount > 1.0 || symptom(service).is_some_and(|symptom| symptom.subject == UNANSWERED)
+            }
+            _ => finding.amount >= least,
+        };
+        worst(service, |finding| (blames_peer(finding) && is_enough(finding)) || is_own_fault(finding))
             .filter(|finding| blames_peer(finding))
     }
 }

@@ -85,7 +85,7 @@ fn harm(finding: &Finding) -> f64 {
         | Kind::PeerFailures
         | Kind::RequestFailures => finding.share * FAILURE_WEIGHT,
         // These may last for ever without harm.
-        Kind::BusyThread | Kind::MemoryLimit => finding.share * WAITING.share,
+        Kind::BusyThread | Kind::MemoryLimit | Kind::HungPeer => finding.share * WAITING.share,
         // The harm is to the client.
         Kind::ClientNotAllowed => 0.0,
         _ => finding.share,

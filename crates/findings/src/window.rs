@@ -155,15 +155,8 @@ impl Window {
         let now = reading.at - self.origin?;
         let seconds = (reading.at - begin).as_secs_f64();
         let changes = reading.signals().filter_map(|(signal, series)| {
-            if let Measurement::Gauge(share) = series.value {
-                let near_limit = if signal == Signal::DiskUsage { NEARLY_FULL } else { NEAR_LIMIT };
-                return (share >= near_limit).then(|| Change {
-                    signal,
-                    labels: series.labels.clone(),
-                    amount: share * seconds,
-                    out_of: seconds,
-                    durations: Distribution::EMPTY,
-                });
+            if let Measurement::Gauge(level) = series.value {
+                return Change::of_level(signal, &series.labels, level, seconds);
             }
             let Increase { labels, amount, durations } = self.baselines.increase(series, was_complete, now)?;
             Some(Change { signal, labels, amount, out_of: 0.0, durations })
@@ -232,6 +225,22 @@ impl Interval {
 // === impl Change ===
 
 impl Change {
+    /// Returns the change of an interval that ends with a gauge at this level, if that is high.
+    fn of_level(signal: Signal, labels: &Labels, level: f64, seconds: f64) -> Option<Self> {
+        let high = match signal {
+            Signal::DiskUsage => NEARLY_FULL,
+            Signal::OverdueCalls => 1.0,
+            _ => NEAR_LIMIT,
+        };
+        (level >= high).then(|| Self {
+            signal,
+            labels: labels.clone(),
+            amount: level * seconds,
+            out_of: seconds,
+            durations: Distribution::EMPTY,
+        })
+    }
+
     fn tally(&self, age: f64) -> Tally {
         Tally { amount: self.amount, out_of: self.out_of, first_age: age, last_age: age, ..Tally::EMPTY }
     }

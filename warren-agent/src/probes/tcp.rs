@@ -93,16 +93,24 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
         edges.entry(connection.edge).and_modify(|totals| exported::add(&mut totals.traffic, connection.sampled));
     }
     let request_maps = RequestMaps::if_up(maps)?;
+    let overdue = exported.overdue.clone();
     let rows = edges.into_iter().filter_map(|(edge, totals)| {
         let key = (groups.resolve(edge.group)?, tcp.label(edge, groups, maps.options().signals.dns_names)?);
         let durations = tcp.durations.get(&edge, 0).unwrap_or(Histogram::EMPTY);
         let requests = request_maps.as_ref().and_then(|maps| maps.by_edge.get(&edge, 0).ok()).unwrap_or(Requests::NONE);
-        Some((key, Counts { totals, durations, requests }))
+        Some((key, Counts { totals, durations, requests, overdue: overdue.get(&edge).copied().unwrap_or(0) }))
     });
-    for ((group, peer), Counts { totals, durations, requests }) in exported.update(rows) {
+    for ((group, peer), Counts { totals, durations, requests, overdue }) in exported.update(rows) {
         let mut labels = groups.labels(group);
         labels.push(("peer", peer));
         OF_CLIENTS.export(&requests, &labels, series);
+        if requests != Requests::NONE {
+            series.push(Series::new(
+                "warren_tcp_requests_overdue",
+                &with(&labels, &[]),
+                Measurement::Gauge(overdue as f64),
+            ));
+        }
         for (metric, label, count) in [
             ("warren_tcp_connects_total", Some(("result", "established")), durations.count()),
             ("warren_tcp_connects_total", Some(("result", "refused")), totals.refused),

@@ -3,7 +3,7 @@
 use warren_measurements::topic::{MAYBE_UNANSWERED, UNANSWERED, is_readable};
 use warren_proto::v1::{ActivitySignal as Signal, Finding, FindingKind as Kind};
 
-use super::{LOCALHOST, OPERATIONS, leading, peer, slowness, tail};
+use super::{LOCALHOST, OPERATIONS, Threshold, leading, peer, slowness, tail};
 use crate::{
     tally::{Tallies, Tally},
     text::seconds,
@@ -19,7 +19,7 @@ pub(super) fn findings(tallies: &Tallies) -> Vec<Finding> {
     // A worker may wait for its queue as long as it likes. Waits matter if the service's own clients suffer.
     let do_clients_suffer = findings.iter().any(|finding| finding.over_for.is_none());
     findings.extend(peer_failures(tallies, do_clients_suffer));
-    findings.extend(slow_peers(tallies).filter(|_| do_clients_suffer));
+    findings.extend(slow_peers(tallies).chain(hung_peers(tallies)).filter(|_| do_clients_suffer));
     findings
 }
 
@@ -44,14 +44,15 @@ fn abandoned_requests(tallies: &Tallies) -> Option<Finding> {
     let abandoned = tallies.total(Signal::AbandonedRequests);
     let all = tallies.total(Signal::Requests).amount;
     let word = |share| format!("{share} of {all} requests got no answer before their clients gave up");
-    OPERATIONS.judge(Kind::RequestFailures, "", &abandoned, all, word)
+    OPERATIONS.judge(Kind::RequestFailures, UNANSWERED, &abandoned, all, word)
 }
 
 fn served_failures(tallies: &Tallies) -> impl Iterator<Item = Finding> {
     tallies.faults(Signal::Served).filter(|(topic, _)| topic.fault != MAYBE_UNANSWERED).filter_map(|(topic, failed)| {
         let all = tallies.total_about(Signal::Served, &topic.subject).amount;
+        let subject = if topic.fault == UNANSWERED { UNANSWERED } else { "" };
         let word = |share| format!("{share} of {all} requests {}", verb(&topic.fault));
-        OPERATIONS.judge(Kind::RequestFailures, "", failed, all, word)
+        OPERATIONS.judge(Kind::RequestFailures, subject, failed, all, word)
     })
 }
 
@@ -82,6 +83,23 @@ fn slow_peers(tallies: &Tallies) -> impl Iterator<Item = Finding> {
         let takes = if peer(topic) == topic.subject { "takes" } else { "take" };
         let word = |share| format!("{} {takes} {median} for {share} of {all} requests", peer(topic));
         OPERATIONS.judge(Kind::SlowPeer, &topic.subject, slow, all, word)
+    })
+}
+
+/// Hung requests take up all workers of their client, so there are too few of them for a share.
+fn hung_peers(tallies: &Tallies) -> impl Iterator<Item = Finding> {
+    const HUNG: Threshold = Threshold { amount: 1.0, share: 0.0 };
+    tallies.of(Signal::OverdueCalls).filter(|(topic, _)| topic.subject != LOCALHOST).filter_map(|(topic, waited)| {
+        let count = (waited.amount / waited.out_of).round();
+        let word = |_| {
+            if count > 1.0 {
+                format!("{count} requests to {} hang", peer(topic))
+            } else {
+                format!("a request to {} hangs", peer(topic))
+            }
+        };
+        let finding = HUNG.judge(Kind::HungPeer, &topic.subject, waited, waited.amount, word)?;
+        Some(Finding { amount: count, ..finding })
     })
 }
 

@@ -99,3 +99,13 @@ fn an_error_code_after_a_stop_signal_is_no_crash() {
     let exits = counter("container_exits", &[("reason", "error")], 5);
     assert_eq!(findings(vec![exits, durations("container_stop", &[], &[(5, 100)])]), [""; 0]);
 }
+
+#[test]
+fn a_few_hung_calls_explain_many_unanswered_requests() {
+    let hung = |count| vec![of("api", series("tcp_requests_overdue", &[("peer", "db")], Measurement::Gauge(count)))];
+    let told = |result, count| causes(&[calls("front", "api", "http", result, 1), hung(count)]);
+    assert_eq!(told("unanswered", 8.0), "api fails because 8 requests to db hang");
+    assert_eq!(told("unanswered", 1.0), "api fails because a request to db hangs");
+    assert_eq!(told("failed", 1.0), "front: 100 % of 100 requests to api failed");
+    assert_eq!(told("ok", 8.0), "");
+}

@@ -2,9 +2,16 @@
 //!
 //! The agent only selects them. A program counts each and marks it in one step, so a killed agent counts none twice.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
 
-use warren_agent_ebpf::abi::requests::Requests;
+use warren_agent_ebpf::abi::{
+    requests::{Requests, SERVED, Socket, protocol},
+    tcp::Edge,
+};
 use warren_measurements::Distribution;
 
 use super::{EXPIRE, RequestMaps};
@@ -51,7 +58,24 @@ fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
             program.run([*cookie, asked_ns])?;
         }
     }
+    maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner).overdue = still_awaited(sockets.values(), now);
     Ok(sockets.len())
+}
+
+/// Returns how many overdue requests the clients of each edge still wait for.
+fn still_awaited<'a>(sockets: impl Iterator<Item = &'a Socket>, now: Duration) -> HashMap<Edge, u64> {
+    /// Under TLS, an older one is more likely the last message on a stream.
+    const MAX_TLS_AGE: Duration = Duration::from_secs(300);
+    let mut counts = HashMap::new();
+    for Socket { edge, conversation, .. } in sockets.filter(|socket| socket.edge.kind != SERVED) {
+        let is_recent = now < Duration::from_nanos(conversation.began_ns) + MAX_TLS_AGE;
+        let is_request =
+            protocol::is_readable(conversation.protocol) || (conversation.protocol == protocol::TLS && is_recent);
+        if is_request && conversation.is_in_flight() && !conversation.is_pending() {
+            *counts.entry(*edge).or_default() += 1;
+        }
+    }
+    counts
 }
 
 /// Returns the timeout for an edge with this past. Late responses are timed too, so it learns of long polls.

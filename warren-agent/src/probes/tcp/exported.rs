@@ -7,7 +7,7 @@ use std::{
 
 use warren_agent_ebpf::abi::{
     requests::Requests,
-    tcp::{MAX_PEERS, Totals, Traffic},
+    tcp::{Edge, MAX_PEERS, Totals, Traffic},
 };
 use warren_histogram::Histogram;
 
@@ -33,6 +33,7 @@ pub(super) struct Counts {
     pub(super) totals: Totals,
     pub(super) durations: Histogram,
     pub(super) requests: Requests,
+    pub(super) overdue: u64,
 }
 
 /// What is kept from one reading to the next.
@@ -40,6 +41,8 @@ pub(super) struct Counts {
 pub(in crate::probes) struct Exported {
     traffic: HashMap<Key, Traffic>,
     next_sample: Option<Instant>,
+    /// The overdue requests that clients still waited for when all sockets were last listed.
+    pub(in crate::probes) overdue: HashMap<Edge, u64>,
 }
 
 impl Exported {
@@ -92,6 +95,7 @@ impl Counts {
         add(&mut self.totals.traffic, other.totals.traffic);
         self.durations.merge(&other.durations);
         self.requests.merge(&other.requests);
+        self.overdue += other.overdue;
     }
 }
 
@@ -107,7 +111,7 @@ mod tests {
 
     fn row(group: u32, peer: &str, sent: u64) -> (Key, Counts) {
         let totals = Totals { refused: 1, traffic: Traffic { sent, ..Traffic::default() }, ..Totals::default() };
-        ((group, peer.to_owned()), Counts { totals, durations: Histogram::EMPTY, requests: Requests::NONE })
+        ((group, peer.to_owned()), Counts { totals, durations: Histogram::EMPTY, requests: Requests::NONE, overdue: 0 })
     }
 
     #[test]
