@@ -1,4 +1,9 @@
-use crate::world::{World, run};
+use std::{io, process::Command};
+
+use crate::{
+    process::{Process, find, until},
+    world::{World, run},
+};
 
 /// Simulated machines, each a network namespace, either connected to one network or cut off from it. Removed when
 /// dropped.
@@ -87,6 +92,50 @@ impl Hosts {
     /// Pulls a machine's cable: its link has no carrier, and it reaches nothing.
     pub fn unplug(&self, at: usize) {
         ip(&format!("link set wire{at} down"));
+    }
+
+    /// Limits both directions of a machine's link to a rate like `2mbit`, with a queue of 400 ms; `None` lifts the limit.
+    pub fn limit(&self, at: usize, rate: Option<&str>) {
+        let qdisc = rate.map_or_else(|| "pfifo".to_owned(), |rate| format!("tbf rate {rate} burst 8kb latency 400ms"));
+        for link in [format!("qdisc replace dev wire{at}"), format!("-n {} qdisc replace dev wire", self.name(at))] {
+            let _ = run("tc", &format!("{link} root {qdisc}").split(' ').collect::<Vec<_>>()).succeeded();
+        }
+    }
+
+    /// Delays a machine's packets in each direction, and drops some. It is connected while the returned processes run.
+    #[must_use]
+    pub fn delay(&self, world: &World, at: usize, delay_ms: u32, loss_percent: u32) -> Vec<Process> {
+        ip(&format!("link add detour{at} up type bridge"));
+        let [near, far] = ["near", "far"].map(|end| format!("{end}{at}"));
+        for (tap, bridge) in [(&near, format!("detour{at}")), (&far, NETWORK.to_owned())] {
+            ip(&format!("tuntap add {tap} mode tap"));
+            ip(&format!("link set {tap} master {bridge} up"));
+        }
+        let filter = || {
+            let mut command = Command::new(find("wirefilter"));
+            command.args(["--delay", &delay_ms.to_string(), "--loss", &loss_percent.to_string()]);
+            command
+        };
+        let plug = |tap: &str| {
+            let mut command = Command::new(find("vde_plug"));
+            command.arg(format!("tap://{tap}"));
+            command
+        };
+        // A ring, in which each process writes to the next one.
+        let ring = [plug(&near), filter(), plug(&far), filter()];
+        let (inputs, mut outputs): (Vec<_>, Vec<_>) = ring.iter().map(|_| io::pipe().expect("a pipe")).unzip();
+        outputs.rotate_left(1);
+        let processes = ring.into_iter().zip(inputs.into_iter().zip(outputs)).map(|(mut command, (input, output))| {
+            Process::start_with_sockets("wire", &mut command, [input.into(), output.into()], world.directory.path())
+        });
+        let processes = processes.collect();
+        for tap in [near, far] {
+            until("the wire is plugged in", || {
+                run("ip", &["link", "show", &tap]).stdout.contains("LOWER_UP").then_some(())
+            });
+        }
+        ip(&format!("link set wire{at} master detour{at}"));
+        processes
     }
 
     /// Reconnects all machines.

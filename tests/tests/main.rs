@@ -73,6 +73,7 @@ mod secrets;
 mod service_update;
 mod services;
 mod shared_network;
+mod slow_links;
 mod soak;
 mod spec;
 mod stack_names;

@@ -15,17 +15,24 @@ use warren_raft::{Transport, TransportError};
 /// Maximum size of a Raft message, in bytes. A message can carry many entries, each of up to 8 MiB.
 pub(crate) const MAX_MESSAGE: usize = 1 << 30;
 
+/// Raft messages above this size in bytes have their own connection. TCP delivers in order, so each of their packets
+/// that is lost would also hold up the heartbeats.
+const BULK: usize = 4 << 10;
+
+type Pool = Arc<Mutex<HashMap<String, Channel>>>;
+
 /// Connections to other managers, by address. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Peers {
     credentials: Credentials,
-    channels: Arc<Mutex<HashMap<String, Channel>>>,
+    channels: Pool,
+    bulk_channels: Pool,
 }
 
 impl Peers {
     /// Creates a pool without connections.
     pub(crate) fn new(credentials: Credentials) -> Self {
-        Self { credentials, channels: Arc::default() }
+        Self { credentials, channels: Pool::default(), bulk_channels: Pool::default() }
     }
 
     /// Returns the connection to the manager at `HOST:PORT`. It is established on first use, and again after it is
@@ -35,8 +42,12 @@ impl Peers {
     ///
     /// If the address is invalid.
     pub(crate) fn channel(&self, address: &str) -> Result<Channel, warren_pki::Error> {
+        self.pooled(&self.channels, address)
+    }
+
+    fn pooled(&self, pool: &Pool, address: &str) -> Result<Channel, warren_pki::Error> {
         // Every change is a single insertion, so a panic leaves the map consistent.
-        let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = pool.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(channel) = channels.get(address) {
             return Ok(channel.clone());
         }
@@ -61,7 +72,8 @@ impl Transport for Peers {
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
         Box::pin(async move {
             let failed = |why: String| TransportError(why);
-            let channel = self.channel(address).map_err(|error| failed(error.to_string()))?;
+            let pool = if message.len() > BULK { &self.bulk_channels } else { &self.channels };
+            let channel = self.pooled(pool, address).map_err(|error| failed(error.to_string()))?;
             let mut client =
                 RaftClient::new(channel).max_decoding_message_size(MAX_MESSAGE).max_encoding_message_size(MAX_MESSAGE);
             let exchanged = client.exchange(RaftMessage { payload: message, recipient: recipient.unwrap_or(0) });

@@ -147,7 +147,7 @@ async fn run(hardware: Hardware, seed: u64, shared: Shared) -> turmoil::Result {
     let seams = Seams {
         environment: Arc::new(Machine { dice, skew }),
         storage: Arc::new(disk),
-        transport: Arc::new(Wires),
+        transport: Arc::new(Wires::of_seed(seed)),
         blobs: None,
     };
     let shutdown = CancellationToken::new();

@@ -3,13 +3,17 @@
 use std::{
     io,
     pin::Pin,
+    sync::{Mutex, PoisonError},
     task::{Context, Poll},
     time::Duration,
 };
 
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, ReadBuf},
+    time::Instant,
+};
 use tonic::transport::{Channel, Endpoint, Uri, server::Connected};
 use turmoil::net::{TcpListener, TcpStream};
 use warren_raft::{Node, Transport, TransportError};
@@ -18,9 +22,28 @@ use warren_raft::{Node, Transport, TransportError};
 const RAFT_PORT: u16 = 7444;
 const API_PORT: u16 = 7443;
 
-/// Sends each Raft message over a connection of its own.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Wires;
+/// Sends each Raft message over a connection of its own. All of them share the manager's uplink.
+#[derive(Debug)]
+pub(crate) struct Wires {
+    bytes_per_second: f64,
+    /// When the uplink's queue will be empty. A message stays in it even if its sender gives up.
+    free_at: Mutex<Instant>,
+}
+
+impl Wires {
+    /// Returns an uplink of 2 Mbit/s for every third seed, and of 1 Gbit/s for the others.
+    pub(crate) fn of_seed(seed: u64) -> Self {
+        let bits_per_second = if seed.is_multiple_of(3) { 2e6 } else { 1e9 };
+        Self { bytes_per_second: bits_per_second / 8.0, free_at: Mutex::new(Instant::now()) }
+    }
+
+    /// Queues a message, and returns the time until it has left.
+    fn enqueue(&self, bytes: usize) -> Duration {
+        let mut free_at = self.free_at.lock().unwrap_or_else(PoisonError::into_inner);
+        *free_at = Instant::now().max(*free_at) + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second);
+        *free_at - Instant::now()
+    }
+}
 
 async fn exchange(address: &str, message: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect((address, RAFT_PORT)).await?;
@@ -49,7 +72,11 @@ impl Transport for Wires {
         time_limit: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>> {
         Box::pin(async move {
-            let answer = tokio::time::timeout(time_limit, exchange(address, &message)).await;
+            let sent = async {
+                tokio::time::sleep(self.enqueue(message.len())).await;
+                exchange(address, &message).await
+            };
+            let answer = tokio::time::timeout(time_limit, sent).await;
             let answer = answer.map_err(|_| TransportError("no answer".to_owned()))?;
             answer.map_err(|error| TransportError(error.to_string()))
         })

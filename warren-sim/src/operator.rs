@@ -147,7 +147,9 @@ fn value_of(service: Option<v1::Service>) -> Option<u32> {
 
 /// Updates the secret, or creates it if it does not exist. Returns false if no manager confirmed the change.
 async fn set_secret(managers: &[String], dice: &mut Xoshiro256PlusPlus, shared: &Shared) -> bool {
-    let data = dice.random::<[u8; 8]>().to_vec();
+    let value = dice.random::<[u8; 8]>();
+    // One in four takes a slow uplink several heartbeat intervals.
+    let data = value.repeat(if value[0] < 64 { 5000 } else { 1 });
     let name = || SECRET.to_owned();
     let request_id = format!("{:016x}", dice.random::<u64>());
     let create = v1::CreateSecretRequest { name: name(), data: data.clone(), ..Default::default() };

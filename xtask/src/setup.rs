@@ -50,7 +50,7 @@ const TOOLS: [Tool; 9] = [
     tool("git", "git", "names the commit a binary is built from"),
 ];
 
-const TEST_TOOLS: [Tool; 37] = [
+const TEST_TOOLS: [Tool; 39] = [
     tool("shellcheck", "shellcheck", "lints shell scripts"),
     tool("prometheus", "prometheus", "scrapes Warren in tests"),
     tool("promtool", "prometheus", "checks metrics in tests"),
@@ -84,6 +84,8 @@ const TEST_TOOLS: [Tool; 37] = [
     tool("crun", "crun", "is an alternative OCI runtime in tests"),
     tool("chromium-headless-shell", "chromium-headless-shell", "shows the web UI in tests"),
     tool("/usr/share/fonts/opentype/inter/Inter-Regular.otf", "fonts-inter", "is the font of its screenshots"),
+    tool("wirefilter", "vde-wirefilter", "delays and drops packets in tests"),
+    tool("vde_plug", "vdeplug", "connects it to network links"),
     tool("rpm", "rpm", "installs the .rpm in a test"),
     tool("swtpm", "swtpm", "is a machine's TPM in tests"),
     tool("/usr/lib/x86_64-linux-gnu/libtss2-esys.so.0", "libtss2-esys-3.0.2-0", "accesses the TPM in tests"),

@@ -17,6 +17,10 @@ pub enum Profile {
 }
 
 impl Profile {
+    pub(crate) fn heartbeat_interval(self) -> Duration {
+        self.times().0
+    }
+
     /// Returns the heartbeat interval and the minimum election timeout. A follower keeps its leader for twice that
     /// timeout after the last heartbeat, then waits a random time of one to two timeouts before it becomes a candidate:
     /// three to four timeouts after the leader failed.
@@ -57,9 +61,11 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Options {
     pub(crate) fn raft(&self, sync: Duration) -> Result<Arc<openraft::Config>, openraft::ConfigError> {
-        let (heartbeat, shortest) = self.profile.times();
+        let (_, shortest) = self.profile.times();
         let election = (sync * ELECTION_IN_SYNCS).clamp(shortest, shortest * LONGEST_ELECTION);
-        let heartbeat = heartbeat.max(election / 10).min(election / 3);
+        // openraft discards the answer to a heartbeat after one interval, which a distant follower cannot meet. So it
+        // gets the longest interval that it allows, and the node triggers the heartbeats in between.
+        let heartbeat = election * 4 / 5;
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let config = openraft::Config {
             cluster_name: "warren".to_owned(),

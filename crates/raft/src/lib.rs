@@ -8,6 +8,7 @@
 mod addresses;
 mod config;
 mod files;
+mod fragments;
 mod log_store;
 mod machine;
 mod network;

@@ -1,6 +1,7 @@
 //! A member of the Raft cluster: proposes commands, waits for linearizable reads, and changes the membership.
 
 mod locate;
+mod receive;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,21 +17,20 @@ use openraft::{
     async_runtime::WatchReceiver as _,
     errors::{ClientWriteError, InitializeError, LinearizableReadError, RaftError},
     impls::ProgressResponder,
-    raft::{AppendEntriesRequest, AppendEntriesResponse},
 };
-use serde::Serialize;
 use tokio::sync::Notify;
 
 use crate::{
     Error, Observer, Options, StateMachine, Storage, Transport,
     addresses::{Addresses, Location},
+    fragments::Reassembly,
     log_store::{FirstFailure, LogStore},
     machine::{self, LogLimit, Machine},
-    network::{Message, Network},
+    network::{Message, Network, StoppedMembers},
     snapshot::SnapshotStore,
     storage::Opened,
-    transfer::{self, Incoming, Taken},
-    types::{Config, LogId, Proposal, Vote},
+    transfer::Incoming,
+    types::{Config, Proposal},
 };
 
 type Raft = openraft::Raft<Config, Machine>;
@@ -42,6 +42,8 @@ pub struct Node {
     failure: FirstFailure,
     /// The snapshot that is being received from another manager.
     incoming: Arc<Incoming>,
+    fragments: Arc<Reassembly>,
+    stopped: StoppedMembers,
     transport: Arc<dyn Transport>,
     addresses: Addresses,
     /// The newest version of commands that the local state machine can read.
@@ -96,6 +98,8 @@ pub struct Status {
     /// On the leader: time since each other member last answered. Only members that have answered since this manager
     /// became leader.
     pub heard: BTreeMap<u64, Duration>,
+    /// On the leader: the members whose last answer was that they have stopped, with the cause.
+    pub stopped: BTreeMap<u64, String>,
     /// On a follower: time since it last heard from a leader.
     pub leader_silent_for: Option<Duration>,
     /// Why consensus has stopped on this manager, if it has.
@@ -186,15 +190,25 @@ impl Node {
         let reads = machine.reads();
         let machine = Machine::new(machine, snapshots, blocks, limit, observer, failure.clone());
         let addresses = Addresses::new(Location { id: options.id, address: options.address.clone() });
-        let network = Network { transport: Arc::clone(&transport), addresses: addresses.clone() };
+        let stopped = StoppedMembers::default();
+        let heartbeat_interval = options.profile.heartbeat_interval();
+        let network = Network {
+            transport: Arc::clone(&transport),
+            addresses: addresses.clone(),
+            stopped: stopped.clone(),
+            queue_budget: heartbeat_interval,
+        };
         let raft = Raft::new(options.id, config, network, log, machine).await;
         let why = |error: &dyn std::error::Error| failure.get().map_or_else(|| error.to_string(), str::to_owned);
         let raft = raft.map_err(|error| storage_error(io::Error::other(why(&error))))?;
         tokio::spawn(snapshot_when_full(raft.clone(), full));
+        tokio::spawn(send_heartbeats(raft.clone(), heartbeat_interval));
         let node = Self {
             raft,
             failure,
             incoming: Arc::default(),
+            fragments: Arc::default(),
+            stopped,
             transport,
             addresses,
             reads,
@@ -369,6 +383,7 @@ impl Node {
                 .map(|(id, acked)| (*id, last_log_index - acked.index().unwrap_or(0).min(last_log_index)))
                 .collect(),
             heard: heard.filter_map(|(id, at)| Some((*id, at.as_ref()?.into_inner().elapsed()))).collect(),
+            stopped: self.stopped.borrow().clone(),
             leader_silent_for: self.led().map(|at| at.elapsed()),
             failure: metrics
                 .running_state
@@ -392,58 +407,6 @@ impl Node {
         }
     }
 
-    /// Handles a message from another manager and returns the response.
-    ///
-    /// # Errors
-    ///
-    /// When the message cannot be decoded.
-    pub async fn handle(&self, message: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
-        fn answer<T: Serialize, E: ToString>(result: Result<T, E>) -> Result<Vec<u8>, serde_json::Error> {
-            serde_json::to_vec(&result.map_err(|error| error.to_string()))
-        }
-        if transfer::is_part(message) {
-            let term = self.raft.metrics().borrow_watched().current_term;
-            let taken = self.incoming.take(message, term);
-            if taken.is_ok() {
-                *self.led() = Some(tokio::time::Instant::now());
-            }
-            return match taken {
-                Ok(Some((vote, snapshot))) => {
-                    self.report_committed(vote, snapshot.meta.last_log_id).await;
-                    let installed = self.raft.install_full_snapshot(vote, snapshot).await;
-                    answer(installed.map(|response| Taken { installed: Some(response) }))
-                }
-                Ok(None) => answer::<Taken, String>(Ok(Taken { installed: None })),
-                Err(why) => answer::<Taken, String>(Err(why)),
-            };
-        }
-        match serde_json::from_slice(message)? {
-            Message::Append(rpc) => {
-                let appended = self.raft.append_entries(rpc).await;
-                // `HigherVote`: the sender is a former leader, which does not count.
-                if appended.as_ref().is_ok_and(|response| !matches!(response, AppendEntriesResponse::HigherVote(_))) {
-                    *self.led() = Some(tokio::time::Instant::now());
-                }
-                answer(appended)
-            }
-            Message::Vote(rpc) => answer(self.raft.vote(rpc).await),
-            Message::PreVote(rpc) => answer(self.raft.pre_vote(rpc).await),
-            Message::TransferLeader(rpc) => answer(self.raft.handle_transfer_leader(rpc).await),
-            Message::Reads => answer::<u32, String>(Ok(self.reads)),
-            Message::Announce(location) => serde_json::to_vec(&self.announced(location)),
-        }
-    }
-
-    /// Reports the entries covered by an incoming snapshot to openraft as committed. If this manager has these entries
-    /// and later ones, openraft then skips the installation. That is necessary: during the installation, openraft would
-    /// mistake the end of the log for the end of the snapshot (and panic, if built with debug assertions).
-    async fn report_committed(&self, vote: Vote, reached: Option<LogId>) {
-        let known = AppendEntriesRequest { vote, prev_log_id: reached, entries: Vec::new(), leader_commit: reached };
-        // Errors do not matter: if the entries are missing here or there is a newer leader, the response to the
-        // snapshot reports it.
-        let _ = self.raft.append_entries(known).await;
-    }
-
     /// Adds a voter: first as a learner, then promoted once it has caught up. Updates the address of an existing voter.
     ///
     /// # Errors
@@ -464,6 +427,8 @@ impl Node {
     /// cluster its quorum.
     async fn caught_up(&self, id: u64, address: &str) -> Result<(), Error> {
         let began = tokio::time::Instant::now();
+        // A few entries may be many megabytes, for which all later commits would wait.
+        let needed = self.status().last_log_index;
         loop {
             let status = self.status();
             if !status.is_leader {
@@ -471,7 +436,7 @@ impl Node {
             }
             let answers = status.answers(id);
             let lag = status.lag.get(&id).copied();
-            if answers && lag.is_some_and(|lag| lag <= CAUGHT_UP) {
+            if answers && lag.is_some_and(|lag| lag <= CAUGHT_UP && status.last_log_index - lag >= needed) {
                 return Ok(());
             }
             if !answers && began.elapsed() > ANSWER_TIMEOUT {
@@ -634,6 +599,23 @@ async fn snapshot_when_full(raft: Raft, full: Arc<Notify>) {
     }
 }
 
+/// Sends heartbeats between those of openraft, while this manager leads others and has its lease. Ends with consensus.
+async fn send_heartbeats(raft: Raft, interval: Duration) {
+    let lease = Duration::from_millis(raft.config().election_timeout_max);
+    let has_followers = |metrics: &RaftMetrics<Config>| {
+        metrics.state == ServerState::Leader
+            && metrics.membership_config.nodes().nth(1).is_some()
+            && metrics.last_quorum_acked.is_none_or(|at| at.into_inner().elapsed() < lease)
+    };
+    while raft.metrics().borrow_watched().running_state.is_ok() {
+        tokio::time::sleep(interval).await;
+        let is_due = has_followers(&raft.metrics().borrow_watched());
+        if is_due && raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+    }
+}
+
 fn changing(error: RaftError<Config, ClientWriteError<Config>>) -> Error {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
@@ -649,12 +631,12 @@ fn changing(error: RaftError<Config, ClientWriteError<Config>>) -> Error {
 
 #[cfg(test)]
 mod tests {
-    use openraft::{Membership, entry::RaftEntry as _, vote::RaftLeaderId as _};
+    use openraft::{Membership, entry::RaftEntry as _, raft::AppendEntriesRequest, vote::RaftLeaderId as _};
 
     use super::*;
     use crate::{
-        Disconnected, Files, Freeze, Profile, Unobserved, snapshot,
-        types::{Entry, Payload, SnapshotMeta, StoredMembership},
+        Disconnected, Files, Freeze, Profile, Unobserved, snapshot, transfer,
+        types::{Entry, LogId, Payload, SnapshotMeta, StoredMembership, Vote},
     };
 
     /// Counts the commands applied.

@@ -298,6 +298,7 @@ mod tests {
             is_joint: false,
             lag: BTreeMap::from([(2, lag)]),
             leader_silent_for: None,
+            stopped: BTreeMap::new(),
             heard: heard.iter().map(|(id, seconds)| (*id, Duration::from_secs(*seconds))).collect(),
             failure: None,
         }
