@@ -3,6 +3,7 @@
 
 mod cli;
 pub mod cluster;
+mod disk;
 mod dns;
 mod docker;
 mod front;
@@ -28,6 +29,7 @@ mod workload;
 mod world;
 
 pub use cli::Cli;
+pub use disk::Disk;
 pub use dns::{
     Answer, DnsServer, Transport, ask, dns_query_script, framed_query, query, repeated_dns_query_script,
     send_unanswered_queries,

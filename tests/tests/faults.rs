@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, fs, path::Path, time::Duration};
 
 use warren_tests::{
-    Cli as _, Daemon, EXIT_ON_SIGTERM, Hosts, Load, Site, World,
+    Cli as _, Daemon, Disk, EXIT_ON_SIGTERM, Hosts, Load, Site, World,
     cluster::{self, Manager, leader, wait_all_vote, wait_caught_up},
     run, until, until_within,
 };
@@ -228,35 +228,6 @@ fn a_rolling_restart_loses_no_acknowledged_write() {
     assert_eq!(cluster.tasks(), before);
 }
 
-/// A small file system, unmounted when dropped.
-struct Disk(std::path::PathBuf);
-
-impl Disk {
-    fn new(place: &Path, mib: u32) -> Self {
-        fs::create_dir_all(place).expect("writable");
-        let place_text = place.display().to_string();
-        let options = format!("size={mib}m");
-        let _ = run("mount", &["-t", "tmpfs", "-o", &options, "tmpfs", &place_text]).succeeded();
-        Self(place.to_owned())
-    }
-
-    /// Uses up the free space.
-    fn fill(&self) {
-        let file = self.0.join("ballast");
-        let _ = run("dd", &["if=/dev/zero", &format!("of={}", file.display()), "bs=4k"]);
-    }
-
-    fn free(&self) {
-        fs::remove_file(self.0.join("ballast")).expect("there");
-    }
-}
-
-impl Drop for Disk {
-    fn drop(&mut self) {
-        let _ = run("umount", &["-l", &self.0.display().to_string()]);
-    }
-}
-
 #[test]
 fn a_full_disk_stops_one_manager_and_nothing_else() {
     let world = World::empty("full");
@@ -284,9 +255,8 @@ fn a_full_disk_stops_one_manager_and_nothing_else() {
     until_within(MAX_WAIT, "its health says so", || {
         world.get(managers[follower].metrics_port(), "/health").filter(|(status, _)| *status == 503)
     });
-    managers[follower].kill();
+    // It needs no help.
     disks[follower].free();
-    managers[follower].start();
     wait_caught_up(&managers, follower);
     more(&load);
     let (acknowledged, longest) = load.stop();

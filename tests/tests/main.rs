@@ -62,6 +62,7 @@ mod project_files;
 mod pushes;
 mod readme;
 mod reboot;
+mod recovery;
 mod registries;
 mod reload;
 mod requests;

@@ -20,6 +20,7 @@ use warren_telemetry::{
     endpoint::{self, Endpoint},
     otlp,
 };
+use warren_watchdog::vital;
 
 use crate::{
     dns, ingress, logs, membership, network,
@@ -202,7 +203,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     let conditions = checks.conditions(&options, &components);
     let session = components.session_options(&options, sources.reported, recorder, conditions)?;
     let actions = supervisor.actions();
-    tasks.spawn(session::run(session, supervisor, components.board.clone(), link, shutdown.clone()));
+    tasks.spawn(vital(session::run(session, supervisor, components.board.clone(), link, shutdown.clone())));
     tracing::info!(metrics = %options.metrics_addr, hostname = options.hostname.get(), "the agent has started");
     started();
 

@@ -537,6 +537,7 @@ fn fail(error: &anyhow::Error) -> ExitCode {
 /// `absence` is why the probes of `observe` are not loaded.
 async fn run(command: Command, absence: Option<String>) -> anyhow::Result<()> {
     let shutdown = cancelled_by_signals()?;
+    warren_watchdog::start();
     match command {
         Command::Run(arguments) => {
             let signals = arguments.telemetry.start(&agent::identity(&arguments.data_dir))?;

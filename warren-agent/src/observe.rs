@@ -13,6 +13,7 @@ use tokio_util::{
     task::{AbortOnDropHandle, TaskTracker},
 };
 use warren_telemetry::{Checks, Meters, ProcessSource, Source, build::BuildInfo, endpoint, otlp, table::Emitter};
+use warren_watchdog::vital;
 
 use crate::{
     agent,
@@ -126,8 +127,8 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     start_sweep(&maps, &groups, probes::SearchList::of_host(), &tracker, &shutdown).await;
     let sources = vec![probes::Saturation::start(&maps, &groups, &tracker, &shutdown), Arc::new(source)];
     let aliases = attribution.aliases.clone();
-    tracker.spawn(attribution.run(to_name, shutdown.clone()));
-    let reader = tracker.spawn(report(events, (maps, groups), started, shutdown.clone())).abort_handle();
+    tracker.spawn(vital(attribution.run(to_name, shutdown.clone())));
+    let reader = tracker.spawn(vital(report(events, (maps, groups), started, shutdown.clone()))).abort_handle();
 
     let mut ready = Checks::default();
     ready.add("probes", move || {

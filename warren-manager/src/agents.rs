@@ -18,6 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use warren_proto::v1::{self, agent_message, dispatcher_server, manager_message};
 use warren_telemetry::signals;
+use warren_watchdog::vital;
 
 use crate::{
     agents::pace::{Pace, TokenBucket},
@@ -94,13 +95,13 @@ impl Dispatcher {
         let reports = Reports::start(store.clone());
         let (directory, followed) = directory::keep(&store, liveness.clone(), leads.clone());
         let confirmations = Confirmations::new(liveness.clone(), followed.clone());
-        tokio::spawn(draining::run(
+        tokio::spawn(vital(draining::run(
             store.clone(),
             directory.clone(),
             confirmations.clone(),
             relay.clone(),
             leads.clone(),
-        ));
+        )));
         Self {
             managers: follow_managers(store.raft().clone()),
             store,

@@ -8,6 +8,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::service::Routes;
 use warren_raft::{Node, Profile, Storage, Transport};
 use warren_telemetry::{Checks, Meters};
+use warren_watchdog::vital;
 
 pub use crate::trust::founding::{Founding, Networks};
 use crate::{
@@ -192,7 +193,7 @@ impl Core {
             verdicts: verdicts.clone(),
             environment: Arc::clone(&environment),
         };
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(collector.run(leads)));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(collector.run(leads))));
         let controller = Controller::new(
             store.clone(),
             liveness.clone(),
@@ -202,24 +203,24 @@ impl Core {
             verdicts.clone(),
             Box::new(context.clone()),
         );
-        tasks.spawn(controller.run(shutdown.clone()));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(feed.run()));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(transfers.clean_up()));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(reconcile_members(store.clone(), settings.id)));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(log_manager_changes(store.raft().clone())));
+        tasks.spawn(vital(controller.run(shutdown.clone())));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(feed.run())));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(transfers.clean_up())));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(reconcile_members(store.clone(), settings.id))));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(log_manager_changes(store.raft().clone()))));
         if let Some(blobs) = context.blobs {
-            tasks.spawn(shutdown.clone().run_until_cancelled_owned(Upkeep::new(blobs).run()));
+            tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(Upkeep::new(blobs).run())));
         }
         let raising = raise_schema(store.clone(), settings.id, settings.newest_schema);
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(raising));
-        tasks.spawn(count_leader_changes(raft, Arc::clone(&metrics), shutdown));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(raising)));
+        tasks.spawn(vital(count_leader_changes(raft, Arc::clone(&metrics), shutdown)));
         Ok(Self { store, liveness, routes, measured: MetricsLayer::new(&metrics), issuer, tasks })
     }
 
     /// Requests certificates for HTTPS from an ACME server, and renews them, while this manager leads. Ends with
     /// `shutdown`.
     pub fn issue_certificates(&self, options: acme::Options, shutdown: CancellationToken) {
-        self.tasks.spawn(shutdown.run_until_cancelled_owned(self.issuer.clone().run(options)));
+        self.tasks.spawn(vital(shutdown.run_until_cancelled_owned(self.issuer.clone().run(options))));
     }
 
     /// Returns the API's routes.
@@ -335,7 +336,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 fn leadership(raft: &Node, liveness: Liveness, shutdown: CancellationToken) -> watch::Receiver<bool> {
     let (sender, leads) = watch::channel(false);
     let raft = raft.clone();
-    tokio::spawn(async move {
+    tokio::spawn(vital(async move {
         let check = || {
             let status = raft.status();
             let now = telemetry::leads(&status);
@@ -355,7 +356,7 @@ fn leadership(raft: &Node, liveness: Liveness, shutdown: CancellationToken) -> w
             })
         };
         shutdown.run_until_cancelled(follow).await;
-    });
+    }));
     leads
 }
 

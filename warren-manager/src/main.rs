@@ -24,6 +24,7 @@ async fn main() -> ExitCode {
         eprintln!("error: signals cannot be handled");
         return ExitCode::FAILURE;
     };
+    warren_watchdog::start();
     let shutdown = CancellationToken::new();
     let cancel = shutdown.clone();
     tokio::spawn(async move {
@@ -45,6 +46,10 @@ async fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error}");
+            if matches!(error, warren_manager::Error::MustRestart(_)) {
+                let failure = warren_watchdog::restart();
+                eprintln!("error: cannot restart: {failure}");
+            }
             error.exit_code().into()
         }
     }

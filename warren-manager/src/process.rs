@@ -1,6 +1,7 @@
 //! The manager process: runs the core on the machine's clock and disk, and serves its sockets.
 
 mod membership;
+mod recovery;
 
 use std::{
     fs, future, io,
@@ -28,6 +29,7 @@ use warren_telemetry::{
     otlp,
     table::Emitter,
 };
+use warren_watchdog::vital;
 
 use crate::{
     access::{
@@ -105,9 +107,12 @@ const RESETS_BY_ERROR: usize = 1024;
 /// How long open calls may take after shutdown has begun.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a manager could not start.
+/// Why a manager could not start, or go on.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
+    /// Raft has stopped, and a new process can go on.
+    #[error("the manager must restart: {0}")]
+    MustRestart(String),
     /// The advertised address is invalid.
     #[error("advertise_addr: {0:?} is not HOST:PORT")]
     Advertised(String),
@@ -178,7 +183,7 @@ impl Error {
             }
             Self::Listen { .. } => 7,
             Self::Metrics(error) => error.exit_code(),
-            Self::Raft(_) | Self::Store(_) => 1,
+            Self::MustRestart(_) | Self::Raft(_) | Self::Store(_) => 1,
         }
     }
 }
@@ -217,7 +222,7 @@ pub fn identity(data_dir: &Path) -> Identity {
 ///
 /// # Errors
 ///
-/// When it cannot start. What fails later is logged and shown by `/ready`.
+/// When it cannot start, or [must restart](Error::MustRestart). Other failures are logged and shown by `/ready`.
 pub async fn run(options: Options, asked_to_stop: CancellationToken, started: impl FnOnce()) -> Result<(), Error> {
     warren_connections::raise_open_files();
     warren_telemetry::keep_memory_private();
@@ -307,21 +312,21 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
         let server = server.http2_max_local_error_reset_streams(Some(RESETS_BY_ERROR));
         server.layer(core.measured()).layer(front.clone())
     };
-    tasks.spawn(log_failure(
+    tasks.spawn(vital(log_failure(
         "the API on TCP",
         server()
             .add_routes(core.routes())
             .serve_with_incoming_shutdown(incoming(tcp, credentials), shutdown.clone().cancelled_owned()),
-    ));
-    tasks.spawn(log_failure(
+    )));
+    tasks.spawn(vital(log_failure(
         "the API on the socket",
         server()
             .add_routes(core.routes())
             .serve_with_incoming_shutdown(UnixListenerStream::new(unix), shutdown.clone().cancelled_owned()),
-    ));
+    )));
     if core.raft().status().members.is_empty() {
         let noting = record_log_created(core.raft().clone(), options.data_dir.clone());
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(noting));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(noting)));
     }
     let membership = Membership {
         raft: core.raft().clone(),
@@ -330,23 +335,23 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
         advertised,
         directory: options.data_dir.clone(),
     };
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(membership.clone().run(last_hostname, removed)));
+    tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(membership.clone().run(last_hostname, removed))));
     let (told, wanted) = watch::channel(None);
     let (keeping, believing) = (core.watch(), core.watch());
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(keep_key(
+    tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(keep_key(
         core.raft().clone(),
         keeping,
         vault.clone(),
         options.data_dir.clone(),
-    )));
+    ))));
     let believing = follow_trust_bundle(believing, id, own.clone(), told, membership);
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(believing));
+    tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(believing)));
     let renewing = renew(own, options.data_dir.join(data_dir::IDENTITY), wanted, core.watch(), vault);
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(renewing));
+    tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(renewing)));
     tracing::info!(api = %options.listen_addr, reached_at = address, metrics = %options.metrics_addr, "the manager has started");
     started();
 
-    asked_to_stop.cancelled().await;
+    let failure = asked_to_stop.run_until_cancelled(recovery::restart_due(core.raft(), &options.data_dir)).await;
     // Before the API is shut down, so that calls can be forwarded to the new leader.
     core.transfer_leadership().await;
     shutdown.cancel();
@@ -359,7 +364,10 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
         let _ = fs::remove_file(&options.socket);
         let _ = fs::remove_file(options.data_dir.join(SOCKET));
     }
-    Ok(())
+    match failure {
+        Some(cause) if !asked_to_stop.is_cancelled() => Err(Error::MustRestart(cause)),
+        _ => Ok(()),
+    }
 }
 
 async fn log_failure<E: std::fmt::Display>(what: &'static str, serve: impl Future<Output = Result<(), E>>) {

@@ -30,6 +30,13 @@ impl Files {
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self { directory: directory.into() }
     }
+
+    /// Returns the size of the snapshot in bytes; 0 if it has none.
+    #[must_use]
+    pub fn snapshot_size(&self) -> u64 {
+        let file = SnapshotFile::open(&self.directory.join("snapshot"));
+        file.and_then(|file| fs::metadata(file.path)).map_or(0, |metadata| metadata.len())
+    }
 }
 
 impl Storage for Files {

@@ -196,7 +196,7 @@ impl Node {
             transport: Arc::clone(&transport),
             addresses: addresses.clone(),
             stopped: stopped.clone(),
-            queue_budget: heartbeat_interval,
+            heartbeat_timeout: Duration::from_millis(config.heartbeat_interval),
         };
         let raft = Raft::new(options.id, config, network, log, machine).await;
         let why = |error: &dyn std::error::Error| failure.get().map_or_else(|| error.to_string(), str::to_owned);
@@ -279,7 +279,7 @@ impl Node {
                 Err(Error::NotLeader { leader: forward.leader_id })
             }
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Err(Error::Unknown),
-            Err(error) => Err(Error::Stopped(error.to_string())),
+            Err(error) => Err(Error::Stopped(self.status().failure.unwrap_or_else(|| error.to_string()))),
         }
     }
 
@@ -579,6 +579,14 @@ impl Node {
         let next = others.min_by_key(|member| key(member.id));
         let next = next.ok_or(Error::NoQuorum)?;
         self.raft.trigger().transfer_leader(next.id).await.map_err(|error| Error::Stopped(error.to_string()))
+    }
+
+    /// Waits until consensus has stopped on this manager, and returns why.
+    pub async fn stopped(&self) -> String {
+        let mut metrics = self.raft.metrics();
+        while metrics.borrow_watched().running_state.is_ok() && metrics.changed().await.is_ok() {}
+        // A panic closes the channel without a last status.
+        self.status().failure.unwrap_or_else(|| "it has panicked".to_owned())
     }
 
     /// Stops consensus on this manager.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_spec::Controller;
 use warren_telemetry::Checks;
+use warren_watchdog::vital;
 
 use super::{Options, components::Components, probing::Probing};
 use crate::{
@@ -29,12 +30,16 @@ impl NodeChecks {
         shutdown: &CancellationToken,
     ) -> Self {
         let checks = Self { containerd: Finding::default(), disk: Finding::default() };
-        tasks.spawn(watch_containerd(checks.containerd.clone(), components.containerd.clone(), shutdown.clone()));
+        tasks.spawn(vital(watch_containerd(
+            checks.containerd.clone(),
+            components.containerd.clone(),
+            shutdown.clone(),
+        )));
         let mut directories = vec![options.data_dir.clone()];
         directories.extend(components.containerd.directories().await);
         // Before the node first reports its conditions to a manager.
         check_disks(&checks.disk, &directories).await;
-        tasks.spawn(watch_disks(checks.disk.clone(), directories, shutdown.clone()));
+        tasks.spawn(vital(watch_disks(checks.disk.clone(), directories, shutdown.clone())));
         checks
     }
 

@@ -5,6 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_registry::Registries;
 use warren_telemetry::{Identity, Meters, Relay, Source, table::Emitter};
+use warren_watchdog::vital;
 
 use super::{Error, Options, own_identity, probing::Probing};
 use crate::{
@@ -137,14 +138,14 @@ impl Components {
 
     /// Starts the parts' background tasks. The supervisor must have started: they remove what no container uses.
     pub(super) fn spawn_loops(&self, options: &Options, tasks: &TaskTracker, shutdown: &CancellationToken) {
-        tasks.spawn(self.network.clone().run(shutdown.clone()));
-        tasks.spawn(self.ingress.clone().run(shutdown.clone()));
-        tasks.spawn(self.images.clone().collect(options.keep_images, shutdown.clone()));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(self.files.clone().collect()));
-        tasks.spawn(self.resolver.clone().run(self.directory.clone(), self.network.clone(), shutdown.clone()));
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(self.managers.clone().renew()));
+        tasks.spawn(vital(self.network.clone().run(shutdown.clone())));
+        tasks.spawn(vital(self.ingress.clone().run(shutdown.clone())));
+        tasks.spawn(vital(self.images.clone().collect(options.keep_images, shutdown.clone())));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(self.files.clone().collect())));
+        tasks.spawn(vital(self.resolver.clone().run(self.directory.clone(), self.network.clone(), shutdown.clone())));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(self.managers.clone().renew())));
         let board = self.board.clone();
-        tasks.spawn(self.logs.clone().collect(move |id| board.get(id).is_some(), shutdown.clone()));
+        tasks.spawn(vital(self.logs.clone().collect(move |id| board.get(id).is_some(), shutdown.clone())));
     }
 
     /// Returns what the session with a manager needs.

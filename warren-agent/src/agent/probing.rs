@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_proto::v1;
+use warren_watchdog::vital;
 
 use crate::{
     probes::{self, Absence, Events, Groups, Maps, read_events, report_dns},
@@ -87,7 +88,7 @@ pub(super) fn follow_kernel(
         }
     };
     let (maps, groups, board, shutdown) = (Arc::clone(maps), Arc::clone(groups), board.clone(), shutdown.clone());
-    tasks.spawn(async move {
+    tasks.spawn(vital(async move {
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,
@@ -103,5 +104,5 @@ pub(super) fn follow_kernel(
                 else => return,
             }
         }
-    });
+    }));
 }

@@ -12,6 +12,7 @@ use rtnetlink::packet_route::address::AddressScope;
 use tokio::{sync::Notify, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 use warren_proto::v1;
+use warren_watchdog::vital;
 
 use super::{
     Error, Isolated, Network, Options, RESOLVER, Reach,
@@ -103,7 +104,7 @@ impl Network {
         tokio::spawn(drift::watch(Arc::clone(&drifted), shutdown.clone()));
         let overlay = self.0.options.overlay;
         let pings = ping::watch(self.0.directory.clone(), self.packet_loss(), move |node_id| overlay.link(node_id));
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(pings));
+        tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(pings)));
         let mut applied = AppliedState::default();
         let mut stored = None;
         let mut storing: Option<JoinHandle<()>> = None;

@@ -10,6 +10,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::{mpsc, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_telemetry::{Series, Source};
+use warren_watchdog::vital;
 
 use super::{
     DnsEvent, Error, Groups, LifecycleEvent, Maps, SearchList, describe, drain_dns, drain_lifecycle, monotonic_now,
@@ -36,8 +37,8 @@ pub(crate) fn read_events(maps: &Maps, tasks: &TaskTracker) -> Result<Events, Er
     let (lifecycle_ring, dns_ring) = maps.rings()?;
     let (lifecycle_sender, lifecycle) = mpsc::channel(EVENTS_AHEAD);
     let (dns_sender, dns) = mpsc::channel(EVENTS_AHEAD);
-    tasks.spawn(drain_lifecycle(lifecycle_ring, lifecycle_sender));
-    tasks.spawn(drain_dns(dns_ring, maps.options().signals.dns_names, dns_sender));
+    tasks.spawn(vital(drain_lifecycle(lifecycle_ring, lifecycle_sender)));
+    tasks.spawn(vital(drain_dns(dns_ring, maps.options().signals.dns_names, dns_sender)));
     Ok(Events { lifecycle, dns })
 }
 
@@ -68,8 +69,8 @@ pub(crate) async fn start_sweep(
 ) {
     const MAX_WAIT: Duration = Duration::from_secs(2);
     let (passed, mut passes) = watch::channel(());
-    tasks.spawn(sweep(Arc::clone(maps), Arc::clone(groups), search, passed, shutdown.clone()));
-    tasks.spawn(shutdown.clone().run_until_cancelled_owned(requests::count_overdue(Arc::clone(maps))));
+    tasks.spawn(vital(sweep(Arc::clone(maps), Arc::clone(groups), search, passed, shutdown.clone())));
+    tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(requests::count_overdue(Arc::clone(maps)))));
     // The agent starts in any case.
     let _ = tokio::time::timeout(MAX_WAIT, passes.changed()).await;
 }

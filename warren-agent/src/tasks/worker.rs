@@ -21,6 +21,7 @@ use tracing::{Instrument as _, Span};
 use warren_proto::v1::{self, ContainerState};
 use warren_spec::Policy;
 use warren_telemetry::signals;
+use warren_watchdog::vital;
 
 use super::{
     Action, Board, Cache, CachedContainer, Ending, Event, Lifecycle, Phase, RuntimePhase, Timings, writers::Writers,
@@ -290,7 +291,7 @@ impl Worker {
             let code = *code;
             worker.note(|status| status.exit_code = Some(code));
         }
-        let task = tokio::spawn(worker.run(actions));
+        let task = tokio::spawn(vital(worker.run(actions)));
         Spawned { sender, removing, task }
     }
 

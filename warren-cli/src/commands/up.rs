@@ -12,7 +12,7 @@ use warren_agent::{
 use warren_manager::cli::{ControlArguments, ManagerArguments};
 use warren_telemetry::{Identity, cli::TelemetryArguments};
 
-use crate::error::Error;
+use crate::error::{Error, NodeError};
 
 #[derive(Args, Debug)]
 pub(crate) struct Arguments {
@@ -62,8 +62,13 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Error> {
     // One process has one tracing subscriber, which manager and agent share.
     let instance = agent::identity(&agent.data_dir).instance;
     let signals = agent.telemetry.start(&Identity { service: "warren", instance }).map_err(agent::Error::from)?;
+    warren_watchdog::start();
     let outcome = run_both(&manager, &agent).await;
     signals.shutdown().await;
+    if matches!(outcome, Err(Error::Node(NodeError::Manager(warren_manager::Error::MustRestart(_))))) {
+        let failure = warren_watchdog::restart();
+        eprintln!("error: cannot restart: {failure}");
+    }
     outcome
 }
 
@@ -90,6 +95,11 @@ async fn run_both(manager: &ManagerArguments, agent: &AgentArguments) -> Result<
         // Fails only if the agent's future was dropped.
         let _ = started.send(());
     });
+    let manager_runs = async {
+        // The agent does not outlive a manager that has failed.
+        let _stop_agent = shutdown.drop_guard_ref();
+        manager_runs.await
+    };
     let agent_runs = async {
         let outcome = match manager_started.await {
             Ok(()) => warren_agent::agent::run(options, shutdown.clone(), || {

@@ -304,6 +304,11 @@ impl Front {
         let deadline = tokio::time::Instant::now() + self.raft.election_time().max(LEADER_TIMEOUT);
         while tokio::time::Instant::now() < deadline {
             let status = self.raft.status();
+            if let Some(cause) = &status.failure {
+                let why =
+                    format!("manager {} has stopped, and restarts when its disk can be written: {cause}", status.id);
+                return Err(Details::from(Cause::NoLeader).status(Code::Unavailable, &why));
+            }
             if status.is_leader {
                 return Ok(None);
             }

@@ -16,6 +16,7 @@ use imbl::OrdMap;
 use tokio::sync::watch;
 use warren_proto::v1;
 use warren_spec::Stack;
+use warren_watchdog::vital;
 
 use self::split::Split;
 use crate::{
@@ -439,7 +440,7 @@ pub(super) fn keep(
     directory.update(&State::default(), &known);
     let (sender, receiver) = watch::channel(directory.clone());
     let (follows, followed) = watch::channel((known.revision(), directory.sequence));
-    tokio::spawn(async move {
+    tokio::spawn(vital(async move {
         let mut heard = liveness.watch();
         loop {
             tokio::select! {
@@ -477,7 +478,7 @@ pub(super) fn keep(
                 tokio::time::sleep(PAUSE_PER_INGRESS.saturating_mul(count).min(MAX_PAUSE)).await;
             }
         }
-    });
+    }));
     (receiver, followed)
 }
 
