@@ -5,13 +5,14 @@
 //! returned only if no other server has a conclusive answer.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, VecDeque},
     io,
     net::{Ipv4Addr, Ipv6Addr, SocketAddr},
     sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use hickory_server::proto::{
     op::{Edns, Message, MessageType, OpCode, Query, ResponseCode},
     rr::{Name, RecordType},
@@ -20,12 +21,14 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpStream, UdpSocket},
     sync::Semaphore,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
-/// Timeout of one query to one server, by attempt; then the next server is tried. Long enough for a resolver that
-/// queries others.
-const TIMEOUTS: [Duration; 2] = [Duration::from_millis(1000), Duration::from_millis(2000)];
+/// Time after which the next server is queried, or a query is repeated. Earlier queries stay open.
+const STAGGER: Duration = Duration::from_secs(1);
+/// Timeout of a question, over all servers and attempts. Shorter than the usual client timeout of five seconds, so that
+/// the client receives an error response.
+const MAX_WAIT: Duration = Duration::from_secs(4);
 /// EDNS payload size in bytes that fits every path without fragmentation (DNS flag day 2020).
 const PAYLOAD: u16 = 1232;
 /// Size of the receive buffer in bytes, larger than any answer that respects `PAYLOAD`.
@@ -77,29 +80,37 @@ impl Servers {
     /// Queries the servers in order and returns the first answer with NOERROR or NXDOMAIN, else the last error
     /// response.
     pub(crate) async fn ask(&self, name: &Name, kind: RecordType) -> Result<Message, Problem> {
-        let mut last = None;
-        let mut problem = Problem::Unreachable;
-        let mut silent = Vec::new();
-        for limit in TIMEOUTS {
-            let mut is_silent = false;
-            for server in &self.servers {
-                match self.ask_one(*server, name, kind, (limit, silent.contains(server))).await {
-                    Ok(answer) if is_final(answer.metadata.response_code) => return Ok(answer),
-                    Ok(answer) => last = Some(answer),
-                    Err(error) if error.kind() == io::ErrorKind::TimedOut => {
-                        is_silent = true;
-                        silent.push(*server);
-                    }
-                    Err(error) => tracing::debug!(%server, %error, "upstream DNS query failed"),
-                }
-            }
-            if !is_silent {
-                // No server timed out: another attempt would give the same result.
-                break;
-            }
-            problem = Problem::Timeout;
+        let mut refusal = None;
+        match timeout(MAX_WAIT, self.race(name, kind, &mut refusal)).await {
+            Ok(answer) => answer.or(refusal).ok_or(Problem::Unreachable),
+            Err(_) => refusal.ok_or(Problem::Timeout),
         }
-        last.ok_or(problem)
+    }
+
+    /// Returns the first conclusive answer, or `None` when all servers have failed. Sets `refusal` to each error response.
+    async fn race(&self, name: &Name, kind: RecordType, refusal: &mut Option<Message>) -> Option<Message> {
+        let round = |is_retry| self.servers.iter().map(move |server| (*server, is_retry));
+        let mut attempts: VecDeque<_> = round(false).chain(round(true)).collect();
+        let mut silent = self.servers.clone();
+        let mut open = FuturesUnordered::new();
+        while !silent.is_empty() {
+            if let Some((server, is_retry)) = attempts.pop_front() {
+                open.push(async move { (server, self.ask_one(server, name, kind, is_retry).await) });
+            }
+            let (server, outcome) = tokio::select! {
+                ended = open.next() => ended?,
+                () = sleep(STAGGER) => continue,
+            };
+            match outcome {
+                Ok(answer) if is_final(answer.metadata.response_code) => return Some(answer),
+                Ok(answer) => *refusal = Some(answer),
+                Err(error) => tracing::debug!(%server, %error, "upstream DNS query failed"),
+            }
+            // Another attempt would give the same result.
+            attempts.retain(|(other, _)| *other != server);
+            silent.retain(|other| *other != server);
+        }
+        None
     }
 
     fn is_plain(&self, server: SocketAddr) -> bool {
@@ -110,15 +121,9 @@ impl Servers {
 
     /// Queries one server. With `is_retry` the query is sent without EDNS, because firewalls and old servers may drop
     /// it otherwise.
-    async fn ask_one(
-        &self,
-        server: SocketAddr,
-        name: &Name,
-        kind: RecordType,
-        (limit, is_retry): (Duration, bool),
-    ) -> io::Result<Message> {
+    async fn ask_one(&self, server: SocketAddr, name: &Name, kind: RecordType, is_retry: bool) -> io::Result<Message> {
         let with_edns = !is_retry && !self.is_plain(server);
-        let answer = self.exchange(server, name, kind, with_edns, limit).await?;
+        let answer = self.exchange(server, name, kind, with_edns).await?;
         let code = answer.metadata.response_code;
         if is_retry || with_edns {
             self.note_drop(server, is_retry);
@@ -126,7 +131,7 @@ impl Servers {
         if !with_edns || !matches!(code, ResponseCode::FormErr | ResponseCode::NotImp | ResponseCode::BADVERS) {
             return Ok(answer);
         }
-        let plain = self.exchange(server, name, kind, false, limit).await?;
+        let plain = self.exchange(server, name, kind, false).await?;
         if plain.metadata.response_code != code {
             self.remember_plain(server);
         }
@@ -139,7 +144,6 @@ impl Servers {
         name: &Name,
         kind: RecordType,
         with_edns: bool,
-        limit: Duration,
     ) -> io::Result<Message> {
         let mut question = Message::new(rand::random(), MessageType::Query, OpCode::Query);
         question.metadata.recursion_desired = true;
@@ -150,16 +154,13 @@ impl Servers {
             question.set_edns(edns);
         }
         let bytes = question.to_vec().map_err(io::Error::other)?;
-        let answer = timeout(limit, by_udp(server, &question, &bytes)).await??;
+        let answer = by_udp(server, &question, &bytes).await?;
         if !answer.metadata.truncation {
             return Ok(answer);
         }
-        let whole = async {
-            // The semaphore is never closed.
-            let _turn = self.large.acquire().await;
-            by_tcp(server, &question, &bytes).await
-        };
-        timeout(limit, whole).await?
+        // The semaphore is never closed.
+        let _turn = self.large.acquire().await;
+        by_tcp(server, &question, &bytes).await
     }
 
     /// Records whether a server has answered only without EDNS. A single case may be a lost packet.
@@ -352,7 +353,28 @@ mod tests {
         assert_eq!(ask(&Servers::new(vec![fails, refuses])).await, Ok((ResponseCode::Refused, 0)));
         let (denies, _) = failing(ResponseCode::NXDomain).await;
         assert_eq!(ask(&Servers::new(vec![denies, knows])).await, Ok((ResponseCode::NXDomain, 0)));
-        assert!(began.elapsed() < TIMEOUTS[0]);
+        assert!(began.elapsed() < STAGGER);
+    }
+
+    #[tokio::test]
+    async fn a_late_answer_to_the_first_query_is_used() {
+        let late = async |delay_ms, others: &[SocketAddr]| {
+            let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+            let servers = Servers::new([&[socket.local_addr().expect("an address")], others].concat());
+            let answer_only_the_first = async {
+                let mut buffer = vec![0; MAX_DATAGRAM];
+                let (length, from) = socket.recv_from(&mut buffer).await.expect("a query");
+                sleep(Duration::from_millis(delay_ms)).await;
+                let query = Message::from_vec(&buffer[..length]).expect("a query");
+                socket.send_to(&found(&query), from).await.expect("sent");
+            };
+            let (answer, ()) = tokio::join!(ask(&servers), answer_only_the_first);
+            assert_eq!(answer, Ok((ResponseCode::NoError, 1)), "after {delay_ms} ms");
+        };
+        let (silent, _) = server(|_| None).await;
+        let (refuses, _) = server(|query| response(&query, ResponseCode::Refused).to_vec().ok()).await;
+        let others = [refuses, silent];
+        tokio::join!(late(1200, &[]), late(2300, &[]), late(2300, &others));
     }
 
     #[tokio::test]
@@ -360,7 +382,7 @@ mod tests {
         let closed = UdpSocket::bind("127.0.0.1:0").await.expect("a port").local_addr().expect("an address");
         let began = Instant::now();
         assert_eq!(ask(&Servers::new(vec![closed, closed])).await, Err(Problem::Unreachable));
-        assert!(began.elapsed() < TIMEOUTS[0], "{:?}", began.elapsed());
+        assert!(began.elapsed() < STAGGER, "{:?}", began.elapsed());
         let (silent, _) = server(|_| None).await;
         assert_eq!(ask(&Servers::new(vec![silent])).await, Err(Problem::Timeout));
     }

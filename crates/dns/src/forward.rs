@@ -17,9 +17,6 @@ use moka::{Expiry, future::Cache};
 
 use crate::exchange::{Problem, Servers};
 
-/// Timeout of a forwarded question, over all resolvers and attempts. Shorter than the usual client timeout of five
-/// seconds, so that the client receives an error response.
-const MAX_WAIT: Duration = Duration::from_secs(3);
 /// Limits on the cache's size and on one cached answer, in bytes of memory.
 const CACHED_BYTES: u64 = 16 << 20;
 const MAX_CACHED: u32 = 64 << 10;
@@ -208,8 +205,7 @@ async fn ask_upstream(servers: Arc<Servers>, name: &LowerName, kind: RecordType)
     }
     let mut fqdn = Name::from(name);
     fqdn.set_fqdn(true);
-    let asked = tokio::time::timeout(MAX_WAIT, servers.ask(&fqdn, kind)).await;
-    let mut message = match asked.unwrap_or(Err(Problem::Timeout)) {
+    let mut message = match servers.ask(&fqdn, kind).await {
         Ok(message) => message,
         Err(Problem::Timeout) => return Kept::new(Err(Failure::Timeout), FAILURE_TTL, OVERHEAD),
         Err(Problem::Unreachable) => return Kept::new(Err(Failure::Other), FAILURE_TTL, OVERHEAD),
