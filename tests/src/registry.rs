@@ -66,10 +66,12 @@ impl Registry {
         );
         let mut ca = None;
         if options.tls {
-            let authority = rcgen::generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).expect("a certificate");
             let (certificate, key) = (root.join("cert.pem"), root.join("key.pem"));
-            fs::write(&certificate, authority.cert.pem()).expect("writable");
-            fs::write(&key, authority.signing_key.serialize_pem()).expect("writable");
+            // As people make them: it claims to be a CA's.
+            let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=registry -addext subjectAltName=IP:127.0.0.1";
+            let mut openssl = Command::new(find("openssl"));
+            openssl.args(request.split(' ')).arg("-out").arg(&certificate).arg("-keyout").arg(&key);
+            let _ = World::run(&mut openssl).succeeded();
             config += &format!("  tls: {{certificate: {}, key: {}}}\n", certificate.display(), key.display());
             ca = Some(certificate);
         }

@@ -50,13 +50,14 @@ const TOOLS: [Tool; 9] = [
     tool("git", "git", "names the commit a binary is built from"),
 ];
 
-const TEST_TOOLS: [Tool; 39] = [
+const TEST_TOOLS: [Tool; 40] = [
     tool("shellcheck", "shellcheck", "lints shell scripts"),
     tool("prometheus", "prometheus", "scrapes Warren in tests"),
     tool("promtool", "prometheus", "checks metrics in tests"),
     tool("dig", "bind9-dnsutils", "asks DNS queries in tests"),
     tool("dnsperf", "dnsperf", "generates DNS load in tests"),
     tool("docker-registry", "docker-registry", "is the registry of tests"),
+    tool("openssl", "openssl", "makes its certificate"),
     tool("htpasswd", "apache2-utils", "creates registry users in tests"),
     tool("curl", "curl", "pushes images to the test registry"),
     tool("bridge", "iproute2", "shows the overlay's entries in tests"),

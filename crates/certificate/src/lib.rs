@@ -1,7 +1,8 @@
 //! Reads a server's certificate, chain and private key from PEM, and returns its host names and
-//! validity. Also reads the CA certificates for client certificates.
+//! validity. Also reads the CA certificates for client certificates, and verifies outside servers.
 
 mod bundle;
+mod trust;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,6 +21,7 @@ use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude
 use zeroize::Zeroizing;
 
 pub use bundle::Bundle;
+pub use trust::Trust;
 
 /// Why a certificate cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

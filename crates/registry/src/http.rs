@@ -15,12 +15,13 @@ use std::{
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, stream::BoxStream};
 use reqwest::{
-    Certificate, Method, Response, StatusCode, Url,
+    Method, Response, StatusCode, Url,
     dns::{Addrs, Name, Resolve, Resolving},
     header,
 };
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256, Sha512};
+use warren_certificate::Trust;
 
 use crate::{Credentials, retry};
 use auth::{Grant, Grants};
@@ -121,12 +122,13 @@ impl<'a> Wanted<'a> {
 }
 
 impl Client {
-    /// Creates a client that trusts these CA certificates.
-    pub(crate) fn new(account: Account, authorities: &[Certificate]) -> Result<Self, Failure> {
+    /// Creates a client that trusts these certificates.
+    pub(crate) fn new(account: Account, trust: Trust) -> Result<Self, Failure> {
+        let tls = trust.client().with_no_client_auth();
         let resolver = Arc::new(Resolver { own: hostname(&account.host).to_owned(), proxies: proxies() });
         let builder = || {
             reqwest::Client::builder()
-                .tls_certs_only(authorities.iter().cloned())
+                .tls_backend_preconfigured(tls.clone())
                 .connect_timeout(CONNECT_TIMEOUT)
                 .read_timeout(READ_TIMEOUT)
                 // An idle connection dies unnoticed when this machine gets another address.
@@ -476,9 +478,8 @@ mod tests {
 
     #[test]
     fn arbitrary_input_is_parsed_or_rejected() {
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let client =
-            Client::new(Account::new("registry.example", false, Credentials::Anonymous), &[]).expect("a client");
+        let client = Client::new(Account::new("registry.example", false, Credentials::Anonymous), Trust::new(""))
+            .expect("a client");
         let good: [&[u8]; 3] = [
             br#"Bearer realm="https://auth.example/token",service="registry.example",scope="repository:a:pull""#,
             br#"Basic realm="x", Bearer realm=https://a.example, error="invalid_token""#,
@@ -502,10 +503,10 @@ mod tests {
 
     #[test]
     fn remote_registries_cannot_redirect_to_local_addresses() {
-        let client =
-            |host: &str, plain| Client::new(Account::new(host, plain, Credentials::Anonymous), &[]).expect("a client");
+        let client = |host: &str, plain| {
+            Client::new(Account::new(host, plain, Credentials::Anonymous), Trust::new("")).expect("a client")
+        };
         let follows = |client: &Client, url: &str| client.check(&url.parse().expect("a URL")).is_ok();
-        let _ = rustls::crypto::ring::default_provider().install_default();
         let far = client("registry.example:5000", false);
         for good in ["https://auth.example/token?a=b", "https://10.1.2.3/blob", "https://registry.example/x"] {
             assert!(follows(&far, good), "{good}");

@@ -24,6 +24,7 @@ use futures::stream::BoxStream;
 use http::{Account, Client, Failure, Mismatch};
 use lru::LruCache;
 use retry::Retries;
+use warren_certificate::Trust;
 use warren_image::json::not_json;
 use warren_spec::{ImageName, Reference};
 
@@ -142,7 +143,8 @@ fn root_cause(error: &dyn std::error::Error) -> String {
     while let Some(next) = cause.source() {
         cause = next;
     }
-    cause.to_string()
+    // How rustls introduces the words of a verifier.
+    cause.to_string().replace("unexpected error: ", "")
 }
 
 /// A manifest as the registry stores it.
@@ -193,10 +195,11 @@ impl std::fmt::Debug for Blob {
 }
 
 /// Client for all registries and their mirrors.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Registries {
     options: Options,
-    certificates: Vec<reqwest::Certificate>,
+    /// The certificates of `options`.
+    trust: Trust,
     clients: Clients,
 }
 
@@ -249,6 +252,12 @@ fn is_local(registry: &str) -> bool {
     host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
+impl Default for Registries {
+    fn default() -> Self {
+        Self { options: Options::default(), trust: Trust::new("--registry-ca"), clients: Clients::default() }
+    }
+}
+
 impl Registries {
     /// Creates a client and reads the certificate files of `options`.
     ///
@@ -256,16 +265,11 @@ impl Registries {
     ///
     /// When a file with certificates cannot be read.
     pub fn new(options: Options) -> Result<Self, Error> {
-        // The process's default crypto provider; fails if one is already installed, which is fine.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let read = |path: &PathBuf| {
-            let certificates = warren_input::read_pem(path)
-                .and_then(|bytes| reqwest::Certificate::from_pem_bundle(&bytes).map_err(io::Error::other));
-            certificates.map_err(|source| Error::Certificates { path: path.clone(), source })
-        };
-        let certificates = options.ca_files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-        let certificates = certificates.into_iter().flatten().collect();
-        Ok(Self { options, certificates, clients: Clients::default() })
+        let trust = options.ca_files.iter().try_fold(Self::default().trust, |trust, path| {
+            let added = warren_input::read_pem(path).and_then(|pem| trust.and_pem(&pem));
+            added.map_err(|source| Error::Certificates { path: path.clone(), source })
+        })?;
+        Ok(Self { options, trust, clients: Clients::default() })
     }
 
     fn is_plain(&self, host: &str) -> bool {
@@ -296,14 +300,11 @@ impl Registries {
         if let Some(client) = self.clients.known().get(account) {
             return Ok(Arc::clone(client));
         }
-        let system = rustls_native_certs::load_native_certs().certs;
-        // Certificates that cannot be parsed are ignored.
-        let system = system.iter().filter_map(|certificate| reqwest::Certificate::from_der(certificate).ok());
-        let trusted: Vec<_> = system.chain(self.certificates.iter().cloned()).collect();
+        let trusted = self.trust.clone().and_system();
         if trusted.is_empty() && !account.plain {
             return Err(Error::NoAuthorities { registry: account.host.clone() });
         }
-        let client = Client::new(account.clone(), &trusted);
+        let client = Client::new(account.clone(), trusted);
         let client = Arc::new(client.map_err(|failure| Error::of(failure, &account.host, &image.to_string()))?);
         self.clients.known().put(account.clone(), Arc::clone(&client));
         Ok(client)

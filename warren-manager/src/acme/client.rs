@@ -12,11 +12,12 @@ use std::{
 use bytes::Bytes;
 use http::{Request, Response, header::RETRY_AFTER};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use reqwest::{Body, Certificate, ClientBuilder, Url, redirect};
+use reqwest::{Body, ClientBuilder, Url, redirect};
 use time::{
     OffsetDateTime,
     format_description::well_known::{Rfc2822, Rfc3339},
 };
+use warren_certificate::Trust;
 
 use super::renewal;
 use crate::clock::{Environment, Timestamp};
@@ -76,13 +77,14 @@ impl Client {
         environment: Arc<dyn Environment>,
         retry_after: RetryAfter,
     ) -> Result<Self, Error> {
-        let mut http = builder(directory).https_only(true);
-        if let Some(root) = root {
-            let unusable = |why: String| Error::Other(format!("--acme-ca: {}: {why}", root.display()).into());
-            let pem = warren_input::read_pem(root).map_err(|error| unusable(error.to_string()))?;
-            let roots = Certificate::from_pem_bundle(&pem).ok().filter(|roots| !roots.is_empty());
-            http = http.tls_certs_only(roots.ok_or_else(|| unusable("it contains no certificate in PEM".to_owned()))?);
-        }
+        let trust = Trust::new("--acme-ca");
+        let trust = match root {
+            Some(root) => warren_input::read_pem(root)
+                .and_then(|pem| trust.and_pem(&pem))
+                .map_err(|error| Error::Other(format!("--acme-ca: {}: {error}", root.display()).into()))?,
+            None => trust.and_system(),
+        };
+        let http = builder(directory).https_only(true).tls_backend_preconfigured(trust.client().with_no_client_auth());
         Ok(Self { http: http.build().map_err(other)?, environment, retry_after })
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::{self, Write as _},
+    io::Write as _,
     panic::AssertUnwindSafe,
     path::Path,
     sync::{Arc, Mutex, PoisonError},
@@ -14,13 +14,17 @@ use futures::FutureExt as _;
 use http::{HeaderMap, HeaderValue, StatusCode, header, uri::PathAndQuery};
 use prost::Message;
 use tokio::time::Instant;
-use tokio_rustls::rustls::{self, CertificateError};
+use tokio_rustls::rustls::{
+    self,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+};
 use tonic::{
     codec::CompressionEncoding,
     metadata::MetadataMap,
-    transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity},
+    transport::{Channel, ClientTlsConfig, Endpoint, Identity},
 };
 use tower::ServiceExt as _;
+use warren_certificate::Trust;
 use zeroize::Zeroizing;
 
 use super::{
@@ -48,31 +52,12 @@ pub(crate) struct ExportError {
 impl ExportError {
     /// Creates a connection error.
     fn connection(error: &(dyn std::error::Error + 'static)) -> Self {
-        let mut reason = describe(error);
-        // `openssl req -x509` makes such certificates by default.
-        if is_ca_certificate(error) {
-            reason.push_str(
-                "; the collector's certificate is a CA certificate: create it with basicConstraints=CA:FALSE",
-            );
-        }
-        Self { reason, retry: Retry::WITH_BACKOFF }
+        Self { reason: describe(error), retry: Retry::WITH_BACKOFF }
     }
 
     fn status(status: StatusCode, message: &str, retry: Retry) -> Self {
         let separator = if message.is_empty() { "" } else { ": " };
         Self { reason: format!("the collector answers with HTTP status {status}{separator}{message}"), retry }
-    }
-}
-
-/// Whether a connection has failed because the server presents a CA certificate as its own.
-fn is_ca_certificate(error: &(dyn std::error::Error + 'static)) -> bool {
-    if let Some(rustls::Error::InvalidCertificate(CertificateError::Other(other))) = error.downcast_ref() {
-        return matches!(other.0.downcast_ref(), Some(webpki::Error::CaUsedAsEndEntity));
-    }
-    // The source of an I/O error skips the error that it wraps.
-    match error.downcast_ref().and_then(io::Error::get_ref) {
-        Some(wrapped) => is_ca_certificate(wrapped),
-        None => error.source().is_some_and(is_ca_certificate),
     }
 }
 
@@ -142,11 +127,15 @@ fn read(setting: &'static str, path: &Path) -> Result<Vec<u8>, InvalidEndpoint> 
     warren_input::read_pem(path).map_err(|error| unusable(setting, path, error.to_string()))
 }
 
-/// Reads CA certificates. The TLS libraries would take a file without any as "trust nothing".
-fn read_ca(path: &Path) -> Result<Vec<u8>, InvalidEndpoint> {
-    let pem = read(CA, path)?;
-    let has_certificate = String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE-----");
-    if has_certificate { Ok(pem) } else { Err(unusable(CA, path, "has no certificate in PEM".to_owned())) }
+/// Reads the certificates that the settings name, or else the system's.
+fn trust(settings: &Settings) -> Result<Trust, InvalidEndpoint> {
+    let trust = match &settings.ca {
+        Some(path) => {
+            Trust::new(CA).and_pem(&read(CA, path)?).map_err(|error| unusable(CA, path, error.to_string()))?
+        }
+        None => Trust::new(CA).and_system(),
+    };
+    if trust.is_empty() && settings.url.starts_with("https") { Err(InvalidEndpoint::NoAuthorities) } else { Ok(trust) }
 }
 
 impl Client {
@@ -309,48 +298,34 @@ fn channel(settings: &Settings) -> Result<Channel, InvalidEndpoint> {
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(CONNECT_TIMEOUT);
     if endpoint.uri().scheme_str() == Some("https") {
-        let mut tls = match &settings.ca {
-            Some(path) => ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read_ca(path)?)),
-            None if rustls_native_certs::load_native_certs().certs.is_empty() => {
-                return Err(InvalidEndpoint::NoAuthorities);
-            }
-            None => ClientTlsConfig::new().with_native_roots(),
-        };
-        tls = tls.timeout(CONNECT_TIMEOUT);
+        let trust = Arc::new(trust(settings)?);
+        let mut tls = ClientTlsConfig::new().timeout(CONNECT_TIMEOUT);
         if let Some((certificate, key)) = &settings.identity {
             tls = tls.identity(Identity::from_pem(read(CERTIFICATE, certificate)?, Zeroizing::new(read(KEY, key)?)));
         }
-        endpoint = endpoint.tls_config(tls).map_err(|error| invalid_file(settings, &error))?;
+        endpoint = endpoint.tls_config_with_verifier(tls, trust).map_err(|error| invalid_file(settings, &error))?;
     }
     Ok(endpoint.connect_lazy())
 }
 
 fn http_client(settings: &Settings) -> Result<reqwest::Client, InvalidEndpoint> {
-    let mut client = reqwest::Client::builder()
+    let client = reqwest::Client::builder()
         .user_agent(USER_AGENT)
         .redirect(reqwest::redirect::Policy::none())
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(settings.timeout);
-    let authorities = match &settings.ca {
-        Some(path) => reqwest::Certificate::from_pem_bundle(&read_ca(path)?)
-            .map_err(|error| unusable(CA, path, describe(&error)))?,
-        None => {
-            let system = rustls_native_certs::load_native_certs().certs;
-            system.iter().filter_map(|certificate| reqwest::Certificate::from_der(certificate).ok()).collect()
+    let tls = trust(settings)?.client();
+    let tls = match &settings.identity {
+        Some((certificate, key)) => {
+            let chain = CertificateDer::pem_slice_iter(&read(CERTIFICATE, certificate)?).collect::<Result<_, _>>();
+            let chain = chain.map_err(|error| invalid_file(settings, &error))?;
+            let private = PrivateKeyDer::from_pem_slice(&Zeroizing::new(read(KEY, key)?));
+            let private = private.map_err(|error| unusable(KEY, key, describe(&error)))?;
+            tls.with_client_auth_cert(chain, private).map_err(|error| invalid_file(settings, &error))?
         }
+        None => tls.with_no_client_auth(),
     };
-    if authorities.is_empty() && settings.url.starts_with("https") {
-        return Err(InvalidEndpoint::NoAuthorities);
-    }
-    client = client.tls_certs_only(authorities);
-    if let Some((certificate, key)) = &settings.identity {
-        let key = Zeroizing::new(read(KEY, key)?);
-        let pem = Zeroizing::new([&read(CERTIFICATE, certificate)?[..], b"\n", &key[..]].concat());
-        let identity =
-            reqwest::Identity::from_pem(&pem).map_err(|error| unusable(CERTIFICATE, certificate, describe(&error)))?;
-        client = client.identity(identity);
-    }
-    client.build().map_err(|error| invalid_file(settings, &error))
+    client.tls_backend_preconfigured(tls).build().map_err(|error| invalid_file(settings, &error))
 }
 
 /// Converts a TLS error about certificates, and names the file that most probably caused it.

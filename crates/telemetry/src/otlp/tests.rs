@@ -158,7 +158,7 @@ async fn a_silent_collector_does_not_delay_shutdown() {
 }
 
 #[tokio::test]
-async fn a_collector_with_a_ca_certificate_gets_a_hint() {
+async fn a_collector_may_present_the_trusted_certificate_itself() {
     let key = rcgen::KeyPair::generate().expect("a key");
     let mut parameters = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).expect("valid");
     parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -174,8 +174,8 @@ async fn a_collector_with_a_ca_certificate_gets_a_hint() {
         let (chain, key) = (vec![certificate.der().clone()], key.serialize_der().try_into().expect("a key"));
         let tls = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).expect("valid");
         let tls = TlsAcceptor::from(std::sync::Arc::new(tls));
-        tokio::spawn(async move { tls.accept(listener.accept().await?.0).await });
-        let error = client.export::<(), ()>(()).await.expect_err("it is not trusted").to_string();
-        assert!(error.ends_with("basicConstraints=CA:FALSE"), "{protocol}: {error}");
+        tokio::spawn(async move { client.export::<(), ()>(()).await });
+        let (connection, _) = listener.accept().await.expect("a connection");
+        tls.accept(connection).await.expect(protocol);
     }
 }
