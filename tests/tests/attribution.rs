@@ -187,6 +187,48 @@ impl Podman {
     }
 }
 
+/// Returns the options of `docker run` in docs/agent.md, after those of its first line.
+fn documented_options() -> Vec<&'static str> {
+    let (_, command) = include_str!("../../docs/agent.md").split_once("    docker run ").expect("a command");
+    let words = command.split_whitespace().skip_while(|word| *word != "\\").take_while(|word| *word != "IMAGE");
+    let mut options: Vec<_> = words.filter(|word| *word != "\\").collect();
+    // An engine cannot grant what it lacks itself. Only kernels before 5.11 need it.
+    let own = rustix::thread::capabilities(None).expect("readable").permitted;
+    if !own.contains(rustix::thread::CapabilitySet::SYS_RESOURCE) {
+        let at = options.iter().position(|word| *word == "SYS_RESOURCE").expect("documented");
+        options.drain(at - 1..=at);
+    }
+    options
+}
+
+#[test]
+fn the_documented_container_of_the_agent_runs_under_docker_and_podman() {
+    let world = World::with_containerd("engines");
+    let observer = world.observer_command();
+    let arguments: Vec<_> = observer.get_args().map(|argument| argument.to_string_lossy()).collect();
+    let script = format!("exec /agent {} --detach", arguments.join(" "));
+    let program = format!("{}:/agent:ro", observer.get_program().display());
+    let mut options = documented_options();
+    options.extend(["--detach", "--name", "runc", "-v", &program, "-v", "/lib:/lib:ro", "-v", "/lib64:/lib64:ro"]);
+    let wait_for_probes = || {
+        world.wait_ready();
+        assert!(world.agent_metrics().sum("warren_probe_up", &[]) >= 2.0);
+    };
+
+    let docker =
+        Docker::start(&world, &["--bridge", "none", "--iptables=false", "--cgroup-parent", &world.cgroup_parent()]);
+    let _ = docker
+        .run(&[&["run", "--network", "host"], &options[..], &[image_name(), "sh", "-c", &script]].concat())
+        .succeeded();
+    wait_for_probes();
+    let _ = docker.run(&["stop", "--time", "60", "runc"]).succeeded();
+
+    let podman = Podman::start(&world);
+    podman.run_with(&world, "runc", &options, &script);
+    wait_for_probes();
+    podman.stop(&["runc"]);
+}
+
 #[test]
 fn podman_containers_are_attributed_by_name() {
     let mut world = World::empty("podman");

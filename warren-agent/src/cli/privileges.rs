@@ -44,7 +44,10 @@ fn drop_capabilities() -> rustix::io::Result<()> {
     // Otherwise a program that this process executes as root would have all of them again.
     set_no_new_privs(true)?;
     let own = capabilities(None)?;
-    let kept = |set: CapabilitySet| set.intersection(KEPT);
+    // Older engines do not know CAP_BPF, and can only grant the capability from which it was split.
+    let substitute =
+        if own.permitted.contains(CapabilitySet::BPF) { CapabilitySet::empty() } else { CapabilitySet::SYS_ADMIN };
+    let kept = |set: CapabilitySet| set.intersection(KEPT | substitute);
     set_capabilities(
         None,
         CapabilitySets {
