@@ -46,6 +46,7 @@ mod lost_responses;
 mod machines;
 mod mixin;
 mod names;
+mod neighbours;
 mod network;
 mod nodes;
 mod otlp;

@@ -24,7 +24,7 @@ use warren_spec::{AllowedClient, Stack, is_network_name};
 use super::{
     RESOLVER,
     pool::NODE,
-    ruleset::{INTERNAL, ISOLATION, PUBLISHED},
+    ruleset::{INTERNAL, ISOLATION, PUBLISHED, SUBNET, outside},
     table::Rules,
 };
 use crate::directory::{Addressing, Tables, addresses};
@@ -62,13 +62,22 @@ pub(super) fn is_needed(tables: &Tables, local: &LocalServices) -> bool {
 }
 
 /// Adds the rules to a table.
-pub(super) fn add(rules: &mut Rules, addressing: &Addressing, tables: &Tables, local: &LocalServices) {
+pub(super) fn add(
+    rules: &mut Rules,
+    addressing: &Addressing,
+    tables: &Tables,
+    local: &LocalServices,
+    overlay: Option<&str>,
+) {
     let mut entry = vec![
         // Flows of other protocols are checked for every packet: they outlive a container, whose address may pass to
         // another stack.
         "tcp flags & (syn | ack) != syn ct state established accept".to_owned(),
         "ct state related accept".to_owned(),
         format!("ct mark and {PUBLISHED} == {PUBLISHED} accept"),
+        // Other hosts may have addresses in the container network.
+        format!("{}ip daddr {SUBNET} != @subnets4 accept", outside("oifname", overlay)),
+        format!("{}ip saddr {SUBNET} != @subnets4 accept", outside("iifname", overlay)),
     ];
     let (services, internal) = (ListedServices::new(tables), internal(tables, local));
     if !internal.is_empty() {
@@ -265,7 +274,10 @@ impl Family<'_> {
             vec!["ct direction reply return".to_owned(), format!("ip daddr {RESOLVER} th dport 53 return")];
         // Before translation: a virtual address may lead to a container in the host network.
         let networks = cluster.iter().filter(|network| network.addr().is_ipv4() == (v == 4));
-        checks.extend(networks.map(|network| format!("ct original {ip} daddr {network} return")));
+        checks.extend(networks.map(|network| match v == 4 && network.contains(&self.subnet) {
+            true => format!("ct original ip daddr {SUBNET} == @subnets4 return"),
+            false => format!("ct original {ip} daddr {network} return"),
+        }));
         checks.extend(["meta l4proto tcp reject with tcp reset", "reject"].map(str::to_owned));
         self.rules.chains.entry(INTERNAL.to_owned()).or_default().push(format!("{ip} saddr @{set} jump {chain}"));
         self.rules.chains.insert(chain, checks);

@@ -468,7 +468,7 @@ impl Network {
         let closed = self.closed(tables);
         let (mut rules, conflicts) = ruleset::render(addressing, &own, tables, link.as_deref(), &stable, &closed);
         if isolated.is_enforced {
-            isolation::add(&mut rules, addressing, tables, &isolated.services);
+            isolation::add(&mut rules, addressing, tables, &isolated.services, link.as_deref());
         }
         if conflicts != self.changing().conflicts {
             for conflict in &conflicts {

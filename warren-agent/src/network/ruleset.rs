@@ -9,6 +9,7 @@
 //! - Containers cannot use other source addresses than their own, nor connect to the node's loopback addresses or,
 //!   unless `--containers-reach` allows it, to the managers' API and the metrics ports ([`BlockedEndpoints`]).
 //! - Traffic from outside the cluster reaches published ports, and nothing else in the cluster's network.
+//! - An IPv4 address of the container network that is in no node's subnet is outside the cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,6 +34,8 @@ pub(super) const ISOLATION: &str = "isolation";
 pub(super) const INTERNAL: &str = "internal";
 /// Connection mark for published ports: replies must leave through the node at which the connection came in.
 pub(super) const PUBLISHED: &str = "0x57000000";
+/// Follows an IPv4 address, and is followed by `==` or `!=` and `@subnets4`: whether a node has the address's subnet.
+pub(super) const SUBNET: &str = "& 255.255.255.0";
 /// DSCP of a container's SYN to a port that is closed to it on some machine, from the values for local use (RFC 2474,
 /// section 6). Only the sender's node knows that it comes from a container, and only the receiver knows all its own
 /// addresses.
@@ -96,6 +99,10 @@ pub(super) fn render(
             rules.add(if address.is_ipv4() { "virtual4" } else { "virtual6" }, address.to_string(), Some(&goto));
         }
         rules.chains.insert(chain, forward(None, &targets));
+        // The weights of a deployment come first: a canary must not get all clients of its node.
+        let stays_local = service.prefer_local
+            && serving.iter().all(|endpoint| endpoint.weight.is_none_or(|weight| weight == 100))
+            && serving.iter().any(|endpoint| endpoint.node_id == addressing.node_id);
         // Ports that keep their number have the same rules, so a range of them needs only one chain.
         let mut chains = BTreeMap::new();
         for (i, port) in published(service).enumerate() {
@@ -104,9 +111,8 @@ pub(super) fn render(
             if loopback.is_none() && !port.host_ip.is_empty() {
                 continue;
             }
-            let here = |endpoint: &&&v1::Endpoint| {
-                port.publish_mode() != v1::PublishMode::Host || endpoint.node_id == addressing.node_id
-            };
+            let is_local = stays_local || port.publish_mode() == v1::PublishMode::Host;
+            let here = |endpoint: &&&v1::Endpoint| !is_local || endpoint.node_id == addressing.node_id;
             let targets: Vec<_> = serving
                 .iter()
                 .filter(here)
@@ -172,6 +178,10 @@ pub(super) fn render(
     for address in tables.nodes.values().filter_map(|node| node.address.parse::<IpAddr>().ok()) {
         rules.add(if address.is_ipv4() { "members4" } else { "members6" }, address.to_string(), None);
     }
+    let listed = tables.nodes.values().flat_map(|node| &node.subnets).filter_map(|subnet| subnet.parse().ok());
+    for subnet in addressing.subnets.iter().copied().chain(listed).filter(|subnet| subnet.addr().is_ipv4()) {
+        rules.add("subnets4", subnet.network().to_string(), None);
+    }
     for port in &closed.here {
         rules.add("closed-here", port.to_string(), None);
     }
@@ -200,12 +210,15 @@ fn postrouting(out: &mut String, addressing: &Addressing, node: &[IpAddr], overl
         if overlay.is_some() {
             // Otherwise a container on another node would reply through its own node. This does not depend on current
             // routes, because a connection is translated when it begins or never.
+            let foreign = match is_v4 {
+                true => format!("{SUBNET} != @subnets4"),
+                false => format!("!= {}", networks(&addressing.cluster, is_v4)),
+            };
             let _ = writeln!(
                 out,
-                "    ct mark and {PUBLISHED} == {PUBLISHED} {word} daddr {} {word} daddr != {} {word} saddr != {} snat {word} to {own}",
+                "    ct mark and {PUBLISHED} == {PUBLISHED} {word} daddr {} {word} daddr != {} {word} saddr {foreign} snat {word} to {own}",
                 networks(&addressing.cluster, is_v4),
                 networks(&addressing.subnets, is_v4),
-                networks(&addressing.cluster, is_v4)
             );
         }
         let loopback = if is_v4 { "127.0.0.0/8" } else { "::1" };
@@ -216,8 +229,20 @@ fn postrouting(out: &mut String, addressing: &Addressing, node: &[IpAddr], overl
             "    {word} saddr {subnets} {word} daddr != {} masquerade",
             networks(&addressing.cluster, is_v4)
         );
+        if is_v4 {
+            // The link matters too: the route to a new node exists before its subnet is in the set.
+            let outwards = outside("oifname", overlay);
+            let _ = writeln!(out, "    ip saddr {subnets} {outwards}ip daddr {SUBNET} != @subnets4 masquerade");
+        }
     }
     out.push_str("  }\n");
+}
+
+/// Returns the condition that `iifname` or `oifname` leads out of the cluster, with a space at its end.
+pub(super) fn outside(direction: &str, overlay: Option<&str>) -> String {
+    let containers = format!("{CONTAINER_LINKS}*");
+    let own = [Some("lo"), Some(&*containers), overlay].into_iter().flatten();
+    own.map(|link| format!("{direction} != \"{link}\" ")).collect()
 }
 
 fn networks(all: &[IpNet], is_v4: bool) -> String {
@@ -257,15 +282,17 @@ fn guards(out: &mut String, addressing: &Addressing, rules: &Rules, overlay: Opt
         let _ =
             writeln!(out, "    iifname \"{CONTAINER_LINKS}*\" meta nfproto ipv6 drop comment \"they have no address\"");
     }
-    let containers = format!("{CONTAINER_LINKS}*");
-    let from_outside = [Some("lo"), Some(&*containers), overlay].into_iter().flatten();
-    let from_outside: String = from_outside.map(|link| format!("iifname != \"{link}\" ")).collect();
-    for (is_v4, word) in [(true, "ip"), (false, "ip6")] {
-        if addressing.cluster.iter().any(|network| network.addr().is_ipv4() == is_v4) {
-            let cluster = networks(&addressing.cluster, is_v4);
-            let _ = writeln!(out, "    {from_outside}{word} daddr {cluster} drop comment \"not published\"");
-            let _ = writeln!(out, "    {from_outside}{word} saddr {cluster} drop comment \"not a container's\"");
-        }
+    let from_outside = outside("iifname", overlay);
+    for network in &addressing.cluster {
+        let is_virtual = virtual_networks(addressing).any(|other| other == network);
+        let (word, used) = match network {
+            IpNet::V4(_) if is_virtual => ("ip", network.to_string()),
+            IpNet::V4(_) => ("ip", format!("{SUBNET} == @subnets4")),
+            // The cluster's random prefix is nobody else's.
+            IpNet::V6(_) => ("ip6", network.to_string()),
+        };
+        let _ = writeln!(out, "    {from_outside}{word} daddr {used} drop comment \"not published\"");
+        let _ = writeln!(out, "    {from_outside}{word} saddr {used} drop comment \"not a container's\"");
     }
     for (word, set) in [("ip", "members4"), ("ip6", "members6")] {
         // Only the cluster's nodes may send packets into its overlay. An empty set means that they are not known yet.
@@ -415,7 +442,7 @@ mod tests {
             "10.128.0.2 . 10.128.0.2",
             "ip saddr { 10.128.0.0/24 } ip daddr != { 10.128.0.0/10, 10.127.0.0/16 } masquerade",
             "ip daddr 10.127.0.0/16 meta l4proto tcp reject with tcp reset",
-            "iifname != \"lo\" iifname != \"wrn*\" iifname != \"overlay\" ip daddr { 10.128.0.0/10, 10.127.0.0/16 } drop",
+            "iifname != \"lo\" iifname != \"wrn*\" iifname != \"overlay\" ip daddr & 255.255.255.0 == @subnets4 drop",
             "iifname \"overlay\" meta nfproto ipv4 fib saddr . iif oif missing drop",
             "ip daddr 10.128.0.0/24 oifname != \"lo\" oifname != \"wrn*\" meta l4proto tcp reject with tcp reset",
             "elements = { 7443 }",

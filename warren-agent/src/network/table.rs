@@ -10,7 +10,7 @@ pub(super) const TABLE: &str = "warren";
 
 /// Name, kind and type of the sets and maps whose elements change with services, endpoints and nodes. Maps point to
 /// chains.
-const SETS: [(&str, &str, &str); 22] = [
+const SETS: [(&str, &str, &str); 23] = [
     ("virtual4", "map", "ipv4_addr : verdict"),
     ("virtual6", "map", "ipv6_addr : verdict"),
     ("hairpin4", "set", "ipv4_addr . ipv4_addr"),
@@ -18,6 +18,7 @@ const SETS: [(&str, &str, &str); 22] = [
     ("published", "map", "inet_proto . inet_service : verdict"),
     ("loopback", "map", "ipv4_addr . inet_proto . inet_service : verdict"),
     ("private", "set", "ipv4_addr . inet_proto . inet_service"),
+    ("subnets4", "set", "ipv4_addr"),
     ("members4", "set", "ipv4_addr"),
     ("members6", "set", "ipv6_addr"),
     ("closed-here", "set", "inet_service"),

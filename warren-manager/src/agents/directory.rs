@@ -323,6 +323,7 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         standby,
         aliases: service.spec.aliases.clone(),
         serve_unready: service.spec.serve_unready,
+        prefer_local: service.spec.prefer_local,
         ..isolation
     }
 }

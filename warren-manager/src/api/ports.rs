@@ -8,12 +8,12 @@ use warren_spec::Stack;
 use super::Context;
 use crate::state::{Ingress, Node, State};
 
-/// Default ports of the agents' metrics, VXLAN and WireGuard.
-const OF_AGENTS: [(u32, v1::Protocol, &str); 3] = [
-    (9465, v1::Protocol::Tcp, "the agents' metrics"),
-    (4789, v1::Protocol::Udp, "the overlay between nodes"),
-    (51820, v1::Protocol::Udp, "the encrypted overlay between nodes"),
-];
+/// A port, and what Warren uses it for.
+type OwnPort = (u32, v1::Protocol, &'static str);
+
+const AGENT_METRICS: OwnPort = (9465, v1::Protocol::Tcp, "the agents' metrics");
+const VXLAN: OwnPort = (4789, v1::Protocol::Udp, "the overlay between nodes");
+const WIREGUARD: OwnPort = (51820, v1::Protocol::Udp, "the encrypted overlay between nodes");
 
 /// On how many nodes a port must be free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +42,9 @@ pub(super) fn check(
     let [api, metrics] = context.policy.own_ports.map(u32::from);
     let managers =
         [(api, v1::Protocol::Tcp, "the managers' API"), (metrics, v1::Protocol::Tcp, "the managers' metrics")];
-    if let Some((.., what)) = managers.iter().chain(&OF_AGENTS).find(|own| (own.0, own.1) == (port, protocol)) {
+    let is_encrypted = state.nodes().any(|node| !node.description.wireguard_public_key.is_empty());
+    let agents = [AGENT_METRICS, VXLAN].into_iter().chain(is_encrypted.then_some(WIREGUARD));
+    if let Some((.., what)) = managers.into_iter().chain(agents).find(|own| (own.0, own.1) == (port, protocol)) {
         return Err(format!("{shown} is used by Warren itself: {what}"));
     }
     let has_port = |ingress: &&Arc<Ingress>| !is_udp && ingress.spec.tcp.as_ref().is_some_and(|tcp| tcp.port == port);

@@ -33,6 +33,7 @@ pub(super) fn check_service(
         internal: _,
         endpoint_mode: _,
         serve_unready: _,
+        prefer_local: _,
         // Where, when and how often its containers run. There are no quotas.
         mode: _,
         job: _,

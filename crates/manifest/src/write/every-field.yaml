@@ -81,6 +81,7 @@ spec:
   tmpfs: [{target: /run, executable: true}]
   readiness: settled
   serveUnready: true
+  preferLocal: true
   healthCheck: {type: image, command: ["true"], keepUnhealthy: true}
   volumes: [{source: ./a, target: /a, digest: "sha256:0"}, {source: /b, target: /b, createSource: true}]
 ---

@@ -22,7 +22,7 @@ fn local(service: &str) -> LocalServices {
 fn render(tables: &Tables, local: &LocalServices) -> Rules {
     let [subnets, cluster] = ["10.128.0.0/24", "10.128.0.0/10"].map(|net| vec![net.parse().expect("a network")]);
     let mut rules = Rules::default();
-    add(&mut rules, &Addressing { subnets, cluster, ..Addressing::default() }, tables, local);
+    add(&mut rules, &Addressing { subnets, cluster, ..Addressing::default() }, tables, local, None);
     rules
 }
 

@@ -83,6 +83,10 @@ pub(crate) struct ServiceOptions {
     /// 127.0.0.1:8080:80 only on the loopback address of the nodes.
     #[arg(long, short, value_name = "PORT", value_parser = parse::ports, help_heading = "Network")]
     publish: Vec<parse::Ports>,
+    /// Send the connections to a node's published ports to its own containers, if it has any. These see the client's
+    /// address.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Network")]
+    prefer_local: Option<bool>,
     /// DNS answers for the service's name: its virtual address (vip) or container addresses (dnsrr).
     #[arg(long, value_enum, ignore_case = true, help_heading = "Network")]
     endpoint_mode: Option<EndpointMode>,
@@ -129,6 +133,7 @@ impl ServiceOptions {
         set(&mut spec.mode, self.replicas.map(|replicas| Mode::Replicated(v1::Replicated { replicas })));
         set(&mut spec.mode, self.global.then_some(Mode::Global(v1::Global {})));
         set(&mut spec.endpoint_mode, self.endpoint_mode);
+        set(&mut spec.prefer_local, self.prefer_local);
         set(&mut spec.drain_delay, self.drain_delay);
         merge(&mut spec.ports, self.publish.concat(), port_key);
         merge(&mut spec.allow_from, self.allow_from, String::clone);
