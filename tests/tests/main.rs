@@ -31,6 +31,7 @@ mod faults;
 mod files;
 mod filters;
 mod findings;
+mod firewalls;
 mod framing;
 mod gateway;
 mod habits;

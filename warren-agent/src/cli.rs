@@ -221,6 +221,9 @@ pub struct NodeArguments {
     /// Port on which the managers serve metrics; blocked for containers unless --containers-reach includes metrics.
     #[arg(long, env = "WARREN_MANAGERS_METRICS_PORT", default_value_t = 9464)]
     pub managers_metrics_port: u16,
+    /// Do not add rules for containers' traffic to iptables, ufw and firewalld, and remove those that were added.
+    #[arg(long, env = "WARREN_NO_FIREWALL_RULES")]
+    pub no_firewall_rules: bool,
     /// DNS domain of services.
     #[arg(long, env = "WARREN_DNS_DOMAIN", default_value = "warren")]
     pub dns_domain: String,
@@ -388,6 +391,7 @@ impl AgentArguments {
                 reach: node.containers_reach.clone(),
                 metrics_port: self.metrics_addr.port(),
                 managers_metrics_port: node.managers_metrics_port,
+                firewall_rules: !node.no_firewall_rules,
             },
             dns: dns::Options {
                 domain: node.dns_domain.clone(),

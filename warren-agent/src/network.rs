@@ -13,6 +13,7 @@ mod conntrack;
 mod drift;
 mod exchange;
 mod files;
+mod firewall;
 mod host;
 mod isolation;
 mod listeners;
@@ -21,6 +22,7 @@ mod names;
 mod namespace;
 mod netlink;
 mod overlay;
+mod paths;
 mod peer;
 mod ping;
 mod pool;
@@ -68,6 +70,8 @@ use ruleset::Conflict;
 pub const RESOLVER: Ipv4Addr = warren_agent_ebpf::abi::answers::RESOLVER;
 /// Prefix of the names of containers' links on the node.
 const CONTAINER_LINKS: &str = "wrn";
+/// Pattern of the links from which the node proves its data path.
+const PROBE_LINKS: &str = "wrn-probe-*";
 /// MTU that is assumed if that of the node's link is unknown, in bytes.
 const DEFAULT_MTU: u32 = 1500;
 /// Smallest MTU that IPv6 supports, in bytes (RFC 8200, section 5).
@@ -147,6 +151,8 @@ pub struct Options {
     pub metrics_port: u16,
     /// The port of managers' metrics.
     pub managers_metrics_port: u16,
+    /// Whether to add rules for containers' traffic to the machine's other firewalls.
+    pub firewall_rules: bool,
 }
 
 /// Endpoints of the cluster itself to which containers may connect.
@@ -210,6 +216,10 @@ struct NetworkState {
     repaired: Option<String>,
     /// Ports that cannot be published, with the reason.
     conflicts: Vec<Conflict>,
+    /// What other firewalls block.
+    blocked: firewall::Blocked,
+    /// The other nodes that the overlay does not reach.
+    broken_paths: Vec<v1::BrokenPath>,
     /// Ports on which the node's own processes listen.
     listeners: Vec<v1::NodeListener>,
     /// How often each of [`PARTS`] was restored after another program had changed it.
@@ -356,6 +366,31 @@ impl Network {
     pub fn check_ports(&self) -> Result<(), String> {
         let conflicts: Vec<_> = self.changing().conflicts.iter().map(ToString::to_string).collect();
         if conflicts.is_empty() { Ok(()) } else { Err(conflicts.join("; ")) }
+    }
+
+    /// Checks that no other firewall blocks containers' own traffic.
+    pub(crate) fn check_firewall(&self) -> Result<(), String> {
+        self.changing().blocked.containers.clone().map_or(Ok(()), Err)
+    }
+
+    /// Checks that no other firewall closes a published port, or one of the ingress.
+    pub(crate) fn check_open_ports(&self) -> Result<(), String> {
+        self.changing().blocked.ports.clone().map_or(Ok(()), Err)
+    }
+
+    /// Checks that no such port is open only because the firewall trusts some networks.
+    pub(crate) fn check_public_ports(&self) -> Result<(), String> {
+        self.changing().blocked.restricted_ports.clone().map_or(Ok(()), Err)
+    }
+
+    /// Returns what the overlay does not reach, as reported to the manager.
+    pub(crate) fn overlay_report(&self) -> Option<v1::OverlayReport> {
+        let changing = self.changing();
+        let report = || v1::OverlayReport {
+            broken: changing.broken_paths.clone(),
+            advice: changing.blocked.overlay_advice.clone(),
+        };
+        (!changing.broken_paths.is_empty()).then(report)
     }
 
     /// Describes the ports of a service that cannot be published on this node; empty if there are none.

@@ -445,6 +445,7 @@ impl Session<'_> {
         v1::NodeConditions {
             conditions: self.options.conditions.holding(std::time::Instant::now()),
             listeners: self.options.network.listeners(),
+            overlay: self.options.network.overlay_report(),
         }
     }
 

@@ -50,7 +50,7 @@ const TOOLS: [Tool; 9] = [
     tool("git", "git", "names the commit a binary is built from"),
 ];
 
-const TEST_TOOLS: [Tool; 40] = [
+const TEST_TOOLS: [Tool; 45] = [
     tool("shellcheck", "shellcheck", "lints shell scripts"),
     tool("prometheus", "prometheus", "scrapes Warren in tests"),
     tool("promtool", "prometheus", "checks metrics in tests"),
@@ -87,6 +87,11 @@ const TEST_TOOLS: [Tool; 40] = [
     tool("/usr/share/fonts/opentype/inter/Inter-Regular.otf", "fonts-inter", "is the font of its screenshots"),
     tool("wirefilter", "vde-wirefilter", "delays and drops packets in tests"),
     tool("vde_plug", "vdeplug", "connects it to network links"),
+    tool("iptables-nft", "iptables", "is another firewall in tests"),
+    tool("dbus-daemon", "dbus-daemon", "connects firewalld to its client in tests"),
+    tool("/usr/lib/python3/dist-packages/dbus/__init__.py", "python3-dbus", "is needed by firewalld"),
+    tool("/usr/lib/python3/dist-packages/gi/__init__.py", "python3-gi", "is needed by firewalld"),
+    tool("/usr/lib/python3/dist-packages/nftables/__init__.py", "python3-nftables", "is needed by firewalld"),
     tool("rpm", "rpm", "installs the .rpm in a test"),
     tool("swtpm", "swtpm", "is a machine's TPM in tests"),
     tool("/usr/lib/x86_64-linux-gnu/libtss2-esys.so.0", "libtss2-esys-3.0.2-0", "accesses the TPM in tests"),
@@ -149,6 +154,7 @@ pub(crate) fn tools(arguments: Arguments) -> Result<()> {
         unpack_package("promtool", ("forky", "promtool-3"))?;
         containerd::Version::ALL.into_iter().try_for_each(|version| unpack_package("containerd", version.source()))?;
         unpack_haproxy_tests()?;
+        unpack_firewalls()?;
     }
     if arguments.bench {
         // Later releases of Debian do not have it.
@@ -300,6 +306,16 @@ fn unpack_package(program: &str, (suite, name): (&str, &str)) -> Result<()> {
         return Ok(());
     }
     Archive::binaries(suite, Architecture::HOST.debian())?.unpack(&[program], &directory)
+}
+
+/// Unpacks ufw and firewalld. Installed, they could close the machine's own ports at its next boot.
+fn unpack_firewalls() -> Result<()> {
+    let directory = tool_directory("firewalls");
+    if directory.exists() {
+        return Ok(());
+    }
+    Archive::binaries("bookworm", Architecture::HOST.debian())?
+        .unpack(&["ufw", "firewalld", "python3-firewall"], &directory)
 }
 
 /// Unpacks HAProxy's tests of HTTP messages, some of which also apply to the ingress.

@@ -67,6 +67,7 @@ impl Node {
             reach: Vec::new(),
             metrics_port: 0,
             managers_metrics_port: 0,
+            firewall_rules: true,
         };
         let dns = dns::Options {
             domain: DOMAIN.to_owned(),

@@ -45,6 +45,7 @@ impl Node {
             reach: Vec::new(),
             metrics_port: 9465,
             managers_metrics_port: 9464,
+            firewall_rules: true,
         };
         let directory = Directory::open(&options.data_dir);
         directory.set_addressing(Addressing {

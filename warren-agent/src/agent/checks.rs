@@ -53,6 +53,12 @@ impl NodeChecks {
         conditions.add("disk_full", true, Duration::ZERO, move || finding.check());
         let ports = network.clone();
         conditions.add("port_conflict", false, Duration::ZERO, move || ports.check_ports());
+        let ports = network.clone();
+        conditions.add("port_closed", false, Duration::ZERO, move || ports.check_open_ports());
+        let ports = network.clone();
+        conditions.add("port_restricted", false, Duration::ZERO, move || ports.check_public_ports());
+        let firewall = network.clone();
+        conditions.add("firewall_blocks", false, Duration::ZERO, move || firewall.check_firewall());
         let network = network.clone();
         conditions.add("network_failed", true, SETUP_GRACE, move || network.check());
         let resolver = resolver.clone();

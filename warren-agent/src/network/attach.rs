@@ -178,8 +178,9 @@ impl Network {
             self.disconnect(container).await?;
         }
         self.changing().services.extend(addresses.iter().map(|address| (*address, service.to_owned())));
+        let link = link_name(container);
         let (isolated, made) =
-            tokio::join!(self.isolate(service, &addresses), self.connect(container, &namespace, &addresses));
+            tokio::join!(self.isolate(service, &addresses), self.connect(&link, &namespace, &addresses));
         if let Err(error) = made.and(isolated) {
             self.detach(container).await?;
             return Err(error);
@@ -203,31 +204,30 @@ impl Network {
         waited.map_err(|_| Error::NotIsolated(self.check().err().unwrap_or_else(|| "timed out".to_owned())))
     }
 
-    pub(super) async fn connect(&self, container: &str, path: &Path, addresses: &[IpAddr]) -> Result<(), Error> {
+    pub(super) async fn connect(&self, link: &str, path: &Path, addresses: &[IpAddr]) -> Result<(), Error> {
         let at = path.to_owned();
         // The kernel creates one namespace after the other, which must not block the runtime's threads.
         let made = tokio::task::spawn_blocking(move || namespace::create(&at)).await;
         let made = made.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         drop(made.map_err(|source| Error::Io { action: format!("making {}", path.display()), source })?);
-        self.wire(container, path, addresses).await
+        self.wire(link, path, addresses).await
     }
 
     /// Creates a container's link, addresses and routes in an existing namespace.
-    pub(super) async fn wire(&self, container: &str, path: &Path, addresses: &[IpAddr]) -> Result<(), Error> {
+    pub(super) async fn wire(&self, name: &str, path: &Path, addresses: &[IpAddr]) -> Result<(), Error> {
         let opened = fs::File::open(path);
         let namespace = opened.map_err(|source| Error::Io { action: format!("opening {}", path.display()), source })?;
         let usual = DEFAULT_MTU - self.0.options.overlay.overhead();
         let mtu = Some(self.changing().mtu).filter(|mtu| *mtu != 0).unwrap_or(usual);
-        let name = link_name(container);
         let container_mac = container_mac(addresses);
         let netlink = &self.0.netlink;
-        let veth = Veth { name: &name, node_mac: GATEWAY_MAC, container_mac, mtu };
+        let veth = Veth { name, node_mac: GATEWAY_MAC, container_mac, mtu };
         let link = netlink.add_veth(&veth, &namespace, INTERFACE).await?;
         // On a link that is up, adding a qdisc waits for an RCU grace period, and blocks all other changes of links.
         self.answer_on(link, addresses).await;
-        netlink.set_up(&name).await?;
+        netlink.set_up(name).await?;
         if self.has_rules() {
-            host::enable_route_localnet(&name)?;
+            host::enable_route_localnet(name)?;
         }
         let inside = Netlink::inside(&namespace)?;
         inside.set_up("lo").await?;

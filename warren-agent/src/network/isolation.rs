@@ -22,7 +22,7 @@ use warren_proto::v1;
 use warren_spec::{AllowedClient, Stack, is_network_name};
 
 use super::{
-    RESOLVER,
+    PROBE_LINKS, RESOLVER,
     pool::NODE,
     ruleset::{INTERNAL, ISOLATION, PUBLISHED, SUBNET, outside},
     table::Rules,
@@ -75,6 +75,7 @@ pub(super) fn add(
         "tcp flags & (syn | ack) != syn ct state established accept".to_owned(),
         "ct state related accept".to_owned(),
         format!("ct mark and {PUBLISHED} == {PUBLISHED} accept"),
+        format!("iifname \"{PROBE_LINKS}\" accept"),
         // Other hosts may have addresses in the container network.
         format!("{}ip daddr {SUBNET} != @subnets4 accept", outside("oifname", overlay)),
         format!("{}ip saddr {SUBNET} != @subnets4 accept", outside("iifname", overlay)),

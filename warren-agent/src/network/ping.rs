@@ -5,55 +5,101 @@ use std::{
     collections::BTreeSet,
     io,
     net::{Ipv4Addr, SocketAddr, UdpSocket},
-    sync::Arc,
+    time::Duration,
 };
 
 use libc::{BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET, BPF_W};
 use rustix::net::sockopt;
 use socket2::{Domain, Protocol, SockFilter, SockRef, Socket, Type};
+use tokio::{net::TcpStream, task::JoinSet};
+use warren_proto::v1;
 
 use super::{
-    loss::PacketLoss,
+    Network,
+    paths::{Breakage, Echoes, Paths},
     silence::{Detector, ROUND},
 };
-use crate::directory::Directory;
 
 /// Type and code of ICMP messages (RFC 792).
 const ECHO: u16 = 0x0800;
 const ECHO_REPLY: u16 = 0;
 /// Size limit of the socket's buffers, in bytes. Pings to lost machines stay in one for seconds, until ARP gives up.
 const BUFFER: usize = 2 << 20;
+/// Size of the IP and ICMP headers, in bytes.
+const HEADERS: u32 = 28;
+/// Timeout of a connection to a peer that does not answer pings.
+const KNOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Keeps the directory's silent nodes up to date. `link` returns the name of the overlay's link for this node's id.
-pub(super) async fn watch(directory: Directory, loss: Arc<PacketLoss>, link: impl Fn(&str) -> String) {
-    let pinger = match Pinger::open(rand::random()) {
-        Ok(pinger) => pinger,
+/// Keeps the directory's silent nodes, and the node's broken paths, up to date.
+pub(super) async fn watch(network: Network) {
+    let directory = &network.0.directory;
+    let open = || Pinger::open(rand::random());
+    let (pinger, mut large_pinger) = match open().and_then(|small| Ok((small, open()?))) {
+        Ok(pingers) => pingers,
         Err(error) => {
             tracing::warn!(%error, "cannot ping other nodes: a lost one gets connections until it is marked down");
             return directory.set_silent(BTreeSet::new());
         }
     };
     let (mut tables, mut detector) = (directory.tables(), Detector::default());
+    let mut paths = Paths::default();
+    let mut knocks = JoinSet::new();
     loop {
         detector.follow(&tables.borrow_and_update());
+        paths.retain(|peer| detector.node_id(*peer).is_some());
+        network.report_paths(&paths, &detector);
         directory.set_silent(detector.silent());
         let Some(addressing) = directory.addressing().filter(|_| !detector.is_idle()) else {
             // It cannot fail: `directory` holds the sender.
             let _ = tables.changed().await;
             continue;
         };
-        let link = link(&addressing.node_id);
+        let link = network.0.options.overlay.link(&addressing.node_id);
         loop {
-            let pinged = pinger.ping(&link, detector.next_round());
+            let due = detector.next_round();
+            let pinged = pinger.ping(&link, due.clone());
+            large_pinger.pad(network.changing().mtu.saturating_sub(HEADERS));
+            let sent = large_pinger.ping(&link, paths.due_for_large(&pinged));
             tokio::time::sleep(ROUND).await;
+
             let answers = pinger.answers();
-            detector.record(&pinged, &answers.iter().copied().collect());
-            loss.record(&detector.answering(), &pinged, &answers);
+            let small = Echoes { sent: due, answered: answers.iter().copied().collect() };
+            detector.record(&pinged, &small.answered);
+            network.0.loss.record(&detector.answering(), &pinged, &answers);
             directory.set_silent(detector.silent());
+
+            paths.record(&small, &Echoes { sent, answered: large_pinger.answers().into_iter().collect() });
+            for peer in paths.in_doubt(&small.sent) {
+                knocks.spawn(knock(peer, network.0.options.metrics_port));
+            }
+            while let Some(knocked) = knocks.try_join_next() {
+                knocked.into_iter().flatten().for_each(|peer| paths.acquit(peer));
+            }
+            network.report_paths(&paths, &detector);
             if tables.has_changed().unwrap_or(false) {
                 break;
             }
         }
+    }
+}
+
+/// Returns the peer if it accepts or refuses a connection.
+async fn knock(peer: Ipv4Addr, port: u16) -> Option<Ipv4Addr> {
+    let outcome = tokio::time::timeout(KNOCK_TIMEOUT, TcpStream::connect((peer, port))).await.ok()?;
+    outcome.err().is_none_or(|error| error.kind() == io::ErrorKind::ConnectionRefused).then_some(peer)
+}
+
+impl Network {
+    fn report_paths(&self, paths: &Paths, detector: &Detector) {
+        let mut changing = self.changing();
+        let broken = paths.broken().filter_map(|(peer, breakage)| {
+            let lost_size = match breakage {
+                Breakage::AllPackets => 0,
+                Breakage::LargePackets => changing.mtu + self.0.options.overlay.overhead(),
+            };
+            Some(v1::BrokenPath { node_id: detector.node_id(peer)?.to_owned(), lost_size })
+        });
+        changing.broken_paths = broken.collect();
     }
 }
 
@@ -76,10 +122,16 @@ impl Pinger {
         Ok(Self { socket: socket.into(), request: request(token) })
     }
 
+    /// Gives the requests this many bytes of data. They are zeros, which do not change the checksum.
+    fn pad(&mut self, bytes: u32) {
+        const ICMP_HEADER: usize = 8;
+        self.request.resize(ICMP_HEADER + bytes as usize, 0);
+    }
+
     /// Pings these addresses over a link. Returns those to which a ping was sent.
     fn ping(&self, link: &str, mut addresses: BTreeSet<Ipv4Addr>) -> BTreeSet<Ipv4Addr> {
         // Every time, because the link may have been replaced.
-        let has_link = SockRef::from(&self.socket).bind_device(Some(link.as_bytes())).is_ok();
+        let has_link = !addresses.is_empty() && SockRef::from(&self.socket).bind_device(Some(link.as_bytes())).is_ok();
         addresses.retain(|address| has_link && self.socket.send_to(&self.request, (*address, 0)).is_ok());
         addresses
     }

@@ -17,7 +17,7 @@ use warren_watchdog::vital;
 use super::{
     Error, Isolated, Network, Options, RESOLVER, Reach,
     attach::{container_mac, link_name},
-    conntrack, drift, host,
+    conntrack, drift, firewall, host,
     isolation::{self, LastListed, LocalServices},
     listeners::Listeners,
     netlink,
@@ -102,9 +102,8 @@ impl Network {
         let mut tables = self.0.directory.tables();
         let drifted = Arc::new(Notify::new());
         tokio::spawn(drift::watch(Arc::clone(&drifted), shutdown.clone()));
-        let overlay = self.0.options.overlay;
-        let pings = ping::watch(self.0.directory.clone(), self.packet_loss(), move |node_id| overlay.link(node_id));
-        tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(pings)));
+        tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(ping::watch(self.clone()))));
+        tokio::spawn(vital(shutdown.clone().run_until_cancelled_owned(firewall::watch(self.clone()))));
         let mut applied = AppliedState::default();
         let mut stored = None;
         let mut storing: Option<JoinHandle<()>> = None;
@@ -354,7 +353,7 @@ impl Network {
                 // Only containers with their own network have a link.
                 if !addresses.is_empty() && host::exists(&self.namespace(container)) && self.is_connected(container) {
                     self.drifted("links", &format!("the link of container {container}"));
-                    self.wire(container, &self.namespace(container), addresses).await?;
+                    self.wire(&link_name(container), &self.namespace(container), addresses).await?;
                 }
                 continue;
             };

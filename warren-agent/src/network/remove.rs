@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{
-    Error, Options, RESOLVER, host, namespace, netlink::Netlink, overlay::VXLAN_LINK, resets, ruleset, table,
+    Error, Options, RESOLVER, firewall, host, namespace, netlink::Netlink, overlay::VXLAN_LINK, resets, ruleset, table,
     wireguard::WireGuard,
 };
 use crate::directory::Directory;
@@ -16,6 +16,7 @@ use crate::directory::Directory;
 ///
 /// When `nft` is missing, or the kernel refuses a removal.
 pub(crate) async fn remove(options: &Options, node_id: Option<&str>) -> Result<(), Error> {
+    firewall::remove(&options.overlay.link(node_id.unwrap_or_default())).await;
     for table in [table::TABLE, resets::TABLE] {
         // A table that does not exist cannot be deleted.
         host::load_rules(&format!("add table inet {table}\ndelete table inet {table}\n")).await?;

@@ -133,6 +133,11 @@ impl Detector {
         answering.map(|(address, peer)| (*address, peer.hostname.as_str())).collect()
     }
 
+    /// Returns the id of the watched node that has this address.
+    pub(super) fn node_id(&self, address: Ipv4Addr) -> Option<&str> {
+        self.peers.get(&address).map(|peer| peer.node_id.as_str())
+    }
+
     /// Whether there is no peer to watch.
     pub(super) fn is_idle(&self) -> bool {
         self.peers.is_empty()

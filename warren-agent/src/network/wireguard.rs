@@ -28,7 +28,7 @@ use super::{Error, netlink::Netlink, peer::Peer};
 use crate::disk;
 
 /// WireGuard's usual UDP port.
-const PORT: u16 = 51820;
+pub(super) const PORT: u16 = 51820;
 /// Bytes that WireGuard adds to a packet: outer IPv6 and UDP headers, its own header, and the authentication tag.
 pub(super) const OVERHEAD: u32 = 80;
 /// Prefix of the link's name, which is followed by the node's id. The name must be unique on the machine, because it

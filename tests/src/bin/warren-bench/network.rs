@@ -58,6 +58,7 @@ pub(crate) fn measure() {
         reach: Vec::new(),
         metrics_port: 9465,
         managers_metrics_port: 9464,
+        firewall_rules: true,
     };
     let directory = Directory::open(&options.data_dir);
     let network = runtime.block_on(Network::start(options, directory.clone(), &HashMap::new())).expect("a network");

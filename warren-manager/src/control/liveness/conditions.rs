@@ -28,17 +28,19 @@ const REPORTS_REFUSED: &str = "reports_refused";
 const REFUSED_FOR: Duration = Duration::from_secs(600);
 
 /// The types of conditions that this version supports; see `NodeCondition` in the API.
-pub const CONDITIONS: [&str; 14] = [
+pub const CONDITIONS: [&str; 16] = [
     "clock_skewed",
     "containerd_unavailable",
     Controller::Cpu.condition(),
     "disk_full",
     "dns_failed",
+    "firewall_blocks",
     "hostname_kept",
     "ingress_failed",
     Controller::Memory.condition(),
     "network_failed",
     Controller::Pids.condition(),
+    "port_closed",
     "port_conflict",
     "probe_failed",
     "probes_absent",

@@ -1,0 +1,190 @@
+//! Lets containers' traffic pass the machine's other firewalls, and proves that it does (ADR 55).
+//!
+//! Every netfilter chain on a packet's way must accept it, so no rule in Warren's own table can undo another's drop.
+
+mod advice;
+mod firewalld;
+mod foreign;
+mod iptables;
+mod proof;
+mod tool;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use tokio::time::Instant;
+use warren_proto::v1;
+
+use self::{
+    foreign::ForeignRules,
+    iptables::Iptables,
+    proof::{OpenPort, Proof},
+};
+use super::{Network, host};
+use crate::directory::published;
+
+/// Interval at which the kernel is asked whether nftables rules have changed.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between readings of the legacy iptables, whose changes the kernel does not count.
+const LEGACY_INTERVAL: Duration = Duration::from_secs(10);
+/// Intervals between proofs while nothing changes: after one that has succeeded, and after one that has failed.
+const PROOF_INTERVAL: Duration = Duration::from_secs(600);
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// What other firewalls block, for people.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Blocked {
+    /// Of containers' own traffic.
+    pub(super) containers: Option<String>,
+    /// Of the ports for clients.
+    pub(super) ports: Option<String>,
+    /// Of those, the ones that some networks can reach, which may be what the admin wants.
+    pub(super) restricted_ports: Option<String>,
+    /// How to open the overlay's port, if another firewall may close it.
+    pub(super) overlay_advice: String,
+}
+
+/// Follows the other firewalls of a node.
+struct FirewallWatch {
+    network: Network,
+    iptables: Vec<Iptables>,
+    foreign: ForeignRules,
+    /// The generation of nftables that `foreign` was read at, and when.
+    read: Option<(Option<u32>, Instant)>,
+    /// The ports of the last proof.
+    ports: BTreeSet<OpenPort>,
+    next_proof: Instant,
+    /// The result of the last proof.
+    blocked: Blocked,
+}
+
+/// Keeps the node's rules in other firewalls, and its conditions about them, up to date. Never ends.
+pub(super) async fn watch(network: Network) {
+    let mut watch = FirewallWatch {
+        network,
+        iptables: Iptables::all(),
+        foreign: ForeignRules::default(),
+        read: None,
+        ports: BTreeSet::new(),
+        next_proof: Instant::now(),
+        blocked: Blocked::default(),
+    };
+    if !watch.network.0.options.firewall_rules {
+        remove(&watch.overlay_link()).await;
+    }
+    loop {
+        // The added rules rely on Warren's own, which keep other hosts from the containers.
+        if watch.network.has_rules() {
+            watch.follow_rules().await;
+            watch.prove_if_due().await;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Removes all that an agent has added to other firewalls. Failures are logged.
+pub(super) async fn remove(overlay: &str) {
+    for iptables in Iptables::all() {
+        iptables.remove().await;
+    }
+    firewalld::remove(overlay).await;
+}
+
+impl FirewallWatch {
+    async fn follow_rules(&mut self) {
+        let generation = host::rules_generation();
+        let is_uncounted = || generation.is_none() || self.iptables.iter().any(Iptables::is_legacy_in_use);
+        let is_stale =
+            |(known, at): (_, Instant)| known != generation || (at.elapsed() >= LEGACY_INTERVAL && is_uncounted());
+        let is_proof_due = Instant::now() >= self.next_proof;
+        if !is_proof_due && !self.read.is_none_or(is_stale) {
+            return;
+        }
+        self.read = Some((generation, Instant::now()));
+        let foreign = ForeignRules::read(&self.iptables).await;
+        if foreign != self.foreign {
+            self.foreign = foreign;
+            self.next_proof = Instant::now();
+        }
+
+        // Also if they look the same: a reload may have undone what was added after the last reading.
+        if self.network.0.options.firewall_rules {
+            let overlay = self.overlay_link();
+            for iptables in self.iptables.iter_mut().filter(|iptables| self.foreign.has_table(iptables.table())) {
+                iptables.reconcile(&overlay).await;
+            }
+            if let Some(rules) = self.foreign.of_firewalld() {
+                firewalld::reconcile(rules, &overlay).await;
+            }
+        }
+    }
+
+    async fn prove_if_due(&mut self) {
+        let may_drop = self.foreign.may_drop();
+        let ports = if may_drop { self.open_ports() } else { BTreeSet::new() };
+        if Instant::now() < self.next_proof && ports == self.ports {
+            return;
+        }
+        self.ports = ports;
+        let proof = if may_drop { self.network.prove(&self.ports).await } else { Ok(Proof::default()) };
+        let blocked = match proof {
+            Ok(proof) => advice::explain(&proof, &self.ports, &self.foreign, &self.overlay_link()),
+            Err(error) => {
+                tracing::warn!(%error, "cannot check the data path; retrying");
+                self.next_proof = Instant::now() + RETRY_INTERVAL;
+                return;
+            }
+        };
+
+        // A failure counts when it is seen twice: a firewall may be in the middle of a reload.
+        let has_failed = blocked.containers.is_some() || blocked.ports.is_some();
+        let is_confirmed = !has_failed || blocked == self.blocked;
+        if is_confirmed {
+            self.next_proof = Instant::now() + if has_failed { RETRY_INTERVAL } else { PROOF_INTERVAL };
+            self.network.changing().blocked = blocked.clone();
+        } else {
+            self.next_proof = Instant::now();
+        }
+        self.blocked = blocked;
+    }
+
+    fn overlay_link(&self) -> String {
+        self.network.0.options.overlay.link(&self.network.0.directory.addressing().unwrap_or_default().node_id)
+    }
+
+    /// Returns the ports at which clients should reach this node.
+    fn open_ports(&self) -> BTreeSet<OpenPort> {
+        let directory = &self.network.0.directory;
+        let listening = directory.ingress_ports();
+        let tables = directory.tables();
+        let tables = tables.borrow();
+        let own = tables.addressing.as_ref().map(|addressing| &addressing.node_id);
+        let mut ports = BTreeSet::new();
+        for service in tables.services.values() {
+            for port in published(service).filter(|port| port.host_ip.is_empty()) {
+                let is_everywhere = port.publish_mode() != v1::PublishMode::Host;
+                if service.serving().any(|endpoint| is_everywhere || Some(&endpoint.node_id) == own) {
+                    ports.insert(OpenPort {
+                        number: port.host_port as u16,
+                        is_udp: port.protocol() == v1::Protocol::Udp,
+                        is_forwarded: true,
+                    });
+                }
+            }
+        }
+        if let [http, https, ..] = listening[..] {
+            for spec in tables.ingresses.values().filter_map(|ingress| ingress.spec.as_ref()) {
+                let number = match &spec.tcp {
+                    Some(tcp) => tcp.port as u16,
+                    None if spec.tls.is_some() => https,
+                    None => http,
+                };
+                ports.insert(OpenPort { number, is_udp: false, is_forwarded: false });
+                if spec.tls.as_ref().is_some_and(|tls| !tls.passthrough) {
+                    // For the redirect to HTTPS, and for ACME.
+                    ports.insert(OpenPort { number: http, is_udp: false, is_forwarded: false });
+                }
+            }
+        }
+        ports
+    }
+}
