@@ -47,6 +47,19 @@ impl Method {
     }
 }
 
+impl v1::Severity {
+    /// Returns its name for people and for labels, like `critical`.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Unspecified => "unknown",
+            Self::Info => "info",
+            Self::Warning => "warning",
+            Self::Critical => "critical",
+        }
+    }
+}
+
 impl v1::ServiceEntry {
     /// Returns the endpoints that get new connections: the ready ones or, with `serve_unready` and while there are none,
     /// all that are not on standby.

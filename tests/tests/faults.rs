@@ -1,7 +1,7 @@
 //! Fault injection in a cluster of real processes on simulated machines: managers are killed, networks are partitioned,
 //! disks fill up, and everything is restarted. No acknowledged write may be lost, and no container may be affected.
 
-use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use warren_tests::{
     Cli as _, Daemon, Disk, EXIT_ON_SIGTERM, Hosts, Load, Site, World,
@@ -254,6 +254,9 @@ fn a_full_disk_stops_one_manager_and_nothing_else() {
     more(&load);
     until_within(MAX_WAIT, "its health says so", || {
         world.get(managers[follower].metrics_port(), "/health").filter(|(status, _)| *status == 503)
+    });
+    until("the leader names the cause", || {
+        managers[(follower + 1) % 3].warren_line("cluster health").stdout.contains("No space left").then_some(())
     });
     // It needs no help.
     disks[follower].free();

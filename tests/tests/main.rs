@@ -60,6 +60,7 @@ mod placement;
 mod plans;
 mod platforms;
 mod probes;
+mod problems;
 mod project_files;
 mod pushes;
 mod readme;

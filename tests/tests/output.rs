@@ -11,6 +11,8 @@ const SESSION: &str = r#"
 warren version
 warren cluster info
 warren cluster health
+warren problems
+warren problems --filter colour=red
 warren cluster init --data-dir $DIRECTORY/new
 warren cluster init --data-dir $DIRECTORY/new
 warren cluster join

@@ -13,6 +13,7 @@ import { Jobs } from "#proto/job";
 import { Logs } from "#proto/logs";
 import { Nodes } from "#proto/node";
 import { Operators } from "#proto/operator";
+import { Problems } from "#proto/problem";
 import { Deployments } from "#proto/rollout";
 import { Services } from "#proto/service";
 import { Stacks } from "#proto/stack";
@@ -34,6 +35,7 @@ export const api = {
   logs: createClient(Logs, transport),
   nodes: createClient(Nodes, transport),
   operators: createClient(Operators, transport),
+  problems: createClient(Problems, transport),
   services: createClient(Services, transport),
   stacks: createClient(Stacks, transport),
   stats: createClient(Stats, transport),

@@ -42,6 +42,8 @@ pub(crate) struct Criteria {
     is_healthy: bool,
     /// Set until a container with the condition `Settled` and no health check has been ready once.
     settling: Option<Settling>,
+    /// Whether it becomes ready without listening on any of its declared ports, which is then worth a message.
+    reports_silence: bool,
     timeout: Duration,
     /// Whether the timeout also applies to the first success of the health check.
     must_pass: bool,
@@ -66,6 +68,7 @@ impl Criteria {
             listens: !ports.is_empty() && is_asked(ReadinessCondition::Listening),
             is_healthy: check.is_some() && (settles || is_asked(ReadinessCondition::Health)),
             settling: (settles && check.is_none()).then_some(Settling { timeout }),
+            reports_silence: settles && !ports.is_empty(),
             timeout: timeout.unwrap_or(TIMEOUT).max(start_period.unwrap_or_default()),
             must_pass: check.is_some_and(|check| !check.keep_unhealthy) && is_asked(ReadinessCondition::Health),
             disables_ipv6: spec.sysctls.get("net.ipv6.conf.all.disable_ipv6").is_some_and(|value| value != "0"),
@@ -235,7 +238,7 @@ impl WatchedContainer {
                 continue;
             };
             let settles_in = self.wanted.settle(&found, began.elapsed());
-            let readiness = self.wanted.assess(&found, &self.addresses, health());
+            let mut readiness = self.wanted.assess(&found, &self.addresses, health());
             let is_unproven = self.wanted.must_pass && health() == v1::Health::Starting;
             let missing = match readiness.message.as_str() {
                 "" if is_unproven => "has not passed a health check",
@@ -247,6 +250,12 @@ impl WatchedContainer {
                 return format!("{missing} after {} s", self.wanted.timeout.as_secs());
             }
             let is_ready = readiness.ipv4 || readiness.ipv6;
+            if is_ready
+                && self.wanted.reports_silence
+                && !open_ports(&found).iter().any(|port| self.wanted.ports.contains(port))
+            {
+                readiness.message = self.wanted.what_is_missing(&found);
+            }
             if known.as_ref() != Some(&readiness) {
                 known = Some(readiness.clone());
                 changed(readiness);
@@ -271,9 +280,9 @@ impl WatchedContainer {
     }
 
     /// Returns the container's listeners; `None` if they cannot be read. Empty for a container in the node's network
-    /// whose listeners are not a condition.
+    /// whose listeners nothing depends on.
     async fn read_listeners(&self) -> Option<BTreeSet<Listener>> {
-        if !self.wanted.needs_listeners() && self.is_host {
+        if self.is_host && !self.wanted.needs_listeners() && !self.wanted.reports_silence {
             return Some(BTreeSet::new());
         }
         let (process, is_host) = (self.process, self.is_host);

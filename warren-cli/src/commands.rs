@@ -20,6 +20,7 @@ pub(crate) mod logout;
 pub(crate) mod man;
 pub(crate) mod node;
 pub(crate) mod operator;
+pub(crate) mod problems;
 pub(crate) mod schema;
 pub(crate) mod secret;
 pub(crate) mod service;

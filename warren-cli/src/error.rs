@@ -145,6 +145,14 @@ fn joined(errors: &[Error]) -> String {
 }
 
 impl Error {
+    /// Converts the failure of a method that the leader may not know yet. `action` is like "list problems".
+    pub(crate) fn or_too_old(status: Status, action: &str) -> Self {
+        match status.code() {
+            Code::Unimplemented => Self::Usage(format!("cannot {action} until all managers run this version")),
+            _ => status.into(),
+        }
+    }
+
     /// Combines the errors of several operations into one.
     pub(crate) fn all(outcomes: impl IntoIterator<Item = Result<(), Self>>) -> Result<(), Self> {
         let mut errors: Vec<_> = outcomes.into_iter().filter_map(Result::err).collect();

@@ -43,7 +43,7 @@ use crate::{
     client::ClientArguments,
     commands::{
         apply, certificate, cluster, completion, compose, container, delete, events, export, image, ingress, job,
-        login, logout, node, operator, schema, secret, service, stack, top, ui, version, volume, why,
+        login, logout, node, operator, problems, schema, secret, service, stack, top, ui, version, volume, why,
     },
     error::Error,
     options::complete,
@@ -115,6 +115,10 @@ enum Command {
     /// Manage certificates for HTTPS, which several ingresses can share.
     #[command(subcommand)]
     Certificate(certificate::Command),
+    /// List what is wrong now, worst first.
+    ///
+    /// Covers the cluster and all stacks, or with --stack only that one.
+    Problems(options::filter::ListArguments),
     /// Explain why containers are pending, not ready or failed, and how long each step took.
     ///
     /// The column TYPICAL is the median of the same step in the service's other containers.
@@ -300,6 +304,7 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
         Command::Volume(command) => volume::run(command, &client).await,
         Command::Ingress(command) => ingress::run(command, &client).await,
         Command::Certificate(command) => certificate::run(command, &client).await,
+        Command::Problems(list) => problems::run(list, &client).await,
         Command::Why(arguments) => why::run(arguments, &client).await,
         Command::Top(arguments) => top::run(arguments, &client).await,
         Command::Ui(arguments) => ui::run(arguments, &client).await,

@@ -304,6 +304,7 @@ impl Dispatcher {
 
     fn set_conditions(&self, node: &NodeId, report: v1::NodeConditions) {
         self.liveness.set_listeners(node, &report.listeners);
+        self.liveness.set_overlay(node, report.overlay.unwrap_or_default());
         self.liveness.set_conditions(node, report.conditions, self.store.now());
     }
 

@@ -9,7 +9,6 @@ mod deployments;
 pub mod digests;
 mod events;
 mod exec;
-mod health;
 mod history;
 mod images;
 mod ingresses;
@@ -22,6 +21,7 @@ mod nodes;
 mod operators;
 mod pages;
 mod ports;
+mod problems;
 mod raft;
 mod rebalance;
 mod secrets;
@@ -39,13 +39,14 @@ use warren_proto::v1::{
     dispatcher_server::DispatcherServer, events_server::EventsServer, exec_server::ExecServer,
     history_server::HistoryServer, images_server::ImagesServer, ingresses_server::IngressesServer,
     jobs_server::JobsServer, lock_server::LockServer, logs_server::LogsServer, nodes_server::NodesServer,
-    operators_server::OperatorsServer, raft_server::RaftServer, secrets_server::SecretsServer,
-    services_server::ServicesServer, stacks_server::StacksServer, stats_server::StatsServer,
-    volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
+    operators_server::OperatorsServer, problems_server::ProblemsServer, raft_server::RaftServer,
+    secrets_server::SecretsServer, services_server::ServicesServer, stacks_server::StacksServer,
+    stats_server::StatsServer, volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
 };
 
 pub(crate) use ingresses::problems::export as export_certificates;
 pub use layer::MetricsLayer;
+pub(crate) use problems::{Monitor, ProblemMemory};
 pub(crate) use secrets::Secrets;
 pub(crate) use volumes::transfers::Transfers;
 
@@ -97,6 +98,8 @@ pub struct Context {
     pub(crate) verdicts: Verdicts,
     /// The measurements of the last day.
     pub(crate) history: History,
+    /// What takes time to observe for the list of problems.
+    pub(crate) problems: ProblemMemory,
 }
 
 impl Context {
@@ -192,6 +195,7 @@ pub(crate) fn router(
         )
         .add_service(ClusterServer::new(cluster::ClusterApi(context.clone())).max_decoding_message_size(MAX_NEWCOMER))
         .add_service(OperatorsServer::new(operators::Operators(context.clone())))
+        .add_service(ProblemsServer::new(problems::ProblemsApi(context.clone())))
         .add_service(LockServer::new(lock::Open))
         .add_service(EventsServer::new(events::Events(context.clone(), feed)))
         .add_service(

@@ -14,7 +14,7 @@ pub use crate::trust::founding::{Founding, Networks};
 use crate::{
     acme::{self, Issuer},
     agents::{Dispatcher, Relay, SampleCollector},
-    api::{self, Context, MetricsLayer, digests::DigestResolver},
+    api::{self, Context, MetricsLayer, Monitor, ProblemMemory, digests::DigestResolver},
     blobs::{BlobStorage, BlobStore, Upkeep},
     clock::Environment,
     control::{
@@ -109,6 +109,7 @@ pub struct Core {
     routes: Routes,
     measured: MetricsLayer,
     issuer: Issuer,
+    monitor: Monitor,
     tasks: TaskTracker,
 }
 
@@ -179,11 +180,13 @@ impl Core {
             blobs: blobs.map(|storage| BlobStore::new(storage, store.clone())),
             confirmations: dispatcher.confirmations(),
             history,
+            problems: ProblemMemory::default(),
             verdicts: verdicts.clone(),
         };
         api::export_certificates(meters, &context);
         let transfers = api::Transfers::new(context.clone(), relay.clone(), leads.clone());
         let issuer = Issuer::new(context.clone(), leads.clone());
+        let monitor = Monitor::new(context.clone(), relay.clone(), meters);
         let routes = api::router(&context, dispatcher, relay.clone(), transfers.clone(), feed.clone());
         let tasks = TaskTracker::new();
         let collector = SampleCollector {
@@ -214,13 +217,18 @@ impl Core {
         let raising = raise_schema(store.clone(), settings.id, settings.newest_schema);
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(raising)));
         tasks.spawn(vital(count_leader_changes(raft, Arc::clone(&metrics), shutdown)));
-        Ok(Self { store, liveness, routes, measured: MetricsLayer::new(&metrics), issuer, tasks })
+        Ok(Self { store, liveness, routes, measured: MetricsLayer::new(&metrics), issuer, monitor, tasks })
     }
 
     /// Requests certificates for HTTPS from an ACME server, and renews them, while this manager leads. Ends with
     /// `shutdown`.
     pub fn issue_certificates(&self, options: acme::Options, shutdown: CancellationToken) {
         self.tasks.spawn(vital(shutdown.run_until_cancelled_owned(self.issuer.clone().run(options))));
+    }
+
+    /// Follows the cluster's problems while this manager leads. Ends with `shutdown`.
+    pub fn watch_problems(&self, shutdown: &CancellationToken) {
+        self.tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(self.monitor.clone().run())));
     }
 
     /// Returns the API's routes.

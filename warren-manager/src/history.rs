@@ -11,6 +11,7 @@ mod excerpt;
 mod frames;
 mod intake;
 mod map;
+mod recent;
 mod recording;
 mod tally;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod tests;
 mod usage;
 
 use std::{
+    collections::BTreeMap,
     ops::RangeInclusive,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
@@ -26,13 +28,21 @@ use std::{
 use tokio::time::Instant;
 use warren_proto::v1;
 
-pub(crate) use self::{archive::Entity, intake::Readings};
+pub(crate) use self::{
+    archive::Entity,
+    intake::Readings,
+    recent::{RequestCounts, Vantage},
+};
 use self::{
     archive::Tier,
     excerpt::Excerpt,
     recording::{Present, Recording},
 };
-use crate::{clock::Timestamp, ids::NodeId, store::Store};
+use crate::{
+    clock::Timestamp,
+    ids::{NodeId, ServiceId},
+    store::Store,
+};
 
 /// The bound on the memory of all steps, in bytes. A day of 1,000 busy services fits.
 const MAX_MEMORY_SIZE: usize = 144 << 20;
@@ -78,6 +88,11 @@ impl History {
                 recording.add_usage(present, node, stats);
             }
         });
+    }
+
+    /// Returns the services whose requests fail now.
+    pub(crate) fn failing_requests(&self) -> BTreeMap<ServiceId, (Vantage, RequestCounts)> {
+        self.with(|recording, present| recording.recent.failing(present.now))
     }
 
     /// Reads one of the [`WINDOWS`].

@@ -278,6 +278,7 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
     meters.add_source(Arc::new(ProcessSource));
     let core = Core::start(settings, seams, &meters, shutdown.clone()).await?;
     core.issue_certificates(options.acme.clone(), shutdown.clone());
+    core.watch_problems(&shutdown);
     formation::remove_founding(&options.data_dir)?;
     match (core.raft().status().members.is_empty(), has_log) {
         // Without its log, the manager has lost its last vote and entries that it acknowledged.

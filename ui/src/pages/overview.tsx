@@ -30,7 +30,7 @@ export function OverviewPage(): VNode {
   const jobs = useQuery(list.jobs, ALL_STACKS);
   return (
     <Page title="Overview">
-      <Attention nodes={nodes} services={services} containers={containers} jobs={jobs} />
+      <Attention nodes={nodes.data} />
       <KeyFigures nodes={nodes.data} services={services.data} usage={totalUsage(usage.data?.services)} />
       <h2>Nodes</h2>
       <Loaded query={nodes}>

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, cluster_server};
 use warren_telemetry::build;
 
-use super::{Context, Error, health, ingresses::problems, pages::page};
+use super::{Context, Error, pages::page, problems};
 use crate::{
     access::signing::Signed,
     caller::Caller,
@@ -139,21 +139,8 @@ impl cluster_server::Cluster for ClusterApi {
         _request: Request<v1::GetClusterHealthRequest>,
     ) -> Result<Response<v1::GetClusterHealthResponse>, Status> {
         // This read fails without a quorum, which is then all that there is to report.
-        let state = self.0.store.read().await.map_err(super::status)?;
-        let status = self.0.store.raft().status();
-        let mut checks = health::checks(
-            (&status, self.0.liveness.leads_for()),
-            &state,
-            self.0.environment.now(),
-            |node| self.0.liveness.health(node),
-            |node| self.0.liveness.conditions(node),
-            |ingress| problems::of(ingress, &state, &self.0),
-            |certificate| problems::of_certificate(certificate, &state, &self.0.vault, self.0.environment.now()),
-        );
-        if let Some(blobs) = &self.0.blobs {
-            let needed = state.needed_blobs();
-            checks.extend(health::blobs(&state, &needed, &blobs.survey(&needed).await));
-        }
+        let state = self.0.store.read_despite_stall().await.map_err(super::status)?;
+        let checks = problems::checks(&self.0, &state).await;
         Ok(Response::new(v1::GetClusterHealthResponse { checks }))
     }
 

@@ -12,8 +12,8 @@ use crate::state::{Ingress, Node, State};
 type OwnPort = (u32, v1::Protocol, &'static str);
 
 const AGENT_METRICS: OwnPort = (9465, v1::Protocol::Tcp, "the agents' metrics");
-const VXLAN: OwnPort = (4789, v1::Protocol::Udp, "the overlay between nodes");
-const WIREGUARD: OwnPort = (51820, v1::Protocol::Udp, "the encrypted overlay between nodes");
+pub(super) const VXLAN: OwnPort = (4789, v1::Protocol::Udp, "the overlay between nodes");
+pub(super) const WIREGUARD: OwnPort = (51820, v1::Protocol::Udp, "the encrypted overlay between nodes");
 
 /// On how many nodes a port must be free.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -286,6 +286,23 @@ impl Liveness {
         self.heartbeats().conditions.entry(node.clone()).or_default().set_listeners(listeners);
     }
 
+    /// Replaces the paths through the overlay that a node finds broken.
+    pub(crate) fn set_overlay(&self, node: &NodeId, report: v1::OverlayReport) {
+        self.heartbeats().conditions.entry(node.clone()).or_default().set_overlay(report);
+    }
+
+    /// Returns a node's broken paths to the nodes that send heartbeats. A lost machine misses two of these before its
+    /// peers report it.
+    pub(crate) fn overlay(&self, node: &NodeId) -> v1::OverlayReport {
+        let lately = 2 * self.period();
+        let heartbeats = self.heartbeats();
+        let is_up = |node: &NodeId| heartbeats.heard.get(node).is_some_and(|heard| heard.last.elapsed() < lately);
+        let conditions = heartbeats.conditions.get(node).filter(|_| is_up(node));
+        let mut report = conditions.map(|conditions| conditions.overlay.clone()).unwrap_or_default();
+        report.broken.retain(|path| is_up(&path.node_id.as_str().into()));
+        report
+    }
+
     /// Whether a process of a node listens on a port, as last reported by its agent.
     #[must_use]
     pub fn listens(&self, node: &NodeId, port: u32, protocol: v1::Protocol) -> bool {

@@ -103,6 +103,8 @@ fn meaning(metric: &str, labels: &Labels) -> Option<(Topic, &'static [Count])> {
         (Signal::Requests, _) => (Topic::Requests, &[Attempts, Failed]),
         (Signal::AbandonedRequests, _) => (Topic::Requests, &[Unanswered]),
         (Signal::RequestDurations, _) => (Topic::Requests, &[]),
+        (Signal::Served, "" | topic::MAYBE_UNANSWERED) => (Topic::Served, &[Attempts]),
+        (Signal::Served, _) => (Topic::Served, &[Attempts, Failed]),
         (Signal::Streams, "") => (Topic::Streams, &[Attempts]),
         (Signal::Streams, "unreachable") => (Topic::Streams, &[Attempts, Unreachable]),
         (Signal::Connects, "") => (peer(), &[Attempts]),

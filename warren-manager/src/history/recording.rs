@@ -8,6 +8,7 @@ use super::{
     archive::{Archive, Entity, Increases, Millis, Tier},
     coverage::{Cadence, GRACE, MAX_PAUSE, Spans},
     intake::{Intake, Readings, service_of},
+    recent::{RecentRequests, RequestCounts, Vantage},
     tally::{Count, Tally, Topic},
 };
 use crate::{
@@ -32,6 +33,7 @@ pub(super) struct Present<'a> {
 #[derive(Debug)]
 pub(super) struct Recording {
     pub(super) archive: Archive,
+    pub(super) recent: RecentRequests,
     pub(super) nodes: BTreeMap<NodeId, Reporter>,
     /// The times for which some node has reported telemetry, telemetry with kernel probes, and usage.
     pub(super) with_telemetry: Spans,
@@ -85,6 +87,7 @@ impl Recording {
     pub(super) fn new(max_size: usize) -> Self {
         Self {
             archive: Archive::new(max_size),
+            recent: RecentRequests::default(),
             nodes: BTreeMap::new(),
             with_telemetry: Spans::default(),
             with_probes: Spans::default(),
@@ -129,7 +132,12 @@ impl Recording {
         }
         let mut increases = Increases::new();
         reporter.intake.advance(readings, now, |labels, topic, tally| {
-            if let Some(service) = service_of(state, labels) {
+            let Some(service) = service_of(state, labels) else { return };
+            if let Some(vantage) = vantage(&topic).filter(|_| reporter.telemetry.span.is_some()) {
+                let counts = RequestCounts { all: tally[Count::Attempts] as f64, failed: tally.failures() };
+                self.recent.add(&service.id, vantage, counts, now);
+            }
+            if topic != Topic::Served {
                 credit(&mut increases, service, topic, tally);
             }
         });
@@ -212,6 +220,14 @@ impl Consumption {
         let used = cpu_micros.checked_sub(self.cpu_micros).unwrap_or(cpu_micros);
         *self = Self { cpu_micros, cpu_cores: (elapsed > 0).then(|| used as f64 / 1e3 / elapsed as f64), memory_bytes };
         Tally::of(&[(Count::CpuMicros, used), (Count::KibSeconds, (memory_bytes >> 10).saturating_mul(elapsed) / 1000)])
+    }
+}
+
+fn vantage(topic: &Topic) -> Option<Vantage> {
+    match topic {
+        Topic::Requests | Topic::Streams => Some(Vantage::Ingress),
+        Topic::Served => Some(Vantage::Containers),
+        _ => None,
     }
 }
 

@@ -20,6 +20,8 @@ pub(super) enum Topic {
     Queries,
     /// HTTP requests from the ingress.
     Requests,
+    /// Requests from any client. Only the latest are kept.
+    Served,
     /// TCP connections from the ingress.
     Streams,
     /// TCP connections to a peer.

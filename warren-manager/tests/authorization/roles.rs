@@ -8,7 +8,7 @@ use super::*;
 /// The methods that each role adds to those of the role before it, stated independently of the `.proto` files.
 const VIEWER: &str = "
     Check Watch ServerReflectionInfo JoinCluster RequestCertificate ConfirmAuthorities GetCaller
-    GetClusterInfo GetClusterHealth GetRevision GetNode ListNodes ListImages
+    GetClusterInfo GetClusterHealth GetRevision GetNode ListNodes ListImages ListProblems
     GetStack ListStacks ExportStack ListStackRevisions GetService ListServices GetRollout ListServiceRevisions
     GetJob ListJobs GetContainer ListContainers WatchContainers GetSecretByName ListSecrets
     GetVolumeByName ListVolumes GetIngress ListIngresses GetTLSCertificate ListTLSCertificates

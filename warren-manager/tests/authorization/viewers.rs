@@ -124,6 +124,7 @@ async fn no_response_to_a_viewer_contains_a_password() {
         ListStacksRequest {} => "web",
         StreamEventsRequest {} => "service.updated",
         GetClusterHealthRequest {} => "web",
+        ListProblemsRequest {} => "web",
         GetClusterInfoRequest {} => "127.0.0.1",
         GetRevisionRequest {} => "",
         GetCallerRequest {} => "viewer",

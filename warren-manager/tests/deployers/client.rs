@@ -70,6 +70,7 @@ impl Client {
             ListImagesRequest => ListImagesResponse,
             ListIngressesRequest => ListIngressesResponse,
             ListJobsRequest => ListJobsResponse,
+            ListProblemsRequest => ListProblemsResponse,
             ListSecretsRequest => ListSecretsResponse,
             ListServiceRevisionsRequest => ListServiceRevisionsResponse,
             ListServiceUsageRequest => ListServiceUsageResponse,

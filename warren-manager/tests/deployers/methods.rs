@@ -19,7 +19,7 @@ const LISTS: [&str; 8] = [
     "ListVolumes",
 ];
 /// Methods about the whole cluster, which leave out other stacks.
-const SUMMARIES: [&str; 4] = ["GetClusterHealth", "ListImages", "ListStacks", "StreamEvents"];
+const SUMMARIES: [&str; 5] = ["GetClusterHealth", "ListImages", "ListProblems", "ListStacks", "StreamEvents"];
 /// Methods that [`super::images`] tests.
 const OF_IMAGES: [&str; 4] = ["DeleteImage", "InspectImage", "PushBlob", "PutImage"];
 /// Methods that concern no stack.

@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_ACTIVITY: usize = 16 << 20;
 
 impl Stats {
-    pub(super) async fn findings(
+    pub(in crate::api) async fn findings(
         &self,
         state: &State,
         request: &v1::GetFindingsRequest,

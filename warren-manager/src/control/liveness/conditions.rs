@@ -21,6 +21,7 @@ const MAX_CONDITIONS: usize = 16;
 const MAX_TYPE: usize = 32;
 const MAX_MESSAGE: usize = 512;
 const MAX_LISTENERS: usize = 4096;
+const MAX_PATHS: usize = 512;
 
 const CLOCK_SKEWED: &str = "clock_skewed";
 const REPORTS_REFUSED: &str = "reports_refused";
@@ -28,7 +29,7 @@ const REPORTS_REFUSED: &str = "reports_refused";
 const REFUSED_FOR: Duration = Duration::from_secs(600);
 
 /// The types of conditions that this version supports; see `NodeCondition` in the API.
-pub const CONDITIONS: [&str; 16] = [
+pub const CONDITIONS: [&str; 17] = [
     "clock_skewed",
     "containerd_unavailable",
     Controller::Cpu.condition(),
@@ -42,6 +43,7 @@ pub const CONDITIONS: [&str; 16] = [
     Controller::Pids.condition(),
     "port_closed",
     "port_conflict",
+    "port_restricted",
     "probe_failed",
     "probes_absent",
     "reports_refused",
@@ -61,7 +63,7 @@ pub struct Condition {
 }
 
 /// A node's conditions: those that its agent reports, and those that the leader detects.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Conditions {
     reported: BTreeMap<String, Condition>,
     clock: Option<Condition>,
@@ -74,6 +76,8 @@ pub(crate) struct Conditions {
     listeners: BTreeSet<(u32, i32)>,
     /// The TCP ports among them that belong to the node's ingress.
     ingress_ports: BTreeSet<u32>,
+    /// The nodes that it does not reach through the overlay.
+    pub(super) overlay: v1::OverlayReport,
 }
 
 fn millis(time: Timestamp) -> i64 {
@@ -140,6 +144,12 @@ impl Conditions {
         let ports = listeners.iter().take(MAX_LISTENERS).map(|listener| (listener.port, listener.protocol));
         self.listeners = ports.collect();
         self.ingress_ports = listeners.iter().take(MAX_LISTENERS).filter(|it| it.ingress).map(|it| it.port).collect();
+    }
+
+    pub(super) fn set_overlay(&mut self, mut report: v1::OverlayReport) {
+        report.broken.truncate(MAX_PATHS);
+        report.advice = report.advice.chars().take(MAX_MESSAGE).collect();
+        self.overlay = report;
     }
 
     pub(super) fn ingress_listens(&self, port: u32) -> bool {

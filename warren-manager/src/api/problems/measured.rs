@@ -1,0 +1,93 @@
+//! The problems of services that their measurements show.
+
+use std::collections::BTreeMap;
+
+use warren_proto::v1::{self, FindingKind, Problem, Severity};
+
+use super::problem::{ProblemSubject, REQUESTS_FAILING};
+use crate::{
+    api::lookup::Scope,
+    history::{RequestCounts, Vantage},
+    ids::ServiceId,
+    state::State,
+};
+
+/// The share from which failures at containers are critical. A database also fails the inserts that violate a constraint.
+const MOST: f64 = 0.5;
+/// Maximum number of lines that explain a problem.
+const WHY_LINES: usize = 3;
+
+/// Returns the failing services: first those behind the ingress, and then by their number of failures.
+pub(super) fn failing_requests(
+    state: &State,
+    scope: &Scope,
+    failing: &BTreeMap<ServiceId, (Vantage, RequestCounts)>,
+) -> Vec<Problem> {
+    let mut failing = Vec::from_iter(failing);
+    failing.sort_by(|(_, a), (_, b)| a.0.cmp(&b.0).then(b.1.failed.total_cmp(&a.1.failed)));
+    let problems = failing.into_iter().filter_map(|(id, (vantage, counts))| {
+        let service = state.service(id).filter(|service| scope.includes(&service.stack))?;
+        let (severity, way) = match vantage {
+            Vantage::Ingress => (Severity::Critical, " through the ingress"),
+            Vantage::Containers if counts.share() >= MOST => (Severity::Critical, ""),
+            Vantage::Containers => (Severity::Warning, ""),
+        };
+        let percent = (counts.share() * 100.0).floor();
+        let message = format!("{percent} % of the requests to {}{way} fail", service.qualified_name());
+        Some(ProblemSubject::service(service).has(REQUESTS_FAILING, severity, message))
+    });
+    problems.collect()
+}
+
+/// Explains the problems of each service by its findings. The worst finding of a service without a problem becomes one.
+pub(super) fn add_findings(problems: &mut Vec<Problem>, state: &State, scope: &Scope, reports: &[v1::ServiceFindings]) {
+    for report in reports.iter().filter(|report| scope.includes_named(&report.stack)) {
+        let Some(service) = report.stack.parse().ok().and_then(|stack| state.service_named(&stack, &report.name))
+        else {
+            continue;
+        };
+        let is_about = |problem: &Problem| problem.name == report.name && problem.stack == report.stack;
+        // A kill is over at once, and would be missed.
+        let ongoing = || {
+            report
+                .findings
+                .iter()
+                .filter(|finding| finding.over_for.is_none() || finding.kind() == FindingKind::OomKills)
+        };
+        let why = || {
+            let cause = report.cause.as_ref().map_or("", |cause| &cause.message);
+            let others = ongoing().map(|finding| &*finding.message).filter(|message| !cause.contains(message));
+            [cause].into_iter().chain(others).filter(|line| !line.is_empty()).take(WHY_LINES).map(str::to_owned)
+        };
+        for problem in problems.iter_mut().filter(|problem| is_about(problem)) {
+            problem.why = why().collect();
+        }
+
+        // Of equals the first, which is the worst.
+        let worst = ongoing()
+            .rev()
+            .filter_map(|finding| Some((severity(finding)?, finding)))
+            .max_by_key(|(severity, _)| *severity);
+        if let Some((severity, finding)) = worst
+            && !problems.iter().any(|problem| is_about(problem) && problem.severity() >= severity)
+        {
+            let kind = finding.kind().as_str_name().trim_start_matches("FINDING_KIND_").to_lowercase();
+            let message = format!("{}: {}", service.qualified_name(), finding.message);
+            let why = why().filter(|line| !message.ends_with(line)).collect();
+            problems.push(Problem { why, ..ProblemSubject::service(service).has(&kind, severity, message) });
+        }
+    }
+}
+
+/// Returns `None` for the kinds that other rules see sooner.
+fn severity(finding: &v1::Finding) -> Option<Severity> {
+    use FindingKind::{
+        ConnectFailures, CrashLoop, DiskFull, NotAllowed, OomKills, OpenFiles, RequestFailures, SlowRequests,
+    };
+    match finding.kind() {
+        RequestFailures | CrashLoop => None,
+        DiskFull | OomKills | OpenFiles | NotAllowed => Some(Severity::Warning),
+        ConnectFailures | SlowRequests if finding.share >= MOST => Some(Severity::Warning),
+        _ => Some(Severity::Info),
+    }
+}

@@ -1,0 +1,134 @@
+//! Keeps the list of problems up to date while nobody reads it, for its metric and for notifiers.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use opentelemetry::KeyValue;
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+use warren_proto::v1::{self, Severity};
+use warren_telemetry::Meters;
+
+use super::{list, managers, problem::REQUESTS_FAILING, survey_blobs};
+use crate::{
+    agents::Relay,
+    api::{Context, lookup::Scope, stats::Stats},
+    telemetry::leads,
+};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+/// In a large cluster, the pause is this many times as long as the work, up to [`MAX_INTERVAL`].
+const REST: u32 = 20;
+const MAX_INTERVAL: Duration = Duration::from_secs(10);
+/// Intervals at which nodes are asked for findings, and managers for blobs: while these matter, and otherwise.
+const BUSY_INQUIRY: Duration = Duration::from_secs(10);
+const IDLE_INQUIRY: Duration = Duration::from_secs(60);
+/// How far findings look back. Over minutes, a new outage would be a small share.
+const WINDOW: Duration = Duration::from_secs(20);
+
+/// The latest list of problems; `None` while this manager does not speak for the cluster.
+pub(crate) type LatestProblems = Option<Arc<v1::ListProblemsResponse>>;
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct Monitor {
+    context: Context,
+    relay: Relay,
+    latest: watch::Sender<LatestProblems>,
+}
+
+impl Monitor {
+    /// Creates it, and registers `warren_problems`.
+    pub(crate) fn new(context: Context, relay: Relay, meters: &Meters) -> Self {
+        let (latest, exported) = watch::channel(LatestProblems::None);
+        meters.gauge("warren_problems", move |gauge| {
+            let Some(list) = exported.borrow().clone() else { return };
+            // One series always exists, so that a sum tells no problems from no leader.
+            let mut counts = BTreeMap::from([((Severity::Critical, REQUESTS_FAILING), 0.0)]);
+            for problem in &list.problems {
+                *counts.entry((problem.severity(), &problem.kind)).or_default() += 1.0;
+            }
+            for ((severity, kind), count) in counts {
+                gauge.observe(
+                    count,
+                    &[KeyValue::new("severity", severity.word()), KeyValue::new("kind", kind.to_owned())],
+                );
+            }
+        });
+        Self { context, relay, latest }
+    }
+
+    /// Never ends.
+    pub(crate) async fn run(self) {
+        // A node that does not answer must not hold up the list.
+        tokio::join!(self.keep_list(), self.keep_inquiring());
+    }
+
+    async fn keep_list(&self) {
+        loop {
+            let began = Instant::now();
+            self.latest.send_replace(self.current().map(Arc::new));
+            sleep((began.elapsed() * REST).clamp(INTERVAL, MAX_INTERVAL)).await;
+        }
+    }
+
+    fn current(&self) -> Option<v1::ListProblemsResponse> {
+        let Context { store, problems: memory, .. } = &self.context;
+        let status = store.raft().status();
+        let now = store.now();
+        if let Some(cause) = status.failure.as_ref().filter(|_| store.raft().is_alone()) {
+            let mut problems = vec![managers::stopped_alone(status.id, cause)];
+            memory.date(&mut problems, now);
+            return Some(v1::ListProblemsResponse { problems, incomplete: true });
+        }
+        if !leads(&status) {
+            memory.clear();
+            return None;
+        }
+        let list = list(&self.context, &store.view(), &Scope::Everything);
+        memory.expire(now);
+        Some(list)
+    }
+
+    async fn keep_inquiring(&self) {
+        let mut lists = self.latest.subscribe();
+        let mut last = Instant::now();
+        let mut explained = Vec::new();
+        while lists.changed().await.is_ok() {
+            let Some(list) = lists.borrow_and_update().clone() else { continue };
+            let failing = list.problems.iter().filter(|problem| problem.kind == REQUESTS_FAILING);
+            let failing: Vec<_> = failing.map(|problem| problem.id.clone()).collect();
+            let is_serious =
+                |problem: &v1::Problem| problem.object_kind == "service" && problem.severity() > Severity::Info;
+            let is_due = match last.elapsed() {
+                _ if failing.iter().any(|id| !explained.contains(id)) => true,
+                age if age < BUSY_INQUIRY => false,
+                age => {
+                    self.context.problems.take_reader() || age >= IDLE_INQUIRY || list.problems.iter().any(is_serious)
+                }
+            };
+            if is_due {
+                self.inquire().await;
+                explained = failing;
+                last = Instant::now();
+            }
+        }
+    }
+
+    async fn inquire(&self) {
+        let state = self.context.store.view();
+        let request = v1::GetFindingsRequest {
+            all_stacks: true,
+            all_kinds: true,
+            window: Some(WINDOW.into()),
+            ..Default::default()
+        };
+        let findings = async {
+            state.services().next()?;
+            Stats(self.context.clone(), self.relay.clone()).findings(&state, &request).await.ok()
+        };
+        self.context.problems.set_findings(findings.await.unwrap_or_default().services);
+        survey_blobs(&self.context, &state).await;
+    }
+}

@@ -1,0 +1,62 @@
+//! Problems of ingresses and certificates.
+
+use warren_proto::v1::Severity;
+use warren_spec::Stack;
+
+use super::{problem::ProblemSubject, section::Section};
+use crate::{
+    api::lookup::Scope,
+    state::{Ingress, State, TlsCertificate},
+};
+
+/// `unheard` is the number of nodes that may know of more problems.
+pub(super) fn ingresses(
+    state: &State,
+    scope: &Scope,
+    unheard: usize,
+    faults: impl Fn(&Ingress) -> Vec<String>,
+) -> Option<Section> {
+    let visible = state.ingresses().filter(|ingress| scope.includes(&ingress.stack));
+    section(
+        "ingresses",
+        "ingress",
+        visible.map(|ingress| (&ingress.stack, &*ingress.spec.name, faults(ingress))),
+        unheard,
+    )
+}
+
+pub(super) fn certificates(
+    state: &State,
+    scope: &Scope,
+    faults: impl Fn(&TlsCertificate) -> Vec<String>,
+) -> Option<Section> {
+    let visible = state.certificates().filter(|certificate| scope.includes(&certificate.stack));
+    let objects = visible.map(|certificate| (&certificate.stack, &*certificate.name, faults(certificate)));
+    section("certificates", "certificate", objects, 0)
+}
+
+/// Checks that objects, given with their faults, have none; `None` if there are no objects.
+pub(super) fn section<'a>(
+    check: &'static str,
+    kind: &'static str,
+    objects: impl Iterator<Item = (&'a Stack, &'a str, Vec<String>)>,
+    unheard: usize,
+) -> Option<Section> {
+    let mut all = 0;
+    let mut problems = Vec::new();
+    for (stack, name, faults) in objects {
+        all += 1;
+        if !faults.is_empty() {
+            let each: Vec<_> = faults.iter().map(|fault| format!("{kind} {}: {fault}", stack.qualify(name))).collect();
+            problems.push(ProblemSubject::new(kind, stack, name).has(
+                &format!("{kind}_faulty"),
+                Severity::Warning,
+                each.join("; "),
+            ));
+        }
+    }
+    let so_far = if unheard == 0 { "" } else { " so far, but not all nodes have been heard from" };
+    (all > 0).then(|| {
+        Section::new(check, format!("{} of {all} have no problems{so_far}", all - problems.len()), unheard, problems)
+    })
+}

@@ -1,0 +1,222 @@
+use std::{collections::BTreeMap, time::Duration};
+
+use warren_raft::{Member, Status};
+use warren_spec::Stack;
+
+use super::{managers::FIRST_ANSWER, *};
+use crate::{
+    clock::Timestamp,
+    control::liveness::Condition,
+    state::{
+        Change, ContainerState, NewContainer,
+        tests::{apply, container, founded, node, observe, put, service},
+    },
+};
+
+fn leader(heard: &[(u64, u64)], lag: u64) -> Status {
+    let member = |id| Member { id, address: format!("{id}:7443"), voter: id != 4 };
+    Status {
+        id: 1,
+        term: 1,
+        leader: Some(1),
+        is_leader: true,
+        last_log_index: 5000,
+        applied_index: 5000,
+        quorum_age: Some(Duration::ZERO),
+        members: (1..=4).map(member).collect(),
+        is_joint: false,
+        lag: BTreeMap::from([(2, lag)]),
+        leader_silent_for: None,
+        stopped: BTreeMap::new(),
+        heard: heard.iter().map(|(id, seconds)| (*id, Duration::from_secs(*seconds))).collect(),
+        failure: None,
+    }
+}
+
+#[test]
+fn cluster_health_names_silent_and_lagging_managers() {
+    let state = State::default();
+    let said = |heard: &[(u64, u64)], lag| {
+        let check = managers::section(&leader(heard, lag), FIRST_ANSWER, &state).row();
+        (check.ok, check.message)
+    };
+    let well = (true, "3 of 3 voters answer; tolerates 1 failure".to_owned());
+    assert_eq!(said(&[(2, 0), (3, 1), (4, 0)], 1000), well);
+    let behind = "3 of 3 voters answer; tolerates 1 failure; manager 2 () is 1001 log entries behind";
+    assert_eq!(said(&[(2, 0), (3, 1), (4, 0)], 1001), (false, behind.to_owned()));
+    let silent = "2 of 3 voters answer; tolerates 0 failures; manager 3 () has been silent for 7 s; \
+                      manager 4 () has not answered this leader yet";
+    assert_eq!(said(&[(2, 0), (3, 7)], 0), (false, silent.to_owned()));
+    let joint = Status { is_joint: true, ..leader(&[(2, 0), (3, 0), (4, 0)], 0) };
+    assert!(!managers::section(&joint, FIRST_ANSWER, &state).row().ok);
+    let new = managers::section(&leader(&[(2, 0)], 0), Duration::from_secs(1), &state).row();
+    let not_yet = "2 of 3 voters answer, 2 not heard from yet; tolerates 0 failures";
+    assert_eq!((new.ok, new.unknown, &*new.message), (false, true, not_yet));
+}
+
+#[test]
+fn cluster_health_names_unhealthy_nodes_and_services() {
+    let mut state = founded();
+    let (web, mut job) = (service("s1", "web", 2), service("s2", "job", 1));
+    job.spec.restart.set_condition(v1::RestartCondition::Never);
+    let (running, done) = (container("c1", &web, 1, 1), container("c2", &job, 1, 1));
+    let nodes = ["a", "b", "c", "d", "e", "f", "g"];
+    let added = nodes.iter().map(|id| Change::PutNode(Box::new(node(id, 1000, 1))));
+    apply(&mut state, added.chain([put(web), put(job)]));
+    apply(&mut state, [running, done].map(|container| Change::CreateContainer(Box::new(container))));
+    apply(&mut state, ["c1", "c2"].map(|id| Change::Assign { id: id.into(), node: "a".into(), at: Timestamp(1) }));
+    apply(
+        &mut state,
+        [observe("c1", "a", ContainerState::Running, 2), observe("c2", "a", ContainerState::Complete, 2)],
+    );
+    let found = services::section(&state, &Scope::Everything, Timestamp(9), |_| Health::Ready, |_| vec![]).row();
+    assert!(!found.ok);
+    assert_eq!(found.message, "1 of 2 have all their containers; web has 1 of 2 containers ready");
+    let found = services::section(&state, &Scope::Everything, Timestamp(9), |_| Health::Down, |_| vec![]).row();
+    assert_eq!(
+        found.message, "1 of 2 have all their containers; web has 0 of 2 containers ready",
+        "nobody knows of it"
+    );
+
+    let found =
+        nodes::section(&state, |id| if id.as_str() == "a" { Health::Ready } else { Health::Down }, |_| vec![]).row();
+    assert!(!found.ok && found.message.starts_with("1 of 7 are ready; "), "{}", found.message);
+    assert!(found.message.ends_with(" is down; and 1 more"), "{}", found.message);
+    assert!(nodes::section(&state, |_| Health::Ready, |_| vec![]).row().ok);
+    let full = || Condition {
+        kind: "disk_full".to_owned(),
+        message: "3 MiB left".to_owned(),
+        since: Timestamp(1),
+        blocks: true,
+    };
+    let of_a = |id: &NodeId| if id.as_str() == "a" { vec![full()] } else { vec![] };
+    let health = |id: &NodeId| if id.as_str() == "a" { Health::NotReady } else { Health::Ready };
+    let found = nodes::section(&state, health, of_a).row();
+    let hostname = &state.node(&"a".into()).expect("a node").description.hostname;
+    let said = format!("6 of 7 are ready; {hostname} is not ready (disk_full: 3 MiB left)");
+    assert_eq!((found.ok, found.message), (false, said));
+    let found = nodes::section(&state, |_| Health::Ready, |_| vec![Condition { blocks: false, ..full() }]).row();
+    assert!(!found.ok && found.message.contains(" has disk_full: "), "{}", found.message);
+    // A new leader has not heard from any node.
+    let found = nodes::section(&state, |_| Health::Unknown, |_| vec![]).row();
+    assert_eq!((found.ok, found.unknown, &*found.message), (false, true, "0 of 7 are ready, 7 not heard from yet"));
+    let found = services::section(&state, &Scope::Everything, Timestamp(9), |_| Health::Unknown, |_| vec![]).row();
+    assert_eq!(found.message, "1 of 2 have all their containers; web has 0 of 2 containers ready");
+}
+
+/// A service with one slot on node `a`, whose containers have these states and numbers of earlier failures.
+fn slot(restart: v1::RestartCondition, history: &[(ContainerState, u32)]) -> State {
+    let (mut state, mut web) = (founded(), service("s1", "web", 1));
+    web.spec.restart.set_condition(restart);
+    apply(&mut state, [Change::PutNode(Box::new(node("a", 1000, 1))), put(web)]);
+    for (at, &(reached, failures)) in (1..).zip(history) {
+        let id = format!("c{at}");
+        let new = NewContainer {
+            id: id.as_str().into(),
+            service: "s1".into(),
+            generation: 1,
+            slot: 1,
+            pinned: None,
+            failures,
+            beside: Some("c1".into()),
+            at: Timestamp(at),
+        };
+        let assign = Change::Assign { id: new.id.clone(), node: "a".into(), at: new.at };
+        apply(&mut state, [Change::Create(new), assign, observe(&id, "a", reached, at)]);
+    }
+    state
+}
+
+#[test]
+fn a_container_that_has_completed_fails_only_if_it_should_keep_running() {
+    use ContainerState::{Complete, Failed, Running, Starting};
+    use v1::RestartCondition::{Any, OnFailure};
+    for (restart, history, ok) in [
+        (OnFailure, [(Failed, 0), (Complete, 1)], true),
+        (OnFailure, [(Failed, 0), (Failed, 1)], false),
+        (Any, [(Running, 0), (Starting, 0)], true),
+        (Any, [(Running, 0), (Failed, 0)], false),
+        (Any, [(Running, 0), (Complete, 0)], false),
+    ] {
+        let found = services::section(
+            &slot(restart, &history),
+            &Scope::Everything,
+            Timestamp(9),
+            |_| Health::Ready,
+            |_| vec![],
+        )
+        .row();
+        assert_eq!(found.ok, ok, "{restart:?} {history:?}: {}", found.message);
+    }
+}
+
+#[test]
+fn a_replacement_must_prove_itself_after_a_crash_but_not_after_a_reboot() {
+    for (exit_code, ok) in [(Some(1), false), (None, true)] {
+        let mut state = slot(v1::RestartCondition::Any, &[(ContainerState::Running, 0), (ContainerState::Running, 1)]);
+        let mut status = crate::state::Status::new(ContainerState::Failed, "", Timestamp(3));
+        (status.started_at, status.exit_code) = (Some(Timestamp(1)), exit_code);
+        apply(&mut state, [Change::Observe { id: "c1".into(), node: "a".into(), status: Box::new(status) }]);
+        let found = services::section(&state, &Scope::Everything, Timestamp(9), |_| Health::Ready, |_| vec![]).row();
+        assert_eq!(found.ok, ok, "{}", found.message);
+    }
+}
+
+#[test]
+fn a_service_is_not_ok_on_a_node_that_is_silent_or_cut_off() {
+    let state = slot(v1::RestartCondition::Any, &[(ContainerState::Running, 0)]);
+    let found = services::section(&state, &Scope::Everything, Timestamp(9), |_| Health::Unknown, |_| vec![]).row();
+    assert_eq!((found.ok, found.unknown), (false, true));
+    let found = objects::section("ingresses", "ingress", [(&Stack::DEFAULT, "site", vec![])].into_iter(), 1)
+        .expect("a check")
+        .row();
+    assert_eq!((found.ok, found.unknown), (false, true));
+    let failed =
+        Condition { kind: "network_failed".to_owned(), message: String::new(), since: Timestamp(1), blocks: true };
+    let found =
+        services::section(&state, &Scope::Everything, Timestamp(9), |_| Health::NotReady, |_| vec![failed.clone()])
+            .row();
+    assert_eq!((found.ok, found.unknown), (false, false));
+    assert!(found.message.ends_with("web may be unreachable on a, whose network has failed"), "{}", found.message);
+}
+
+#[test]
+fn a_service_that_only_starts_is_no_reason_for_alarm() {
+    for (reached, after_s, expected) in [
+        (ContainerState::Starting, 9, v1::Severity::Info),
+        (ContainerState::Starting, 90, v1::Severity::Critical),
+        (ContainerState::Failed, 9, v1::Severity::Critical),
+    ] {
+        let state = slot(v1::RestartCondition::Any, &[(reached, 0)]);
+        let found =
+            services::section(&state, &Scope::Everything, Timestamp(after_s * 1000), |_| Health::Ready, |_| vec![]);
+        assert_eq!(found.problems[0].severity(), expected, "{reached:?} after {after_s} s");
+    }
+}
+
+#[test]
+fn containers_that_each_last_a_minute_are_a_crash_loop_until_one_lasts() {
+    let mut state = slot(v1::RestartCondition::Any, &[(ContainerState::Running, 0), (ContainerState::Running, 1)]);
+    let kinds = |state: &State, second: u64| {
+        let problems = services::of_applications(state, &Scope::Everything, Timestamp(second * 1000));
+        Vec::from_iter(problems.into_iter().map(|problem| problem.kind))
+    };
+    for id in ["c1", "c2"] {
+        assert!(kinds(&state, 100).is_empty());
+        let mut status = crate::state::Status::new(ContainerState::Failed, "", Timestamp(60_000));
+        status.exit_code = Some(1);
+        apply(&mut state, [Change::Observe { id: id.into(), node: "a".into(), status: Box::new(status) }]);
+    }
+    assert_eq!(kinds(&state, 100), ["crash_loop"]);
+    assert!(kinds(&state, 300).is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn commits_are_stalled_only_while_no_entry_is_applied() {
+    let memory = ProblemMemory::default();
+    for (applied_index, is_stalled) in [(4998, false), (4998, true), (4999, false), (5000, false), (5000, false)] {
+        let status = Status { applied_index, ..leader(&[], 0) };
+        assert_eq!(managers::stalled_commits(&status, memory.stalled_for(&status)).is_some(), is_stalled);
+        tokio::time::sleep(Duration::from_secs(6)).await;
+    }
+}
