@@ -71,7 +71,7 @@ impl Drop for Front {
 }
 
 /// Reads the head of an HTTP message, up to and including the first empty line.
-fn head(stream: &mut impl Read) -> io::Result<String> {
+pub(crate) fn head(stream: &mut impl Read) -> io::Result<String> {
     let (mut head, mut byte) = (Vec::new(), [0]);
     while !head.ends_with(b"\r\n\r\n") {
         stream.read_exact(&mut byte)?;

@@ -25,6 +25,7 @@ mod site;
 mod terminal;
 mod tokens;
 mod watch;
+mod webhook;
 mod workload;
 mod world;
 
@@ -54,6 +55,7 @@ pub use site::{Daemon, Site};
 pub use terminal::Terminal;
 pub use tokens::TokenServer;
 pub use watch::Watch;
+pub use webhook::{Delivery, Webhook};
 /// Shell script that runs until it receives SIGTERM, then exits with code 0. It takes no processor time meanwhile.
 pub const EXIT_ON_SIGTERM: &str = "trap 'exit 0' TERM; while :; do sleep 86400 & wait; done";
 

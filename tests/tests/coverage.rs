@@ -108,6 +108,8 @@ fn exactly_the_documented_metrics_are_exported() {
     let tcp = ["ingress", "create", "tcp", "--tcp-port", "81", "--service", "http", "--port", "80"];
     let _ = world.warren(&tcp).succeeded();
     until("the TCP port is open", || (run("curl", &["--silent", "http://127.0.0.1:81/"]).code == 0).then_some(()));
+    let _ = world.warren_line("notifier create pulse --type heartbeat --url http://127.0.0.1:9/").succeeded();
+    let _ = world.warren_line("notifier test pulse").failed(1);
     // Queries to the node's resolver: a service's name, and an external name, without an upstream server.
     for name in ["dns", "elsewhere.example"] {
         let _ = run("dig", &["@169.254.1.1", "+tries=1", "+timeout=5", name]);

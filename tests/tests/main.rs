@@ -50,6 +50,7 @@ mod names;
 mod neighbours;
 mod network;
 mod nodes;
+mod notifiers;
 mod otlp;
 mod output;
 mod packages;

@@ -55,6 +55,16 @@ warren operator create dave --stack shop
 warren operator create dave --reusable
 warren operator whoami
 warren operator rm carol
+warren notifier create team --url http://127.0.0.1:9/secret --type slack --stack shop
+warren notifier create team --url http://127.0.0.1:9/secret
+warren notifier create phone --url ntfy.example/secret
+warren notifier create phone --url http://127.0.0.1:9/secret --interval 1m
+warren notifier ls
+warren notifier ls --filter colour=red
+warren notifier test team
+warren notifier test --help | head -1
+warren notifier rm team
+warren notifier rm team
 warren completion tcsh
 warren man $DIRECTORY
 warren man /proc/pages

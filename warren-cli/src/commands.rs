@@ -19,6 +19,7 @@ pub(crate) mod logout;
 #[cfg(feature = "node")]
 pub(crate) mod man;
 pub(crate) mod node;
+pub(crate) mod notifier;
 pub(crate) mod operator;
 pub(crate) mod problems;
 pub(crate) mod schema;

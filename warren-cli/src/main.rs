@@ -43,7 +43,8 @@ use crate::{
     client::ClientArguments,
     commands::{
         apply, certificate, cluster, completion, compose, container, delete, events, export, image, ingress, job,
-        login, logout, node, operator, problems, schema, secret, service, stack, top, ui, version, volume, why,
+        login, logout, node, notifier, operator, problems, schema, secret, service, stack, top, ui, version, volume,
+        why,
     },
     error::Error,
     options::complete,
@@ -137,6 +138,9 @@ enum Command {
     /// Manage nodes.
     #[command(subcommand)]
     Node(node::Command),
+    /// Manage notifiers: webhooks, Slack and ntfy, which are told of problems and failures.
+    #[command(subcommand)]
+    Notifier(notifier::Command),
     /// Manage operators: people and programs with remote access to the cluster.
     #[command(subcommand)]
     Operator(operator::Command),
@@ -310,6 +314,7 @@ async fn run(arguments: Arguments) -> Result<(), Error> {
         Command::Ui(arguments) => ui::run(arguments, &client).await,
         Command::Cluster(command) => cluster::run(command, &client).await,
         Command::Node(command) => node::run(command, &client).await,
+        Command::Notifier(command) => notifier::run(command, &client).await,
         Command::Operator(command) => operator::run(command, &client).await,
         Command::Login(arguments) => login::login(&arguments, &client.identity()?).await,
         Command::Logout => logout::logout(&client.identity()?),

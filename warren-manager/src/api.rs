@@ -18,6 +18,7 @@ mod lock;
 mod logs;
 mod lookup;
 mod nodes;
+mod notifiers;
 mod operators;
 mod pages;
 mod ports;
@@ -39,9 +40,10 @@ use warren_proto::v1::{
     dispatcher_server::DispatcherServer, events_server::EventsServer, exec_server::ExecServer,
     history_server::HistoryServer, images_server::ImagesServer, ingresses_server::IngressesServer,
     jobs_server::JobsServer, lock_server::LockServer, logs_server::LogsServer, nodes_server::NodesServer,
-    operators_server::OperatorsServer, problems_server::ProblemsServer, raft_server::RaftServer,
-    secrets_server::SecretsServer, services_server::ServicesServer, stacks_server::StacksServer,
-    stats_server::StatsServer, volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
+    notifiers_server::NotifiersServer, operators_server::OperatorsServer, problems_server::ProblemsServer,
+    raft_server::RaftServer, secrets_server::SecretsServer, services_server::ServicesServer,
+    stacks_server::StacksServer, stats_server::StatsServer, volume_transfers_server::VolumeTransfersServer,
+    volumes_server::VolumesServer,
 };
 
 pub(crate) use ingresses::problems::export as export_certificates;
@@ -63,6 +65,7 @@ use crate::{
         validate::{self, Policy},
     },
     metrics::ManagerMetrics,
+    notifications::Notifications,
     peers::MAX_MESSAGE,
     state::{Change, Service, State, Transaction},
     store::Store,
@@ -100,6 +103,8 @@ pub struct Context {
     pub(crate) history: History,
     /// What takes time to observe for the list of problems.
     pub(crate) problems: ProblemMemory,
+    /// Sends to notifiers.
+    pub(crate) notifications: Notifications,
 }
 
 impl Context {
@@ -196,6 +201,7 @@ pub(crate) fn router(
         .add_service(ClusterServer::new(cluster::ClusterApi(context.clone())).max_decoding_message_size(MAX_NEWCOMER))
         .add_service(OperatorsServer::new(operators::Operators(context.clone())))
         .add_service(ProblemsServer::new(problems::ProblemsApi(context.clone())))
+        .add_service(NotifiersServer::new(notifiers::NotifiersApi(context.clone())))
         .add_service(LockServer::new(lock::Open))
         .add_service(EventsServer::new(events::Events(context.clone(), feed)))
         .add_service(

@@ -132,6 +132,7 @@ impl<'a> Review<'a> {
             | Change::SetStackSupport { .. }
             | Change::DeleteNode { .. }
             | Change::Inventory(_)
+            | Change::Notifier(_)
             | Change::CreateContainer(_)
             | Change::Create(_)
             | Change::CreateEarlier { .. }

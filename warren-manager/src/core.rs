@@ -27,6 +27,7 @@ use crate::{
     ids,
     messages::validate::Policy,
     metrics::ManagerMetrics,
+    notifications::Notifications,
     state::{
         Actor, Change, Cluster, ClusterNetwork, InvalidNetwork, JoinToken, Machine, Manager, Origin, State, Transaction,
     },
@@ -176,6 +177,7 @@ impl Core {
             environment: Arc::clone(&environment),
             policy: settings.policy,
             registries: settings.registries,
+            notifications: Notifications::new(store.clone(), settings.vault.clone(), Arc::clone(&metrics)),
             vault: settings.vault,
             blobs: blobs.map(|storage| BlobStore::new(storage, store.clone())),
             confirmations: dispatcher.confirmations(),
@@ -226,7 +228,7 @@ impl Core {
         self.tasks.spawn(vital(shutdown.run_until_cancelled_owned(self.issuer.clone().run(options))));
     }
 
-    /// Follows the cluster's problems while this manager leads. Ends with `shutdown`.
+    /// Follows the cluster's problems and tells the notifiers, while this manager leads. Ends with `shutdown`.
     pub fn watch_problems(&self, shutdown: &CancellationToken) {
         self.tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(self.monitor.clone().run())));
     }

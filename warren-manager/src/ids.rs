@@ -82,6 +82,10 @@ id!(
     VolumeId
 );
 id!(
+    /// Identifies a notifier for its whole lifetime.
+    NotifierId
+);
+id!(
     /// Identifies an ingress for its whole lifetime.
     IngressId
 );

@@ -12,6 +12,8 @@
 //! | [`core`] | a manager without files and sockets, which the simulation runs too |
 //! | [`acme`] | the leader's client of the ACME server |
 //! | [`api`] | the gRPC API, one file per resource |
+//! | `notifications` | sends problems and failures to notifiers |
+//! | `outbound` | HTTP requests to outside services |
 //! | `agents` | sessions of nodes' agents: assignments and reports |
 //! | `access` | authorization, forwarding to the leader, members' certificates |
 //! | `error` | errors of API calls |
@@ -47,6 +49,8 @@ mod history;
 pub mod ids;
 mod messages;
 mod metrics;
+mod notifications;
+mod outbound;
 mod peers;
 pub mod process;
 pub mod state;

@@ -25,6 +25,7 @@ mod machine;
 mod managers;
 mod network;
 mod nodes;
+mod notifiers;
 mod operators;
 mod overlap;
 mod queues;
@@ -76,6 +77,8 @@ use network::Numbers;
 pub use network::{ClusterNetwork, InvalidNetwork, NetworkV6};
 pub(crate) use nodes::runs_on_any_agent;
 pub use nodes::{AGENT_LABELS, Availability, Description, Node, Probes};
+pub use notifiers::{Ledger, Notifier, NotifierChange};
+pub(crate) use notifiers::{Notification, Selection};
 pub use operators::{Invitation, Operator};
 use queues::QueueKey;
 pub use rejection::Rejection;
@@ -165,6 +168,8 @@ pub struct State {
     ingresses: Table<Ingress>,
     #[serde(default)]
     certificates: Table<TlsCertificate>,
+    #[serde(default, skip_serializing_if = "Table::is_empty")]
+    notifiers: Table<Notifier>,
     #[serde(default, skip_serializing_if = "images::PushedImages::is_empty")]
     images: images::PushedImages,
     /// Ids of the objects that an `Apply` has had, which a later one may prune.

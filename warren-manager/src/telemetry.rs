@@ -202,12 +202,15 @@ impl Source for ObjectCounters {
         let services: Vec<_> = view.services().map(|service| service.qualified_name()).collect();
         let services: BTreeSet<_> = services.iter().map(String::as_str).collect();
         let nodes: BTreeSet<_> = view.nodes().map(|node| node.description.hostname.as_str()).collect();
+        let notifiers: BTreeSet<_> = view.notifiers().map(|notifier| notifier.name.as_str()).collect();
         let counters = [
             (&metrics.restarts, &services),
             (&metrics.out_of_memory, &services),
             (&metrics.session_reconnects, &nodes),
             (&metrics.accepted_telemetry, &nodes),
             (&metrics.rejected_telemetry, &nodes),
+            (&metrics.sent_notifications, &notifiers),
+            (&metrics.failed_notifications, &notifiers),
         ];
         counters.into_iter().flat_map(|(counter, existing)| counter.series(existing, is_leader)).collect()
     }

@@ -12,10 +12,10 @@ use crate::{
     client::{ClientArguments, all_pages},
     error::Error,
     objects::request_id,
-    options::filter::ListArguments,
+    options::{filter::ListArguments, stack::TypedStacks},
     output::{self, FormatArguments, say},
 };
-use grant::{GrantedRole, GrantedStacks};
+use grant::GrantedRole;
 
 /// First schema in which operators have roles, and tokens are revoked with the operator who created them.
 const ROLES_SCHEMA: u32 = 17;
@@ -61,7 +61,7 @@ pub(crate) struct CreateOperator {
     #[arg(long, default_value = "admin")]
     role: GrantedRole,
     #[command(flatten)]
-    stacks: GrantedStacks,
+    stacks: TypedStacks,
     /// Validity of the login token, like 2h [default: a day]
     #[arg(long, value_parser = parse::duration)]
     lifetime: Option<pbjson_types::Duration>,
@@ -83,7 +83,7 @@ pub(crate) struct UpdateOperator {
     #[arg(long)]
     role: Option<GrantedRole>,
     #[command(flatten)]
-    stacks: GrantedStacks,
+    stacks: TypedStacks,
     /// Let a viewer see all stacks.
     #[arg(long, conflicts_with = "stack")]
     all_stacks: bool,
@@ -167,8 +167,7 @@ fn roles_unsupported() -> Error {
 }
 
 async fn create(arguments: CreateOperator, client: &ClientArguments) -> Result<(), Error> {
-    let CreateOperator { name, role, stacks: GrantedStacks(stacks), lifetime, expires_in, reusable, format } =
-        arguments;
+    let CreateOperator { name, role, stacks: TypedStacks(stacks), lifetime, expires_in, reusable, format } = arguments;
     let is_restricted = role != GrantedRole::Admin || !stacks.is_empty() || expires_in.is_some();
     if is_restricted {
         check_roles_supported(client).await?;
@@ -190,7 +189,7 @@ async fn create(arguments: CreateOperator, client: &ClientArguments) -> Result<(
 }
 
 async fn update(arguments: UpdateOperator, client: &ClientArguments) -> Result<(), Error> {
-    let UpdateOperator { operator, role, stacks: GrantedStacks(stacks), all_stacks, expires_in, format } = arguments;
+    let UpdateOperator { operator, role, stacks: TypedStacks(stacks), all_stacks, expires_in, format } = arguments;
     if role.is_none() && stacks.is_empty() && !all_stacks && expires_in.is_none() {
         return Err(Error::Usage("nothing to change: use --role, --stack, --all-stacks or --expires-in".to_owned()));
     }

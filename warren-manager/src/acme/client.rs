@@ -2,25 +2,23 @@
 
 use std::{
     error,
-    net::IpAddr,
     path::Path,
     pin::Pin,
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
 };
 
 use bytes::Bytes;
 use http::{Request, Response, header::RETRY_AFTER};
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
-use reqwest::{Body, ClientBuilder, Url, redirect};
-use time::{
-    OffsetDateTime,
-    format_description::well_known::{Rfc2822, Rfc3339},
-};
+use reqwest::Body;
+use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use warren_certificate::Trust;
 
 use super::renewal;
-use crate::clock::{Environment, Timestamp};
+use crate::{
+    clock::{Environment, Timestamp},
+    outbound::{builder, parse_retry_after},
+};
 
 /// Longest delay that a server can ask for, in seconds: a year.
 const LONGEST_RETRY_AFTER: u64 = 365 * 24 * 3600;
@@ -49,20 +47,6 @@ pub(super) struct Client {
 
 fn other(error: impl error::Error + Send + Sync + 'static) -> Error {
     Error::Other(Box::new(error))
-}
-
-/// Begins a client for a URL. It uses the proxy in `HTTPS_PROXY`, except for loopback and the hosts in `NO_PROXY`.
-pub(super) fn builder(url: &str) -> ClientBuilder {
-    // Fails only if a provider is installed already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let builder = ClientBuilder::new().redirect(redirect::Policy::none());
-    if is_loopback(url) { builder.no_proxy() } else { builder }
-}
-
-fn is_loopback(url: &str) -> bool {
-    let Ok(url) = Url::parse(url) else { return false };
-    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
 impl Client {
@@ -117,14 +101,6 @@ impl HttpClient for Client {
     }
 }
 
-/// Reads the header `Retry-After`: a number of seconds, or a date.
-fn parse_retry_after(value: &str, now: Timestamp) -> Option<Timestamp> {
-    match value.trim().parse() {
-        Ok(seconds) => Some(now.after(Duration::from_secs(seconds))),
-        Err(_) => OffsetDateTime::parse(value.trim(), &Rfc2822).ok().map(|at| renewal::time(at.unix_timestamp())),
-    }
-}
-
 /// Reads the time in an error of Let's Encrypt, like "too many certificates already issued, retry after 2026-01-02
 /// 03:04:05 UTC".
 pub(super) fn retry_time(problem: &str) -> Option<Timestamp> {
@@ -137,12 +113,6 @@ pub(super) fn retry_time(problem: &str) -> Option<Timestamp> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn servers_on_this_machine_are_recognized() {
-        let urls = ["https://LOCALHOST/dir", "https://127.0.0.2:14000", "https://[::1]/", "https://localhost.example"];
-        assert_eq!(urls.map(is_loopback), [true, true, true, false]);
-    }
 
     #[test]
     fn servers_say_in_three_ways_how_long_to_wait() {

@@ -22,7 +22,7 @@ use tokio::{net::UdpSocket, time::timeout};
 use warren_telemetry::describe;
 use zeroize::Zeroizing;
 
-use super::client;
+use crate::outbound;
 
 /// Timeout of a request to the hook. Services of DNS providers can be slow.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -94,7 +94,7 @@ impl DnsHook {
         // Viewers read the failure, so it lacks what may be a user and a password.
         let shown = url.rsplit('@').next().unwrap_or_default();
         let failure = |why: String| format!("--acme-dns-hook: {shown}: {why}");
-        let mut client = client::builder(&url);
+        let mut client = outbound::builder(&url);
         if !url.starts_with("https:") {
             // A proxy could read the credentials. No CA certificates are needed, and this machine may have none.
             client = client.no_proxy().tls_certs_only([]);

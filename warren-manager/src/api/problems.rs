@@ -35,7 +35,7 @@ impl problems_server::Problems for ProblemsApi {
     ) -> Result<Response<v1::ListProblemsResponse>, Status> {
         let stack = &request.get_ref().stack;
         let scope = Scope::new(stack, stack.is_empty())?;
-        let state = self.0.store.read().await.map_err(super::status)?;
+        let state = self.0.store.read_despite_stall().await.map_err(super::status)?;
         self.0.problems.note_reader();
         Ok(Response::new(list(&self.0, &state, &scope)))
     }
@@ -52,6 +52,9 @@ fn list(context: &Context, state: &State, scope: &Scope) -> v1::ListProblemsResp
     let sections = sections(context, state, scope);
     let incomplete = sections.iter().any(|section| section.unknown > 0);
     let mut problems: Vec<_> = sections.into_iter().flat_map(|section| section.problems).collect();
+    if scope.is_everything() {
+        problems.extend(objects::notifiers(state, &context.notifications));
+    }
     problem::sort(&mut problems);
     context.problems.date(&mut problems, context.store.now());
     v1::ListProblemsResponse { problems, incomplete }

@@ -8,9 +8,9 @@ use warren_spec::Stack;
 use super::{
     ADMITTED_HOSTNAMES, Availability, CERTIFICATES, Certification, Cluster, Container, DRAINING, Deployment,
     DeploymentStage, Expected, Grant, INGRESSES, ImageChange, Ingress, InventoryChange, JobChange, JoinToken, Manager,
-    NODES_DOWN, NewContainer, Node, OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase, SCHEMA_17,
-    SCHEMA_18, Sealed, SealedAuthority, Secret, Service, StackChange, Status, TRACES, TlsCertificate, TokenRole,
-    TransferStep, Volume, schema_of,
+    NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase,
+    SCHEMA_17, SCHEMA_18, Sealed, SealedAuthority, Secret, Service, StackChange, Status, TRACES, TlsCertificate,
+    TokenRole, TransferStep, Volume, schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -221,6 +221,8 @@ pub enum Change {
         /// The certificate.
         id: CertificateId,
     },
+    /// Changes a notifier.
+    Notifier(NotifierChange),
     /// Changes the pushed images.
     Image(ImageChange),
     /// Records that an `Apply` has had the objects with these ids, so that a later one may prune them. Unknown ids are
@@ -372,9 +374,10 @@ impl Change {
                 let of_trace = if service.trace.is_empty() { OLDEST_WRITTEN_SCHEMA } else { TRACES };
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
-            Self::Job(_, JobChange::SucceedLate { run: _, at: _ }) | Self::Inventory(_) | Self::DiscardCopies(..) => {
-                SCHEMA_18
-            }
+            Self::Job(_, JobChange::SucceedLate { run: _, at: _ })
+            | Self::Inventory(_)
+            | Self::DiscardCopies(..)
+            | Self::Notifier(_) => SCHEMA_18,
             Self::RebalanceService { id: _, moved: _ }
             | Self::Image(_)
             | Self::Job(..)

@@ -128,6 +128,10 @@ impl<R: Record> Table<R> {
         self.named(name).filter(|record| record.stack() == stack)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.records.is_empty()
+    }
+
     pub(super) fn contains(&self, id: &R::Id) -> bool {
         self.records.contains_key(id)
     }

@@ -16,7 +16,10 @@ use ring::{
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize as _, Zeroizing};
 
-use crate::{ids::SecretId, state::Sealed};
+use crate::{
+    ids::{NotifierId, SecretId},
+    state::Sealed,
+};
 
 const KEY_LEN: usize = 32;
 const FILE: &str = "secrets.key";
@@ -206,6 +209,10 @@ fn decrypt(key: &LessSafeKey, sealed: &[u8], about: &str) -> Result<Zeroizing<Ve
 /// same one.
 fn identity(id: &SecretId, sequence: u32) -> String {
     format!("warren secret {id} {sequence}")
+}
+
+fn notifier(id: &NotifierId) -> String {
+    format!("warren notifier {id}")
 }
 
 fn authority(cluster: &str) -> String {
@@ -398,6 +405,16 @@ impl Vault {
     pub fn open_unlock_key(&self, cluster: &str, sealed: &Sealed) -> Result<UnlockKey, Error> {
         let text = self.open_as(&lock(cluster), sealed)?;
         std::str::from_utf8(&text).map_err(|_| Error::Sealed)?.parse()
+    }
+
+    /// Encrypts the URL of a notifier.
+    pub(crate) fn seal_url(&self, id: &NotifierId, url: &str) -> Result<Sealed, Error> {
+        self.seal_as(&notifier(id), url.as_bytes())
+    }
+
+    /// Decrypts the URL of a notifier.
+    pub(crate) fn open_url(&self, id: &NotifierId, sealed: &Sealed) -> Result<Zeroizing<Vec<u8>>, Error> {
+        self.open_as(&notifier(id), sealed)
     }
 
     fn seal_as(&self, about: &str, value: &[u8]) -> Result<Sealed, Error> {

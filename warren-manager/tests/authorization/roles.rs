@@ -23,6 +23,7 @@ const DEPLOYER: &str = "
 const ADMIN: &str = "
     CreateOperator UpdateOperator ListOperators DeleteOperator GenerateJoinToken ListJoinTokens RevokeJoinTokens
     UpdateManager RemoveManager RotateAuthority SetLock GetUnlockKey Unlock Backup
+    CreateNotifier ListNotifiers TestNotifier DeleteNotifier
     AdoptVolume UpdateNode RemoveNode ListUnmovableContainers ReadBlob ApplyServices ValidateObjects";
 
 /// Reads a message from its JSON form.

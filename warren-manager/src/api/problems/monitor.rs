@@ -14,6 +14,7 @@ use super::{list, managers, problem::REQUESTS_FAILING, survey_blobs};
 use crate::{
     agents::Relay,
     api::{Context, lookup::Scope, stats::Stats},
+    notifications::LatestProblems,
     telemetry::leads,
 };
 
@@ -24,11 +25,8 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// Intervals at which nodes are asked for findings, and managers for blobs: while these matter, and otherwise.
 const BUSY_INQUIRY: Duration = Duration::from_secs(10);
 const IDLE_INQUIRY: Duration = Duration::from_secs(60);
-/// How far findings look back. Over minutes, a new outage would be a small share.
+/// How far findings look back while requests fail. Over a longer time, a new outage would be a small share.
 const WINDOW: Duration = Duration::from_secs(20);
-
-/// The latest list of problems; `None` while this manager does not speak for the cluster.
-pub(crate) type LatestProblems = Option<Arc<v1::ListProblemsResponse>>;
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -62,7 +60,11 @@ impl Monitor {
     /// Never ends.
     pub(crate) async fn run(self) {
         // A node that does not answer must not hold up the list.
-        tokio::join!(self.keep_list(), self.keep_inquiring());
+        tokio::join!(
+            self.keep_list(),
+            self.keep_inquiring(),
+            self.context.notifications.clone().run(self.latest.subscribe())
+        );
     }
 
     async fn keep_list(&self) {
@@ -104,24 +106,30 @@ impl Monitor {
             let is_due = match last.elapsed() {
                 _ if failing.iter().any(|id| !explained.contains(id)) => true,
                 age if age < BUSY_INQUIRY => false,
+                // A new leader must find again what notifiers were told, before they are told that it has ended.
+                _ if self.context.liveness.leads_for() < IDLE_INQUIRY
+                    && self.context.store.view().notifiers().next().is_some() =>
+                {
+                    true
+                }
                 age => {
                     self.context.problems.take_reader() || age >= IDLE_INQUIRY || list.problems.iter().any(is_serious)
                 }
             };
             if is_due {
-                self.inquire().await;
+                self.inquire(if failing.is_empty() { IDLE_INQUIRY } else { WINDOW }).await;
                 explained = failing;
                 last = Instant::now();
             }
         }
     }
 
-    async fn inquire(&self) {
+    async fn inquire(&self, window: Duration) {
         let state = self.context.store.view();
         let request = v1::GetFindingsRequest {
             all_stacks: true,
             all_kinds: true,
-            window: Some(WINDOW.into()),
+            window: Some(window.into()),
             ..Default::default()
         };
         let findings = async {

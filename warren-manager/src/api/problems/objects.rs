@@ -1,11 +1,12 @@
-//! Problems of ingresses and certificates.
+//! Problems of ingresses, certificates and notifiers.
 
-use warren_proto::v1::Severity;
+use warren_proto::v1::{Problem, Severity};
 use warren_spec::Stack;
 
 use super::{problem::ProblemSubject, section::Section};
 use crate::{
     api::lookup::Scope,
+    notifications::Notifications,
     state::{Ingress, State, TlsCertificate},
 };
 
@@ -33,6 +34,21 @@ pub(super) fn certificates(
     let visible = state.certificates().filter(|certificate| scope.includes(&certificate.stack));
     let objects = visible.map(|certificate| (&certificate.stack, &*certificate.name, faults(certificate)));
     section("certificates", "certificate", objects, 0)
+}
+
+/// The message lacks the error, whose host is only for admins.
+pub(super) fn notifiers(state: &State, notifications: &Notifications) -> impl Iterator<Item = Problem> {
+    state.notifiers().filter_map(|notifier| {
+        notifications.last_attempt(&notifier.id)?.error?;
+        let name = &notifier.name;
+        let subject =
+            ProblemSubject::new("notifier", &Stack::DEFAULT, name).advise(format!("run `warren notifier test {name}`"));
+        Some(subject.has(
+            "notifier_failing",
+            Severity::Warning,
+            format!("notifier {name} did not get its last message"),
+        ))
+    })
 }
 
 /// Checks that objects, given with their faults, have none; `None` if there are no objects.

@@ -1,0 +1,262 @@
+//! Decides what a notifier is told, and when. No I/O. `uptime` is the time since the planner was made.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use warren_backoff::Backoff;
+use warren_proto::v1::{self, Problem, Severity};
+use warren_spec::Stack;
+
+use crate::{
+    clock::Timestamp,
+    state::{Event, Ledger, Notification, Selection, State},
+};
+
+const BEGAN: &str = "problem.began";
+pub(super) const ENDED: &str = "problem.ended";
+const JOB_FAILED: &str = "job.failed";
+const DEPLOYMENT_FAILED: &str = "deployment.failed";
+const ROLLED_BACK: &str = "deployment.rolled_back";
+
+/// How long a problem must last before it is told: a critical one, and any other.
+const CRITICAL_HOLD: Duration = Duration::from_secs(3);
+const HOLD: Duration = Duration::from_secs(10);
+/// How long a problem must be gone before its end is told. It grows with each return within [`MEMORY`].
+const CLEARANCE: Backoff = Backoff::new(Duration::from_secs(15), Duration::from_secs(1800));
+const MEMORY: Duration = Duration::from_secs(3600);
+/// Time until a new leader has the measurements that some problems rest on.
+const WARM_UP: Duration = Duration::from_secs(30);
+/// Limits on a ledger, which is one log entry.
+const MAX_OUTBOX: usize = 100;
+const MAX_OPEN: usize = 2000;
+const MAX_MESSAGE: usize = 700;
+
+/// After a burst of messages, one is sent per interval, or per shorter interval if a critical problem has begun.
+const BURST: u32 = 5;
+const INTERVAL: Duration = Duration::from_secs(60);
+const URGENT_INTERVAL: Duration = Duration::from_secs(15);
+
+pub(super) struct Planner {
+    selection: Selection,
+    /// When it last planned.
+    planned_at: Duration,
+    /// By the problem's id.
+    sightings: BTreeMap<String, Sighting>,
+    /// When the failure of a job was last told, by its id, unless it has succeeded since.
+    failing_jobs: BTreeMap<String, Duration>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Sighting {
+    /// The time for which it was seen, without short gaps.
+    lasted: Duration,
+    last: Duration,
+    /// How often its end was told.
+    ends: u32,
+}
+
+/// Limits the rate of messages. What has to wait goes into the next one.
+#[derive(Debug, Default)]
+pub(super) struct Pacing {
+    /// When a whole burst is allowed again.
+    rested_at: Duration,
+    sent_at: Duration,
+}
+
+// === impl Planner ===
+
+impl Planner {
+    pub(super) fn new(selection: Selection) -> Self {
+        Self { selection, planned_at: Duration::ZERO, sightings: BTreeMap::new(), failing_jobs: BTreeMap::new() }
+    }
+
+    /// Adds what is due to the ledger's outbox. Returns whether there was anything.
+    pub(super) fn plan(
+        &mut self,
+        ledger: &mut Ledger,
+        list: &v1::ListProblemsResponse,
+        state: &State,
+        uptime: Duration,
+        now: Timestamp,
+    ) -> bool {
+        let mut news = self.beginnings(ledger, &list.problems, uptime, now);
+        news.extend(self.failures(ledger, state, &list.problems, uptime));
+        if !list.incomplete && uptime >= WARM_UP {
+            news.extend(self.ends(ledger, uptime, now));
+        }
+        self.planned_at = uptime;
+        self.sightings.retain(|_, sighting| uptime - sighting.last < MEMORY);
+        self.failing_jobs.retain(|_, told| uptime - *told < MEMORY);
+
+        let has_news = !news.is_empty();
+        for notification in news {
+            ledger.outbox.push(notification);
+            // Of the least urgent, the oldest makes room.
+            if ledger.outbox.len() > MAX_OUTBOX
+                && let Some((least, _)) = ledger.outbox.iter().enumerate().min_by_key(|(_, news)| urgency(news))
+            {
+                ledger.outbox.remove(least);
+                ledger.omitted += 1;
+            }
+        }
+        has_news
+    }
+
+    fn selects(&self, stack: Option<&Stack>, severity: Severity) -> bool {
+        let stacks = &self.selection.stacks;
+        severity >= self.selection.severity && (stacks.is_empty() || stack.is_some_and(|stack| stacks.contains(stack)))
+    }
+
+    /// Returns the problems that are new, or worse than they were told to be.
+    fn beginnings(
+        &mut self,
+        ledger: &mut Ledger,
+        problems: &[Problem],
+        uptime: Duration,
+        now: Timestamp,
+    ) -> Vec<Notification> {
+        let mut news = Vec::new();
+        // Jobs are told by their events, which are not missed if the next run succeeds at once.
+        for problem in problems.iter().filter(|problem| problem.kind != "job_failed") {
+            let told = ledger.open.get(&problem.id).map(|open| open.severity);
+            if told.is_none() && !self.selects(stack_of(problem).as_ref(), problem.severity()) {
+                continue;
+            }
+            let sighting = self.sightings.entry(problem.id.clone()).or_default();
+            if uptime - sighting.last > 2 * HOLD {
+                sighting.lasted = Duration::ZERO;
+            } else if sighting.last == self.planned_at {
+                sighting.lasted += uptime - sighting.last;
+            }
+            sighting.last = uptime;
+
+            let hold = if problem.severity() == Severity::Critical { CRITICAL_HOLD } else { HOLD };
+            if sighting.lasted >= hold && told < Some(problem.severity()) && ledger.open.len() < MAX_OPEN {
+                let began = beginning(problem, now);
+                ledger.open.insert(
+                    problem.id.clone(),
+                    Notification { why: Vec::new(), next_step: String::new(), ..began.clone() },
+                );
+                news.push(began);
+            }
+        }
+        news
+    }
+
+    fn ends(&mut self, ledger: &mut Ledger, uptime: Duration, now: Timestamp) -> Vec<Notification> {
+        let ended = ledger.open.extract_if(.., |id, _| {
+            let sighting = self.sightings.entry(id.clone()).or_default();
+            // Two doublings for each return: 15 s, 1 min, 4 min.
+            let is_over = uptime - sighting.last >= CLEARANCE.after_failures(1 + 2 * sighting.ends);
+            sighting.ends += u32::from(is_over);
+            is_over
+        });
+        ended.map(|(_, began)| Notification { event: ENDED.to_owned(), at: now, ..began }).collect()
+    }
+
+    /// Returns the failures of deployments and jobs among the new events.
+    fn failures(
+        &mut self,
+        ledger: &mut Ledger,
+        state: &State,
+        problems: &[Problem],
+        uptime: Duration,
+    ) -> Vec<Notification> {
+        let mut events: Vec<_> =
+            state.events().rev().take_while(|event| event.revision > ledger.events_until).collect();
+        events.reverse();
+        ledger.events_until = events.last().map_or(ledger.events_until, |latest| latest.revision);
+        events.retain(|event| self.selects(Some(&event.stack), Severity::Warning));
+
+        let rolled_back: BTreeSet<_> =
+            events.iter().filter(|event| event.kind == ROLLED_BACK).map(|event| &event.id).collect();
+        let mut news = Vec::new();
+        for event in &events {
+            match event.kind.as_str() {
+                "job.succeeded" => drop(self.failing_jobs.remove(&event.id)),
+                JOB_FAILED if !self.failing_jobs.contains_key(&event.id) => {
+                    self.failing_jobs.insert(event.id.clone(), uptime);
+                    news.push(failure(event, problems));
+                }
+                // The rollback gives the same reason.
+                DEPLOYMENT_FAILED if rolled_back.contains(&event.id) => {}
+                DEPLOYMENT_FAILED | ROLLED_BACK => news.push(failure(event, problems)),
+                _ => {}
+            }
+        }
+        news
+    }
+}
+
+/// Returns the severity, and for an end less than any.
+pub(super) fn urgency(news: &Notification) -> Severity {
+    if news.event == ENDED { Severity::Unspecified } else { news.severity }
+}
+
+fn stack_of(problem: &Problem) -> Option<Stack> {
+    let is_in_stack = matches!(problem.object_kind.as_str(), "service" | "job" | "ingress" | "certificate");
+    problem.stack.parse().ok().filter(|_| is_in_stack)
+}
+
+fn beginning(problem: &Problem, now: Timestamp) -> Notification {
+    Notification {
+        event: BEGAN.to_owned(),
+        problem: problem.id.clone(),
+        at: problem.since.as_ref().map_or(now, Timestamp::from_proto),
+        severity: problem.severity(),
+        object_kind: problem.object_kind.clone(),
+        stack: stack_of(problem),
+        name: problem.name.clone(),
+        message: shortened(&problem.message),
+        why: problem.why.iter().map(|line| shortened(line)).collect(),
+        next_step: shortened(&problem.next_step),
+    }
+}
+
+fn failure(event: &Event, problems: &[Problem]) -> Notification {
+    let name = event.stack.qualify(&event.name);
+    let (object_kind, what, command) = match event.kind.as_str() {
+        JOB_FAILED => ("job", format!("job {name} has failed"), "job logs"),
+        DEPLOYMENT_FAILED => ("service", format!("the deployment of {name} has failed"), "why"),
+        _ => ("service", format!("the deployment of {name} was undone"), "why"),
+    };
+    let explained =
+        problems.iter().find(|problem| problem.name == event.name && problem.stack == event.stack.to_proto());
+    Notification {
+        event: event.kind.clone(),
+        problem: String::new(),
+        at: event.origin.at,
+        severity: Severity::Warning,
+        object_kind: object_kind.to_owned(),
+        stack: Some(event.stack.clone()),
+        name: event.name.clone(),
+        message: shortened(&format!("{what}; {}", event.message)),
+        why: explained.iter().flat_map(|problem| &problem.why).map(|line| shortened(line)).collect(),
+        next_step: format!("run `warren {command} {name}`"),
+    }
+}
+
+fn shortened(text: &str) -> String {
+    text[..text.floor_char_boundary(MAX_MESSAGE)].to_owned()
+}
+
+// === impl Pacing ===
+
+impl Pacing {
+    /// Whether a message with these notifications may be sent.
+    pub(super) fn allows(&self, outbox: &[Notification], uptime: Duration) -> bool {
+        let is_urgent = outbox.iter().any(|news| urgency(news) == Severity::Critical);
+        let is_within_burst = self.rested_at <= uptime + INTERVAL * (BURST - 1);
+        !outbox.is_empty() && (is_within_burst || (is_urgent && uptime >= self.sent_at + URGENT_INTERVAL))
+    }
+
+    pub(super) fn record(&mut self, uptime: Duration) {
+        self.rested_at = (self.rested_at.max(uptime) + INTERVAL).min(uptime + INTERVAL * BURST);
+        self.sent_at = uptime;
+    }
+}

@@ -1,0 +1,110 @@
+use super::*;
+use crate::state::{Actor, Origin};
+
+const EVERYTHING: Selection = Selection { stacks: BTreeSet::new(), severity: Severity::Warning };
+
+fn problem(stack: &str, name: impl ToString, severity: Severity) -> Problem {
+    let name = name.to_string();
+    Problem {
+        id: name.clone(),
+        name,
+        stack: stack.to_owned(),
+        object_kind: "service".to_owned(),
+        severity: severity.into(),
+        ..Problem::default()
+    }
+}
+
+/// Runs a new planner for some seconds. Returns the messages that it sends, each as its events and names.
+fn messages(
+    selection: Selection,
+    ledger: &mut Ledger,
+    seconds: u64,
+    mut problems_at: impl FnMut(u64, &mut State) -> Vec<Problem>,
+) -> Vec<Vec<String>> {
+    let mut planner = Planner::new(selection);
+    let mut pacing = Pacing::default();
+    let mut state = State::default();
+    let mut sent = Vec::new();
+    for second in (0..seconds).step_by(2) {
+        let uptime = Duration::from_secs(second);
+        let list = v1::ListProblemsResponse { problems: problems_at(second, &mut state), incomplete: false };
+        planner.plan(ledger, &list, &state, uptime, Timestamp(0));
+        if pacing.allows(&ledger.outbox, uptime) {
+            pacing.record(uptime);
+            sent.push(ledger.outbox.drain(..).map(|news| format!("{} {}", news.event, news.name)).collect());
+        }
+    }
+    sent
+}
+
+fn web_if(is_down: bool) -> Vec<Problem> {
+    Vec::from_iter(is_down.then(|| problem("", "web", Severity::Critical)))
+}
+
+#[test]
+fn the_next_leader_does_not_repeat_a_beginning_and_tells_the_end() {
+    let mut ledger = Ledger::default();
+    assert!(messages(EVERYTHING, &mut ledger, 100, |second, _| web_if(second % 10 == 0)).is_empty());
+    assert_eq!(messages(EVERYTHING, &mut ledger, 6, |_, _| web_if(true)), [["problem.began web"]]);
+    assert!(messages(EVERYTHING, &mut ledger, 100, |second, _| web_if(second > 20)).is_empty());
+    assert_eq!(messages(EVERYTHING, &mut ledger, 100, |_, _| web_if(false)), [["problem.ended web"]]);
+}
+
+#[test]
+fn an_hour_of_flapping_gives_a_few_messages() {
+    for period in [8, 40, 120, 400] {
+        let sent = messages(EVERYTHING, &mut Ledger::default(), 5400, |second, _| {
+            web_if(second < 3600 && second % period < period / 2)
+        });
+        assert!((2..=6).contains(&sent.len()), "every {period} s: {sent:?}");
+        assert_eq!(sent[sent.len() - 1], ["problem.ended web"]);
+    }
+}
+
+#[test]
+fn a_mass_failure_gives_a_few_messages_that_count_all() {
+    let mut ledger = Ledger::default();
+    let spreading = |second: u64, _: &mut State| {
+        (0..1000.min(20 * second)).map(|name| problem("", name, Severity::Critical)).collect()
+    };
+    let sent = messages(EVERYTHING, &mut ledger, 120, spreading);
+    assert!(sent.len() < 10, "{}", sent.len());
+    assert_eq!(sent.concat().len() + ledger.omitted, 1000);
+}
+
+#[test]
+fn only_the_selected_stacks_and_severities_are_told() {
+    let selection = Selection { stacks: [Stack::DEFAULT].into(), severity: Severity::Critical };
+    let problems = vec![
+        problem("", "wanted", Severity::Critical),
+        problem("", "mild", Severity::Warning),
+        problem("other", "foreign", Severity::Critical),
+        Problem { object_kind: "node".to_owned(), ..problem("", "edge", Severity::Critical) },
+    ];
+    assert_eq!(messages(selection, &mut Ledger::default(), 60, |_, _| problems.clone()), [["problem.began wanted"]]);
+}
+
+#[test]
+fn a_job_that_keeps_failing_is_told_once_and_so_is_a_rollback() {
+    let sent = messages(EVERYTHING, &mut Ledger::default(), 100, |second, state| {
+        let kinds: &[&str] = match second {
+            10 => &[DEPLOYMENT_FAILED, ROLLED_BACK],
+            50 => &["job.succeeded"],
+            _ => &[JOB_FAILED],
+        };
+        for kind in kinds {
+            state.record(Event {
+                revision: second + 1,
+                kind: (*kind).to_owned(),
+                id: "id".to_owned(),
+                stack: Stack::DEFAULT,
+                name: "app".to_owned(),
+                message: String::new(),
+                origin: Origin { actor: Actor::default(), at: Timestamp(0) },
+            });
+        }
+        Vec::new()
+    });
+    assert_eq!(sent, [["job.failed app"], ["deployment.rolled_back app"], ["job.failed app"]]);
+}

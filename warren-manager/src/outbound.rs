@@ -1,0 +1,44 @@
+//! What the leader's HTTP requests to outside services have in common.
+
+use std::{net::IpAddr, time::Duration};
+
+use reqwest::{ClientBuilder, Url, redirect};
+use time::{OffsetDateTime, format_description::well_known::Rfc2822};
+
+use crate::clock::Timestamp;
+
+/// Begins a client for a URL. It uses the proxy in `HTTPS_PROXY`, except for loopback and the hosts in `NO_PROXY`.
+pub(crate) fn builder(url: &str) -> ClientBuilder {
+    // Fails only if a provider is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let builder = ClientBuilder::new().redirect(redirect::Policy::none());
+    if is_loopback(url) { builder.no_proxy() } else { builder }
+}
+
+fn is_loopback(url: &str) -> bool {
+    let Ok(url) = Url::parse(url) else { return false };
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+}
+
+/// Reads the header `Retry-After`: a number of seconds, or a date.
+pub(crate) fn parse_retry_after(value: &str, now: Timestamp) -> Option<Timestamp> {
+    let (from, seconds) = match value.trim().parse() {
+        Ok(seconds) => (now, seconds),
+        Err(_) => {
+            (Timestamp(0), OffsetDateTime::parse(value.trim(), &Rfc2822).ok()?.unix_timestamp().try_into().unwrap_or(0))
+        }
+    };
+    Some(from.after(Duration::from_secs(seconds)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_on_this_machine_are_recognized() {
+        let urls = ["https://LOCALHOST/dir", "https://127.0.0.2:14000", "https://[::1]/", "https://localhost.example"];
+        assert_eq!(urls.map(is_loopback), [true, true, true, false]);
+    }
+}
