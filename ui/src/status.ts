@@ -58,7 +58,7 @@ export function replicaState({ status }: Replicated): State {
 }
 
 /** Whether a deployment waits for a dependency or an operator. */
-export function isWaiting({ phase }: Deployment): boolean {
+function isWaiting({ phase }: Deployment): boolean {
   return phase === DeploymentPhase.WAITING || phase === DeploymentPhase.AWAITING_PROMOTION;
 }
 

@@ -85,6 +85,22 @@ impl Store {
         Ok(self.view())
     }
 
+    /// Like [`Self::read`], but a leader that cannot commit its first entry returns its own copy: that must be reported.
+    pub(crate) async fn read_despite_stall(&self) -> Result<State, Error> {
+        /// Longer than a read waits for a quorum with the default profile.
+        const STALL: std::time::Duration = std::time::Duration::from_secs(3);
+        let mut read = std::pin::pin!(self.read());
+        loop {
+            if let Ok(outcome) = tokio::time::timeout(STALL, &mut read).await {
+                return outcome;
+            }
+            let status = self.node.status();
+            if status.is_leader && status.quorum_age.is_some_and(|age| age < STALL) {
+                return Ok(self.view());
+            }
+        }
+    }
+
     /// Returns the current time.
     #[must_use]
     pub fn now(&self) -> Timestamp {

@@ -37,7 +37,8 @@ impl World {
         });
         (self.agent, self.containerd) = (None, None);
         let mounts = fs::read_to_string("/proc/self/mounts").expect("readable");
-        let targets = mounts.lines().rev().filter_map(|line| line.split(' ').nth(1));
+        let volatile = mounts.lines().rev().filter(|line| !line.starts_with(crate::Disk::SOURCE));
+        let targets = volatile.filter_map(|line| line.split(' ').nth(1));
         for target in targets.filter(|target| Path::new(target).starts_with(self.directory.path())) {
             let _ = unmount(target, UnmountFlags::DETACH);
         }

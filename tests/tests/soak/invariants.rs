@@ -15,11 +15,23 @@ pub(super) const RECOVERY: Duration = Duration::from_secs(30);
 const FAILOVER: Duration = Duration::from_secs(2);
 /// How long `cluster health` may be ok while requests fail: a node is down after ten seconds.
 const DETECTION: Duration = Duration::from_secs(15);
+/// How long requests may fail before the webhook must know why.
+const NOTIFICATION: Duration = Duration::from_secs(20);
+/// How long an agent may take to add its rules to a new firewall, and its peers to use it again.
+const FIREWALL: Duration = Duration::from_secs(5);
+
+/// A problem that the webhook has received; at 0 if it was open before the round.
+#[derive(Debug)]
+pub(super) struct Told {
+    pub at: Duration,
+    pub message: String,
+}
 
 /// What happened in a round, with times from its start.
 #[derive(Debug)]
 pub(super) struct History {
     pub seen: Observations,
+    pub told: Vec<Told>,
     /// When the fault was in effect.
     pub struck: Duration,
     pub healed: Duration,
@@ -37,7 +49,13 @@ pub(super) struct History {
 
 /// Describes each broken invariant.
 pub(super) fn violations(round: Round, history: &History) -> Vec<String> {
-    let others = [history.lost_writes(), history.downgrade(), history.false_health(), history.late_recovery()];
+    let others = [
+        history.lost_writes(),
+        history.downgrade(),
+        history.false_health(),
+        history.untold(round),
+        history.late_recovery(),
+    ];
     others.into_iter().flatten().chain(history.failed_requests(round)).chain(history.errors.clone()).collect()
 }
 
@@ -58,6 +76,18 @@ impl History {
             let (first, last) = (failed.next()?, failed.last()?);
             (last - first > DETECTION.mul_f64(self.slowdown))
                 .then(|| format!("`cluster health` stayed ok while requests failed from {first:.1?} to {last:.1?}"))
+        })
+    }
+
+    fn untold(&self, round: Round) -> Option<String> {
+        let mut failed = self.seen.failures().map(|(request, _)| request.began);
+        let first = failed.next()?;
+        let due = first + NOTIFICATION.mul_f64(self.slowdown);
+        let last = failed.last().filter(|last| *last >= due)?;
+        let host = Site::hostname(round.machine);
+        let is_told = self.told.iter().any(|told| told.at <= due && told.message.contains(&host));
+        (!is_told).then(|| {
+            format!("requests failed from {first:.1?} to {last:.1?}, and the webhook had only {:.1?}", self.told)
         })
     }
 
@@ -94,6 +124,8 @@ impl History {
             Action::CutLink | Action::PowerOff | Action::Renumber => {
                 is_affected || request.began <= self.struck + FAILOVER.mul_f64(self.slowdown)
             }
+            Action::ClosePorts => is_affected && request.route != Route::Name,
+            Action::DropByDefault => request.began <= self.struck + FIREWALL.mul_f64(self.slowdown),
             _ => false,
         }
     }
@@ -112,6 +144,9 @@ impl fmt::Display for History {
         for (machine, began) in last {
             write!(f, ", on {} until {began:.1?}", Site::hostname(machine))?;
         }
+        if let Some(Told { at, message }) = self.told.iter().find(|told| told.at > *struck) {
+            write!(f, "; told at {at:.1?}: {message}")?;
+        }
         write!(f, "; {writes} writes; time limits x{slowdown:.1}")
     }
 }
@@ -124,6 +159,7 @@ fn each_broken_invariant_is_reported() {
     let requests = vec![request(2, unresolved.clone()), request(20, unresolved), request(21, Ok(2))];
     let history = History {
         seen: Observations { requests, health: vec![(at(1), true), (at(21), true)], written: Vec::new() },
+        told: Vec::new(),
         struck: at(1),
         healed: at(10),
         recovered: Ok(at(41)),
@@ -144,4 +180,13 @@ fn each_broken_invariant_is_reported() {
     assert_eq!(violations(kill(Daemon::Agent, 1), &history), expected);
     assert_eq!(violations(kill(Daemon::Agent, 0), &history), expected);
     assert_eq!(violations(Round { action: Action::PowerOff, ..kill(Daemon::Agent, 0) }, &history), expected[..4]);
+
+    let mut history = history;
+    history.seen.requests[1].began = at(23);
+    for (second, message, is_in_time) in
+        [(22, "node-0 is down", true), (23, "node-0 is down", false), (5, "node-1 is down", false)]
+    {
+        history.told = vec![Told { at: at(second), message: message.to_owned() }];
+        assert_eq!(history.untold(kill(Daemon::Agent, 0)).is_none(), is_in_time);
+    }
 }

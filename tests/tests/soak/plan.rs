@@ -20,6 +20,13 @@ pub(super) enum Action {
     Update,
     Scale(u32),
     Drain,
+    /// iptables drops all but the documented ports.
+    DropByDefault,
+    /// A table of nftables closes the ingress and the published port.
+    ClosePorts,
+    SlowLink,
+    /// The manager's disk.
+    FillDisk,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +55,10 @@ pub(super) fn rounds(seed: u64) -> impl Iterator<Item = Round> {
             Action::Update,
             Action::Scale(random.random_range(2..=5)),
             Action::Drain,
+            Action::DropByDefault,
+            Action::ClosePorts,
+            Action::SlowLink,
+            Action::FillDisk,
         ];
         actions.shuffle(&mut random);
         actions.map(|action| Round::draw(action, &mut random))
@@ -59,6 +70,8 @@ impl Round {
     fn draw(action: Action, random: &mut StdRng) -> Self {
         let seconds = match action {
             Action::Kill(Daemon::Ingress) | Action::Renumber | Action::Update | Action::Scale(_) | Action::Drain => 0,
+            // Long enough that it must be told.
+            Action::ClosePorts => 25,
             _ => DURATIONS[random.random_range(0..DURATIONS.len())],
         };
         let deploys = match action {
@@ -88,6 +101,10 @@ impl fmt::Display for Round {
             Action::Update => return write!(f, "update"),
             Action::Scale(replicas) => write!(f, "scale to {replicas}"),
             Action::Drain => write!(f, "drain {host}"),
+            Action::DropByDefault => write!(f, "make iptables of {host} drop by default"),
+            Action::ClosePorts => write!(f, "close the ports of {host}"),
+            Action::SlowLink => write!(f, "slow down the link of {host}"),
+            Action::FillDisk => write!(f, "fill the manager's disk of {host}"),
         }?;
         if !self.duration.is_zero() {
             write!(f, " for {:?}", self.duration)?;

@@ -2,13 +2,15 @@
 
 use std::{collections::BTreeSet, fs, thread, time::Duration};
 
-use serde_json::json;
-use warren_tests::{Cli as _, Daemon, Hosts, Registry, RegistryOptions, Site, World, cluster::leader, until};
+use serde_json::{Value, json};
+use warren_tests::{
+    Cli as _, Daemon, Disk, Hosts, Registry, RegistryOptions, Site, Webhook, World, cluster::leader, until,
+};
 
 use super::{
     clients::{HOST, ManagerAt, PUBLISHED_PORT, Users},
     database::Database,
-    invariants::{History, RECOVERY},
+    invariants::{History, RECOVERY, Told},
     plan::{Action, MACHINES, Round},
 };
 
@@ -19,9 +21,25 @@ const PROOF: usize = 90;
 const UNAVAILABLE: i32 = 4;
 const ATTEMPTS: usize = 5;
 
+const DROP_BY_DEFAULT: &str = "iptables-nft-restore <<END
+*filter
+:INPUT DROP
+:FORWARD DROP
+-A INPUT -i lo -j ACCEPT
+-A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+-A INPUT -p tcp -m multiport --dports 80,1024:65535 -j ACCEPT
+-A INPUT -p udp --dport 4789 -j ACCEPT
+COMMIT
+END";
+const CLOSE_PORTS: &str = "nft 'table inet closed { chain ports { type filter hook prerouting priority raw; \
+    iif != lo fib daddr type local tcp dport { 80, 8080 } drop; }; }'";
+
 pub(super) struct Stage {
     database: Option<Database>,
     registry: Registry,
+    webhook: Webhook,
+    /// The managers' disks.
+    disks: Vec<Disk>,
     site: Site,
     /// The build that the tag names.
     pushed: u32,
@@ -43,6 +61,8 @@ impl Stage {
         let mut stage = Self {
             database: None,
             registry,
+            webhook: Webhook::start(Hosts::ROUTER),
+            disks: site.machines.iter().map(|machine| Disk::new(&machine.path("manager"), 256)).collect(),
             site: site.and_cluster(),
             pushed: 0,
             deployed: 1,
@@ -61,6 +81,7 @@ impl Stage {
         fs::write(&manifest, service.to_string()).expect("writable");
         stage.run(0, &format!("apply -f {} --wait", manifest.display())).expect("a service");
         stage.run(0, &format!("ingress create web --host {HOST} --service web --port 80")).expect("an ingress");
+        stage.run(0, &format!("notifier create team --url {}/hook", stage.webhook.url)).expect("a notifier");
         stage.recover(&Users::start(&stage.site, 0, None)).expect("all is well at first");
         stage
     }
@@ -113,12 +134,32 @@ impl Stage {
             results.push(self.spread());
             results.extend(self.database.as_ref().map(Database::check));
         }
+        let told = self.told(&users);
         let seen = users.stop();
         self.deployed = seen.builds().fold(self.deployed, u32::max);
         self.written.extend(seen.written.iter().cloned());
         let lost = self.take_lost_writes(witness);
         let errors = results.into_iter().filter_map(Result::err).chain(lost.clone().err()).collect();
-        History { seen, struck, healed, recovered, build, lost: lost.unwrap_or_default(), errors, slowdown }
+        History { seen, told, struck, healed, recovered, build, lost: lost.unwrap_or_default(), errors, slowdown }
+    }
+
+    /// Returns the problems that the webhook has known of during a round.
+    fn told(&self, users: &Users) -> Vec<Told> {
+        let mut told = Vec::<(Value, Told)>::new();
+        for (arrived, news) in self.webhook.notifications("/hook") {
+            let at = users.now().saturating_sub(arrived.elapsed());
+            if news["event"] == "problem.began" {
+                told.push((news["problem"].clone(), Told { at, message: news["message"].to_string() }));
+            } else if at.is_zero() {
+                told.retain(|(problem, _)| *problem != news["problem"]);
+            }
+        }
+        told.into_iter().map(|(_, told)| told).collect()
+    }
+
+    fn shell(&self, machine: usize, script: &str) {
+        let script = format!("PATH=$PATH:/usr/sbin; {script}");
+        let _ = self.site.inside(machine, || warren_tests::run("sh", &["-ec", &script])).succeeded();
     }
 
     /// Makes the checks that follow the last round.
@@ -146,6 +187,10 @@ impl Stage {
             Action::Renumber => self.site.renumber(machine),
             Action::StallRegistry => self.registry.pause(),
             Action::Update => {}
+            Action::DropByDefault => self.shell(machine, DROP_BY_DEFAULT),
+            Action::ClosePorts => self.shell(machine, CLOSE_PORTS),
+            Action::SlowLink => self.site.hosts.limit(machine, Some("2mbit")),
+            Action::FillDisk => self.disks[machine].fill(),
             Action::Scale(replicas) => self.run(machine, &format!("service scale web {replicas}"))?,
             Action::Drain => self.run(machine, &format!("node drain {} --wait", Site::hostname(machine)))?,
         }
@@ -159,6 +204,10 @@ impl Stage {
             Action::PowerOff => self.site.power_on(machine),
             Action::StallRegistry => self.registry.resume(),
             Action::Drain => self.run(machine, &format!("node uncordon {}", Site::hostname(machine)))?,
+            Action::DropByDefault => self.shell(machine, "nft delete table ip filter"),
+            Action::ClosePorts => self.shell(machine, "nft delete table inet closed"),
+            Action::SlowLink => self.site.hosts.limit(machine, None),
+            Action::FillDisk => self.disks[machine].free(),
             Action::Renumber | Action::Update | Action::Scale(_) => {}
         }
         Ok(())

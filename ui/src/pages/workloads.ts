@@ -14,7 +14,7 @@ export function workloadPath(jobs: readonly Job[] | undefined, stack: string, na
   return isJob ? jobPath(stack, name) : servicePath(stack, name, tab);
 }
 
-export function newestFirst(containers: readonly Container[]): Container[] {
+function newestFirst(containers: readonly Container[]): Container[] {
   const created = ({ createdAt }: Container) => (createdAt ? seconds(createdAt) : 0);
   return containers.toSorted((a, b) => created(b) - created(a));
 }

@@ -94,6 +94,29 @@ fn image_change() -> impl Strategy<Value = ImageChange> {
     ]
 }
 
+fn notifier_change() -> impl Strategy<Value = NotifierChange> {
+    let notifier = (id("t", 3), id("notifier", 2)).prop_map(|(id, name)| Notifier {
+        id: id.as_str().into(),
+        name,
+        created_at: Timestamp(1),
+        kind: v1::NotifierType::Slack,
+        url: Sealed { key: String::new(), value: String::new() },
+        host: "chat.example".to_owned(),
+        ca_certificates: String::new(),
+        selection: Selection { stacks: [stack_of(&id)].into(), severity: v1::Severity::Warning },
+        interval: None,
+        ledger: Ledger::default(),
+    });
+    let ledger =
+        (0usize..3).prop_map(|count| Ledger { outbox: vec![Notification::default(); count], ..Ledger::default() });
+
+    prop_oneof![
+        notifier.prop_map(|notifier| NotifierChange::Create(Box::new(notifier))),
+        (id("t", 3), ledger).prop_map(|(id, ledger)| NotifierChange::Record(id.as_str().into(), ledger)),
+        id("t", 3).prop_map(|id| NotifierChange::Delete(id.as_str().into())),
+    ]
+}
+
 /// Changes of objects that users and operators create.
 fn object_change() -> impl Strategy<Value = Change> {
     let sealed = || Sealed { key: String::new(), value: String::new() };
@@ -196,6 +219,7 @@ fn object_change() -> impl Strategy<Value = Change> {
             .prop_map(|(id, is_down)| Change::SetNodeDown { id: id.as_str().into(), is_down }),
         1 => (node_id.clone(), any::<bool>())
             .prop_map(|(id, supports_stacks)| Change::SetStackSupport { id: id.as_str().into(), supports_stacks }),
+        1 => notifier_change().prop_map(Change::Notifier),
         1 => image_change().prop_map(Change::Image),
         2 => prop::collection::vec("[sxvi][012]", 1..6).prop_map(Change::MarkApplied),
         1 => node_id.prop_map(|id| Change::DeleteNode { id: id.as_str().into() }),
@@ -404,6 +428,7 @@ fn kind_of(change: &Change) -> usize {
         Change::UpdateOperator { .. } => 53,
         Change::Inventory(_) => 54,
         Change::DiscardCopies(..) => 55,
+        Change::Notifier(_) => 56,
     }
 }
 
@@ -421,7 +446,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..56).collect());
+    assert_eq!(kinds, (0..57).collect());
 }
 
 proptest! {
