@@ -160,6 +160,15 @@ fn requests_to_nginx_are_counted_and_timed_also_under_tls() {
             observed.expect(&curl("https", version), "tls", [0, 0, 0, 30], 2);
         }
     }
+
+    // A client that has waited for a CPU has measured that too.
+    until("the times are within 10 % of the client's own", || {
+        let timed = || ENDS.map(|end| seconds(&observed.world.agent_metrics(), end));
+        let mut curl = observed.shell("curl -s --noproxy '*' -w '%{time_total}' http://127.0.0.1/slow");
+        let before = timed();
+        let own: f64 = observed.workload.run(|| World::run(&mut curl)).succeeded().parse().expect("seconds");
+        timed().iter().zip(before).all(|(after, before)| (after - before - own).abs() < own / 10.0).then_some(())
+    });
 }
 
 #[test]
@@ -288,4 +297,32 @@ fn an_observer_follows_docker_containers_from_before_its_start() {
         assert!(regex::Regex::new(row).expect("a pattern").is_match(&top), "{top}");
     }
     docker("rm --force visitor mall-api-1 mall-job-1");
+}
+
+#[test]
+fn a_peer_keeps_its_name_when_it_restarts() {
+    let mut world = World::with_containerd("requests-restart");
+    let parent = world.cgroup_parent();
+    let daemon = Docker::start(&world, &["--cgroup-parent", &parent, "--bip", "198.18.7.1/24"]);
+    let docker = |line: &str| daemon.run(&Vec::from_iter(line.split(' '))).succeeded();
+    docker("network create --subnet 198.18.8.0/24 back");
+    for name in ["front", "cache"] {
+        let labels = format!("-l com.docker.compose.project=mall -l com.docker.compose.service={name}");
+        docker(&format!("run --detach --network back --name {name} {labels} {} httpd -f", image_name()));
+    }
+    world.start_observer(&["--docker-socket", &daemon.socket, "--dns-cgroup", &parent]);
+    let _ = daemon
+        .run(&["exec", "--detach", "front", "sh", "-c", "while sleep 0.05; do nc -w 1 cache 80; done"])
+        .succeeded();
+
+    let connects = |peer: &str| world.agent_metrics().sum("warren_tcp_connects_total", &[&format!("peer=\"{peer}\"")]);
+    let wait_for_calls = || {
+        let before = connects("mall/cache");
+        until("the peer is called", || (connects("mall/cache") > before + 2.0).then_some(()));
+    };
+    wait_for_calls();
+    docker("restart --time 0 cache");
+    wait_for_calls();
+    assert_eq!(connects("cache"), 0.0);
+    docker("rm --force front cache");
 }
