@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::net::UnixDatagram};
 
-use warren_tests::{Cli as _, Disk, Process, World, until};
+use warren_tests::{Cli as _, Disk, Process, Webhook, World, until};
 
 #[test]
 fn the_only_manager_works_again_after_each_full_disk() {
@@ -12,6 +12,16 @@ fn the_only_manager_works_again_after_each_full_disk() {
     let value = world.path("value").display().to_string();
     fs::write(&value, "x".repeat(100_000)).expect("writable");
     let create = |name: &str| world.warren(&["config", "create", name, &value]);
+    let webhook = Webhook::start("127.0.0.1");
+    let _ = world.warren_line(&format!("notifier create team --url {}/hook", webhook.url)).succeeded();
+    let wait_for = |event: &str| {
+        let is_it = |news: &serde_json::Value| news["event"] == event && news["objectKind"] == "manager";
+        until(event, || webhook.notifications("/hook").iter().any(|(_, news)| is_it(news)).then_some(()));
+    };
+    // A heartbeat shows that the manager has taken up both notifiers.
+    let _ =
+        world.warren_line(&format!("notifier create pulse --type heartbeat --url {}/pulse", webhook.url)).succeeded();
+    until("a heartbeat", || webhook.received("/pulse").pop());
 
     for name in ["first", "second"] {
         let _ = create(name).succeeded();
@@ -24,11 +34,13 @@ fn the_only_manager_works_again_after_each_full_disk() {
         let refused = until("it stops", || Some(world.warren_line("config ls")).filter(|listed| listed.code != 0));
         assert_eq!(refused.code, 4);
         assert!(world.warren_line("config ls").failed(4).contains("No space left on device"));
+        wait_for("problem.began");
 
         disk.free();
         until("it has kept what it confirmed", || (world.warren(&["config", "inspect", name]).code == 0).then_some(()));
     }
     let _ = create("last").succeeded();
+    wait_for("problem.ended");
 }
 
 #[test]

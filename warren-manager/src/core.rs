@@ -111,6 +111,7 @@ pub struct Core {
     measured: MetricsLayer,
     issuer: Issuer,
     monitor: Monitor,
+    notifications: Notifications,
     tasks: TaskTracker,
 }
 
@@ -219,7 +220,16 @@ impl Core {
         let raising = raise_schema(store.clone(), settings.id, settings.newest_schema);
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(raising)));
         tasks.spawn(vital(count_leader_changes(raft, Arc::clone(&metrics), shutdown)));
-        Ok(Self { store, liveness, routes, measured: MetricsLayer::new(&metrics), issuer, monitor, tasks })
+        Ok(Self {
+            store,
+            liveness,
+            routes,
+            measured: MetricsLayer::new(&metrics),
+            issuer,
+            monitor,
+            notifications: context.notifications,
+            tasks,
+        })
     }
 
     /// Requests certificates for HTTPS from an ACME server, and renews them, while this manager leads. Ends with
@@ -231,6 +241,10 @@ impl Core {
     /// Follows the cluster's problems and tells the notifiers, while this manager leads. Ends with `shutdown`.
     pub fn watch_problems(&self, shutdown: &CancellationToken) {
         self.tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(self.monitor.clone().run())));
+    }
+
+    pub(crate) fn notifications(&self) -> &Notifications {
+        &self.notifications
     }
 
     /// Returns the API's routes.

@@ -8,7 +8,10 @@ mod format;
 mod planner;
 mod receiver;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -21,13 +24,15 @@ use crate::{
     clock::Timestamp,
     ids::NotifierId,
     metrics::ManagerMetrics,
-    state::{Notification, Notifier},
+    state::{Ledger, Notification, Notifier},
     store::Store,
     trust::vault::Vault,
 };
 
 /// The latest list of problems; `None` while this manager does not speak for the cluster.
 pub(crate) type LatestProblems = Option<Arc<v1::ListProblemsResponse>>;
+
+pub(crate) type Ledgers = BTreeMap<NotifierId, Ledger>;
 
 /// Sends notifications. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -36,6 +41,8 @@ pub(crate) struct Notifications {
     vault: Vault,
     metrics: Arc<ManagerMetrics>,
     attempts: watch::Sender<BTreeMap<NotifierId, DeliveryAttempt>>,
+    /// The ledgers of the couriers, which may be ahead of the state.
+    ledgers: Arc<Mutex<BTreeMap<NotifierId, watch::Sender<Ledger>>>>,
 }
 
 /// The latest attempt to send to a notifier.
@@ -47,7 +54,21 @@ pub(crate) struct DeliveryAttempt {
 
 impl Notifications {
     pub(crate) fn new(store: Store, vault: Vault, metrics: Arc<ManagerMetrics>) -> Self {
-        Self { store, vault, metrics, attempts: watch::Sender::default() }
+        Self { store, vault, metrics, attempts: watch::Sender::default(), ledgers: Arc::default() }
+    }
+
+    /// Returns what the notifiers have been told, whether or not that is stored.
+    pub(crate) fn told(&self) -> Ledgers {
+        self.ledgers().iter().map(|(id, ledger)| (id.clone(), ledger.borrow().clone())).collect()
+    }
+
+    /// Goes on from what an earlier process has [told](Self::told). Must precede [`Self::run`].
+    pub(crate) fn resume(&self, told: Ledgers) {
+        self.ledgers().extend(told.into_iter().map(|(id, ledger)| (id, watch::Sender::new(ledger))));
+    }
+
+    fn ledgers(&self) -> MutexGuard<'_, BTreeMap<NotifierId, watch::Sender<Ledger>>> {
+        self.ledgers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps a courier for each notifier while there are lists.
@@ -61,6 +82,7 @@ impl Notifications {
                 // Another leader may have written the ledgers, and a new one may not have applied that yet.
                 if !std::mem::take(&mut couriers).is_empty() {
                     self.attempts.send_replace(BTreeMap::new());
+                    self.ledgers().clear();
                 }
                 if !speaks
                     || self.store.view().notifiers().next().is_none()
@@ -75,11 +97,14 @@ impl Notifications {
             couriers.retain(|id, _| state.notifiers().any(|notifier| notifier.id == *id));
             for notifier in state.notifiers() {
                 couriers.entry(notifier.id.clone()).or_insert_with(|| {
-                    let courier = courier::run(self.clone(), Arc::clone(notifier), lists.clone());
+                    let stored = || watch::Sender::new(notifier.ledger.clone());
+                    let ledger = self.ledgers().entry(notifier.id.clone()).or_insert_with(stored).clone();
+                    let courier = courier::run(self.clone(), Arc::clone(notifier), ledger, lists.clone());
                     AbortOnDropHandle::new(tokio::spawn(vital(courier)))
                 });
             }
             self.attempts.send_modify(|attempts| attempts.retain(|id, _| couriers.contains_key(id)));
+            self.ledgers().retain(|id, _| couriers.contains_key(id));
         }
     }
 

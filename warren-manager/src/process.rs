@@ -278,6 +278,7 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
     meters.add_source(Arc::new(ProcessSource));
     let core = Core::start(settings, seams, &meters, shutdown.clone()).await?;
     core.issue_certificates(options.acme.clone(), shutdown.clone());
+    core.notifications().resume(recovery::take_ledgers(&options.data_dir));
     core.watch_problems(&shutdown);
     formation::remove_founding(&options.data_dir)?;
     match (core.raft().status().members.is_empty(), has_log) {
@@ -353,6 +354,9 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
     started();
 
     let failure = asked_to_stop.run_until_cancelled(recovery::restart_due(core.raft(), &options.data_dir)).await;
+    if failure.is_some() && core.raft().is_alone() {
+        recovery::leave_ledgers(&options.data_dir, &core.notifications().told());
+    }
     // Before the API is shut down, so that calls can be forwarded to the new leader.
     core.transfer_leadership().await;
     shutdown.cancel();

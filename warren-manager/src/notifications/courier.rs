@@ -24,12 +24,21 @@ const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 const SAVE_RETRY: Duration = Duration::from_secs(2);
 
 /// Serves a notifier until it is dropped.
-pub(super) async fn run(notifications: Notifications, notifier: Arc<Notifier>, lists: watch::Receiver<LatestProblems>) {
+pub(super) async fn run(
+    notifications: Notifications,
+    notifier: Arc<Notifier>,
+    ledger: watch::Sender<Ledger>,
+    lists: watch::Receiver<LatestProblems>,
+) {
     if let Some(interval) = notifier.interval {
         return beat(&notifications, &notifier, interval, lists).await;
     }
+
+    let mut unsaved = ledger.subscribe();
+    if *ledger.borrow() != notifier.ledger {
+        unsaved.mark_changed();
+    }
     // Sending does not wait for the log: that commits stand still must be told too.
-    let (ledger, unsaved) = watch::channel(notifier.ledger.clone());
     tokio::select! {
         () = tell(&notifications, &notifier, lists, ledger) => {}
         () = save(&notifications.store, &notifier.id, unsaved) => {}

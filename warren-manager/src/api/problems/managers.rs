@@ -64,7 +64,7 @@ pub(super) fn stalled_commits(status: &Status, stalled_for: Duration) -> Option<
 
 /// The problem of a manager that has stopped, and has no other to speak for it.
 pub(super) fn stopped_alone(id: u64, cause: &str) -> Problem {
-    ProblemSubject::manager(id).has(
+    ProblemSubject::manager(id).advise("free or repair its disk; it then restarts by itself").has(
         "manager_down",
         Severity::Critical,
         format!("the only manager has stopped: {cause}"),
