@@ -95,6 +95,11 @@ impl History {
         self.with(|recording, present| recording.recent.failing(present.now))
     }
 
+    /// Returns the services whose outage no request has shown to be over, with the time since the last failure.
+    pub(crate) fn unresolved_outages(&self) -> BTreeMap<ServiceId, Duration> {
+        self.with(|recording, present| recording.recent.unresolved(present.now))
+    }
+
     /// Reads one of the [`WINDOWS`].
     pub(crate) fn read<T>(&self, window: Duration, read: impl FnOnce(&Excerpt<'_>) -> T) -> T {
         let (id, window) = (self.store.raft().status().id, window.as_millis() as u64);

@@ -75,7 +75,11 @@ fn sections(context: &Context, state: &State, scope: &Scope) -> Vec<Section> {
 
     let mut services = services::section(state, scope, now, health, conditions);
     services.problems.extend(services::of_applications(state, scope, now));
-    services.problems.extend(measured::failing_requests(state, scope, &context.history.failing_requests()));
+    let failing = context.history.failing_requests();
+    let mut unresolved = context.history.unresolved_outages();
+    unresolved.retain(|service, _| !failing.contains_key(service));
+    services.problems.extend(measured::failing_requests(state, scope, &failing));
+    services.problems.extend(measured::unresolved_outages(state, scope, &unresolved, now));
     measured::add_findings(&mut services.problems, state, scope, &memory.findings());
 
     // Nodes run the ingresses, and report their problems.

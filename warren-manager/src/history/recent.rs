@@ -1,6 +1,9 @@
 //! The latest requests of each service, from which the leader tells within seconds that they fail.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use super::archive::Millis;
 use crate::ids::ServiceId;
@@ -8,6 +11,8 @@ use crate::ids::ServiceId;
 /// The time over which requests are judged. It grows up to [`KEPT`] until it has [`MIN_FAILURES`] requests.
 const WINDOW: Millis = 10_000;
 const KEPT: Millis = 60_000;
+/// How long an outage is remembered if no request shows whether it is over.
+const UNRESOLVED: Millis = 3_600_000;
 /// Reports within this time are added up.
 const STEP: Millis = 1000;
 const MIN_FAILURES: f64 = 3.0;
@@ -28,9 +33,13 @@ pub(crate) struct RequestCounts {
     pub(crate) failed: f64,
 }
 
-/// Counts with the time of their report, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct RecentRequests(BTreeMap<(ServiceId, Vantage), VecDeque<(Millis, RequestCounts)>>);
+pub(super) struct RecentRequests {
+    /// Counts with the time of their report, oldest first.
+    steps: BTreeMap<(ServiceId, Vantage), VecDeque<(Millis, RequestCounts)>>,
+    /// The last failure of each outage after which no request has succeeded.
+    unresolved: BTreeMap<(ServiceId, Vantage), Millis>,
+}
 
 impl RequestCounts {
     fn add(&mut self, other: Self) {
@@ -46,7 +55,7 @@ impl RequestCounts {
 
 impl RecentRequests {
     pub(super) fn add(&mut self, service: &ServiceId, vantage: Vantage, counts: RequestCounts, now: Millis) {
-        let steps = self.0.entry((service.clone(), vantage)).or_default();
+        let steps = self.steps.entry((service.clone(), vantage)).or_default();
         match steps.back_mut() {
             Some((at, latest)) if now - *at < STEP => latest.add(counts),
             _ => steps.push_back((now, counts)),
@@ -56,14 +65,31 @@ impl RecentRequests {
 
     /// Returns the services whose requests fail now. The ingress's counts are preferred: they are the users'.
     pub(super) fn failing(&mut self, now: Millis) -> BTreeMap<ServiceId, (Vantage, RequestCounts)> {
-        self.0.retain(|_, steps| steps.back().is_some_and(|(at, _)| now - at <= KEPT));
+        self.steps.retain(|_, steps| steps.back().is_some_and(|(at, _)| now - at <= KEPT));
+        self.unresolved.retain(|_, at| now - *at <= UNRESOLVED);
         let mut failing = BTreeMap::new();
-        for ((service, vantage), steps) in &self.0 {
-            if let Some(counts) = failures(steps, now) {
+        for (key @ (service, vantage), steps) in &self.steps {
+            let judged = failures(steps, now);
+            if let Some(counts) = judged {
                 failing.entry(service.clone()).or_insert((*vantage, counts));
+            }
+
+            let Some((at, latest)) = steps.iter().rfind(|(_, counts)| *counts != RequestCounts::default()) else {
+                continue;
+            };
+            if latest.all > latest.failed {
+                self.unresolved.remove(key);
+            } else if judged.is_some() || self.unresolved.contains_key(key) {
+                self.unresolved.insert(key.clone(), *at);
             }
         }
         failing
+    }
+
+    /// Returns the services that were [failing](Self::failing) when their requests became too few to judge, with the
+    /// time since the last one.
+    pub(super) fn unresolved(&self, now: Millis) -> BTreeMap<ServiceId, Duration> {
+        self.unresolved.iter().map(|((service, _), at)| (service.clone(), Duration::from_millis(now - at))).collect()
     }
 }
 
@@ -111,5 +137,22 @@ mod tests {
         assert_eq!(share(&[(0, 20, 20)], 61), None);
         assert_eq!(share(&[(0, 2, 2)], 1), None);
         assert_eq!(share(&[(0, 1000, 0), (1, 50, 3)], 1), None);
+    }
+
+    #[test]
+    fn an_outage_is_unresolved_until_a_request_succeeds() {
+        let mut recent = RecentRequests::default();
+        let mut is_unresolved_after = |second: u64, all: f64, failed: f64| {
+            recent.add(&"web".into(), Vantage::Ingress, RequestCounts { all, failed }, second * 1000);
+            recent.failing(second * 1000);
+            !recent.unresolved(second * 1000).is_empty()
+        };
+        assert!(is_unresolved_after(0, 20.0, 20.0));
+        assert!(is_unresolved_after(100, 0.0, 0.0));
+        assert!(is_unresolved_after(200, 1.0, 1.0));
+        assert!(!is_unresolved_after(300, 1.0, 0.0));
+        assert!(!is_unresolved_after(400, 1.0, 1.0));
+        assert!(is_unresolved_after(500, 3.0, 3.0));
+        assert!(!is_unresolved_after(4200, 0.0, 0.0));
     }
 }

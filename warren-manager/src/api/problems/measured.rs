@@ -1,12 +1,13 @@
 //! The problems of services that their measurements show.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use warren_proto::v1::{self, FindingKind, Problem, Severity};
 
 use super::problem::{ProblemSubject, REQUESTS_FAILING};
 use crate::{
     api::lookup::Scope,
+    clock::Timestamp,
     history::{RequestCounts, Vantage},
     ids::ServiceId,
     state::State,
@@ -14,6 +15,8 @@ use crate::{
 
 /// The share from which failures at containers are critical. A database also fails the inserts that violate a constraint.
 const MOST: f64 = 0.5;
+/// How long after a failure the leader may hear of it.
+const REPORT_DELAY: Duration = Duration::from_secs(10);
 /// Maximum number of lines that explain a problem.
 const WHY_LINES: usize = 3;
 
@@ -35,6 +38,26 @@ pub(super) fn failing_requests(
         let percent = (counts.share() * 100.0).floor();
         let message = format!("{percent} % of the requests to {}{way} fail", service.qualified_name());
         Some(ProblemSubject::service(service).has(REQUESTS_FAILING, severity, message))
+    });
+    problems.collect()
+}
+
+/// Keeps the problem of a service whose clients have given up, unless it has a newer container that may work.
+pub(super) fn unresolved_outages(
+    state: &State,
+    scope: &Scope,
+    outages: &BTreeMap<ServiceId, Duration>,
+    now: Timestamp,
+) -> Vec<Problem> {
+    let problems = outages.iter().filter_map(|(id, age)| {
+        let service = state.service(id).filter(|service| scope.includes(&service.stack))?;
+        let serving = state.containers_of(id).filter(|container| container.status.serves());
+        let newest = serving.map(|container| container.status.serves_since()).max()?;
+        (now.since(newest) > *age + REPORT_DELAY).then(|| {
+            let message = format!("the last requests to {} have failed", service.qualified_name());
+            let subject = ProblemSubject::service(service).advise("send it a request; one that succeeds ends this");
+            subject.has(REQUESTS_FAILING, Severity::Warning, message)
+        })
     });
     problems.collect()
 }

@@ -67,5 +67,9 @@ impl ProblemSubject {
 /// Puts the worst first: failing requests before all else of their severity. Others keep their order, in which
 /// managers and nodes come before the services that suffer from them.
 pub(super) fn sort(problems: &mut [Problem]) {
-    problems.sort_by_key(|problem| (Reverse(problem.severity), problem.kind != REQUESTS_FAILING));
+    problems.sort_by_key(rank);
+}
+
+pub(super) fn rank(problem: &Problem) -> (Reverse<i32>, bool) {
+    (Reverse(problem.severity), problem.kind != REQUESTS_FAILING)
 }

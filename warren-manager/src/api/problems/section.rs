@@ -2,6 +2,8 @@
 
 use warren_proto::v1::{self, Problem, Severity};
 
+use super::problem::rank;
+
 /// How many problems are listed in a row; the others are only counted.
 const NAMED: usize = 5;
 
@@ -36,7 +38,7 @@ impl Section {
             parts.push(format!("and {} more", failures.len() - NAMED));
         }
         if let Some(worst) =
-            others.iter().filter(|other| other.severity() > Severity::Info).max_by_key(|other| other.severity)
+            others.iter().filter(|other| other.severity() > Severity::Info).min_by_key(|other| rank(other))
         {
             parts.push(format!("see `warren problems`: {}", worst.message));
         }
