@@ -32,7 +32,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         format: FormatArguments,
     },
-    /// Check the health of managers, nodes and services; exits 1 when anything is degraded.
+    /// Check the health of managers, nodes and services; exits 1 when one is degraded. For failing requests, see `warren problems`.
     Health {
         #[command(flatten)]
         format: FormatArguments,
