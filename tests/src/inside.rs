@@ -1,12 +1,13 @@
 use std::{
     fs,
-    process::Command,
+    io::Read as _,
+    process::{Command, Stdio},
     sync::atomic::{AtomicU32, Ordering},
 };
 
 use serde_json::Value;
 
-use crate::{EXIT_ON_SIGTERM, World, cli::Cli as _, until};
+use crate::{EXIT_ON_SIGTERM, Output, World, cli::Cli as _, until};
 
 /// One running container of a service, inspected from its node.
 #[derive(Debug)]
@@ -86,7 +87,19 @@ impl Inside {
     pub fn shell(&self, world: &World, script: &str) -> (i32, String) {
         static EXECS: AtomicU32 = AtomicU32::new(0);
         let exec = format!("probe-{}", EXECS.fetch_add(1, Ordering::Relaxed));
-        let output = world.ctr(&["tasks", "exec", "--exec-id", &exec, &self.id, "sh", "-c", script]);
+        // `ctr` opens its pipes in the background, and drops the output of a process that exits before that is done.
+        // So the script starts only when a byte has come through each pipe, and the input has ended.
+        let handshake = "echo; echo >&2; read -r _; exec sh -c \"$0\"";
+        let mut command = world.ctr_command("warren");
+        command.args(["tasks", "exec", "--exec-id", &exec, &self.id, "sh", "-c", handshake, script]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut ctr = command.spawn().expect("ctr");
+        let has_started = ctr.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).is_ok();
+        if has_started {
+            // Fails if the container is killed meanwhile, which the exit code tells.
+            let _ = ctr.stderr.as_mut().expect("a pipe").read_exact(&mut [0]);
+        }
+        let output = Output::from(&ctr.wait_with_output().expect("its output"));
         (output.code, output.stdout + &output.stderr)
     }
 

@@ -35,7 +35,7 @@ impl Output {
         Self::from(&command.output().expect("the command can be run"))
     }
 
-    fn from(output: &std::process::Output) -> Self {
+    pub(crate) fn from(output: &std::process::Output) -> Self {
         Self {
             code: output.status.code().unwrap_or(-1),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -577,9 +577,13 @@ impl World {
     /// Runs `ctr` in another containerd namespace.
     #[must_use]
     pub fn ctr_of(&self, namespace: &str, arguments: &[&str]) -> Output {
+        Output::of(self.ctr_command(namespace).args(arguments))
+    }
+
+    pub(crate) fn ctr_command(&self, namespace: &str) -> Command {
         let mut command = self.containerd_program("ctr");
-        command.arg("--address").arg(self.containerd_socket()).args(["--namespace", namespace]).args(arguments);
-        Output::of(&mut command)
+        command.arg("--address").arg(self.containerd_socket()).args(["--namespace", namespace]);
+        command
     }
 
     /// Ids and process ids of all running tasks.
