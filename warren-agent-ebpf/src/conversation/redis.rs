@@ -17,6 +17,9 @@ pub(super) fn question(head: Word, payload: &impl Payload, is_waiting: bool) -> 
         Question::Blocking
     } else if name.starts_with(b"PSYNC") || name.starts_with(b"SYNC") {
         Question::Stream
+    } else if name.starts_with(b"REPLCONF") {
+        // A replica acknowledges its stream every second, and its `PSYNC` may be older than the programs.
+        Question::Notice
     } else if is_waiting {
         // A pipeline is timed from its first command. Otherwise a server that hangs would never be late.
         Question::Notice

@@ -165,3 +165,10 @@ fn protocols_are_recognized_in_the_middle_of_a_connection() {
 fn http2_is_recognized_if_its_server_speaks_first() {
     assert_eq!(counted(&[Server(&[0, 0, 0, 4, 0, 0, 0, 0, 0]), Client(b"PRI * HTTP/2.0\r\n"), Wait(5000)]), "http2");
 }
+
+#[test]
+fn a_replicas_acknowledgements_are_no_requests() {
+    let acknowledgement = Client(b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$2\r\n14\r\n");
+    let ping = Server(b"*1\r\n$4\r\nping\r\n");
+    assert_eq!(counted(&[acknowledgement, ping, acknowledgement, Wait(9000), ping]), "redis");
+}
