@@ -2,10 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use warren_measurements::topic::UNANSWERED;
+use warren_measurements::topic::{FAILED, NXDOMAIN, REFUSED, UNANSWERED};
 use warren_proto::v1::{Finding, FindingKind as Kind, RootCause, ServiceFindings};
 
-use crate::{rules::LOCALHOST, window::FULL};
+use crate::{
+    rules::{LOCALHOST, is_delay_of_clients},
+    window::FULL,
+};
+
+/// The share of connections from which a service counts as down for its client.
+const DOWN: f64 = 0.5;
 
 /// Sets the cause of each service that is in trouble. A chain ends at a peer that is not among these services, or is in
 /// another stack.
@@ -37,17 +43,28 @@ impl<'a> CallGraph<'a> {
     }
 
     fn cause(&self, start: &'a ServiceFindings) -> Option<RootCause> {
-        if let Some(lead) = self.lead(start) {
-            return Some(self.follow(start, lead));
+        let (cause, culprit) = match (self.lead(start), symptom(start)) {
+            (Some(lead), _) => self.follow(start, lead),
+            (None, Some(symptom)) => {
+                let own = own_cause(start).or_else(|| missing_name(start)).or_else(|| packet_loss(start));
+                let own = own.map(|own| format!("{}; ", own.message)).unwrap_or_default();
+                let message = format!("{}: {own}{}", start.name, symptom.message);
+                (RootCause { message, chain: vec![start.name.clone()], findings: Vec::new() }, Some(start))
+            }
+            (None, None) => return self.faulty_dependency(start, vec![start.name.clone()]),
+        };
+        match culprit.and_then(|culprit| self.faulty_dependency(culprit, cause.chain.clone())) {
+            Some(deeper) => Some(RootCause { message: format!("{}; {}", cause.message, deeper.message), ..deeper }),
+            None => Some(cause),
         }
-        let Some(symptom) = symptom(start) else { return self.faulty_dependency(start) };
-        let own =
-            own_cause(start).or_else(|| packet_loss(start)).map(|own| format!("{}; ", own.message)).unwrap_or_default();
-        let message = format!("{}: {own}{}", start.name, symptom.message);
-        Some(RootCause { message, chain: vec![start.name.clone()], findings: Vec::new() })
     }
 
-    fn follow(&self, mut client: &'a ServiceFindings, mut lead: &'a Finding) -> RootCause {
+    /// Returns the cause at the end of a lead, and the service at fault if it is a known one.
+    fn follow(
+        &self,
+        mut client: &'a ServiceFindings,
+        mut lead: &'a Finding,
+    ) -> (RootCause, Option<&'a ServiceFindings>) {
         let mut chain = vec![client.name.clone()];
         let culprit = loop {
             let peer = self.peer(client, &lead.subject);
@@ -66,34 +83,38 @@ impl<'a> CallGraph<'a> {
             Some(_) => " is slow because",
             None => ":",
         };
-        let own = culprit.and_then(|culprit| Some(format!("; {}: {}", culprit.name, own_cause(culprit)?.message)));
+        let own = culprit.and_then(|culprit| {
+            let fault = own_cause(culprit).or_else(|| missing_name(culprit))?;
+            Some(format!("; {}: {}", culprit.name, fault.message))
+        });
         let own = own.or_else(|| Some(format!("; {}", packet_loss(client)?.message)));
         let message = format!("{}{state} {}{}", client.name, lead.message, own.unwrap_or_default());
-        RootCause { message, chain, findings: culprit.map(|service| service.findings.clone()).unwrap_or_default() }
+        let findings = culprit.map(|service| service.findings.clone()).unwrap_or_default();
+        (RootCause { message, chain, findings }, culprit)
     }
 
-    /// Finds the nearest dependency with a fault that the service's requests do not show: a fallback may hide it, or its
-    /// delays may be too short to count as slow.
-    fn faulty_dependency(&self, start: &'a ServiceFindings) -> Option<RootCause> {
-        if own_cause(start).is_some() {
+    /// Finds the nearest dependency with a fault that the calls of a service do not show: a fallback may hide it, its
+    /// delays may be too short to count as slow, or the calls cannot be read. `path` ends with the service.
+    fn faulty_dependency(&self, service: &'a ServiceFindings, path: Vec<String>) -> Option<RootCause> {
+        if own_cause(service).is_some() {
             return None;
         }
-        // Many programs look up names that need not exist.
-        let is_harmful = |finding: &&Finding| finding.kind() != Kind::DnsFailures;
-        let mut seen = BTreeSet::from([&start.name]);
-        let mut todo = VecDeque::from([(start, vec![start.name.clone()])]);
+        let fails_at_once = symptom(service).is_some() && !keeps_clients_waiting(service);
+        let can_explain = |finding: &&Finding| !(fails_at_once && only_delays(finding));
+        let mut seen = BTreeSet::from_iter(path.clone());
+        let mut todo = VecDeque::from([(service, path)]);
         while let Some((client, path)) = todo.pop_front() {
-            for peer in
-                client.peers.iter().filter_map(|name| self.peer(client, name)).filter(|peer| seen.insert(&peer.name))
-            {
+            let peers = client.peers.iter().filter_map(|name| self.peer(client, name));
+            for peer in peers.filter(|peer| seen.insert(peer.name.clone())) {
                 let mut chain = path.clone();
-                if let Some(lead) = self.lead(peer) {
-                    let cause = self.follow(peer, lead);
+                if let Some(lead) = self.lead(peer).filter(can_explain) {
+                    let (cause, _) = self.follow(peer, lead);
                     chain.extend(cause.chain);
                     return Some(RootCause { chain, ..cause });
                 }
                 chain.push(peer.name.clone());
-                if let Some(fault) = own_cause(peer).filter(is_harmful).or_else(|| worst(peer, is_stalled)) {
+                let fault = own_cause(peer).or_else(|| worst(peer, is_stalled)).or_else(|| slow_requests(peer));
+                if let Some(fault) = fault.filter(can_explain) {
                     let message = format!("{} depends on {1}; {1}: {2}", client.name, peer.name, fault.message);
                     return Some(RootCause { message, chain, findings: peer.findings.clone() });
                 }
@@ -125,18 +146,35 @@ impl<'a> CallGraph<'a> {
             Kind::DnsFailures => self.peer(service, &finding.subject).is_some(),
             _ => false,
         };
-        // Three failed calls do not explain a thousand failed requests, though one slow call may hold up several.
-        let least = symptom(service).map_or(0.0, |symptom| symptom.amount / 10.0);
-        // A single hung call may be a report or a stream, unless the service has stopped answering.
-        let is_enough = |finding: &Finding| match finding.kind() {
-            Kind::HungPeer => {
-                finding.amount > 1.0 || symptom(service).is_some_and(|symptom| symptom.subject == UNANSWERED)
-            }
-            _ => finding.amount >= least,
+        let is_suspect =
+            |finding: &Finding| (blames_peer(finding) && self.is_enough(service, finding)) || is_own_fault(finding);
+        // The kernel sees a call hang whatever else is wrong with its client. An error that comes at once delays a
+        // request only if it is retried.
+        let cause_of_waits = || {
+            worst(service, |finding| finding.kind() == Kind::HungPeer && is_suspect(finding))
+                .or_else(|| worst(service, |finding| is_suspect(finding) && !is_instant(finding)))
         };
-        worst(service, |finding| (blames_peer(finding) && is_enough(finding)) || is_own_fault(finding))
-            .filter(|finding| blames_peer(finding))
+        let preferred = symptom(service).filter(|symptom| is_delay_of_clients(symptom)).and_then(|_| cause_of_waits());
+        preferred.or_else(|| worst(service, is_suspect)).filter(|finding| blames_peer(finding))
     }
+
+    /// Whether there are enough failed or slow calls to explain what the clients of a service notice.
+    fn is_enough(&self, service: &ServiceFindings, calls: &Finding) -> bool {
+        let symptom = symptom(service);
+        let is_peer_down = || calls.share >= DOWN && self.peer(service, &calls.subject).is_some();
+        match calls.kind() {
+            // A single hung call may be a report or a stream, unless the service has stopped answering.
+            Kind::HungPeer => calls.amount > 1.0 || symptom.is_some_and(|symptom| symptom.subject == UNANSWERED),
+            // Clients back off, and fail their own requests meanwhile without an attempt to connect.
+            Kind::ConnectFailures if has_errors(service) && is_peer_down() => true,
+            _ => is_frequent_enough(service, calls),
+        }
+    }
+}
+
+/// Three failed calls do not explain a thousand failed requests, though one slow call may hold up several.
+fn is_frequent_enough(service: &ServiceFindings, calls: &Finding) -> bool {
+    symptom(service).is_none_or(|symptom| calls.amount >= symptom.amount / 10.0)
 }
 
 /// Returns the worst of the ongoing findings that are wanted.
@@ -149,6 +187,19 @@ fn symptom(service: &ServiceFindings) -> Option<&Finding> {
     worst(service, |finding| matches!(finding.kind(), Kind::RequestFailures | Kind::SlowRequests))
 }
 
+fn slow_requests(service: &ServiceFindings) -> Option<&Finding> {
+    worst(service, |finding| finding.kind() == Kind::SlowRequests)
+}
+
+fn keeps_clients_waiting(service: &ServiceFindings) -> bool {
+    worst(service, is_delay_of_clients).is_some()
+}
+
+/// Whether a service answers with errors.
+fn has_errors(service: &ServiceFindings) -> bool {
+    worst(service, |finding| finding.kind() == Kind::RequestFailures && !is_delay_of_clients(finding)).is_some()
+}
+
 /// Returns the finding that best explains the trouble of a service that blames no peer.
 fn own_cause(service: &ServiceFindings) -> Option<&Finding> {
     // Each of these may lead to those after it.
@@ -158,10 +209,16 @@ fn own_cause(service: &ServiceFindings) -> Option<&Finding> {
     let fault = worst(service, is_own_fault).or_else(|| kinds.into_iter().find_map(of_kind));
 
     // Waits are common, and make nothing fail.
-    let is_slow = worst(service, |finding| finding.kind() == Kind::SlowRequests).is_some();
+    let is_slow = slow_requests(service).is_some();
     let is_crowded =
         |finding: &Finding| matches!(finding.kind(), Kind::Pressure | Kind::CpuContention) && finding.subject != "host";
     fault.or_else(|| worst(service, is_stalled).or_else(|| worst(service, is_crowded)).filter(|_| is_slow))
+}
+
+/// Many programs look up names that need not exist, so these only explain errors that nothing else does.
+fn missing_name(service: &ServiceFindings) -> Option<&Finding> {
+    worst(service, |finding| finding.fault == NXDOMAIN && is_frequent_enough(service, finding))
+        .filter(|_| has_errors(service))
 }
 
 /// The last explanation: the service's own packets may take another path.
@@ -176,8 +233,22 @@ fn is_stalled(finding: &Finding) -> bool {
 
 /// Whether no peer can have caused this.
 fn is_own_fault(finding: &Finding) -> bool {
+    match finding.kind() {
+        Kind::DnsFailures => finding.fault != NXDOMAIN,
+        kind => matches!(kind, Kind::OomKills | Kind::SlowDns | Kind::CpuThrottling | Kind::NotAllowed),
+    }
+}
+
+/// Whether these operations fail without a wait.
+fn is_instant(finding: &Finding) -> bool {
+    matches!(finding.fault.as_str(), NXDOMAIN | REFUSED | FAILED)
+}
+
+/// Whether this slows requests down, but makes none fail.
+fn only_delays(finding: &Finding) -> bool {
+    use Kind::{BusyThread, CpuContention, CpuThrottling, Pressure, SlowConnects, SlowDns, SlowPeer, SlowRequests};
     matches!(
         finding.kind(),
-        Kind::OomKills | Kind::DnsFailures | Kind::SlowDns | Kind::CpuThrottling | Kind::NotAllowed
+        BusyThread | CpuContention | CpuThrottling | Pressure | SlowConnects | SlowDns | SlowPeer | SlowRequests
     )
 }

@@ -125,5 +125,8 @@ mod tests {
         }
         let found = Vec::from_iter(frequent(&log).iter().map(|line| (line.count, line.text)));
         assert_eq!(found, [(20, "GET /items/a0 500"), (61, "error: no metrics server"), (50, "waiting for slot a0")]);
+
+        log.retain(|(_, text)| text.ends_with("200"));
+        assert!(frequent(&log).is_empty());
     }
 }

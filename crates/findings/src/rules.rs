@@ -5,7 +5,7 @@ mod requests;
 
 use std::time::Duration;
 
-use warren_measurements::topic::{REFUSED, Topic};
+use warren_measurements::topic::{NXDOMAIN, REFUSED, Topic, UNANSWERED};
 use warren_proto::v1::{ActivitySignal as Signal, Finding, FindingKind as Kind};
 use warren_spec::Stack;
 
@@ -71,6 +71,11 @@ pub(crate) fn findings(workload: &str, tallies: &Tallies, is_isolated: IsIsolate
     findings
 }
 
+/// Whether this says that the clients of a service wait for it, rather than get an error at once.
+pub(crate) fn is_delay_of_clients(finding: &Finding) -> bool {
+    finding.kind() == Kind::SlowRequests || (finding.kind() == Kind::RequestFailures && finding.subject == UNANSWERED)
+}
+
 fn is_symptom(kind: Kind) -> bool {
     matches!(kind, Kind::RequestFailures | Kind::SlowRequests | Kind::Retransmits | Kind::ClientNotAllowed)
 }
@@ -113,7 +118,20 @@ impl Threshold {
             amount: bad.amount,
             share,
             over_for: is_over.then(|| Duration::from_secs((bad.last_age as u32).into()).into()),
+            fault: String::new(),
         })
+    }
+
+    /// Like [`Self::judge`], for operations that fail in the topic's way.
+    fn judge_fault(
+        self,
+        kind: Kind,
+        topic: &Topic,
+        failed: &Tally,
+        whole: f64,
+        word: impl FnOnce(String) -> String,
+    ) -> Option<Finding> {
+        Some(Finding { fault: topic.fault.clone(), ..self.judge(kind, &topic.subject, failed, whole, word)? })
     }
 }
 
@@ -126,7 +144,7 @@ fn oom_kills(tallies: &Tallies) -> Option<Finding> {
 fn dns_failures(tallies: &Tallies) -> impl Iterator<Item = Finding> {
     let queries = tallies.total(Signal::Queries).amount;
     // Servers look up the names of their clients, and many addresses have none.
-    let is_normal = |topic: &Topic| topic.fault == "nxdomain" && topic.subject.rsplit('.').next() == Some("arpa");
+    let is_normal = |topic: &Topic| topic.fault == NXDOMAIN && topic.subject.rsplit('.').next() == Some("arpa");
     tallies.of(Signal::NameFailures).filter(move |(topic, _)| !is_normal(topic)).filter_map(move |(topic, failed)| {
         let name = if topic.subject == "other" { "DNS names that are not recorded" } else { &topic.subject };
         let fault = match topic.fault.as_str() {
@@ -135,7 +153,7 @@ fn dns_failures(tallies: &Tallies) -> impl Iterator<Item = Finding> {
             code => code.to_uppercase(),
         };
         let word = |_| format!("{name}: {} {fault}", failed.amount);
-        NAME_FAILURES.judge(Kind::DnsFailures, &topic.subject, failed, queries, word)
+        NAME_FAILURES.judge_fault(Kind::DnsFailures, topic, failed, queries, word)
     })
 }
 
@@ -144,7 +162,7 @@ fn connect_failures(workload: &str, tallies: &Tallies, is_isolated: IsIsolated<'
         let all = tallies.total_about(Signal::Connects, &topic.subject).amount;
         if topic.fault == REFUSED && is_isolated(workload, &qualified_subject(workload, topic)) {
             let word = |_| format!("{} to {} refused: {}", connections(failed), topic.subject, advice(workload, "its"));
-            return NOT_ALLOWED.judge(Kind::NotAllowed, &topic.subject, failed, all, word);
+            return NOT_ALLOWED.judge_fault(Kind::NotAllowed, topic, failed, all, word);
         }
         // Clients try ::1 and then 127.0.0.1, so up to half of their attempts fail although all is well.
         let threshold = if topic.subject == LOCALHOST { Threshold { share: 0.6, ..OPERATIONS } } else { OPERATIONS };
@@ -154,7 +172,7 @@ fn connect_failures(workload: &str, tallies: &Tallies, is_isolated: IsIsolated<'
             fault => fault,
         };
         let word = |share| format!("{share} of connections to {} {fault} ({} of {all})", peer(topic), failed.amount);
-        threshold.judge(Kind::ConnectFailures, &topic.subject, failed, all, word)
+        threshold.judge_fault(Kind::ConnectFailures, topic, failed, all, word)
     })
 }
 

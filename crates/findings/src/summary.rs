@@ -131,7 +131,8 @@ fn pings_of_senders(hostname: &str, activity: &v1::Activity) -> Vec<v1::Increase
 }
 
 fn peers(tallies: &Tallies) -> Vec<String> {
-    let topics = tallies.of(Signal::Connects).chain(tallies.of(Signal::Calls));
+    // Only its bytes show a channel of gRPC that is older than the window.
+    let topics = [Signal::Connects, Signal::Calls, Signal::Bytes].into_iter().flat_map(|signal| tallies.of(signal));
     BTreeSet::from_iter(topics.map(|(topic, _)| topic.subject.clone())).into_iter().collect()
 }
 

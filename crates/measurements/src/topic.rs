@@ -8,6 +8,10 @@ use warren_telemetry::{Labels, Series, stacks};
 pub const SLOW: &str = "slow";
 /// The fault of connections that were reset, by the peer or by the isolation of stacks.
 pub const REFUSED: &str = "refused";
+/// The fault of DNS queries for a name that does not exist.
+pub const NXDOMAIN: &str = "nxdomain";
+/// The fault of requests whose response is an error.
+pub const FAILED: &str = "failed";
 /// The fault of requests that got no response.
 pub const UNANSWERED: &str = "unanswered";
 /// The same in a protocol that cannot be read, in which the client may not have expected one.
@@ -130,6 +134,9 @@ impl Topic {
             Signal::Queries => labels.get("rcode").filter(|rcode| *rcode != "noerror"),
             Signal::AbandonedRequests => Some(UNANSWERED),
             Signal::Calls | Signal::Served => request_fault(labels),
+            Signal::OverdueCalls => {
+                labels.get("protocol").filter(|name| !is_readable(name)).and(Some(MAYBE_UNANSWERED))
+            }
             Signal::Exits => labels.get("reason").filter(|reason| matches!(*reason, "error" | "oom")),
             Signal::Pings => labels.get("result").filter(|result| *result != "answered"),
             Signal::NameFailures => labels.get("reason"),

@@ -12,7 +12,7 @@ use aya::maps::{Array, MapData};
 use warren_agent_ebpf::abi::{
     attempts::Handshakes,
     counter,
-    requests::Requests,
+    requests::{Requests, protocol},
     tcp::{
         Address, Connection, Destination, Edge, MAX_CONNECTIONS, Peer, ResolvedKey, SocketOffsets, Totals, Traffic,
         kind, unnamed,
@@ -21,8 +21,8 @@ use warren_agent_ebpf::abi::{
 use warren_histogram::Histogram;
 use warren_telemetry::{Measurement, Series, exponential};
 
-pub(super) use self::exported::Exported;
 use self::exported::{Counts, EXTERNAL, LOCALHOST, OTHER};
+pub(super) use self::exported::{Exported, Overdue};
 use super::{
     Error, Groups, Maps, RETENTION,
     btf::Btf,
@@ -98,18 +98,16 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
         let key = (groups.resolve(edge.group)?, tcp.label(edge, groups, maps.options().signals.dns_names)?);
         let durations = tcp.durations.get(&edge, 0).unwrap_or(Histogram::EMPTY);
         let requests = request_maps.as_ref().and_then(|maps| maps.by_edge.get(&edge, 0).ok()).unwrap_or(Requests::NONE);
-        Some((key, Counts { totals, durations, requests, overdue: overdue.get(&edge).copied().unwrap_or(0) }))
+        Some((key, Counts { totals, durations, requests, overdue: overdue.get(&edge).copied().unwrap_or_default() }))
     });
     for ((group, peer), Counts { totals, durations, requests, overdue }) in exported.update(rows) {
         let mut labels = groups.labels(group);
         labels.push(("peer", peer));
         OF_CLIENTS.export(&requests, &labels, series);
-        if requests != Requests::NONE {
-            series.push(Series::new(
-                "warren_tcp_requests_overdue",
-                &with(&labels, &[]),
-                Measurement::Gauge(overdue as f64),
-            ));
+        let protocols = protocol::NAMES.into_iter().zip(overdue).zip(requests.counts);
+        for ((name, overdue), _) in protocols.filter(|(_, counts)| *counts != [0; 4]) {
+            let labels = with(&labels, &[("protocol", name)]);
+            series.push(Series::new("warren_tcp_requests_overdue", &labels, Measurement::Gauge(overdue.into())));
         }
         for (metric, label, count) in [
             ("warren_tcp_connects_total", Some(("result", "established")), durations.count()),

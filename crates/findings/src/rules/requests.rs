@@ -3,7 +3,7 @@
 use warren_measurements::topic::{MAYBE_UNANSWERED, UNANSWERED, is_readable};
 use warren_proto::v1::{ActivitySignal as Signal, Finding, FindingKind as Kind};
 
-use super::{LOCALHOST, OPERATIONS, Threshold, leading, peer, slowness, tail};
+use super::{LOCALHOST, OPERATIONS, Threshold, is_delay_of_clients, leading, peer, slowness, tail};
 use crate::{
     tally::{Tallies, Tally},
     text::seconds,
@@ -17,9 +17,13 @@ pub(super) fn findings(tallies: &Tallies) -> Vec<Finding> {
     let mut findings = [failures, delays].concat();
 
     // A worker may wait for its queue as long as it likes. Waits matter if the service's own clients suffer.
-    let do_clients_suffer = findings.iter().any(|finding| finding.over_for.is_none());
-    findings.extend(peer_failures(tallies, do_clients_suffer));
-    findings.extend(slow_peers(tallies).chain(hung_peers(tallies)).filter(|_| do_clients_suffer));
+    let ongoing = || findings.iter().filter(|finding| finding.over_for.is_none());
+    let do_clients_suffer = ongoing().next().is_some();
+    let do_clients_wait = ongoing().any(is_delay_of_clients);
+    findings.extend(peer_failures(tallies, do_clients_wait));
+    findings.extend(slow_peers(tallies).filter(|_| do_clients_wait));
+    // Calls that really hang also explain errors that come at once, as from a pool without free connections.
+    findings.extend(hung_peers(tallies, do_clients_wait).filter(|_| do_clients_suffer));
     findings
 }
 
@@ -71,8 +75,11 @@ fn peer_failures(tallies: &Tallies, with_doubtful: bool) -> impl Iterator<Item =
     faults.filter(|(topic, _)| topic.subject != LOCALHOST).filter_map(|(topic, failed)| {
         let all = tallies.total_about(Signal::Calls, &topic.subject).amount;
         let word = |share| format!("{share} of {all} requests to {} {}", peer(topic), verb(&topic.fault));
-        let kind = if topic.fault == MAYBE_UNANSWERED { Kind::SlowPeer } else { Kind::PeerFailures };
-        OPERATIONS.judge(kind, &topic.subject, failed, all, word)
+        if topic.fault == MAYBE_UNANSWERED {
+            OPERATIONS.judge(Kind::SlowPeer, &topic.subject, failed, all, word)
+        } else {
+            OPERATIONS.judge_fault(Kind::PeerFailures, topic, failed, all, word)
+        }
     })
 }
 
@@ -87,9 +94,11 @@ fn slow_peers(tallies: &Tallies) -> impl Iterator<Item = Finding> {
 }
 
 /// Hung requests take up all workers of their client, so there are too few of them for a share.
-fn hung_peers(tallies: &Tallies) -> impl Iterator<Item = Finding> {
+fn hung_peers(tallies: &Tallies, with_doubtful: bool) -> impl Iterator<Item = Finding> {
     const HUNG: Threshold = Threshold { amount: 1.0, share: 0.0 };
-    tallies.of(Signal::OverdueCalls).filter(|(topic, _)| topic.subject != LOCALHOST).filter_map(|(topic, waited)| {
+    let overdue =
+        tallies.of(Signal::OverdueCalls).filter(move |(topic, _)| with_doubtful || topic.fault != MAYBE_UNANSWERED);
+    overdue.filter(|(topic, _)| topic.subject != LOCALHOST).filter_map(|(topic, waited)| {
         let count = (waited.amount / waited.out_of).round();
         let word = |_| {
             if count > 1.0 {

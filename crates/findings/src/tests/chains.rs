@@ -109,3 +109,89 @@ fn a_few_hung_calls_explain_many_unanswered_requests() {
     assert_eq!(told("failed", 1.0), "front: 100 % of 100 requests to api failed");
     assert_eq!(told("ok", 8.0), "");
 }
+
+fn failing_shop() -> Vec<Series> {
+    [calls("visitor", "front", "http", "failed", 1), calls("front", "api", "http", "failed", 1)].concat()
+}
+
+fn refused(client: &str, peer: &str, count: u32) -> Vec<Series> {
+    vec![of(client, counter("tcp_connects", &[("peer", peer), ("result", "refused")], count))]
+}
+
+/// Returns the first line of `warren why front`.
+fn cause_of_front(series: &[Vec<Series>]) -> String {
+    let front = report(series).services.into_iter().find(|service| service.name == "front");
+    front.and_then(|front| front.cause).map(|cause| cause.message).unwrap_or_default()
+}
+
+const API_IS_SLOW: &str = "front is slow because api takes 2.1 s for 100 % of 100 requests";
+const API_FAILS: &str = "front fails because 100 % of 100 requests to api failed";
+const DB_IS_SLOW: &str = "api is slow because db takes 2.1 s for 100 % of 100 requests";
+
+#[test]
+fn many_short_waits_for_a_dependency_explain_slowness_but_no_errors() {
+    let db = [calls("api", "db", "postgresql", "ok", 100), vec![of("db", throttled(9.0))]].concat();
+    assert_eq!(
+        cause_of_front(&[slow_shop(), db.clone()]),
+        format!("{API_IS_SLOW}; api depends on db; db: throttled 90 % of the time by its CPU limit")
+    );
+    assert_eq!(cause_of_front(&[failing_shop(), db]), API_FAILS);
+}
+
+#[test]
+fn a_slow_service_is_found_behind_calls_that_cannot_be_read() {
+    let channel = vec![of("front", counter("tcp_bytes", &[("peer", "api"), ("direction", "sent")], 9000))];
+    let behind_grpc = cause_of_front(&[channel, calls("api", "db", "postgresql", "ok", 2100)]);
+    assert!(behind_grpc.starts_with("api depends on db; db: 100 % of requests took over 1 s"), "{behind_grpc}");
+
+    let behind_tls = cause_of_front(&[
+        calls("visitor", "front", "tls", "answered", 2100),
+        calls("front", "api", "http", "ok", 2100),
+    ]);
+    assert!(behind_tls.starts_with("front depends on api; api: 100 % of requests took over 1 s"), "{behind_tls}");
+}
+
+#[test]
+fn a_service_that_is_down_is_at_fault_although_its_client_backs_off() {
+    assert_eq!(
+        cause_of_front(&[failing_shop(), refused("api", "db", 4)]),
+        "api fails because 100 % of connections to db refused (4 of 4)"
+    );
+}
+
+#[test]
+fn errors_that_come_at_once_do_not_hide_the_cause_of_waits() {
+    let slow_db = calls("api", "db", "postgresql", "ok", 2100);
+    for noise in [vec![of("api", nxdomain("statsd", 40))], refused("api", "collector", 60)] {
+        assert_eq!(cause_of_front(&[slow_shop(), slow_db.clone(), noise]), DB_IS_SLOW);
+    }
+    assert_eq!(cause_of_front(&[slow_shop(), vec![of("api", nxdomain("statsd", 40))]]), API_IS_SLOW);
+}
+
+#[test]
+fn a_missing_name_explains_only_errors_that_nothing_else_does() {
+    let missing = vec![of("api", nxdomain("pay.example", 40))];
+    assert_eq!(
+        cause_of_front(&[failing_shop(), missing.clone()]),
+        format!("{API_FAILS}; api: pay.example: 40 NXDOMAIN")
+    );
+    assert_eq!(
+        cause_of_front(&[failing_shop(), missing, calls("api", "db", "postgresql", "failed", 1)]),
+        "api fails because 100 % of 100 requests to db failed"
+    );
+}
+
+#[test]
+fn idle_encrypted_connections_do_not_explain_errors() {
+    let overdue = |protocol| {
+        let labels = [("peer", "db"), ("protocol", protocol)];
+        vec![of("api", series("tcp_requests_overdue", &labels, Measurement::Gauge(2.0)))]
+    };
+    let queue = calls("api", "db", "tls", "answered", 5000);
+    assert_eq!(cause_of_front(&[failing_shop(), overdue("tls"), queue]), API_FAILS);
+    assert_eq!(cause_of_front(&[failing_shop(), overdue("postgresql")]), "api fails because 2 requests to db hang");
+    assert_eq!(
+        cause_of_front(&[slow_shop(), overdue("tls"), vec![of("api", throttled(2.0))]]),
+        "api is slow because 2 requests to db hang"
+    );
+}

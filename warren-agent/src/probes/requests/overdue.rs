@@ -15,7 +15,7 @@ use warren_agent_ebpf::abi::{
 use warren_measurements::Distribution;
 
 use super::{EXPIRE, RequestMaps};
-use crate::probes::{Error, Maps, describe, invoke::Invoker, monotonic_now};
+use crate::probes::{Error, Maps, describe, invoke::Invoker, monotonic_now, tcp::Overdue};
 
 /// Time after which a request is unanswered, unless such waits are usual on its edge.
 const MIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -63,16 +63,20 @@ fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
 }
 
 /// Returns how many overdue requests the clients of each edge still wait for.
-fn still_awaited<'a>(sockets: impl Iterator<Item = &'a Socket>, now: Duration) -> HashMap<Edge, u64> {
+fn still_awaited<'a>(sockets: impl Iterator<Item = &'a Socket>, now: Duration) -> HashMap<Edge, Overdue> {
     /// Under TLS, an older one is more likely the last message on a stream.
     const MAX_TLS_AGE: Duration = Duration::from_secs(300);
-    let mut counts = HashMap::new();
+    let mut counts = HashMap::<_, Overdue>::new();
     for Socket { edge, conversation, .. } in sockets.filter(|socket| socket.edge.kind != SERVED) {
         let is_recent = now < Duration::from_nanos(conversation.began_ns) + MAX_TLS_AGE;
         let is_request =
             protocol::is_readable(conversation.protocol) || (conversation.protocol == protocol::TLS && is_recent);
-        if is_request && conversation.is_in_flight() && !conversation.is_pending() {
-            *counts.entry(*edge).or_default() += 1;
+        if is_request
+            && conversation.is_in_flight()
+            && !conversation.is_pending()
+            && let Some(count) = counts.entry(*edge).or_default().get_mut(usize::from(conversation.protocol))
+        {
+            *count += 1;
         }
     }
     counts

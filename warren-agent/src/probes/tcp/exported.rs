@@ -6,7 +6,7 @@ use std::{
 };
 
 use warren_agent_ebpf::abi::{
-    requests::Requests,
+    requests::{Requests, protocol},
     tcp::{Edge, MAX_PEERS, Totals, Traffic},
 };
 use warren_histogram::Histogram;
@@ -26,6 +26,8 @@ const PAUSE: Duration = Duration::from_millis(1);
 
 /// A group, and the name of a peer.
 type Key = (u32, String);
+/// Numbers of overdue requests, by protocol.
+pub(in crate::probes) type Overdue = [u32; protocol::NAMES.len()];
 
 /// The counts of a group's connections to a peer.
 pub(super) struct Counts {
@@ -33,7 +35,7 @@ pub(super) struct Counts {
     pub(super) totals: Totals,
     pub(super) durations: Histogram,
     pub(super) requests: Requests,
-    pub(super) overdue: u64,
+    pub(super) overdue: Overdue,
 }
 
 /// What is kept from one reading to the next.
@@ -42,7 +44,7 @@ pub(in crate::probes) struct Exported {
     traffic: HashMap<Key, Traffic>,
     next_sample: Option<Instant>,
     /// The overdue requests that clients still waited for when all sockets were last listed.
-    pub(in crate::probes) overdue: HashMap<Edge, u64>,
+    pub(in crate::probes) overdue: HashMap<Edge, Overdue>,
 }
 
 impl Exported {
@@ -95,7 +97,7 @@ impl Counts {
         add(&mut self.totals.traffic, other.totals.traffic);
         self.durations.merge(&other.durations);
         self.requests.merge(&other.requests);
-        self.overdue += other.overdue;
+        self.overdue.iter_mut().zip(other.overdue).for_each(|(sum, count)| *sum += count);
     }
 }
 
@@ -111,7 +113,10 @@ mod tests {
 
     fn row(group: u32, peer: &str, sent: u64) -> (Key, Counts) {
         let totals = Totals { refused: 1, traffic: Traffic { sent, ..Traffic::default() }, ..Totals::default() };
-        ((group, peer.to_owned()), Counts { totals, durations: Histogram::EMPTY, requests: Requests::NONE, overdue: 0 })
+        (
+            (group, peer.to_owned()),
+            Counts { totals, durations: Histogram::EMPTY, requests: Requests::NONE, overdue: Overdue::default() },
+        )
     }
 
     #[test]
