@@ -22,10 +22,7 @@ use std::{
 
 use warren_proto::v1;
 
-use self::{
-    comparison::Cohort,
-    evidence::{Evidence, Subject},
-};
+use self::evidence::{Evidence, Subject};
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId, ServiceId},
@@ -112,7 +109,7 @@ impl Verdicts {
                     all.iter_mut().filter(|(_, evidence)| evidence.callers.services.contains(&container.service));
                 // Of several that are being deployed, any may be at fault.
                 if let (Some((callee, evidence)), None) = (callees.next(), callees.next()) {
-                    let cohort = called_cohort(state, callee, evidence);
+                    let cohort = evidence.called_cohort(state.containers_of(callee).map(Arc::as_ref));
                     evidence.callers.record(&id, served, cohort);
                 }
             }
@@ -137,16 +134,6 @@ impl Verdicts {
 fn containers<'a>(state: &'a State, service: &'a ServiceId, evidence: &'a Evidence) -> Vec<&'a Container> {
     let dropped = evidence.originals.values().filter(|original| state.container(&original.id).is_none());
     state.containers_of(service).chain(dropped).map(Arc::as_ref).collect()
-}
-
-/// Returns the cohort that is to blame for failures of a service's callers; `None` while the new containers are ready,
-/// but not known to be called.
-fn called_cohort(state: &State, service: &ServiceId, evidence: &Evidence) -> Option<Cohort> {
-    if evidence.unreadable_responses() > 0 {
-        return Some(Cohort::New);
-    }
-    let mut serving = state.containers_of(service).filter(|container| container.status.serves());
-    serving.all(|container| evidence.subject.cohort(container) != Some(Cohort::New)).then_some(Cohort::Old)
 }
 
 fn subject(deployment: &Deployment) -> Subject {

@@ -45,6 +45,8 @@ pub(super) struct Evidence {
     pub(super) dns_queries: Comparison,
     pub(super) connects: Comparison,
     pub(super) since: Timestamp,
+    /// The responses of each cohort since then, in protocols that do not tell their result.
+    pub(super) unreadable_responses: [u64; 2],
     sampled: BTreeMap<ContainerId, Sampled>,
 }
 
@@ -53,8 +55,7 @@ pub(super) struct Evidence {
 struct Sampled {
     /// In any protocol.
     responses: Option<u64>,
-    /// Only of a new container.
-    unreadable_responses: u64,
+    unreadable_responses: Option<u64>,
     dns_queries: Option<v1::Attempts>,
     connects: Option<v1::Attempts>,
     oom_kills: u64,
@@ -88,6 +89,7 @@ impl Evidence {
             dns_queries: Comparison::outgoing(),
             connects: Comparison::outgoing(),
             since: now,
+            unreadable_responses: [0; 2],
             sampled: BTreeMap::new(),
         }
     }
@@ -115,9 +117,12 @@ impl Evidence {
             self.handover.count(cohort, responses.saturating_sub(before), now);
             let durations = served.latency_buckets.into_iter().collect();
             self.served.record(provenance, RequestSample { requests, durations, open: served.open_requests }, now);
-            if cohort == Cohort::New {
-                sampled.unreadable_responses = served.unreadable_responses;
-            }
+
+            let unreadable = served.unreadable_responses;
+            let at_start = if cohort == Cohort::New { 0 } else { unreadable };
+            let before = sampled.unreadable_responses.replace(unreadable).unwrap_or(at_start);
+            let sum = &mut self.unreadable_responses[cohort as usize];
+            *sum = sum.saturating_add(unreadable.saturating_sub(before));
         }
         sampled.oom_kills = sampled.oom_kills.max(sample.oom_kills);
         for (comparison, last, current, lag) in [
@@ -166,9 +171,19 @@ impl Evidence {
         if is_forwarded { &self.forwarded } else { &self.served }
     }
 
-    /// Returns how many responses of the new containers were in protocols that do not tell their result.
-    pub(super) fn unreadable_responses(&self) -> u64 {
-        self.sampled.values().map(|sampled| sampled.unreadable_responses).fold(0, u64::saturating_add)
+    /// Returns the cohort that is to blame for failures of the service's callers; `None` while the new containers are
+    /// ready, but not known to be called.
+    pub(super) fn called_cohort<'a>(&self, containers: impl IntoIterator<Item = &'a Container>) -> Option<Cohort> {
+        let (new, old): (Vec<_>, Vec<_>) =
+            containers.into_iter().partition(|container| self.subject.cohort(container) == Some(Cohort::New));
+        if self.unreadable_responses[Cohort::New as usize] > 0 {
+            return Some(Cohort::New);
+        }
+        if !new.iter().any(|container| container.status.serves()) {
+            return Some(Cohort::Old);
+        }
+        // A version that hangs, or fails its handshakes, never responds. But nothing else is left to be called.
+        old.iter().all(|container| container.status.state.is_terminal()).then_some(Cohort::New)
     }
 
     /// Returns how many of a container's processes the kernel has killed for lack of memory.

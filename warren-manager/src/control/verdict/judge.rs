@@ -64,11 +64,13 @@ pub(super) fn judge(
     all.min_by_key(|it| (it.outcome() != VerdictOutcome::Worse, accepted.contains(&it.reason()))).unwrap_or_default()
 }
 
-/// Says so if the results of most requests to the new containers cannot be seen.
+/// Says so if the results of most requests to the new containers cannot be seen. Until these respond, the old ones tell.
 fn blind_spot(evidence: &Evidence) -> Option<String> {
     let seen = evidence.main_traffic().failures.clone().counted(Cohort::New).count;
     let is_forwarded = evidence.forwarded.times[Cohort::New as usize].count() > 0;
-    (!is_forwarded && evidence.unreadable_responses() as f64 > seen)
+    let unreadable = |cohort: Cohort| evidence.unreadable_responses[cohort as usize] as f64;
+    let is_unreadable = unreadable(Cohort::New) > seen || (seen == 0.0 && unreadable(Cohort::Old) > 0.0);
+    (!is_forwarded && is_unreadable)
         .then(|| "the results of its requests cannot be seen: they are encrypted, or in another protocol".to_owned())
 }
 

@@ -6,7 +6,7 @@ use warren_proto::v1::{
     VerdictReason,
 };
 
-use super::*;
+use super::{comparison::Cohort, *};
 use crate::state::{
     Container, ContainerState, Service, Status,
     tests::{container, service},
@@ -120,6 +120,24 @@ fn requests_count_wherever_they_come_from() {
     trial.samples[NEW].served.as_mut().unwrap().unreadable_responses = 500;
     assert_eq!(trial.run(1, IDLE, IDLE), Inconclusive);
     assert!(trial.verdict(5).message.starts_with("the results of its requests cannot be seen"));
+}
+
+#[test]
+fn callers_judge_an_encrypted_version_that_never_responds() {
+    let mut trial = Trial::new(SERVED, IDLE);
+    trial.samples[OLD].served.as_mut().unwrap().unreadable_responses = 500;
+    trial.run(1, IDLE, IDLE);
+    assert_eq!(trial.evidence.called_cohort(&trial.containers), None);
+
+    trial.containers[OLD].status.state = ContainerState::Shutdown;
+    let called = trial.evidence.called_cohort(&trial.containers);
+    for second in 0..10 {
+        let served = v1::Attempts { count: 100 * (second + 1), failures: 100 * second };
+        trial.evidence.callers.record(&"caller".into(), served, called);
+        trial.run(1, IDLE, IDLE);
+    }
+    assert_eq!(called, Some(Cohort::New));
+    trial.assert_worse(VerdictReason::RequestFailures, "100 % of 900 requests to its callers failed, before 0 %");
 }
 
 #[test]
