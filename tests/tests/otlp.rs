@@ -372,6 +372,6 @@ fn otlp_supports_tls_client_certificates_and_tokens() {
     world.start_manager_as(manager);
     until("the reason is in the log", || {
         let log = world.manager.as_ref().expect("it runs").log();
-        (log.contains("invalid peer certificate") || log.contains("to OTEL_EXPORTER_OTLP_CERTIFICATE")).then_some(())
+        log.contains("is not trusted: give it, or that of its CA, to OTEL_EXPORTER_OTLP_CERTIFICATE").then_some(())
     });
 }

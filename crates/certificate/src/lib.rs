@@ -21,7 +21,7 @@ use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude
 use zeroize::Zeroizing;
 
 pub use bundle::Bundle;
-pub use trust::Trust;
+pub use trust::{Trust, root_cause};
 
 /// Why a certificate cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -12,11 +12,14 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime, pem::PemObject as _},
+    crypto::{
+        WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
+        verify_tls13_signature_with_raw_key,
+    },
+    pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime, pem::PemObject as _},
     server::ParsedCertificate,
 };
-use x509_parser::{certificate::X509Certificate, prelude::FromDer as _};
+use x509_parser::{certificate::X509Certificate, prelude::FromDer as _, x509::X509Version};
 
 use crate::Error;
 
@@ -50,8 +53,18 @@ impl Trust {
     ///
     /// If there is none, or one is damaged.
     pub fn and_pem(self, pem: &[u8]) -> io::Result<Self> {
-        let found: Vec<_> = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(io::Error::other)?;
-        if found.is_empty() { Err(io::Error::other(Error::NoCertificate)) } else { Ok(self.and(found)) }
+        let before = self.certificates.len();
+        let trust = self.and_any_in_pem(pem)?;
+        if trust.certificates.len() == before { Err(io::Error::other(Error::NoCertificate)) } else { Ok(trust) }
+    }
+
+    /// Like [`Self::and_pem`], for a file that may have none.
+    ///
+    /// # Errors
+    ///
+    /// If one is damaged.
+    pub fn and_any_in_pem(self, pem: &[u8]) -> io::Result<Self> {
+        Ok(self.and(CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(io::Error::other)?))
     }
 
     fn and(mut self, certificates: Vec<CertificateDer<'static>>) -> Self {
@@ -74,17 +87,54 @@ impl Trust {
         ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(self))
     }
 
+    fn verify_chain(
+        &self,
+        own: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let parsed = ParsedCertificate::try_from(own)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)?;
+        verify_server_name(&parsed, name)
+    }
+
     /// Replaces the errors that mean "not trusted" by one that says what to do.
     fn explain(&self, error: rustls::Error, certificate: &[u8]) -> rustls::Error {
-        let is_of_ca = X509Certificate::from_der(certificate).is_ok_and(|(_, parsed)| parsed.is_ca());
-        let missing = match error {
-            rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer) => "it, or that of its CA,",
-            rustls::Error::InvalidCertificate(CertificateError::Other(_)) if is_of_ca => "it",
+        use CertificateError::{BadSignature, NotValidForNameContext, Other, UnknownIssuer};
+        let (rustls::Error::InvalidCertificate(cause), Ok((_, parsed))) =
+            (&error, X509Certificate::from_der(certificate))
+        else {
+            return error;
+        };
+        let advice = match cause {
+            // A trusted certificate of the same name, such as an earlier one of this server, has not signed it.
+            UnknownIssuer | BadSignature => "is not trusted: give it, or that of its CA,",
+            Other(_) if parsed.is_ca() => "is not trusted: give it",
+            Other(_) | NotValidForNameContext { .. } if has_only_subject(&parsed) => {
+                "has no subjectAltName: issue it again with one, or give the certificate itself"
+            }
             _ => return error,
         };
-        let why = format!("its certificate is not trusted: give {missing} to {}", self.setting);
-        rustls::Error::General(why)
+        rustls::Error::General(format!("its certificate {advice} to {}", self.setting))
     }
+}
+
+/// Returns the innermost cause of a failed request: the others only say that it has failed, and repeat its URL.
+pub fn root_cause(error: &dyn std::error::Error) -> String {
+    // The prefix is how rustls introduces the words of a verifier.
+    error.source().map_or_else(|| error.to_string().replace("unexpected error: ", ""), root_cause)
+}
+
+fn has_only_subject(certificate: &X509Certificate<'_>) -> bool {
+    matches!(certificate.subject_alternative_name(), Ok(None))
+}
+
+/// Returns the key of a certificate in the format without extensions, which webpki does not parse. `openssl x509 -req`
+/// writes that before version 3.2.
+fn key_of_version_1<'a>(der: &'a CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'a>> {
+    let (_, certificate) = X509Certificate::from_der(der).ok()?;
+    (certificate.version() == X509Version::V1).then_some(certificate.tbs_certificate.subject_pki.raw.into())
 }
 
 /// Checks the dates and the name of a certificate that is trusted itself.
@@ -98,9 +148,8 @@ fn verify_pinned(der: &CertificateDer<'_>, name: &ServerName<'_>, now: UnixTime)
         return Err(CertificateError::Expired.into());
     }
 
-    let has_only_subject = matches!(certificate.subject_alternative_name(), Ok(None));
     let mut common_names = certificate.subject().iter_common_name().filter_map(|common| common.as_str().ok());
-    if has_only_subject && common_names.any(|common| common.eq_ignore_ascii_case(&name.to_str())) {
+    if has_only_subject(&certificate) && common_names.any(|common| common.eq_ignore_ascii_case(&name.to_str())) {
         return Ok(());
     }
     verify_server_name(&ParsedCertificate::try_from(der)?, name)
@@ -118,10 +167,7 @@ impl ServerCertVerifier for Trust {
         if self.certificates.iter().any(|trusted| trusted == own) {
             verify_pinned(own, name, now)?;
         } else {
-            let parsed = ParsedCertificate::try_from(own)?;
-            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, self.algorithms.all)
-                .map_err(|error| self.explain(error, own))?;
-            verify_server_name(&parsed, name)?;
+            self.verify_chain(own, intermediates, name, now).map_err(|error| self.explain(error, own))?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -132,7 +178,11 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.algorithms)
+        match key_of_version_1(certificate) {
+            // rustls has no such function for TLS 1.2. Servers prefer the schemes that both versions have.
+            Some(key) => verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms),
+            None => verify_tls12_signature(message, certificate, signature, &self.algorithms),
+        }
     }
 
     fn verify_tls13_signature(
@@ -141,7 +191,10 @@ impl ServerCertVerifier for Trust {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.algorithms)
+        match key_of_version_1(certificate) {
+            Some(key) => verify_tls13_signature_with_raw_key(message, &key, signature, &self.algorithms),
+            None => verify_tls13_signature(message, certificate, signature, &self.algorithms),
+        }
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -151,15 +204,23 @@ impl ServerCertVerifier for Trust {
 
 #[cfg(test)]
 mod tests {
+    use std::{ops::Range, process::Command};
+
     use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, KeyPair, date_time_ymd};
+    use rustls::{
+        ClientConnection, Connection, ServerConfig, ServerConnection,
+        pki_types::PrivateKeyDer,
+        sign::{CertifiedKey, SingleCertAndKey},
+    };
 
     use super::*;
 
-    fn self_signed(alternative_names: &[String], until: i32) -> Certificate {
+    fn self_signed(alternative_names: &[String], years: Range<i32>) -> Certificate {
         let mut parameters = CertificateParams::new(alternative_names).expect("valid");
         parameters.distinguished_name.push(DnType::CommonName, "subject.test");
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        parameters.not_after = date_time_ymd(until, 1, 1);
+        parameters.not_before = date_time_ymd(years.start, 1, 1);
+        parameters.not_after = date_time_ymd(years.end, 1, 1);
         parameters.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate")
     }
 
@@ -172,16 +233,57 @@ mod tests {
 
     #[test]
     fn a_trusted_certificate_is_accepted_only_for_its_hosts_and_while_it_is_valid() {
-        let plain = self_signed(&[], 3000);
-        let named = self_signed(&["named.test".to_owned()], 3000);
-        let expired = self_signed(&[], 2000);
+        let plain = self_signed(&[], 2000..3000);
+        let named = self_signed(&["named.test".to_owned()], 2000..3000);
         assert_eq!(verify(&plain, &plain, "subject.test"), Ok(()));
         assert_eq!(verify(&named, &named, "named.test"), Ok(()));
         assert!(verify(&plain, &plain, "other.test").is_err());
         assert!(verify(&named, &named, "subject.test").is_err());
-        assert!(verify(&expired, &expired, "subject.test").is_err());
+        for invalid in [self_signed(&[], 1990..2000), self_signed(&[], 2990..3000)] {
+            assert!(verify(&invalid, &invalid, "subject.test").is_err());
+        }
 
-        let impostor = verify(&plain, &self_signed(&[], 3000), "subject.test");
+        let impostor = verify(&plain, &self_signed(&[], 2000..3000), "subject.test");
         assert!(impostor.is_err_and(|why| why.ends_with("is not trusted: give it to --ca")));
+    }
+
+    /// Returns a new key and a certificate without extensions, in PEM.
+    fn made_by_openssl() -> Vec<u8> {
+        let request = "req -x509 -config /dev/null -newkey rsa:2048 -nodes -subj /CN=old.test -keyout -";
+        Command::new("openssl").args(request.split(' ')).output().expect("openssl").stdout
+    }
+
+    /// Connects to a server that presents the certificate in one PEM file, and signs with the key in another.
+    fn handshake(trust: Trust, certificate: &[u8], key: &[u8]) -> Result<(), String> {
+        let client = Arc::new(trust.client().with_no_client_auth());
+        let key = ring::sign::any_supported_type(&PrivateKeyDer::from_pem_slice(key).expect("a key")).expect("a key");
+        let identity = CertifiedKey::new(vec![CertificateDer::from_pem_slice(certificate).expect("valid")], key);
+        let server = ServerConfig::builder()
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
+        let mut ends = [
+            Connection::from(ClientConnection::new(client, "old.test".try_into().expect("a name")).expect("a client")),
+            Connection::from(ServerConnection::new(Arc::new(server)).expect("a server")),
+        ];
+        while ends[0].is_handshaking() || ends[1].is_handshaking() {
+            let mut flight = Vec::new();
+            ends[0].write_tls(&mut flight).expect("memory");
+            let mut unread = flight.as_slice();
+            while !unread.is_empty() {
+                ends[1].read_tls(&mut unread).expect("memory");
+                ends[1].process_new_packets().map_err(|error| error.to_string())?;
+            }
+            ends.reverse();
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn a_certificate_of_version_1_works_if_it_is_trusted_itself() {
+        let (own, other) = (made_by_openssl(), made_by_openssl());
+        let trusting = |pem: &[u8]| Trust::new("--ca").and_pem(pem).expect("valid");
+        assert_eq!(handshake(trusting(&own), &own, &own), Ok(()));
+        assert!(handshake(trusting(&own), &own, &other).is_err(), "a server without the key");
+        assert!(handshake(trusting(&other), &own, &own).is_err_and(|why| why.ends_with(" to --ca")));
     }
 }

@@ -21,7 +21,7 @@ use reqwest::{
 };
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256, Sha512};
-use warren_certificate::Trust;
+use warren_certificate::{Trust, root_cause};
 
 use crate::{Credentials, retry};
 use auth::{Grant, Grants};
@@ -53,7 +53,7 @@ pub(crate) enum Failure {
 
 impl From<reqwest::Error> for Failure {
     fn from(error: reqwest::Error) -> Self {
-        let why = crate::root_cause(&error);
+        let why = root_cause(&error);
         if error.is_connect() || error.is_timeout() { Self::Unavailable(why) } else { Self::Busy(why, Duration::ZERO) }
     }
 }

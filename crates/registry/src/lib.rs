@@ -24,7 +24,7 @@ use futures::stream::BoxStream;
 use http::{Account, Client, Failure, Mismatch};
 use lru::LruCache;
 use retry::Retries;
-use warren_certificate::Trust;
+use warren_certificate::{Trust, root_cause};
 use warren_image::json::not_json;
 use warren_spec::{ImageName, Reference};
 
@@ -135,16 +135,6 @@ impl Error {
             Failure::Unusable(why) => Self::Unusable { registry, image, why },
         }
     }
-}
-
-/// Returns the innermost cause of an error: the others only say that a request failed, and repeat its URL.
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    // How rustls introduces the words of a verifier.
-    cause.to_string().replace("unexpected error: ", "")
 }
 
 /// A manifest as the registry stores it.
@@ -266,7 +256,7 @@ impl Registries {
     /// When a file with certificates cannot be read.
     pub fn new(options: Options) -> Result<Self, Error> {
         let trust = options.ca_files.iter().try_fold(Self::default().trust, |trust, path| {
-            let added = warren_input::read_pem(path).and_then(|pem| trust.and_pem(&pem));
+            let added = warren_input::read_pem(path).and_then(|pem| trust.and_any_in_pem(&pem));
             added.map_err(|source| Error::Certificates { path: path.clone(), source })
         })?;
         Ok(Self { options, trust, clients: Clients::default() })
@@ -484,6 +474,11 @@ impl Repository {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_of_certificates_may_be_empty() {
+        assert!(Registries::new(Options { ca_files: vec!["/dev/null".into()], ..Options::default() }).is_ok());
+    }
 
     #[test]
     fn only_loopback_registries_are_trusted_without_tls() {

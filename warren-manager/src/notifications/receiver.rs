@@ -3,12 +3,13 @@
 use std::{io, time::Duration};
 
 use reqwest::{Response, Url, header::RETRY_AFTER};
-use warren_certificate::Trust;
+use warren_certificate::{Trust, root_cause};
 
 use super::format::HttpPayload;
 use crate::{clock::Timestamp, outbound, state::Notifier, trust::vault::Vault};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const CA_SETTING: &str = "`warren notifier create --ca-file`";
 const MAX_URL: usize = 4096;
 /// Maximum length of a receiver's own words for an error.
 const MAX_REASON: usize = 100;
@@ -32,7 +33,7 @@ pub(crate) fn parse_url(text: &str) -> Result<Url, &'static str> {
 
 /// Returns these certificates, or else the system's.
 pub(crate) fn trust(pem: &str) -> io::Result<Trust> {
-    let trust = Trust::new("`warren notifier create --ca-file`");
+    let trust = Trust::new(CA_SETTING);
     if pem.is_empty() { Ok(trust.and_system()) } else { trust.and_pem(pem.as_bytes()) }
 }
 
@@ -45,7 +46,10 @@ pub(super) async fn send(
     let failed = |why: String| Undelivered { why: format!("{}: {why}", notifier.host), retry_after: Duration::ZERO };
     let url = vault.open_url(&notifier.id, &notifier.url).map_err(|error| failed(error.to_string()))?;
     let url = String::from_utf8_lossy(&url);
-    let trust = trust(&notifier.ca_certificates).map_err(|error| failed(error.to_string()))?;
+    let trust = match url.starts_with("https:") {
+        true => trust(&notifier.ca_certificates).map_err(|error| failed(error.to_string()))?,
+        false => Trust::new(CA_SETTING),
+    };
     let response = request(&url, trust, payload).await.map_err(|error| match error.is_timeout() {
         true => failed(format!("no answer within {} s", TIMEOUT.as_secs())),
         false => failed(root_cause(&error.without_url())),
@@ -86,10 +90,4 @@ async fn reason(mut response: Response) -> Option<String> {
     let body = response.chunk().await.ok()??;
     let is_code = body.len() <= MAX_REASON && body.iter().all(|byte| byte.is_ascii_lowercase() || *byte == b'_');
     Some(String::from_utf8_lossy(&body).into_owned()).filter(|code| is_code && !response.url().as_str().contains(code))
-}
-
-/// Returns the innermost cause: the others only say that a request has failed.
-fn root_cause(error: &dyn std::error::Error) -> String {
-    // The prefix is how rustls introduces the words of a verifier.
-    error.source().map_or_else(|| error.to_string().replace("unexpected error: ", ""), root_cause)
 }
