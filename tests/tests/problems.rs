@@ -54,6 +54,10 @@ fn failing_requests_come_first_and_each_problem_ends_with_its_cause() {
         let _ = visit();
         problems(&world).is_empty().then_some(())
     });
+
+    // No service counts the requests that fail now.
+    let _ = world.warren_line("service rm api").succeeded();
+    assert_eq!(wait_for(&world, "ingress site: service api does not exist")["severity"], "SEVERITY_CRITICAL");
 }
 
 #[test]

@@ -85,7 +85,7 @@ impl Ingresses {
             created_at: Some(ingress.created_at.to_proto()),
             updated_at: Some(ingress.updated_at.to_proto()),
             spec: Some(ingress.spec.clone()),
-            problems: problems::of(ingress, state, &self.0),
+            problems: problems::of(ingress, state, &self.0).messages,
             certificate_not_after: expiries.values().copied().min_by_key(|at| at.seconds).filter(|_| is_complete),
             host_certificates_not_after: expiries,
             certificate_retry_at: problems::certification(ingress, state).next_attempt().map(Timestamp::to_proto),

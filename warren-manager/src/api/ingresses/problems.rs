@@ -27,6 +27,25 @@ const MAX_NODES: usize = 3;
 /// A certificate is reported as expiring soon at most this many seconds before its expiry.
 const EXPIRES_SOON_S: i64 = 7 * 24 * 3600;
 
+/// Why an object cannot answer all its requests, or soon will not.
+#[derive(Debug, Default)]
+pub(in crate::api) struct Faults {
+    pub(in crate::api) messages: Vec<String>,
+    /// Whether one of them turns clients away now, and shows in no count of a service's requests.
+    pub(in crate::api) is_outage: bool,
+}
+
+impl Faults {
+    fn add(&mut self, message: String) {
+        self.messages.push(message);
+    }
+
+    fn add_outage(&mut self, message: String) {
+        self.is_outage = true;
+        self.add(message);
+    }
+}
+
 /// Whether a certificate that is valid for `lifetime` seconds, of which `left` remain, should have been replaced. Those
 /// from an ACME server are renewed earlier. The alert `WarrenCertificateExpires` has the same condition.
 fn expires_soon(left: i64, lifetime: i64) -> bool {
@@ -246,12 +265,8 @@ pub(crate) fn export(meters: &Meters, context: &Context) {
     export("warren_certificate_lifetime_seconds", |period| period.end - period.start);
 }
 
-/// Returns why nodes do not listen for an ingress.
+/// Returns why nodes do not listen on the port of an ingress.
 fn of_nodes(ingress: &Ingress, state: &State, context: &Context) -> Vec<String> {
-    let mut serves = state.nodes().map(|node| warren_spec::serves_ingresses(&node.description.labels)).peekable();
-    if serves.peek().is_some() && !serves.any(|serves| serves) {
-        return vec!["no node serves ingresses: all agents run with --no-ingress".to_owned()];
-    }
     // Only TCP ingresses have a port of their own.
     let Some(port) = ingress.spec.tcp.as_ref().map(|tcp| tcp.port) else { return Vec::new() };
     // Two ingresses with the same port can both pass validation if they are created at the same time.
@@ -269,8 +284,8 @@ fn of_nodes(ingress: &Ingress, state: &State, context: &Context) -> Vec<String> 
     failed.take(MAX_NODES).collect()
 }
 
-/// Returns the reasons why an ingress cannot answer all its requests, or soon will not.
-pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) -> Vec<String> {
+/// Returns the faults of an ingress.
+pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) -> Faults {
     let (spec, vault, now) = (&ingress.spec, &context.vault, context.environment.now());
     let health = |node: &NodeId| context.liveness.health(node);
     let backends = spec.all_backends().filter(|to| to.weight != Some(0));
@@ -278,55 +293,68 @@ pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) ->
     let mirrors = super::mirrors(spec).filter(|mirror| mirror.percent != Some(0));
     let mirrors = mirrors.map(|mirror| (mirror.service_name.as_str(), mirror.port));
     let backends = backends.map(|to| (to.service_name.as_str(), to.port));
-    let services: BTreeSet<_> = backends.chain(auth).chain(mirrors).collect();
-    let mut problems = of_nodes(ingress, state, context);
+    let needed: BTreeSet<_> = backends.chain(auth).collect();
+    let services: BTreeSet<_> = needed.iter().copied().chain(mirrors).collect();
+    let mut faults = Faults::default();
+    let mut serves = state.nodes().map(|node| warren_spec::serves_ingresses(&node.description.labels)).peekable();
+    if serves.peek().is_some() && !serves.any(|serves| serves) {
+        faults.add_outage("no node serves ingresses: all agents run with --no-ingress".to_owned());
+    } else {
+        faults.messages = of_nodes(ingress, state, context);
+    }
     if let Some(pause) = &spec.pause {
         let (longest, name) = (convert::duration(pause), ingress.qualified_name());
-        problems.push(format!("it is paused: requests wait up to {longest:?}, until `warren ingress resume {name}`"));
+        faults.add(format!("it is paused: requests wait up to {longest:?}, until `warren ingress resume {name}`"));
     }
     for (name, port) in services {
         let Some(service) = state.service_named(&ingress.stack, name) else {
-            problems.push(format!("service {name} does not exist"));
+            faults.is_outage |= needed.contains(&(name, port));
+            faults.add(format!("service {name} does not exist"));
             continue;
         };
         let mut declared = service.spec.ports.iter().filter(|port| port.protocol() != v1::Protocol::Udp).peekable();
         if declared.peek().is_some() && !declared.any(|known| known.container_port == port) {
-            problems.push(format!("service {name} does not declare port {port}"));
+            faults.add(format!("service {name} does not declare port {port}"));
         } else if matches!(convert::status(service, state, health), v1::ServiceStatus { ready: 0, unknown: 0, .. }) {
-            problems.push(format!("service {name} has no ready container"));
+            faults.add(format!("service {name} has no ready container"));
         }
     }
     if !spec.basic_auth_secret.is_empty() {
         let secret = state.secret_named(&ingress.stack, v1::SecretKind::Secret, &spec.basic_auth_secret);
         let checked = secret.map_or_else(|| Err("it does not exist".to_owned()), |secret| users_in(vault, secret));
-        problems.extend(checked.err().map(|why| format!("secret {}: {why}", spec.basic_auth_secret)));
+        if let Err(why) = checked {
+            faults.add_outage(format!("secret {}: {why}", spec.basic_auth_secret));
+        }
     }
     if let Some(name) = Ingress::client_ca(spec) {
         let secret = state.secret_named(&ingress.stack, v1::SecretKind::Secret, name);
         let checked = secret.map_or_else(|| Err("it does not exist".to_owned()), |secret| client_ca_in(vault, secret));
-        problems.extend(checked.err().map(|why| format!("secret {name}: {why}")));
+        if let Err(why) = checked {
+            faults.add_outage(format!("secret {name}: {why}"));
+        }
     }
-    let Some(tls) = spec.tls.as_ref().filter(|tls| !tls.passthrough) else { return problems };
+    let Some(tls) = spec.tls.as_ref().filter(|tls| !tls.passthrough) else { return faults };
     let secret = state.secret_named(&ingress.stack, v1::SecretKind::Secret, &tls.secret_name);
     let requested =
         state.certificate_named(&ingress.stack, &tls.secret_name).filter(|certificate| certificate.is_from_acme());
     let is_from_acme = tls.auto_issue || requested.is_some();
     if let Some(failed) = failure(certification(ingress, state), &ingress.stack.qualify(&tls.secret_name), now) {
+        faults.is_outage |= secret.is_none();
         let what = if secret.is_some() { "cannot renew" } else { "has not obtained" };
-        problems.push(format!("it {what} its certificate: {failed}"));
+        faults.add(format!("it {what} its certificate: {failed}"));
     }
     match secret {
-        None if !is_from_acme => problems.push(format!("secret {} does not exist", tls.secret_name)),
+        None if !is_from_acme => faults.add_outage(format!("secret {} does not exist", tls.secret_name)),
         None => {}
         Some(secret) => match certificate(vault, secret, spec, now) {
-            Err(why) => problems.push(format!("secret {}: {why}", tls.secret_name)),
+            Err(why) => faults.add_outage(format!("secret {}: {why}", tls.secret_name)),
             Ok(true) if !is_from_acme => {
-                problems.push(format!("secret {}: its certificate expires within a week", tls.secret_name));
+                faults.add(format!("secret {}: its certificate expires within a week", tls.secret_name));
             }
             Ok(_) => {}
         },
     }
-    problems
+    faults
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The problems of services that their measurements show.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use warren_proto::v1::{self, FindingKind, Problem, Severity};
 
@@ -62,7 +62,8 @@ pub(super) fn unresolved_outages(
     problems.collect()
 }
 
-/// Explains the problems of each service by its findings. The worst finding of a service without a problem becomes one.
+/// Explains the problems of each service by its findings. The serious findings become problems too, and so does
+/// the worst one of a service that has no other.
 pub(super) fn add_findings(problems: &mut Vec<Problem>, state: &State, scope: &Scope, reports: &[v1::ServiceFindings]) {
     for report in reports.iter().filter(|report| scope.includes_named(&report.stack)) {
         let Some(service) = report.stack.parse().ok().and_then(|stack| state.service_named(&stack, &report.name))
@@ -86,18 +87,18 @@ pub(super) fn add_findings(problems: &mut Vec<Problem>, state: &State, scope: &S
             problem.why = why().collect();
         }
 
-        // Of equals the first, which is the worst.
-        let worst = ongoing()
-            .rev()
-            .filter_map(|finding| Some((severity(finding)?, finding)))
-            .max_by_key(|(severity, _)| *severity);
-        if let Some((severity, finding)) = worst
-            && !problems.iter().any(|problem| is_about(problem) && problem.severity() >= severity)
-        {
+        // A warning stays beside the outage that it causes, or notifiers would be told that it has ended.
+        let mut listed: Vec<_> = ongoing().filter_map(|finding| Some((severity(finding)?, finding))).collect();
+        listed.sort_by_key(|(severity, _)| Reverse(*severity));
+        for (severity, finding) in listed {
             let kind = finding.kind().as_str_name().trim_start_matches("FINDING_KIND_").to_lowercase();
-            let message = format!("{}: {}", service.qualified_name(), finding.message);
-            let why = why().filter(|line| !message.ends_with(line)).collect();
-            problems.push(Problem { why, ..ProblemSubject::service(service).has(&kind, severity, message) });
+            let hides_it =
+                |problem: &Problem| is_about(problem) && (severity == Severity::Info || problem.kind == kind);
+            if !problems.iter().any(hides_it) {
+                let message = format!("{}: {}", service.qualified_name(), finding.message);
+                let why = why().filter(|line| !message.ends_with(line)).collect();
+                problems.push(Problem { why, ..ProblemSubject::service(service).has(&kind, severity, message) });
+            }
         }
     }
 }

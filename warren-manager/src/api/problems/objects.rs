@@ -5,7 +5,7 @@ use warren_spec::Stack;
 
 use super::{problem::ProblemSubject, section::Section};
 use crate::{
-    api::lookup::Scope,
+    api::{ingresses::problems::Faults, lookup::Scope},
     notifications::Notifications,
     state::{Ingress, State, TlsCertificate},
 };
@@ -15,7 +15,7 @@ pub(super) fn ingresses(
     state: &State,
     scope: &Scope,
     unheard: usize,
-    faults: impl Fn(&Ingress) -> Vec<String>,
+    faults: impl Fn(&Ingress) -> Faults,
 ) -> Option<Section> {
     let visible = state.ingresses().filter(|ingress| scope.includes(&ingress.stack));
     section(
@@ -32,6 +32,8 @@ pub(super) fn certificates(
     faults: impl Fn(&TlsCertificate) -> Vec<String>,
 ) -> Option<Section> {
     let visible = state.certificates().filter(|certificate| scope.includes(&certificate.stack));
+    // An outage is that of the ingresses that use it.
+    let faults = |certificate| Faults { messages: faults(certificate), is_outage: false };
     let objects = visible.map(|certificate| (&certificate.stack, &*certificate.name, faults(certificate)));
     section("certificates", "certificate", objects, 0)
 }
@@ -55,18 +57,19 @@ pub(super) fn notifiers(state: &State, notifications: &Notifications) -> impl It
 pub(super) fn section<'a>(
     check: &'static str,
     kind: &'static str,
-    objects: impl Iterator<Item = (&'a Stack, &'a str, Vec<String>)>,
+    objects: impl Iterator<Item = (&'a Stack, &'a str, Faults)>,
     unheard: usize,
 ) -> Option<Section> {
     let mut all = 0;
     let mut problems = Vec::new();
-    for (stack, name, faults) in objects {
+    for (stack, name, Faults { messages, is_outage }) in objects {
         all += 1;
-        if !faults.is_empty() {
-            let each: Vec<_> = faults.iter().map(|fault| format!("{kind} {}: {fault}", stack.qualify(name))).collect();
+        if !messages.is_empty() {
+            let each: Vec<_> =
+                messages.iter().map(|fault| format!("{kind} {}: {fault}", stack.qualify(name))).collect();
             problems.push(ProblemSubject::new(kind, stack, name).has(
                 &format!("{kind}_faulty"),
-                Severity::Warning,
+                if is_outage { Severity::Critical } else { Severity::Warning },
                 each.join("; "),
             ));
         }

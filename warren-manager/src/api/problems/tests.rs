@@ -7,6 +7,7 @@ use super::{managers::FIRST_ANSWER, *};
 use crate::{
     clock::Timestamp,
     control::liveness::Condition,
+    history::{RequestCounts, Vantage},
     state::{
         Change, ContainerState, NewContainer,
         tests::{apply, container, founded, node, observe, put, service},
@@ -167,9 +168,10 @@ fn a_service_is_not_ok_on_a_node_that_is_silent_or_cut_off() {
     let state = slot(v1::RestartCondition::Any, &[(ContainerState::Running, 0)]);
     let found = services::section(&state, &Scope::Everything, Timestamp(9), |_| Health::Unknown, |_| vec![]).row();
     assert_eq!((found.ok, found.unknown), (false, true));
-    let found = objects::section("ingresses", "ingress", [(&Stack::DEFAULT, "site", vec![])].into_iter(), 1)
-        .expect("a check")
-        .row();
+    let found =
+        objects::section("ingresses", "ingress", [(&Stack::DEFAULT, "site", Default::default())].into_iter(), 1)
+            .expect("a check")
+            .row();
     assert_eq!((found.ok, found.unknown), (false, true));
     let failed =
         Condition { kind: "network_failed".to_owned(), message: String::new(), since: Timestamp(1), blocks: true };
@@ -219,4 +221,22 @@ async fn commits_are_stalled_only_while_no_entry_is_applied() {
         assert_eq!(managers::stalled_commits(&status, memory.stalled_for(&status)).is_some(), is_stalled);
         tokio::time::sleep(Duration::from_secs(6)).await;
     }
+}
+
+#[test]
+fn failing_requests_come_before_other_outages_and_do_not_end_their_cause() {
+    let state = slot(v1::RestartCondition::Any, &[(ContainerState::Failed, 0)]);
+    let scope = &Scope::Everything;
+    let mut problems = services::section(&state, scope, Timestamp(9), |_| Health::Ready, |_| vec![]).problems;
+    let failing = [("s1".into(), (Vantage::Ingress, RequestCounts { all: 9.0, failed: 9.0 }))];
+    problems.extend(measured::failing_requests(&state, scope, &failing.into()));
+
+    use v1::FindingKind::{CpuThrottling, DiskFull, OomKills};
+    let findings = [CpuThrottling, OomKills, DiskFull, DiskFull];
+    let findings = findings.map(|kind| v1::Finding { kind: kind.into(), ..Default::default() }).to_vec();
+    let report = v1::ServiceFindings { name: "web".to_owned(), findings, ..Default::default() };
+    measured::add_findings(&mut problems, &state, scope, &[report]);
+    problem::sort(&mut problems);
+    let kinds = Vec::from_iter(problems.iter().map(|problem| problem.kind.as_str()));
+    assert_eq!(kinds, ["requests_failing", "service_degraded", "oom_kills", "disk_full"]);
 }
