@@ -58,6 +58,9 @@ struct Sighting {
     last: Duration,
     /// How often its end was told.
     ends: u32,
+    /// When it was last as severe as it was told to be, and how often it has become milder.
+    last_as_told: Duration,
+    declines: u32,
 }
 
 /// Limits the rate of messages. What has to wait goes into the next one.
@@ -75,7 +78,7 @@ impl Planner {
         Self { selection, planned_at: Duration::ZERO, sightings: BTreeMap::new(), failing_jobs: BTreeMap::new() }
     }
 
-    /// Adds what is due to the ledger's outbox. Returns whether there was anything.
+    /// Adds what is due to the ledger's outbox. Returns whether the ledger must be stored.
     pub(super) fn plan(
         &mut self,
         ledger: &mut Ledger,
@@ -85,6 +88,7 @@ impl Planner {
         now: Timestamp,
     ) -> bool {
         let mut news = self.beginnings(ledger, &list.problems, uptime, now);
+        let has_declined = self.note_declines(ledger, &list.problems, uptime);
         news.extend(self.failures(ledger, state, &list.problems, uptime));
         if !list.incomplete && uptime >= WARM_UP {
             news.extend(self.ends(ledger, uptime, now));
@@ -104,7 +108,7 @@ impl Planner {
                 ledger.omitted += 1;
             }
         }
-        has_news
+        has_news || has_declined
     }
 
     fn selects(&self, stack: Option<&Stack>, severity: Severity) -> bool {
@@ -124,7 +128,8 @@ impl Planner {
         // Jobs are told by their events, which are not missed if the next run succeeds at once.
         for problem in problems.iter().filter(|problem| problem.kind != "job_failed") {
             let told = ledger.open.get(&problem.id).map(|open| open.severity);
-            if told.is_none() && !self.selects(stack_of(problem).as_ref(), problem.severity()) {
+            let is_selected = self.selects(stack_of(problem).as_ref(), problem.severity());
+            if told.is_none() && !is_selected {
                 continue;
             }
             let sighting = self.sightings.entry(problem.id.clone()).or_default();
@@ -136,7 +141,8 @@ impl Planner {
             sighting.last = uptime;
 
             let hold = if problem.severity() == Severity::Critical { CRITICAL_HOLD } else { HOLD };
-            if sighting.lasted >= hold && told < Some(problem.severity()) && ledger.open.len() < MAX_OPEN {
+            let is_news = is_selected && told < Some(problem.severity());
+            if is_news && sighting.lasted >= hold && ledger.open.len() < MAX_OPEN {
                 let began = beginning(problem, now);
                 ledger.open.insert(
                     problem.id.clone(),
@@ -148,11 +154,30 @@ impl Planner {
         news
     }
 
+    /// Lowers the severity of the problems that have stayed milder than they were told to be, so that the next outage is
+    /// told again. Returns whether there were any.
+    fn note_declines(&mut self, ledger: &mut Ledger, problems: &[Problem], uptime: Duration) -> bool {
+        let mut has_declined = false;
+        for problem in problems {
+            let (Some(told), Some(sighting)) = (ledger.open.get_mut(&problem.id), self.sightings.get_mut(&problem.id))
+            else {
+                continue;
+            };
+            if problem.severity() >= told.severity {
+                sighting.last_as_told = uptime;
+            } else if uptime - sighting.last_as_told >= clearance(1 + sighting.declines) {
+                told.severity = problem.severity();
+                sighting.declines += 1;
+                has_declined = true;
+            }
+        }
+        has_declined
+    }
+
     fn ends(&mut self, ledger: &mut Ledger, uptime: Duration, now: Timestamp) -> Vec<Notification> {
         let ended = ledger.open.extract_if(.., |id, _| {
             let sighting = self.sightings.entry(id.clone()).or_default();
-            // Two doublings for each return: 15 s, 1 min, 4 min.
-            let is_over = uptime - sighting.last >= CLEARANCE.after_failures(1 + 2 * sighting.ends);
+            let is_over = uptime - sighting.last >= clearance(sighting.ends);
             sighting.ends += u32::from(is_over);
             is_over
         });
@@ -191,6 +216,11 @@ impl Planner {
         }
         news
     }
+}
+
+/// Doubles twice for each return of a problem: 15 s, 1 min, 4 min.
+fn clearance(returns: u32) -> Duration {
+    CLEARANCE.after_failures(1 + 2 * returns)
 }
 
 /// Returns the severity, and for an end less than any.

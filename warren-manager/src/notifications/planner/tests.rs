@@ -63,6 +63,17 @@ fn an_hour_of_flapping_gives_a_few_messages() {
 }
 
 #[test]
+fn a_second_outage_is_told_although_a_warning_has_lasted_in_between() {
+    let told = |is_down: fn(u64) -> bool| {
+        let critical_only = Selection { severity: Severity::Critical, ..EVERYTHING };
+        let severity = |second| if is_down(second) { Severity::Critical } else { Severity::Warning };
+        messages(critical_only, &mut Ledger::default(), 3600, |second, _| vec![problem("", "web", severity(second))])
+    };
+    assert_eq!(told(|second| !(100..3000).contains(&second)), [["problem.began web"]; 2]);
+    assert_eq!(told(|second| second % 200 < 100), [["problem.began web"]; 2], "it flaps");
+}
+
+#[test]
 fn a_mass_failure_gives_a_few_messages_that_count_all() {
     let mut ledger = Ledger::default();
     let spreading = |second: u64, _: &mut State| {
