@@ -129,6 +129,22 @@ fn dockers_policy_stops_nothing_unless_the_rules_are_turned_off() {
     machine.deploy();
     machine.wait_until_all_is_well();
 
+    // The other host stands in for a container on Docker's bridge, with a port that is not published.
+    let fetch = || {
+        let script = "timeout 2 wget -qO- http://172.17.0.9/";
+        machine.world.warren(&["container", "exec", "shop/web-1", "--", "sh", "-c", script]).stdout
+    };
+    let _ = machine.shell("ip link add inner up master docker0 type veth peer name outer").succeeded();
+    let _ = machine.shell(&format!("ip link set outer netns {}", machine.outside.name())).succeeded();
+    let mut join = machine.outside.command("sh");
+    let _ = World::run(join.args(["-ec", "ip address add 172.17.0.9/16 dev outer; ip link set outer up"])).succeeded();
+    until("the node reaches it", || {
+        (machine.shell("busybox wget -qO- http://172.17.0.9/").stdout == "outside").then_some(())
+    });
+    assert_eq!(fetch(), "");
+    let _ = machine.shell("iptables -I DOCKER -d 172.17.0.9 -p tcp --dport 80 -j ACCEPT").succeeded();
+    until("it is reached once Docker allows that", || (fetch() == "outside").then_some(()));
+
     machine.start_agent(&["--no-firewall-rules"]);
     machine.advice_after("containers cannot reach each other through chain FORWARD of table ip filter");
     assert!(!machine.serves(8080));

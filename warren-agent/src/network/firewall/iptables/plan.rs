@@ -59,7 +59,9 @@ pub(super) fn additions(listed: &str, overlay: &str, is_v6: bool) -> Vec<String>
         add_chain("WARREN-OUTPUT", rules, place);
     }
     if let Some(place) = forwarding {
-        let mut rules = vec![format!("-i {containers} -j ACCEPT"), format!("-i {overlay} -o {containers} -j ACCEPT")];
+        // Only the default keeps other links from the ports that Docker's containers have not published.
+        let mut rules = Vec::from_iter(bridges_of_docker(listed).map(|bridge| format!("-o {bridge} -j RETURN")));
+        rules.extend([format!("-i {containers} -j ACCEPT"), format!("-i {overlay} -o {containers} -j ACCEPT")]);
         rules.extend(
             [format!("-o {containers}"), format!("-i {overlay}"), format!("-o {overlay}")]
                 .map(|link| format!("{link} {REPLIES}")),
@@ -68,6 +70,13 @@ pub(super) fn additions(listed: &str, overlay: &str, is_v6: bool) -> Vec<String>
         add_chain("WARREN-FORWARD", rules, place);
     }
     commands
+}
+
+fn bridges_of_docker(listed: &str) -> impl Iterator<Item = &str> {
+    listed.lines().filter_map(|line| match words(line)[..] {
+        ["-A", _, "-o", bridge, "-j", "DOCKER"] => Some(bridge),
+        _ => None,
+    })
 }
 
 /// Returns the rules of a chain that are not Warren's, without `-A CHAIN`.
