@@ -85,11 +85,7 @@ impl ForeignRules {
     /// Returns the most specific rule for the IPv4 clients of a port. It tells whether a closed port is meant to be.
     pub(super) fn rule_for(&self, port: OpenPort) -> Option<PortRule> {
         let tables = self.0.iter().filter(|(name, _)| !name.starts_with("ip6"));
-        let of_table = |(name, rules): (&String, &String)| {
-            let frontend = frontend(name, rules);
-            rules.lines().filter_map(|rule| read_rule(rule, frontend, port)).max()
-        };
-        tables.filter_map(of_table).max()
+        tables.filter_map(|(name, rules)| read_table(rules, frontend(name, rules), port)).max()
     }
 
     /// Returns the chains that may drop IPv4 packets at a hook, `input` or `forward`, or before it. Those that Warren
@@ -135,12 +131,45 @@ fn dropping_chain(rules: &str, hook: &str) -> Option<String> {
     chain.split(' ').next().map(str::to_owned)
 }
 
-/// Returns what one line of a listing says of a port.
-fn read_rule(rule: &str, frontend: Frontend, port: OpenPort) -> Option<PortRule> {
+/// Returns the most specific rule of a listing for a port.
+fn read_table(listing: &str, frontend: Frontend, port: OpenPort) -> Option<PortRule> {
+    let hooks = ["prerouting", if port.is_forwarded { "forward" } else { "input" }];
+    let of_links = chains_of_links(listing);
+    let mut chain = "";
+    let mut is_on_its_way = true;
+    let mut found = None;
+    for line in listing.lines() {
+        match line.split_whitespace().collect::<Vec<_>>()[..] {
+            ["chain", name, ..] => (chain, is_on_its_way) = (name, true),
+            ["type", _, "hook", hook, ..] => is_on_its_way = hooks.contains(&hook),
+            ["-A", name, ..] => chain = name,
+            _ => {}
+        }
+        if is_on_its_way {
+            found = found.max(read_rule(line, of_links.contains(&chain), frontend, port));
+        }
+    }
+    found
+}
+
+/// Returns the chains that only the packets of certain links enter, as by `iifname vmap { eth0 : jump public }`. Those
+/// of the proof do not.
+fn chains_of_links(listing: &str) -> Vec<&str> {
+    let mut chains = Vec::new();
+    for rule in listing.lines().filter(|rule| rule.contains("iif") || rule.contains(" -i ")) {
+        let words: Vec<_> = rule.split([' ', ',', '\t']).collect();
+        let jumps = words.windows(2).filter(|pair| matches!(pair[0], "jump" | "goto" | "-j" | "-g"));
+        chains.extend(jumps.map(|pair| pair[1]));
+    }
+    chains
+}
+
+/// Returns what one line of a listing says of a port. `is_of_link` if only some links lead to its chain.
+fn read_rule(rule: &str, is_of_link: bool, frontend: Frontend, port: OpenPort) -> Option<PortRule> {
     let has = |parts: &[&str]| parts.iter().any(|part| rule.contains(part));
     let is_on_its_way = match frontend {
         Frontend::Ufw => has(&["-A ufw-user-input "]),
-        Frontend::Iptables => has(&["-A INPUT "]),
+        Frontend::Iptables => has(&["-A INPUT "]) || (is_of_link && has(&["dport"])),
         Frontend::Firewalld => true,
         Frontend::Nftables => port.is_forwarded == has(&["proto-dst ", "status dnat"]),
     };
@@ -157,9 +186,10 @@ fn read_rule(rule: &str, frontend: Frontend, port: OpenPort) -> Option<PortRule>
         return (accepts && is_for_some && frontend != Frontend::Firewalld).then_some(PortRule::TrustsSome);
     }
     let found = match accepts {
-        true if is_for_some => PortRule::Restricts,
+        true if is_for_some || is_of_link => PortRule::Restricts,
         true => PortRule::Opens,
-        false if frontend == Frontend::Ufw && drops(rule) => PortRule::Restricts,
+        // To ban one client does not mean that the port is to be closed for all.
+        false if frontend == Frontend::Ufw && drops(rule) && !has(&[" -s "]) => PortRule::Restricts,
         false => return None,
     };
     (rule.contains(port.protocol()) && names_port(rule, port.number)).then_some(found)
@@ -191,6 +221,7 @@ mod tests {
             (Nftables, "iif eth0 ct status dnat accept", Some(TrustsSome)),
             (Ufw, "-A ufw-user-input -p tcp -m multiport --dports 80,8080 -j DROP", Some(Restricts)),
             (Ufw, "-A ufw-user-input -p tcp -m tcp --dport 8080 -j ACCEPT", Some(Opens)),
+            (Ufw, "-A ufw-user-input -s 203.0.113.5/32 -p tcp -m tcp --dport 8080 -j DROP", None),
             (Ufw, "-A ufw-user-input -p udp -m udp --dport 8080 -j ACCEPT", None),
             (Ufw, "-A ufw-user-input -s 10.0.0.0/8 -j ACCEPT", Some(TrustsSome)),
             (Ufw, "-A ufw-user-output -p tcp -m tcp --dport 8080 -j ACCEPT", None),
@@ -198,7 +229,29 @@ mod tests {
             (Iptables, "-A INPUT -i lo -j ACCEPT", None),
         ] {
             let published = OpenPort { number: 8080, is_udp: false, is_forwarded: true };
-            assert_eq!(read_rule(rule, frontend, published), expected, "{rule}");
+            assert_eq!(read_table(rule, frontend, published), expected, "{rule}");
+        }
+    }
+
+    #[test]
+    fn a_rule_counts_by_the_chain_that_it_is_in() {
+        use Frontend::{Iptables, Nftables};
+        let chain = |name: &str, hook: &str, rule: &str| {
+            let declaration =
+                if hook.is_empty() { String::new() } else { format!("type filter hook {hook} priority 0;") };
+            format!("\tchain {name} {{\n\t\t{declaration}\n\t\t{rule}\n\t}}\n")
+        };
+        let dispatch = chain("in", "input", r#"iifname vmap { "lo" : accept, "eth0" : jump public }"#);
+        let jump = "-A INPUT -i eth0 -j public\n-A public -p tcp -m tcp --dport 443 -j ACCEPT";
+        for (frontend, listing, expected) in [
+            (Nftables, chain("in", "input", "tcp dport 443 accept"), Some(PortRule::Opens)),
+            (Nftables, chain("out", "output", "ip daddr 192.0.2.9 tcp dport 443 accept"), None),
+            (Nftables, chain("through", "forward", r#"iifname "docker0" accept"#), None),
+            (Nftables, chain("public", "", "tcp dport 443 accept") + &dispatch, Some(PortRule::Restricts)),
+            (Iptables, jump.to_owned(), Some(PortRule::Restricts)),
+        ] {
+            let https = OpenPort { number: 443, is_udp: false, is_forwarded: false };
+            assert_eq!(read_table(&listing, frontend, https), expected, "{listing}");
         }
     }
 }
