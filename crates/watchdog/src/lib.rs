@@ -59,6 +59,12 @@ mod tests {
     #[tokio::test]
     async fn a_daemon_exits_when_a_vital_task_panics() {
         if env::var_os("IS_DAEMON").is_some() {
+            // The test harness would exit with the same code after any other panic.
+            panic::set_hook(Box::new(|panic| {
+                if panic.payload_as_str() != Some("a bug") {
+                    process::abort();
+                }
+            }));
             start();
             let _ = tokio::spawn(vital(async { panic!("a bug") })).await;
             return;
