@@ -145,6 +145,12 @@ fn dockers_policy_stops_nothing_unless_the_rules_are_turned_off() {
     let _ = machine.shell("iptables -I DOCKER -d 172.17.0.9 -p tcp --dport 80 -j ACCEPT").succeeded();
     until("it is reached once Docker allows that", || (fetch() == "outside").then_some(()));
 
+    // The proof's own packets come in on another link.
+    let _ = machine.shell("iptables -A INPUT -i wire -j DROP").succeeded();
+    let cure = machine.advice_after("clients cannot reach 80/tcp through chain INPUT of table ip filter");
+    let _ = machine.shell(cure.trim_end_matches(" && netfilter-persistent save")).succeeded();
+    machine.wait_until_all_is_well();
+
     machine.start_agent(&["--no-firewall-rules"]);
     machine.advice_after("containers cannot reach each other through chain FORWARD of table ip filter");
     assert!(!machine.serves(8080));

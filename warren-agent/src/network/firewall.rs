@@ -19,7 +19,7 @@ use self::{
     iptables::Iptables,
     proof::{OpenPort, Proof},
 };
-use super::{Network, host};
+use super::{Error, Network, host};
 use crate::directory::published;
 
 /// Interval at which the kernel is asked whether nftables rules have changed.
@@ -125,7 +125,7 @@ impl FirewallWatch {
             return;
         }
         self.ports = ports;
-        let proof = if may_drop { self.network.prove(&self.ports).await } else { Ok(Proof::default()) };
+        let proof = if may_drop { self.prove().await } else { Ok(Proof::default()) };
         let blocked = match proof {
             Ok(proof) => advice::explain(&proof, &self.ports, &self.foreign, &self.overlay_link()),
             Err(error) => {
@@ -145,6 +145,20 @@ impl FirewallWatch {
             self.next_proof = Instant::now();
         }
         self.blocked = blocked;
+    }
+
+    /// Tries the data path. Rules for the link of the node's address do not apply to those packets, so they are read.
+    async fn prove(&self) -> Result<Proof, Error> {
+        let mut proof = self.network.prove(&self.ports).await?;
+        let own = self.network.0.directory.tables().borrow().own_address();
+        let Some(own) = own else { return Ok(proof) };
+        let netlink = &self.network.0.netlink;
+        let uplink = netlink.link_with(own).await?;
+        if let Some((_, name, _)) = netlink.links().await?.into_iter().find(|(index, ..)| Some(*index) == uplink) {
+            let is_closed = |port: &OpenPort| proof.closed.contains(port) || self.foreign.close_on(&name, *port);
+            proof.closed = self.ports.iter().copied().filter(is_closed).collect();
+        }
+        Ok(proof)
     }
 
     fn overlay_link(&self) -> String {
