@@ -100,7 +100,8 @@ impl<'a> CallGraph<'a> {
             return None;
         }
         let fails_at_once = symptom(service).is_some() && !keeps_clients_waiting(service);
-        let can_explain = |finding: &&Finding| !(fails_at_once && only_delays(finding));
+        let can_explain =
+            |finding: &&Finding| may_explain(service, finding) && !(fails_at_once && only_delays(finding));
         let mut seen = BTreeSet::from_iter(path.clone());
         let mut todo = VecDeque::from([(service, path)]);
         while let Some((client, path)) = todo.pop_front() {
@@ -146,30 +147,41 @@ impl<'a> CallGraph<'a> {
             Kind::DnsFailures => self.peer(service, &finding.subject).is_some(),
             _ => false,
         };
-        let is_suspect =
-            |finding: &Finding| (blames_peer(finding) && self.is_enough(service, finding)) || is_own_fault(finding);
+        let is_suspect = |finding: &Finding| {
+            may_explain(service, finding)
+                && ((blames_peer(finding) && is_enough(service, finding)) || is_own_fault(finding))
+        };
         // The kernel sees a call hang whatever else is wrong with its client. An error that comes at once delays a
         // request only if it is retried.
         let cause_of_waits = || {
             worst(service, |finding| finding.kind() == Kind::HungPeer && is_suspect(finding))
                 .or_else(|| worst(service, |finding| is_suspect(finding) && !is_instant(finding)))
         };
+        // Clients back off, and fail their own requests meanwhile without an attempt to connect.
+        let is_peer_down = |finding: &Finding| {
+            let is_of_service = self.peer(service, &finding.subject).is_some();
+            finding.kind() == Kind::ConnectFailures && finding.share >= DOWN && !finding.tolerated && is_of_service
+        };
         let preferred = symptom(service).filter(|symptom| is_delay_of_clients(symptom)).and_then(|_| cause_of_waits());
-        preferred.or_else(|| worst(service, is_suspect)).filter(|finding| blames_peer(finding))
+        preferred
+            .or_else(|| worst(service, is_suspect))
+            .or_else(|| worst(service, is_peer_down).filter(|_| has_errors(service)))
+            .filter(|finding| blames_peer(finding))
     }
+}
 
-    /// Whether there are enough failed or slow calls to explain what the clients of a service notice.
-    fn is_enough(&self, service: &ServiceFindings, calls: &Finding) -> bool {
-        let symptom = symptom(service);
-        let is_peer_down = || calls.share >= DOWN && self.peer(service, &calls.subject).is_some();
-        match calls.kind() {
-            // A single hung call may be a report or a stream, unless the service has stopped answering.
-            Kind::HungPeer => calls.amount > 1.0 || symptom.is_some_and(|symptom| symptom.subject == UNANSWERED),
-            // Clients back off, and fail their own requests meanwhile without an attempt to connect.
-            Kind::ConnectFailures if has_errors(service) && is_peer_down() => true,
-            _ => is_frequent_enough(service, calls),
-        }
+/// What has failed all along, while requests succeeded, is not why they fail now.
+fn may_explain(service: &ServiceFindings, finding: &Finding) -> bool {
+    !finding.tolerated || symptom(service).is_none()
+}
+
+/// Whether there are enough failed or slow calls to explain what the clients of a service notice.
+fn is_enough(service: &ServiceFindings, calls: &Finding) -> bool {
+    if calls.kind() != Kind::HungPeer {
+        return is_frequent_enough(service, calls);
     }
+    // A single hung call may be a report or a stream, unless the service has stopped answering.
+    calls.amount > 1.0 || symptom(service).is_some_and(|symptom| symptom.subject == UNANSWERED)
 }
 
 /// Three failed calls do not explain a thousand failed requests, though one slow call may hold up several.
@@ -206,7 +218,8 @@ fn own_cause(service: &ServiceFindings) -> Option<&Finding> {
     let kinds = [Kind::DiskFull, Kind::OpenFiles, Kind::CrashLoop, Kind::BusyThread, Kind::AcceptQueue];
     let of_kind =
         |kind| worst(service, |finding| finding.kind() == kind && (kind != Kind::DiskFull || finding.share >= FULL));
-    let fault = worst(service, is_own_fault).or_else(|| kinds.into_iter().find_map(of_kind));
+    let is_fault = |finding: &Finding| is_own_fault(finding) && may_explain(service, finding);
+    let fault = worst(service, is_fault).or_else(|| kinds.into_iter().find_map(of_kind));
 
     // Waits are common, and make nothing fail.
     let is_slow = slow_requests(service).is_some();
@@ -217,7 +230,7 @@ fn own_cause(service: &ServiceFindings) -> Option<&Finding> {
 
 /// Many programs look up names that need not exist, so these only explain errors that nothing else does.
 fn missing_name(service: &ServiceFindings) -> Option<&Finding> {
-    worst(service, |finding| finding.fault == NXDOMAIN && is_frequent_enough(service, finding))
+    worst(service, |finding| finding.fault == NXDOMAIN && !finding.tolerated && is_frequent_enough(service, finding))
         .filter(|_| has_errors(service))
 }
 

@@ -9,6 +9,7 @@ mod rules;
 mod summary;
 mod tally;
 pub mod text;
+mod tolerance;
 mod window;
 
 pub use summary::Summary;

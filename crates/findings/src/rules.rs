@@ -119,6 +119,7 @@ impl Threshold {
             share,
             over_for: is_over.then(|| Duration::from_secs((bad.last_age as u32).into()).into()),
             fault: String::new(),
+            tolerated: bad.is_tolerated,
         })
     }
 

@@ -19,6 +19,8 @@ pub(crate) struct Tally {
     pub(crate) first_age: f64,
     pub(crate) last_age: f64,
     pub(crate) durations: Distribution,
+    /// Of failures: whether the workload has served well beside them, on any node.
+    pub(crate) is_tolerated: bool,
 }
 
 /// All that was counted for a workload.
@@ -33,6 +35,7 @@ impl Tally {
         first_age: 0.0,
         last_age: f64::INFINITY,
         durations: Distribution::EMPTY,
+        is_tolerated: false,
     };
 
     fn add(&mut self, other: &Self) {
@@ -42,6 +45,7 @@ impl Tally {
         self.first_age = self.first_age.max(other.first_age);
         self.last_age = self.last_age.min(other.last_age);
         self.durations.merge(&other.durations);
+        self.is_tolerated |= other.is_tolerated;
     }
 
     /// Returns which part of `whole` this is. Series are not read at one instant, so the whole may lag behind.
@@ -94,15 +98,21 @@ impl Tallies {
             first_age: increase.first_age_seconds,
             last_age: increase.last_age_seconds,
             durations: increase.buckets.into_iter().collect(),
+            is_tolerated: increase.tolerated,
         };
         if tally.amount.is_finite() && tally.amount > 0.0 {
             self.add(topic, &tally);
         }
     }
 
-    pub(crate) fn into_increases(self, workload: String) -> impl Iterator<Item = v1::Increase> {
+    pub(crate) fn into_increases(
+        self,
+        workload: String,
+        is_tolerated: impl Fn(&str, &Topic) -> bool,
+    ) -> impl Iterator<Item = v1::Increase> {
         self.0.into_iter().map(move |(topic, tally)| v1::Increase {
             workload: workload.clone(),
+            tolerated: is_tolerated(&workload, &topic),
             signal: topic.signal.into(),
             subject: topic.subject,
             fault: topic.fault,

@@ -13,7 +13,10 @@ use warren_measurements::{
 use warren_proto::v1::{self, ActivitySignal as Signal};
 use warren_telemetry::{Labels, Measurement, Series};
 
-use crate::tally::{Tallies, Tally};
+use crate::{
+    tally::{Tallies, Tally},
+    tolerance::{self, Tolerance},
+};
 
 /// How far a window goes back.
 pub const LENGTH: Duration = Duration::from_secs(300);
@@ -55,6 +58,7 @@ pub struct Window {
     latest: Option<(Instant, bool)>,
     /// Oldest first, without gaps.
     intervals: VecDeque<Interval>,
+    tolerance: Tolerance,
 }
 
 /// What has changed between two readings.
@@ -106,15 +110,19 @@ impl Window {
     /// Adds a reading. The first one only sets the values from which increases are counted.
     pub fn record(&mut self, reading: &Reading) {
         let now = reading.at;
+        let uptime = now - *self.origin.get_or_insert(now);
         match self.interval_until(reading) {
-            Some(interval) => self.intervals.push_back(interval),
+            Some(interval) => {
+                self.tolerance.record(interval.by_workload(&tolerance::SIGNALS), uptime);
+                self.intervals.push_back(interval);
+            }
             None => self.intervals.clear(),
         }
         let mut size: usize = self.intervals.iter().map(Interval::memory_size).sum();
         while let Some(oldest) = self.intervals.pop_front_if(|it| now - it.end >= LENGTH || size > MAX_MEMORY_SIZE) {
             size -= oldest.memory_size();
         }
-        self.baselines.begin_reading(now - *self.origin.get_or_insert(now));
+        self.baselines.begin_reading(uptime);
         reading.signals().for_each(|(_, series)| self.baselines.record(series.clone()));
         self.latest = Some((now, reading.is_complete));
     }
@@ -142,9 +150,13 @@ impl Window {
                 }
             }
         }
+        let is_tolerated = |workload: &str, topic: &Topic| self.tolerance.covers(workload, topic);
         v1::Activity {
             window_seconds,
-            increases: workloads.into_iter().flat_map(|(name, tallies)| tallies.into_increases(name)).collect(),
+            increases: workloads
+                .into_iter()
+                .flat_map(|(name, tallies)| tallies.into_increases(name, is_tolerated))
+                .collect(),
             lacks_probes: reading.series.iter().find_map(topic::lacks_probes).unwrap_or(false),
         }
     }
@@ -217,6 +229,14 @@ fn weigh_waiting(mut changes: Vec<Change>, seconds: f64) -> Box<[Change]> {
 // === impl Interval ===
 
 impl Interval {
+    fn by_workload(&self, signals: &[Signal]) -> BTreeMap<String, Tallies> {
+        let mut workloads = BTreeMap::<_, Tallies>::new();
+        for change in self.changes.iter().filter(|change| signals.contains(&change.signal)) {
+            change.add_to(workloads.entry(topic::workload(&change.labels)).or_default(), 0.0);
+        }
+        workloads
+    }
+
     fn memory_size(&self) -> usize {
         self.changes.iter().map(|change| size_of::<Change>() + change.durations.heap_size()).sum()
     }

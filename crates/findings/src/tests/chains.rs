@@ -157,6 +157,10 @@ fn a_service_that_is_down_is_at_fault_although_its_client_backs_off() {
         cause_of_front(&[failing_shop(), refused("api", "db", 4)]),
         "api fails because 100 % of connections to db refused (4 of 4)"
     );
+    assert_eq!(
+        cause_of_front(&[failing_shop(), refused("api", "db", 4), calls("api", "cache", "redis", "failed", 1)]),
+        "api fails because 100 % of 100 requests to cache failed"
+    );
 }
 
 #[test]
@@ -194,4 +198,31 @@ fn idle_encrypted_connections_do_not_explain_errors() {
         cause_of_front(&[slow_shop(), overdue("tls"), vec![of("api", throttled(2.0))]]),
         "api is slow because 2 requests to db hang"
     );
+}
+
+#[test]
+fn what_has_failed_while_requests_succeeded_is_not_why_they_fail() {
+    // Each interval has 100 requests, a look-up that fails for each, and as many refused connections.
+    let cause_after = |good: u32, bad: u32| {
+        let mut node = Node::new(Vec::new()).idle(6);
+        for interval in 1..=good + bad {
+            let count =
+                |service, metric, labels: &[_], intervals: u32| of(service, counter(metric, labels, 100 * intervals));
+            let mut series =
+                [refused("api", "collector", 100 * interval), refused("db", "collector", 100 * interval)].concat();
+            series.push(of("api", nxdomain("statsd", 100 * interval)));
+            series.push(count("api", "tcp_bytes", &[("peer", "db"), ("direction", "sent")], interval));
+            series.push(count("db", "container_requests", &[("protocol", "redis"), ("result", "ok")], interval));
+            for (result, intervals) in [("ok", interval.min(good)), ("failed", interval.saturating_sub(good))] {
+                series.push(count("api", "container_requests", &[("protocol", "http"), ("result", result)], intervals));
+            }
+            node = node.then(series);
+        }
+        let mut summary = Summary::new(["api", "db"].map(String::from), Duration::ZERO);
+        summary.add("n1", node.activity());
+        summary.report().services.remove(0).cause.expect("a cause").message
+    };
+    assert_eq!(cause_after(2, 2), "api: 50 % of 400 requests failed");
+    assert_eq!(cause_after(2, 40), "api: 100 % of 3000 requests failed", "for longer than the window");
+    assert_eq!(cause_after(1, 2), "api fails because 100 % of connections to collector refused (300 of 300)");
 }
