@@ -109,7 +109,7 @@ impl Verdicts {
                     all.iter_mut().filter(|(_, evidence)| evidence.callers.services.contains(&container.service));
                 // Of several that are being deployed, any may be at fault.
                 if let (Some((callee, evidence)), None) = (callees.next(), callees.next()) {
-                    let cohort = evidence.called_cohort(state.containers_of(callee).map(Arc::as_ref));
+                    let cohort = evidence.called_cohort(state.containers_of(callee).map(Arc::as_ref), now);
                     evidence.callers.record(&id, served, cohort);
                 }
             }

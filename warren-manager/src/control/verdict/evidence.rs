@@ -21,6 +21,10 @@ use crate::{
 /// How long after a container has become ready its node may still report connections and DNS queries of its start.
 const CONNECT_LAG: Duration = Duration::from_secs(1);
 const QUERY_LAG: Duration = Duration::from_secs(3);
+/// A request that has waited for this long was not just met by chance.
+const WAIT: Duration = Duration::from_secs(1);
+/// The time that clients get to connect again after the old containers' last response.
+const RECONNECT: Duration = Duration::from_secs(15);
 
 /// What identifies a deployment of a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +51,8 @@ pub(super) struct Evidence {
     pub(super) since: Timestamp,
     /// The responses of each cohort since then, in protocols that do not tell their result.
     pub(super) unreadable_responses: [u64; 2],
+    /// Whether a new container has kept a request waiting, in any protocol.
+    has_kept_waiting: bool,
     sampled: BTreeMap<ContainerId, Sampled>,
 }
 
@@ -90,6 +96,7 @@ impl Evidence {
             connects: Comparison::outgoing(),
             since: now,
             unreadable_responses: [0; 2],
+            has_kept_waiting: false,
             sampled: BTreeMap::new(),
         }
     }
@@ -123,6 +130,8 @@ impl Evidence {
             let before = sampled.unreadable_responses.replace(unreadable).unwrap_or(at_start);
             let sum = &mut self.unreadable_responses[cohort as usize];
             *sum = sum.saturating_add(unreadable.saturating_sub(before));
+            let waited = served.oldest_request_age.and_then(|age| Duration::try_from(age).ok());
+            self.has_kept_waiting |= cohort == Cohort::New && waited >= Some(WAIT);
         }
         sampled.oom_kills = sampled.oom_kills.max(sample.oom_kills);
         for (comparison, last, current, lag) in [
@@ -161,7 +170,15 @@ impl Evidence {
         let comparisons = [&self.dns_queries, &self.connects, &self.callers.failures];
         self.forwarded.is_suspect()
             || self.served.is_suspect()
+            || self.may_hang_unreadably()
             || comparisons.iter().any(|comparison| comparison.differs_grossly())
+    }
+
+    /// Whether the new containers have only kept requests waiting, where the old ones gave responses that cannot be read.
+    fn may_hang_unreadably(&self) -> bool {
+        let responses = |cohort: Cohort| self.unreadable_responses[cohort as usize];
+        let has_answered = responses(Cohort::New) > 0 || self.served.times[Cohort::New as usize].count() > 0;
+        self.has_kept_waiting && !has_answered && responses(Cohort::Old) > 0
     }
 
     /// Returns the requests from the ingresses, or all if none of those was answered.
@@ -173,17 +190,22 @@ impl Evidence {
 
     /// Returns the cohort that is to blame for failures of the service's callers; `None` while the new containers are
     /// ready, but not known to be called.
-    pub(super) fn called_cohort<'a>(&self, containers: impl IntoIterator<Item = &'a Container>) -> Option<Cohort> {
-        let (new, old): (Vec<_>, Vec<_>) =
-            containers.into_iter().partition(|container| self.subject.cohort(container) == Some(Cohort::New));
-        if self.unreadable_responses[Cohort::New as usize] > 0 {
+    pub(super) fn called_cohort<'a>(
+        &self,
+        containers: impl IntoIterator<Item = &'a Container>,
+        now: Timestamp,
+    ) -> Option<Cohort> {
+        if self.unreadable_responses[Cohort::New as usize] > 0 || self.may_hang_unreadably() {
             return Some(Cohort::New);
         }
+        let (new, old): (Vec<_>, Vec<_>) =
+            containers.into_iter().partition(|container| self.subject.cohort(container) == Some(Cohort::New));
         if !new.iter().any(|container| container.status.serves()) {
             return Some(Cohort::Old);
         }
-        // A version that hangs, or fails its handshakes, never responds. But nothing else is left to be called.
-        old.iter().all(|container| container.status.state.is_terminal()).then_some(Cohort::New)
+        // A version that fails its handshakes neither responds nor keeps anybody waiting. But nothing else is left.
+        let have_clients_moved = self.handover.at.is_some_and(|at| now.since(at) >= RECONNECT);
+        (have_clients_moved && old.iter().all(|container| container.status.state.is_terminal())).then_some(Cohort::New)
     }
 
     /// Returns how many of a container's processes the kernel has killed for lack of memory.

@@ -127,16 +127,24 @@ fn callers_judge_an_encrypted_version_that_never_responds() {
     let mut trial = Trial::new(SERVED, IDLE);
     trial.samples[OLD].served.as_mut().unwrap().unreadable_responses = 500;
     trial.run(1, IDLE, IDLE);
-    assert_eq!(trial.evidence.called_cohort(&trial.containers), None);
+    let called = |trial: &Trial, after_s| {
+        trial.evidence.called_cohort(&trial.containers, trial.now.after(Duration::from_secs(after_s)))
+    };
+    assert_eq!((called(&trial, 60), trial.evidence.is_suspect()), (None, false));
 
+    // Its handshakes fail, or its callers back off.
     trial.containers[OLD].status.state = ContainerState::Shutdown;
-    let called = trial.evidence.called_cohort(&trial.containers);
+    assert_eq!([called(&trial, 5), called(&trial, 15)], [None, Some(Cohort::New)]);
+
+    trial.samples[NEW].served.as_mut().unwrap().oldest_request_age = Some(Duration::from_secs(2).into());
+    trial.run(1, IDLE, IDLE);
+    let called = called(&trial, 0);
+    assert_eq!((called, trial.evidence.is_suspect()), (Some(Cohort::New), true));
     for second in 0..10 {
         let served = v1::Attempts { count: 100 * (second + 1), failures: 100 * second };
         trial.evidence.callers.record(&"caller".into(), served, called);
         trial.run(1, IDLE, IDLE);
     }
-    assert_eq!(called, Some(Cohort::New));
     trial.assert_worse(VerdictReason::RequestFailures, "100 % of 900 requests to its callers failed, before 0 %");
 }
 
