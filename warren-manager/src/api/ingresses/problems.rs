@@ -338,7 +338,10 @@ pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) ->
     let requested =
         state.certificate_named(&ingress.stack, &tls.secret_name).filter(|certificate| certificate.is_from_acme());
     let is_from_acme = tls.auto_issue || requested.is_some();
-    if let Some(failed) = failure(certification(ingress, state), &ingress.stack.qualify(&tls.secret_name), now) {
+    let failed = failure(certification(ingress, state), &ingress.stack.qualify(&tls.secret_name), now);
+    // As after a host was added: the next certificate is on its way.
+    let is_being_issued = is_from_acme && failed.is_none();
+    if let Some(failed) = failed {
         faults.is_outage |= secret.is_none();
         let what = if secret.is_some() { "cannot renew" } else { "has not obtained" };
         faults.add(format!("it {what} its certificate: {failed}"));
@@ -347,7 +350,10 @@ pub(in crate::api) fn of(ingress: &Ingress, state: &State, context: &Context) ->
         None if !is_from_acme => faults.add_outage(format!("secret {} does not exist", tls.secret_name)),
         None => {}
         Some(secret) => match certificate(vault, secret, spec, now) {
-            Err(why) => faults.add_outage(format!("secret {}: {why}", tls.secret_name)),
+            Err(why) => {
+                faults.is_outage |= !is_being_issued;
+                faults.add(format!("secret {}: {why}", tls.secret_name));
+            }
             Ok(true) if !is_from_acme => {
                 faults.add(format!("secret {}: its certificate expires within a week", tls.secret_name));
             }
