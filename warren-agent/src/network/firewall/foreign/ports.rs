@@ -32,9 +32,18 @@ pub(super) fn is_closed_on(listing: &str, link: &str, port: OpenPort) -> bool {
                 if name == link
         )
     };
-    // The listing lacks the elements of sets.
-    let may_open = |rule: &str| names_port(rule, port.number) || rule.contains('@') || rule.contains("--match-set");
-    !port.is_forwarded && rules.iter().any(|(_, rule)| drops_all(rule)) && !rules.iter().any(|(_, rule)| may_open(rule))
+    // Any other chain may be for other packets.
+    let is_base_chain = |name: &str| {
+        name == "INPUT" || rules.iter().any(|(chain, rule)| *chain == name && rule.trim_start().starts_with("type "))
+    };
+    // Sets, maps and concatenations are not read.
+    let may_open = |rule: &str| {
+        names_port(rule, port.number)
+            || ["@", "--match-set", "dport vmap", " . "].iter().any(|part| rule.contains(part))
+    };
+    !port.is_forwarded
+        && rules.iter().any(|(chain, rule)| drops_all(rule) && is_base_chain(chain))
+        && !rules.iter().any(|(_, rule)| may_open(rule))
 }
 
 /// Returns the lines of a listing with their chains, except for base chains of nftables that a port's packets do not pass.
@@ -166,8 +175,10 @@ mod tests {
             ("-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n-A INPUT -i eth0 -j DROP", true),
             ("-A INPUT -j web\n-A INPUT -i eth0 -j DROP\n-A web -p tcp -m tcp --dport 443 -j ACCEPT", false),
             ("-A INPUT -i eth1 -j DROP", false),
-            ("iifname \"eth0\" counter reject with icmp port-unreachable", true),
-            ("tcp dport @open accept\niifname \"eth0\" drop", false),
+            ("type filter hook input priority 0;\niifname \"eth0\" counter reject with icmp port-unreachable", true),
+            ("type filter hook input priority 0;\ntcp dport @open accept\niif eth0 drop", false),
+            ("type filter hook input priority 0;\ntcp dport vmap { 443 : accept }\niif eth0 drop", false),
+            ("chain from_wan {\niif eth0 drop", false),
             ("type filter hook forward priority 0;\niifname \"eth0\" drop", false),
         ] {
             let https = OpenPort { number: 443, is_udp: false, is_forwarded: false };
