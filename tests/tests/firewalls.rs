@@ -147,7 +147,7 @@ fn dockers_policy_stops_nothing_unless_the_rules_are_turned_off() {
 
     // The proof's own packets come in on another link.
     let _ = machine.shell("iptables -A INPUT -i wire -j DROP").succeeded();
-    let cure = machine.advice_after("clients cannot reach 80/tcp through chain INPUT of table ip filter");
+    let cure = machine.advice_after("clients cannot reach 80/tcp, 8080/tcp through chain INPUT of table ip filter");
     let _ = machine.shell(cure.trim_end_matches(" && netfilter-persistent save")).succeeded();
     machine.wait_until_all_is_well();
 

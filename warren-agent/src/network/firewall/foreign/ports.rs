@@ -1,7 +1,7 @@
 //! Reads what a listing of iptables or nftables says of one port. Pure functions.
 
 use super::{Frontend, OpenPort, drops};
-use crate::network::CONTAINER_LINKS;
+use crate::network::{CONTAINER_LINKS, firewall::iptables::PUBLISHED_PORTS};
 
 /// What the admin's rules say of a port, from the least to the most specific.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,29 +21,32 @@ pub(super) fn read_table(listing: &str, frontend: Frontend, port: OpenPort) -> O
     rules.filter_map(|(chain, rule)| read_rule(rule, of_links.contains(&chain), frontend, port)).max()
 }
 
-/// Whether a listing drops all that comes in on a link, and no rule may open one of the node's own ports before that.
+/// Whether a listing drops all that comes in on a link, and no rule may open a port before that.
 pub(super) fn is_closed_on(listing: &str, link: &str, port: OpenPort) -> bool {
-    let rules = at_hooks(listing, port);
+    let mut rules = at_hooks(listing, port);
+    // These speak of the ports in Docker's containers, and of those of other hosts.
+    rules.retain(|(chain, _)| !chain.starts_with("DOCKER") && *chain != "OUTPUT");
     let drops_all = |rule: &str| {
         let words = rule.split_whitespace().map(|word| word.trim_matches('"')).filter(|word| *word != "counter");
         matches!(
             words.collect::<Vec<_>>()[..],
-            ["-A", "INPUT", "-i", name, "-j", "DROP" | "REJECT", ..] | ["iif" | "iifname", name, "drop" | "reject", ..]
+            ["-A", _, "-i", name, "-j", "DROP" | "REJECT", ..] | ["iif" | "iifname", name, "drop" | "reject", ..]
                 if name == link
         )
     };
     // Any other chain may be for other packets.
-    let is_base_chain = |name: &str| {
-        name == "INPUT" || rules.iter().any(|(chain, rule)| *chain == name && rule.trim_start().starts_with("type "))
+    let is_base_chain =
+        |name: &str| rules.iter().any(|(chain, rule)| *chain == name && rule.trim_start().starts_with("type "));
+    let decides = |chain: &str| match port.is_forwarded {
+        true => chain == PUBLISHED_PORTS,
+        false => chain == "INPUT" || is_base_chain(chain),
     };
     // Sets, maps and concatenations are not read.
     let may_open = |rule: &str| {
         names_port(rule, port.number)
             || ["@", "--match-set", "dport vmap", " . "].iter().any(|part| rule.contains(part))
     };
-    !port.is_forwarded
-        && rules.iter().any(|(chain, rule)| drops_all(rule) && is_base_chain(chain))
-        && !rules.iter().any(|(_, rule)| may_open(rule))
+    rules.iter().any(|(chain, rule)| drops_all(rule) && decides(chain)) && !rules.iter().any(|(_, rule)| may_open(rule))
 }
 
 /// Returns the lines of a listing with their chains, except for base chains of nftables that a port's packets do not pass.
@@ -174,6 +177,7 @@ mod tests {
         for (listing, is_closed) in [
             ("-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n-A INPUT -i eth0 -j DROP", true),
             ("-A INPUT -j web\n-A INPUT -i eth0 -j DROP\n-A web -p tcp -m tcp --dport 443 -j ACCEPT", false),
+            ("-A INPUT -i eth0 -j DROP\n-A DOCKER -d 172.17.0.2/32 -p tcp -m tcp --dport 443 -j ACCEPT", true),
             ("-A INPUT -i eth1 -j DROP", false),
             ("type filter hook input priority 0;\niifname \"eth0\" counter reject with icmp port-unreachable", true),
             ("type filter hook input priority 0;\ntcp dport @open accept\niif eth0 drop", false),

@@ -6,7 +6,7 @@ use crate::network::{CONTAINER_LINKS, RESOLVER, ruleset::PUBLISHED};
 
 const PREFIX: &str = "WARREN-";
 /// The chain that decides on connections to published ports.
-const PORTS: &str = "WARREN-PUBLISHED";
+pub(in crate::network::firewall) const PORTS: &str = "WARREN-PUBLISHED";
 const REPLIES: &str = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
 
 /// Whether a line declares one of Warren's chains, is in one, or jumps to one.
