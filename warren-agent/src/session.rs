@@ -47,6 +47,9 @@ use registration::Whereabouts;
 use requests::Requests;
 use sent::{MAX_PART, SentTelemetry};
 
+/// The latest schema whose fields of containers this agent knows.
+const SCHEMA: u32 = 18;
+
 /// Settings and components of the session.
 pub struct Options {
     /// Connects to the managers.
@@ -269,6 +272,7 @@ impl Session<'_> {
             boot_id: self.options.epoch.clone(),
             confirms_network: true,
             supports_stacks: true,
+            schema: SCHEMA,
             supports_transfers: true,
             lists_volumes: volumes.is_ok(),
             volumes: volumes.unwrap_or_default(),

@@ -130,6 +130,7 @@ impl<'a> Review<'a> {
             | Change::SetNode { .. }
             | Change::SetNodeDown { .. }
             | Change::SetStackSupport { .. }
+            | Change::SetAgentSchema { .. }
             | Change::DeleteNode { .. }
             | Change::Inventory(_)
             | Change::Notifier(_)
@@ -243,9 +244,10 @@ impl<'a> Review<'a> {
     }
 }
 
-/// Whether two specs differ in nothing but their number of replicas.
+/// Whether two specs differ in nothing but how many containers they run.
 fn is_at_most_scaled(before: &ServiceSpec, after: &ServiceSpec) -> bool {
     let mut scaled = before.clone();
+    scaled.stopped = after.stopped;
     if matches!((before.mode, after.mode), (Mode::Replicated(_), Mode::Replicated(_))) {
         scaled.mode = after.mode;
     }

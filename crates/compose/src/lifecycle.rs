@@ -123,7 +123,7 @@ fn dependencies(context: &Context<'_>, draft: &mut Draft<'_>) {
             condition = Completed;
         }
         draft.trace(&format!("depends_on[{}]", draft.spec.depends_on.len()), &entry);
-        draft.spec.depends_on.push(v1::Dependency { name, condition: condition.into() });
+        draft.spec.depends_on.push(v1::Dependency { name, condition: condition.into(), optional: false });
     }
 }
 

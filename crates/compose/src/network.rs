@@ -46,7 +46,11 @@ fn mode(context: &Context<'_>, draft: &mut Draft<'_>, field: &Field<'_>) {
             draft.container.set_network(NetworkMode::None);
             draft.container.network_of.clone_from(&name);
             if draft.spec.depends_on.iter().all(|known| known.name != name) {
-                draft.spec.depends_on.push(v1::Dependency { name, condition: v1::DependencyCondition::Started.into() });
+                draft.spec.depends_on.push(v1::Dependency {
+                    name,
+                    condition: v1::DependencyCondition::Started.into(),
+                    optional: false,
+                });
             }
         }
         _ => field

@@ -73,7 +73,7 @@ pub fn dependency(text: &str) -> Result<v1::Dependency, String> {
         Some((name, "completed")) => (name, v1::DependencyCondition::Completed),
         Some((_, other)) => return Err(format!("{other:?} is not a condition: use started, ready or completed")),
     };
-    Ok(v1::Dependency { name: name.to_owned(), condition: condition.into() })
+    Ok(v1::Dependency { name: name.to_owned(), condition: condition.into(), optional: false })
 }
 
 /// Parses a restart policy: `any`, `on-failure`, `on-failure:3` or `never`. Docker's `always` and `unless-stopped` are

@@ -96,6 +96,10 @@ macro_rules! workload {
                 dns_search: Option<Vec<String>> => container.dns_search,
                 /// Whether the resolver also answers at 127.0.0.11, and the service's own names lead to the container.
                 docker_dns: Option<bool> => container.docker_dns,
+                /// Whether groups, capabilities, limits and mounts follow Docker's rules.
+                docker_defaults: Option<bool> => container.docker_defaults,
+                /// Whether containers get no IPv6 address.
+                ipv4_only: Option<bool> => container.ipv4_only,
                 /// Secrets, by default as files in /run/secrets.
                 secrets: Option<Vec<OrWords<SecretMount>>> => container.secrets,
                 /// Configs, by default as files in /run/configs.
@@ -168,6 +172,8 @@ workload! {
         replicas: Option<i64>,
         /// `global` runs one container on every eligible node.
         mode: Option<ServiceMode>,
+        /// Whether it runs no containers for now, as after `warren compose stop`.
+        stopped: Option<bool> => stopped,
         /// Ports that the containers listen on: `80` declares one, `"8080:80"` also publishes it.
         ports: Option<PortList> => ports,
         /// Whether its name resolves to a virtual address (`vip`, the default) or to its containers (`dnsrr`).
@@ -213,6 +219,8 @@ workload! {
         keep: Option<NonZeroU32> => job.keep,
         /// Whether it runs only by `warren job start`.
         suspended | "suspend": Option<bool> => job.suspended,
+        /// Set by `warren compose run`: the container starts when a client attaches to it.
+        console: Option<Console> => container.console,
     }
 }
 
@@ -265,6 +273,7 @@ enum ServiceMode {
 
 keywords! { enum EndpointMode for v1::EndpointMode, default Vip { Dnsrr = "dnsrr", Vip = "vip" } }
 keywords! { enum Network for v1::NetworkMode, default Cluster { Cluster = "cluster", Host = "host", None = "none" } }
+keywords! { enum Console for v1::Console { Pipes = "pipes", Terminal = "terminal" } }
 keywords! { enum Overlap for v1::OverlapPolicy { Skip = "skip", Allow = "allow", Replace = "replace" } }
 keywords! { enum Missed for v1::MissedRunPolicy { RunOnce = "run-once", Skip = "skip" } }
 keywords! {

@@ -1,7 +1,7 @@
 //! What an agent says about its node when a session begins. The state records it, so that later leaders know it before
 //! they hear from the agent.
 
-use std::mem;
+use std::{mem, num::NonZeroU32};
 
 use warren_proto::v1;
 use warren_spec::Stack;
@@ -22,6 +22,7 @@ const MAX_ID: usize = 64;
 #[derive(Debug)]
 pub(super) struct Unrecorded {
     supports_stacks: Option<bool>,
+    agent_schema: Option<u32>,
     volumes: Option<StoredVolumes>,
     /// Whether the node has no other volumes.
     is_complete: bool,
@@ -42,6 +43,7 @@ impl Unrecorded {
             copies: copies.take(MAX_COPIES).cloned().collect(),
             is_complete: hello.lists_volumes && hello.volumes.len() <= MAX_VOLUMES,
             supports_stacks: Some(hello.supports_stacks),
+            agent_schema: Some(hello.schema),
             volumes: Some(volumes.map(|(id, name)| (id.as_str().into(), checked(name))).collect()),
         }
     }
@@ -53,6 +55,11 @@ impl Unrecorded {
             && store.view().node(node).is_some_and(|known| known.supports_stacks != supports_stacks)
         {
             changes.push(Change::SetStackSupport { id: node.clone(), supports_stacks });
+        }
+        if let Some(schema) = self.agent_schema.take_if(|_| schema >= SCHEMA_18).map(NonZeroU32::new)
+            && store.view().node(node).is_some_and(|known| known.agent_schema != schema)
+        {
+            changes.push(Change::SetAgentSchema { id: node.clone(), schema });
         }
         if let Some(volumes) = self.volumes.take_if(|_| schema >= SCHEMA_18) {
             let state = store.view();

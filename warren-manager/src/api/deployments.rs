@@ -122,6 +122,14 @@ impl deployments_server::Deployments for Deployments {
         Ok(Response::new(edits::restart(&self.1, request.into_inner()).await?))
     }
 
+    async fn restart_containers(
+        &self,
+        request: Request<v1::RestartContainersRequest>,
+    ) -> Result<Response<v1::RestartContainersResponse>, Status> {
+        edits::restart_containers(&self.1, request.into_inner()).await?;
+        Ok(Response::new(v1::RestartContainersResponse {}))
+    }
+
     async fn rollback_service(
         &self,
         request: Request<v1::RollbackServiceRequest>,

@@ -21,6 +21,9 @@ pub(super) struct Exec(pub(super) Context, pub(super) Relay);
 
 /// Validates a request as far as possible without the node.
 fn check(start: &v1::ExecStart) -> Result<(), Invalid> {
+    if start.attach && (!start.command.is_empty() || !start.signal.is_empty() || start.detached) {
+        return Err(Invalid::new("start.attach", "cannot be combined with a command or a signal"));
+    }
     if !start.signal.is_empty() {
         return match warren_spec::signal(&start.signal) {
             _ if !start.command.is_empty() => Err(Invalid::new("start.signal", "cannot be combined with a command")),
@@ -31,7 +34,7 @@ fn check(start: &v1::ExecStart) -> Result<(), Invalid> {
             }
         };
     }
-    if start.command.first().is_none_or(String::is_empty) {
+    if !start.attach && start.command.first().is_none_or(String::is_empty) {
         return Err(Invalid::new("start.command", "is missing: it is the program and its arguments"));
     }
     if let Some(name) = start.env.keys().find(|name| name.is_empty() || name.contains(['=', '\0'])) {
@@ -56,13 +59,18 @@ fn check(start: &v1::ExecStart) -> Result<(), Invalid> {
 }
 
 impl Exec {
-    /// Finds the container, which must be running, and its node.
+    /// Finds the container, which must be running or wait to be attached to, and its node.
     fn find(state: &State, start: v1::ExecStart) -> Result<(NodeId, v1::ExecStart), Error> {
         let container = lookup::container(state, &start.container)?;
         let protected = confinement::protected(state, container.stack());
         protected.check_service(&container.service, "run commands in this container or signal it")?;
+        let console = if start.terminal.is_some() { v1::Console::Terminal } else { v1::Console::Pipes };
+        let waits = container.revision.spec.console() == console && container.status.state == ContainerState::Starting;
+        if start.attach && !waits {
+            return Err(Error::Precondition(format!("container {} does not wait for such a client", container.id)));
+        }
         match &container.node {
-            Some(node) if container.status.state == ContainerState::Running => {
+            Some(node) if start.attach || container.status.state == ContainerState::Running => {
                 let start = v1::ExecStart { container: container.id.to_string(), ..start };
                 Ok((node.clone(), start))
             }
@@ -95,6 +103,7 @@ impl exec_server::Exec for Exec {
             Some(program) => {
                 tracing::info!(container = start.container, program, by, "a command is run in a container");
             }
+            None if start.attach => tracing::info!(container = start.container, by, "a client attaches to a container"),
             None => {
                 tracing::info!(container = start.container, signal = start.signal, by, "a container is sent a signal");
             }

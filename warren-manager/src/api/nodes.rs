@@ -134,6 +134,7 @@ impl Nodes {
                 availability,
                 labels,
                 supports_stacks: false,
+                agent_schema: None,
             };
             let changes = vec![Change::PutNode(Box::new(node))];
             self.context.store.transact(&Transaction { changes, ..Transaction::default() }).await?;

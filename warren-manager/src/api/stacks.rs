@@ -114,6 +114,7 @@ impl stacks_server::Stacks for Stacks {
                 return Err(Invalid::unsupported("prune").into());
             }
             planner.resolve_images(&request.resolve_images);
+            planner.recreate(&request.recreate);
             violations::check(state, &stack, &objects, &planner.apply(&objects, prune))?;
             let own = objects.iter().filter(|spec| !matches!(spec, Spec::External(_))).map(Spec::name);
             planner.record(own, RevisionSource::Apply(Caller::current().map(|caller| caller.actor())));

@@ -36,6 +36,7 @@ pub(super) fn check_service(
         prefer_local: _,
         // Where, when and how often its containers run. There are no quotas.
         mode: _,
+        stopped: _,
         job: _,
         resources: _,
         constraints: _,

@@ -48,6 +48,9 @@ pub(super) fn find(state: &State, stack: &Stack, spec: &v1::ContainerSpec) -> Op
         extra_hosts: _,
         dns_search: _,
         docker_dns: _,
+        docker_defaults: _,
+        ipv4_only: _,
+        console: _,
         health_check: _,
         readiness: _,
         ready_timeout: _,
@@ -84,6 +87,10 @@ fn is_node_path(state: &State, stack: &Stack, mount: &v1::Mount) -> bool {
         digest: _,
         create_source: _,
         executable: _,
+        no_copy: _,
+        uid: _,
+        gid: _,
+        size_percent: _,
     } = mount;
     match mount.r#type() {
         MountType::Bind | MountType::Unspecified => true,

@@ -62,6 +62,9 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<Unmet> {
             (_, condition) => (condition, of_service(state, dependency, condition)),
         };
         let has_failed = reach == Reach::Failed;
+        if wanted.optional && (has_failed || is_crashing(state, dependency)) {
+            return None;
+        }
         (reach != Reach::Reached).then(|| Unmet { dependency: Arc::clone(dependency), condition, has_failed })
     });
     unmet.min_by_key(|unmet| !unmet.has_failed)
@@ -71,11 +74,18 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<Unmet> {
 pub(crate) fn holding_up(state: &State, service: &Service) -> Option<Unmet> {
     let waits = match (service.spec.mode, state.deployment(&service.id)) {
         (Mode::Job, _) => state.latest_run(&service.id).is_some_and(|run| run.is_active() && run.attempts.is_empty()),
-        (Mode::Replicated(0), _) => false,
+        _ if service.spec.is_idle() => false,
         (_, Some(it)) if it.is_active() => it.phase == DeploymentPhase::Waiting,
         _ => state.is_unstarted(&service.id),
     };
     if waits { unmet(state, service) } else { None }
+}
+
+/// Whether a service is being restarted after a failure, which may go on for ever.
+fn is_crashing(state: &State, service: &Service) -> bool {
+    let current = state.containers_of(&service.id).filter(|it| it.revision.number == service.generation);
+    let newest = current.max_by_key(|container| container.created_at).filter(|it| it.desired == Desired::Running);
+    service.spec.mode != Mode::Job && newest.is_some_and(|container| container.failures > 0)
 }
 
 fn of_job(state: &State, job: &Service, while_running: Reach) -> Reach {
@@ -103,7 +113,7 @@ fn of_service(state: &State, service: &Service, condition: DependencyCondition) 
     let is_overdue = deployment.and_then(|it| it.failure()).is_some_and(|it| it.reason() == VerdictReason::Deadline);
     let is_idle = !current.iter().any(|it| it.is_live());
     let is_reached = match (condition, service.spec.mode) {
-        (_, Mode::Replicated(0)) => true,
+        _ if service.spec.is_idle() => true,
         (DependencyCondition::Completed, Mode::Replicated(replicas)) => completed >= replicas as usize,
         (DependencyCondition::Completed, _) => completed > 0 && is_idle,
         (DependencyCondition::Started, _) => {
@@ -139,7 +149,7 @@ mod tests {
     #[test]
     fn a_service_waits_for_the_version_of_its_dependency_that_came_with_it() {
         let (mut state, mut db, mut web) = (founded(), service("d", "db", 1), service("w", "web", 1));
-        web.spec.depends_on = vec![v1::Dependency { name: "db".to_owned(), condition: 0 }];
+        web.spec.depends_on = vec![v1::Dependency { name: "db".to_owned(), condition: 0, optional: false }];
         let wait = |state: &State, web: &Service| unmet(state, web).map(|it| it.to_string()).unwrap_or_default();
         apply(&mut state, [Change::RaiseSchema(SCHEMA)]);
         apply(&mut state, [Change::PutNode(Box::new(node("n", 1, 1))), put(db.clone()), put(web.clone())]);

@@ -12,7 +12,7 @@ pub(super) mod turns;
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use self::{
-    slot::Slot,
+    slot::{KEPT_PER_SLOT, Slot},
     turns::{Pace, Turns},
 };
 use super::{
@@ -43,6 +43,7 @@ pub(super) fn wanted_and_surplus<'a>(view: &ServiceView<'a>) -> (Vec<Slot<'a>>, 
         Slot { number, pinned, containers, target: service.generation }
     };
     let keys = match service.spec.mode {
+        _ if service.spec.stopped => Vec::new(),
         Mode::Replicated(replicas) => (1..=replicas).map(|number| (number, None)).collect(),
         Mode::Global => {
             let own = state.nodes().filter(|node| is_eligible(node, &service.spec.constraints));
@@ -82,6 +83,7 @@ pub(super) fn reconcile(
                 free_volumes(plan, view.state, container, (view.standing)(node), view.moment.now);
             }
         }
-        slot.tidy(plan, 0);
+        let returns = view.service.spec.stopped && view.service.spec.mode.has_slot(slot.number);
+        slot.tidy(plan, if returns { KEPT_PER_SLOT } else { 0 });
     }
 }

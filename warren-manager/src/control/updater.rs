@@ -55,6 +55,14 @@ pub(super) fn plan<'a>(
     }
     let measured = stored.is_judged().then(|| failure::dead_end(stored, &survey).or_else(|| judge(stored))).flatten();
     let mut next = Deployment::clone(stored);
+    if view.service.spec.stopped {
+        // Without slots it would count as complete, and an unproven revision would have succeeded.
+        failure::count_time(&mut next, &survey, false);
+        if next != **stored {
+            plan.deployments.push(stored.move_to(next, now));
+        }
+        return Vec::new();
+    }
 
     // Failures come first: a watch that ends with a bad verdict must not replace anything.
     failure::detect(&mut next, &survey, measured.as_ref());

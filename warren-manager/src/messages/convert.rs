@@ -45,6 +45,7 @@ pub(crate) fn actor(actor: &Actor) -> Option<v1::Actor> {
 #[must_use]
 pub(crate) fn desired(service: &Service, state: &State) -> u32 {
     match service.spec.mode {
+        _ if service.spec.stopped => 0,
         Mode::Replicated(replicas) => replicas,
         Mode::Job => 0,
         Mode::Global => {

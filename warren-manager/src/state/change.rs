@@ -254,6 +254,13 @@ pub enum Change {
         /// Whether its agent isolates stacks.
         supports_stacks: bool,
     },
+    /// Records which fields of containers a node's agent knows.
+    SetAgentSchema {
+        /// The node.
+        id: NodeId,
+        /// As in [`Node::agent_schema`].
+        schema: Option<std::num::NonZeroU32>,
+    },
     /// Deletes a node's record and those of its containers.
     DeleteNode {
         /// The node.
@@ -377,6 +384,7 @@ impl Change {
             Self::Job(_, JobChange::SucceedLate { run: _, at: _ })
             | Self::Inventory(_)
             | Self::DiscardCopies(..)
+            | Self::SetAgentSchema { id: _, schema: _ }
             | Self::Notifier(_) => SCHEMA_18,
             Self::RebalanceService { id: _, moved: _ }
             | Self::Image(_)

@@ -93,7 +93,8 @@ mod tests {
 
     fn depending(name: &str, on: &[&str]) -> Change {
         let mut service = service(name, name, 1);
-        service.spec.depends_on = on.iter().map(|&name| v1::Dependency { name: name.into(), condition: 0 }).collect();
+        service.spec.depends_on =
+            on.iter().map(|&name| v1::Dependency { name: name.into(), condition: 0, optional: false }).collect();
         put(service)
     }
 

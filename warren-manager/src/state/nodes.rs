@@ -1,6 +1,6 @@
 //! Nodes: machines with an agent.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, num::NonZeroU32, sync::Arc};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -8,7 +8,8 @@ use warren_proto::{fields, v1};
 use warren_spec::Stack;
 
 use super::{
-    Amounts, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, State, Table, events::EventDraft, secret_mounts_mut,
+    Amounts, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, SCHEMA_18, State, Table, events::EventDraft,
+    secret_mounts_mut,
 };
 use crate::{clock::Timestamp, ids::NodeId};
 
@@ -34,6 +35,9 @@ pub struct Node {
     /// Whether its agent isolates stacks, as the agent said in its latest session.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub supports_stacks: bool,
+    /// The latest schema whose fields of containers its agent knows; `None` for those before 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent_schema: Option<NonZeroU32>,
 }
 
 impl Record for Node {
@@ -79,6 +83,7 @@ impl Node {
             availability: _,
             labels: _,
             supports_stacks,
+            agent_schema,
         } = self;
         let Description {
             hostname: _,
@@ -91,7 +96,13 @@ impl Node {
             address: _,
             wireguard_public_key: _,
         } = description;
-        if *supports_stacks { SCHEMA_17 } else { OLDEST_WRITTEN_SCHEMA }
+        if agent_schema.is_some() {
+            SCHEMA_18
+        } else if *supports_stacks {
+            SCHEMA_17
+        } else {
+            OLDEST_WRITTEN_SCHEMA
+        }
     }
 
     /// Whether its agent can run containers of this stack and spec.
@@ -242,6 +253,7 @@ impl State {
                 // Only operators change availability and labels, not the agent.
                 (node.availability, node.labels) = (known.availability, known.labels.clone());
                 node.supports_stacks = known.supports_stacks;
+                node.agent_schema = known.agent_schema;
                 known.subnet_index
             }
             None => {
@@ -290,6 +302,11 @@ impl State {
         } else {
             self.down.remove(id);
         }
+    }
+
+    pub(super) fn set_agent_schema(&mut self, id: &NodeId, agent_schema: Option<NonZeroU32>) {
+        let Some(known) = self.node(id) else { return };
+        self.nodes.put(Node { agent_schema, ..Node::clone(known) }, self.revision);
     }
 
     pub(super) fn set_stack_support(&mut self, id: &NodeId, supports_stacks: bool) {

@@ -243,7 +243,7 @@ impl State {
             }
         };
         let previous = known.as_ref().map(|known| known.generation);
-        if previous.is_none() {
+        if known.as_ref().is_none_or(|known| known.spec.stopped) {
             self.mark_unstarted(&service);
         }
         let trigger = if previous == Some(service.generation) { Trigger::InPlace } else { trigger };

@@ -83,6 +83,11 @@ impl ServiceSpec {
         self.restart.condition() == v1::RestartCondition::Never && !is_server
     }
 
+    /// Whether it asks for no containers at all.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.stopped || self.mode == Mode::Replicated(0)
+    }
+
     /// Returns the whole message.
     #[must_use]
     pub fn to_proto(&self) -> v1::ServiceSpec {

@@ -48,6 +48,7 @@ pub(crate) fn node(id: &str, cpu_millis: u64, memory_bytes: u64) -> Node {
         subnet_index: 0,
         availability: Availability::Active,
         supports_stacks: true,
+        agent_schema: None,
         labels: BTreeMap::new(),
     }
 }

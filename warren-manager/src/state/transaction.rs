@@ -176,6 +176,10 @@ impl State {
                 self.set_node_down(id, *is_down);
                 return Ok(None);
             }
+            Change::SetAgentSchema { id, schema } => {
+                self.set_agent_schema(id, *schema);
+                return Ok(None);
+            }
             Change::SetStackSupport { id, supports_stacks } => {
                 self.set_stack_support(id, *supports_stacks);
                 return Ok(None);

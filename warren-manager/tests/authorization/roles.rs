@@ -15,7 +15,7 @@ const VIEWER: &str = "
     StreamEvents StreamLogs StreamStats GetFindings GetHistory GetServiceMap ListServiceUsage CompareRevisions";
 const DEPLOYER: &str = "
     Apply DeleteObjects DeleteStack RollbackStack Exec CheckBlobs PushBlob PutImage DeleteImage InspectImage
-    CreateService UpdateService DeleteService RebalanceService ScaleService RestartService
+    CreateService UpdateService DeleteService RebalanceService ScaleService RestartService RestartContainers
     UpdateServiceImage SteerDeployment RollbackService CreateJob StartJob StopJob DeleteJob
     CreateSecret UpdateSecret DeleteSecret CreateIngress UpdateIngress DeleteIngress
     CreateVolume DeleteVolume BackupVolume RestoreVolume MoveVolume

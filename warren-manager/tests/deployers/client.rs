@@ -84,6 +84,7 @@ impl Client {
             PutImageRequest => PutImageResponse,
             RebalanceServiceRequest => RebalanceServiceResponse,
             RenewTlsCertificateRequest => RenewTlsCertificateResponse,
+            RestartContainersRequest => RestartContainersResponse,
             RestartServiceRequest => UpdateServiceResponse,
             RestoreVolumeRequest => RestoreVolumeResponse,
             RollbackServiceRequest => RollbackServiceResponse,

@@ -66,7 +66,10 @@ fn cases(stack: &str, to: impl Fn(&str) -> Value) -> Vec<(&'static str, Value)> 
         (&["CreateTLSCertificate"], json!({"stack": stack, "spec": {"name": "more", "hosts": [host("more")]}})),
         (&["UpdateService"], json!({"service": web, "spec": spec("web", json!({"args": ["2"]}))})),
         (&["SteerDeployment"], json!({"service": web, "action": "DEPLOYMENT_ACTION_PAUSE"})),
-        (&["CompareRevisions", "RollbackService", "RestartService", "RebalanceService"], json!({"service": web})),
+        (
+            &["CompareRevisions", "RollbackService", "RestartContainers", "RestartService", "RebalanceService"],
+            json!({"service": web}),
+        ),
         (&["UpdateServiceImage"], json!({"service": web, "image": "demo:2"})),
         (&["ScaleService"], json!({"service": web, "replicas": 2})),
         (&["UpdateSecret"], json!({"secret": secret, "data": "BBBB"})),

@@ -94,6 +94,7 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
         ended: agent.ended(),
         conditions: None,
         supports_stacks: agent.supports_stacks,
+        schema: if agent.supports_stacks { 18 } else { 0 },
         supports_transfers: false,
         volumes: agent.directories(),
         lists_volumes: true,

@@ -21,6 +21,8 @@ shape! {
         create_source: Option<bool> => create_source,
         /// Digest of files that `warren compose up` has pushed. The source is then their path in the project.
         digest: Option<String> => digest,
+        /// Whether a volume starts without the image's files.
+        no_copy: Option<bool> => no_copy,
     }
 }
 
@@ -30,6 +32,11 @@ shape! {
         target: String => target,
         /// Like `64M`. Default: half of the node's memory.
         size: Option<Bytes> => size_bytes,
+        /// Instead of `size`: a percentage of the node's memory.
+        size_percent: Option<u32> => size_percent,
+        /// ID of its owner. Default: 0.
+        uid: Option<u32> => uid,
+        gid: Option<u32> => gid,
         /// Permission bits in octal. Default: 1777.
         mode: Option<FileMode> => mode,
         /// Whether programs on it can be run.
@@ -57,6 +64,8 @@ shape! {
         env: Option<String> => env,
         /// Number of an earlier value, as a rollback sets it. Default: the current value.
         version: Option<u32> => version,
+        /// Whether a config is written into the container's own files, instead of being mounted read-only.
+        copy: Option<bool> => copy,
     }
 }
 

@@ -69,6 +69,8 @@ shape! {
         name: String => name,
         /// Default: `ready` for a service, `completed` for a job.
         condition: Option<DependencyCondition> => condition,
+        /// Whether the wait also ends when it fails.
+        optional: Option<bool> => optional,
     }
 }
 
@@ -123,7 +125,8 @@ impl Shape for Dependencies {
 
     fn read(&self) -> Result<Self::Proto, Invalid> {
         let entry = |(name, condition): (&String, &Option<DependencyCondition>)| {
-            Ok(v1::Dependency { name: name.clone(), condition: condition.as_ref().map_or(Ok(0), Shape::read)? })
+            let condition = condition.as_ref().map_or(Ok(0), Shape::read)?;
+            Ok(v1::Dependency { name: name.clone(), condition, optional: false })
         };
         match self {
             Self::List(list) => list.read(),

@@ -78,12 +78,17 @@ spec:
   dnsSearch: [example.org]
   shmSize: 1G
   dockerDns: true
-  tmpfs: [{target: /run, executable: true}]
+  dockerDefaults: true
+  ipv4Only: true
+  stopped: true
+  configs: [{source: c, target: /c, copy: true}]
+  dependsOn: [{name: cache, optional: true}]
+  tmpfs: [{target: /run, executable: true, uid: 1, gid: 2, sizePercent: 10}]
   readiness: settled
   serveUnready: true
   preferLocal: true
   healthCheck: {type: image, command: ["true"], keepUnhealthy: true}
-  volumes: [{source: ./a, target: /a, digest: "sha256:0"}, {source: /b, target: /b, createSource: true}]
+  volumes: [{source: ./a, target: /a, digest: "sha256:0"}, {source: /b, target: /b, createSource: true}, {source: c, target: /c, noCopy: true}]
 ---
 apiVersion: warren.io/v1
 kind: Job
@@ -93,6 +98,7 @@ spec:
   volumes: ["data:/data"]
   dependsOn: {db: started}
   retries: 2
+  console: terminal
   deadline: 1h
   schedule: 30 2 * * *
   timeZone: Europe/Berlin

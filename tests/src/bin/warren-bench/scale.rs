@@ -83,6 +83,7 @@ fn node(number: usize) -> warren_manager::state::Node {
         description: Description { hostname, resources, ..Description::default() },
         subnet_index: 0,
         supports_stacks: true,
+        agent_schema: None,
         availability: Availability::Active,
         labels: BTreeMap::new(),
     }

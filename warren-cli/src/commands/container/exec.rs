@@ -78,6 +78,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         terminal: arguments.tty.then(|| terminal::size().unwrap_or_default()),
         signal: String::new(),
         detached: arguments.detach,
+        attach: false,
     };
     let (requests, mut responses) = begin(client, start).await?;
     match responses.message().await?.and_then(|response| response.message) {

@@ -64,5 +64,5 @@ fn unguarded<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item =
 }
 
 fn writes(state: &State, service: &Service, storage: &Storage<'_>) -> bool {
-    service.spec.mode != Mode::Replicated(0) && state.writes_to(&service.stack, &service.spec.container, storage)
+    !service.spec.is_idle() && state.writes_to(&service.stack, &service.spec.container, storage)
 }

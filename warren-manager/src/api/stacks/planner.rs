@@ -54,6 +54,8 @@ pub(in crate::api) struct Planner<'a> {
     digests: &'a mut Digests,
     /// The services and jobs whose tags are resolved again.
     resolved: BTreeSet<String>,
+    /// Those that get a new revision even if they are unchanged.
+    recreated: BTreeSet<String>,
     /// The services and jobs whose specs the request has.
     declared: BTreeSet<String>,
     changes: Vec<Change>,
@@ -69,8 +71,20 @@ impl<'a> Planner<'a> {
         before: &'a State,
         digests: &'a mut Digests,
     ) -> Self {
-        let (resolved, declared, changes, applied, deleted) = Default::default();
-        Self { context, stack, before, after: before.clone(), digests, resolved, declared, changes, applied, deleted }
+        let (resolved, recreated, declared, changes, applied, deleted) = Default::default();
+        Self {
+            context,
+            stack,
+            before,
+            after: before.clone(),
+            digests,
+            resolved,
+            recreated,
+            declared,
+            changes,
+            applied,
+            deleted,
+        }
     }
 
     /// Returns the state that the plan starts from.
@@ -81,6 +95,11 @@ impl<'a> Planner<'a> {
     /// Makes [`Self::apply`] resolve the tags of these services and jobs again.
     pub(super) fn resolve_images(&mut self, names: &[String]) {
         self.resolved.extend(names.iter().cloned());
+    }
+
+    /// Makes [`Self::apply`] replace the containers of these services, and run these jobs.
+    pub(super) fn recreate(&mut self, names: &[String]) {
+        self.recreated.extend(names.iter().cloned());
     }
 
     /// Creates and updates objects, and with `prune` deletes the other applied ones. If any is refused, the plan must
@@ -272,9 +291,10 @@ impl<'a> Planner<'a> {
         self.declared.insert(spec.name.clone());
         let resolves = self.resolved.contains(&spec.name);
         self.digests.pin(self.before, &mut spec, known.map(|known| &known.spec), resolves, login)?;
+        let recreates = self.recreated.contains(&spec.name);
         Ok(match known {
-            Some(known) if known.spec.is_equivalent(&spec) => None,
-            Some(known) => Some(changes::update(self.context, known, spec, known.version, false)),
+            Some(known) if known.spec.is_equivalent(&spec) && !recreates => None,
+            Some(known) => Some(changes::update(self.context, known, spec, known.version, recreates)),
             None => Some(changes::create(self.context, self.stack.clone(), spec)),
         })
     }

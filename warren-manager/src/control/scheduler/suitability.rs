@@ -1,5 +1,7 @@
 //! What a container needs of a node besides room: a recent agent, its image's architecture, a network to join.
 
+use warren_proto::v1;
+
 use super::refusal::Refusal;
 use crate::{
     ids::NodeId,
@@ -11,6 +13,8 @@ use crate::{
 pub(super) struct Suitability {
     /// Why agents of earlier versions cannot run it.
     on_old_agents: Option<Refusal>,
+    /// Whether it has a field of schema 18 that must not be ignored. Without the others, it runs as it always has.
+    needs_schema_18: bool,
     /// Those of a pushed image. Empty if they are not known.
     architectures: Vec<String>,
     joins_network: bool,
@@ -25,6 +29,7 @@ impl Suitability {
         let architectures = state.pushed_architectures(&spec.image_digest).filter(|_| spec.image_pushed);
         Self {
             on_old_agents: (!runs_on_any_agent(stack, spec)).then_some(too_old),
+            needs_schema_18: spec.console() != v1::Console::Unspecified,
             architectures: architectures.unwrap_or_default().to_vec(),
             joins_network: !spec.network_of.is_empty(),
             owner: state.network_owner(&container.revision).and_then(|owner| owner.node.clone()),
@@ -36,6 +41,8 @@ impl Suitability {
         let runs = |it: &String| it == machine || warren_image::fallback_architecture(machine) == Some(it);
         if self.on_old_agents.is_some() && !node.supports_stacks {
             self.on_old_agents
+        } else if self.needs_schema_18 && node.agent_schema.is_none() {
+            Some(Refusal::Settings)
         } else if !self.architectures.is_empty() && !self.architectures.iter().any(runs) {
             Some(Refusal::Architecture)
         } else if self.joins_network && self.owner.as_ref() != Some(&node.id) {

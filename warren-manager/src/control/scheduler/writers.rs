@@ -86,7 +86,7 @@ impl<'a> Writers<'a> {
         if service.id == rival.service {
             return !service.spec.mode.has_slot(writer.container.slot);
         }
-        if service.spec.mode == Mode::Replicated(0) {
+        if service.spec.is_idle() {
             return true;
         }
         if self.state.writes_to(&service.stack, &service.spec.container, &writer.storage) {

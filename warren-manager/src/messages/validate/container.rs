@@ -327,6 +327,11 @@ fn secrets(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
             if !targets.insert(target) || spec.mounts.iter().any(|other| other.target == *target) {
                 return invalid(field("target"), format!("{target:?} is given twice"));
             }
+            // A secret must not reach the node's disk, and a copy cannot be updated.
+            let can_be_copied = list == "configs" && is_path && mount.on_update() != v1::OnUpdate::Signal;
+            if mount.copy && !can_be_copied {
+                return invalid(field("copy"), "is only for a config with an absolute target and without a signal");
+            }
             if mount.mode > 0o777 {
                 return invalid(field("mode"), "is more than 0777");
             }
@@ -420,6 +425,17 @@ fn mounts(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
         }
         if mount.size_bytes != 0 && (!is_tmpfs || !TMPFS_SIZES.contains(&mount.size_bytes)) {
             return invalid(field("size_bytes"), "is only for a tmpfs, and at least 4096 bytes");
+        }
+        if mount.size_percent != 0 && (!is_tmpfs || mount.size_bytes != 0 || mount.size_percent > 100) {
+            return invalid(field("size_percent"), "is only for a tmpfs without another size, and at most 100");
+        }
+        for (name, id) in [("uid", mount.uid), ("gid", mount.gid)] {
+            if id != 0 && (!is_tmpfs || id > warren_spec::MAX_ID) {
+                return invalid(field(name), format!("is only for a tmpfs, and at most {}", warren_spec::MAX_ID));
+            }
+        }
+        if mount.no_copy && kind != v1::MountType::Volume {
+            return invalid(field("no_copy"), "is only for a volume");
         }
         if mount.mode != 0 && (!is_tmpfs || mount.mode > MAX_MODE) {
             return invalid(field("mode"), "is only for a tmpfs, and at most 07777");

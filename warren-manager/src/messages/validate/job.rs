@@ -18,8 +18,13 @@ const MAX_SCHEDULE: usize = 512;
 
 /// Validates a spec if it is a job's.
 pub(super) fn check(spec: &v1::ServiceSpec) -> Result<(), Invalid> {
-    let Some(config) = &spec.job else { return Ok(()) };
+    const CONSOLE: &str = "spec.container.console";
+    let console = spec.container.as_ref().map_or(0, |container| container.console);
+    let Some(config) = &spec.job else {
+        return if console == 0 { Ok(()) } else { invalid(CONSOLE, "is for jobs, not for services") };
+    };
     let mut faults = Faults::default();
+    faults.take(known::<v1::Console>(CONSOLE, console));
     let of_services = [
         ("spec.replicated.replicas", matches!(spec.mode, Some(v1::service_spec::Mode::Replicated(_)))),
         ("spec.global", matches!(spec.mode, Some(v1::service_spec::Mode::Global(_)))),
@@ -27,6 +32,7 @@ pub(super) fn check(spec: &v1::ServiceSpec) -> Result<(), Invalid> {
         ("spec.update_config", is_set(spec.update_config.as_ref())),
         ("spec.drain_delay", spec.drain_delay.is_some()),
         ("spec.ports", !spec.ports.is_empty()),
+        ("spec.stopped", spec.stopped),
     ];
     for (field, _) in of_services.into_iter().filter(|(_, is_set)| *is_set) {
         faults.take(invalid(field, "is for services, not for jobs"))

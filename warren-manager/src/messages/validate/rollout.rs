@@ -63,7 +63,7 @@ pub(super) fn depends_on(dependencies: &[v1::Dependency]) -> Result<(), Invalid>
     if dependencies.len() > MAX_DEPENDENCIES {
         return invalid("spec.depends_on", format!("are more than {MAX_DEPENDENCIES}"));
     }
-    for (i, v1::Dependency { name, condition }) in dependencies.iter().enumerate() {
+    for (i, v1::Dependency { name, condition, .. }) in dependencies.iter().enumerate() {
         let field = format!("spec.depends_on[{i}]");
         label(field.clone(), name)?;
         known::<v1::DependencyCondition>(format!("{field}.condition"), *condition)?;

@@ -21,7 +21,7 @@ impl State {
         let alike = self.containers_of(&new.service).filter(|other| {
             (other.slot, &other.pinned, other.revision.number) == (new.slot, &new.pinned, new.revision.number)
         });
-        let restarted = alike.max_by_key(|other| other.created_at).filter(|last| has_ended_by_itself(last));
+        let restarted = alike.max_by_key(|other| other.created_at).filter(|last| last.status.state.is_terminal());
         restarted.and_then(|last| last.root.clone()).or_else(|| Some(new.id.clone()))
     }
 
@@ -32,13 +32,24 @@ impl State {
                 self.service(&container.service).is_some_and(|service| service.generation == container.revision.number);
             let is_updating =
                 container.desired == Desired::Running && self.active_deployment(&container.service).is_some();
-            has_ended_by_itself(container) && (is_current || is_updating)
+            (is_current || is_updating) && (has_ended_by_itself(container) || self.awaits_successor(container))
         };
         let with_root = self.containers_on(node).filter_map(|container| Some((container, container.root.as_ref()?)));
         with_root
             .filter(|(container, _)| container.holds_resources() || may_restart(container))
             .map(|(_, root)| root)
             .collect()
+    }
+
+    /// Whether a container was stopped, and no later one of its slot has got a node.
+    fn awaits_successor(&self, container: &Container) -> bool {
+        let is_successor = |other: &Container| {
+            (other.slot, &other.pinned) == (container.slot, &container.pinned)
+                && other.created_at > container.created_at
+                && other.node.is_some()
+        };
+        container.status.state == ContainerState::Shutdown
+            && !self.containers_of(&container.service).any(|other| is_successor(other))
     }
 }
 

@@ -219,6 +219,8 @@ fn object_change() -> impl Strategy<Value = Change> {
             .prop_map(|(id, is_down)| Change::SetNodeDown { id: id.as_str().into(), is_down }),
         1 => (node_id.clone(), any::<bool>())
             .prop_map(|(id, supports_stacks)| Change::SetStackSupport { id: id.as_str().into(), supports_stacks }),
+        1 => (node_id.clone(), 0..20_u32)
+            .prop_map(|(id, schema)| Change::SetAgentSchema { id: id.as_str().into(), schema: schema.try_into().ok() }),
         1 => notifier_change().prop_map(Change::Notifier),
         1 => image_change().prop_map(Change::Image),
         2 => prop::collection::vec("[sxvi][012]", 1..6).prop_map(Change::MarkApplied),
@@ -429,6 +431,7 @@ fn kind_of(change: &Change) -> usize {
         Change::Inventory(_) => 54,
         Change::DiscardCopies(..) => 55,
         Change::Notifier(_) => 56,
+        Change::SetAgentSchema { .. } => 57,
     }
 }
 
@@ -446,7 +449,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..57).collect());
+    assert_eq!(kinds, (0..58).collect());
 }
 
 proptest! {

@@ -262,6 +262,19 @@ fn a_container_gets_no_agent_that_would_ignore_its_settings() {
 }
 
 #[test]
+fn an_agent_of_the_last_release_gets_dockers_defaults_but_no_console() {
+    for (console, refusals) in [(v1::Console::Unspecified, 0), (v1::Console::Pipes, 1)] {
+        let mut state = nodes();
+        let mut web = plain("default", "web");
+        let container = Arc::make_mut(&mut web.spec.container);
+        container.docker_defaults = true;
+        container.set_console(console);
+        apply(&mut state, [put(web)]);
+        assert_eq!(placements(&mut state).refusals.len(), refusals);
+    }
+}
+
+#[test]
 fn volumes_that_a_later_service_combines_get_the_same_node() {
     for (combined, node_count) in [("", 2), ("one two", 1)] {
         let mut state = nodes();

@@ -150,6 +150,8 @@ impl Planner<'_> {
             }
         }
         let known = self.before.service_named(self.stack, &spec.name).filter(|known| known.spec.kind() == spec.kind());
+        // The history has the stack as an `up` found it, perhaps stopped. A rollback must not take it down.
+        spec.stopped &= known.is_some_and(|known| known.spec.stopped);
         if known.is_none_or(|known| known.spec != spec) {
             // The manager's policy may have become stricter.
             validate::service_spec(Some(spec.to_proto()), &self.context.policy)?;

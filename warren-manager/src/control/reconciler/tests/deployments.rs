@@ -84,6 +84,22 @@ fn by_default_a_failed_update_goes_on_trying() {
     assert_eq!(rig.message_of(2), "succeeded");
 }
 
+#[test]
+fn an_update_neither_succeeds_nor_runs_out_of_time_while_its_service_is_stopped() {
+    let mut rig = Rig::new(2, ROLL_BACK);
+    rig.update("slow");
+    rig.run(2);
+    rig.edit(|web| web.spec.stopped = true);
+    rig.run(60);
+    assert_eq!(rig.events(), ["started"]);
+    assert_eq!((rig.serving([1, 2]), rig.plan()), ([0, 0], Vec::new()));
+
+    rig.edit(|web| web.spec.stopped = false);
+    rig.reach(Succeeded);
+    assert!(rig.message_of(2).starts_with("rolled back: no progress"));
+    assert_eq!(rig.serving([3]), [2]);
+}
+
 /// Makes the service depend on one whose revision 7 never starts, as an update or as its first.
 fn depend_on_slow(rig: &mut Rig, is_update: bool) {
     let mut db = service("d", "db", 1);
@@ -92,7 +108,7 @@ fn depend_on_slow(rig: &mut Rig, is_update: bool) {
     rig.run(1);
     (db.generation, Arc::make_mut(&mut db.spec.container).image) = (7, "slow".to_owned());
     apply(&mut rig.world.state, [put(db)]);
-    rig.edit(|web| web.spec.depends_on = vec![v1::Dependency { name: "db".to_owned(), condition: 0 }]);
+    rig.edit(|web| web.spec.depends_on = vec![v1::Dependency { name: "db".to_owned(), condition: 0, optional: false }]);
 }
 
 #[test]

@@ -145,7 +145,7 @@ fn readers_and_services_that_already_share_the_volume_do_not_wait() {
 fn a_dependency_does_not_wait_for_the_update_that_waits_for_it() {
     let mut state = with_db("data");
     let mut dependant = Service { generation: 2, ..writing("db", "spare") };
-    dependant.spec.depends_on = vec![v1::Dependency { name: "pg".to_owned(), condition: 0 }];
+    dependant.spec.depends_on = vec![v1::Dependency { name: "pg".to_owned(), condition: 0, optional: false }];
     change(&mut state, [put(writing("pg", "data")), put(dependant)]);
     assert_eq!(obstacle(&state, writing("pg", "data"), 1), None);
 }
