@@ -291,7 +291,14 @@ fn complain(why: &str) {
 
 async fn run(arguments: Arguments) -> Result<(), Error> {
     let client = arguments.client;
-    match arguments.command {
+    match dispatch(arguments.command, client.clone()).await {
+        Ok(()) => Ok(()),
+        Err(error) => Err(views::elsewhere::with_hint(&client, error).await),
+    }
+}
+
+async fn dispatch(command: Command, client: ClientArguments) -> Result<(), Error> {
+    match command {
         #[cfg(feature = "node")]
         Command::Up(up) => up::run(*up).await,
         Command::Compose(arguments) => compose::run(*arguments, &client).await,

@@ -24,7 +24,7 @@ use crate::{
     options::{complete, filter::ListArguments},
     output::{self, Format, FormatArguments, say},
     views::{
-        container,
+        container, elsewhere,
         logs::{self, LogArguments},
     },
     waiting::{self, RemovalArguments, WaitArguments},
@@ -188,6 +188,9 @@ async fn ls(client: &ClientArguments, wanted: &ListArguments) -> Result<(), Erro
         ["ID", "NAME", "MODE", "READY", "UP-TO-DATE", "IMAGE", "CREATED"],
         rows,
     );
+    if services.is_empty() && wanted.is_plain() {
+        elsewhere::name_other_stacks(client).await;
+    }
     // Not in the table, whose columns and lines programs may count.
     for service in &services {
         if let (Some(spec), Some(remark)) = (&service.spec, deployment::remark(service)) {

@@ -14,7 +14,7 @@ use crate::{
     confinement,
     ids::{self, NodeId},
     messages::validate::Invalid,
-    state::{Container, ContainerState, Desired, Grant, Node, Record, Secret, Service, State, kind_name},
+    state::{Container, ContainerState, Desired, Grant, Mode, Node, Record, Secret, Service, State, kind_name},
 };
 
 /// Parses the field `stack` of a request, and checks that the caller has access to that stack.
@@ -146,16 +146,17 @@ pub(super) fn secret(state: &State, kind: v1::SecretKind, reference: &str) -> Re
 
 /// Finds a container by its id, by a unique prefix of it, or by service and slot. Of several containers in a slot, this
 /// returns the one that the slot's DNS name resolves to: the latest that serves, else the latest that runs, else the
-/// latest.
+/// latest. The name of a service with one replica stands for its slot.
 pub(super) fn container(state: &State, reference: &str) -> Result<Arc<Container>, Error> {
     confined("container", reference, any_container(state, reference), Container::stack)
 }
 
 fn any_container(state: &State, reference: &str) -> Result<Arc<Container>, Error> {
     let (stack, name) = Stack::split(reference);
-    if let Some((service, slot)) = warren_spec::slot(name)
-        && let Some(service) = state.service_named(&stack, service)
-    {
+    let by_slot =
+        warren_spec::slot(name).and_then(|(service, slot)| Some((state.service_named(&stack, service)?, slot)));
+    let single = state.service_named(&stack, name).filter(|service| service.spec.mode == Mode::Replicated(1));
+    for (service, slot) in by_slot.into_iter().chain(single.map(|service| (service, 1))) {
         let of_slot = state.containers_of(&service.id).filter(|container| container.slot == slot);
         let rank = |container: &Container| {
             let (state, stays) = (container.status.state, container.desired == Desired::Running);

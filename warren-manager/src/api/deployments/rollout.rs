@@ -92,10 +92,14 @@ fn judge(context: &Context, state: &State, service: &Service, revision: u64, sta
     if let Some(undone) =
         state.deployment_to(&service.id, revision).filter(|it| it.phase == DeploymentPhase::RolledBack)
     {
-        let failed = state
-            .containers_of(&service.id)
-            .filter(|it| it.revision.number == revision && it.status.state.is_failure());
-        rollout.failed = failed.max_by_key(|it| it.created_at).map(|it| containers::shown(context, state, it));
+        // One that was unhealthy, or failed requests, has been stopped in good order. Its log still says why.
+        let tried = state.containers_of(&service.id).filter(|it| it.revision.number == revision);
+        let suspects = tried.filter(|it| it.status.state.is_failure() || undone.failure().is_some());
+        let failed = suspects.max_by_key(|container| {
+            let status = &container.status;
+            (status.state.is_failure(), !status.health_message.is_empty(), container.created_at)
+        });
+        rollout.failed = failed.map(|it| containers::shown(context, state, it));
         (rollout.message, rollout.reasons) = (undone.message(), Vec::new());
         rollout.set_state(RolloutState::Failed);
     }

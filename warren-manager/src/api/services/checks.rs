@@ -29,6 +29,7 @@ pub(in crate::api) fn check(
     check_strategy(state, stack, spec)?;
     check_networks(stack, spec)?;
     check_shared_network(state, stack, spec)?;
+    check_volumes(state, stack, spec, before)?;
     check_variables(context, state, stack, spec)?;
     check_names(state, stack, spec, before)?;
     check_hostname(state, stack, spec, before)?;
@@ -88,6 +89,35 @@ fn check_shared_network(state: &State, stack: &Stack, spec: &ServiceSpec) -> Res
         Some(guest) => Err(Invalid::new("spec", format!("{OWNER}, because {} joins that network", guest.spec.name))),
         None => Ok(()),
     }
+}
+
+/// Checks that one node has all of a service's volumes. A service whose volumes are being moved one by one can still
+/// be changed in other ways.
+fn check_volumes(
+    state: &State,
+    stack: &Stack,
+    spec: &ServiceSpec,
+    before: Option<&ServiceSpec>,
+) -> Result<(), Invalid> {
+    let had: BTreeSet<_> =
+        before.iter().flat_map(|it| state.volumes_of(stack, &it.container)).map(|it| &it.id).collect();
+    let local = state.volumes_of(stack, &spec.container).filter(|volume| volume.is_local());
+    let mut placed: Vec<_> = local.filter_map(|volume| Some((volume, state.node(volume.node.as_ref()?)?))).collect();
+    // The volumes that it has already decide where it runs.
+    placed.sort_by_key(|(volume, _)| !had.contains(&volume.id));
+    let Some((first, home)) = placed.first() else { return Ok(()) };
+    let stray = placed.iter().find(|(volume, node)| node.id != home.id && !had.contains(&volume.id));
+    let Some((stray, elsewhere)) = stray else { return Ok(()) };
+
+    let home = &home.description.hostname;
+    let why = format!(
+        "volume {} is on node {home} and volume {} on {}, so no node can mount both: run `warren volume move {} {home}`",
+        first.name,
+        stray.name,
+        elsewhere.description.hostname,
+        stray.qualified_name(),
+    );
+    Err(Invalid::new("spec.container.mounts", why))
 }
 
 /// Checks that each secret and config that is passed as an environment variable can be one.
