@@ -36,7 +36,7 @@ pub(crate) use kept_roots::snapshot_key;
 pub(crate) use keyed::Keyed;
 pub use oci_runtime::OciRuntime;
 pub use pull::{ImageHome, Progress};
-pub(crate) use rootfs::unfinished;
+pub(crate) use rootfs::{CopiedFile, unfinished};
 pub use rootfs::{RootFs, VolumePath};
 pub use spec::{ContainerOptions, NetworkNamespace};
 pub(crate) use spec::{host_path, hostname};

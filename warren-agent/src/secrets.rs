@@ -93,6 +93,15 @@ fn kind_name(kind: SecretKind) -> &'static str {
     if kind == SecretKind::Config { "config" } else { "secret" }
 }
 
+fn mode(kind: SecretKind, mount: &v1::SecretMount) -> u32 {
+    let usual = if kind == SecretKind::Config { 0o444 } else { 0o400 };
+    if mount.mode == 0 { usual } else { mount.mode }
+}
+
+fn no_owner(kind: SecretKind, mount: &v1::SecretMount, error: &runtime::Error) -> Error {
+    Error::Owner { kind: kind_name(kind), name: mount.source.clone(), why: error.to_string() }
+}
+
 /// The node's secrets and configs. Cheap to clone; its `Debug` output has no values.
 #[derive(Clone)]
 pub struct Secrets {
@@ -261,7 +270,26 @@ impl Secrets {
 
     /// Returns the secrets and configs that are mounted as files.
     fn mounts(spec: &v1::ContainerSpec) -> impl Iterator<Item = (SecretKind, usize, &v1::SecretMount)> {
-        Self::all(spec).filter(|(_, _, mount)| mount.env.is_empty())
+        Self::all(spec).filter(|(_, _, mount)| mount.env.is_empty() && !mount.copy)
+    }
+
+    /// Returns the configs that are written into a container's own files.
+    pub(crate) fn copies(
+        &self,
+        stack: &Stack,
+        spec: &v1::ContainerSpec,
+        owner: impl Fn(&v1::SecretMount) -> Result<(u32, u32), runtime::Error>,
+    ) -> Result<Vec<runtime::CopiedFile>, Error> {
+        let kind = SecretKind::Config;
+        let file = |mount: &v1::SecretMount| {
+            Ok(runtime::CopiedFile {
+                target: PathBuf::from(&mount.target),
+                content: self.value(kind, &stack.qualify(&mount.source))?,
+                mode: mode(kind, mount),
+                owner: owner(mount).map_err(|error| no_owner(kind, mount, &error))?,
+            })
+        };
+        spec.configs.iter().filter(|mount| mount.copy).map(file).collect()
     }
 
     /// Writes the file with a container's environment variables and returns its path; `None` if there are no variables.
@@ -312,11 +340,7 @@ impl Secrets {
         let mut mounted: Vec<SecretBind> = Vec::new();
         for (kind, i, mount) in Self::mounts(spec) {
             let place = self.place(container, kind, i, mount);
-            let owner = owner(mount).map_err(|error| Error::Owner {
-                kind: kind_name(kind),
-                name: mount.source.clone(),
-                why: error.to_string(),
-            })?;
+            let owner = owner(mount).map_err(|error| no_owner(kind, mount, &error))?;
             self.write_file(&place.file, stack, kind, mount, owner)?;
             if !mounted.contains(&place.mounted) {
                 mounted.push(place.mounted);
@@ -339,8 +363,6 @@ impl Secrets {
             if let Some(directory) = file.parent() {
                 fs::create_dir_all(directory)?;
             }
-            let usual = if kind == SecretKind::Config { 0o444 } else { 0o400 };
-            let mode = if mounted.mode == 0 { usual } else { mounted.mode };
             // A new file is complete and has its owner before it is renamed. One that is mounted by itself must be
             // overwritten in place, because the mount refers to its inode.
             let in_place = file.exists() && mounted.target.starts_with('/');
@@ -350,7 +372,7 @@ impl Secrets {
             opened.write_all_at(&value, 0)?;
             opened.set_len(value.len() as u64)?;
             chown(&new, Some(uid), Some(gid))?;
-            fs::set_permissions(&new, fs::Permissions::from_mode(mode))?;
+            fs::set_permissions(&new, fs::Permissions::from_mode(mode(kind, mounted)))?;
             if in_place { Ok(()) } else { fs::rename(&new, file) }
         };
         write().map_err(io(action()))

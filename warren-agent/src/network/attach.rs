@@ -61,6 +61,18 @@ pub(super) fn container_mac(addresses: &[IpAddr]) -> [u8; 6] {
     mac
 }
 
+/// Keeps a container's interface from getting a link-local address, for which getaddrinfo(3) would return IPv6
+/// addresses. Loopback keeps `::1`.
+fn disable_ipv6(path: &Path) -> Result<(), Error> {
+    let disable = || match fs::write(format!("/proc/sys/net/ipv6/conf/{INTERFACE}/disable_ipv6"), "1") {
+        // The kernel has no IPv6, or none at this MTU.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        written => written,
+    };
+    let disabled = fs::File::open(path).and_then(|file| namespace::inside(file, disable));
+    disabled.map_err(|source| Error::Io { action: format!("disabling IPv6 in {}", path.display()), source })
+}
+
 impl Network {
     pub(super) fn namespace(&self, container: &str) -> PathBuf {
         self.0.options.run_dir.join(container)
@@ -68,12 +80,17 @@ impl Network {
 
     /// Allocates a container's addresses. If all free addresses were released recently, returns the time until one can
     /// be reused.
-    pub(super) fn take_addresses(&self, container: &str) -> Result<Result<Vec<IpAddr>, Duration>, Error> {
+    pub(super) fn take_addresses(
+        &self,
+        container: &str,
+        ipv4_only: bool,
+    ) -> Result<Result<Vec<IpAddr>, Duration>, Error> {
         self.follow_subnets();
         let mut changing = self.changing();
         let pool = changing.pool.as_mut().ok_or(Error::NoSubnet)?;
         match pool.take(container, Instant::now()) {
-            Ok(addresses) => {
+            Ok(mut addresses) => {
+                addresses.retain(|address| address.is_ipv4() || !ipv4_only);
                 // The next agent process has no record of recently released addresses, so it continues after
                 // this position.
                 if let Err(error) = fs::write(self.next_file(), pool.next().to_string()) {
@@ -166,8 +183,18 @@ impl Network {
     ///
     /// If no address is available or the kernel refuses; nothing is left behind then.
     pub async fn attach(&self, container: &str, service: &str) -> Result<Attachment, Error> {
+        self.attach_with(container, service, false).await
+    }
+
+    /// Like [`Self::attach`], optionally without an IPv6 address.
+    pub(crate) async fn attach_with(
+        &self,
+        container: &str,
+        service: &str,
+        ipv4_only: bool,
+    ) -> Result<Attachment, Error> {
         let addresses = loop {
-            match self.take_addresses(container)? {
+            match self.take_addresses(container, ipv4_only)? {
                 Ok(addresses) => break addresses,
                 // Until then, cached DNS answers may name the address for another service.
                 Err(left) => tokio::time::sleep(left).await,
@@ -228,6 +255,9 @@ impl Network {
         netlink.set_up(name).await?;
         if self.has_rules() {
             host::enable_route_localnet(name)?;
+        }
+        if addresses.iter().all(IpAddr::is_ipv4) {
+            disable_ipv6(path)?;
         }
         let inside = Netlink::inside(&namespace)?;
         inside.set_up("lo").await?;

@@ -71,8 +71,13 @@ impl EtcFiles {
         Ok(vec![self.store(container, HOSTS, &hosts)?, hostname, (self.path(owner, RESOLV_CONF), RESOLV_CONF)])
     }
 
+    /// Returns the empty file by which many programs tell that they run in a container.
+    pub(crate) fn docker_marker(&self, container: &str) -> io::Result<EtcMount> {
+        self.store(container, "/.dockerenv", "")
+    }
+
     fn path(&self, container: &str, target: &str) -> PathBuf {
-        self.directory.join(container).join(target.trim_start_matches("/etc/"))
+        self.directory.join(container).join(target.rsplit('/').next().unwrap_or(target))
     }
 
     fn store(&self, container: &str, target: &'static str, text: &str) -> io::Result<EtcMount> {

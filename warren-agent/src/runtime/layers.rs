@@ -4,7 +4,7 @@ use std::{io, path::Path, thread};
 
 use containerd_client::types::Mount;
 use rustix::{
-    mount::{MountFlags, MountPropagationFlags, mount, mount_change},
+    mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount},
     thread::{UnshareFlags, unshare_unsafe},
 };
 
@@ -14,6 +14,23 @@ pub(super) fn inside<T: Send + 'static>(
     mounts: Vec<Mount>,
     work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
+    mounted(mounts, MountFlags::RDONLY, work)
+}
+
+/// Like [`inside`], for work that changes the files.
+pub(super) fn edit(mounts: Vec<Mount>, work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static) -> io::Result<()> {
+    mounted(mounts, MountFlags::empty(), |root| {
+        work(root)?;
+        // The thread's namespace may outlive it for a moment, and the runtime is about to mount the same layers.
+        Ok(unmount(root, UnmountFlags::DETACH)?)
+    })
+}
+
+fn mounted<T: Send + 'static>(
+    mounts: Vec<Mount>,
+    access: MountFlags,
+    work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     let worker = thread::Builder::new().name("container files".to_owned()).spawn(move || {
         // SAFETY: the thread is new and ends with this closure: nothing shares its file system state or depends on it.
         unsafe { unshare_unsafe(UnshareFlags::NEWNS) }?;
@@ -21,7 +38,7 @@ pub(super) fn inside<T: Send + 'static>(
         // Any directory that exists on every machine: it is covered only for this thread.
         let root = Path::new("/tmp");
         for layer in &mounts {
-            mount_layer(layer, root)?;
+            mount_layer(layer, root, access)?;
         }
         work(root)
     })?;
@@ -40,8 +57,8 @@ fn common_directory(paths: &[&str]) -> String {
 
 /// Mounts files in this thread's own mount namespace. The kernel limits mount options to one page, and an image may
 /// have many layers, so their paths are relative to a common directory.
-fn mount_layer(layer: &Mount, target: &Path) -> io::Result<()> {
-    let mut flags = MountFlags::RDONLY | MountFlags::NODEV | MountFlags::NOSUID;
+fn mount_layer(layer: &Mount, target: &Path, access: MountFlags) -> io::Result<()> {
+    let mut flags = access | MountFlags::NODEV | MountFlags::NOSUID;
     let mut data = Vec::new();
     for option in &layer.options {
         match option.as_str() {

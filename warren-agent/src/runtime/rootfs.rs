@@ -1,5 +1,8 @@
 //! Prepares a container's files before it runs: its users, and the initial content of its new volumes.
 
+mod copied_files;
+mod refill;
+
 use std::{
     collections::{BTreeMap, HashMap},
     fs::{self, File, Metadata},
@@ -20,7 +23,13 @@ use rustix::fs::{
 use tokio::sync::OnceCell;
 use warren_proto::v1;
 
-use super::{Containerd, Error, LocalImage, keyed::KeyLock, layers::inside, users};
+use super::{
+    Containerd, Error, LocalImage,
+    keyed::KeyLock,
+    layers::{self, inside},
+    users,
+};
+pub(crate) use copied_files::CopiedFile;
 
 /// A container's volume on the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,6 +47,8 @@ pub struct RootFs {
     /// Of its snapshot.
     pub(super) key: String,
     mounts: Vec<Mount>,
+    /// Whether an earlier container has left the snapshot.
+    is_reclaimed: bool,
     users: users::Users,
     /// The same users, for containers of this image that are created before this value is dropped.
     shared_users: Arc<KeyLock<OnceCell<users::Users>>>,
@@ -70,13 +81,15 @@ impl RootFs {
             leased: leased.clone(),
             key: key.to_owned(),
             mounts: Vec::new(),
+            is_reclaimed: false,
             users: users::Users::default(),
             shared_users: Arc::default(),
             identity: users::Identity::ROOT,
         };
         let parent = leased.unpack(image).await?;
+        made.is_reclaimed = leased.reclaim_root(key, &parent).await?;
         // An earlier container may have added users.
-        if !leased.reclaim_root(key, &parent).await? {
+        if !made.is_reclaimed {
             made.shared_users = leased.users().slot(&parent);
         }
         made.mounts = leased.prepare_snapshot(key, parent).await?;
@@ -85,7 +98,8 @@ impl RootFs {
         // Needed for root too: the runtime reads these files for every user.
         let read = || users::Users::mounted(made.mounts.clone());
         made.users = made.shared_users.shared.get_or_try_init(read).await?.clone();
-        made.identity = made.users.identity(user)?;
+        made.identity =
+            if spec.docker_defaults { made.users.identity_in_docker(user)? } else { made.users.identity(user)? };
         made.users.add_groups(&mut made.identity, &spec.groups)?;
         Ok(made)
     }
@@ -123,25 +137,50 @@ impl RootFs {
 
     /// Creates the container's new volumes. Each starts with the image's content at its first mount point, with the
     /// same owner and mode. If the image has nothing there, it is an empty directory that the container's user owns.
+    /// With Docker's defaults, a volume that exists and is empty gets the image's content too.
     ///
     /// # Errors
     ///
     /// If a volume cannot be written. Its partial content is removed.
     pub async fn fill(&self, spec: &v1::ContainerSpec, volumes: &BTreeMap<String, VolumePath>) -> Result<(), Error> {
-        for (name, volume) in volumes.iter().filter(|(_, volume)| volume.is_new) {
+        // After a restart, the runtime's mount points would pass for directories of the image, and give volumes to root.
+        let refills = spec.docker_defaults && !self.is_reclaimed;
+        for (name, volume) in volumes.iter().filter(|(_, volume)| volume.is_new || refills) {
             // Other containers of the service may need the same volume.
             let slot = self.leased.filling().slot(&volume.path.to_string_lossy());
             let _turn = slot.turn.lock().await;
             let mounted = |mount: &&v1::Mount| mount.r#type() == v1::MountType::Volume && mount.source == *name;
-            let target = spec.mounts.iter().find(mounted).map(|mount| mount.target.clone());
+            let target =
+                spec.mounts.iter().filter(mounted).find(|mount| !mount.no_copy).map(|mount| mount.target.clone());
             let (mounts, path, owner) =
                 (self.mounts.clone(), volume.path.clone(), (self.identity.uid, self.identity.gid));
-            let filled = tokio::task::spawn_blocking(move || fill(mounts, target.as_deref(), &path, owner)).await;
-            filled
+            let is_new = volume.is_new;
+            let work = move || match target {
+                _ if is_new && !path.try_exists()? => fill(mounts, target.as_deref(), &path, owner),
+                _ if !refills => Ok(()),
+                Some(target) => refill::if_empty(mounts, target, &path),
+                None => refill::hand_over(&path, owner),
+            };
+            tokio::task::spawn_blocking(work)
+                .await
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
                 .map_err(|error| Error::BadSpec(format!("volume {name:?} cannot be made: {error}")))?;
         }
         Ok(())
+    }
+
+    /// Writes files into the container's own. After a restart it has them already, and may have changed them.
+    pub(crate) async fn copy_in(&self, files: Vec<CopiedFile>, is_restart: bool) -> Result<(), Error> {
+        if files.is_empty() {
+            return Ok(());
+        }
+        let mounts = self.mounts.clone();
+        let replaces = !(is_restart && self.is_reclaimed);
+        let write = move |root: &Path| files.iter().try_for_each(|file| file.write(root, replaces));
+        let written = tokio::task::spawn_blocking(move || layers::edit(mounts, write)).await;
+        written
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+            .map_err(|error| Error::BadSpec(format!("a config cannot be written: {error}")))
     }
 }
 
@@ -154,9 +193,6 @@ pub(crate) fn unfinished(volume: &Path) -> PathBuf {
 
 /// Creates a volume atomically: it is renamed when it is complete, unless another container has created it first.
 fn fill(mounts: Vec<Mount>, target: Option<&str>, volume: &Path, owner: (u32, u32)) -> io::Result<()> {
-    if volume.try_exists()? {
-        return Ok(());
-    }
     let draft = unfinished(volume);
     let parent = volume.parent().unwrap_or(volume);
     fs::create_dir_all(parent)?;
@@ -172,16 +208,9 @@ fn fill(mounts: Vec<Mount>, target: Option<&str>, volume: &Path, owner: (u32, u3
     mkdirat(&parent, &draft_name, Mode::from_raw_mode(0o755))?;
     let to = openat(&parent, &draft_name, OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     let path = target.unwrap_or("/").trim_start_matches('/').to_owned();
-    let copied = inside(mounts, move |root| {
-        let root = open_directory(root)?;
-        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        match openat2(&root, path.as_str(), flags, Mode::empty(), ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS) {
-            Ok(from) if !path.is_empty() => copy_directory(&held(&from), &held(&to), &mut HashMap::new()),
-            Ok(_) | Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => {
-                lchown(held(&to), Some(owner.0), Some(owner.1))
-            }
-            Err(error) => Err(error.into()),
-        }
+    let copied = inside(mounts, move |root| match directory_in(root, Path::new(&path))? {
+        Some(from) => copy_directory(&held(&from), &held(&to), &mut HashMap::new()),
+        None => lchown(held(&to), Some(owner.0), Some(owner.1)),
     });
     // Synced before it is renamed, so that a volume is complete even after a power failure.
     let synced = copied.and_then(|()| Ok(rustix::fs::syncfs(&parent)?));
@@ -196,6 +225,20 @@ fn fill(mounts: Vec<Mount>, target: Option<&str>, volume: &Path, owner: (u32, u3
         let _ = fs::remove_dir_all(&draft);
     }
     made
+}
+
+/// Opens a directory of a container's files, if there is one at this path. Links cannot lead out of `root`.
+fn directory_in(root: &Path, path: &Path) -> io::Result<Option<OwnedFd>> {
+    let root = open_directory(root)?;
+    let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    loop {
+        match openat2(&root, path, flags, Mode::empty(), ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS) {
+            Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => return Ok(None),
+            // Something was mounted or renamed on the node meanwhile.
+            Err(rustix::io::Errno::AGAIN) => {}
+            opened => return Ok(Some(opened?)),
+        }
+    }
 }
 
 fn open_directory(path: &Path) -> io::Result<OwnedFd> {

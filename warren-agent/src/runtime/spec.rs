@@ -270,14 +270,16 @@ fn mounts(options: &ContainerOptions) -> Result<Vec<Mount>, Error> {
         // A service's own mount of the same file takes precedence.
         if !spec.mounts.iter().any(|mount| mount.target == *target) {
             // The node's own files are read-only.
-            mounts.push(bind(source, target, options.network == NetworkNamespace::Node)?);
+            let is_read_only = options.network == NetworkNamespace::Node || (spec.docker_defaults && spec.read_only);
+            mounts.push(bind(source, target, is_read_only)?);
         }
     }
     for wanted in &spec.mounts {
         mounts.push(self::mount(wanted, options)?);
     }
+    let execution = if spec.docker_defaults { "exec" } else { "noexec" };
     for (source, target) in &options.secrets {
-        mounts.push(bind_with(source, target, true, &["nosuid", "nodev", "noexec"])?);
+        mounts.push(bind_with(source, target, true, &["nosuid", "nodev", execution])?);
     }
     if options.env.is_some() || spec.stdin_open {
         mounts.push(bind(&options.helper, ENV, true)?);
@@ -311,6 +313,11 @@ fn mount(wanted: &v1::Mount, of: &ContainerOptions) -> Result<Mount, Error> {
             options.push(format!("mode={mode:o}"));
             if wanted.size_bytes > 0 {
                 options.push(format!("size={}", wanted.size_bytes));
+            } else if wanted.size_percent > 0 {
+                options.push(format!("size={}%", wanted.size_percent));
+            }
+            for (name, id) in [("uid", wanted.uid), ("gid", wanted.gid)] {
+                options.extend((id != 0).then(|| format!("{name}={id}")));
             }
             if wanted.read_only {
                 options.push("ro".to_owned());

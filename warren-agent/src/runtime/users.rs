@@ -63,6 +63,21 @@ impl Users {
         if is_root(user) {
             return Ok(Identity::root());
         }
+        self.look_up(user)
+    }
+
+    /// Resolves a user as Docker does. Root has the groups and the home that the files give it, a group that is named
+    /// replaces all others, and the primary group is a supplementary one too.
+    pub(super) fn identity_in_docker(&self, user: &str) -> Result<Identity, Error> {
+        let mut identity = self.look_up(if matches!(user, "" | "root") { "0" } else { user })?;
+        if user.contains(':') {
+            identity.groups.clear();
+        }
+        identity.groups.insert(0, identity.gid);
+        Ok(identity)
+    }
+
+    fn look_up(&self, user: &str) -> Result<Identity, Error> {
         let parsed: User = user.parse().map_err(|error: warren_spec::InvalidUser| Error::BadSpec(error.to_string()))?;
         identify(&parsed, &self.passwd, &self.group)
     }

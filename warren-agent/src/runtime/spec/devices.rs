@@ -23,10 +23,18 @@ pub(super) fn named(wanted: &[v1::Device]) -> Result<Devices, Error> {
         let target = if device.target.is_empty() { source } else { &device.target };
         let bad = |why: &dyn std::fmt::Display| Error::BadSpec(format!("device {source} of this node: {why}"));
         let metadata = fs::metadata(source).map_err(|error| bad(&error))?;
-        let made = self::device(Path::new(target), &metadata)?.ok_or_else(|| bad(&"it is not a device"))?;
+        let mut found = Vec::from_iter(self::device(Path::new(target), &metadata)?);
+        if metadata.is_dir() {
+            collect(Path::new(source), Path::new(target), &mut found)?;
+        }
+        if found.is_empty() {
+            return Err(bad(&"it is not a device, nor a directory with devices"));
+        }
         let access = if device.permissions.is_empty() { "rwm" } else { &device.permissions };
-        rules.push(rule(&made, access)?);
-        devices.push(made);
+        for made in found {
+            rules.push(rule(&made, access)?);
+            devices.push(made);
+        }
     }
     Ok((devices, rules))
 }
@@ -34,7 +42,7 @@ pub(super) fn named(wanted: &[v1::Device]) -> Result<Devices, Error> {
 /// Returns all devices of the node, for a privileged container, and a rule that allows every device.
 pub(super) fn all() -> Result<Devices, Error> {
     let mut devices = Vec::new();
-    collect(Path::new("/dev"), &mut devices)?;
+    collect(Path::new("/dev"), Path::new("/dev"), &mut devices)?;
     let rule = LinuxDeviceCgroupBuilder::default().allow(true).access("rwm").build().map_err(cannot_be_built)?;
     Ok((devices, vec![rule]))
 }
@@ -42,7 +50,8 @@ pub(super) fn all() -> Result<Devices, Error> {
 /// Paths in `/dev` that every container has itself.
 const OWN: [&str; 5] = ["/dev/pts", "/dev/shm", "/dev/mqueue", "/dev/fd", "/dev/console"];
 
-fn collect(directory: &Path, devices: &mut Vec<LinuxDevice>) -> Result<(), Error> {
+/// Adds the devices below a directory of the node, which the container has at `target`.
+fn collect(directory: &Path, target: &Path, devices: &mut Vec<LinuxDevice>) -> Result<(), Error> {
     // Files that disappear in the meantime are skipped.
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let path = entry.path();
@@ -50,9 +59,10 @@ fn collect(directory: &Path, devices: &mut Vec<LinuxDevice>) -> Result<(), Error
         if OWN.iter().any(|own| path == Path::new(own)) {
             continue;
         }
+        let inside = target.join(entry.file_name());
         if metadata.is_dir() {
-            collect(&path, devices)?;
-        } else if let Some(device) = device(&path, &metadata)? {
+            collect(&path, &inside, devices)?;
+        } else if let Some(device) = device(&inside, &metadata)? {
             devices.push(device);
         }
     }

@@ -66,7 +66,7 @@ pub(super) fn build(image: &ImageConfig, options: &ContainerOptions, identity: &
             .additional_gids(identity.groups.clone())
             .build()?;
         ProcessBuilder::default()
-            .terminal(false)
+            .terminal(spec.console() == v1::Console::Terminal)
             .user(user)
             .args(args)
             .env(env)
@@ -165,9 +165,10 @@ pub(in super::super) fn last_of_each_name(env: Vec<String>) -> Vec<String> {
     result
 }
 
-/// Returns the capabilities of a user other than root: only those that the service adds.
+/// Returns the capabilities of a user other than root: only those that the service adds, and under
+/// Docker none.
 fn ambient(spec: &v1::ContainerSpec) -> BTreeSet<&'static str> {
-    if spec.privileged { BTreeSet::new() } else { changed(BTreeSet::new(), spec) }
+    if spec.privileged || spec.docker_defaults { BTreeSet::new() } else { changed(BTreeSet::new(), spec) }
 }
 
 /// Returns a container's capabilities as root. `ALL` stands for those that the agent itself has.
@@ -216,7 +217,8 @@ fn rlimits(spec: &v1::ContainerSpec) -> Result<Vec<PosixRlimit>, Error> {
     if !spec.ulimits.keys().any(|name| name.eq_ignore_ascii_case("nofile")) {
         // The runtime cannot set a limit above the agent's own.
         let hard = own_files.min(HARD_FILES);
-        limits.push(rlimit("nofile", SOFT_FILES.min(hard), hard)?);
+        let soft = if spec.docker_defaults { hard } else { SOFT_FILES.min(hard) };
+        limits.push(rlimit("nofile", soft, hard)?);
     }
     if !spec.ulimits.keys().any(|name| name.eq_ignore_ascii_case("core")) {
         // A core dump contains the process's memory, including its secrets.

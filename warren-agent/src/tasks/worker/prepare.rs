@@ -57,6 +57,11 @@ impl Worker {
         runtime::snapshot_key(&self.id, self.assignment.as_ref().map_or("", |assignment| &assignment.root_id))
     }
 
+    /// Whether the node has restarted the container while no manager answered.
+    fn has_restarted_alone(&self) -> bool {
+        self.shared.board.get(&self.id).is_some_and(|status| status.restarts > 0)
+    }
+
     pub(super) async fn prepare(&mut self) -> Result<(), Ending> {
         let Some(assignment) = self.assignment.clone() else { return Err(Ending::Cancelled) };
         let mut spec = assignment.spec.clone().unwrap_or_default();
@@ -90,6 +95,9 @@ impl Worker {
             let rootfs = retry(|| self.shared.containerd.prepare_container(&image, &snapshot, &spec)).await?;
             let failed = |error: runtime::Error| Ending::Failed(error.to_string());
             rootfs.fill(&spec, &volumes).await.map_err(failed)?;
+            let configs = self.shared.secrets.copies(&self.stack(), &spec, |mount| rootfs.owner(mount));
+            let configs = configs.map_err(|error| Ending::Failed(error.to_string()))?;
+            rootfs.copy_in(configs, is_restart || self.has_restarted_alone()).await.map_err(failed)?;
             let secrets = self.shared.secrets.write(&self.id, &self.stack(), &spec, |mount| rootfs.owner(mount));
             let secrets = secrets.map_err(|error| Ending::Failed(error.to_string()))?;
             let env = self.shared.secrets.write_env(&self.id, &self.stack(), &spec, rootfs.user());
@@ -97,7 +105,11 @@ impl Worker {
             Ok((rootfs, secrets, env))
         };
         let (files, connected) = tokio::join!(files, self.connect(&spec));
-        let ((rootfs, secrets, env), (network, files)) = (files?, connected?);
+        let ((rootfs, secrets, env), (network, mut files)) = (files?, connected?);
+        if spec.docker_defaults {
+            let marker = block_in_place(|| self.shared.network.files().docker_marker(&self.id));
+            files.push(marker.map_err(|error| Ending::Failed(format!("writing /.dockerenv: {error}")))?);
+        }
         let options = ContainerOptions {
             id: self.id.clone(),
             network,
@@ -151,7 +163,7 @@ impl Worker {
             name,
             digest: Some(spec.image_digest.clone()).filter(|digest| !digest.is_empty()),
             policy: spec.pull_policy(),
-            is_restart: self.shared.board.get(&self.id).is_some_and(|status| status.restarts > 0),
+            is_restart: self.has_restarted_alone(),
         };
         let mut last_report = Instant::now();
         let watch = |come: u64, all: u64| {
@@ -234,7 +246,8 @@ impl Worker {
             v1::NetworkMode::None => (NetworkNamespace::Empty, Vec::new()),
             v1::NetworkMode::Cluster | v1::NetworkMode::Unspecified => {
                 let failed = |error| Ending::Failed(format!("network: {error}"));
-                let attachment = self.shared.network.attach(&self.id, self.service()).await.map_err(failed)?;
+                let attachment =
+                    self.shared.network.attach_with(&self.id, self.service(), spec.ipv4_only).await.map_err(failed)?;
                 let own_hosts = self.shared.network.prepare_names(self.service(), &attachment, spec).await;
                 with_own_hosts.extra_hosts.extend(own_hosts.map_err(failed)?);
                 (NetworkNamespace::Path(attachment.namespace), attachment.addresses)
