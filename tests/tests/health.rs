@@ -128,7 +128,7 @@ fn health_checks_support_tcp_and_commands() {
     create_with_quick_checks(
         &world,
         "exec",
-        &["--health", "exec:echo out && echo err >&2 && test -f /tmp/ok"],
+        &["--health", "exec:echo seen && echo seen >&2 && test -f /tmp/ok"],
         &listen,
     );
     create_with_quick_checks(
@@ -143,7 +143,7 @@ fn health_checks_support_tcp_and_commands() {
     }
     for (name, first, why) in [
         ("tcp", &firsts[0], "unhealthy: connecting to port 5432: Connection refused (os error 111)"),
-        ("exec", &firsts[1], "unhealthy: the command exited with code 1"),
+        ("exec", &firsts[1], "unhealthy: the command exited with code 1: seen seen"),
         ("slow", &firsts[2], "unhealthy: the command took longer than 1s"),
     ] {
         assert_eq!(given_up(&world, name, &first.id), why);

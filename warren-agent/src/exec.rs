@@ -1,5 +1,7 @@
 //! Commands that users run in containers: connects containerd's named pipes with a manager.
 
+mod attach;
+
 use std::{
     collections::HashMap,
     fs, io,
@@ -24,13 +26,19 @@ use warren_proto::v1::{
     self, dispatcher_client::DispatcherClient, exec_request::Message as Request, exec_response::Message as Response,
 };
 
-use crate::runtime::{Containerd, Error, Execution, Streams};
+use crate::{
+    consoles::Consoles,
+    runtime::{Containerd, Error, Execution, Streams},
+};
 
 /// Maximum size of a chunk of output, in bytes.
 const CHUNK: usize = 32 << 10;
 /// Chunks that may be in flight; beyond that, the command blocks.
 const QUEUE_LENGTH: usize = 16;
 const SIGHUP: u32 = 1;
+const SIGKILL: u32 = 9;
+/// Begins the ids of calls that are attached to a container's first process.
+const ATTACH: &str = "attach";
 /// How long a command may take to end after SIGHUP.
 const HANGUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// After a command has ended, how often to check whether its children still write output.
@@ -40,6 +48,7 @@ const OUTPUT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub(crate) struct Execs {
     containerd: Containerd,
+    consoles: Consoles,
     /// Holds a directory of pipes for each command, named `CONTAINER.EXEC_ID`.
     directory: PathBuf,
     running: Arc<Mutex<HashMap<String, CancellationToken>>>,
@@ -48,21 +57,25 @@ pub(crate) struct Execs {
 impl Execs {
     /// Keeps the commands' pipes in `directory`. Kills commands that are left from before the agent's restart: nothing
     /// reads their output.
-    pub(crate) fn start(containerd: Containerd, directory: PathBuf) -> io::Result<Self> {
+    pub(crate) fn start(containerd: Containerd, consoles: Consoles, directory: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&directory)?;
         for entry in fs::read_dir(&directory)? {
             let entry = entry?;
             if let Some((container, id)) = entry.file_name().to_str().and_then(|name| name.split_once('.')) {
-                let left = Execution::new(containerd.clone(), container, id);
+                let is_first = id.starts_with(ATTACH);
+                let left = Execution::new(containerd.clone(), container, if is_first { "" } else { id });
                 tokio::spawn(async move {
-                    if left.kill().await.is_ok() {
+                    if is_first {
+                        // Its worker deletes it.
+                        let _ = left.signal(SIGKILL).await;
+                    } else if left.kill().await.is_ok() {
                         left.delete().await;
                     }
                 });
             }
             fs::remove_dir_all(entry.path())?;
         }
-        Ok(Self { containerd, directory, running: Arc::default() })
+        Ok(Self { containerd, consoles, directory, running: Arc::default() })
     }
 
     fn running(&self) -> MutexGuard<'_, HashMap<String, CancellationToken>> {
@@ -89,7 +102,8 @@ impl Execs {
             Ok(requests) => {
                 let mut requests = requests.into_inner();
                 let caller = Caller { to_manager, cancelled };
-                let exec_id = format!("exec-{:016x}", rand::random::<u64>());
+                let kind = if start.attach { ATTACH } else { "exec" };
+                let exec_id = format!("{kind}-{:016x}", rand::random::<u64>());
                 let directory = self.directory.join(format!("{}.{exec_id}", start.container));
                 if let Err(error) = self.run(&directory, &exec_id, start, &mut requests, &caller).await {
                     let message = crate::probes::describe(&error);
@@ -149,6 +163,12 @@ impl Execs {
         let open = |path: &Option<PathBuf>| path.as_deref().map(|path| pipe::OpenOptions::new().open_receiver(path));
         let stdout = open(&streams.stdout).transpose().map_err(pipe_error)?;
         let stderr = open(&streams.stderr).transpose().map_err(pipe_error)?;
+        if start.attach {
+            let attached = self.consoles.attach(&start.container, streams, start.terminal).await;
+            let task = attached.ok_or_else(|| Error::BadSpec("the container has not started".to_owned()))?;
+            let process = Execution::new(self.containerd.clone(), &start.container, "");
+            return attach::relay(&process, task, stdin, [stdout, stderr], requests, caller).await;
+        }
 
         let execution = self.containerd.add_process(exec_id, &start, &streams).await?;
         execution.start().await?;

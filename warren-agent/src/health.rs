@@ -2,6 +2,7 @@
 //! reported.
 
 mod image;
+mod output;
 mod probe;
 mod tracker;
 
@@ -41,6 +42,8 @@ const MAX_PERMIT_HOLD: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub(crate) struct Checks {
     metrics: Operations,
+    /// Directory for the pipes of commands' output.
+    pipes: PathBuf,
     /// Permits for starting the check commands of containers that are not healthy: users or an update wait for their
     /// results.
     urgent_execs: Arc<Semaphore>,
@@ -61,13 +64,15 @@ pub(crate) struct CheckedContainer {
 }
 
 impl Checks {
-    pub(crate) fn new(meters: &Meters) -> Self {
+    pub(crate) fn new(meters: &Meters, pipes: PathBuf) -> Self {
+        // Pipes of an earlier agent process do no harm.
+        let _ = std::fs::remove_dir_all(&pipes);
         let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
         let [urgent_execs, routine_execs] =
             [cores * EXECS_PER_CORE, cores.div_ceil(2)].map(Semaphore::new).map(Arc::new);
         let total = meters.counter("warren_health_checks_total");
         let duration = meters.exponential_histogram("warren_health_check_duration_seconds");
-        Self { metrics: Operations::new(total, duration, "type", &KINDS), urgent_execs, routine_execs }
+        Self { metrics: Operations::new(total, duration, "type", &KINDS), pipes, urgent_execs, routine_execs }
     }
 
     /// Checks a container periodically. Calls `changed` with its health and the reason whenever that changes, until
@@ -96,7 +101,7 @@ impl Checks {
         }
         let mut reported = None;
         loop {
-            let result = self.check(&probe, tracker.health()).await;
+            let result = self.check(&probe, &tracker).await;
             let now = tracker.on(result.is_ok(), began.elapsed());
             let why = result.err().unwrap_or_default();
             // Report why a starting container fails its checks before it counts as unhealthy.
@@ -124,15 +129,16 @@ impl Checks {
         }
     }
 
-    async fn check(&self, probe: &HealthProbe, health: Health) -> Result<(), String> {
+    async fn check(&self, probe: &HealthProbe, tracker: &Tracker) -> Result<(), String> {
         let is_exec = matches!(probe.check, Check::Exec(_) | Check::Image(_));
-        let execs = if health == Health::Healthy { &self.routine_execs } else { &self.urgent_execs };
+        let execs = if tracker.health() == Health::Healthy { &self.routine_execs } else { &self.urgent_execs };
         // The semaphore is never closed.
         let turn = if is_exec { execs.acquire().await.ok() } else { None };
         let began = Instant::now();
+        let pipes = tracker.reports_next_failure().then_some(self.pipes.as_path());
         // A command that hangs does not keep others from being started.
         let (starting, started) = oneshot::channel::<()>();
-        let (result, ()) = tokio::join!(probe.run(|| drop(starting)), async {
+        let (result, ()) = tokio::join!(probe.run(pipes, || drop(starting)), async {
             let _ = tokio::time::timeout(MAX_PERMIT_HOLD, started).await;
             drop(turn);
         });

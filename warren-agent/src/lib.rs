@@ -15,6 +15,7 @@
 //! | `stats`, `findings` | resource usage of containers and the node; the last minutes of measurements |
 //! | [`tasks`] | containers: assignments, life cycle and status |
 //! | [`logs`], `health`, `readiness`, [`secrets`], `files`, `exec`, [`dns`], [`ingress`] | services for containers |
+//! | `consoles` | clients that are attached to containers |
 //! | `conditions`, [`node`] | conditions and description of the node |
 //! | [`volumes`], [`network`] | volumes, networking |
 //! | [`runtime`] | containerd |
@@ -30,6 +31,7 @@ pub mod blobs;
 mod cgroup;
 pub mod cli;
 mod conditions;
+mod consoles;
 pub mod directory;
 mod disk;
 pub mod dns;

@@ -11,6 +11,7 @@ use super::{Error, Options, own_identity, probing::Probing};
 use crate::{
     blobs::Blobs,
     conditions::Conditions,
+    consoles::Consoles,
     directory::Directory,
     dns::Resolver,
     exec::Execs,
@@ -42,6 +43,7 @@ pub(super) struct Components {
     pub(super) resolver: Resolver,
     blobs: Blobs,
     files: ProjectFiles,
+    consoles: Consoles,
     health_checks: health::Checks,
     images: Images,
     leases: Leases,
@@ -72,7 +74,7 @@ impl Components {
 
         let identity = own_identity(&node_id);
         let meters = Meters::new(&identity, &[Emitter::Agent, Emitter::Node, Emitter::Usage, Emitter::Both]);
-        let health_checks = health::Checks::new(&meters);
+        let health_checks = health::Checks::new(&meters, options.data_dir.join("checks"));
         let logs = Logs::new(options.logs.clone(), &meters);
         let volumes = Volumes::new(options.data_dir.join("volumes"), options.node.policy.clone(), &meters);
 
@@ -97,6 +99,7 @@ impl Components {
             probing,
             resolver,
             blobs,
+            consoles: Consoles::default(),
             files,
             health_checks,
             images,
@@ -127,6 +130,7 @@ impl Components {
             blobs: self.blobs.clone(),
             files: self.files.clone(),
             checks: self.health_checks.clone(),
+            consoles: self.consoles.clone(),
             secrets: self.secrets.clone(),
             logs: self.logs.clone(),
             volumes: self.volumes.clone(),
@@ -156,7 +160,7 @@ impl Components {
         recorder: Arc<Recorder>,
         conditions: Conditions,
     ) -> Result<session::Options, Error> {
-        let execs = Execs::start(self.containerd.clone(), options.data_dir.join("exec"));
+        let execs = Execs::start(self.containerd.clone(), self.consoles.clone(), options.data_dir.join("exec"));
         Ok(session::Options {
             managers: self.managers.clone(),
             node_id: self.node_id.clone(),

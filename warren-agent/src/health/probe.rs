@@ -3,7 +3,7 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -30,7 +30,11 @@ use tonic::{Code, transport::Endpoint};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 use warren_proto::v1::{self, health_check::Check};
 
-use crate::{network, runtime::Containerd};
+use super::output::CheckOutput;
+use crate::{
+    network,
+    runtime::{Containerd, Streams},
+};
 
 /// Maximum size of a response's body that is read, in bytes.
 const MAX_BODY: usize = 64 << 10;
@@ -63,10 +67,11 @@ pub(super) const KINDS: [&str; 5] = ["https", "http", "tcp", "exec", "grpc"];
 
 impl HealthProbe {
     /// Runs the check once. Returns the reason if it fails. Calls `started` once a command runs.
-    pub(super) async fn run(&self, started: impl FnOnce()) -> Result<(), String> {
+    /// With a directory for `pipes`, the reason includes what a command has printed.
+    pub(super) async fn run(&self, pipes: Option<&Path>, started: impl FnOnce()) -> Result<(), String> {
         if let Check::Exec(v1::ExecCheck { command }) | Check::Image(v1::ImageCheck { command }) = &self.check {
             // The runtime applies the timeout, and kills a command that exceeds it.
-            return self.exec(command, started).await;
+            return self.exec(command, pipes, started).await;
         }
         let asked = tokio::time::timeout(self.timeout, self.ask()).await;
         asked.unwrap_or_else(|_| Err(format!("no answer within {:?}", self.timeout)))
@@ -161,13 +166,21 @@ impl HealthProbe {
         }
     }
 
-    async fn exec(&self, command: &[String], started: impl FnOnce()) -> Result<(), String> {
-        let ran = self.containerd.run_in(&self.container, command, self.timeout, started).await;
-        match ran.map_err(|error| error.to_string())? {
-            Some(0) => Ok(()),
-            Some(code) => Err(format!("the command exited with code {code}")),
-            None => Err(format!("the command took longer than {:?}", self.timeout)),
-        }
+    async fn exec(&self, command: &[String], pipes: Option<&Path>, started: impl FnOnce()) -> Result<(), String> {
+        // A full disk must not make a container unhealthy.
+        let output = pipes.and_then(|directory| CheckOutput::create(directory).ok());
+        let streams = output.as_ref().map_or_else(Streams::discarded, CheckOutput::streams);
+        let run = self.containerd.run_in(&self.container, command, self.timeout, &streams, started);
+        let (ran, printed) = match output {
+            Some(output) => output.during(run).await,
+            None => (run.await, String::new()),
+        };
+        let why = match ran.map_err(|error| error.to_string())? {
+            Some(0) => return Ok(()),
+            Some(code) => format!("the command exited with code {code}"),
+            None => format!("the command took longer than {:?}", self.timeout),
+        };
+        Err(if printed.is_empty() { why } else { format!("{why}: {printed}") })
     }
 }
 

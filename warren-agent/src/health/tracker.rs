@@ -36,6 +36,15 @@ impl Tracker {
         self.health
     }
 
+    /// Whether the reason would be shown if the next check failed.
+    pub(crate) fn reports_next_failure(&self) -> bool {
+        match self.health {
+            Health::Starting => true,
+            Health::Healthy => self.failures + 1 >= self.retries,
+            Health::Unhealthy => false,
+        }
+    }
+
     /// Records the result of a check, and returns the health if that changes. `up` is the time since the first check
     /// began. Until a check has passed, failures within the start period do not count, and later ones at most once per
     /// interval.

@@ -29,10 +29,21 @@ pub(crate) struct Streams {
 }
 
 impl Streams {
+    /// Both output streams to one named pipe or URI, and no input.
+    pub(crate) fn output_to(target: impl Into<PathBuf>) -> Self {
+        let target = Some(target.into());
+        Self { stdin: None, stdout: target.clone(), stderr: target }
+    }
+
+    /// Returns stdin, stdout and stderr as containerd takes them.
+    pub(super) fn paths(&self) -> [String; 3] {
+        [&self.stdin, &self.stdout, &self.stderr]
+            .map(|path| path.as_ref().map(|path| path.display().to_string()).unwrap_or_default())
+    }
+
     /// Output to `/dev/null`, and no input. Without output streams, the process's writes would fail.
     pub(crate) fn discarded() -> Self {
-        let lost = || Some(PathBuf::from("file:///dev/null"));
-        Self { stdin: None, stdout: lost(), stderr: lost() }
+        Self::output_to("file:///dev/null")
     }
 }
 
@@ -52,14 +63,14 @@ impl Execution {
 
     async fn add(&self, process: &Process, streams: &Streams) -> Result<(), Error> {
         let value = serde_json::to_vec(process).map_err(|error| Error::BadSpec(error.to_string()))?;
-        let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string()).unwrap_or_default();
+        let [stdin, stdout, stderr] = streams.paths();
         let exec = self.containerd.request(api::ExecProcessRequest {
             container_id: self.container.clone(),
             exec_id: self.id.clone(),
             spec: Some(Any { type_url: PROCESS_TYPE.to_owned(), value }),
-            stdin: path(&streams.stdin),
-            stdout: path(&streams.stdout),
-            stderr: path(&streams.stderr),
+            stdin,
+            stdout,
+            stderr,
             terminal: process.terminal().unwrap_or(false),
         });
         self.containerd.client().tasks().exec(exec).await.map_err(Error::call("adding a process"))?;
@@ -206,22 +217,22 @@ impl Containerd {
     }
 
     /// Runs a command in a container, with the settings of its first process, and returns its exit code. Returns `None`
-    /// if it took longer than `limit` after its start and was killed. Calls `started` once it runs. Its output is
-    /// discarded.
+    /// if it took longer than `limit` after its start and was killed. Calls `started` once it runs.
     ///
     /// # Errors
     ///
     /// If the command cannot be started, for example because the image has no such program.
-    pub async fn run_in(
+    pub(crate) async fn run_in(
         &self,
         id: &str,
         command: &[String],
         limit: Duration,
+        streams: &Streams,
         started: impl FnOnce(),
     ) -> Result<Option<i32>, Error> {
         let start = v1::ExecStart { container: id.to_owned(), command: command.to_vec(), ..Default::default() };
         let exec_id = format!("check-{:016x}", rand::random::<u64>());
-        let execution = self.add_process(&exec_id, &start, &Streams::discarded()).await?;
+        let execution = self.add_process(&exec_id, &start, streams).await?;
         execution.start().await?;
         started();
         let began = std::time::Instant::now();

@@ -20,7 +20,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use warren_proto::v1;
 
 use super::{
-    ContainerOptions, Containerd, Error, LocalImage, OciRuntime, RootFs,
+    ContainerOptions, Containerd, Error, LocalImage, OciRuntime, RootFs, Streams,
     client::{MAX_MESSAGE, SNAPSHOTTER, every_namespace},
     kept_roots, spec,
 };
@@ -186,18 +186,26 @@ impl Containerd {
         Ok(answer.map_err(Error::call("mounting a snapshot"))?.into_inner().mounts)
     }
 
-    /// Creates a container's task, for which the runtime executes `create`, and returns its process id. `output` is
-    /// where its stdout and stderr go, as a URI that containerd supports.
+    /// Creates a container's task, for which the runtime executes `create`, and returns its process id.
     ///
     /// # Errors
     ///
     /// If the runtime fails, for example because the image has no such program.
-    pub async fn create_task(&self, id: &str, snapshot: &str, output: &str) -> Result<u32, Error> {
+    pub(crate) async fn create_task(
+        &self,
+        id: &str,
+        snapshot: &str,
+        streams: &Streams,
+        terminal: bool,
+    ) -> Result<u32, Error> {
+        let [stdin, stdout, stderr] = streams.paths();
         let create = self.unlimited_request(api::CreateTaskRequest {
             container_id: id.to_owned(),
             rootfs: self.mounts(snapshot).await?,
-            stdout: output.to_owned(),
-            stderr: output.to_owned(),
+            stdin,
+            stdout,
+            stderr,
+            terminal,
             ..Default::default()
         });
         let answer = self.client().tasks().create(create).await.map_err(Error::call("creating a task"))?;

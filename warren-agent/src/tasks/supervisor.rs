@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     blobs::Blobs,
+    consoles::Consoles,
     directory::Directory,
     files::ProjectFiles,
     health::Checks,
@@ -57,6 +58,8 @@ pub struct Options {
     pub(crate) files: ProjectFiles,
     /// Runs health checks.
     pub(crate) checks: Checks,
+    /// The clients that are attached to containers.
+    pub(crate) consoles: Consoles,
     /// Secrets and configs.
     pub secrets: Secrets,
     /// Containers' logs.
@@ -191,6 +194,7 @@ impl Supervisor {
             blobs: options.blobs,
             files: options.files,
             checks: options.checks,
+            consoles: options.consoles,
             secrets: options.secrets,
             logs: options.logs,
             volumes: options.volumes,

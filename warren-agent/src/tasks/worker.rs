@@ -28,6 +28,7 @@ use super::{
 };
 use crate::{
     blobs::Blobs,
+    consoles::Consoles,
     directory::{Directory, Serving},
     files::ProjectFiles,
     health::Checks,
@@ -126,6 +127,7 @@ pub(super) struct Shared {
     pub(super) blobs: Blobs,
     pub(super) files: ProjectFiles,
     pub(super) checks: Checks,
+    pub(super) consoles: Consoles,
     pub(super) secrets: Secrets,
     pub(super) logs: Logs,
     pub(super) volumes: Volumes,

@@ -15,10 +15,13 @@ use warren_spec::{ImageName, InvalidImageName, Stack};
 
 use super::{Ending, PULL_PROGRESS_INTERVAL, Phase, RETRY, RuntimePhase, Worker, label, now};
 use crate::{
+    consoles::ConsoleClient,
     files::create_mount_points,
     lease,
     network::EtcMount,
-    runtime::{self, ContainerOptions, ImageHome, ImageRequest, LocalImage, NetworkNamespace, VolumePath},
+    runtime::{
+        self, ContainerOptions, Execution, ImageHome, ImageRequest, LocalImage, NetworkNamespace, Streams, VolumePath,
+    },
 };
 
 /// Converts an error of pulling or unpacking an image to the end of its container.
@@ -273,12 +276,35 @@ impl Worker {
         }
     }
 
-    pub(super) async fn start(&self) -> Result<(), Ending> {
-        let failed = |error: runtime::Error| Ending::Failed(error.to_string());
-        let began = Instant::now();
+    /// Waits for the client of a container that has a console.
+    async fn console_client(&self) -> Result<Option<ConsoleClient>, Ending> {
+        let spec = self.assignment.as_ref().and_then(|assignment| assignment.spec.as_ref());
+        if spec.is_none_or(|spec| spec.console() == v1::Console::Unspecified) {
+            return Ok(None);
+        }
+        // The writer of its log would enforce the lease while the agent is down.
+        if self.assignment.as_ref().and_then(lease::of).is_some() {
+            return Err(Ending::Rejected("a container with a lease cannot have a console: run it detached".to_owned()));
+        }
+        let client = self.removing.run_until_cancelled(self.shared.consoles.accept(&self.id)).await;
+        let client = client.ok_or(Ending::Cancelled)?;
+        client.map(Some).ok_or_else(|| Ending::Rejected("no client has attached to it".to_owned()))
+    }
+
+    fn log_streams(&self) -> Result<Streams, Ending> {
         let owner = self.assignment.as_ref().map_or((String::new(), 0), |a| (a.service_id.clone(), a.slot));
         let output = block_in_place(|| self.shared.logs.uri(&self.id, owner.0, owner.1));
-        let output = output.map_err(|error| Ending::Failed(format!("its log cannot be written: {error}")))?;
+        output.map(Streams::output_to).map_err(|error| Ending::Failed(format!("its log cannot be written: {error}")))
+    }
+
+    pub(super) async fn start(&self) -> Result<(), Ending> {
+        let failed = |error: runtime::Error| Ending::Failed(error.to_string());
+        let client = self.console_client().await?;
+        let began = Instant::now();
+        let (streams, terminal) = match &client {
+            Some(client) => (client.streams.clone(), client.terminal),
+            None => (self.log_streams()?, None),
+        };
         // A container with a lease is only started while the lease is valid: the assignment may be old, or pulling the
         // image may have taken long.
         if let Some(lease) = self.assignment.as_ref().and_then(lease::of) {
@@ -292,9 +318,9 @@ impl Worker {
         }
         let limit = self.shared.node.runtime_timeout;
         let late = async |what: &str| Ending::Failed(self.end_shim(what).await);
-        let created =
-            tokio::time::timeout(limit, self.shared.containerd.create_task(&self.id, &self.snapshot_key(), &output))
-                .await;
+        let snapshot = self.snapshot_key();
+        let creation = self.shared.containerd.create_task(&self.id, &snapshot, &streams, terminal.is_some());
+        let created = tokio::time::timeout(limit, creation).await;
         let pid = match created {
             Ok(created) => created.map_err(failed),
             Err(_) => Err(late("create").await),
@@ -304,6 +330,9 @@ impl Worker {
         // Recorded before the start, which may fail.
         self.note_in_memory(|status| status.pid = pid);
         self.took(RuntimePhase::Create, created);
+        if let Some(size) = terminal {
+            Execution::new(self.shared.containerd.clone(), &self.id, "").resize(&size).await.map_err(failed)?;
+        }
         let began = Instant::now();
         let started = tokio::time::timeout(limit, self.shared.containerd.start_task(&self.id)).await;
         let started = match started {
@@ -320,6 +349,10 @@ impl Worker {
         started.inspect_err(|_| self.shared.timings.failed(self.service(), "start"))?;
         let started = began.elapsed();
         self.took(RuntimePhase::Start, started);
+        if let Some(client) = client {
+            // The call is gone only if the agent is stopping.
+            let _ = client.started.send(());
+        }
         Ok(())
     }
 }

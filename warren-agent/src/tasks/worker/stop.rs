@@ -5,6 +5,9 @@ use std::{sync::Arc, time::Duration};
 use super::{Event, RETRY, SIGKILL, Worker, prepare::retry};
 use crate::runtime;
 
+/// How long the client of an ended container may take to learn its exit code.
+const CONSOLE_TIMEOUT: Duration = Duration::from_secs(10);
+
 impl Worker {
     pub(super) async fn signal(&self, signal: u32, all: bool) {
         // If containerd is restarting, the signal is delivered when it is back.
@@ -44,6 +47,8 @@ impl Worker {
 
     /// Removes everything that is left of the container. Retries until it succeeds.
     pub(super) async fn clean(&self) {
+        // A task that has not ended must be removed all the same.
+        let _ = tokio::time::timeout(CONSOLE_TIMEOUT, self.shared.consoles.released(&self.id)).await;
         loop {
             // Never cancelled: containerd would leave the deletion unfinished.
             let mut deletion = std::pin::pin!(self.shared.containerd.delete_task(&self.id));
