@@ -1,14 +1,19 @@
 //! The inputs of a translation, and what it has produced so far.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    path::PathBuf,
+};
 
 use warren_compose_file::{Node, Project};
 use warren_proto::v1::{self, object::Spec};
 
 use crate::{
+    deployed::Deployed,
     facts::{Facts, Needs},
     field::{Field, Journal},
     names::{self, PROJECT_LABEL, SERVICE_LABEL},
+    relations::{self, PathUsage, Relations},
     report::{Note, Origin, Translation},
 };
 
@@ -16,11 +21,24 @@ use crate::{
 pub(crate) struct Context<'a> {
     pub(crate) project: &'a Project,
     pub(crate) facts: &'a Facts,
+    pub(crate) deployed: Deployed<'a>,
+    pub(crate) relations: Relations<'a>,
     pub(crate) root: Field<'a>,
     /// The facts that have been asked for.
     pub(crate) needs: Needs,
     pub(crate) output: Translation,
     service_names: BTreeMap<String, String>,
+    /// The values of `service_names`.
+    taken_names: BTreeSet<String>,
+    /// Where the output has the objects of each name.
+    positions: HashMap<v1::ObjectName, Vec<usize>>,
+    noted: HashSet<Note>,
+    /// What has been worked out about the project's paths.
+    pub(crate) path_usage: HashMap<PathBuf, PathUsage>,
+    /// The keys of the volumes that get each name.
+    pub(crate) volume_keys: HashMap<String, Vec<&'a str>>,
+    /// The services so far that have each alias, with their networks.
+    pub(crate) aliases: HashMap<String, Vec<(String, Vec<String>)>>,
 }
 
 /// A service that is being translated.
@@ -41,14 +59,31 @@ pub(crate) struct Draft<'a> {
 
 impl<'a> Context<'a> {
     pub(crate) fn new(project: &'a Project, facts: &'a Facts, journal: &'a Journal) -> Self {
-        Self {
+        let service_names = names::service_names(project);
+        let mut context = Self {
             project,
             facts,
+            deployed: Deployed::new(&facts.deployed),
+            relations: Relations::default(),
             root: Field::root(&project.root, journal),
             needs: Needs::default(),
             output: Translation { stack: names::stack_name(&project.name), ..Default::default() },
-            service_names: names::service_names(project),
+            taken_names: service_names.values().cloned().collect(),
+            service_names,
+            positions: HashMap::new(),
+            noted: HashSet::new(),
+            path_usage: HashMap::new(),
+            volume_keys: HashMap::new(),
+            aliases: HashMap::new(),
+        };
+        for (name, service) in Vec::from_iter(context.all_services()) {
+            context.relations.add(project, name, &service);
         }
+        for (key, definition) in context.root.entries("volumes") {
+            let name = context.defined_name(key, &definition);
+            context.volume_keys.entry(name).or_default().push(key);
+        }
+        context
     }
 
     pub(crate) fn draft(&self, name: &'a str, source: Field<'a>) -> Draft<'a> {
@@ -69,7 +104,7 @@ impl<'a> Context<'a> {
 
     /// Whether Warren has this name for a service of the project.
     pub(crate) fn is_service_name(&self, name: &str) -> bool {
-        self.service_names.values().any(|known| known == name)
+        self.taken_names.contains(name)
     }
 
     /// Returns the labels of the objects that are made for a service.
@@ -85,7 +120,8 @@ impl<'a> Context<'a> {
     }
 
     pub(crate) fn service(&self, name: &str) -> Option<Field<'a>> {
-        self.all_services().find(|(known, _)| *known == name).map(|(_, service)| service)
+        let node = self.project.root.at(&["services", name]).or_else(|| self.project.disabled.get(name))?;
+        Some(self.root.child(&format!("services.{name}"), node))
     }
 
     /// Returns the top-level definition that `user` refers to.
@@ -103,15 +139,17 @@ impl<'a> Context<'a> {
 
     /// Whether a path belongs to the project, as opposed to a machine.
     pub(crate) fn is_project_path(&self, path: &Node) -> bool {
-        path.is_written_relative() || path.as_path().is_some_and(|path| path.starts_with(&self.project.directory))
+        relations::is_project_path(self.project, path)
     }
 
     /// Adds an object, unless it is there already. `origins` are those of its fields.
     pub(crate) fn add(&mut self, spec: Spec, source: &Field<'_>, origins: Vec<(String, Origin)>) {
+        let namesakes = self.positions.entry(spec.name()).or_default();
         let object = v1::Object { spec: Some(spec) };
-        if self.output.objects.contains(&object) {
+        if namesakes.iter().any(|&position| self.output.objects[position] == object) {
             return;
         }
+        namesakes.push(self.output.objects.len());
         let path = format!("objects[{}]", self.output.objects.len());
         self.output.origins.extend(origins.into_iter().map(|(field, origin)| (format!("{path}.{field}"), origin)));
         self.output.origins.insert(path, source.origin());
@@ -120,7 +158,7 @@ impl<'a> Context<'a> {
 
     pub(crate) fn note(&mut self, kind: v1::ObjectKind, name: &str, text: String) {
         let note = Note { object: v1::ObjectName::new(kind, name), text };
-        if !self.output.notes.contains(&note) {
+        if self.noted.insert(note.clone()) {
             self.output.notes.push(note);
         }
     }

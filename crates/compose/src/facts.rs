@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, path::PathBuf};
 
-use warren_proto::v1::{self, object::Spec};
+use warren_proto::v1;
 
 /// What to look up for a project's [`Facts`].
 #[derive(Clone, Debug, Default)]
@@ -120,40 +120,6 @@ impl Facts {
     /// Returns what an image declares, if that is known.
     pub(crate) fn image(&self, name: &str) -> Option<&v1::InspectImageResponse> {
         self.images.get(name).filter(|image| image.unavailable.is_empty())
-    }
-
-    pub(crate) fn deployed_service(&self, name: &str) -> Option<&v1::ServiceSpec> {
-        self.deployed.iter().find_map(|object| match &object.spec {
-            Some(Spec::Service(service)) if service.name == name => Some(service),
-            _ => None,
-        })
-    }
-
-    pub(crate) fn deployed_container(&self, service: &str) -> Option<&v1::ContainerSpec> {
-        self.deployed_service(service)?.container.as_ref()
-    }
-
-    pub(crate) fn deployed_mounts(&self) -> impl Iterator<Item = &v1::Mount> {
-        self.deployed.iter().flat_map(|object| match &object.spec {
-            Some(Spec::Service(v1::ServiceSpec { container: Some(container), .. })) => container.mounts.as_slice(),
-            _ => &[],
-        })
-    }
-
-    /// Whether a service has the files of a path like `./site`.
-    pub(crate) fn has_deployed_files(&self, path: &str) -> bool {
-        self.deployed_mounts().any(|mount| mount.r#type() == v1::MountType::Files && mount.source == path)
-    }
-
-    pub(crate) fn deployed_volumes(&self) -> impl Iterator<Item = &v1::CreateVolumeRequest> {
-        self.deployed.iter().filter_map(|object| match &object.spec {
-            Some(Spec::Volume(volume)) => Some(volume),
-            _ => None,
-        })
-    }
-
-    pub(crate) fn deployed_volume(&self, name: &str) -> Option<&v1::CreateVolumeRequest> {
-        self.deployed_volumes().find(|volume| volume.name == name)
     }
 }
 

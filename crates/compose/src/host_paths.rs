@@ -8,7 +8,7 @@ use warren_proto::v1::{self, MountType, ObjectKind, service_spec::Mode};
 use crate::{
     context::{Context, Draft},
     mounts,
-    names::{self, clean_path, overlap},
+    names::{self, overlap},
     volumes,
 };
 
@@ -50,18 +50,14 @@ fn is_system(path: &str) -> bool {
 
 /// Whether any service can write to a host path, or to a part of it.
 fn is_written(context: &Context<'_>, path: &str) -> bool {
-    let mounts = context.all_services().flat_map(|(_, service)| service.node.items_of("volumes"));
-    mounts
-        .filter(|mount| mount.str_of("type") == Some("bind") && !mount.flag("read_only"))
-        .filter(|mount| mount.get("source").is_some_and(|source| !context.is_project_path(source)))
-        .filter_map(|mount| mount.str_of("source").map(clean_path))
-        .any(|written| !is_system(&written) && overlap(&written, path))
+    let written = &context.relations.written_host_paths;
+    written.contains(path) || written.iter().any(|other| overlap(other, path) && !is_system(other))
 }
 
 /// Returns the name that is deployed, or else one that no volume of the project has.
 fn volume_name(context: &Context<'_>) -> String {
-    if let Some(mount) = context.facts.deployed_mounts().find(|mount| mount.target == TARGET) {
-        return mount.source.clone();
+    if let Some(source) = context.deployed.source_at(TARGET) {
+        return source.to_owned();
     }
     let mut defined = context.root.node.get("volumes").into_iter().flat_map(|all| all.entries());
     let is_taken = defined.any(|(key, volume)| key == VOLUME || volume.str_of("name") == Some(VOLUME));

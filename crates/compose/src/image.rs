@@ -36,7 +36,7 @@ pub(crate) fn translate<'a>(context: &mut Context<'a>, draft: &mut Draft<'a>) {
     let is_refreshed =
         matches!(policy.as_str(), "always" | "refresh" | "daily" | "weekly") || policy.starts_with("every_");
     let is_resolved = is_tag && (is_pushed || context.facts.resolves_tags.unwrap_or(is_refreshed));
-    let deployed = context.facts.deployed_container(&draft.spec.name);
+    let deployed = context.deployed.container(&draft.spec.name);
     draft.keeps_image = !is_resolved && !is_pushed && deployed.is_some_and(|it| it.image == draft.container.image);
     if is_resolved {
         context.output.resolve_images.push(draft.spec.name.clone());
@@ -53,16 +53,15 @@ fn builder<'a>(context: &Context<'a>, draft: &Draft<'a>, image: &str) -> Option<
         return Some((draft.name, draft.source.clone(), section));
     }
     let wanted: ImageName = image.parse().ok()?;
-    context.all_services().find_map(|(name, other)| {
-        let tag = other.text("image").unwrap_or_else(|| format!("{}-{name}", context.project.name));
-        let section = other.get("build")?;
-        (tag.parse::<ImageName>().ok()? == wanted).then_some((name, other, section))
-    })
+    let name = *context.relations.builders.get(&wanted)?;
+    let service = context.service(name)?;
+    let section = service.get("build")?;
+    Some((name, service, section))
 }
 
 /// Returns the image for the plan of a service that has not been built.
 fn stand_in(context: &Context<'_>, draft: &mut Draft<'_>, repository: &str) -> String {
-    let deployed = context.facts.deployed_container(&draft.spec.name).map(|container| &container.image);
+    let deployed = context.deployed.container(&draft.spec.name).map(|container| &container.image);
     if let Some(image) = deployed.filter(|image| image.split('@').next() == Some(repository)) {
         draft.notes.push("builds its image, and replaces its containers if that has changed".to_owned());
         return image.clone();

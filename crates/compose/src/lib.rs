@@ -7,6 +7,7 @@
 mod container;
 mod context;
 mod deploy;
+mod deployed;
 mod facts;
 mod field;
 mod host_paths;
@@ -18,6 +19,7 @@ mod mounts;
 mod names;
 mod network;
 mod ports;
+mod relations;
 mod report;
 mod secrets;
 #[cfg(test)]

@@ -5,9 +5,9 @@ use warren_proto::v1::{self, DependencyCondition, FailureAction, RestartConditio
 use crate::{
     context::{Context, Draft},
     field::Field,
+    relations::COMPLETED,
 };
 
-const COMPLETED: &str = "service_completed_successfully";
 /// Retries of a job whose restart policy has no limit. With their backoff, they take about a quarter of an hour.
 const DEFAULT_RETRIES: u32 = 10;
 /// The most retries that a job can have.
@@ -54,12 +54,10 @@ fn is_job(context: &Context<'_>, name: &str, service: &Field<'_>) -> bool {
     if service.text("x-warren.schedule").is_some() || service.text("deploy.mode").as_deref() == Some("replicated-job") {
         return true;
     }
-    match context.facts.deployed_service(&context.service_name(name)) {
+    match context.deployed.service(&context.service_name(name)) {
         // The kind of an object cannot change, and either kind can run to completion and be waited for.
         Some(deployed) if restart(service).condition() != RestartCondition::Any => deployed.job.is_some(),
-        _ => context.all_services().any(|(_, other)| {
-            other.node.at(&["depends_on", name]).is_some_and(|it| it.str_of("condition") == Some(COMPLETED))
-        }),
+        _ => context.relations.awaited.contains(name),
     }
 }
 
@@ -109,7 +107,7 @@ fn dependencies(context: &Context<'_>, draft: &mut Draft<'_>) {
         if entry.is_true("restart") && !is_implied(&draft.source, key) {
             entry.warn(format!("restart is ignored: {} keeps running when {key} is updated", draft.name));
         }
-        let exists = !context.project.disabled.contains_key(key) || context.facts.deployed_service(&name).is_some();
+        let exists = !context.project.disabled.contains_key(key) || context.deployed.service(&name).is_some();
         let Some(other) = context.service(key).filter(|other| exists && replicas(other) > 0) else {
             draft.notes.push(format!("does not wait for {key}, which does not run"));
             continue;

@@ -10,6 +10,7 @@ use crate::{
     facts::Source,
     field::Field,
     names::{clean_path, overlap},
+    relations::PathUsage,
     volumes,
 };
 
@@ -17,20 +18,6 @@ const TYPES: [(&str, MountType); 3] =
     [("volume", MountType::Volume), ("bind", MountType::Bind), ("tmpfs", MountType::Tmpfs)];
 const AS_VOLUME: &str = "x-warren.volumes";
 const AS_FILES: &str = "x-warren.files";
-
-/// How all services together use a path of the project.
-#[derive(Default)]
-struct PathUsage {
-    as_volume: bool,
-    as_files: bool,
-    is_written: bool,
-    /// How many services mount it.
-    services: usize,
-    /// A directory above it that is mounted too.
-    parent: Option<String>,
-    /// The paths in it that other mounts hide wherever it is mounted, or that are listed as volumes.
-    covered: Option<Vec<PathBuf>>,
-}
 
 pub(crate) fn translate(context: &mut Context<'_>, draft: &mut Draft<'_>) {
     let source = draft.source.clone();
@@ -136,8 +123,8 @@ fn project_mount(
         ));
     }
     let name = volumes::directory_name(&shown);
-    let is_deployed = context.facts.deployed_volume(&name).is_some();
-    let had_files = context.facts.has_deployed_files(&shown);
+    let is_deployed = context.deployed.volume(&name).is_some();
+    let had_files = context.deployed.has_files(&shown);
     let stays = is_deployed && is_written && !as_files && !had_files;
     let refuse = |why: String| field.require(None, &why);
     let reason = match context.facts.sources.get(path) {
@@ -245,9 +232,12 @@ fn check_copied_file(field: &Field<'_>, path: &Path) {
     }
 }
 
-fn usage(context: &Context<'_>, path: &Path) -> PathUsage {
+fn usage(context: &mut Context<'_>, path: &Path) -> PathUsage {
+    if let Some(known) = context.path_usage.get(path) {
+        return known.clone();
+    }
     let (mut usage, mut volumes_below) = (PathUsage::default(), Vec::new());
-    for (_, service) in context.all_services() {
+    for service in context.relations.mounters_around(path).into_iter().filter_map(|name| context.service(name)) {
         let mounts = service.items("volumes");
         usage.services += usize::from(mounts.iter().any(|mount| project_path(context, mount) == Some(path)));
         for (mount, source) in mounts.iter().filter_map(|mount| Some((mount, project_path(context, mount)?))) {
@@ -268,6 +258,7 @@ fn usage(context: &Context<'_>, path: &Path) -> PathUsage {
         }
     }
     usage.covered.get_or_insert_default().extend(volumes_below);
+    context.path_usage.insert(path.to_owned(), usage.clone());
     usage
 }
 
@@ -330,7 +321,7 @@ fn image_volumes(context: &mut Context<'_>, draft: &mut Draft<'_>) {
     targets.sort();
     // Images with systemd declare /sys/fs/cgroup.
     targets.retain(|target| !warren_spec::inside(target, "/sys"));
-    let running = context.facts.deployed_container(&draft.spec.name);
+    let running = context.deployed.container(&draft.spec.name);
     let running = running.filter(|_| draft.keeps_image && !draft.has_several_containers());
     for target in targets {
         if is_mounted(draft, &target) {

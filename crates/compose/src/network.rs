@@ -1,6 +1,6 @@
 //! A service's networks, and its names in DNS.
 
-use warren_proto::v1::{self, EndpointMode, NetworkMode, object::Spec};
+use warren_proto::v1::{self, EndpointMode, NetworkMode};
 
 use crate::{
     context::{Context, Draft},
@@ -11,7 +11,7 @@ use crate::{
 /// Stands for Docker's default bridge, whose containers cannot reach those on a project's networks.
 const BRIDGE: &str = "docker-bridge";
 
-pub(crate) fn translate(context: &Context<'_>, draft: &mut Draft<'_>) {
+pub(crate) fn translate(context: &mut Context<'_>, draft: &mut Draft<'_>) {
     let source = draft.source.clone();
     match source.get("network_mode") {
         Some(field) => mode(context, draft, &field),
@@ -82,10 +82,7 @@ fn networks(context: &Context<'_>, draft: &mut Draft<'_>) {
         });
     }
     // A network that all services share isolates nothing, and the default one needs no rules on the nodes.
-    let is_shared = |key: &String| {
-        let mut attachments = context.all_services().filter_map(|(_, other)| other.node.get("networks"));
-        attachments.all(|networks| networks.entries().any(|(name, _)| name == key))
-    };
+    let is_shared = |key: &String| context.relations.is_shared(key);
     // Other names are kept where possible: services that are deployed at different times must agree on them.
     let may_omit = draft.spec.networks == ["default"] || context.facts.is_default_stack;
     if (may_omit && draft.spec.networks.iter().any(is_shared)) || !draft.has_own_network() {
@@ -106,14 +103,11 @@ fn hostname(context: &Context<'_>, draft: &mut Draft<'_>, field: &Field<'_>) {
     }
 }
 
-fn aliases(context: &Context<'_>, draft: &mut Draft<'_>) {
+fn aliases(context: &mut Context<'_>, draft: &mut Draft<'_>) {
     let source = &draft.source;
     let of_networks = source.entries("networks").into_iter().flat_map(|(_, network)| network.items("aliases"));
     let own = source.get("container_name").into_iter().chain(source.get("hostname")).chain(of_networks);
-    let links = context.all_services().flat_map(|(_, other)| other.items("links")).filter_map(|link| {
-        let alias = link.to_text().strip_prefix(draft.name)?.strip_prefix(':')?.to_owned();
-        Some((alias, link))
-    });
+    let links = context.relations.links.get(draft.name).cloned().unwrap_or_default();
     let mut wanted = vec![(draft.name.to_owned(), source.clone())];
     wanted.extend(own.map(|field| (field.to_text(), field)).chain(links));
     for (alias, field) in wanted {
@@ -131,6 +125,8 @@ fn aliases(context: &Context<'_>, draft: &mut Draft<'_>) {
                     .warn(format!("{alias:?} also resolves to {other}, since names apply to all networks: rename one"));
             }
             draft.trace(&format!("aliases[{}]", draft.spec.aliases.len()), &field);
+            let holder = (draft.spec.name.clone(), draft.spec.networks.clone());
+            context.aliases.entry(alias.clone()).or_default().push(holder);
             draft.spec.aliases.push(alias);
         }
     }
@@ -138,9 +134,8 @@ fn aliases(context: &Context<'_>, draft: &mut Draft<'_>) {
 
 /// Returns a service that already has an alias, and shares no network with `own`.
 fn isolated_namesake<'a>(context: &'a Context<'_>, own: &v1::ServiceSpec, alias: &str) -> Option<&'a str> {
-    context.output.objects.iter().find_map(|object| {
-        let Some(Spec::Service(other)) = &object.spec else { return None };
-        let is_connected = own.networks == other.networks || own.networks.iter().any(|it| other.networks.contains(it));
-        (!is_connected && other.aliases.iter().any(|it| it == alias)).then_some(other.name.as_str())
+    context.aliases.get(alias)?.iter().find_map(|(other, networks)| {
+        let is_connected = own.networks == *networks || own.networks.iter().any(|network| networks.contains(network));
+        (!is_connected).then_some(other.as_str())
     })
 }

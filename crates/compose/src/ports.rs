@@ -40,12 +40,11 @@ pub(crate) fn translate(draft: &mut Draft<'_>) {
 /// Declares the ports of the image's EXPOSE for a service that has no others, so that updates wait for it to listen.
 pub(crate) fn declare_exposed(context: &Context<'_>, draft: &mut Draft<'_>) {
     // The image does not tell on which ports other services in its network listen, which ingresses may use.
-    let mode = format!("service:{}", draft.name);
-    let has_guests = context.all_services().any(|(_, other)| other.node.str_of("network_mode") == Some(&mode));
+    let has_guests = context.relations.joined.contains(draft.name);
     if draft.is_job() || !draft.has_own_network() || has_guests || !draft.spec.ports.is_empty() {
         return;
     }
-    let deployed = context.facts.deployed_service(&draft.spec.name).map(|service| &service.ports);
+    let deployed = context.deployed.service(&draft.spec.name).map(|service| &service.ports);
     // Other ports cannot have come from the image.
     let deployed = deployed.filter(|ports| ports.iter().all(|it| it.host_port == 0 && it.protocol() != Protocol::Udp));
     let numbers = match context.facts.image(&draft.container.image) {

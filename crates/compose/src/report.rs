@@ -31,7 +31,7 @@ pub struct Translation {
 }
 
 /// A remark on an object of the plan.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Note {
     /// The object.
     pub object: v1::ObjectName,

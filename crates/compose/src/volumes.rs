@@ -17,8 +17,8 @@ const TARGET_LABEL: &str = "warren.io/compose-target";
 pub(crate) fn named(context: &mut Context<'_>, key: &str, user: &Field<'_>) -> Option<String> {
     let definition = context.definition("volumes", key, user)?;
     let name = context.defined_name(key, &definition);
-    for (other_key, other) in context.root.entries("volumes") {
-        if context.defined_name(other_key, &other) == name && other.text("name") != definition.text("name") {
+    for other_key in context.volume_keys.get(&name).into_iter().flatten() {
+        if context.definition("volumes", other_key, user)?.text("name") != definition.text("name") {
             definition.refuse(format!("would share the volume {name:?} with volumes.{other_key}: rename one of them"));
         }
     }
@@ -31,8 +31,8 @@ pub(crate) fn named(context: &mut Context<'_>, key: &str, user: &Field<'_>) -> O
     let labels = definition.text_map("labels");
     if let Some(field) = definition.get("labels")
         && context
-            .facts
-            .deployed_volume(&name)
+            .deployed
+            .volume(&name)
             .is_some_and(|deployed| deployed.labels.iter().filter(|(name, _)| *name != PROJECT_LABEL).ne(&labels))
     {
         field.ignore("the labels of an existing volume cannot change");
@@ -94,11 +94,9 @@ pub(crate) fn anonymous(context: &mut Context<'_>, draft: &Draft<'_>, target: &s
 
 /// Returns the paths at which a service has anonymous volumes, or had them before it was removed.
 pub(crate) fn deployed_anonymous(context: &Context<'_>, draft: &Draft<'_>) -> Vec<String> {
-    let candidates: Vec<_> = match context.facts.deployed_container(&draft.spec.name) {
+    let candidates: Vec<_> = match context.deployed.container(&draft.spec.name) {
         Some(container) => container.mounts.iter().map(|mount| (&mount.source, &mount.target)).collect(),
-        None => {
-            context.facts.deployed_volumes().filter_map(|it| Some((&it.name, it.labels.get(TARGET_LABEL)?))).collect()
-        }
+        None => context.deployed.volumes().filter_map(|it| Some((&it.name, it.labels.get(TARGET_LABEL)?))).collect(),
     };
     let own = candidates.into_iter().filter(|(name, target)| **name == anonymous_name(draft, target));
     own.map(|(_, target)| target.clone()).collect()
@@ -107,7 +105,7 @@ pub(crate) fn deployed_anonymous(context: &Context<'_>, draft: &Draft<'_>) -> Ve
 /// Adds a volume, and returns its name.
 pub(crate) fn add(context: &mut Context<'_>, mut volume: v1::CreateVolumeRequest, source: &Field<'_>) -> String {
     // These cannot change, and `volume restore` creates a volume without them.
-    if let Some(deployed) = context.facts.deployed_volume(&volume.name) {
+    if let Some(deployed) = context.deployed.volume(&volume.name) {
         volume.labels.clone_from(&deployed.labels);
         volume.exclusive = deployed.exclusive;
     }

@@ -75,7 +75,7 @@ fn replicas_neither_share_an_anonymous_volume_nor_lose_it_silently() {
     assert_eq!((mounts(&several), keys(&several.warnings)), (vec![], vec!["image"]));
 
     facts.deployed = accepted_with(&web(""), &facts).objects;
-    assert!(facts.deployed_volume(ANONYMOUS).unwrap().exclusive);
+    assert!(crate::deployed::Deployed::new(&facts.deployed).volume(ANONYMOUS).unwrap().exclusive);
     assert_eq!(keys(&translate(&web("scale: 2"), &facts).refusals), ["image"]);
     let without = accepted_with(&web("scale: 2, x-warren: {image_volumes: false}"), &facts);
     assert!(without.notes[0].text.starts_with("no longer mounts"));

@@ -19,6 +19,8 @@ pub(super) struct Deployed {
     pub(super) project: String,
     pub(super) stack: Stack,
     pub(super) objects: Vec<DeployedObject>,
+    /// The position of each object.
+    by_name: HashMap<ObjectName, usize>,
 }
 
 pub(super) struct DeployedObject {
@@ -43,14 +45,15 @@ impl Deployed {
                 response => response?.into_inner().objects,
             };
         let mut objects: Vec<_> = exported.into_iter().filter_map(|it| it.spec).map(DeployedObject::new).collect();
+        let by_name: HashMap<_, _> = objects.iter().enumerate().map(|(at, object)| (object.name.clone(), at)).collect();
         // An export has only the names of secrets.
         for secret in secret::list(&client, SecretKind::Secret).await? {
             let name = ObjectName::new(ObjectKind::Secret, secret.name);
-            if let Some(object) = objects.iter_mut().find(|it| it.name == name) {
-                object.labels = secret.labels;
+            if let Some(&at) = by_name.get(&name) {
+                objects[at].labels = secret.labels;
             }
         }
-        Ok(Self { project: project.to_owned(), stack, objects })
+        Ok(Self { project: project.to_owned(), stack, objects, by_name })
     }
 
     pub(super) fn owns(&self, object: &DeployedObject) -> bool {
@@ -64,8 +67,12 @@ impl Deployed {
 
     /// Returns the object that has a name. Services and jobs share their names.
     pub(super) fn get(&self, name: &ObjectName) -> Option<&DeployedObject> {
-        let mut namesakes = self.objects.iter().filter(|it| it.name.name == name.name);
-        namesakes.find(|it| it.name.kind == name.kind || (runs(&it.name) && runs(name)))
+        let of_kind = |kind| self.by_name.get(&ObjectName::new(kind, &name.name)).map(|&at| &self.objects[at]);
+        if runs(name) {
+            of_kind(ObjectKind::Service).or_else(|| of_kind(ObjectKind::Job))
+        } else {
+            of_kind(name.kind())
+        }
     }
 
     /// Returns a service or job by its name in the Compose file.
@@ -78,7 +85,7 @@ impl Deployed {
 
     /// Fails if the stack is another project's. Unless the user has selected it, also fails if it is in other use.
     pub(super) fn check_available(&self, is_selected: bool) -> Result<(), Error> {
-        let Self { project, stack, objects } = self;
+        let Self { project, stack, objects, .. } = self;
         let other = objects.iter().filter_map(|it| it.labels.get(PROJECT_LABEL)).find(|other| *other != project);
         let why = match (other, objects.iter().find(|it| runs(&it.name))) {
             (Some(other), _) => format!("belongs to the project {other}: use `-p {other}` if this is that project"),

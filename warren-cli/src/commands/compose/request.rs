@@ -31,6 +31,7 @@ pub(super) struct ProjectRequest {
     pub(super) translation: Translation,
     staying: HashMap<ObjectName, String>,
     kept: Vec<v1::PlannedObject>,
+    notes: HashMap<ObjectName, Vec<String>>,
 }
 
 // === impl Scope ===
@@ -92,7 +93,7 @@ impl ProjectRequest {
 
         let reason = |object: &DeployedObject| match object.service()? {
             service if project.disabled.contains_key(service) => Some(UNSELECTED),
-            service if project.services().any(|(name, _)| name == service) => {
+            service if project.root.at(&["services", service]).is_some() => {
                 scope.excludes(service).then_some(UNSELECTED)
             }
             _ => (!scope.remove_orphans).then_some(ORPHAN),
@@ -102,13 +103,22 @@ impl ProjectRequest {
         let others = deployed.objects.iter().filter(|it| staying.contains_key(&it.name) && !named.contains(&it.name));
         translation.objects.extend(others.map(|it| v1::Object { spec: Some(Spec::External(it.name.clone())) }));
         translation.stack = deployed.stack.clone();
-        Ok(Self { translation, kept: deployed.kept(&staying), staying })
+        let mut notes = HashMap::<_, Vec<_>>::new();
+        for Note { object, text } in translation.notes.drain(..) {
+            notes.entry(object).or_default().push(text);
+        }
+        Ok(Self { translation, kept: deployed.kept(&staying), staying, notes })
+    }
+
+    /// Returns the services and jobs that it creates or updates.
+    pub(super) fn services(&self) -> impl Iterator<Item = &v1::ServiceSpec> {
+        specs(&self.translation).filter_map(|spec| if let Spec::Service(service) = spec { Some(service) } else { None })
     }
 
     pub(super) fn to_proto(&self) -> v1::ApplyRequest {
         let Translation { stack, objects, resolve_images, .. } = &self.translation;
-        let is_applied =
-            |name: &&String| specs(&self.translation).any(|it| matches!(it, Spec::Service(it) if it.name == **name));
+        let applied: HashSet<_> = self.services().map(|service| &service.name).collect();
+        let is_applied = |name: &&String| applied.contains(name);
         v1::ApplyRequest {
             stack: stack.to_proto(),
             objects: objects.clone(),
@@ -136,7 +146,7 @@ impl ProjectRequest {
     /// Returns the translation's notes on an object of a plan.
     pub(super) fn notes(&self, planned: &v1::PlannedObject) -> Vec<String> {
         let name = ObjectName::new(planned.kind(), &planned.name);
-        self.translation.notes.iter().filter(|note| note.object == name).map(|note| note.text.clone()).collect()
+        self.notes.get(&name).cloned().unwrap_or_default()
     }
 
     /// Adds the notes to the manager's plan, and why objects stay. Those that do not concern the project are left out.
