@@ -42,3 +42,4 @@ pub use load::{load, load_text};
 pub use node::{Node, Value};
 pub use project::Project;
 pub use schema::keys;
+pub use words::split_command;

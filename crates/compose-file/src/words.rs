@@ -9,6 +9,15 @@ pub(crate) struct Words {
     pub(crate) operator: Option<char>,
 }
 
+/// Splits a command like the key `entrypoint`.
+///
+/// # Errors
+///
+/// When it is invalid, for example because a quote is not closed.
+pub fn split_command(command: &str) -> Result<Vec<String>, &'static str> {
+    split(command).map(|split| split.words)
+}
+
 /// Splits a command, or says why it is invalid. `$(...)` and backticks keep their text in one word.
 pub(crate) fn split(command: &str) -> Result<Words, &'static str> {
     let (mut words, mut word, mut operator) = (Vec::new(), None::<String>, None);

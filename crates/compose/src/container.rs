@@ -7,6 +7,7 @@ use warren_proto::v1;
 use crate::{context::Draft, field::Field, names::clean_path};
 
 pub(crate) fn translate(draft: &mut Draft<'_>) {
+    draft.container.docker_defaults = true;
     process(&draft.source, &mut draft.container);
     privileges(&draft.source, &mut draft.container);
     devices(draft);

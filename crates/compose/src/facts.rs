@@ -1,6 +1,10 @@
 //! What a translation must know beyond the project's text.
 
-use std::{collections::BTreeMap, fmt, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    path::PathBuf,
+};
 
 use warren_proto::v1;
 
@@ -28,6 +32,8 @@ pub struct Facts {
     pub databases: BTreeMap<PathBuf, &'static str>,
     /// The content of each file, or why it cannot be read.
     pub values: BTreeMap<PathBuf, Result<Vec<u8>, String>>,
+    /// Those of these files that can be executed.
+    pub executables: BTreeSet<PathBuf>,
     /// What images declare, including built ones.
     pub images: BTreeMap<String, v1::InspectImageResponse>,
     /// The image to run for each repository. Without an entry, the translation is only good for a dry run.
@@ -38,6 +44,12 @@ pub struct Facts {
     pub is_default_stack: bool,
     /// Whether the tags of registries are resolved again. Default: as each service's `pull_policy` says.
     pub resolves_tags: Option<bool>,
+    /// Numbers of replicas that replace those in the files, by service.
+    pub replicas: BTreeMap<String, u32>,
+    /// The services that get new anonymous volumes.
+    pub renewed: BTreeSet<String>,
+    /// Whether the content of directories that become volumes is imported. Those of databases then become volumes.
+    pub imports_data: bool,
 }
 
 /// What is at a mounted path.
@@ -68,6 +80,10 @@ pub struct Build {
     pub service: String,
     /// The service's `image`, which can be run instead.
     pub image: Option<String>,
+    /// The name that the image gets on the builder's machine, as under Docker.
+    pub tag: String,
+    /// The services whose images it may start from, and which are therefore built first.
+    pub after: BTreeSet<String>,
     /// An absolute path, or a URL.
     pub context: String,
     /// A path that is absolute or relative to the context.

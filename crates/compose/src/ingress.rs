@@ -7,6 +7,7 @@ use warren_proto::v1::{self, object::Spec};
 use crate::{
     context::{Context, Draft, origins},
     field::Field,
+    manifest_fields,
     names::{self, SERVICE_LABEL},
     ports,
     traefik::{Labels, Route},
@@ -207,7 +208,7 @@ fn add(
         let scheme = if tls.is_some() { "https" } else { "http" };
         context.note(v1::ObjectKind::Ingress, &name, format!("serves {scheme}://{}{}", route.host, route.path));
     }
-    let ingress = v1::IngressSpec {
+    let mut ingress = v1::IngressSpec {
         name,
         labels: context.labels(draft.name),
         rules,
@@ -216,5 +217,6 @@ fn add(
         basic_auth_secret: source.get("x-warren.basic_auth_secret").map(|it| non_empty(&it)).unwrap_or_default(),
         ..Default::default()
     };
+    manifest_fields::ingress(source, &mut ingress, &mut origins);
     context.add(Spec::Ingress(ingress), &first.source, origins);
 }

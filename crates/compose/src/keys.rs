@@ -28,6 +28,11 @@ pub(crate) fn audit(root: &Field<'_>) {
     KeyTree::new().audit(root);
 }
 
+/// Whether a key below `x-warren` is in the table, as opposed to being a field of manifests.
+pub(crate) fn is_own_extension(key: &str) -> bool {
+    table::EXTENSION.iter().any(|(keys, ..)| keys.split(' ').any(|own| own == key))
+}
+
 impl KeyTree {
     fn new() -> Self {
         let mut root = Self::default();
@@ -62,6 +67,7 @@ impl KeyTree {
     }
 
     fn audit_entries(&self, map: &Field<'_>) {
+        let is_extension = map.origin().key.ends_with(EXTENSION);
         for (name, node) in map.node.entries() {
             let field = map.child(name, node);
             match self.child(name) {
@@ -71,9 +77,11 @@ impl KeyTree {
                 Some(tree) => tree.audit(&field),
                 None if name == EXTENSION => field.ignore("it applies only directly below a service"),
                 None if name.starts_with("x-") => {}
+                None if is_extension && field.is_read() => {}
                 None => {
                     let known: Vec<_> = self.children.keys().copied().collect();
-                    field.refuse(format!("is not a known key: use one of {}", known.join(", ")));
+                    let others = if is_extension { ", or a field of a manifest, like update_config" } else { "" };
+                    field.refuse(format!("is not a known key: use one of {}{others}", known.join(", ")));
                 }
             }
         }

@@ -15,6 +15,7 @@ mod image;
 mod ingress;
 mod keys;
 mod lifecycle;
+mod manifest_fields;
 mod mounts;
 mod names;
 mod network;
@@ -29,6 +30,6 @@ mod translate;
 mod volumes;
 
 pub use facts::{Build, BuildSecret, Facts, Needs, Source};
-pub use names::{PROJECT_LABEL, SERVICE_LABEL, stack_name};
-pub use report::{Diagnostic, Note, Origin, Translation};
+pub use names::{IMPORTED_LABEL, PROJECT_LABEL, PULLED_LABEL, SERVICE_LABEL, stack_name};
+pub use report::{DataSource, Diagnostic, Note, Origin, Translation};
 pub use translate::{external_objects, needs, translate};

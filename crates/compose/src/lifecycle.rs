@@ -15,7 +15,7 @@ const MAX_RETRIES: u32 = 100;
 
 pub(crate) fn translate(context: &Context<'_>, draft: &mut Draft<'_>) {
     let source = &draft.source;
-    let (restart, replicas) = (restart(source), replicas(source));
+    let (restart, replicas) = (restart(source), replicas(context, draft.name, source));
     let is_global = source.choice("deploy.mode", &[("replicated", false), ("global", true), ("replicated-job", false)]);
     let mode = match is_global {
         Some(true) => Mode::Global(v1::Global {}),
@@ -41,13 +41,14 @@ pub(crate) fn translate(context: &Context<'_>, draft: &mut Draft<'_>) {
         draft.spec.mode = Some(mode);
         draft.spec.restart =
             Some(v1::RestartPolicy { delay: source.duration("deploy.restart_policy.delay"), ..restart });
-        draft.spec.update_config = Some(update_config(source));
+        draft.spec.update_config = Some(update_config(source, replicas));
     }
     dependencies(context, draft);
 }
 
-fn replicas(service: &Field<'_>) -> u32 {
-    service.integer("deploy.replicas").or(service.integer("scale")).unwrap_or(1)
+fn replicas(context: &Context<'_>, name: &str, service: &Field<'_>) -> u32 {
+    let declared = service.integer("deploy.replicas").or(service.integer("scale"));
+    context.facts.replicas.get(name).copied().or(declared).unwrap_or(1)
 }
 
 fn is_job(context: &Context<'_>, name: &str, service: &Field<'_>) -> bool {
@@ -80,7 +81,7 @@ fn restart(service: &Field<'_>) -> v1::RestartPolicy {
     v1::RestartPolicy { condition: condition.into(), max_attempts: attempts.unwrap_or(0), delay: None }
 }
 
-fn update_config(service: &Field<'_>) -> v1::UpdateConfig {
+fn update_config(service: &Field<'_>, replicas: u32) -> v1::UpdateConfig {
     use FailureAction::{Continue, Pause, Rollback};
     let Some(config) = service.get("deploy.update_config") else {
         return v1::UpdateConfig { on_failure: Rollback.into(), ..Default::default() };
@@ -91,7 +92,7 @@ fn update_config(service: &Field<'_>) -> v1::UpdateConfig {
         order: config.choice("order", &orders).unwrap_or_default().into(),
         on_failure: config.choice("failure_action", &actions).unwrap_or(Rollback).into(),
         // In Compose, 0 means all at once.
-        parallelism: config.integer("parallelism").map_or(0, |it| if it == 0 { replicas(service) } else { it }),
+        parallelism: config.integer("parallelism").map_or(0, |it| if it == 0 { replicas } else { it }),
         delay: config.duration("delay"),
         monitor: config.duration("monitor"),
         ..Default::default()
@@ -108,7 +109,7 @@ fn dependencies(context: &Context<'_>, draft: &mut Draft<'_>) {
             entry.warn(format!("restart is ignored: {} keeps running when {key} is updated", draft.name));
         }
         let exists = !context.project.disabled.contains_key(key) || context.deployed.service(&name).is_some();
-        let Some(other) = context.service(key).filter(|other| exists && replicas(other) > 0) else {
+        let Some(other) = context.service(key).filter(|other| exists && replicas(context, key, other) > 0) else {
             draft.notes.push(format!("does not wait for {key}, which does not run"));
             continue;
         };
@@ -121,7 +122,8 @@ fn dependencies(context: &Context<'_>, draft: &mut Draft<'_>) {
             condition = Completed;
         }
         draft.trace(&format!("depends_on[{}]", draft.spec.depends_on.len()), &entry);
-        draft.spec.depends_on.push(v1::Dependency { name, condition: condition.into(), optional: false });
+        let optional = entry.boolean("required") == Some(false);
+        draft.spec.depends_on.push(v1::Dependency { name, condition: condition.into(), optional });
     }
 }
 

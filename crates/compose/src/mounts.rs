@@ -11,6 +11,7 @@ use crate::{
     field::Field,
     names::{clean_path, overlap},
     relations::PathUsage,
+    report::DataSource,
     volumes,
 };
 
@@ -83,7 +84,8 @@ fn mount(context: &mut Context<'_>, draft: &mut Draft<'_>, field: &Field<'_>) ->
             ..new_mount(MountType::Tmpfs, String::new())
         },
     };
-    Some(v1::Mount { target, read_only, ..mount })
+    let no_copy = mount.no_copy || (mount.r#type() == MountType::Volume && field.is_true("volume.nocopy"));
+    Some(v1::Mount { target, read_only, no_copy, ..mount })
 }
 
 fn bind(context: &mut Context<'_>, draft: &mut Draft<'_>, field: &Field<'_>, source: &str) -> Option<v1::Mount> {
@@ -126,9 +128,12 @@ fn project_mount(
     let is_deployed = context.deployed.volume(&name).is_some();
     let had_files = context.deployed.has_files(&shown);
     let stays = is_deployed && is_written && !as_files && !had_files;
+    let is_database = is_written && context.facts.databases.contains_key(path) && path != context.project.directory;
+    let is_imported = context.facts.imports_data && is_database && !as_files && !had_files;
     let refuse = |why: String| field.require(None, &why);
     let reason = match context.facts.sources.get(path) {
         _ if as_volume && as_files => return refuse(format!("is in both {AS_VOLUME} and {AS_FILES}: choose one")),
+        _ if is_imported || (as_volume && !is_file && context.facts.imports_data) => "whose content is imported",
         _ if as_volume && !is_file => "whose content is not sent",
         Some(Source::Directory { .. } | Source::Unusable(_)) if stays => {
             let advice = format!("to send it instead, add {} to {AS_FILES}", target(field));
@@ -183,7 +188,9 @@ fn project_mount(
         field.warn(format!("{shown} becomes a volume of its own, whose content the mounts of {parent} do not have"));
     }
     context.note(ObjectKind::Volume, &name, format!("stands for {shown}, {reason}"));
-    Some(new_mount(MountType::Volume, volumes::directory(context, &shown, field)))
+    context.output.data_sources.insert(name, DataSource::Directory(path.to_owned()));
+    // Under Docker it is a bind mount, which hides what the image has there.
+    Some(v1::Mount { no_copy: true, ..new_mount(MountType::Volume, volumes::directory(context, &shown, field)) })
 }
 
 /// Objects to a writable copy of a directory whose changes seem to matter. `services` is how many mount it.
@@ -201,7 +208,8 @@ fn check_copied_directory(
     );
     let declared = context.facts.image(&draft.container.image).into_iter().flat_map(|image| &image.volumes);
     if let Some(marker) = context.facts.databases.get(path) {
-        field.refuse(format!("holds a database (it has {marker}), but {lost}: {advice}"));
+        let import = "`up --import-volumes` makes it a volume with these files";
+        field.refuse(format!("holds a database (it has {marker}), but {lost}: {advice}; {import}"));
     } else if let Some(volume) = declared.map(|it| clean_path(it)).find(|volume| overlap(&target, volume)) {
         field.warn(format!("the image keeps data in {volume}, but {lost}: {advice}"));
         avoid_overlap(draft);
@@ -279,7 +287,7 @@ fn anonymous(context: &mut Context<'_>, draft: &Draft<'_>, target: &str, field: 
         return Some(new_mount(MountType::Volume, volumes::anonymous(context, draft, target, field)));
     }
     if volumes::deployed_anonymous(context, draft).iter().any(|deployed| deployed == target) {
-        let name = volumes::anonymous_name(draft, target);
+        let name = volumes::anonymous_name(context, draft, target);
         field.refuse(format!(
             "{target} is in volume {name}, which only one replica can use: run one, mount a named volume there, or do \
              without it (for a VOLUME, set x-warren.image_volumes: false)"
@@ -338,7 +346,7 @@ fn image_volumes(context: &mut Context<'_>, draft: &mut Draft<'_>) {
         }
     }
     for target in deployed {
-        let name = volumes::anonymous_name(draft, &target);
+        let name = volumes::anonymous_name(context, draft, &target);
         if draft.container.mounts.iter().all(|mount| mount.source != name) {
             draft.notes.push(format!("no longer mounts volume {name} at {target}; the volume keeps its data"));
         }
@@ -366,12 +374,14 @@ fn tmpfs(field: &Field<'_>) -> v1::Mount {
     let text = field.to_text();
     let (target, options) = text.split_once(':').unwrap_or((&text, ""));
     let mut mount = v1::Mount { target: clean_path(target), ..new_mount(MountType::Tmpfs, String::new()) };
-    let mut has_owner = false;
+    let number = |text: &str| field.require(text.parse().ok(), &format!("{text:?} is not a number")).unwrap_or(0);
     for option in options.split(',') {
         match option.split_once('=').unwrap_or((option, "")) {
             ("" | "rw" | "nosuid" | "nodev", "") => {}
             ("exec" | "noexec", "") => mount.executable = option == "exec",
-            ("uid" | "gid", id) if id != "0" => has_owner = true,
+            ("uid", id) => mount.uid = number(id),
+            ("gid", id) => mount.gid = number(id),
+            ("size", size) if size.ends_with('%') => mount.size_percent = number(size.trim_end_matches('%')),
             ("ro", "") => mount.read_only = true,
             ("size", size) => mount.size_bytes = field.require(bytes(size), "size must be like 64m").unwrap_or(0),
             ("mode", mode) => {
@@ -379,10 +389,6 @@ fn tmpfs(field: &Field<'_>) -> v1::Mount {
             }
             _ => field.warn(format!("the option {option} is ignored")),
         }
-    }
-    if has_owner {
-        field.warn("uid, gid and mode are ignored: all users of the container can write to it");
-        mount.mode = 0;
     }
     mount
 }

@@ -13,6 +13,7 @@ const BRIDGE: &str = "docker-bridge";
 
 pub(crate) fn translate(context: &mut Context<'_>, draft: &mut Draft<'_>) {
     let source = draft.source.clone();
+    draft.container.ipv4_only = true;
     match source.get("network_mode") {
         Some(field) => mode(context, draft, &field),
         None => networks(context, draft),
@@ -27,6 +28,7 @@ pub(crate) fn translate(context: &mut Context<'_>, draft: &mut Draft<'_>) {
         draft.notes.push(format!("is {} in the project", draft.name));
     }
     draft.container.docker_dns = draft.has_own_network();
+    draft.container.ipv4_only &= draft.has_own_network();
     if draft.has_own_network() && !draft.is_job() {
         let modes = [("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::Dnsrr)];
         draft.spec.set_endpoint_mode(source.choice("deploy.endpoint_mode", &modes).unwrap_or_default());
@@ -75,6 +77,7 @@ fn networks(context: &Context<'_>, draft: &mut Draft<'_>) {
             (false, _) => {}
         }
         draft.spec.internal &= definition.is_true("internal");
+        draft.container.ipv4_only &= !definition.is_true("enable_ipv6");
         draft.spec.networks.push(if warren_spec::is_network_name(key) {
             key.to_owned()
         } else {

@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    path::PathBuf,
 };
 
 use warren_compose_file::Location;
@@ -20,6 +21,8 @@ pub struct Translation {
     pub resolve_images: Vec<String>,
     /// Digests of the files that the objects mount.
     pub blobs: BTreeSet<String>,
+    /// Where Docker would have the data of each volume.
+    pub data_sources: BTreeMap<String, DataSource>,
     /// Decisions that the plan should show.
     pub notes: Vec<Note>,
     /// Where the stack will differ from the project under Docker, sorted by location.
@@ -28,6 +31,22 @@ pub struct Translation {
     pub refusals: Vec<Diagnostic>,
     /// By the path of a field in an `Apply` request.
     pub(crate) origins: BTreeMap<String, Origin>,
+}
+
+/// What a volume of the stack stands for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DataSource {
+    /// A volume with this name in Docker.
+    Named(String),
+    /// An anonymous volume.
+    Anonymous {
+        /// The name in the project of the service that has it.
+        service: String,
+        /// Its path in the container.
+        target: String,
+    },
+    /// A directory of the project.
+    Directory(PathBuf),
 }
 
 /// A remark on an object of the plan.

@@ -12,6 +12,8 @@ use crate::{
 };
 
 const DEFAULT_MODE: u32 = 0o444;
+/// Docker mounts a `file` with the mode that it has.
+const EXECUTABLE_MODE: u32 = 0o555;
 
 pub(crate) fn translate(context: &mut Context<'_>, draft: &mut Draft<'_>) {
     draft.container.secrets = mounts(context, draft, SecretKind::Secret, "secrets", "/run/secrets");
@@ -32,26 +34,34 @@ fn mounts(
     section: &str,
     directory: &str,
 ) -> Vec<v1::SecretMount> {
-    let own_directory = format!("/run/{section}/");
     let mut mounts = Vec::new();
     for field in draft.source.items(section) {
         let key = field.text("source").unwrap_or_default();
         let Some(definition) = context.definition(section, &key, &field) else { continue };
         let target = field.text("target").unwrap_or_else(|| key.clone());
         let path = clean_path(&if target.starts_with('/') { target } else { format!("{directory}/{target}") });
-        // Warren mounts its own directory as a whole, and takes plain names for the files in it.
-        let file_name = path.strip_prefix(&own_directory).filter(|name| warren_spec::secret_name(name));
+        let file = definition.node.get("file").and_then(|file| file.as_path());
+        let is_executable = file.is_some_and(|file| context.facts.executables.contains(file));
+        let is_inline = file.is_none() && !definition.is_true("external");
         draft.trace(&format!("container.{section}[{}]", mounts.len()), &field);
         mounts.push(v1::SecretMount {
             source: define(context, kind, section, &key, &definition),
-            target: file_name.unwrap_or(&path).to_owned(),
-            mode: field.integer("mode").unwrap_or(DEFAULT_MODE),
+            copy: kind == SecretKind::Config && is_inline && is_own_file(&draft.container, &path),
+            target: path,
+            mode: field.integer("mode").unwrap_or(if is_executable { EXECUTABLE_MODE } else { DEFAULT_MODE }),
             user: field.text("uid").unwrap_or_default(),
             group: field.text("gid").unwrap_or_default(),
             ..Default::default()
         });
     }
     mounts
+}
+
+/// Whether a container can write to a path in its own files, which no mount hides.
+fn is_own_file(container: &v1::ContainerSpec, path: &str) -> bool {
+    const ALWAYS_MOUNTED: [&str; 4] = ["/dev", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"];
+    let mut targets = container.mounts.iter().map(|mount| mount.target.as_str()).chain(ALWAYS_MOUNTED);
+    !container.read_only && !targets.any(|target| warren_spec::inside(path, target))
 }
 
 /// Adds a secret or config, and returns its name.

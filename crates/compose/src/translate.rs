@@ -9,7 +9,7 @@ use crate::{
     deploy,
     facts::{Facts, Needs},
     field::{Field, Journal},
-    host_paths, image, ingress, keys, lifecycle, mounts, network, ports,
+    host_paths, image, ingress, keys, lifecycle, manifest_fields, mounts, network, ports,
     report::Translation,
     secrets,
 };
@@ -119,9 +119,11 @@ fn service<'a>(context: &mut Context<'a>, name: &'a str, source: Field<'a>) {
     ingress::translate(context, &mut draft);
     ports::declare_exposed(context, &mut draft);
 
-    let Draft { source, spec, container, notes, origins, .. } = draft;
+    let Draft { source, spec, container, notes, mut origins, .. } = draft;
     for note in notes {
         context.note(spec.kind(), &spec.name, note);
     }
-    context.add(Spec::Service(v1::ServiceSpec { container: Some(container), ..spec }), &source, origins);
+    let mut spec = v1::ServiceSpec { container: Some(container), ..spec };
+    manifest_fields::workload(&source, &mut spec, &mut origins);
+    context.add(Spec::Service(spec), &source, origins);
 }

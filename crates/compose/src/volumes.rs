@@ -7,7 +7,8 @@ use warren_proto::v1::{self, ObjectKind, object::Spec};
 use crate::{
     context::{Context, Draft, origins},
     field::Field,
-    names::{self, PROJECT_LABEL},
+    names::{self, IMPORTED_LABEL, PROJECT_LABEL},
+    report::DataSource,
 };
 
 /// Label of an anonymous volume with its path in the container.
@@ -30,14 +31,20 @@ pub(crate) fn named(context: &mut Context<'_>, key: &str, user: &Field<'_>) -> O
     definition.choice("driver", &[("local", ())]);
     let labels = definition.text_map("labels");
     if let Some(field) = definition.get("labels")
-        && context
-            .deployed
-            .volume(&name)
-            .is_some_and(|deployed| deployed.labels.iter().filter(|(name, _)| *name != PROJECT_LABEL).ne(&labels))
+        && context.deployed.volume(&name).is_some_and(|deployed| {
+            deployed
+                .labels
+                .iter()
+                .filter(|(name, _)| ![PROJECT_LABEL, IMPORTED_LABEL].contains(&name.as_str()))
+                .ne(&labels)
+        })
     {
         field.ignore("the labels of an existing volume cannot change");
     }
     let volume = v1::CreateVolumeRequest { name, labels, driver_options: options(&definition), ..Default::default() };
+    if let Some(in_docker) = definition.text("name").filter(|_| volume.driver_options.is_empty()) {
+        context.output.data_sources.insert(volume.name.clone(), DataSource::Named(in_docker));
+    }
     Some(add(context, volume, &definition))
 }
 
@@ -77,15 +84,52 @@ pub(crate) fn directory(context: &mut Context<'_>, path: &str, user: &Field<'_>)
     add(context, v1::CreateVolumeRequest { name: directory_name(path), ..Default::default() }, user)
 }
 
-/// Returns the name of the anonymous volume at a path of a service's container.
-pub(crate) fn anonymous_name(draft: &Draft<'_>, target: &str) -> String {
-    let last = target.rsplit('/').next().unwrap_or_default();
-    names::hashed(&format!("{}-{last}", draft.name), &format!("{}:{target}", draft.name))
+/// The names of the anonymous volumes at one path of a service. Each renewal adds one, and leaves the earlier ones.
+struct Generations {
+    first: String,
+}
+
+impl Generations {
+    fn new(draft: &Draft<'_>, target: &str) -> Self {
+        let last = target.rsplit('/').next().unwrap_or_default();
+        Self { first: names::hashed(&format!("{}-{last}", draft.name), &format!("{}:{target}", draft.name)) }
+    }
+
+    fn name(&self, generation: u32) -> String {
+        if generation <= 1 { self.first.clone() } else { format!("{}-{generation}", self.first) }
+    }
+
+    fn of(&self, volume: &str) -> Option<u32> {
+        match volume.strip_prefix(&self.first)? {
+            "" => Some(1),
+            suffix => suffix.strip_prefix('-')?.parse().ok(),
+        }
+    }
+
+    /// Returns the highest that exists, or 0.
+    fn latest(&self, context: &Context<'_>) -> u32 {
+        context.deployed.volumes().filter_map(|volume| self.of(&volume.name)).max().unwrap_or(0)
+    }
+}
+
+/// Returns the name of the anonymous volume that a service has, or last had, at a path of its container.
+pub(crate) fn anonymous_name(context: &Context<'_>, draft: &Draft<'_>, target: &str) -> String {
+    let generations = Generations::new(draft, target);
+    let mut mounts = context.deployed.container(&draft.spec.name).into_iter().flat_map(|container| &container.mounts);
+    let mounted = mounts.find_map(|mount| generations.of(&mount.source));
+    generations.name(mounted.unwrap_or_else(|| generations.latest(context)))
 }
 
 /// Adds an anonymous volume, and returns its name.
 pub(crate) fn anonymous(context: &mut Context<'_>, draft: &Draft<'_>, target: &str, user: &Field<'_>) -> String {
-    let name = anonymous_name(draft, target);
+    let name = if context.facts.renewed.contains(draft.name) {
+        let generations = Generations::new(draft, target);
+        generations.name(generations.latest(context).saturating_add(1))
+    } else {
+        anonymous_name(context, draft, target)
+    };
+    let source = DataSource::Anonymous { service: draft.name.to_owned(), target: target.to_owned() };
+    context.output.data_sources.insert(name.clone(), source);
     context.note(ObjectKind::Volume, &name, format!("holds {target} of {}", draft.name));
     let labels = [(TARGET_LABEL.to_owned(), target.to_owned())];
     // Exclusive, so that `service scale` cannot make replicas share it either.
@@ -98,7 +142,7 @@ pub(crate) fn deployed_anonymous(context: &Context<'_>, draft: &Draft<'_>) -> Ve
         Some(container) => container.mounts.iter().map(|mount| (&mount.source, &mount.target)).collect(),
         None => context.deployed.volumes().filter_map(|it| Some((&it.name, it.labels.get(TARGET_LABEL)?))).collect(),
     };
-    let own = candidates.into_iter().filter(|(name, target)| **name == anonymous_name(draft, target));
+    let own = candidates.into_iter().filter(|(name, target)| Generations::new(draft, target).of(name).is_some());
     own.map(|(_, target)| target.clone()).collect()
 }
 

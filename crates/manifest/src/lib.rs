@@ -3,6 +3,7 @@
 //! An unknown key is an error that names its path, so that misspelt keys are not silently ignored. A new field of a
 //! service or an ingress is one line in its `shape!`.
 
+mod amend;
 mod data;
 mod head;
 mod ingress;
@@ -21,6 +22,7 @@ mod values;
 mod warnings;
 mod write;
 
+pub use amend::{amend_ingress, amend_workload, workload_fields};
 pub use head::Identity;
 pub use invalid::{Invalid, Source};
 pub use paths::{changes_in_manifest, referent, refused};

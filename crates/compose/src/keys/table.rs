@@ -49,7 +49,7 @@ const SERVICE: &[Row] = &[
     (
         "configs.source configs.target configs.uid configs.gid configs.mode",
         Translated,
-        "default: `/NAME`, mode 0444, owned by the container's user",
+        "default: `/NAME`, mode 0444, or 0555 for an executable file. The container can edit one without `file`",
     ),
     ("container_name", Translated, "a name of the service in DNS"),
     ("cpus cpu_quota cpu_period", Translated, "the CPU limit"),
@@ -64,7 +64,7 @@ const SERVICE: &[Row] = &[
         Translated,
         "also orders updates. A service that must complete is created as a [job](jobs.md)",
     ),
-    ("depends_on.*.required", Implicit, "an optional dependency may be absent; one that runs is waited for"),
+    ("depends_on.*.required", Implicit, "an optional dependency may be absent, and is waited for until it fails"),
     (
         "depends_on.*.restart",
         Translated,
@@ -72,7 +72,11 @@ const SERVICE: &[Row] = &[
     ),
     ("develop", Warned, "files are not watched; run `warren compose up` again"),
     ("device_cgroup_rules", Warned, "containers can use only their `devices`"),
-    ("devices.source devices.target devices.permissions", Translated, "if the cluster's policy allows it"),
+    (
+        "devices.source devices.target devices.permissions",
+        Translated,
+        "also a directory, if the cluster's policy allows it",
+    ),
     ("dns dns_opt", Warned, "containers use the cluster's resolver, which forwards to the node's"),
     ("dns_search extra_hosts", Translated, "`host-gateway` is the container's node"),
     ("domainname", Warned, "write the full name in `hostname`"),
@@ -156,7 +160,7 @@ const SERVICE: &[Row] = &[
     ),
     ("stop_grace_period stop_signal ulimits user working_dir", Translated, "as in Docker"),
     ("sysctls", Translated, "those that [containers](containers.md) may set; others give a warning"),
-    ("tmpfs", Translated, "with `size`, `mode`, `exec` and `ro`; `uid` and other options give a warning"),
+    ("tmpfs", Translated, "with `size`, `mode`, `uid`, `gid`, `exec` and `ro`; other options give a warning"),
     ("tty", Warned, "the container has no terminal, but its standard input stays open"),
     ("use_api_socket", Refused, "Warren has no Docker socket; remove the key or the service"),
     ("userns_mode", Warned, "containers use the node's user namespace"),
@@ -177,7 +181,7 @@ const MOUNT: &[Row] = &[
     ("consistency", Implicit, "no effect on Linux, as in Docker"),
     ("image", Refused, "copy the files into the service's image"),
     ("volume.labels", Warned, "set them where the volume is defined"),
-    ("volume.nocopy", Warned, "a new local volume always gets the image's files"),
+    ("volume.nocopy", Translated, "default: an empty volume gets the image's files"),
     ("volume.subpath", Refused, "use a separate volume for the directory"),
 ];
 
@@ -188,7 +192,7 @@ const BUILD: &[Row] = &[
         Translated,
         "passed to the builder",
     ),
-    ("additional_contexts", Translated, "`service:NAME` is refused"),
+    ("additional_contexts", Translated, "the image of a `service:NAME` is built first"),
     ("platforms", Translated, "default: the architectures of the nodes"),
     ("cache_from cache_to no_cache_filter", Warned, "the builder uses its local cache"),
     ("entitlements privileged", Refused, "build the image yourself, and send it with `warren image push`"),
@@ -240,7 +244,7 @@ const DEPLOY: &[Row] = &[
     ("update_config.max_failure_ratio", Warned, "an update fails if the new revision does worse than the old one"),
 ];
 
-const EXTENSION: &[Row] = &[
+pub(super) const EXTENSION: &[Row] = &[
     (
         "host hosts",
         Translated,
@@ -263,6 +267,7 @@ const EXTENSION: &[Row] = &[
     ("allow_http", Translated, "`true` serves HTTP too, instead of redirecting it"),
     ("allowed_clients", Translated, "addresses and networks that may use the ingress. Default: all"),
     ("basic_auth_secret", Translated, "name of a secret of the stack, with lines of `htpasswd -nB`"),
+    ("ingress", Translated, "further [fields of its ingress](ingress.md), like `{compress: true, max_body_size: 1G}`"),
     ("traefik", Translated, "`false` ignores the labels for Traefik"),
     ("allow_from", Translated, "[other stacks](stacks.md) that may connect: `STACK`, `STACK/SERVICE` or `*`"),
     ("registry_secret", Translated, "name of a secret of the stack, with the [login for the registry](images.md)"),
@@ -294,8 +299,9 @@ const NETWORK: &[Row] = &[
         Translated,
         "a service that has only such networks cannot connect to the outside, and publishes no ports",
     ),
+    ("enable_ipv6", Translated, "default: containers have only IPv4 addresses"),
     (
-        "driver_opts enable_ipv4 enable_ipv6 ipam labels",
+        "driver_opts enable_ipv4 ipam labels",
         Warned,
         "all containers are in the cluster's network, which has its own settings",
     ),

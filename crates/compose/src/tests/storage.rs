@@ -108,7 +108,10 @@ services: {web: {image: app, configs: [site], secrets: [key, {source: key, targe
     let translation = accepted_with(&project, &facts(Ok(b"value".into())));
     let container = container(&translation, "web");
     let files = container.secrets.iter().chain(&container.configs).map(|it| (&*it.target, it.mode, &*it.user));
-    assert_eq!(Vec::from_iter(files), [("key", 0o444, ""), ("/etc/key", 0o440, "7"), ("/site", 0o444, "")]);
+    assert_eq!(
+        Vec::from_iter(files),
+        [("/run/secrets/key", 0o444, ""), ("/etc/key", 0o440, "7"), ("/site", 0o444, "")]
+    );
     let values = specs(&translation).filter_map(|it| if let Spec::Secret(it) = it { Some(&it.data[..]) } else { None });
     assert_eq!(Vec::from_iter(values), [&b"value"[..], b"text"]);
     assert_eq!(keys(&translate(&project, &facts(Err("no such file".into()))).refusals), ["secrets.key.file"]);
