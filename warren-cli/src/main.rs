@@ -10,6 +10,7 @@
 //! | [`waiting`] | waits for rollouts, removals and the end of containers |
 //! | [`compat`] | what serves only a leader of an earlier version |
 //! | [`views`] | what several commands fetch and show: containers, logs, resource usage |
+//! | [`exec`] | runs commands in containers, and copies files with them |
 //! | [`content`] | what is read on this machine for the cluster: manifests, files, images |
 //! | [`options`] | options that several commands take, and their completion |
 //! | [`objects`] | fetches, follows and updates objects, one file per kind |
@@ -22,6 +23,7 @@ mod commands;
 mod compat;
 mod content;
 mod error;
+mod exec;
 mod objects;
 mod options;
 mod output;

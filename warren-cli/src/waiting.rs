@@ -11,6 +11,7 @@ use std::{
 
 use clap::{Arg, Args, Command, builder::TypedValueParser, parser::ValueSource};
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream::FuturesOrdered};
+use tokio::signal::unix::{SignalKind, signal};
 use warren_manifest::parse;
 use warren_proto::v1::{self, ObjectKind, PlanAction};
 use warren_rollout::{End, STABLE};
@@ -299,4 +300,13 @@ async fn one_gone(
         follower.containers.retain(|id, _| own.contains(id));
     }
     Ok(())
+}
+
+/// Waits for SIGINT or SIGTERM, and returns the exit code that a shell would report for it.
+pub(crate) async fn interruption() -> std::io::Result<u8> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        _ = interrupt.recv() => Ok(130),
+        _ = terminate.recv() => Ok(143),
+    }
 }

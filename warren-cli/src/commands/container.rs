@@ -1,6 +1,5 @@
 //! `warren container ...`
 
-mod copy;
 mod exec;
 mod stats;
 
@@ -11,6 +10,7 @@ use warren_proto::v1;
 use crate::{
     client::{AllStacks, ClientArguments, qualified},
     error::Error,
+    exec::copy::{self, CopyPath},
     objects::{
         container::{get, has_ended, name_of, state_name, status, why_not_ready},
         node,
@@ -55,7 +55,14 @@ pub(crate) enum Command {
     Exec(exec::Arguments),
     /// Copy files between this machine and a running container, like `cp web-1:/etc/hosts .` or `cp file web-1:/tmp`.
     /// The image must contain `tar`.
-    Cp(copy::Arguments),
+    Cp {
+        /// Local path or CONTAINER:PATH; DIRECTORY/. copies the directory's contents
+        #[arg(add = complete::places())]
+        source: String,
+        /// Local path or CONTAINER:PATH: an existing directory to copy into, or the name of the copy
+        #[arg(add = complete::places())]
+        destination: String,
+    },
     /// Send a signal to the main process of containers. If a container exits, its restart policy applies.
     Kill {
         /// Names, like web-1, IDs or unique ID prefixes.
@@ -95,11 +102,13 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         }
         Command::Logs { container, logs } => logs::show(client, logs::Of::Container(container), logs).await,
         Command::Exec(arguments) => exec::run(arguments, client).await,
-        Command::Cp(arguments) => copy::run(arguments, client).await,
+        Command::Cp { source, destination } => {
+            copy::run(client, CopyPath::parse(&source), CopyPath::parse(&destination)).await
+        }
         Command::Kill { containers, signal } => {
             let mut outcomes = Vec::new();
             for container in containers {
-                let sent = exec::signal(client, &container, &signal).await;
+                let sent = crate::exec::signal(client, &container, &signal).await;
                 outcomes.push(sent.map(|()| say!("signal {signal} sent to {container}")));
             }
             Error::all(outcomes)

@@ -1,32 +1,19 @@
 //! `warren volume backup`, `restore` and `move`.
 
-use std::{
-    fs::File,
-    io::{self, Read as _},
-    os::fd::AsFd as _,
-    path::Path,
-};
+use std::{fs::File, io, os::fd::AsFd as _, path::Path};
 
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    sync::mpsc,
-};
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
-use warren_proto::v1::{
-    self, backup_volume_response as backup, move_volume_response as moving, restore_volume_request as restore,
-};
+use warren_proto::v1::{self, backup_volume_response as backup, move_volume_response as moving};
 
 use super::destination::BackupDestination;
 use crate::{
     client::ClientArguments,
+    content::archive,
     error::Error,
     objects::{request_id, stack::refused},
     output::{self, progress::TransferMeter, say, size::bytes, terminal},
+    waiting::interruption,
 };
-
-/// Most bytes of an archive in one message.
-const CHUNK: usize = 256 << 10;
 
 pub(super) async fn back_up(client: &ClientArguments, volume: &str, path: &Path) -> Result<(), Error> {
     if path == "-" && terminal::is_output() {
@@ -75,14 +62,7 @@ pub(super) async fn restore(client: &ClientArguments, start: v1::RestoreVolumeSt
     let file = file.map_err(about(path))?;
     let volume = start.volume.clone();
     create_if_missing(client, &volume, &start.node).await?;
-    let start = v1::RestoreVolumeStart { volume: client.qualify(&volume), ..start };
-    let mut api = client.transfers().await?;
-    let (to, requests) = mpsc::channel(1);
-    let response = tokio::select! {
-        response = api.restore_volume(ReceiverStream::new(requests)) => response.map_err(refused)?,
-        Err(error) = upload(start, file, to) => return Err(about(path)(error)),
-    };
-    let summary = response.into_inner().summary.unwrap_or_default();
+    let summary = archive::restore(client, start, file, path, async { Ok(()) }).await?;
     warn(&summary);
     say!("{volume} restored ({})", bytes(summary.bytes));
     Ok(())
@@ -124,52 +104,6 @@ async fn create_if_missing(client: &ClientArguments, volume: &str, node: &str) -
             api.create_volume(request).await?;
             Ok(())
         }
-    }
-}
-
-/// Sends the requests of a restore. Stops early if the call has ended; its status then says why.
-async fn upload(
-    start: v1::RestoreVolumeStart,
-    file: File,
-    to: mpsc::Sender<v1::RestoreVolumeRequest>,
-) -> io::Result<()> {
-    let found = file.metadata()?;
-    let mut meter = TransferMeter::new(found.is_file().then_some(found.len()));
-    let (mut chunks, mut sent) = (read_chunks(file), 0);
-    let send = |message| to.send(v1::RestoreVolumeRequest { message: Some(message) });
-    let _ = send(restore::Message::Start(start)).await;
-    while let Some(data) = chunks.recv().await.transpose()? {
-        sent += data.len() as u64;
-        if send(restore::Message::Data(data)).await.is_err() {
-            return Ok(());
-        }
-        meter.show(sent);
-    }
-    let _ = send(restore::Message::End(sent)).await;
-    Ok(())
-}
-
-/// Reads a file on a thread of its own, so that a silent pipe does not delay the program's exit.
-fn read_chunks(mut file: File) -> mpsc::Receiver<io::Result<Vec<u8>>> {
-    let (sender, chunks) = mpsc::channel(1);
-    std::thread::spawn(move || {
-        let mut buffer = vec![0; CHUNK];
-        loop {
-            let chunk = file.read(&mut buffer).map(|length| buffer[..length].to_vec());
-            if chunk.as_ref().is_ok_and(Vec::is_empty) || sender.blocking_send(chunk).is_err() {
-                return;
-            }
-        }
-    });
-    chunks
-}
-
-/// Waits for SIGINT or SIGTERM, and returns the exit code that a shell would report for it.
-async fn interruption() -> io::Result<u8> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    tokio::select! {
-        _ = interrupt.recv() => Ok(130),
-        _ = terminate.recv() => Ok(143),
     }
 }
 

@@ -1,4 +1,4 @@
-//! `warren container cp`: copies files into and out of containers with the `tar` of their image.
+//! Copies files into and out of containers with the `tar` of their image.
 
 use std::{
     ffi::OsStr,
@@ -8,39 +8,28 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
-use clap::Args;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 use warren_proto::v1::{self, exec_request::Message as Request, exec_response::Message as Response};
 
-use super::exec::{begin, request};
-use crate::{client::ClientArguments, error::Error, options::complete, output};
+use super::{begin, request};
+use crate::{client::ClientArguments, error::Error, output};
 
 /// Size of the chunks in which an archive is sent, in bytes.
 const CHUNK: usize = 32 << 10;
 /// Maximum number of queued chunks; the sender blocks when the queue is full.
 const QUEUE_LENGTH: usize = 16;
 
-#[derive(Args, Clone, Debug)]
-pub(crate) struct Arguments {
-    /// Local path or CONTAINER:PATH; DIRECTORY/. copies the directory's contents
-    #[arg(add = complete::places())]
-    source: String,
-    /// Local path or CONTAINER:PATH: an existing directory to copy into, or the name of the copy
-    #[arg(add = complete::places())]
-    destination: String,
-}
-
 /// A path on this machine or in a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum CopyPath {
+pub(crate) enum CopyPath {
     Here(PathBuf),
     Inside { container: String, path: String },
 }
 
 impl CopyPath {
     /// Parses `CONTAINER:PATH` or a local path. A path with a slash before the colon is local, like `./a:b`.
-    fn parse(text: &str) -> Self {
+    pub(crate) fn parse(text: &str) -> Self {
         match text.split_once(':') {
             Some((container, path)) if !container.is_empty() && !container.contains('/') => {
                 Self::Inside { container: container.to_owned(), path: path.to_owned() }
@@ -50,9 +39,9 @@ impl CopyPath {
     }
 }
 
-/// Runs `warren container cp`.
-pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
-    match (CopyPath::parse(&arguments.source), CopyPath::parse(&arguments.destination)) {
+/// Copies between this machine and a container.
+pub(crate) async fn run(client: &ClientArguments, source: CopyPath, destination: CopyPath) -> Result<(), Error> {
+    match (source, destination) {
         (CopyPath::Inside { container, path }, CopyPath::Here(to)) => out_of(client, &container, &path, &to).await,
         (CopyPath::Here(from), CopyPath::Inside { container, path }) => into(client, &container, &from, &path).await,
         (CopyPath::Here(_), CopyPath::Here(_)) => {
