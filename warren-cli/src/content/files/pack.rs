@@ -101,15 +101,19 @@ impl ProjectPath {
 
     /// Returns what a link points to in the blob. As in a bind mount, it stays a link, which the container resolves.
     fn link_target(&self, link: &Path, warnings: &mut Vec<String>) -> Result<PathBuf, FilesError> {
-        let target = links::resolve(link).map_err(self.unreadable(link))?;
+        let written = fs::read_link(link).map_err(self.unreadable(link))?;
+        let Some(target) =
+            links::resolve(link).ok().filter(|it| it.starts_with(&self.path) || it.starts_with(&self.project))
+        else {
+            // Like a virtual environment's link to /usr/bin/python3. It is not followed, so nothing outside is sent.
+            let link = self.shown(link);
+            warnings.push(format!("{link} is a link to {}, which the container must have itself", written.display()));
+            return Ok(written);
+        };
         if !target.starts_with(&self.path) {
-            if !target.starts_with(&self.project) {
-                return Err(FilesError::Escapes { path: self.shown(link), target });
-            }
             let (link, target, source) = (self.shown(link), self.shown(&target), self.shown(&self.path));
             warnings.push(format!("{link} is a link to {target}, which is not sent with {source}"));
         }
-        let written = fs::read_link(link).map_err(self.unreadable(link))?;
         Ok(match link.parent() {
             // The project's place on this machine means nothing in a container.
             Some(directory) if written.is_absolute() => links::relative(directory, &target),

@@ -103,15 +103,25 @@ fn links_cannot_lead_out_of_the_project() {
         ("parent/absent", "./parent/absent"),
         ("../project/key", "./key"),
         ("dangling", "./dangling"),
-        ("www", "./www/indirect"),
-        ("dots", "./dots/up"),
-        ("../shared", "../shared/key"),
+        ("www/indirect", "./www/indirect"),
+        ("dots/up", "./dots/up"),
         ("../shared/key", "../shared/key"),
     ] {
         let refusal = checkout.refusal(source);
         assert!(refusal.starts_with(&format!("{link} leads out of the project, to /")), "{refusal}");
     }
     assert!(checkout.refusal("loop").starts_with("cannot read ./loop"));
+}
+
+#[test]
+fn links_in_a_directory_stay_links_wherever_they_lead() {
+    let checkout = Checkout::with(&["../key", "bin/key -> ../../key", "bin/loop -> loop", "bin/sh -> /bin/sh"]);
+    let packed = checkout.pack("bin").expect("packed");
+    assert_eq!(
+        names(&packed),
+        ["content", "content/key -> ../../key", "content/loop -> loop", "content/sh -> /bin/sh"]
+    );
+    assert_eq!(packed.warnings[2], "./bin/sh is a link to /bin/sh, which the container must have itself");
 }
 
 #[test]
