@@ -4,6 +4,7 @@
 //! Where such a leader only causes another message, that is decided at the call, as in
 //! [`crate::objects::stack::refused`].
 
+pub(crate) mod docker_defaults;
 pub(crate) mod fallback;
 pub(crate) mod ingress_pause;
 pub(crate) mod new_fields;

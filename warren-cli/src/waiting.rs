@@ -1,5 +1,6 @@
 //! Waits until services are ready, have ended or are removed, and until containers have ended.
 
+pub(crate) mod containers;
 mod display;
 pub(crate) mod rollouts;
 
@@ -308,5 +309,13 @@ pub(crate) async fn interruption() -> std::io::Result<u8> {
     tokio::select! {
         _ = interrupt.recv() => Ok(130),
         _ = terminate.recv() => Ok(143),
+    }
+}
+
+/// Gives work up at SIGINT or SIGTERM, so that the caller can clean up.
+pub(crate) async fn interruptible<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+    tokio::select! {
+        outcome = work => outcome,
+        Ok(code) = interruption() => Err(Error::Exited(code)),
     }
 }

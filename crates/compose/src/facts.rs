@@ -50,6 +50,8 @@ pub struct Facts {
     pub renewed: BTreeSet<String>,
     /// Whether the content of directories that become volumes is imported. Those of databases then become volumes.
     pub imports_data: bool,
+    /// Whether no ingresses are made.
+    pub omits_ingresses: bool,
 }
 
 /// What is at a mounted path.

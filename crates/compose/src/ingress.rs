@@ -218,5 +218,7 @@ fn add(
         ..Default::default()
     };
     manifest_fields::ingress(source, &mut ingress, &mut origins);
-    context.add(Spec::Ingress(ingress), &first.source, origins);
+    if !context.facts.omits_ingresses {
+        context.add(Spec::Ingress(ingress), &first.source, origins);
+    }
 }

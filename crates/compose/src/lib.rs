@@ -30,6 +30,6 @@ mod translate;
 mod volumes;
 
 pub use facts::{Build, BuildSecret, Facts, Needs, Source};
-pub use names::{IMPORTED_LABEL, PROJECT_LABEL, PULLED_LABEL, SERVICE_LABEL, stack_name};
+pub use names::{PROJECT_LABEL, PULLED_LABEL, SERVICE_LABEL, stack_name};
 pub use report::{DataSource, Diagnostic, Note, Origin, Translation};
 pub use translate::{external_objects, needs, translate};

@@ -12,8 +12,6 @@ use warren_spec::Stack;
 pub const SERVICE_LABEL: &str = "warren.io/compose-service";
 /// Label that `compose pull` gives a service whose tag names another image by now, until the next `up` deploys that.
 pub const PULLED_LABEL: &str = "warren.io/compose-pulled";
-/// Label of a volume that was created for data from Docker or Podman.
-pub const IMPORTED_LABEL: &str = "warren.io/compose-imported";
 
 /// Leaves room in a DNS label for the slot, like `-100000`.
 const MAX_SERVICE: usize = 56;

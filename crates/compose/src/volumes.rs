@@ -7,7 +7,7 @@ use warren_proto::v1::{self, ObjectKind, object::Spec};
 use crate::{
     context::{Context, Draft, origins},
     field::Field,
-    names::{self, IMPORTED_LABEL, PROJECT_LABEL},
+    names::{self, PROJECT_LABEL},
     report::DataSource,
 };
 
@@ -31,13 +31,10 @@ pub(crate) fn named(context: &mut Context<'_>, key: &str, user: &Field<'_>) -> O
     definition.choice("driver", &[("local", ())]);
     let labels = definition.text_map("labels");
     if let Some(field) = definition.get("labels")
-        && context.deployed.volume(&name).is_some_and(|deployed| {
-            deployed
-                .labels
-                .iter()
-                .filter(|(name, _)| ![PROJECT_LABEL, IMPORTED_LABEL].contains(&name.as_str()))
-                .ne(&labels)
-        })
+        && context
+            .deployed
+            .volume(&name)
+            .is_some_and(|deployed| deployed.labels.iter().filter(|(name, _)| *name != PROJECT_LABEL).ne(&labels))
     {
         field.ignore("the labels of an existing volume cannot change");
     }
@@ -128,6 +125,12 @@ pub(crate) fn anonymous(context: &mut Context<'_>, draft: &Draft<'_>, target: &s
     } else {
         anonymous_name(context, draft, target)
     };
+    let was_renewed = name != Generations::new(draft, target).first && context.deployed.volume(&name).is_some();
+    if was_renewed && context.deployed.service(&draft.spec.name).is_none() {
+        user.warn(format!(
+            "{target} gets {name}, the latest of its volumes: if `up -V` was rolled back, its data is in an earlier one"
+        ));
+    }
     let source = DataSource::Anonymous { service: draft.name.to_owned(), target: target.to_owned() };
     context.output.data_sources.insert(name.clone(), source);
     context.note(ObjectKind::Volume, &name, format!("holds {target} of {}", draft.name));

@@ -55,10 +55,15 @@ fn known(text: &str) -> Result<&'static str, String> {
 
 /// Error for something that the policy does not allow.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("is not allowed: to allow it, start managers and agents with {allowing}")]
+#[error("{} {allowing}", Self::PREFIX)]
 pub struct NotAllowed {
     /// Option that would allow it.
     allowing: String,
+}
+
+impl NotAllowed {
+    /// How its message begins, in managers of all versions.
+    pub const PREFIX: &str = "is not allowed: to allow it, start managers and agents with";
 }
 
 impl Policy {

@@ -6,9 +6,18 @@
 mod config;
 mod deployed;
 mod down;
+mod exec;
 mod facts;
+mod images;
+mod import;
+mod lifecycle;
+mod list;
+mod pipeline;
+mod policy;
 mod project;
 mod request;
+mod run;
+mod unsupported;
 mod up;
 
 use clap::{Args, Subcommand};
@@ -17,18 +26,16 @@ use futures::future::try_join_all;
 use crate::{
     client::ClientArguments,
     error::Error,
-    options::filter::ListArguments,
-    views::{
-        container,
-        logs::{self, LogArguments, Of},
-    },
+    views::logs::{self, LogArguments, Of},
 };
 use config::ConfigArguments;
-use deployed::Deployed;
 use project::ProjectArguments;
+use unsupported::WithDockerOptions;
+
+pub(crate) type Arguments = WithDockerOptions<OwnArguments>;
 
 #[derive(Args, Debug)]
-pub(crate) struct Arguments {
+pub(crate) struct OwnArguments {
     #[command(subcommand)]
     command: Command,
     #[command(flatten)]
@@ -44,11 +51,33 @@ enum Command {
     /// Print the project with its files merged and its variables replaced.
     Config(WithProject<ConfigArguments>),
     /// List the project's containers.
-    Ps(WithProject<PsArguments>),
+    Ps(WithProject<list::PsArguments>),
     /// Show logs of the project's containers.
     // Here, -f is --follow.
     #[command(mut_arg("files", |files| files.short(None)))]
     Logs(WithProject<LogsArguments>),
+    /// Run a command in a running container of a service; exits with the command's exit code.
+    Exec(WithProject<exec::Arguments>),
+    /// Run a command in a new container of a service; exits with the command's exit code.
+    // Here, Docker's -p is --publish.
+    #[command(mut_arg("project_name", |name| name.short(None)))]
+    Run(WithProject<run::Arguments>),
+    /// Copy files between this machine and a service's containers. The image must contain `tar`.
+    Cp(WithProject<exec::CopyArguments>),
+    /// Stop services, and keep their containers' files and logs.
+    Stop(WithProject<lifecycle::StopArguments>),
+    /// Start services that were stopped or have ended, with those that they depend on.
+    Start(WithProject<lifecycle::StartArguments>),
+    /// Stop and start services as they are deployed; `up` applies changes.
+    Restart(WithProject<lifecycle::StopArguments>),
+    /// Build the project's images on this machine, for `up --no-build` and `run`.
+    Build(WithProject<images::BuildOptions>),
+    /// Look for newer images in registries, which the next `up` then deploys.
+    Pull(WithProject<images::PullOptions>),
+    /// List the projects in the cluster.
+    Ls(list::LsArguments),
+    #[command(external_subcommand)]
+    Other(Vec<String>),
 }
 
 /// A subcommand's own options, and those of the project once more. Of a global option that is given before and after
@@ -62,40 +91,36 @@ struct WithProject<T: Args> {
 }
 
 #[derive(Args, Debug)]
-struct PsArguments {
-    /// Service [default: all]
-    service: Option<String>,
-    /// Include replaced containers from the history, up to two per slot.
-    #[arg(long, short)]
-    all: bool,
-    #[command(flatten)]
-    list: ListArguments,
-}
-
-#[derive(Args, Debug)]
 struct LogsArguments {
     /// Services [default: all]
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
     #[command(flatten)]
     logs: LogArguments,
+    /// Do not begin lines with their container's name.
+    #[arg(long)]
+    no_log_prefix: bool,
 }
 
-pub(crate) async fn run(Arguments { command, project }: Arguments, client: &ClientArguments) -> Result<(), Error> {
+pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    let OwnArguments { command, project } = arguments.0;
     match command {
         Command::Up(it) => up::run(&project.followed_by(it.project), &it.own, client).await,
         Command::Down(it) => down::run(&project.followed_by(it.project), &it.own, client).await,
         Command::Config(it) => config::run(&project.followed_by(it.project), &it.own),
-        Command::Ps(it) => ps(&project.followed_by(it.project), &it.own, client).await,
+        Command::Ps(it) => list::ps(&project.followed_by(it.project), it.own, client).await,
         Command::Logs(it) => show_logs(&project.followed_by(it.project), &it.own, client).await,
+        Command::Exec(it) => exec::run(&project.followed_by(it.project), &it.own, client).await,
+        Command::Run(it) => run::run(&project.followed_by(it.project), &it.own, client).await,
+        Command::Cp(it) => exec::copy(&project.followed_by(it.project), &it.own, client).await,
+        Command::Stop(it) => lifecycle::stop(&project.followed_by(it.project), &it.own, client).await,
+        Command::Start(it) => lifecycle::start(&project.followed_by(it.project), &it.own, client).await,
+        Command::Restart(it) => lifecycle::restart(&project.followed_by(it.project), &it.own, client).await,
+        Command::Build(it) => images::build(&project.followed_by(it.project), &it.own, client).await,
+        Command::Pull(it) => images::pull(&project.followed_by(it.project), &it.own, client).await,
+        Command::Ls(arguments) => list::ls(&arguments, client).await,
+        Command::Other(words) => Err(unsupported::command(&words)),
     }
-}
-
-async fn ps(project: &ProjectArguments, arguments: &PsArguments, client: &ClientArguments) -> Result<(), Error> {
-    let (client, services) = find(project, arguments.service.as_slice(), client).await?;
-    let service = services.into_iter().next().unwrap_or_default();
-    container::ls(&client, (service, String::new()), arguments.all, container::leave_out_replaced, &arguments.list)
-        .await
 }
 
 async fn show_logs(
@@ -103,22 +128,10 @@ async fn show_logs(
     arguments: &LogsArguments,
     client: &ClientArguments,
 ) -> Result<(), Error> {
-    let (client, services) = find(project, &arguments.services, client).await?;
+    let (client, deployed) = project.deployed(client).await?;
+    let services = deployed.names(&arguments.services)?;
+    let mut options = arguments.logs.clone();
+    options.omits_prefix = arguments.no_log_prefix;
     let sources = if services.is_empty() { vec![Of::Stack] } else { services.into_iter().map(Of::Service).collect() };
-    try_join_all(sources.into_iter().map(|of| logs::show(&client, of, arguments.logs.clone()))).await.map(drop)
-}
-
-/// Returns a client for the project's stack, and the names that these of its services have there.
-async fn find(
-    project: &ProjectArguments,
-    services: &[String],
-    client: &ClientArguments,
-) -> Result<(ClientArguments, Vec<String>), Error> {
-    let name = match &project.project_name {
-        Some(name) => name.clone(),
-        None => project.load(&[])?.name,
-    };
-    let deployed = Deployed::fetch(client, &name).await?;
-    let services = services.iter().map(|service| Ok(deployed.service(service)?.name.name.clone()));
-    Ok((client.in_stack(deployed.stack.clone()), services.collect::<Result<_, Error>>()?))
+    try_join_all(sources.into_iter().map(|of| logs::show(&client, of, options.clone()))).await.map(drop)
 }

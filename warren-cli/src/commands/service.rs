@@ -19,7 +19,7 @@ use crate::{
         self, deployment,
         follower::Follower,
         request_id,
-        service::{get, list, uncounted},
+        service::{get, list, port, uncounted},
     },
     options::{complete, filter::ListArguments},
     output::{self, Format, FormatArguments, say},
@@ -290,16 +290,6 @@ fn mount(mount: &v1::Mount) -> String {
         v1::MountType::Tmpfs => format!("tmpfs:{}", mount.target),
         _ => format!("{}:{}{read_only}", mount.source, mount.target),
     }
-}
-
-/// Formats a port, like `http 8080:80/tcp`.
-fn port(port: &v1::Port) -> String {
-    let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
-    let mode = if port.publish_mode() == v1::PublishMode::Host { " (mode host)" } else { "" };
-    let published = if port.host_port == 0 { String::new() } else { format!("{}:", port.host_port) };
-    let name = if port.name.is_empty() { String::new() } else { format!("{} ", port.name) };
-    let address = if port.host_ip.is_empty() { String::new() } else { format!("{}:", port.host_ip) };
-    format!("{name}{address}{published}{}/{protocol}{mode}", port.container_port)
 }
 
 async fn scale(client: &ClientArguments, service: String, replicas: i64, wait: WaitArguments) -> Result<(), Error> {

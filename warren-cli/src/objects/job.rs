@@ -24,6 +24,11 @@ pub(crate) async fn list(client: &ClientArguments) -> Result<Vec<v1::Job>, Error
     .await
 }
 
+/// Whether a job has a run that has not ended.
+pub(crate) async fn is_active(client: &ClientArguments, job: &str) -> Result<bool, Error> {
+    Ok(get(client, job).await?.runs.iter().any(|run| run.ended_at.is_none()))
+}
+
 /// Stops the run with this number, or all for 0.
 pub(crate) async fn stop(client: &ClientArguments, job: &str, run: u32) -> Result<(), Error> {
     let request = v1::StopJobRequest { job: client.qualify(job), run, request_id: request_id() };
@@ -46,4 +51,9 @@ pub(crate) fn run(job: &v1::Job, number: Option<u32>) -> Result<&v1::JobRun, Err
         let number = number.map(|number| format!(" {number}")).unwrap_or_default();
         tonic::Status::not_found(format!("there is no run{number} of job {:?}", name(job))).into()
     })
+}
+
+/// Returns a name like `STEM-kqzwbx`. With digits, it could be that of a container.
+pub(crate) fn random_name(stem: &str) -> String {
+    stem.chars().chain(['-']).chain((0..6).map(|_| rand::random_range('a'..='z'))).collect()
 }

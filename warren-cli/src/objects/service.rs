@@ -52,3 +52,37 @@ pub(crate) fn uncounted(status: &v1::ServiceStatus) -> String {
         (completed, unknown) => format!(" ({completed} completed, {unknown} unknown)"),
     }
 }
+
+/// Formats a port, like `http 8080:80/tcp`.
+pub(crate) fn port(port: &v1::Port) -> String {
+    let protocol = if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" };
+    let mode = if port.publish_mode() == v1::PublishMode::Host { " (mode host)" } else { "" };
+    let published = if port.host_port == 0 { String::new() } else { format!("{}:", port.host_port) };
+    let name = if port.name.is_empty() { String::new() } else { format!("{} ", port.name) };
+    let address = if port.host_ip.is_empty() { String::new() } else { format!("{}:", port.host_ip) };
+    format!("{name}{address}{published}{}/{protocol}{mode}", port.container_port)
+}
+
+/// Changes a service's spec, unless `change` leaves it as it is. Fails if another client changes it meanwhile.
+pub(crate) async fn edit(
+    client: &ClientArguments,
+    service: &str,
+    schema: u32,
+    change: impl Fn(&mut v1::ServiceSpec),
+) -> Result<(), Error> {
+    let known = get(client, service).await?;
+    let mut spec = known.spec.clone();
+    change(spec.get_or_insert_default());
+    if spec != known.spec {
+        let request = v1::UpdateServiceRequest {
+            service: known.id,
+            spec,
+            version: known.version,
+            request_id: super::request_id(),
+            restart: false,
+            schema,
+        };
+        client.services().await?.update_service(request).await?;
+    }
+    Ok(())
+}

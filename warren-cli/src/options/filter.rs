@@ -31,6 +31,14 @@ impl ListArguments {
         self.format.format
     }
 
+    /// Removes the filters `FIELD=VALUE` whose values `parse` accepts, and returns what it has made of them.
+    pub(crate) fn take<T>(&mut self, field: &str, parse: impl Fn(&str) -> Option<T>) -> Vec<T> {
+        let parsed = |filter: &Filter| parse(&filter.value).filter(|_| filter.field == field && !filter.negated);
+        let taken = self.filters.iter().filter_map(parsed).collect();
+        self.filters.retain(|filter| parsed(filter).is_none());
+        taken
+    }
+
     /// Returns whether the list is shown as a table, without filters.
     pub(crate) fn is_plain(&self) -> bool {
         matches!(self.format(), Format::Table) && self.filters.is_empty()

@@ -18,6 +18,8 @@ use crate::{
     output::{self, Format, say},
 };
 
+pub(crate) const HEADER: [&str; 11] =
+    ["ID", "NAME", "IMAGE", "NODE", "STATE", "SINCE", "CREATE", "START", "STOP", "DIGEST", "MESSAGE"];
 /// Number of pending containers in a table, unless all are asked for.
 const PENDING_SHOWN: u32 = 1000;
 
@@ -66,6 +68,13 @@ async fn show(client: &ClientArguments, containers: &[v1::Container], format: Fo
     if output::print_structured(format, &containers)? {
         return Ok(());
     }
+    let stacks = containers.iter().map(|container| container.stack.as_str());
+    output::table_by_stack(client.all_stacks(), HEADER, stacks.zip(rows(client, containers).await?));
+    Ok(())
+}
+
+/// Returns the cells of each container, for the columns of [`HEADER`].
+pub(crate) async fn rows(client: &ClientArguments, containers: &[v1::Container]) -> Result<Vec<[String; 11]>, Error> {
     let nodes = node::list(client).await?;
     let nodes: HashMap<&str, &v1::Node> = nodes.iter().map(|node| (node.id.as_str(), node)).collect();
     let hostname = |node: &v1::Node| node.description.clone().unwrap_or_default().hostname;
@@ -124,8 +133,5 @@ async fn show(client: &ClientArguments, containers: &[v1::Container], format: Fo
             message,
         ]
     };
-    let header = ["ID", "NAME", "IMAGE", "NODE", "STATE", "SINCE", "CREATE", "START", "STOP", "DIGEST", "MESSAGE"];
-    let rows = containers.iter().map(|container| (container.stack.as_str(), row(container)));
-    output::table_by_stack(client.all_stacks(), header, rows);
-    Ok(())
+    Ok(containers.iter().map(row).collect())
 }

@@ -22,15 +22,25 @@ pub(crate) struct LogArguments {
     /// Follow log output.
     #[arg(long, short)]
     pub(crate) follow: bool,
-    /// Number of lines to show from the end of each container's log.
-    #[arg(long, short = 'n', value_name = "LINES")]
-    tail: Option<u32>,
+    /// Number of lines to show from the end of each container's log, or `all`.
+    #[arg(long, short = 'n', value_name = "LINES", value_parser = tail)]
+    tail: Option<Tail>,
     /// Only lines since a timestamp, like 2026-11-22T10:00:00Z, or a relative time, like 10m.
     #[arg(long, value_parser = since)]
     since: Option<pbjson_types::Timestamp>,
     /// Show timestamps.
     #[arg(long, short)]
     timestamps: bool,
+    /// Whether the lines of several containers do not name theirs.
+    #[arg(skip)]
+    pub(crate) omits_prefix: bool,
+}
+
+/// A number of lines, or all.
+type Tail = Option<u32>;
+
+fn tail(text: &str) -> Result<Tail, std::num::ParseIntError> {
+    (text != "all").then(|| text.parse()).transpose()
 }
 
 fn since(text: &str) -> Result<pbjson_types::Timestamp, String> {
@@ -62,7 +72,7 @@ pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArgumen
     if follow {
         warn_of_silent_nodes(client, &of).await?;
     }
-    let mut request = v1::StreamLogsRequest { follow, tail, since, ..Default::default() };
+    let mut request = v1::StreamLogsRequest { follow, tail: tail.flatten(), since, ..Default::default() };
     match of {
         Of::Container(name) => request.container = client.qualify(&name),
         Of::Service(name) => request.service = client.qualify(&name),
@@ -70,7 +80,12 @@ pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArgumen
     }
     let mut lines = client.logs().await?.stream_logs(request).await?.into_inner();
     let mut failed = Ok(());
-    let mut written = Written { of_several, timestamps: arguments.timestamps, unfinished: [None, None] };
+    let mut written = Written {
+        of_several,
+        omits_prefix: arguments.omits_prefix,
+        timestamps: arguments.timestamps,
+        unfinished: [None, None],
+    };
     // Without --follow, the lines of several containers are sorted by time.
     let mut held = Vec::new();
     loop {
@@ -142,6 +157,7 @@ pub(crate) async fn last_lines(client: &ClientArguments, container: &v1::Contain
 /// State and options of the output.
 struct Written {
     of_several: bool,
+    omits_prefix: bool,
     timestamps: bool,
     /// The containers whose last lines on stdout and stderr are incomplete.
     unfinished: [Option<String>; 2],
@@ -164,7 +180,7 @@ impl Written {
                 let time = prost_types::Timestamp { seconds: time.seconds, nanos: time.nanos };
                 text.extend_from_slice(format!("{time} ").as_bytes());
             }
-            if self.of_several {
+            if self.of_several && !self.omits_prefix {
                 let name = &response.service_name;
                 let slot = if response.slot == 0 { String::new() } else { format!("-{}", response.slot) };
                 let prefix = format!("{name}{slot}@{} {} | ", response.hostname, output::short(&response.container_id));

@@ -30,8 +30,6 @@ use crate::{
 
 /// A wait that cannot succeed in time is cut short if more than this is left of it.
 const SHORT_WAIT: Duration = Duration::from_secs(15);
-/// Exit code after SIGINT, as in shells.
-const INTERRUPTED: u8 = 130;
 
 /// When a wait gives up.
 #[derive(Clone, Copy, Debug)]
@@ -76,11 +74,11 @@ pub(crate) async fn all_ready(
     };
     let outcomes = tokio::select! {
         outcomes = join_all(services.iter().map(|service| waiter.until_ready(service))) => outcomes,
-        interrupted = tokio::signal::ctrl_c() => {
-            interrupted.map_err(Error::Io)?;
+        interrupted = super::interruption() => {
+            let code = interrupted?;
             drop(waiter);
             eprintln!("stopped waiting; the change continues. To wait again, run `warren service wait`");
-            return Err(Error::Exited(INTERRUPTED));
+            return Err(Error::Exited(code));
         }
     };
     drop(waiter);

@@ -13,11 +13,18 @@ use crate::{client::ClientArguments, compat::new_fields, error::Error, objects::
 pub(super) const ORPHAN: &str = "it is no longer in the project; use --remove-orphans to remove it";
 /// Why a service stays that the command does not cover.
 pub(super) const UNSELECTED: &str = "it is not selected, or its profile is not active";
+/// Label of the job and the volumes of a `compose run`, with the name of their service in the project.
+pub(super) const RUN_LABEL: &str = "warren.io/compose-run";
 
 /// The objects of a project's stack.
 pub(super) struct Deployed {
     pub(super) project: String,
     pub(super) stack: Stack,
+    /// The cluster's schema.
+    pub(super) schema: u32,
+    /// The services in the files, if these were read, by whether their profiles are active.
+    pub(super) active: Vec<String>,
+    pub(super) inactive: Vec<String>,
     pub(super) objects: Vec<DeployedObject>,
     /// The position of each object.
     by_name: HashMap<ObjectName, usize>,
@@ -26,7 +33,7 @@ pub(super) struct Deployed {
 pub(super) struct DeployedObject {
     pub(super) name: ObjectName,
     pub(super) spec: Spec,
-    labels: BTreeMap<String, String>,
+    pub(super) labels: BTreeMap<String, String>,
 }
 
 // === impl Deployed ===
@@ -34,7 +41,8 @@ pub(super) struct DeployedObject {
 impl Deployed {
     /// Fetches the stack that the user has selected, or else the one named after the project. It need not exist.
     pub(super) async fn fetch(client: &ClientArguments, project: &str) -> Result<Self, Error> {
-        if client.schema().await? < new_fields::SCHEMA {
+        let schema = client.schema().await?;
+        if schema < new_fields::SCHEMA {
             return Err(Error::Usage("cannot run Compose projects until all managers run this version".to_owned()));
         }
         let stack = client.given_stack().cloned().unwrap_or_else(|| warren_compose::stack_name(project));
@@ -53,7 +61,15 @@ impl Deployed {
                 objects[at].labels = secret.labels;
             }
         }
-        Ok(Self { project: project.to_owned(), stack, objects, by_name })
+        Ok(Self {
+            project: project.to_owned(),
+            stack,
+            schema,
+            active: Vec::new(),
+            inactive: Vec::new(),
+            objects,
+            by_name,
+        })
     }
 
     pub(super) fn owns(&self, object: &DeployedObject) -> bool {
@@ -81,6 +97,31 @@ impl Deployed {
         found.ok_or_else(|| {
             Status::not_found(format!("project {} has no deployed service {service:?}", self.project)).into()
         })
+    }
+
+    /// Returns the names that services of the Compose file have in the stack.
+    pub(super) fn names(&self, services: &[String]) -> Result<Vec<String>, Error> {
+        services.iter().map(|service| Ok(self.service(service)?.name.name.clone())).collect()
+    }
+
+    /// Returns these services and jobs or, without names, those of the active profiles. One that is in the files
+    /// need not be deployed.
+    pub(super) fn select(&self, services: &[String]) -> Result<Vec<&v1::ServiceSpec>, Error> {
+        let is_active = |service: &str| self.inactive.iter().all(|inactive| inactive != service);
+        let find = |service: &String| match self.service(service) {
+            Err(_) if self.active.contains(service) || self.inactive.contains(service) => None,
+            found => Some(found),
+        };
+        let objects: Vec<_> = match services {
+            [] => self.own().filter(|object| object.service().is_some_and(is_active)).collect(),
+            named => named.iter().filter_map(find).collect::<Result<_, _>>()?,
+        };
+        Ok(objects.into_iter().filter_map(DeployedObject::workload).collect())
+    }
+
+    /// Returns a service or job by its name in the stack.
+    pub(super) fn workload(&self, name: &str) -> Option<&v1::ServiceSpec> {
+        self.get(&ObjectName::new(ObjectKind::Service, name))?.workload()
     }
 
     /// Fails if the stack is another project's. Unless the user has selected it, also fails if it is in other use.
@@ -149,8 +190,12 @@ impl DeployedObject {
     }
 
     pub(super) fn image(&self) -> Option<&str> {
-        let Spec::Service(service) = &self.spec else { return None };
-        Some(&service.container.as_ref()?.image)
+        Some(&self.workload()?.container.as_ref()?.image)
+    }
+
+    /// Returns its spec if it is a service or a job.
+    pub(super) fn workload(&self) -> Option<&v1::ServiceSpec> {
+        if let Spec::Service(service) = &self.spec { Some(service) } else { None }
     }
 }
 

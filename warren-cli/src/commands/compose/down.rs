@@ -8,7 +8,7 @@ use warren_manifest::parse;
 use warren_proto::v1;
 
 use super::{
-    deployed::{Deployed, DeployedObject, ORPHAN, UNSELECTED, references, runs},
+    deployed::{Deployed, DeployedObject, ORPHAN, RUN_LABEL, UNSELECTED, references, runs},
     project::ProjectArguments,
 };
 use crate::{
@@ -66,6 +66,7 @@ pub(super) async fn run(
     let external = project.as_ref().map(warren_compose::external_objects).unwrap_or_default();
     let reason = |object: &DeployedObject| match object.service() {
         Some(service) => arguments.reason_to_keep(service, project.as_ref().filter(|_| only_name.is_none())),
+        None if object.labels.get(RUN_LABEL).is_some_and(|service| arguments.services.contains(service)) => None,
         None if external.contains(&object.name) => Some("it is external"),
         None if !arguments.services.is_empty() && !used.contains(&object.name) => Some("no selected service uses it"),
         None => None,

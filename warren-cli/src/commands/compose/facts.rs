@@ -2,7 +2,8 @@
 
 use std::{
     collections::BTreeMap,
-    fs, iter,
+    fs, io, iter,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -30,11 +31,14 @@ pub(super) fn read_files(project: &Path, needs: &Needs) -> (Facts, BTreeMap<Stri
     for (path, covered) in needs.sources.iter().map(|(path, covered)| (path, &covered[..])).chain(files) {
         let source =
             source(project, path, covered, &mut packed).unwrap_or_else(|error| Source::Unusable(sentence(&error)));
-        if matches!(source, Source::Directory { .. }) {
+        if matches!(source, Source::Directory { .. } | Source::Unusable(_)) {
             // A directory that is mounted itself is judged at that mount.
             let skip =
                 |below: &Path| needs.sources.contains_key(below) || covered.iter().any(|it| path.join(it) == below);
             facts.databases.extend(database_marker(path, MARKER_DEPTH, &skip).map(|marker| (path.clone(), marker)));
+        }
+        if fs::read_dir(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+            facts.databases.insert(path.clone(), "files that only another user can read");
         }
         facts.sources.insert(path.clone(), source);
     }
@@ -44,6 +48,9 @@ pub(super) fn read_files(project: &Path, needs: &Needs) -> (Facts, BTreeMap<Stri
         } else {
             value(path)
         };
+        if path.metadata().is_ok_and(|found| found.permissions().mode() & 0o100 != 0) {
+            facts.executables.insert(path.clone());
+        }
         facts.values.insert(path.clone(), value);
     }
     (facts, packed)

@@ -8,7 +8,8 @@ use std::{
 use clap::Args;
 use warren_compose_file::{Options, Project};
 
-use crate::{content::input, error::Error, output};
+use super::deployed::Deployed;
+use crate::{client::ClientArguments, content::input, error::Error, output};
 
 #[derive(Args, Debug)]
 pub(crate) struct ProjectArguments {
@@ -39,6 +40,21 @@ impl ProjectArguments {
             env_files: [self.env_files, later.env_files].concat(),
             project_directory: later.project_directory.or(self.project_directory),
         }
+    }
+
+    /// Returns a client for the project's stack, and what that has. With `--project-name`, no file is read.
+    pub(super) async fn deployed(&self, client: &ClientArguments) -> Result<(ClientArguments, Deployed), Error> {
+        let deployed = match &self.project_name {
+            Some(name) => Deployed::fetch(client, name).await?,
+            None => {
+                let project = self.load(&[])?;
+                let mut deployed = Deployed::fetch(client, &project.name).await?;
+                deployed.active = project.services().map(|(name, _)| name.to_owned()).collect();
+                deployed.inactive = project.disabled.into_keys().collect();
+                deployed
+            }
+        };
+        Ok((client.in_stack(deployed.stack.clone()), deployed))
     }
 
     /// Reads the project, with the profiles of `services` active, and prints its warnings.

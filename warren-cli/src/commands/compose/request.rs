@@ -14,7 +14,10 @@ use warren_proto::{
     v1::{self, ObjectKind, ObjectName, object::Spec},
 };
 
-use super::deployed::{Deployed, DeployedObject, ORPHAN, UNSELECTED, labels_mut, references};
+use super::{
+    deployed::{Deployed, DeployedObject, ORPHAN, UNSELECTED, labels_mut, references},
+    policy,
+};
 use crate::{content::manifests::sources::refusal, error::Error};
 
 /// Which deployed services a command may change.
@@ -23,6 +26,8 @@ pub(super) struct Scope<'a> {
     pub(super) remove_orphans: bool,
     /// Unless it is empty, only these are updated, although the translation has their dependencies too.
     pub(super) only: &'a [String],
+    /// Whether objects are only created, and none is updated.
+    pub(super) only_creates: bool,
 }
 
 /// The objects of an `Apply`.
@@ -38,7 +43,7 @@ pub(super) struct ProjectRequest {
 
 impl Scope<'_> {
     pub(super) fn excludes(self, service: &str) -> bool {
-        !self.only.is_empty() && !self.only.iter().any(|named| named == service)
+        self.only_creates || (!self.only.is_empty() && !self.only.iter().any(|named| named == service))
     }
 }
 
@@ -63,7 +68,8 @@ impl ProjectRequest {
             }
             let Some(known) = deployed.get(&spec.name()) else { continue };
             let name = known.name.clone();
-            if is_excluded(known) || (!scope.only.is_empty() && known.service().is_none() && !used.contains(&name)) {
+            let is_unused = !scope.only.is_empty() && known.service().is_none() && !used.contains(&name);
+            if scope.only_creates || is_excluded(known) || is_unused {
                 *spec = Spec::External(name);
                 continue;
             }
@@ -140,7 +146,12 @@ impl ProjectRequest {
         if status.code() != Code::InvalidArgument || violations.is_empty() {
             return status.into();
         }
-        refusal(violations.iter().map(|it| located(&self.translation, &it.field, &it.why)).collect(), omitted)
+        let error =
+            refusal(violations.iter().map(|it| located(&self.translation, &it.field, &it.why)).collect(), omitted);
+        if violations.iter().any(|violation| violation.why.starts_with(warren_spec::NotAllowed::PREFIX)) {
+            return Error::Usage(format!("{error}\n{}", policy::advice(specs(&self.translation))));
+        }
+        error
     }
 
     /// Returns the translation's notes on an object of a plan.
@@ -164,7 +175,7 @@ impl ProjectRequest {
     }
 }
 
-fn specs(translation: &Translation) -> impl Iterator<Item = &Spec> {
+pub(super) fn specs(translation: &Translation) -> impl Iterator<Item = &Spec> {
     translation.objects.iter().filter_map(|object| object.spec.as_ref())
 }
 

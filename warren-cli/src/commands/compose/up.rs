@@ -1,31 +1,23 @@
 //! `warren compose up`. What can be refused is refused before anything is built or pushed.
 
-use std::{
-    collections::{BTreeMap, HashSet},
-    path::Path,
-};
-
-use clap::{Args, ValueEnum};
-use warren_compose::{Build, Facts, Translation};
-use warren_compose_file::Project;
-use warren_proto::v1::{self, object::Spec};
+use clap::Args;
+use warren_compose::{DataSource, SERVICE_LABEL};
+use warren_manifest::parse;
+use warren_proto::v1;
 
 use super::{
-    deployed::{Deployed, ORPHAN},
-    facts,
+    deployed::RUN_LABEL,
+    import, lifecycle,
+    pipeline::{BuildPolicy, ImageOptions, Pipeline, PullOverride},
     project::ProjectArguments,
     request::{ProjectRequest, Scope},
 };
 use crate::{
     client::ClientArguments,
-    content::{
-        build::{self, BuildArguments},
-        files::Packed,
-        manifests::sources::refusal,
-        push::{self, Blob},
-    },
+    compat::docker_defaults,
+    content::build::BuildArguments,
     error::Error,
-    objects::request_id,
+    objects::{job, request_id},
     output::{self, plan::PlanArguments},
     waiting::{self, WaitArguments},
 };
@@ -45,10 +37,31 @@ pub(super) struct Arguments {
     /// Remove services that are no longer in the project.
     #[arg(long)]
     remove_orphans: bool,
+    /// Replace containers even if nothing has changed.
+    #[arg(long)]
+    force_recreate: bool,
+    /// Also replace those of the services that SERVICE depends on.
+    #[arg(long)]
+    always_recreate_deps: bool,
+    /// Create and start what is missing, and update nothing.
+    #[arg(long, conflicts_with_all = ["force_recreate", "always_recreate_deps", "renew_anon_volumes"])]
+    no_recreate: bool,
+    /// Replace containers, with new anonymous volumes. The old volumes stay until `down -v`.
+    #[arg(long, short = 'V')]
+    renew_anon_volumes: bool,
+    /// Number of containers of a service, until the next `up`; may be repeated.
+    #[arg(long, value_name = "SERVICE=N", value_parser = scale)]
+    scale: Vec<(String, u32)>,
+    /// Copy the project's volumes from this machine's Docker or Podman, and its data directories, before it starts.
+    #[arg(long)]
+    import_volumes: bool,
+    /// Import into these volumes although they have data, which is lost; their services are stopped meanwhile.
+    #[arg(long, value_name = "VOLUME,...", value_delimiter = ',', requires = "import_volumes")]
+    replace_volumes: Vec<String>,
     /// Build all services with `build` [default: except those with an `image` whose build context is missing]
     #[arg(long, conflicts_with = "no_build")]
     build: bool,
-    /// Build nothing: keep the images that were built earlier, or else use `image`.
+    /// Build nothing: use the images from `compose build`, or else the deployed builds, or else `image`.
     #[arg(long)]
     no_build: bool,
     #[command(flatten)]
@@ -62,25 +75,9 @@ pub(super) struct Arguments {
     wait: WaitArguments,
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
-enum PullOverride {
-    /// Resolve all tags again, and update the services whose image has changed
-    Always,
-    /// Keep the digests that are deployed
-    Missing,
-    /// Use only images that the nodes have
-    Never,
-}
-
-/// One run of the command.
-struct Up<'a> {
-    arguments: &'a Arguments,
-    client: ClientArguments,
-    project: Project,
-    deployed: Deployed,
-    facts: Facts,
-    /// The warnings that were printed. The project is translated again after its builds.
-    warned: HashSet<String>,
+fn scale(text: &str) -> Result<(String, u32), String> {
+    let (service, replicas) = parse::pair(text)?;
+    Ok((service, replicas.parse().map_err(|_| format!("{replicas:?} is not a number of containers"))?))
 }
 
 pub(super) async fn run(
@@ -93,146 +90,163 @@ pub(super) async fn run(
     if project.services().next().is_none() {
         return Err(Error::Usage(format!("project {} has no active service: add one, or use --profile", project.name)));
     }
-    let deployed = Deployed::fetch(client, &project.name).await?;
-    deployed.check_available(client.given_stack().is_some())?;
-    let needs = warren_compose::needs(&project);
-    let (mut facts, packed) = facts::read_files(&project.directory, &needs);
-    facts.is_default_stack = deployed.stack.is_default();
-    facts.resolves_tags = arguments.pull.map(|pull| matches!(pull, PullOverride::Always));
-    let client = client.in_stack(deployed.stack.clone());
-    let mut up = Up { arguments, client, project, deployed, facts, warned: HashSet::new() };
-
-    let mut images = needs.images;
-    let builds = up.choose_builds(needs.builds, &mut images)?;
-    up.facts.images.extend(facts::inspect(&up.client, images).await?);
-    let mut request = up.translate()?;
-    let files: Vec<_> = request.translation.blobs.iter().filter_map(|digest| packed.get(digest)).collect();
-    files.iter().flat_map(|it| &it.warnings).for_each(|warning| output::warn(warning));
+    let mut pipeline = Pipeline::start(project, client, arguments.images(), arguments.scope()).await?;
+    arguments.add_facts(&mut pipeline)?;
+    let mut request = arguments.request(&mut pipeline)?;
 
     let dry_run = arguments.plan.dry_run;
-    let has_content = !builds.is_empty() || !files.is_empty();
-    if has_content && !dry_run {
-        up.apply(&request, true).await?;
-        up.build(builds).await?;
-        // A build takes long enough for the stack to change.
-        up.deployed = Deployed::fetch(&up.client, &up.project.name).await?;
-        request = up.translate()?;
-        up.push_files(&request.translation, &packed).await?;
+    if !dry_run && (pipeline.has_content(&request) || arguments.import_volumes) {
+        arguments.apply(&pipeline, &request, true).await?;
+        pipeline.build().await?;
+        request = arguments.request(&mut pipeline)?;
+        pipeline.push_files(&request).await?;
     }
-    let plan = request.explain(up.apply(&request, dry_run).await?);
+    if arguments.import_volumes {
+        import::run(&pipeline, &request, &arguments.replace_volumes, dry_run).await?;
+    } else if !arguments.renew_anon_volumes {
+        import::point_out(&pipeline, &request, dry_run).await;
+    }
+    if arguments.remove_orphans && !dry_run {
+        remove_one_offs(&pipeline).await?;
+    }
+
+    let plan = request.explain(arguments.apply(&pipeline, &request, dry_run).await?);
     arguments.plan.show_with_notes(&plan, |object| match object.action() {
         // What has ended starts again, although it is unchanged.
         v1::PlanAction::Unchanged => object.effects.clone(),
         _ => request.notes(object),
     })?;
-    if dry_run { Ok(()) } else { waiting::planned(&up.client, &plan, arguments.wait).await }
+    if dry_run {
+        return Ok(());
+    }
+    let kept = if arguments.no_recreate { arguments.start_kept(&pipeline).await? } else { Vec::new() };
+    let waited = waiting::planned(&pipeline.client, &plan, arguments.wait).await;
+    if let Err(error) = &waited {
+        suggest_renewal(&pipeline, &request, error);
+    }
+    waited?;
+    waiting::ready(&pipeline.client, kept, arguments.wait).await
 }
 
-impl Up<'_> {
+impl Arguments {
     fn scope(&self) -> Scope<'_> {
-        let Arguments { services, no_deps, remove_orphans, .. } = self.arguments;
-        Scope { remove_orphans: *remove_orphans, only: if *no_deps { services } else { &[] } }
+        Scope {
+            remove_orphans: self.remove_orphans,
+            only: if self.no_deps { &self.services } else { &[] },
+            only_creates: self.no_recreate,
+        }
     }
 
-    /// Returns the builds to run, and settles the images of the others. Adds what stands in for a build to `images`.
-    fn choose_builds(
-        &mut self,
-        builds: BTreeMap<String, Build>,
-        images: &mut BTreeMap<String, String>,
-    ) -> Result<Vec<(String, Build)>, Error> {
-        let (mut chosen, mut errors) = (Vec::new(), Vec::new());
-        for (repository, build) in builds {
-            let deployed = self.deployed.service(&build.service).ok().and_then(|it| it.image());
-            let built = deployed.filter(|image| image.split('@').next() == Some(&repository));
-            let instead = if deployed.is_some() && self.scope().excludes(&build.service) {
-                Ok(deployed)
-            } else if self.arguments.no_build {
-                let why = || "has not been built, and the service has no `image`: run without --no-build".to_owned();
-                built.or(build.image.as_deref()).ok_or_else(why).map(Some)
-            } else if let Some(why) = missing_context(&build) {
-                build.image.as_deref().filter(|_| !self.arguments.build && built.is_none()).ok_or(why).map(Some)
-            } else {
-                Ok(None)
-            };
-            match instead {
-                Ok(Some(image)) => {
-                    let secret = self.project.root.at(&["services", &build.service, "x-warren", "registry_secret"]);
-                    images.insert(image.to_owned(), secret.and_then(|it| it.as_str()).unwrap_or_default().to_owned());
-                    self.facts.builds.insert(repository, image.to_owned());
-                }
-                Ok(None) => {
-                    images.extend(built.map(|image| (image.to_owned(), String::new())));
-                    chosen.push((repository, build));
-                }
-                Err(why) => {
-                    let node =
-                        self.project.root.at(&["services", &build.service, "build"]).unwrap_or(&self.project.root);
-                    errors.push(format!("{}: services.{}.build: {why}", node.location, build.service));
-                }
+    fn images(&self) -> ImageOptions<'_> {
+        let policy = match (self.build, self.no_build) {
+            (true, _) => BuildPolicy::Always,
+            (_, true) => BuildPolicy::Never,
+            _ => BuildPolicy::IfPossible,
+        };
+        ImageOptions { policy, builder: &self.builder, pull: self.pull }
+    }
+
+    /// Whether a service is one of those that the command names, as opposed to their dependency.
+    fn is_named(&self, service: &str) -> bool {
+        self.services.is_empty() || self.services.iter().any(|named| named == service)
+    }
+
+    fn recreates(&self, service: &str) -> bool {
+        if self.is_named(service) { self.force_recreate || self.renew_anon_volumes } else { self.always_recreate_deps }
+    }
+
+    fn add_facts(&self, pipeline: &mut Pipeline<'_>) -> Result<(), Error> {
+        let Pipeline { project, facts, deployed, .. } = pipeline;
+        for (name, replicas) in &self.scale {
+            let service = project.root.at(&["services", name]).or(project.disabled.get(name));
+            let service = service.ok_or_else(|| Error::Usage(format!("--scale: there is no service {name:?}")))?;
+            if service.get("deploy").and_then(|deploy| deploy.str_of("mode")) == Some("global") {
+                return Err(Error::Usage(format!("--scale: {name} is global: it has one container on every node")));
             }
+            facts.replicas.insert(name.clone(), *replicas);
         }
-        if errors.is_empty() { Ok(chosen) } else { Err(refusal(errors, 0)) }
-    }
-
-    async fn build(&mut self, builds: Vec<(String, Build)>) -> Result<(), Error> {
-        for (repository, build) in builds {
-            let image = build::build(&self.client, &self.arguments.builder, &repository, &build).await?;
-            self.facts.images.extend(facts::inspect(&self.client, [(image.clone(), String::new())]).await?);
-            self.facts.builds.insert(repository, image);
+        let names = || project.services().map(|(name, _)| name);
+        if self.no_recreate || names().any(|name| self.recreates(name)) {
+            docker_defaults::require(deployed.schema, "--force-recreate, --no-recreate or -V")?;
         }
+        if self.renew_anon_volumes {
+            facts.renewed = names().filter(|name| self.is_named(name)).map(str::to_owned).collect();
+        }
+        facts.imports_data = self.import_volumes;
         Ok(())
     }
 
-    async fn push_files(&self, translation: &Translation, packed: &BTreeMap<String, Packed>) -> Result<(), Error> {
-        let mut blobs = Vec::new();
-        for files in translation.blobs.iter().filter_map(|digest| packed.get(digest)) {
-            blobs.push(Blob::new(files.digest.clone(), files.blob.clone()));
-        }
-        push::upload(&self.client, "project files", &blobs).await
+    fn request(&self, pipeline: &mut Pipeline<'_>) -> Result<ProjectRequest, Error> {
+        let translation = pipeline.translate();
+        pipeline.warn(&translation);
+        ProjectRequest::new(translation, &pipeline.project, &pipeline.deployed, self.scope())
     }
 
-    /// Translates the project with the facts so far, and prints new warnings.
-    fn translate(&mut self) -> Result<ProjectRequest, Error> {
-        self.facts.deployed =
-            self.deployed.objects.iter().map(|it| v1::Object { spec: Some(it.spec.clone()) }).collect();
-        let mut translation = warren_compose::translate(&self.project, &self.facts);
-        for warning in translation.warnings.iter().map(ToString::to_string) {
-            if self.warned.insert(warning.clone()) {
-                output::warn(&warning);
-            }
-        }
-        if matches!(self.arguments.pull, Some(PullOverride::Never)) {
-            self.forbid_pulls(&mut translation);
-        }
-        ProjectRequest::new(translation, &self.project, &self.deployed, self.scope())
+    async fn apply(&self, pipeline: &Pipeline<'_>, request: &ProjectRequest, dry_run: bool) -> Result<v1::Plan, Error> {
+        let recreated =
+            request.services().filter(|spec| spec.labels.get(SERVICE_LABEL).is_some_and(|name| self.recreates(name)));
+        let recreate = recreated.map(|spec| spec.name.clone()).collect();
+        pipeline.apply(request, v1::ApplyRequest { dry_run, recreate, ..request.to_proto() }).await
     }
 
-    /// Applies `--pull never` to the services whose images are in registries.
-    fn forbid_pulls(&self, translation: &mut Translation) {
-        for object in &mut translation.objects {
-            if let Some(Spec::Service(v1::ServiceSpec { container: Some(container), .. })) = &mut object.spec
-                && self.facts.images.get(&container.image).is_some_and(|image| !image.pushed)
-            {
-                container.set_pull_policy(v1::PullPolicy::Never);
+    /// Scales and starts the services that `--no-recreate` has kept out of the `Apply`, and returns them.
+    async fn start_kept(&self, pipeline: &Pipeline<'_>) -> Result<Vec<v1::Service>, Error> {
+        let Pipeline { client, project, deployed, facts, .. } = pipeline;
+        let mut kept = Vec::new();
+        for (name, _) in project.services().filter(|(name, _)| !self.no_deps || self.is_named(name)) {
+            let Some(spec) = deployed.service(name).ok().and_then(|object| object.workload()) else { continue };
+            if let Some(&replicas) = facts.replicas.get(name) {
+                let request = v1::ScaleServiceRequest {
+                    service: client.qualify(&spec.name),
+                    replicas: Some(replicas),
+                    request_id: request_id(),
+                };
+                output::warn_all(&client.deployments().await?.scale_service(request).await?.get_ref().warnings);
             }
+            kept.push(spec);
         }
-    }
-
-    async fn apply(&self, request: &ProjectRequest, dry_run: bool) -> Result<v1::Plan, Error> {
-        let proto = v1::ApplyRequest { dry_run, request_id: request_id(), ..request.to_proto() };
-        match self.client.stacks().await?.apply(proto).await {
-            Ok(plan) => Ok(plan.into_inner()),
-            Err(status) => {
-                // A service that was renamed conflicts with its former self.
-                request.orphans().for_each(|orphan| output::warn(&format!("{orphan} stays: {ORPHAN}")));
-                Err(request.refused(status))
-            }
-        }
+        lifecycle::resume(client, deployed, &kept).await
     }
 }
 
-/// Says so if the context of a build is neither a URL nor a directory.
-fn missing_context(build: &Build) -> Option<String> {
-    let context = Path::new(&build.context);
-    (context.is_absolute() && !context.is_dir()).then(|| format!("the context {} is not a directory", build.context))
+/// Removes the jobs of `compose run` that have ended. An orphan that one depends on would stay, beside its successor.
+async fn remove_one_offs(Pipeline { client, project, deployed, .. }: &Pipeline<'_>) -> Result<(), Error> {
+    let is_declared =
+        |name: &str| project.root.at(&["services", name]).is_some() || project.disabled.contains_key(name);
+    for spec in deployed.own().filter_map(|object| object.workload()).filter(|spec| spec.labels.contains_key(RUN_LABEL))
+    {
+        let mut dependencies =
+            spec.depends_on.iter().filter_map(|it| deployed.workload(&it.name)?.labels.get(SERVICE_LABEL));
+        let name = client.qualify(&spec.name);
+        if !job::is_active(client, &spec.name).await? {
+            job::delete(client, &spec.name).await?;
+            eprintln!("job {} removed", spec.name);
+        } else if let Some(orphan) = dependencies.find(|service| !is_declared(service)) {
+            let why = format!("job {name} still runs and depends on {orphan}: wait, or run `warren job stop {name}`");
+            return Err(tonic::Status::failed_precondition(why).into());
+        }
+    }
+    Ok(())
+}
+
+/// After the failure of a service that is built, points to its anonymous volumes that an earlier image has filled.
+fn suggest_renewal(pipeline: &Pipeline<'_>, request: &ProjectRequest, error: &Error) {
+    let failed = match error {
+        Error::Several(errors) => return errors.iter().for_each(|error| suggest_renewal(pipeline, request, error)),
+        Error::NotReady { service, .. } | Error::ServiceFailed { service, .. } => service,
+        Error::NotCompleted { job, .. } => job,
+        _ => return,
+    };
+    let containers = request.services().filter(|spec| spec.name == *failed).flat_map(|spec| &spec.container);
+    let built = containers.filter(|container| pipeline.facts.builds.values().any(|image| *image == container.image));
+    for mount in built.flat_map(|container| &container.mounts) {
+        if let Some(DataSource::Anonymous { service, target }) = request.translation.data_sources.get(&mount.source)
+            && pipeline.deployed.get(&v1::ObjectName::new(v1::ObjectKind::Volume, &mount.source)).is_some()
+        {
+            output::warn(&format!(
+                "{target} of {service} is a volume from an earlier deployment, which hides what the image has there: \
+                 `warren compose up -V {service}` starts with a new one"
+            ));
+        }
+    }
 }

@@ -77,11 +77,6 @@ pub(crate) struct Arguments {
     container: ContainerOptions,
 }
 
-/// Returns a name like `job-kqzwbx`. With digits, it could be that of a container.
-fn random_name() -> String {
-    "job-".chars().chain((0..6).map(|_| rand::random_range('a'..='z'))).collect()
-}
-
 fn spec(arguments: Arguments) -> v1::ServiceSpec {
     let overlap = arguments.overlap.map(|overlap| match overlap {
         Overlap::Skip => v1::OverlapPolicy::Skip,
@@ -93,7 +88,7 @@ fn spec(arguments: Arguments) -> v1::ServiceSpec {
         Missed::Skip => v1::MissedRunPolicy::Skip,
     });
     let mut spec = v1::ServiceSpec {
-        name: arguments.name.unwrap_or_else(random_name),
+        name: arguments.name.unwrap_or_else(|| job::random_name("job")),
         container: Some(v1::ContainerSpec { image: arguments.image, ..Default::default() }),
         job: Some(v1::JobConfig {
             retries: arguments.retries,

@@ -40,7 +40,17 @@ impl Engine {
 
     /// Runs the program without showing its output. The error names the program and the cause.
     pub(crate) async fn run(self, arguments: &[&str]) -> Result<(), String> {
+        self.output(arguments).await.map(drop)
+    }
+
+    /// Like [`Self::run`], but returns what it has printed.
+    pub(crate) async fn output(self, arguments: &[&str]) -> Result<String, String> {
         self.outcome(self.command().args(arguments).output().await)
+    }
+
+    /// Whether it is `docker`, and that is only the script of the package podman-docker.
+    pub(crate) async fn is_podman_in_disguise(self) -> bool {
+        self == Self::Docker && self.output(&["--version"]).await.is_ok_and(|version| version.starts_with("podman"))
     }
 
     /// Checks that it has an image.
@@ -71,9 +81,10 @@ impl Engine {
         Ok(PlannedImage::all_in(archive, Some(name)).await?.remove(0).1)
     }
 
-    fn outcome(self, output: io::Result<Output>) -> Result<(), String> {
+    /// Returns the standard output of a run, or why it has failed.
+    pub(crate) fn outcome(self, output: io::Result<Output>) -> Result<String, String> {
         let why = match output {
-            Ok(output) if output.status.success() => return Ok(()),
+            Ok(output) if output.status.success() => return Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
             Ok(output) => match String::from_utf8_lossy(&output.stderr).trim().lines().next_back() {
                 Some(line) => line.trim_start_matches("Error: ").to_owned(),
                 None => output.status.to_string(),
