@@ -179,5 +179,7 @@ pub fn without_settings(program: impl AsRef<OsStr>) -> Command {
     // Sets `--stable` to 0. By default, `--wait` waits until containers without a health check have run for a while;
     // only the tests of that option need this delay.
     command.env("WARREN_STABLE_S", "0").env("RUST_BACKTRACE", "0").env("WARREN_CONFIG_DIR", "/nonexistent");
+    // `compose up` looks for the project's volumes in Docker, which must not be the machine's own.
+    command.env("DOCKER_HOST", "unix:///nonexistent");
     command
 }

@@ -1,5 +1,10 @@
 //! `warren compose up` and `down`.
 
+mod builds;
+mod commands;
+mod differential;
+mod failures;
+mod moving_in;
 mod ownership;
 mod shop;
 mod writers;
@@ -8,7 +13,7 @@ mod writes;
 use std::{fs, path::PathBuf, process::Command};
 
 use serde_json::{Value, json};
-use warren_tests::{Cli, Output, Process, Registry, RegistryOptions, World, image_name, until};
+use warren_tests::{Cli, Output, Process, Registry, RegistryOptions, World, image_name, until, without_settings};
 
 use crate::ingress::{Acme, curl};
 
@@ -16,6 +21,7 @@ use crate::ingress::{Acme, curl};
 struct Project<'a> {
     world: &'a World,
     directory: PathBuf,
+    environment: Vec<(&'static str, String)>,
 }
 
 /// Returns the variables with which `warren` uses a Buildah that has its own storage.
@@ -35,7 +41,7 @@ pub(crate) fn buildah_environment(world: &World) -> [(&'static str, String); 3] 
 
 impl<'a> Project<'a> {
     fn new(world: &'a World, compose: &str) -> Self {
-        let project = Self { world, directory: world.path("shop") };
+        let project = Self { world, directory: world.path("shop"), environment: Vec::new() };
         project.write("compose.yaml", compose);
         project
     }
@@ -49,6 +55,16 @@ impl<'a> Project<'a> {
 
     fn compose(&self, arguments: &str) -> Output {
         self.warren_line(&format!("compose {arguments}"))
+    }
+
+    /// Runs a line of shell in the project's directory, in which `compose` is `warren compose`.
+    fn shell(&self, line: &str) -> Output {
+        let warren = self.warren_command();
+        let mut shell = without_settings("sh");
+        shell.envs(warren.get_envs().filter_map(|(name, value)| Some((name, value?)))).current_dir(&self.directory);
+        World::run(
+            shell.args(["-ec", &format!("compose() {{ \"$0\" compose \"$@\"; }}; {line}")]).arg(warren.get_program()),
+        )
     }
 
     fn json(&self, arguments: &str) -> Value {
@@ -76,7 +92,7 @@ impl Cli for Project<'_> {
 
     fn warren_command(&self) -> Command {
         let mut command = World::binary("warren");
-        command.env("IMAGE", image_name()).envs(buildah_environment(self.world));
+        command.env("IMAGE", image_name()).envs(buildah_environment(self.world)).envs(self.environment.clone());
         command.env("WARREN_MANAGER", self.world.manager_address()).current_dir(&self.directory);
         command
     }
@@ -158,6 +174,13 @@ fn tags_are_resolved_again_only_on_request() {
     assert!(project.changes("up --pull missing").is_empty());
     assert_eq!(project.changes("up --pull always"), ["service web updated"]);
     assert!(project.changes("up --pull always").is_empty());
+    push("3");
+    assert!(project.compose("pull").stderr.contains("has changed"));
+    assert!(project.compose("up --dry-run").succeeded().contains("sha256:"));
+    assert_eq!(project.changes("up"), ["service web updated"]);
+    assert!(project.compose("pull").stderr.contains("is up to date"));
+    push("4");
+    assert!(project.changes("up").is_empty(), "a pull counts once");
     assert!(project.compose("up --pull never --dry-run").succeeded().contains("never"));
     let refused = error(project.compose("up --build"), 2);
     assert!(refused.starts_with("error: compose.yaml:2: services.web.build: the context "), "{refused}");
@@ -172,14 +195,16 @@ fn refusals_name_key_and_line_and_come_before_builds() {
         // The first is refused by the manager's policy, the second by the translation.
         ("privileged: true", "up", "compose.yaml:4: services.web.privileged: "),
         ("volumes: [/var/run/docker.sock:/s]", "up --dry-run", "compose.yaml:4: services.web.volumes[0]"),
-        ("init: true", "up --no-build", "compose.yaml:3: services.web.build: has not been built"),
     ] {
         project.write("compose.yaml", format!("services:\n  web:\n    build: .\n    {setting}\n"));
         let refused = error(project.compose(command), 2);
         assert!(refused.starts_with(&format!("error: {start}")), "{refused}");
     }
+    project.write("compose.yaml", "services:\n  web:\n    build: .\n");
     assert!(project.compose("up --dry-run").succeeded().contains("service web would be created"));
     assert!(!world.path("buildah").exists(), "Buildah has not run");
+    let refused = error(project.compose("up --no-build"), 2);
+    assert!(refused.starts_with("error: compose.yaml:3: services.web.build: has not been built"), "{refused}");
 
     assert!(error(project.compose("up"), 1).contains("missing"));
     assert!(world.path("buildah").exists());
@@ -232,6 +257,20 @@ fn projects_are_refused_until_all_managers_are_upgraded() {
     for command in ["up", "up --stack default", "down"] {
         let refused = project.compose(command).failed(2);
         assert_eq!(refused, "error: cannot run Compose projects until all managers run this version");
+    }
+}
+
+#[test]
+fn projects_are_deployed_as_before_while_a_manager_has_the_last_release() {
+    let mut world = World::empty("compose-17");
+    let mut manager = world.manager_command();
+    manager.args(["--max-schema", "17"]);
+    world.start_manager_as(manager);
+    let project =
+        Project::new(&world, "services: {web: {image: $IMAGE, volumes: [./data:/data], tmpfs: '/run:uid=1'}}");
+    assert!(project.changes("up").contains(&"service web created".to_owned()));
+    for command in ["stop", "start", "restart", "run web", "up --force-recreate"] {
+        assert!(error(project.compose(command), 2).ends_with("until all managers run this version"), "{command}");
     }
 }
 

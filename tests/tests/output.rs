@@ -332,6 +332,24 @@ warren compose ps -p blog
 warren compose ps -p blog nothing
 warren compose logs -p blog
 warren compose logs -p blog nothing
+warren compose ls
+warren compose ls --filter name=blog
+warren compose exec -p blog web echo hello
+warren compose exec -p blog web
+warren compose cp -p blog web:/etc/passwd $DIRECTORY
+warren compose cp -p blog web:/etc/passwd -
+warren compose run -f $DIRECTORY/blog.yaml --rm web echo hello 2> $DIRECTORY/progress
+warren compose run -f $DIRECTORY/blog.yaml -p 80:80 web
+warren compose build -f $DIRECTORY/blog.yaml
+warren compose build -f $DIRECTORY/blog.yaml nothing
+warren compose pull -f $DIRECTORY/blog.yaml --help | head -1
+warren compose pull -f $DIRECTORY/blog.yaml nothing
+warren compose stop -p blog -t 1
+warren compose stop -p blog nothing
+warren compose start -p blog
+warren compose start -p nothing
+warren compose restart -p blog
+warren compose restart -p blog nothing
 warren compose down -p blog nothing
 warren compose down -p blog
 warren compose down -p blog -v

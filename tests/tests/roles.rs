@@ -83,6 +83,19 @@ fn ci_deploys_until_its_token_expires_and_a_viewer_reads_no_password() {
     assert!(second.warren_line("apply -f typo.yaml --stack private").failed(6).contains("private"));
     assert!(second.warren_line("container exec shop/web-1 -- env").succeeded().contains(PASSWORD));
     assert!(second.warren_line("operator create mine").failed(6).contains("it needs the role admin"));
+    for command in [
+        "build",
+        "pull",
+        "run --rm web true",
+        "stop",
+        "start",
+        "restart",
+        "exec web true",
+        "cp web:/greeting got",
+        "ls",
+    ] {
+        let _ = second.warren_line(&format!("compose {command}")).succeeded();
+    }
 
     let invitation = as_root(&world, "operator create ada --role viewer").succeeded();
     let ada = Machine::log_in(&world, "ada", &invitation).expect("admitted");

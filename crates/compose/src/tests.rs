@@ -1,6 +1,7 @@
 //! Translations of whole projects, by topic.
 
 mod ingresses;
+mod manifest_fields;
 mod networks;
 mod services;
 mod storage;

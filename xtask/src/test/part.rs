@@ -11,7 +11,8 @@ const KERNELS: [&str; 2] = ["5.10", "6.1"];
 // Filters among the end-to-end tests that .config/nextest.toml leaves out by default. All others are in `Part::Load`.
 const UPGRADE: &str = "test(/^upgrade::/)";
 const PACKAGES: &str = "test(/^packages::/)";
-const SUITES: &str = "test(/^collector::/) | test(/^framing::/) | test(/^suites::/) | test(/^ui::/)";
+const SUITES: &str =
+    "test(/^collector::/) | test(/^compose::differential::/) | test(/^framing::/) | test(/^suites::/) | test(/^ui::/)";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Part {
@@ -19,7 +20,7 @@ pub(super) enum Part {
     Upgrade,
     /// The .deb and the .rpm, `cargo install`, the documentation, and a type check of the client for macOS.
     Packages,
-    /// Outside test suites, an OpenTelemetry Collector, accessibility, and a million fuzzed requests.
+    /// Outside test suites, Docker Compose, an OpenTelemetry Collector, accessibility, and a million fuzzed requests.
     Suites,
     /// Linux 5.10 and 6.1 in QEMU.
     Kernels,

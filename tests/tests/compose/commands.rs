@@ -1,0 +1,126 @@
+//! The commands that projects' READMEs tell people to type.
+
+use std::{fs, process::Command};
+
+use warren_tests::{Cli as _, Terminal, World, until};
+
+use super::{Project, error};
+
+const COMPOSE: &str = r#"
+services:
+  db:
+    image: $IMAGE
+    init: true
+    command: httpd -f -h /etc
+    healthcheck: {test: wget -qO- 127.0.0.1/group}
+  web:
+    image: $IMAGE
+    init: true
+    command: sh -c 'wget -qO- db/group | head -1 >> /starts; echo started; exec httpd -f'
+    environment: {MODE: production}
+    ports: ["8080:80"]
+    secrets: [key]
+    volumes: [data:/data, /cache]
+    depends_on: {db: {condition: service_healthy}}
+secrets: {key: {environment: IMAGE}}
+volumes: {data: }
+"#;
+
+#[test]
+fn run_has_the_services_container_and_the_users_streams() {
+    let world = World::with_warren("compose-run");
+    let project = Project::new(&world, &COMPOSE.replace("init: true\n    command: sh", "command: sh"));
+    let script =
+        "echo $$ $MODE $GIVEN; ls /run/secrets; wget -qO- db/group | head -1; cat >/data/in; echo bad >&2; exit 7";
+    let ran = project.shell(&format!("seq 200000 | compose run --rm -e GIVEN=1 web sh -c '{script}'"));
+    assert_eq!((ran.code, ran.stdout.as_str()), (7, "1 production 1\nkey\nroot:x:0:\n"), "{ran:?}");
+    assert!(ran.stderr.ends_with("bad\n"), "{ran:?}");
+    assert_eq!(project.compose("ps --services --filter status=running").succeeded(), "db\n");
+
+    // The reader of the output begins when the container has ended.
+    let late = "until compose ps --status exited | grep -q dump; do sleep 0.2; done";
+    let dump = format!(
+        "compose run -T --name dump --no-deps --entrypoint 'head -n 30000' web /data/in | {{ {late}; tail -1; }}"
+    );
+    assert_eq!(project.shell(&dump).succeeded(), "30000\n");
+    assert!(error(project.compose("run --rm web absent"), 127).contains("absent"));
+
+    let mut terminal = Terminal::start(project.warren_command().args(["compose", "run", "--rm", "web", "sh"]), 30, 90);
+    terminal.until("# ");
+    terminal.type_in("stty size; exit 3\n");
+    terminal.until("30 90");
+    assert_eq!(terminal.ended().code(), Some(3));
+
+    let removed = project.changes("down -v");
+    let count = |kind| removed.iter().filter(|line| line.starts_with(kind)).count();
+    assert_eq!((count("job"), count("volume")), (1, 2), "only the run without --rm has left something: {removed:?}");
+}
+
+#[test]
+fn containers_keep_their_files_until_they_are_recreated() {
+    let world = World::with_warren("compose-lifecycle");
+    let project = Project::new(&world, COMPOSE);
+    let shell = |line: &str| project.shell(line).succeeded();
+    // Each start adds a line, if the database answers.
+    let starts = |count: usize| {
+        until(&format!("{count} starts"), || {
+            (project.compose("exec web cat /starts").stdout.lines().count() == count).then_some(())
+        })
+    };
+    assert_eq!(shell("compose up -d >&2; echo in | compose exec -T -w /cache web sh -c 'cat >old; pwd'"), "/cache\n");
+    starts(1);
+    assert!(shell("compose ps web").contains(" 8080:80/tcp"));
+    assert_eq!(shell("compose ls -q"), "shop\n");
+    assert_eq!(project.shell("compose exec -u demo web sh -c 'exit $(($(id -u) / 100))'").code, 10);
+
+    assert_eq!(project.compose("stop").stderr, "service web stopped\nservice db stopped\n");
+    assert_eq!(shell("compose ps -q; compose ls -q; compose logs --no-log-prefix --tail all web"), "started\n");
+    assert!(error(project.compose("exec web true"), 1).contains("no container is running"));
+    assert!(!project.warren_line("problems").stdout.contains("shop/"));
+    shell("compose start web");
+    starts(2);
+    shell("compose restart web");
+    starts(3);
+    shell("compose stop; compose up");
+    starts(4);
+    // The stack's history has the moment at which it was stopped.
+    let _ = project.warren_line("stack rollback shop");
+    starts(4);
+
+    shell("compose up --wait --force-recreate web");
+    starts(1);
+    shell("compose cp web:/cache/old .");
+    assert_eq!(fs::read_to_string(project.directory.join("old")).expect("a copy"), "in\n");
+    assert_eq!(shell("compose up --wait -V web >&2; compose exec web ls /cache"), "");
+    assert!(project.changes("up").is_empty());
+
+    shell("compose up --wait --scale db=2; compose cp old db:/new");
+    assert_eq!(shell("compose exec --index 2 db cat /new; compose ps -q db | wc -l"), "in\n2\n");
+}
+
+#[cfg(target_arch = "x86_64")]
+#[test]
+fn each_command_and_option_of_docker_is_known() {
+    let docker = warren_tests::tool("compose-5.5.1/docker-compose");
+    let help = |command: &[&str]| World::run(Command::new(&docker).args(command).arg("--help")).succeeded();
+    let warren = |words: &[&str]| World::run(World::binary("warren").arg("compose").args(words));
+    let commands = regex::Regex::new(r"(?m)^  ([a-z]+)  ").expect("a pattern");
+    let options = regex::Regex::new(r"(?m)^  (?:(-\w), |    )(--[a-z-]+)").expect("a pattern");
+    let overview = help(&[]);
+    let mut checked = 0;
+    for command in commands.captures_iter(&overview).map(|found| vec![found.extract::<1>().1[0]]).chain([Vec::new()]) {
+        if warren(&[&command[..], &["--help"]].concat()).stderr.contains(" is not supported: ") {
+            continue;
+        }
+        for found in options.captures_iter(&help(&command)) {
+            for option in found.iter().skip(1).flatten() {
+                let answer = warren(&[&command[..], &[option.as_str(), "--help"]].concat());
+                assert!(answer.code == 0 || answer.stderr.contains("a value is required"), "{command:?} {answer:?}");
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 150, "{checked}");
+    assert!(warren(&["up", "--exit-code-from", "web"]).failed(2).contains("`warren compose run SERVICE`"));
+    assert!(warren(&["--dry-run", "down"]).failed(2).contains("`down --dry-run`"));
+}
