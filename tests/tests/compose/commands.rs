@@ -2,7 +2,8 @@
 
 use std::{fs, process::Command};
 
-use warren_tests::{Cli as _, Terminal, World, until};
+use rustix::process::Signal;
+use warren_tests::{Cli as _, Process, Terminal, World, until};
 
 use super::{Project, error};
 
@@ -12,6 +13,7 @@ services:
     image: $IMAGE
     init: true
     command: httpd -f -h /etc
+    user: demo
     healthcheck: {test: wget -qO- 127.0.0.1/group}
   web:
     image: $IMAGE
@@ -20,7 +22,7 @@ services:
     environment: {MODE: production}
     ports: ["8080:80"]
     secrets: [key]
-    volumes: [data:/data, /cache]
+    volumes: [data:/data, /cache, ./compose.yaml:/settings:ro]
     depends_on: {db: {condition: service_healthy}}
 secrets: {key: {environment: IMAGE}}
 volumes: {data: }
@@ -51,6 +53,21 @@ fn run_has_the_services_container_and_the_users_streams() {
     terminal.until("30 90");
     assert_eq!(terminal.ended().code(), Some(3));
 
+    let script = "trap 'echo summary; exit 4' INT; echo waiting; sleep 600 & wait";
+    let mut command = project.warren_command();
+    let interrupted = Process::start(
+        "run",
+        command.args(["compose", "run", "--rm", "web", "sh", "-c", script]),
+        world.directory.path(),
+    );
+    until("it runs", || {
+        (interrupted.log().contains("waiting\n") && project.compose("ps --status running").stdout.contains("web-run"))
+            .then_some(())
+    });
+    interrupted.signal(Signal::INT);
+    until("its last words arrive", || interrupted.log().contains("summary").then_some(()));
+    assert_eq!(interrupted.wait().code(), Some(4));
+
     let removed = project.changes("down -v");
     let count = |kind| removed.iter().filter(|line| line.starts_with(kind)).count();
     assert_eq!((count("job"), count("volume")), (1, 2), "only the run without --rm has left something: {removed:?}");
@@ -79,7 +96,9 @@ fn containers_keep_their_files_until_they_are_recreated() {
     assert!(!project.warren_line("problems").stdout.contains("shop/"));
     shell("compose start web");
     starts(2);
-    shell("compose restart web");
+    project.write("compose.yaml", format!("{COMPOSE}# edited"));
+    assert!(shell("compose restart web 2>&1").starts_with("warning: ./compose.yaml has changed"));
+    project.write("compose.yaml", COMPOSE);
     starts(3);
     shell("compose stop; compose up");
     starts(4);

@@ -39,11 +39,16 @@ impl CopyPath {
     }
 }
 
-/// Copies between this machine and a container.
-pub(crate) async fn run(client: &ClientArguments, source: CopyPath, destination: CopyPath) -> Result<(), Error> {
+/// Copies between this machine and a container, there as `user`, or if that is empty as the container's.
+pub(crate) async fn run(
+    client: &ClientArguments,
+    user: &str,
+    source: CopyPath,
+    destination: CopyPath,
+) -> Result<(), Error> {
     match (source, destination) {
-        (CopyPath::Inside { container, path }, CopyPath::Here(to)) => out_of(client, &container, &path, &to).await,
-        (CopyPath::Here(from), CopyPath::Inside { container, path }) => into(client, &container, &from, &path).await,
+        (CopyPath::Inside { container, path }, CopyPath::Here(to)) => out_of(client, user, &container, &path, &to).await,
+        (CopyPath::Here(from), CopyPath::Inside { container, path }) => into(client, user, &container, &from, &path).await,
         (CopyPath::Here(_), CopyPath::Here(_)) => {
             Err(Error::Usage("the source or the destination must be in a container: CONTAINER:PATH".to_owned()))
         }
@@ -73,7 +78,7 @@ fn contents(path: &str) -> Option<&str> {
     path.strip_suffix("/.").map(|directory| if directory.is_empty() { "/" } else { directory })
 }
 
-async fn out_of(client: &ClientArguments, container: &str, path: &str, to: &Path) -> Result<(), Error> {
+async fn out_of(client: &ClientArguments, user: &str, container: &str, path: &str, to: &Path) -> Result<(), Error> {
     let (directory, name) = match contents(path) {
         Some(directory) if path.starts_with('/') => (directory.to_owned(), ".".to_owned()),
         _ => split(path)?,
@@ -89,7 +94,7 @@ async fn out_of(client: &ClientArguments, container: &str, path: &str, to: &Path
     let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
     let command = ["tar", "cf", "-", "-C", &directory, "--", &name].map(str::to_owned).to_vec();
     let unpacking = tokio::task::spawn_blocking(move || unpack(Chunks::new(receiver), OsStr::new(&name), &target));
-    let ended = exec(client, container, command, None, Some(sender)).await;
+    let ended = exec(client, user, container, command, None, Some(sender)).await;
     let unpacked = unpacking.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     let ended = ended?;
     match unpacked {
@@ -105,7 +110,7 @@ async fn out_of(client: &ClientArguments, container: &str, path: &str, to: &Path
     }
 }
 
-async fn into(client: &ClientArguments, container: &str, from: &Path, path: &str) -> Result<(), Error> {
+async fn into(client: &ClientArguments, user: &str, container: &str, from: &Path, path: &str) -> Result<(), Error> {
     let failed = |source| Error::File { path: from.to_owned(), source };
     // A symlink is followed; the copy has the name of the symlink.
     let real = from.canonicalize().map_err(failed)?;
@@ -115,7 +120,8 @@ async fn into(client: &ClientArguments, container: &str, from: &Path, path: &str
         Error::Usage(format!("{} has no file name: copy the files and directories in it one by one", from.display()))
     })?;
     let is_directory = ["test", "-d", path].map(str::to_owned).to_vec();
-    let is_directory = path.starts_with('/') && exec(client, container, is_directory, None, None).await?.code == 0;
+    let is_directory =
+        path.starts_with('/') && exec(client, user, container, is_directory, None, None).await?.code == 0;
     let (directory, name) = if is_directory {
         (path.to_owned(), own)
     } else if path.starts_with('/') && path.ends_with('/') {
@@ -128,7 +134,7 @@ async fn into(client: &ClientArguments, container: &str, from: &Path, path: &str
     let packing = tokio::task::spawn_blocking(move || pack(&real, &name, sender));
     // With `o`, the files belong to the container's user, as if it had written them.
     let command = ["tar", "xof", "-", "-C", &directory].map(str::to_owned).to_vec();
-    let ended = exec(client, container, command, Some(receiver), None).await;
+    let ended = exec(client, user, container, command, Some(receiver), None).await;
     let packed = packing.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     match packed {
         // The receiver stopped reading; its error is reported below.
@@ -170,6 +176,7 @@ impl Ended {
 /// Runs a command in a container, optionally with input and output.
 async fn exec(
     client: &ClientArguments,
+    user: &str,
     container: &str,
     command: Vec<String>,
     input: Option<mpsc::Receiver<Vec<u8>>>,
@@ -178,8 +185,13 @@ async fn exec(
     /// Stderr is not collected beyond about this many bytes.
     const STDERR: usize = 4096;
     let program = command.first().cloned().unwrap_or_default();
-    let start =
-        v1::ExecStart { container: container.to_owned(), command, input: input.is_some(), ..Default::default() };
+    let start = v1::ExecStart {
+        container: container.to_owned(),
+        command,
+        user: user.to_owned(),
+        input: input.is_some(),
+        ..Default::default()
+    };
     let (requests, mut responses) = begin(client, start).await?;
     // Stops sending input when this function returns.
     let _feeding = input.map(|mut input| {

@@ -16,6 +16,8 @@ use crate::{
 pub(crate) const POLL: Duration = Duration::from_millis(100);
 /// How long there may be no progress, or no manager.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How long it may take from the end of a container until its successor has a node.
+const SUCCESSOR_DELAY: Duration = Duration::from_secs(3);
 
 /// Waits until each slot has a container that has run.
 pub(crate) async fn started(client: &ClientArguments, service: &str) -> Result<(), Error> {
@@ -33,7 +35,13 @@ pub(crate) async fn started(client: &ClientArguments, service: &str) -> Result<(
         if leaving.iter().any(|container| !container::has_ended(container) && container.silent_node.is_none()) {
             since = Instant::now();
         }
-        check_progress(service, &rollout, since)?;
+        // A deployment may have failed while the old revision's containers start again.
+        let is_coming =
+            wanted.iter().any(|it| !it.node_id.is_empty() && container::status(it).state() < ContainerState::Running);
+        let failure_counts = !is_coming && since.elapsed() > SUCCESSOR_DELAY;
+        if rollout.state() != RolloutState::Failed || failure_counts || since.elapsed() > PATIENCE {
+            check_progress(service, &rollout, since)?;
+        }
         tokio::time::sleep(POLL).await;
     }
 }

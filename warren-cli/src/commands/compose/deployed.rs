@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, hash_map::Entry};
 
 use tonic::{Code, Status};
 use warren_compose::{PROJECT_LABEL, SERVICE_LABEL};
+use warren_compose_file::Project;
 use warren_proto::v1::{self, ObjectKind, ObjectName, PlanAction, SecretKind, object::Spec};
 use warren_spec::Stack;
 
@@ -22,9 +23,8 @@ pub(super) struct Deployed {
     pub(super) stack: Stack,
     /// The cluster's schema.
     pub(super) schema: u32,
-    /// The services in the files, if these were read, by whether their profiles are active.
-    pub(super) active: Vec<String>,
-    pub(super) inactive: Vec<String>,
+    /// The project as its files have it, if the command has read them only to find the stack.
+    pub(super) files: Option<Project>,
     pub(super) objects: Vec<DeployedObject>,
     /// The position of each object.
     by_name: HashMap<ObjectName, usize>,
@@ -61,15 +61,7 @@ impl Deployed {
                 objects[at].labels = secret.labels;
             }
         }
-        Ok(Self {
-            project: project.to_owned(),
-            stack,
-            schema,
-            active: Vec::new(),
-            inactive: Vec::new(),
-            objects,
-            by_name,
-        })
+        Ok(Self { project: project.to_owned(), stack, schema, files: None, objects, by_name })
     }
 
     pub(super) fn owns(&self, object: &DeployedObject) -> bool {
@@ -107,9 +99,9 @@ impl Deployed {
     /// Returns these services and jobs or, without names, those of the active profiles. One that is in the files
     /// need not be deployed.
     pub(super) fn select(&self, services: &[String]) -> Result<Vec<&v1::ServiceSpec>, Error> {
-        let is_active = |service: &str| self.inactive.iter().all(|inactive| inactive != service);
+        let is_active = |service: &str| self.files.iter().all(|project| !project.disabled.contains_key(service));
         let find = |service: &String| match self.service(service) {
-            Err(_) if self.active.contains(service) || self.inactive.contains(service) => None,
+            Err(_) if self.files.iter().any(|project| declares(project, service)) => None,
             found => Some(found),
         };
         let objects: Vec<_> = match services {
@@ -197,6 +189,11 @@ impl DeployedObject {
     pub(super) fn workload(&self) -> Option<&v1::ServiceSpec> {
         if let Spec::Service(service) = &self.spec { Some(service) } else { None }
     }
+}
+
+/// Returns whether a project has a service, active or not.
+pub(super) fn declares(project: &Project, service: &str) -> bool {
+    project.root.at(&["services", service]).is_some() || project.disabled.contains_key(service)
 }
 
 /// Returns whether an object is a service or a job.

@@ -15,7 +15,7 @@ use crate::{
     },
     objects::{container, service},
     output::terminal,
-    waiting::containers,
+    waiting::{containers, interruptible},
 };
 
 /// The options that `exec` and `run` share.
@@ -122,7 +122,8 @@ pub(super) async fn run(
         detached: process.detach,
         ..process.streams(container)
     };
-    exec::run(&client, start).await
+    // Returning restores the terminal.
+    interruptible(exec::run(&client, start)).await
 }
 
 pub(super) async fn copy(
@@ -144,7 +145,11 @@ pub(super) async fn copy(
     };
     let from = places(&arguments.source).await?.remove(0);
     for to in places(&arguments.destination).await? {
-        copy::run(&client, from.clone(), to).await?;
+        // Docker reaches every file. Root alone would not, if the service drops its capabilities.
+        match copy::run(&client, "", from.clone(), to.clone()).await {
+            Err(Error::Copy(_)) => copy::run(&client, "0", from.clone(), to).await?,
+            copied => copied?,
+        }
     }
     Ok(())
 }
@@ -183,7 +188,7 @@ async fn running(
     };
     if containers.is_empty() {
         let which = index.map(|slot| format!(" with the index {slot}")).unwrap_or_default();
-        let why = format!("no container{which} is running: `warren compose ps -a` shows them");
+        let why = format!("no container{which} is running: use `warren compose start`, or `run` to reach its volumes");
         return Err(Error::ServiceFailed { service: service.to_owned(), why });
     }
     Ok(containers.into_iter().map(|container| container.id).collect())

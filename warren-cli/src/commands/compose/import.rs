@@ -74,7 +74,7 @@ pub(super) async fn run(
             }
         }
     }
-    if found.is_empty() {
+    if found.is_empty() && !(dry_run && pipeline.has_images()) {
         let project = &pipeline.project.name;
         let why =
             format!("this machine has no data of the project {project}: use -p if Docker has another name for it");
@@ -88,6 +88,9 @@ pub(super) async fn run(
         for (ImportTarget { name, is_new, .. }, data) in &found {
             let condition = if *is_new || replace.iter().any(|named| named == name) { "" } else { ", if it is empty" };
             eprintln!("{}", printable(&format!("volume {name} would be imported from {data}{condition}")));
+        }
+        if pipeline.has_images() {
+            eprintln!("volumes for the VOLUMEs of images that are yet to be built would be imported too");
         }
         return Ok(());
     }
@@ -166,7 +169,10 @@ async fn import(
     let kept =
         format!("volumes that have data or are in use keep their content: `--replace-volumes {names}` overwrites it");
     if occupied.len() == found.len() {
-        return Err(Status::already_exists(format!("nothing was imported; {kept}, and a plain `up` uses it")).into());
+        return Err(Status::already_exists(format!(
+            "nothing was imported; if that is done already, run a plain `up`. Otherwise, {kept}"
+        ))
+        .into());
     } else if !occupied.is_empty() {
         output::warn(&kept);
     }

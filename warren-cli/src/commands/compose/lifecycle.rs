@@ -1,12 +1,13 @@
 //! `warren compose stop`, `start` and `restart`. As with Docker, they report on stderr.
 
-use std::collections::BTreeMap;
+use std::{cell::LazyCell, collections::BTreeMap};
 
 use clap::Args;
 use futures::future::join_all;
+use warren_compose::SERVICE_LABEL;
 use warren_proto::v1::{self, JobRunState};
 
-use super::{deployed::Deployed, project::ProjectArguments};
+use super::{deployed::Deployed, facts, project::ProjectArguments};
 use crate::{
     client::ClientArguments,
     compat::docker_defaults,
@@ -71,6 +72,7 @@ pub(super) async fn restart(
     let (client, deployed) = source.deployed(client).await?;
     docker_defaults::require(deployed.schema, "`compose restart`")?;
     let selected = deployed.select(&arguments.services)?;
+    warn_of_changed_files(&deployed, &selected);
     let mut outcomes = Vec::new();
     for layer in layers(&deployed, &selected) {
         for spec in layer.iter().filter(|spec| spec.job.is_none()) {
@@ -82,6 +84,26 @@ pub(super) async fn restart(
         outcomes.push(run_jobs(&client, &selected).await);
     }
     Error::all(outcomes)
+}
+
+/// Under Docker, a restart is how a service gets an edited file.
+fn warn_of_changed_files(deployed: &Deployed, specs: &[&v1::ServiceSpec]) {
+    let Some(project) = &deployed.files else { return };
+    let packed = LazyCell::new(|| facts::read_files(&project.directory, &warren_compose::needs(project)).1);
+    for spec in specs
+        .iter()
+        .filter(|spec| spec.labels.get(SERVICE_LABEL).is_some_and(|name| !project.disabled.contains_key(name)))
+    {
+        let mounts = spec.container.iter().flat_map(|container| &container.mounts);
+        for mount in
+            mounts.filter(|mount| mount.r#type() == v1::MountType::Files && !packed.contains_key(&mount.digest))
+        {
+            output::warn(&format!(
+                "{} has changed, but {} keeps its deployed copy until `warren compose up`",
+                mount.source, spec.name
+            ));
+        }
+    }
 }
 
 /// Stops services and the runs of jobs, each before those that it depends on, and waits for their end.

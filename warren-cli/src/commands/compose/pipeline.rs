@@ -149,7 +149,8 @@ impl<'a> Pipeline<'a> {
         if errors.is_empty() { Ok(()) } else { Err(refusal(errors, 0)) }
     }
 
-    fn has_images(&self) -> bool {
+    /// Whether images are to be built or pushed.
+    pub(super) fn has_images(&self) -> bool {
         !self.to_build.is_empty() || !self.built_ahead.is_empty()
     }
 

@@ -49,8 +49,7 @@ impl ProjectArguments {
             None => {
                 let project = self.load(&[])?;
                 let mut deployed = Deployed::fetch(client, &project.name).await?;
-                deployed.active = project.services().map(|(name, _)| name.to_owned()).collect();
-                deployed.inactive = project.disabled.into_keys().collect();
+                deployed.files = Some(project);
                 deployed
             }
         };

@@ -6,6 +6,7 @@ mod one_off;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use tokio::signal::unix::{SignalKind, signal};
 use warren_manifest::parse;
 use warren_proto::v1::{self, ContainerState};
 
@@ -24,12 +25,17 @@ use crate::{
     exec,
     objects::{container, job, request_id, service},
     output::{self, printable, say},
-    waiting::{containers, interruptible},
+    waiting::{containers, interruptible, interruption},
 };
 use one_off::OneOff;
 
 /// How long the end of a container may take to reach the manager.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a command may take to end after Ctrl-C, before it is stopped.
+const INTERRUPT_GRACE: Duration = Duration::from_secs(5);
+/// Exit codes after SIGHUP and SIGINT, as in shells.
+const HUNG_UP: u8 = 129;
+const INTERRUPTED: u8 = 130;
 
 #[derive(Args, Debug)]
 pub(super) struct Arguments {
@@ -43,7 +49,7 @@ pub(super) struct Arguments {
     #[arg(long)]
     no_deps: bool,
     /// Name of its job [default: SERVICE-run- and six letters]
-    #[arg(long)]
+    #[arg(long, value_parser = job_name)]
     name: Option<String>,
     /// Add a label to the container; may be repeated.
     #[arg(long, short, value_name = "NAME=VALUE", value_parser = parse::pair)]
@@ -64,6 +70,11 @@ pub(super) struct Arguments {
     pull: Option<PullOverride>,
     #[command(flatten)]
     process: ProcessArguments,
+}
+
+fn job_name(text: &str) -> Result<String, &'static str> {
+    let name = text.to_ascii_lowercase().replace(['_', '.'], "-");
+    if warren_spec::is_dns_label(&name) { Ok(name) } else { Err("use up to 63 letters, digits and '-'") }
 }
 
 pub(super) async fn run(
@@ -90,7 +101,7 @@ pub(super) async fn run(
         say!("{}", await_container(client, name, ContainerState::Running).await?.id);
         return Ok(());
     }
-    let outcome = interruptible(attach(client, name, &arguments.process)).await;
+    let outcome = attach(client, name, &arguments.process).await;
     if outcome.as_ref().is_err_and(|error| error.is_transient() || matches!(error, Error::NoAnswer)) {
         output::warn(&format!("it may still be running: see `warren job inspect {}`", client.qualify(name)));
     } else if let Err(error) = interruptible(finish(client, &one_off, arguments.rm)).await {
@@ -149,8 +160,15 @@ async fn translate(pipeline: &mut Pipeline<'_>, arguments: &Arguments) -> Result
 }
 
 async fn attach(client: &ClientArguments, job: &str, process: &ProcessArguments) -> Result<(), Error> {
-    let container = await_container(client, job, ContainerState::Starting).await?;
-    match exec::run(client, v1::ExecStart { attach: true, ..process.streams(container.id) }).await {
+    let container = interruptible(await_container(client, job, ContainerState::Starting)).await?;
+    let start = v1::ExecStart { attach: true, ..process.streams(container.id.clone()) };
+    let outcome = tokio::select! {
+        outcome = exec::run(client, start) => outcome,
+        Err(given_up) = pass_on_signals(client, job, &container.id) => return Err(given_up),
+        // Without a terminal, `nohup` must keep working.
+        Some(()) = async { signal(SignalKind::hangup()).ok()?.recv().await }, if process.has_terminal() => return Err(Error::Exited(HUNG_UP)),
+    };
+    match outcome {
         // The container's status has the cause.
         Err(error @ Error::NotStarted { .. }) => {
             await_container(client, job, ContainerState::Running).await.and(Err(error))
@@ -161,6 +179,22 @@ async fn attach(client: &ClientArguments, job: &str, process: &ProcessArguments)
             outcome
         }
     }
+}
+
+/// Passes Ctrl-C on, and stops the job if that does not end it, or at SIGTERM. Its last output still arrives. Returns at
+/// a second signal.
+async fn pass_on_signals(client: &ClientArguments, job: &str, container: &str) -> Result<(), Error> {
+    let code = interruption().await?;
+    interruptible(async {
+        // It may not run yet, or not any more.
+        if code == INTERRUPTED && exec::signal(client, container, "INT").await.is_ok() {
+            // As PID 1, a program without a handler ignores it.
+            tokio::time::sleep(INTERRUPT_GRACE).await;
+        }
+        job::stop(client, job, 0).await?;
+        std::future::pending().await
+    })
+    .await
 }
 
 /// Waits until the job's container has reached a state. Says what it waits for, if that takes long.

@@ -6,7 +6,7 @@ use warren_manifest::parse;
 use warren_proto::v1;
 
 use super::{
-    deployed::RUN_LABEL,
+    deployed::{RUN_LABEL, declares},
     import, lifecycle,
     pipeline::{BuildPolicy, ImageOptions, Pipeline, PullOverride},
     project::ProjectArguments,
@@ -211,8 +211,6 @@ impl Arguments {
 
 /// Removes the jobs of `compose run` that have ended. An orphan that one depends on would stay, beside its successor.
 async fn remove_one_offs(Pipeline { client, project, deployed, .. }: &Pipeline<'_>) -> Result<(), Error> {
-    let is_declared =
-        |name: &str| project.root.at(&["services", name]).is_some() || project.disabled.contains_key(name);
     for spec in deployed.own().filter_map(|object| object.workload()).filter(|spec| spec.labels.contains_key(RUN_LABEL))
     {
         let mut dependencies =
@@ -221,7 +219,7 @@ async fn remove_one_offs(Pipeline { client, project, deployed, .. }: &Pipeline<'
         if !job::is_active(client, &spec.name).await? {
             job::delete(client, &spec.name).await?;
             eprintln!("job {} removed", spec.name);
-        } else if let Some(orphan) = dependencies.find(|service| !is_declared(service)) {
+        } else if let Some(orphan) = dependencies.find(|service| !declares(project, service)) {
             let why = format!("job {name} still runs and depends on {orphan}: wait, or run `warren job stop {name}`");
             return Err(tonic::Status::failed_precondition(why).into());
         }
