@@ -12,7 +12,7 @@ services:
   db:
     image: $IMAGE
     init: true
-    command: httpd -f -h /etc
+    command: sh -c 'sleep 1; exec httpd -f -h /etc'
     user: demo
     healthcheck: {test: wget -qO- 127.0.0.1/group}
   web:
@@ -31,7 +31,8 @@ volumes: {data: }
 #[test]
 fn run_has_the_services_container_and_the_users_streams() {
     let world = World::with_warren("compose-run");
-    let project = Project::new(&world, &COMPOSE.replace("init: true\n    command: sh", "command: sh"));
+    let project =
+        Project::new(&world, &COMPOSE.replace("init: true\n    command: sh -c 'wget", "command: sh -c 'wget"));
     let script =
         "echo $$ $MODE $GIVEN; ls /run/secrets; wget -qO- db/group | head -1; cat >/data/in; echo bad >&2; exit 7";
     let ran = project.shell(&format!("seq 200000 | compose run --rm -e GIVEN=1 web sh -c '{script}'"));
@@ -97,7 +98,7 @@ fn containers_keep_their_files_until_they_are_recreated() {
     shell("compose start web");
     starts(2);
     project.write("compose.yaml", format!("{COMPOSE}# edited"));
-    assert!(shell("compose restart web 2>&1").starts_with("warning: ./compose.yaml has changed"));
+    assert!(shell("compose restart 2>&1").starts_with("warning: ./compose.yaml has changed"));
     project.write("compose.yaml", COMPOSE);
     starts(3);
     shell("compose stop; compose up");
@@ -124,19 +125,27 @@ fn each_command_and_option_of_docker_is_known() {
     let help = |command: &[&str]| World::run(Command::new(&docker).args(command).arg("--help")).succeeded();
     let warren = |words: &[&str]| World::run(World::binary("warren").arg("compose").args(words));
     let commands = regex::Regex::new(r"(?m)^  ([a-z]+)  ").expect("a pattern");
-    let options = regex::Regex::new(r"(?m)^  (?:(-\w), |    )(--[a-z-]+)").expect("a pattern");
+    let options = regex::Regex::new(r"(?m)^  (?:(-\w), |    )(--[a-z-]+)( \w)?").expect("a pattern");
     let overview = help(&[]);
     let mut checked = 0;
     for command in commands.captures_iter(&overview).map(|found| vec![found.extract::<1>().1[0]]).chain([Vec::new()]) {
         if warren(&[&command[..], &["--help"]].concat()).stderr.contains(" is not supported: ") {
             continue;
         }
-        for found in options.captures_iter(&help(&command)) {
-            for option in found.iter().skip(1).flatten() {
-                let answer = warren(&[&command[..], &[option.as_str(), "--help"]].concat());
-                assert!(answer.code == 0 || answer.stderr.contains("a value is required"), "{command:?} {answer:?}");
-                checked += 1;
+        let text = help(&command);
+        // Options without a value share a call, one for their short forms and one for their long ones.
+        let mut calls = vec![Vec::new(), Vec::new()];
+        for found in options.captures_iter(&text) {
+            for form in 0..2 {
+                let Some(option) = found.get(form + 1).map(|option| option.as_str()) else { continue };
+                if found.get(3).is_some() { calls.push(vec![option]) } else { calls[form].push(option) }
             }
+        }
+        for given in calls {
+            let answer = warren(&[&command[..], &given, &["--help"]].concat());
+            let lacks_value = given.len() == 1 && answer.stderr.contains("a value is required");
+            assert!(answer.code == 0 || lacks_value, "{command:?} {answer:?}");
+            checked += given.len();
         }
     }
     assert!(checked > 150, "{checked}");

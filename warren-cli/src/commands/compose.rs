@@ -27,6 +27,7 @@ use crate::{
     client::ClientArguments,
     error::Error,
     views::logs::{self, LogArguments, Of},
+    waiting::interruptible,
 };
 use config::ConfigArguments;
 use project::ProjectArguments;
@@ -114,8 +115,10 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         Command::Run(it) => run::run(&project.followed_by(it.project), &it.own, client).await,
         Command::Cp(it) => exec::copy(&project.followed_by(it.project), &it.own, client).await,
         Command::Stop(it) => lifecycle::stop(&project.followed_by(it.project), &it.own, client).await,
-        Command::Start(it) => lifecycle::start(&project.followed_by(it.project), &it.own, client).await,
-        Command::Restart(it) => lifecycle::restart(&project.followed_by(it.project), &it.own, client).await,
+        Command::Start(it) => interruptible(lifecycle::start(&project.followed_by(it.project), &it.own, client)).await,
+        Command::Restart(it) => {
+            interruptible(lifecycle::restart(&project.followed_by(it.project), &it.own, client)).await
+        }
         Command::Build(it) => images::build(&project.followed_by(it.project), &it.own, client).await,
         Command::Pull(it) => images::pull(&project.followed_by(it.project), &it.own, client).await,
         Command::Ls(arguments) => list::ls(&arguments, client).await,

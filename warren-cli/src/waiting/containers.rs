@@ -15,7 +15,7 @@ use crate::{
 /// Interval between requests.
 pub(crate) const POLL: Duration = Duration::from_millis(100);
 /// How long there may be no progress, or no manager.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// How long it may take from the end of a container until its successor has a node.
 const SUCCESSOR_DELAY: Duration = Duration::from_secs(3);
 

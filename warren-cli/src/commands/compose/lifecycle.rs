@@ -14,7 +14,10 @@ use crate::{
     error::Error,
     objects::{job, request_id, service},
     output,
-    waiting::{self, WaitArguments, containers},
+    waiting::{
+        self, WaitArguments, containers,
+        rollouts::{self, Limit},
+    },
 };
 
 #[derive(Args, Debug)]
@@ -79,6 +82,8 @@ pub(super) async fn restart(
             start_containers(&client, spec, false).await?;
         }
         outcomes.push(await_start(&client, &layer, "restarted").await);
+        // Its dependants are better off running than restarted without it.
+        await_health(&client, &layer, &selected).await?;
     }
     if !arguments.services.is_empty() {
         outcomes.push(run_jobs(&client, &selected).await);
@@ -178,6 +183,24 @@ async fn await_start(client: &ClientArguments, specs: &[&v1::ServiceSpec], done:
         outcomes.push(containers::started(client, name).await.map(|()| eprintln!("service {name} {done}")));
     }
     Error::all(outcomes)
+}
+
+/// Waits for those services of a layer that one of `dependants` needs healthy.
+async fn await_health(
+    client: &ClientArguments,
+    layer: &[&v1::ServiceSpec],
+    dependants: &[&v1::ServiceSpec],
+) -> Result<(), Error> {
+    let mut awaited = Vec::new();
+    for spec in layer {
+        let mut needs = dependants.iter().flat_map(|dependant| &dependant.depends_on);
+        if needs
+            .any(|need| need.name == spec.name && need.condition() == v1::DependencyCondition::Ready && !need.optional)
+        {
+            awaited.push(service::get(client, &spec.name).await?);
+        }
+    }
+    rollouts::all_ready(client, awaited, Some(Limit::SinceProgress(containers::PATIENCE)), None).await
 }
 
 async fn run_jobs(client: &ClientArguments, specs: &[&v1::ServiceSpec]) -> Result<(), Error> {
