@@ -214,6 +214,7 @@ impl<'a> Review<'a> {
             node: _,
             exclusive: _,
             transfers: _,
+            attached: _,
         } = volume;
         self.enter(stack)?.check_volume(volume)?;
         if !options.is_empty() {

@@ -40,6 +40,8 @@ pub struct Facts {
     pub builds: BTreeMap<String, String>,
     /// The objects that the stack has.
     pub deployed: Vec<v1::Object>,
+    /// [`v1::Volume::attached`] of the stack's volumes, by name.
+    pub attached: BTreeMap<String, u64>,
     /// Whether the project is deployed to the stack `default`.
     pub is_default_stack: bool,
     /// Whether the tags of registries are resolved again. Default: as each service's `pull_policy` says.

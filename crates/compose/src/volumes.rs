@@ -107,6 +107,13 @@ impl Generations {
     fn latest(&self, context: &Context<'_>) -> u32 {
         context.deployed.volumes().filter_map(|volume| self.of(&volume.name)).max().unwrap_or(0)
     }
+
+    /// Returns the one that the service was given last, which after a rollback is not the highest.
+    fn last_attached(&self, context: &Context<'_>) -> Option<u32> {
+        let candidates = context.facts.attached.range(self.first.clone()..);
+        let own = candidates.take_while(|(name, _)| name.starts_with(&self.first));
+        own.filter_map(|(name, revision)| Some((revision, self.of(name)?))).max().map(|(_, generation)| generation)
+    }
 }
 
 /// Returns the name of the anonymous volume that a service has, or last had, at a path of its container.
@@ -114,7 +121,8 @@ pub(crate) fn anonymous_name(context: &Context<'_>, draft: &Draft<'_>, target: &
     let generations = Generations::new(draft, target);
     let mut mounts = context.deployed.container(&draft.spec.name).into_iter().flat_map(|container| &container.mounts);
     let mounted = mounts.find_map(|mount| generations.of(&mount.source));
-    generations.name(mounted.unwrap_or_else(|| generations.latest(context)))
+    generations
+        .name(mounted.or_else(|| generations.last_attached(context)).unwrap_or_else(|| generations.latest(context)))
 }
 
 /// Adds an anonymous volume, and returns its name.
@@ -125,12 +133,6 @@ pub(crate) fn anonymous(context: &mut Context<'_>, draft: &Draft<'_>, target: &s
     } else {
         anonymous_name(context, draft, target)
     };
-    let was_renewed = name != Generations::new(draft, target).first && context.deployed.volume(&name).is_some();
-    if was_renewed && context.deployed.service(&draft.spec.name).is_none() {
-        user.warn(format!(
-            "{target} gets {name}, the latest of its volumes: if `up -V` was rolled back, its data is in an earlier one"
-        ));
-    }
     let source = DataSource::Anonymous { service: draft.name.to_owned(), target: target.to_owned() };
     context.output.data_sources.insert(name.clone(), source);
     context.note(ObjectKind::Volume, &name, format!("holds {target} of {}", draft.name));

@@ -140,6 +140,7 @@ impl Volumes {
             node,
             exclusive: request.exclusive,
             transfers: TransferState::default(),
+            attached: None,
         };
         check_exclusive(state, &volume)?;
         Ok(volume)

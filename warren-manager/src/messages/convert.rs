@@ -431,6 +431,7 @@ pub(crate) fn volume(volume: &Volume, used_by: &[String]) -> v1::Volume {
         exclusive: volume.exclusive,
         used_by: used_by.to_vec(),
         stack: volume.stack.to_proto(),
+        attached: volume.attached,
     }
 }
 

@@ -251,6 +251,7 @@ impl State {
         let previous = previous.filter(|previous| *previous != service.generation);
         let id = service.id.clone();
         self.revise_runs(known.as_deref(), &service);
+        self.record_attachments(known.as_deref(), &service);
         self.services.put(service, self.revision);
         if let Some(previous) = previous {
             self.open_deployment(&id, previous, trigger);

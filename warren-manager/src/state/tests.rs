@@ -66,6 +66,7 @@ pub(crate) fn volume(name: &str, options: &[(&str, &str)]) -> Volume {
         node: None,
         exclusive: false,
         transfers: TransferState::default(),
+        attached: None,
     }
 }
 

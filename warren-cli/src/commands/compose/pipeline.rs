@@ -25,7 +25,7 @@ use crate::{
         push::{self, Blob},
     },
     error::Error,
-    objects::request_id,
+    objects::{request_id, volume},
     output,
 };
 
@@ -98,6 +98,8 @@ impl<'a> Pipeline<'a> {
         facts.is_default_stack = deployed.stack.is_default();
         facts.resolves_tags = options.pull.map(|pull| matches!(pull, PullOverride::Always));
         let client = client.in_stack(deployed.stack.clone());
+        let volumes = volume::list(&client).await?.into_iter();
+        facts.attached = volumes.filter_map(|volume| Some((volume.name, volume.attached?))).collect();
         let (to_build, built_ahead, warned) = Default::default();
         let mut pipeline = Self { client, project, deployed, facts, options, packed, to_build, built_ahead, warned };
 

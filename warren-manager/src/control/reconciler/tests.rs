@@ -398,6 +398,7 @@ fn an_exclusive_volume_is_reassigned_after_its_lease_expires() {
         node: None,
         exclusive: true,
         transfers: Default::default(),
+        attached: None,
     };
     apply(&mut world.state, [Change::CreateVolume(Box::new(volume(Some("20")))), put(db)]);
     world.settle();

@@ -145,6 +145,7 @@ fn object_change() -> impl Strategy<Value = Change> {
         node: None,
         exclusive,
         transfers: Default::default(),
+        attached: None,
     });
     let ingress = (id("i", 3), id("ingress", 2), any::<bool>()).prop_map(|(id, name, has_tls)| Ingress {
         id: id.as_str().into(),

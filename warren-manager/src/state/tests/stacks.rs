@@ -39,6 +39,7 @@ fn create_volume(of: &str, name: &str) -> Change {
         node: None,
         exclusive: true,
         transfers: Default::default(),
+        attached: None,
     }))
 }
 

@@ -143,6 +143,7 @@ mod tests {
             node: Some("a".into()),
             exclusive: false,
             transfers: TransferState::default(),
+            attached: None,
         };
         let (mut state, mut db) = (founded(), service("s", "db", 1));
         let mount = v1::Mount { r#type: v1::MountType::Volume.into(), source: "data".to_owned(), ..Default::default() };
