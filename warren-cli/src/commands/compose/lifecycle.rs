@@ -12,7 +12,7 @@ use crate::{
     client::ClientArguments,
     compat::docker_defaults,
     error::Error,
-    objects::{job, request_id, service},
+    objects::{container, job, request_id, service},
     output,
     waiting::{
         self, WaitArguments, containers,
@@ -58,13 +58,33 @@ pub(super) async fn start(
         return Err(tonic::Status::failed_precondition(why).into());
     }
     let needed = with_dependencies(&deployed, &selected);
+    let starting = not_running(&client, &needed).await?;
     let services = resume(&client, &deployed, &needed).await?;
     if !arguments.services.is_empty() {
         run_jobs(&client, &selected).await?;
     }
     // First, so that its timeout covers the start.
     waiting::ready(&client, services, arguments.wait).await?;
-    await_start(&client, &needed, "started").await
+    let migrations: Vec<_> = needed.iter().copied().filter(|spec| spec.job.is_some()).collect();
+    await_needed(&client, &migrations, &needed).await?;
+    await_start(&client, &starting, "started").await
+}
+
+/// Returns the services among `specs` that have a container to start, and reports the others.
+async fn not_running<'a>(
+    client: &ClientArguments,
+    specs: &[&'a v1::ServiceSpec],
+) -> Result<Vec<&'a v1::ServiceSpec>, Error> {
+    let mut found = Vec::new();
+    for &spec in specs.iter().filter(|spec| spec.job.is_none()) {
+        let current = containers::current(client, &spec.name).await?;
+        if spec.stopped || current.is_empty() || !current.iter().all(container::runs) {
+            found.push(spec);
+        } else {
+            eprintln!("service {} is running", spec.name);
+        }
+    }
+    Ok(found)
 }
 
 pub(super) async fn restart(
@@ -77,13 +97,14 @@ pub(super) async fn restart(
     let selected = deployed.select(&arguments.services)?;
     warn_of_changed_files(&deployed, &selected);
     let mut outcomes = Vec::new();
-    for layer in layers(&deployed, &selected) {
-        for spec in layer.iter().filter(|spec| spec.job.is_none()) {
+    for mut layer in layers(&deployed, &selected) {
+        layer.retain(|spec| spec.job.is_none());
+        for spec in &layer {
             start_containers(&client, spec, false).await?;
         }
         outcomes.push(await_start(&client, &layer, "restarted").await);
         // Its dependants are better off running than restarted without it.
-        await_health(&client, &layer, &selected).await?;
+        await_needed(&client, &layer, &selected).await?;
     }
     if !arguments.services.is_empty() {
         outcomes.push(run_jobs(&client, &selected).await);
@@ -179,14 +200,14 @@ async fn start_containers(client: &ClientArguments, spec: &v1::ServiceSpec, only
 
 async fn await_start(client: &ClientArguments, specs: &[&v1::ServiceSpec], done: &str) -> Result<(), Error> {
     let mut outcomes = Vec::new();
-    for v1::ServiceSpec { name, .. } in specs.iter().filter(|spec| spec.job.is_none()) {
+    for v1::ServiceSpec { name, .. } in specs {
         outcomes.push(containers::started(client, name).await.map(|()| eprintln!("service {name} {done}")));
     }
     Error::all(outcomes)
 }
 
-/// Waits for those services of a layer that one of `dependants` needs healthy.
-async fn await_health(
+/// Waits for those of a layer that one of `dependants` needs healthy or completed.
+async fn await_needed(
     client: &ClientArguments,
     layer: &[&v1::ServiceSpec],
     dependants: &[&v1::ServiceSpec],
@@ -194,9 +215,9 @@ async fn await_health(
     let mut awaited = Vec::new();
     for spec in layer {
         let mut needs = dependants.iter().flat_map(|dependant| &dependant.depends_on);
-        if needs
-            .any(|need| need.name == spec.name && need.condition() == v1::DependencyCondition::Ready && !need.optional)
-        {
+        if needs.any(|need| {
+            need.name == spec.name && need.condition() != v1::DependencyCondition::Started && !need.optional
+        }) {
             awaited.push(service::get(client, &spec.name).await?);
         }
     }

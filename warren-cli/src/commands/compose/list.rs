@@ -124,10 +124,9 @@ pub(super) async fn ps(
     Ok(())
 }
 
-/// Inserts a cell before the message, which is last because it has spaces.
-fn with_ports<T: Clone>([cells @ .., message]: &[T; 11], ports: &T) -> [T; 12] {
-    let all: Vec<_> = cells.iter().chain([ports, message]).collect();
-    std::array::from_fn(|column| all[column].clone())
+/// Appends a cell, so that the other columns are those of `container ls`.
+fn with_ports<T: Clone>(cells: &[T; 11], ports: &T) -> [T; 12] {
+    std::array::from_fn(|column| cells.get(column).unwrap_or(ports).clone())
 }
 
 fn ports(deployed: &Deployed, container: &v1::Container) -> String {
