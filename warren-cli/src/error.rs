@@ -115,6 +115,8 @@ pub(crate) enum Error {
     Copy(String),
     #[error("the manager ended the connection without a result")]
     NoAnswer,
+    #[error("the reader of the output has closed it")]
+    OutputClosed,
     #[error("the command ended with exit code {0}")]
     Exited(u8),
     #[cfg(feature = "node")]
@@ -190,6 +192,8 @@ impl Error {
                 std::io::ErrorKind::PermissionDenied => 6,
                 _ => 1,
             },
+            // As after SIGPIPE.
+            Self::OutputClosed => 141,
             Self::NoHomeDirectory => 2,
             Self::BadAddress(_) | Self::Usage(_) | Self::Pki(_) => 2,
             Self::Refused(status) | Self::Object { status, .. } => match status.code() {

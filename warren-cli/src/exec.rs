@@ -43,15 +43,17 @@ pub(crate) async fn run(client: &ClientArguments, start: v1::ExecStart) -> Resul
     }
 
     let raw = if has_terminal && has_input { Some(Raw::enter()?) } else { None };
+    let (report_failure, mut input_failures) = mpsc::channel(1);
     if has_input {
         let input = requests.clone();
         // Not joined: it may be in a read that never returns.
-        thread::spawn(move || read_input(&input));
+        thread::spawn(move || read_input(&input).or_else(|error| report_failure.blocking_send(error)));
     }
     let mut resized = unix::signal(SignalKind::window_change())?;
     let code = loop {
         let response = tokio::select! {
             response = responses.message() => response?.ok_or(Error::NoAnswer)?,
+            Some(source) = input_failures.recv() => return Err(Error::File { path: "standard input".into(), source }),
             Some(()) = resized.recv(), if has_terminal => {
                 let size = terminal::size().unwrap_or_default();
                 let _ = requests.send(request(Request::Resize(size))).await;
@@ -66,9 +68,8 @@ pub(crate) async fn run(client: &ClientArguments, start: v1::ExecStart) -> Resul
             Some(Response::Started(_)) | None => Ok(()),
         };
         match written {
-            // The reader of the output closed it, as `head` does: not an error. The command ends when the connection
-            // does.
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
+            // The command ends when the connection does, with its work unfinished.
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Err(Error::OutputClosed),
             written => written?,
         }
     };
@@ -117,17 +118,18 @@ fn write(mut to: impl io::Write, bytes: &[u8]) -> io::Result<()> {
     to.flush()
 }
 
-fn read_input(to: &mpsc::Sender<v1::ExecRequest>) {
+fn read_input(to: &mpsc::Sender<v1::ExecRequest>) -> io::Result<()> {
     let mut buffer = vec![0; CHUNK];
     loop {
         let message = match io::stdin().lock().read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Ok(0) | Err(_) => Request::InputEnd(v1::ExecInputEnd {}),
+            Err(error) => return Err(error),
+            Ok(0) => Request::InputEnd(v1::ExecInputEnd {}),
             Ok(read) => Request::Input(buffer[..read].to_vec()),
         };
         let over = matches!(message, Request::InputEnd(_));
         if to.blocking_send(request(message)).is_err() || over {
-            return;
+            return Ok(());
         }
     }
 }

@@ -279,6 +279,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         // The command has printed its own errors.
         Err(Error::Exited(code)) => code.into(),
+        Err(error @ Error::OutputClosed) => error.exit_code().into(),
         Err(error) => {
             complain(&error.to_string());
             error.exit_code().into()

@@ -303,11 +303,14 @@ async fn one_gone(
     Ok(())
 }
 
+/// The exit code that a shell reports after SIGINT.
+pub(crate) const INTERRUPTED: u8 = 130;
+
 /// Waits for SIGINT or SIGTERM, and returns the exit code that a shell would report for it.
 pub(crate) async fn interruption() -> std::io::Result<u8> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     tokio::select! {
-        _ = interrupt.recv() => Ok(130),
+        _ = interrupt.recv() => Ok(INTERRUPTED),
         _ = terminate.recv() => Ok(143),
     }
 }

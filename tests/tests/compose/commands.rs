@@ -88,6 +88,7 @@ fn containers_keep_their_files_until_they_are_recreated() {
     assert_eq!(shell("compose up -d >&2; echo in | compose exec -T -w /cache web sh -c 'cat >old; pwd'"), "/cache\n");
     starts(1);
     assert!(shell("compose ps web").contains(" 8080:80/tcp"));
+    assert!(shell("compose ps | head -1").trim_end().ends_with("PORTS"));
     assert_eq!(shell("compose ls -q"), "shop\n");
     assert_eq!(project.shell("compose exec -u demo web sh -c 'exit $(($(id -u) / 100))'").code, 10);
 
@@ -113,9 +114,54 @@ fn containers_keep_their_files_until_they_are_recreated() {
     assert_eq!(fs::read_to_string(project.directory.join("old")).expect("a copy"), "in\n");
     assert_eq!(shell("compose up --wait -V web >&2; compose exec web ls /cache"), "");
     assert!(project.changes("up").is_empty());
+    let _ = project.warren_line("service rollback shop/web --wait").succeeded();
+    assert_eq!(shell("compose down web >&2; compose up --wait >&2; compose exec web ls /cache"), "old\n");
 
     shell("compose up --wait --scale db=2; compose cp old db:/new");
     assert_eq!(shell("compose exec --index 2 db cat /new; compose ps -q db | wc -l"), "in\n2\n");
+}
+
+#[test]
+fn work_that_is_cut_short_fails_and_leaves_its_target_whole() {
+    let world = World::with_warren("compose-cut-short");
+    let project = Project::new(&world, "services: {web: {image: $IMAGE, init: true, command: sleep 600}}");
+    let script = r#"
+        compose up --wait >&2
+        { { compose exec web seq 9000000 || echo "closed output: $?" >&3; } | head -1 >&2; } 3>&1
+        compose exec web cat </ || echo "unreadable input: $?"
+        echo old >here; compose cp here web:/tmp/there; compose cp here web:/tmp/there
+        truncate -s 50G large; compose exec web truncate -s 50G /large"#;
+    let mut seen = project.shell(script).succeeded();
+    for (source, target, begun) in [
+        ("web:/large", "here", "find . -size +999k ! -name large"),
+        ("large", "web:/tmp/there", "compose exec web find /tmp -size +999k"),
+    ] {
+        let mut command = project.warren_command();
+        let copy = Process::start("cp", command.args(["compose", "cp", source, target]), world.directory.path());
+        until("the copy has begun", || (!project.shell(begun).stdout.is_empty()).then_some(()));
+        copy.signal(Signal::INT);
+        assert!(!copy.wait().success());
+        seen += &project.shell(begun).succeeded();
+    }
+    seen += &project.shell("head -c 9 here; compose exec web head -c 9 /tmp/there").succeeded();
+    assert_eq!(seen, "closed output: 141\nunreadable input: 1\nold\nold\n");
+}
+
+#[test]
+fn start_fails_with_the_migration_that_it_repeats() {
+    let world = World::with_warren("compose-start");
+    let compose = r"
+services:
+  db: {image: $IMAGE, init: true, command: sleep 600}
+  migrate: {image: $IMAGE, command: mkdir /data/once, volumes: [/data]}
+  web: {image: $IMAGE, init: true, command: sleep 600, depends_on: {migrate: {condition: service_completed_successfully}}}
+";
+    let project = Project::new(&world, compose);
+    let _ = project.shell("compose up --wait; compose start migrate").succeeded();
+    until("it has failed", || project.warren_line("job ls --stack shop").stdout.contains("failed").then_some(()));
+    let started = project.compose("start");
+    assert_eq!((started.code, started.stderr.contains("job migrate started")), (1, true), "{started:?}");
+    assert_eq!(project.compose("start db").stderr, "service db is running\n");
 }
 
 #[cfg(target_arch = "x86_64")]

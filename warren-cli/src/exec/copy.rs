@@ -1,7 +1,7 @@
 //! Copies files into and out of containers with the `tar` of their image.
 
 use std::{
-    ffi::OsStr,
+    ffi::{OsStr, OsString},
     fs,
     io::{self, Read as _},
     os::unix::fs::PermissionsExt as _,
@@ -13,12 +13,14 @@ use tokio_util::task::AbortOnDropHandle;
 use warren_proto::v1::{self, exec_request::Message as Request, exec_response::Message as Response};
 
 use super::{begin, request};
-use crate::{client::ClientArguments, error::Error, output};
+use crate::{client::ClientArguments, error::Error, output, waiting::interruptible};
 
 /// Size of the chunks in which an archive is sent, in bytes.
 const CHUNK: usize = 32 << 10;
 /// Maximum number of queued chunks; the sender blocks when the queue is full.
 const QUEUE_LENGTH: usize = 16;
+/// How the name of an incomplete copy begins.
+const PARTIAL: &str = ".warren-partial-";
 
 /// A path on this machine or in a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +96,7 @@ async fn out_of(client: &ClientArguments, user: &str, container: &str, path: &st
     let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
     let command = ["tar", "cf", "-", "-C", &directory, "--", &name].map(str::to_owned).to_vec();
     let unpacking = tokio::task::spawn_blocking(move || unpack(Chunks::new(receiver), OsStr::new(&name), &target));
-    let ended = exec(client, user, container, command, None, Some(sender)).await;
+    let ended = interruptible(exec(client, user, container, command, None, Some(sender))).await;
     let unpacked = unpacking.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     let ended = ended?;
     match unpacked {
@@ -119,9 +121,10 @@ async fn into(client: &ClientArguments, user: &str, container: &str, from: &Path
     let own = own.map(OsStr::to_owned).ok_or_else(|| {
         Error::Usage(format!("{} has no file name: copy the files and directories in it one by one", from.display()))
     })?;
-    let is_directory = ["test", "-d", path].map(str::to_owned).to_vec();
-    let is_directory =
-        path.starts_with('/') && exec(client, user, container, is_directory, None, None).await?.code == 0;
+    let call = async |command: &[&str]| {
+        exec(client, user, container, command.iter().map(ToString::to_string).collect(), None, None).await
+    };
+    let is_directory = path.starts_with('/') && call(&["test", "-d", path]).await?.code == 0;
     let (directory, name) = if is_directory {
         (path.to_owned(), own)
     } else if path.starts_with('/') && path.ends_with('/') {
@@ -130,10 +133,38 @@ async fn into(client: &ClientArguments, user: &str, container: &str, from: &Path
         let (directory, name) = split(path)?;
         (directory, name.into())
     };
+
+    // `tar` would overwrite a file in place. An image need not have `mv`.
+    let target = format!("{directory}/{}", name.display());
+    if !real.is_file() || call(&["test", "-f", &target]).await?.code != 0 || call(&["mv"]).await.is_err() {
+        return send(client, user, container, real, &directory, name).await;
+    }
+    let partial_name = format!("{PARTIAL}{:08x}", rand::random::<u32>());
+    let partial = format!("{directory}/{partial_name}");
+    let replaced = interruptible(async {
+        send(client, user, container, real, &directory, partial_name.into()).await?;
+        call(&["mv", "-f", &partial, &target]).await?.checked(container)
+    })
+    .await;
+    if replaced.is_err() {
+        let _ = interruptible(call(&["rm", "-f", &partial])).await;
+    }
+    replaced
+}
+
+/// Copies a file or directory into a directory of a container, under a name.
+async fn send(
+    client: &ClientArguments,
+    user: &str,
+    container: &str,
+    from: PathBuf,
+    directory: &str,
+    name: OsString,
+) -> Result<(), Error> {
     let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
-    let packing = tokio::task::spawn_blocking(move || pack(&real, &name, sender));
+    let packing = tokio::task::spawn_blocking(move || pack(&from, &name, sender));
     // With `o`, the files belong to the container's user, as if it had written them.
-    let command = ["tar", "xof", "-", "-C", &directory].map(str::to_owned).to_vec();
+    let command = ["tar", "xof", "-", "-C", directory].map(str::to_owned).to_vec();
     let ended = exec(client, user, container, command, Some(receiver), None).await;
     let packed = packing.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     match packed {
@@ -351,6 +382,13 @@ fn unpack(archive: impl io::Read, name: &OsStr, target: &Path) -> io::Result<()>
             directories.push((path, entry.header().mode()?));
             continue;
         }
+        if kind.is_file() {
+            let partial =
+                tempfile::Builder::new().prefix(PARTIAL).tempfile_in(above).map_err(|error| named(&path, error))?;
+            entry.unpack(&partial)?;
+            partial.persist(&path).map_err(|failed| named(&path, failed.error))?;
+            continue;
+        }
         if known.is_some() {
             fs::remove_file(&path)?;
         }
@@ -363,7 +401,7 @@ fn unpack(archive: impl io::Read, name: &OsStr, target: &Path) -> io::Result<()>
                 return Err(outside(&other));
             }
             fs::hard_link(other, &path)?;
-        } else if kind.is_file() || kind.is_symlink() {
+        } else if kind.is_symlink() {
             entry.unpack(&path)?;
         } else if is_root && is_first {
             return Err(io::Error::other(NO_FILE));

@@ -25,7 +25,7 @@ use crate::{
     exec,
     objects::{container, job, request_id, service},
     output::{self, printable, say},
-    waiting::{containers, interruptible, interruption},
+    waiting::{INTERRUPTED, containers, interruptible, interruption},
 };
 use one_off::OneOff;
 
@@ -33,9 +33,8 @@ use one_off::OneOff;
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a command may take to end after Ctrl-C, before it is stopped.
 const INTERRUPT_GRACE: Duration = Duration::from_secs(5);
-/// Exit codes after SIGHUP and SIGINT, as in shells.
+/// The exit code that a shell reports after SIGHUP.
 const HUNG_UP: u8 = 129;
-const INTERRUPTED: u8 = 130;
 
 #[derive(Args, Debug)]
 pub(super) struct Arguments {

@@ -54,5 +54,9 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         detached: arguments.detach,
         attach: false,
     };
-    exec::run(client, start).await
+    match exec::run(client, start).await {
+        // Released scripts pipe it to `head`. With input, a part of that would be lost unnoticed.
+        Err(Error::OutputClosed) if !arguments.interactive => Ok(()),
+        outcome => outcome,
+    }
 }
