@@ -157,8 +157,8 @@ services:
   web: {image: $IMAGE, init: true, command: sleep 600, depends_on: {migrate: {condition: service_completed_successfully}}}
 ";
     let project = Project::new(&world, compose);
-    let _ = project.shell("compose up --wait; compose start migrate").succeeded();
-    until("it has failed", || project.warren_line("job ls --stack shop").stdout.contains("failed").then_some(()));
+    let _ = project.compose("up --wait").succeeded();
+    assert!(error(project.compose("up --wait --force-recreate migrate"), 1).contains("File exists"));
     let started = project.compose("start");
     assert_eq!((started.code, started.stderr.contains("job migrate started")), (1, true), "{started:?}");
     assert_eq!(project.compose("start db").stderr, "service db is running\n");

@@ -6,6 +6,7 @@ use clap::Args;
 use futures::future::join_all;
 use warren_compose::SERVICE_LABEL;
 use warren_proto::v1::{self, JobRunState};
+use warren_rollout::time::span;
 
 use super::{deployed::Deployed, facts, project::ProjectArguments};
 use crate::{
@@ -59,14 +60,18 @@ pub(super) async fn start(
     }
     let needed = with_dependencies(&deployed, &selected);
     let starting = not_running(&client, &needed).await?;
-    let services = resume(&client, &deployed, &needed).await?;
+    let mut services = resume(&client, &deployed, &needed).await?;
     if !arguments.services.is_empty() {
         run_jobs(&client, &selected).await?;
+        for spec in selected.iter().filter(|spec| spec.job.is_some()) {
+            services.push(service::get(&client, &spec.name).await?);
+        }
     }
     // First, so that its timeout covers the start.
     waiting::ready(&client, services, arguments.wait).await?;
-    let migrations: Vec<_> = needed.iter().copied().filter(|spec| spec.job.is_some()).collect();
-    await_needed(&client, &migrations, &needed).await?;
+    for migration in needed.iter().filter(|spec| spec.job.is_some()) {
+        await_needed(&client, migration, &needed).await?;
+    }
     await_start(&client, &starting, "started").await
 }
 
@@ -97,14 +102,24 @@ pub(super) async fn restart(
     let selected = deployed.select(&arguments.services)?;
     warn_of_changed_files(&deployed, &selected);
     let mut outcomes = Vec::new();
+    let mut unhealthy = Vec::new();
     for mut layer in layers(&deployed, &selected) {
         layer.retain(|spec| spec.job.is_none());
+        // It is better off running than restarted without a dependency.
+        layer.retain(|spec| {
+            let missing =
+                with_dependencies(&deployed, &[spec]).into_iter().find(|needed| unhealthy.contains(&&needed.name));
+            missing
+                .inspect(|needed| output::warn(&format!("{} is not restarted without {}", spec.name, needed.name)))
+                .is_none()
+        });
         for spec in &layer {
             start_containers(&client, spec, false).await?;
         }
         outcomes.push(await_start(&client, &layer, "restarted").await);
-        // Its dependants are better off running than restarted without it.
-        await_needed(&client, &layer, &selected).await?;
+        for spec in layer {
+            outcomes.push(await_needed(&client, spec, &selected).await.inspect_err(|_| unhealthy.push(&spec.name)));
+        }
     }
     if !arguments.services.is_empty() {
         outcomes.push(run_jobs(&client, &selected).await);
@@ -206,22 +221,21 @@ async fn await_start(client: &ClientArguments, specs: &[&v1::ServiceSpec], done:
     Error::all(outcomes)
 }
 
-/// Waits for those of a layer that one of `dependants` needs healthy or completed.
+/// Waits for a service or job, if one of `dependants` needs it healthy or completed.
 async fn await_needed(
     client: &ClientArguments,
-    layer: &[&v1::ServiceSpec],
+    spec: &v1::ServiceSpec,
     dependants: &[&v1::ServiceSpec],
 ) -> Result<(), Error> {
-    let mut awaited = Vec::new();
-    for spec in layer {
-        let mut needs = dependants.iter().flat_map(|dependant| &dependant.depends_on);
-        if needs.any(|need| {
-            need.name == spec.name && need.condition() != v1::DependencyCondition::Started && !need.optional
-        }) {
-            awaited.push(service::get(client, &spec.name).await?);
-        }
+    let mut needs = dependants.iter().flat_map(|dependant| &dependant.depends_on);
+    if !needs
+        .any(|need| need.name == spec.name && need.condition() != v1::DependencyCondition::Started && !need.optional)
+    {
+        return Ok(());
     }
-    rollouts::all_ready(client, awaited, Some(Limit::SinceProgress(containers::PATIENCE)), None).await
+    let start_period = spec.container.as_ref().and_then(|container| container.health_check.as_ref()?.start_period);
+    let limit = Limit::SinceProgress(containers::PATIENCE + span(start_period));
+    rollouts::all_ready(client, vec![service::get(client, &spec.name).await?], Some(limit), None).await
 }
 
 async fn run_jobs(client: &ClientArguments, specs: &[&v1::ServiceSpec]) -> Result<(), Error> {

@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl Planner<'_> {
-    /// Restarts the ended containers of services and reruns failed jobs, for the objects whose index in the request is
-    /// included. No spec changes, so this makes no revision.
+    /// Restarts the ended containers of services and reruns failed or recreated jobs, for the objects whose index in the
+    /// request is included. No spec changes, so this makes no revision.
     pub(in crate::api::stacks) fn start_ended(&mut self, is_included: impl Fn(usize) -> bool) -> Result<(), Error> {
         let (state, mut changes) = (&self.after, Vec::new());
         for (_, step) in self.applied.iter_mut().filter(|((_, index), _)| is_included(*index)) {
@@ -25,7 +25,11 @@ impl Planner<'_> {
                 step.effects.extend(containers("restarts", u32::try_from(ended.len()).unwrap_or(u32::MAX)));
                 changes.extend(ended.iter().map(|it| Change::Remove { id: it.id.clone() }));
             } else if service.spec.runs_on_change()
-                && matches!(state.job_state(service), JobRunState::Failed | JobRunState::Stopped)
+                && match state.job_state(service) {
+                    JobRunState::Failed | JobRunState::Stopped => true,
+                    JobRunState::Succeeded => self.recreated.contains(&step.name),
+                    _ => false,
+                }
             {
                 changes.push(Change::Job(service.id.clone(), JobChange::Start(self.context.environment.now())));
             }
