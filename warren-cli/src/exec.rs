@@ -5,6 +5,7 @@ pub(crate) mod copy;
 use std::{
     io::{self, Read as _},
     thread,
+    time::Duration,
 };
 
 use tokio::{
@@ -25,6 +26,8 @@ use crate::{
 const CHUNK: usize = 32 << 10;
 /// Maximum number of queued messages; reading input blocks when the queue is full.
 const QUEUE_LENGTH: usize = 4;
+/// Interval between reads of an input that does not block.
+const INPUT_POLL: Duration = Duration::from_millis(10);
 
 /// Returns the variable that tells a program which terminal it has.
 pub(crate) fn terminal_variable() -> (String, String) {
@@ -61,8 +64,8 @@ pub(crate) async fn run(client: &ClientArguments, start: v1::ExecStart) -> Resul
             }
         };
         let written = match response.message {
-            Some(Response::Stdout(bytes)) => write(io::stdout().lock(), &bytes),
-            Some(Response::Stderr(bytes)) => write(io::stderr().lock(), &bytes),
+            Some(Response::Stdout(bytes)) => write(io::stdout(), bytes).await,
+            Some(Response::Stderr(bytes)) => write(io::stderr(), bytes).await,
             Some(Response::ExitCode(code)) => break code,
             Some(Response::Failed(failed)) => return Err(Error::NotStarted { failed }),
             Some(Response::Started(_)) | None => Ok(()),
@@ -113,18 +116,24 @@ fn request(message: Request) -> v1::ExecRequest {
     v1::ExecRequest { message: Some(message) }
 }
 
-fn write(mut to: impl io::Write, bytes: &[u8]) -> io::Result<()> {
-    to.write_all(bytes)?;
-    to.flush()
+/// Writes in another thread, so that signals are handled while the reader does not read.
+async fn write(mut to: impl io::Write + Send + 'static, bytes: Vec<u8>) -> io::Result<()> {
+    tokio::task::spawn_blocking(move || to.write_all(&bytes).and_then(|()| to.flush())).await?
 }
 
 fn read_input(to: &mpsc::Sender<v1::ExecRequest>) -> io::Result<()> {
     let mut buffer = vec![0; CHUNK];
+    let is_terminal = terminal::is_input();
     loop {
         let message = match io::stdin().lock().read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(error),
-            Ok(0) => Request::InputEnd(v1::ExecInputEnd {}),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                thread::sleep(INPUT_POLL);
+                continue;
+            }
+            Err(error) if !is_terminal => return Err(error),
+            // A terminal refuses a process that was left in the background, and has no input for it.
+            Ok(0) | Err(_) => Request::InputEnd(v1::ExecInputEnd {}),
             Ok(read) => Request::Input(buffer[..read].to_vec()),
         };
         let over = matches!(message, Request::InputEnd(_));

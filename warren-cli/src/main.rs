@@ -16,6 +16,7 @@
 //! | [`objects`] | fetches, follows and updates objects, one file per kind |
 //! | [`client`] | connections to managers, and the operator's login |
 //! | [`output`] | tables, JSON and YAML, plans, progress, the terminal |
+//! | [`signals`] | Ctrl-C and SIGTERM |
 //! | [`error`] | errors, with their messages and exit codes |
 
 mod client;
@@ -30,6 +31,7 @@ mod output;
 #[cfg(feature = "node")]
 #[cfg(test)]
 mod released;
+mod signals;
 mod views;
 mod waiting;
 

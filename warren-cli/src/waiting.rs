@@ -12,7 +12,6 @@ use std::{
 
 use clap::{Arg, Args, Command, builder::TypedValueParser, parser::ValueSource};
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream::FuturesOrdered};
-use tokio::signal::unix::{SignalKind, signal};
 use warren_manifest::parse;
 use warren_proto::v1::{self, ObjectKind, PlanAction};
 use warren_rollout::{End, STABLE};
@@ -301,24 +300,4 @@ async fn one_gone(
         follower.containers.retain(|id, _| own.contains(id));
     }
     Ok(())
-}
-
-/// The exit code that a shell reports after SIGINT.
-pub(crate) const INTERRUPTED: u8 = 130;
-
-/// Waits for SIGINT or SIGTERM, and returns the exit code that a shell would report for it.
-pub(crate) async fn interruption() -> std::io::Result<u8> {
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    tokio::select! {
-        _ = interrupt.recv() => Ok(INTERRUPTED),
-        _ = terminate.recv() => Ok(143),
-    }
-}
-
-/// Gives work up at SIGINT or SIGTERM, so that the caller can clean up.
-pub(crate) async fn interruptible<T>(work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    tokio::select! {
-        outcome = work => outcome,
-        Ok(code) = interruption() => Err(Error::Exited(code)),
-    }
 }

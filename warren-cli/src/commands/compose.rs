@@ -26,8 +26,8 @@ use futures::future::try_join_all;
 use crate::{
     client::ClientArguments,
     error::Error,
+    signals::interruptible,
     views::logs::{self, LogArguments, Of},
-    waiting::interruptible,
 };
 use config::ConfigArguments;
 use project::ProjectArguments;

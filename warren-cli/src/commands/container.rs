@@ -103,7 +103,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Logs { container, logs } => logs::show(client, logs::Of::Container(container), logs).await,
         Command::Exec(arguments) => exec::run(arguments, client).await,
         Command::Cp { source, destination } => {
-            copy::run(client, "", CopyPath::parse(&source), CopyPath::parse(&destination)).await
+            copy::run(client, &[""], CopyPath::parse(&source), CopyPath::parse(&destination)).await
         }
         Command::Kill { containers, signal } => {
             let mut outcomes = Vec::new();

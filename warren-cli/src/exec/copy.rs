@@ -13,7 +13,7 @@ use tokio_util::task::AbortOnDropHandle;
 use warren_proto::v1::{self, exec_request::Message as Request, exec_response::Message as Response};
 
 use super::{begin, request};
-use crate::{client::ClientArguments, error::Error, output, waiting::interruptible};
+use crate::{client::ClientArguments, error::Error, output, signals::interruptible};
 
 /// Size of the chunks in which an archive is sent, in bytes.
 const CHUNK: usize = 32 << 10;
@@ -41,16 +41,17 @@ impl CopyPath {
     }
 }
 
-/// Copies between this machine and a container, there as `user`, or if that is empty as the container's.
+/// Copies between this machine and a container, there as the first of `users` with which that works. An empty name is
+/// the container's own user.
 pub(crate) async fn run(
     client: &ClientArguments,
-    user: &str,
+    users: &[&str],
     source: CopyPath,
     destination: CopyPath,
 ) -> Result<(), Error> {
     match (source, destination) {
-        (CopyPath::Inside { container, path }, CopyPath::Here(to)) => out_of(client, user, &container, &path, &to).await,
-        (CopyPath::Here(from), CopyPath::Inside { container, path }) => into(client, user, &container, &from, &path).await,
+        (CopyPath::Inside { container, path }, CopyPath::Here(to)) => out_of(client, users, &container, &path, &to).await,
+        (CopyPath::Here(from), CopyPath::Inside { container, path }) => into(client, users, &container, &from, &path).await,
         (CopyPath::Here(_), CopyPath::Here(_)) => {
             Err(Error::Usage("the source or the destination must be in a container: CONTAINER:PATH".to_owned()))
         }
@@ -80,7 +81,19 @@ fn contents(path: &str) -> Option<&str> {
     path.strip_suffix("/.").map(|directory| if directory.is_empty() { "/" } else { directory })
 }
 
-async fn out_of(client: &ClientArguments, user: &str, container: &str, path: &str, to: &Path) -> Result<(), Error> {
+/// Tries a transfer as one user after another. Its target must be known before: a failed attempt may create a directory.
+async fn as_any(users: &[&str], transfer: impl AsyncFn(&str) -> Result<(), Error>) -> Result<(), Error> {
+    let mut outcome = Ok(());
+    for user in users {
+        outcome = transfer(user).await;
+        if !matches!(outcome, Err(Error::Copy(_))) {
+            break;
+        }
+    }
+    outcome
+}
+
+async fn out_of(client: &ClientArguments, users: &[&str], container: &str, path: &str, to: &Path) -> Result<(), Error> {
     let (directory, name) = match contents(path) {
         Some(directory) if path.starts_with('/') => (directory.to_owned(), ".".to_owned()),
         _ => split(path)?,
@@ -93,8 +106,21 @@ async fn out_of(client: &ClientArguments, user: &str, container: &str, path: &st
         (true, name) => to.join(name),
         (false, _) => to.to_owned(),
     };
+    as_any(users, async |user| receive(client, user, container, path, (&directory, name.clone()), target.clone()).await)
+        .await
+}
+
+/// Copies `path` of a container, which is `name` in `directory`, to `target`.
+async fn receive(
+    client: &ClientArguments,
+    user: &str,
+    container: &str,
+    path: &str,
+    (directory, name): (&str, String),
+    target: PathBuf,
+) -> Result<(), Error> {
     let (sender, receiver) = mpsc::channel(QUEUE_LENGTH);
-    let command = ["tar", "cf", "-", "-C", &directory, "--", &name].map(str::to_owned).to_vec();
+    let command = ["tar", "cf", "-", "-C", directory, "--", &name].map(str::to_owned).to_vec();
     let unpacking = tokio::task::spawn_blocking(move || unpack(Chunks::new(receiver), OsStr::new(&name), &target));
     let ended = interruptible(exec(client, user, container, command, None, Some(sender))).await;
     let unpacked = unpacking.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
@@ -112,7 +138,7 @@ async fn out_of(client: &ClientArguments, user: &str, container: &str, path: &st
     }
 }
 
-async fn into(client: &ClientArguments, user: &str, container: &str, from: &Path, path: &str) -> Result<(), Error> {
+async fn into(client: &ClientArguments, users: &[&str], container: &str, from: &Path, path: &str) -> Result<(), Error> {
     let failed = |source| Error::File { path: from.to_owned(), source };
     // A symlink is followed; the copy has the name of the symlink.
     let real = from.canonicalize().map_err(failed)?;
@@ -121,10 +147,19 @@ async fn into(client: &ClientArguments, user: &str, container: &str, from: &Path
     let own = own.map(OsStr::to_owned).ok_or_else(|| {
         Error::Usage(format!("{} has no file name: copy the files and directories in it one by one", from.display()))
     })?;
-    let call = async |command: &[&str]| {
-        exec(client, user, container, command.iter().map(ToString::to_string).collect(), None, None).await
+    let call = async |user: &str, command: &[&str]| {
+        interruptible(exec(client, user, container, command.iter().map(ToString::to_string).collect(), None, None))
+            .await
     };
-    let is_directory = path.starts_with('/') && call(&["test", "-d", path]).await?.code == 0;
+    let is = async |kind: &str, path: &str| -> Result<bool, Error> {
+        for user in users {
+            if call(user, &["test", kind, path]).await?.code == 0 {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    };
+    let is_directory = path.starts_with('/') && is("-d", path).await?;
     let (directory, name) = if is_directory {
         (path.to_owned(), own)
     } else if path.starts_with('/') && path.ends_with('/') {
@@ -134,22 +169,29 @@ async fn into(client: &ClientArguments, user: &str, container: &str, from: &Path
         (directory, name.into())
     };
 
-    // `tar` would overwrite a file in place. An image need not have `mv`.
     let target = format!("{directory}/{}", name.display());
-    if !real.is_file() || call(&["test", "-f", &target]).await?.code != 0 || call(&["mv"]).await.is_err() {
-        return send(client, user, container, real, &directory, name).await;
+    let replaces_file = is("-f", &target).await?;
+    if replaces_file && real.is_dir() {
+        return Err(Error::Copy(format!("{container}: cannot replace the file {target} with a directory")));
     }
-    let partial_name = format!("{PARTIAL}{:08x}", rand::random::<u32>());
-    let partial = format!("{directory}/{partial_name}");
-    let replaced = interruptible(async {
-        send(client, user, container, real, &directory, partial_name.into()).await?;
-        call(&["mv", "-f", &partial, &target]).await?.checked(container)
+    as_any(users, async |user| {
+        // `tar` would overwrite a file in place. An image need not have `mv`.
+        if !replaces_file || matches!(call(user, &["mv"]).await, Err(Error::Copy(_))) {
+            return send(client, user, container, real.clone(), &directory, name.clone()).await;
+        }
+        let partial_name = format!("{PARTIAL}{:08x}", rand::random::<u32>());
+        let partial = format!("{directory}/{partial_name}");
+        let replaced = async {
+            send(client, user, container, real.clone(), &directory, partial_name.into()).await?;
+            call(user, &["mv", "-f", &partial, &target]).await?.checked(container)
+        };
+        let outcome = replaced.await;
+        if outcome.is_err() && call(user, &["rm", "-f", &partial]).await.is_err() {
+            output::warn(&format!("{partial} may be left in {container}"));
+        }
+        outcome
     })
-    .await;
-    if replaced.is_err() {
-        let _ = interruptible(call(&["rm", "-f", &partial])).await;
-    }
-    replaced
+    .await
 }
 
 /// Copies a file or directory into a directory of a container, under a name.
@@ -165,7 +207,7 @@ async fn send(
     let packing = tokio::task::spawn_blocking(move || pack(&from, &name, sender));
     // With `o`, the files belong to the container's user, as if it had written them.
     let command = ["tar", "xof", "-", "-C", directory].map(str::to_owned).to_vec();
-    let ended = exec(client, user, container, command, Some(receiver), None).await;
+    let ended = interruptible(exec(client, user, container, command, Some(receiver), None)).await;
     let packed = packing.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     match packed {
         // The receiver stopped reading; its error is reported below.

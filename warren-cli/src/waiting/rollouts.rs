@@ -25,6 +25,7 @@ use crate::{
         service,
     },
     output::{self, printable},
+    signals,
     views::logs,
 };
 
@@ -74,7 +75,7 @@ pub(crate) async fn all_ready(
     };
     let outcomes = tokio::select! {
         outcomes = join_all(services.iter().map(|service| waiter.until_ready(service))) => outcomes,
-        interrupted = super::interruption() => {
+        interrupted = signals::interruption() => {
             let code = interrupted?;
             drop(waiter);
             eprintln!("stopped waiting; the change continues. To wait again, run `warren service wait`");

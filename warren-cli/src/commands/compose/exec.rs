@@ -15,7 +15,8 @@ use crate::{
     },
     objects::{container, service},
     output::terminal,
-    waiting::{containers, interruptible},
+    signals::interruptible,
+    waiting::containers,
 };
 
 /// The options that `exec` and `run` share.
@@ -146,10 +147,7 @@ pub(super) async fn copy(
     let from = places(&arguments.source).await?.remove(0);
     for to in places(&arguments.destination).await? {
         // Docker reaches every file. Root alone would not, if the service drops its capabilities.
-        match copy::run(&client, "", from.clone(), to.clone()).await {
-            Err(Error::Copy(_)) => copy::run(&client, "0", from.clone(), to).await?,
-            copied => copied?,
-        }
+        copy::run(&client, &["", "0"], from.clone(), to).await?;
     }
     Ok(())
 }

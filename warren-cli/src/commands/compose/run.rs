@@ -25,7 +25,8 @@ use crate::{
     exec,
     objects::{container, job, request_id, service},
     output::{self, printable, say},
-    waiting::{INTERRUPTED, containers, interruptible, interruption},
+    signals::{INTERRUPTED, interruptible, interruption},
+    waiting::containers,
 };
 use one_off::OneOff;
 
@@ -170,7 +171,7 @@ async fn attach(client: &ClientArguments, job: &str, process: &ProcessArguments)
     match outcome {
         // The container's status has the cause.
         Err(error @ Error::NotStarted { .. }) => {
-            await_container(client, job, ContainerState::Running).await.and(Err(error))
+            interruptible(await_container(client, job, ContainerState::Running)).await.and(Err(error))
         }
         outcome => {
             // A command that has exited is reported by then, so that its run keeps its result instead of being stopped.

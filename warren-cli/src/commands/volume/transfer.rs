@@ -12,7 +12,7 @@ use crate::{
     error::Error,
     objects::{request_id, stack::refused},
     output::{self, progress::TransferMeter, say, size::bytes, terminal},
-    waiting::interruption,
+    signals::interruption,
 };
 
 pub(super) async fn back_up(client: &ClientArguments, volume: &str, path: &Path) -> Result<(), Error> {

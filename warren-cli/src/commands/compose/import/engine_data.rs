@@ -22,7 +22,7 @@ use serde_json::Value;
 use tokio::process::Command;
 use warren_compose::DataSource;
 
-use crate::{content::push::Engine, error::Error, waiting::interruptible};
+use crate::{content::push::Engine, error::Error, signals::interruptible};
 
 /// How long an engine may delay an `up` that imports nothing.
 const GLANCE: Duration = Duration::from_secs(5);
