@@ -12,13 +12,14 @@ description: |-
   and DNS queries with eBPF.
 
 # Not needed by an agent that only observes another engine's containers. apt and dnf install them by default.
-recommends: [nftables, containerd]
+recommends: [nftables, containerd, restic]
 overrides:
   deb:
     # An init program for containers, and what systemd-creds needs to use the machine's TPM.
     recommends:
       - nftables
       - containerd (>= 1.6) | containerd.io
+      - restic (>= 0.14)
       - tini
       - libtss2-esys-3.0.2-0 | libtss2-esys-3.0.2-0t64
       - libtss2-mu0 | libtss2-mu-4.0.1-0t64

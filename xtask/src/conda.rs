@@ -22,16 +22,34 @@ const COMPOSE: CondaPackage = CondaPackage {
     sha256: "3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0",
 };
 
-/// Unpacks Docker Compose among the tools, where tests expect it, unless it is there.
-pub(crate) fn unpack_compose() -> Result<()> {
-    let directory = tool_directory("compose-5.5.1");
-    let (program, package) = (directory.join("docker-compose"), directory.join("package"));
-    if Architecture::HOST != Architecture::Amd64 || program.exists() {
-        return Ok(());
+/// The S3 and SFTP server for backups. Debian 12's cannot serve S3.
+const RCLONE: CondaPackage = CondaPackage {
+    build: "rclone-1.73.3-h519d9b9_0",
+    sha256: "62d4238a154f04d6c925a80912dc4c7622e7366c8395f6ed819466c99c778dd1",
+};
+
+/// Its output and exit codes differ from those of Debian 12's.
+const RESTIC: CondaPackage = CondaPackage {
+    build: "restic-0.18.1-ha8f183a_0",
+    sha256: "1e2d4fe6361205cc1e40282284fe616f504999368f5bed1a5791b670a63f451c",
+};
+
+/// Unpacks programs among the tools, where tests expect them, unless they are there.
+pub(crate) fn unpack_test_programs() -> Result<()> {
+    for (package, directory, name) in [
+        (COMPOSE, "compose-5.5.1", "docker-compose"),
+        (RCLONE, "rclone-1.73.3", "rclone"),
+        (RESTIC, "restic-0.18.1", "restic"),
+    ] {
+        let program = tool_directory(directory).join(name);
+        if Architecture::HOST == Architecture::Amd64 && !program.exists() {
+            let unpacked = program.with_file_name("package");
+            package.unpack(&unpacked)?;
+            fs::rename(unpacked.join("bin").join(name), program)?;
+            fs::remove_dir_all(unpacked)?;
+        }
     }
-    COMPOSE.unpack(&package)?;
-    fs::rename(package.join("bin/docker-compose"), program)?;
-    Ok(fs::remove_dir_all(package)?)
+    Ok(())
 }
 
 impl CondaPackage {
