@@ -1,6 +1,7 @@
 //! The gRPC API `warren.v1`: messages with their canonical JSON encoding, clients and servers. The `.proto` files of
 //! this crate contain the documentation.
 
+mod backups;
 pub mod details;
 pub mod fields;
 mod objects;

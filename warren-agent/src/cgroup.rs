@@ -140,6 +140,19 @@ pub(crate) fn processes_with(pid: u32) -> Vec<u32> {
     Hierarchies::of_this_process().processes(&cgroups)
 }
 
+/// Returns the cgroup by which a container is frozen, given a process in it. That of v2 comes first: there, frozen
+/// processes can still be killed.
+pub(crate) fn freezer_of(container: &str, pid: u32) -> Option<PathBuf> {
+    let cgroups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let hierarchies = Hierarchies::of_this_process();
+    // No v1 hierarchy has a controller without a name.
+    ["", "freezer"].into_iter().find_map(|controller| {
+        let (directory, _) = hierarchies.directory(controller, &cgroups)?;
+        let is_own = |cgroup: &&Path| cgroup.file_name().is_some_and(|name| name.to_string_lossy().contains(container));
+        directory.ancestors().filter(is_own).last().map(Path::to_owned)
+    })
+}
+
 /// Returns the content of `/proc/PID/cgroup` for a process that is in this cgroup in both cgroup v1 and v2.
 /// `controllers` are separated by commas.
 pub(crate) fn everywhere(cgroup: &Path, controllers: &str) -> String {

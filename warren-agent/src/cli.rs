@@ -22,7 +22,7 @@ use warren_registry::cli::RegistryArguments;
 use warren_telemetry::{build, cli::TelemetryArguments, otlp::InvalidEndpoint};
 
 use crate::{
-    agent, cgroup, dns,
+    agent, backups, cgroup, dns,
     host::HostPaths,
     ingress, logs, network,
     node::{self, Hostname},
@@ -494,6 +494,7 @@ pub fn run_helper() -> Option<ExitCode> {
     let mut arguments = std::env::args().skip(1);
     let run: fn(&str) -> ExitCode = match arguments.next()?.as_str() {
         logs::COMMAND => logs::write,
+        backups::GUARD_COMMAND => backups::guard,
         network::wireguard::COMMAND => network::wireguard::device,
         _ => return None,
     };

@@ -3,6 +3,7 @@
 
 mod image;
 mod output;
+mod pauses;
 mod probe;
 mod tracker;
 
@@ -13,11 +14,14 @@ use std::{
 };
 
 use tokio::sync::{Semaphore, oneshot};
+use tokio_util::sync::CancellationToken;
 use warren_proto::v1::{self, health_check::Check};
+use warren_spec::Stack;
 use warren_telemetry::{Meters, Operations};
 
 use crate::runtime::Containerd;
 pub(crate) use image::resolve;
+pub(crate) use pauses::Pauses;
 pub(crate) use probe::any_certificate;
 use probe::{HealthProbe, KINDS, kind, own_address};
 pub(crate) use tracker::Health;
@@ -50,12 +54,14 @@ pub(crate) struct Checks {
     /// The same for healthy containers: one permit per two cores. Starting a command keeps a core busy, and many
     /// containers with a short interval would otherwise leave none for applications and for starts of containers.
     routine_execs: Arc<Semaphore>,
+    pub(crate) pauses: Pauses,
 }
 
 /// A container to check.
 pub(crate) struct CheckedContainer {
     pub(crate) containerd: Containerd,
     pub(crate) id: String,
+    pub(crate) stack: Stack,
     pub(crate) pid: u32,
     pub(crate) addresses: Vec<String>,
     pub(crate) check: v1::HealthCheck,
@@ -72,7 +78,25 @@ impl Checks {
             [cores * EXECS_PER_CORE, cores.div_ceil(2)].map(Semaphore::new).map(Arc::new);
         let total = meters.counter("warren_health_checks_total");
         let duration = meters.exponential_histogram("warren_health_check_duration_seconds");
-        Self { metrics: Operations::new(total, duration, "type", &KINDS), pipes, urgent_execs, routine_execs }
+        Self {
+            metrics: Operations::new(total, duration, "type", &KINDS),
+            pipes,
+            urgent_execs,
+            routine_execs,
+            pauses: Pauses::default(),
+        }
+    }
+
+    /// Runs a command in a container once. If it fails, returns why, with the end of its output.
+    pub(crate) async fn run_command(
+        &self,
+        containerd: &Containerd,
+        container: &str,
+        command: &[String],
+        timeout: Duration,
+        cancelled: &CancellationToken,
+    ) -> Result<(), String> {
+        probe::exec(containerd, container, command, timeout, Some(&self.pipes), || (), cancelled).await
     }
 
     /// Checks a container periodically. Calls `changed` with its health and the reason whenever that changes, until
@@ -101,7 +125,12 @@ impl Checks {
         }
         let mut reported = None;
         loop {
+            let checked_at = Instant::now();
             let result = self.check(&probe, &tracker).await;
+            if result.is_err() && self.pauses.excuses(&subject.stack, checked_at) {
+                tokio::time::sleep(interval).await;
+                continue;
+            }
             let now = tracker.on(result.is_ok(), began.elapsed());
             let why = result.err().unwrap_or_default();
             // Report why a starting container fails its checks before it counts as unhealthy.

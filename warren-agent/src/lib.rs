@@ -12,6 +12,7 @@
 //! | `attribution` | names of the containers of other engines |
 //! | [`agent`] | assembly of the agent's components |
 //! | [`session`] | session with a manager |
+//! | `backups` | backups and restores of volumes with restic |
 //! | `stats`, `findings` | resource usage of containers and the node; the last minutes of measurements |
 //! | [`tasks`] | containers: assignments, life cycle and status |
 //! | [`logs`], `health`, `readiness`, [`secrets`], `files`, `exec`, [`dns`], [`ingress`] | services for containers |
@@ -27,6 +28,7 @@
 pub mod agent;
 mod archive;
 mod attribution;
+mod backups;
 pub mod blobs;
 mod cgroup;
 pub mod cli;

@@ -26,6 +26,7 @@ use warren_proto::v1::{
 use warren_telemetry::{Series, Source};
 
 use crate::{
+    backups::Backups,
     conditions::Conditions,
     directory::{Directory, Parts},
     exec::Execs,
@@ -80,6 +81,8 @@ pub struct Options {
     pub(crate) execs: Execs,
     /// The node's volumes.
     pub(crate) volumes: Volumes,
+    /// Backs them up.
+    pub(crate) backups: Backups,
     /// The node's writable copies of project files.
     pub(crate) copies: KeptCopies,
     /// Leases of services and exclusive volumes.
@@ -450,6 +453,7 @@ impl Session<'_> {
             conditions: self.options.conditions.holding(std::time::Instant::now()),
             listeners: self.options.network.listeners(),
             overlay: self.options.network.overlay_report(),
+            lacks_restic: !warren_restic::is_installed(),
         }
     }
 

@@ -28,6 +28,8 @@ use crate::{
     runtime::{self, VolumePath, unfinished},
 };
 pub(crate) use bind_sources::create_bind_source;
+pub(crate) use staging::Staging;
+pub(crate) use transfer::{TransferPipe, VolumeReservation, inspect, serve};
 
 /// Why a volume cannot be provided.
 #[derive(Debug, thiserror::Error)]

@@ -10,13 +10,14 @@ use tokio::sync::OnceCell;
 use tonic::transport::Channel;
 use warren_pki::{Credentials, Dialer, Identity};
 use warren_proto::v1::{
-    self, blobs_client::BlobsClient, certificates_client::CertificatesClient, cluster_client::ClusterClient,
-    containers_client::ContainersClient, deployments_client::DeploymentsClient, events_client::EventsClient,
-    exec_client::ExecClient, images_client::ImagesClient, ingresses_client::IngressesClient, jobs_client::JobsClient,
-    lock_client::LockClient, logs_client::LogsClient, nodes_client::NodesClient, notifiers_client::NotifiersClient,
-    operators_client::OperatorsClient, problems_client::ProblemsClient, secrets_client::SecretsClient,
-    services_client::ServicesClient, stacks_client::StacksClient, stats_client::StatsClient,
-    volume_transfers_client::VolumeTransfersClient, volumes_client::VolumesClient,
+    self, backups_client::BackupsClient, blobs_client::BlobsClient, certificates_client::CertificatesClient,
+    cluster_client::ClusterClient, containers_client::ContainersClient, deployments_client::DeploymentsClient,
+    events_client::EventsClient, exec_client::ExecClient, images_client::ImagesClient,
+    ingresses_client::IngressesClient, jobs_client::JobsClient, lock_client::LockClient, logs_client::LogsClient,
+    nodes_client::NodesClient, notifiers_client::NotifiersClient, operators_client::OperatorsClient,
+    problems_client::ProblemsClient, secrets_client::SecretsClient, services_client::ServicesClient,
+    stacks_client::StacksClient, stats_client::StatsClient, volume_transfers_client::VolumeTransfersClient,
+    volumes_client::VolumesClient,
 };
 use warren_spec::Stack;
 
@@ -283,6 +284,10 @@ impl ClientArguments {
 
     pub(crate) async fn operators(&self) -> Result<OperatorsClient<Connection>, Error> {
         Ok(OperatorsClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
+    }
+
+    pub(crate) async fn backups(&self) -> Result<BackupsClient<Connection>, Error> {
+        Ok(BackupsClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn notifiers(&self) -> Result<NotifiersClient<Connection>, Error> {

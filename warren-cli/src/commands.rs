@@ -3,6 +3,7 @@
 //! No command uses another: what two of them need is in a layer below.
 
 pub(crate) mod apply;
+pub(crate) mod backup;
 pub(crate) mod certificate;
 pub(crate) mod cluster;
 pub(crate) mod completion;

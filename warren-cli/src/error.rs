@@ -113,6 +113,8 @@ pub(crate) enum Error {
     NoExitCode { container: String, why: String },
     #[error("{0}")]
     Copy(String),
+    #[error("{0}")]
+    Backup(String),
     #[error("the manager ended the connection without a result")]
     NoAnswer,
     #[error("the reader of the output has closed it")]
@@ -217,6 +219,7 @@ impl Error {
             | Self::Running { .. }
             | Self::NoExitCode { .. }
             | Self::Copy(_)
+            | Self::Backup(_)
             | Self::Builder(_)
             | Self::Image(_)
             | Self::Io(_)

@@ -46,9 +46,9 @@ use crate::commands::{man, up};
 use crate::{
     client::ClientArguments,
     commands::{
-        apply, certificate, cluster, completion, compose, container, delete, events, export, image, ingress, job,
-        login, logout, node, notifier, operator, problems, schema, secret, service, stack, top, ui, version, volume,
-        why,
+        apply, backup, certificate, cluster, completion, compose, container, delete, events, export, image, ingress,
+        job, login, logout, node, notifier, operator, problems, schema, secret, service, stack, top, ui, version,
+        volume, why,
     },
     error::Error,
     options::complete,
@@ -114,6 +114,9 @@ enum Command {
     /// Manage volumes: storage that outlives containers.
     #[command(subcommand)]
     Volume(volume::Command),
+    /// Manage scheduled backups of the cluster and its volumes.
+    #[command(subcommand)]
+    Backup(backup::Command),
     /// Manage ingresses: rules by which every node forwards HTTP requests to services.
     #[command(subcommand)]
     Ingress(ingress::Command),
@@ -317,6 +320,7 @@ async fn dispatch(command: Command, client: ClientArguments) -> Result<(), Error
         Command::Container(command) => container::run(command, &client).await,
         Command::Secret(command) => secret::run(SecretKind::Secret, command, &client).await,
         Command::Config(command) => secret::run(SecretKind::Config, command, &client).await,
+        Command::Backup(command) => backup::run(command, &client).await,
         Command::Volume(command) => volume::run(command, &client).await,
         Command::Ingress(command) => ingress::run(command, &client).await,
         Command::Certificate(command) => certificate::run(command, &client).await,

@@ -6,3 +6,4 @@ pub(crate) mod flags;
 pub(crate) mod labels;
 pub(crate) mod spec;
 pub(crate) mod stack;
+pub(crate) mod time;

@@ -24,7 +24,10 @@ use crate::{
     agents::pace::{Pace, TokenBucket},
     caller::Caller,
     clock::Timestamp,
-    control::{liveness::Liveness, reconciler::Moment},
+    control::{
+        liveness::{Liveness, RESTIC_MISSING},
+        reconciler::Moment,
+    },
     history::History,
     ids::NodeId,
     metrics::ManagerMetrics,
@@ -302,7 +305,12 @@ impl Dispatcher {
         }
     }
 
-    fn set_conditions(&self, node: &NodeId, report: v1::NodeConditions) {
+    fn set_conditions(&self, node: &NodeId, mut report: v1::NodeConditions) {
+        report.conditions.extend(report.lacks_restic.then(|| v1::NodeCondition {
+            r#type: RESTIC_MISSING.to_owned(),
+            message: "its volumes cannot be backed up: install the package restic".to_owned(),
+            ..Default::default()
+        }));
         self.liveness.set_listeners(node, &report.listeners);
         self.liveness.set_overlay(node, report.overlay.unwrap_or_default());
         self.liveness.set_conditions(node, report.conditions, self.store.now());

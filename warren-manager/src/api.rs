@@ -1,6 +1,7 @@
 //! The gRPC API, with one file per resource. One place maps errors to status codes, and one layer counts and times all
 //! calls.
 
+mod backups;
 mod blobs;
 mod certificates;
 mod cluster;
@@ -35,17 +36,18 @@ use std::{sync::Arc, time::Duration};
 
 use tonic::codec::CompressionEncoding;
 use warren_proto::v1::{
-    self, blob_copies_server::BlobCopiesServer, blobs_server::BlobsServer, certificates_server::CertificatesServer,
-    cluster_server::ClusterServer, containers_server::ContainersServer, deployments_server::DeploymentsServer,
-    dispatcher_server::DispatcherServer, events_server::EventsServer, exec_server::ExecServer,
-    history_server::HistoryServer, images_server::ImagesServer, ingresses_server::IngressesServer,
-    jobs_server::JobsServer, lock_server::LockServer, logs_server::LogsServer, nodes_server::NodesServer,
-    notifiers_server::NotifiersServer, operators_server::OperatorsServer, problems_server::ProblemsServer,
-    raft_server::RaftServer, secrets_server::SecretsServer, services_server::ServicesServer,
-    stacks_server::StacksServer, stats_server::StatsServer, volume_transfers_server::VolumeTransfersServer,
-    volumes_server::VolumesServer,
+    self, backups_server::BackupsServer, blob_copies_server::BlobCopiesServer, blobs_server::BlobsServer,
+    certificates_server::CertificatesServer, cluster_server::ClusterServer, containers_server::ContainersServer,
+    deployments_server::DeploymentsServer, dispatcher_server::DispatcherServer, events_server::EventsServer,
+    exec_server::ExecServer, history_server::HistoryServer, images_server::ImagesServer,
+    ingresses_server::IngressesServer, jobs_server::JobsServer, lock_server::LockServer, logs_server::LogsServer,
+    nodes_server::NodesServer, notifiers_server::NotifiersServer, operators_server::OperatorsServer,
+    problems_server::ProblemsServer, raft_server::RaftServer, secrets_server::SecretsServer,
+    services_server::ServicesServer, stacks_server::StacksServer, stats_server::StatsServer,
+    volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
 };
 
+pub(crate) use backups::Backups;
 pub(crate) use ingresses::problems::export as export_certificates;
 pub use layer::MetricsLayer;
 pub(crate) use problems::{Monitor, ProblemMemory};
@@ -167,6 +169,7 @@ pub(crate) fn router(
     dispatcher: Dispatcher,
     relay: Relay,
     transfers: Transfers,
+    backups: Backups,
     feed: Feed,
 ) -> tonic::service::Routes {
     let mut routes = tonic::service::Routes::builder();
@@ -193,6 +196,7 @@ pub(crate) fn router(
         .add_service(HistoryServer::new(history::HistoryApi(context.clone())))
         .add_service(VolumesServer::new(volumes::Volumes(context.clone())))
         .add_service(VolumeTransfersServer::new(transfers))
+        .add_service(BackupsServer::new(backups))
         .add_service(IngressesServer::new(ingresses::Ingresses(context.clone())))
         .add_service(
             CertificatesServer::new(certificates::Certificates(context.clone()))

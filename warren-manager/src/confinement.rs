@@ -133,6 +133,7 @@ impl<'a> Review<'a> {
             | Change::SetAgentSchema { .. }
             | Change::DeleteNode { .. }
             | Change::Inventory(_)
+            | Change::Backup(_)
             | Change::Notifier(_)
             | Change::CreateContainer(_)
             | Change::Create(_)

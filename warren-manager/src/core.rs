@@ -188,9 +188,10 @@ impl Core {
         };
         api::export_certificates(meters, &context);
         let transfers = api::Transfers::new(context.clone(), relay.clone(), leads.clone());
+        let backups = api::Backups::new(context.clone(), transfers.clone(), leads.clone(), meters);
         let issuer = Issuer::new(context.clone(), leads.clone());
         let monitor = Monitor::new(context.clone(), relay.clone(), meters);
-        let routes = api::router(&context, dispatcher, relay.clone(), transfers.clone(), feed.clone());
+        let routes = api::router(&context, dispatcher, relay.clone(), transfers.clone(), backups.clone(), feed.clone());
         let tasks = TaskTracker::new();
         let collector = SampleCollector {
             store: store.clone(),
@@ -215,6 +216,7 @@ impl Core {
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(reconcile_members(store.clone(), settings.id))));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(log_manager_changes(store.raft().clone()))));
         if let Some(blobs) = context.blobs {
+            tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(backups.keep_schedule())));
             tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(Upkeep::new(blobs).run())));
         }
         let raising = raise_schema(store.clone(), settings.id, settings.newest_schema);

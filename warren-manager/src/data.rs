@@ -3,3 +3,4 @@
 pub mod backup;
 pub mod data_dir;
 pub mod formation;
+pub mod repository;

@@ -113,6 +113,15 @@ impl From<Rejection> for Error {
     }
 }
 
+impl From<warren_restic::Error> for Error {
+    fn from(error: warren_restic::Error) -> Self {
+        match error {
+            warren_restic::Error::Invalid(why) => Invalid::new("repository", why).into(),
+            other => Self::Precondition(other.to_string()),
+        }
+    }
+}
+
 impl From<Denial> for Error {
     fn from(denial: Denial) -> Self {
         Self::Refused(denial.to_string())

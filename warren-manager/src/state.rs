@@ -4,6 +4,7 @@
 //! are persistent maps, so cloning the whole state is cheap: readers and planners work on clones while newer
 //! transactions are applied.
 
+mod backups;
 mod certificate_owner;
 mod certificates;
 mod change;
@@ -53,6 +54,8 @@ mod volumes;
 #[cfg(test)]
 pub(crate) mod tests;
 
+pub(crate) use backups::time_of;
+pub use backups::{BackupChange, BackupSetup};
 pub(crate) use certificate_owner::CertificateOwner;
 pub(crate) use certificates::is_in_wildcard;
 pub use certificates::{Certification, TlsCertificate};
@@ -170,6 +173,8 @@ pub struct State {
     certificates: Table<TlsCertificate>,
     #[serde(default, skip_serializing_if = "Table::is_empty")]
     notifiers: Table<Notifier>,
+    #[serde(default, skip_serializing_if = "backups::Catalogue::is_empty")]
+    catalogue: backups::Catalogue,
     #[serde(default, skip_serializing_if = "images::PushedImages::is_empty")]
     images: images::PushedImages,
     /// Ids of the objects that an `Apply` has had, which a later one may prune.

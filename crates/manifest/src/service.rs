@@ -198,6 +198,8 @@ workload! {
         drain_delay: Option<Duration> => drain_delay,
         /// How containers are replaced.
         update_config: Option<UpdateConfig> => update_config,
+        /// How backups get a consistent copy of its volumes.
+        backup: Option<BackupConfig> => backup,
     }
 }
 
@@ -221,6 +223,26 @@ workload! {
         suspended | "suspend": Option<bool> => job.suspended,
         /// Set by `warren compose run`: the container starts when a client attaches to it.
         console: Option<Console> => container.console,
+    }
+}
+
+shape! {
+    struct BackupConfig for v1::BackupConfig {
+        /// `pause` (the default), `stop`, or `live` (the default with a command).
+        mode: Option<BackupMode> => mode,
+        /// Runs first in a container, to write a dump into a volume.
+        command: Option<Vec<String>> => command,
+        /// Of the command. Default: 1h.
+        timeout: Option<Duration> => timeout,
+        /// Time after which paused or stopped containers go on, and their backup fails. Default: 1m.
+        max_pause: Option<Duration> => max_pause,
+    }
+}
+keywords! {
+    enum BackupMode for v1::BackupMode {
+        Live = "live",
+        Pause = "pause",
+        Stop = "stop",
     }
 }
 

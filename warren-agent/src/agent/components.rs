@@ -9,6 +9,7 @@ use warren_watchdog::vital;
 
 use super::{Error, Options, own_identity, probing::Probing};
 use crate::{
+    backups::{self, Backups},
     blobs::Blobs,
     conditions::Conditions,
     consoles::Consoles,
@@ -57,6 +58,8 @@ pub(super) struct Components {
 impl Components {
     /// Opens each part. What belongs to an existing container is kept: its network, secrets and files.
     pub(super) async fn open(options: &Options, node_id: String, cache: &Cache) -> Result<Self, Error> {
+        backups::resume_abandoned(&options.data_dir.join(backups::DIRECTORY));
+        warren_restic::remove_abandoned_credentials();
         let containerd = runtime::connect(&options.containerd_socket, &options.containerd_namespace).await?;
         let containerd = containerd.with_max_image(options.max_image).with_oci_runtime(options.oci_runtime.clone());
         let existing = existing_containers(cache, &containerd).await?;
@@ -175,6 +178,13 @@ impl Components {
             recorder,
             sampler: stats::Sampler { ingress: self.ingress.clone(), probes: self.probing.kernel() },
             volumes: self.volumes.clone(),
+            backups: Backups {
+                directory: options.data_dir.join(backups::DIRECTORY),
+                volumes: self.volumes.clone(),
+                board: self.board.clone(),
+                containerd: self.containerd.clone(),
+                checks: self.health_checks.clone(),
+            },
             copies: self.files.kept.clone(),
             epoch: self.probing.epoch(),
             conditions,

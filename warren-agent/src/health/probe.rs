@@ -25,7 +25,7 @@ use tokio_rustls::{
         pki_types::{CertificateDer, ServerName, UnixTime},
     },
 };
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::{Code, transport::Endpoint};
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 use warren_proto::v1::{self, health_check::Check};
@@ -71,7 +71,16 @@ impl HealthProbe {
     pub(super) async fn run(&self, pipes: Option<&Path>, started: impl FnOnce()) -> Result<(), String> {
         if let Check::Exec(v1::ExecCheck { command }) | Check::Image(v1::ImageCheck { command }) = &self.check {
             // The runtime applies the timeout, and kills a command that exceeds it.
-            return self.exec(command, pipes, started).await;
+            return exec(
+                &self.containerd,
+                &self.container,
+                command,
+                self.timeout,
+                pipes,
+                started,
+                &CancellationToken::new(),
+            )
+            .await;
         }
         let asked = tokio::time::timeout(self.timeout, self.ask()).await;
         asked.unwrap_or_else(|_| Err(format!("no answer within {:?}", self.timeout)))
@@ -165,23 +174,32 @@ impl HealthProbe {
             Err(status) => Err(format!("gRPC: {}", status.message())),
         }
     }
+}
 
-    async fn exec(&self, command: &[String], pipes: Option<&Path>, started: impl FnOnce()) -> Result<(), String> {
-        // A full disk must not make a container unhealthy.
-        let output = pipes.and_then(|directory| CheckOutput::create(directory).ok());
-        let streams = output.as_ref().map_or_else(Streams::discarded, CheckOutput::streams);
-        let run = self.containerd.run_in(&self.container, command, self.timeout, &streams, started);
-        let (ran, printed) = match output {
-            Some(output) => output.during(run).await,
-            None => (run.await, String::new()),
-        };
-        let why = match ran.map_err(|error| error.to_string())? {
-            Some(0) => return Ok(()),
-            Some(code) => format!("the command exited with code {code}"),
-            None => format!("the command took longer than {:?}", self.timeout),
-        };
-        Err(if printed.is_empty() { why } else { format!("{why}: {printed}") })
-    }
+/// Runs a command in a container, as [`HealthProbe::run`] does.
+pub(super) async fn exec(
+    containerd: &Containerd,
+    container: &str,
+    command: &[String],
+    timeout: Duration,
+    pipes: Option<&Path>,
+    started: impl FnOnce(),
+    cancelled: &CancellationToken,
+) -> Result<(), String> {
+    // A full disk must not make a container unhealthy.
+    let output = pipes.and_then(|directory| CheckOutput::create(directory).ok());
+    let streams = output.as_ref().map_or_else(Streams::discarded, CheckOutput::streams);
+    let run = containerd.run_in(container, command, timeout, &streams, started, cancelled);
+    let (ran, printed) = match output {
+        Some(output) => output.during(run).await,
+        None => (run.await, String::new()),
+    };
+    let why = match ran.map_err(|error| error.to_string())? {
+        Some(0) => return Ok(()),
+        Some(code) => format!("the command exited with code {code}"),
+        None => format!("the command took longer than {timeout:?}"),
+    };
+    Err(if printed.is_empty() { why } else { format!("{why}: {printed}") })
 }
 
 /// Returns the container's first address, or loopback if it has none.

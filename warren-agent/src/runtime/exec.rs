@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 use containerd_client::{services::v1 as api, tonic::Code};
 use oci_spec::runtime::{BoxBuilder, Capabilities, Process, Spec, UserBuilder};
 use prost_types::Any;
+use tokio_util::sync::CancellationToken;
 use warren_proto::v1;
 
 use super::{Containerd, Error, users};
@@ -217,7 +218,7 @@ impl Containerd {
     }
 
     /// Runs a command in a container, with the settings of its first process, and returns its exit code. Returns `None`
-    /// if it took longer than `limit` after its start and was killed. Calls `started` once it runs.
+    /// if it took longer than `limit` after its start, or was cancelled, and was killed. Calls `started` once it runs.
     ///
     /// # Errors
     ///
@@ -229,6 +230,7 @@ impl Containerd {
         limit: Duration,
         streams: &Streams,
         started: impl FnOnce(),
+        cancelled: &CancellationToken,
     ) -> Result<Option<i32>, Error> {
         let start = v1::ExecStart { container: id.to_owned(), command: command.to_vec(), ..Default::default() };
         let exec_id = format!("check-{:016x}", rand::random::<u64>());
@@ -237,12 +239,17 @@ impl Containerd {
         started();
         let began = std::time::Instant::now();
         let running = execution.running().await;
-        let ran = match tokio::time::timeout(limit.saturating_sub(began.elapsed()), execution.wait()).await {
-            Ok(code) => {
+        let ran = match tokio::time::timeout(
+            limit.saturating_sub(began.elapsed()),
+            cancelled.run_until_cancelled(execution.wait()),
+        )
+        .await
+        {
+            Ok(Some(code)) => {
                 execution.kill_left(running).await;
                 code.map(Some)
             }
-            Err(_) => execution.kill().await.map(|()| None),
+            Ok(None) | Err(_) => execution.kill().await.map(|()| None),
         };
         execution.delete().await;
         ran

@@ -17,12 +17,13 @@ use warren_telemetry::Source;
 
 use super::{Options, positive};
 use crate::{
+    backups::Backups,
     exec::Execs,
     findings::Recorder,
     logs::{self, Logs},
     stats,
     tasks::Board,
-    volumes::Volumes,
+    volumes::{self, Volumes},
 };
 
 /// Answers the manager's requests for logs, resource usage, commands and volume transfers.
@@ -35,13 +36,24 @@ pub(super) struct Requests {
     recorder: Arc<Recorder>,
     sampler: stats::Sampler,
     volumes: Volumes,
+    backups: Backups,
 }
 
 impl Requests {
     pub(super) fn new(manager: Dialer, options: &Options, board: Board) -> Self {
         let (logs, execs, sources) = (options.logs.clone(), options.execs.clone(), options.sources.clone());
         let (sampler, volumes) = (options.sampler.clone(), options.volumes.clone());
-        Self { manager, board, logs, execs, sources, recorder: Arc::clone(&options.recorder), sampler, volumes }
+        Self {
+            manager,
+            board,
+            logs,
+            execs,
+            sources,
+            recorder: Arc::clone(&options.recorder),
+            sampler,
+            volumes,
+            backups: options.backups.clone(),
+        }
     }
 
     /// Opens a connection to the manager for one call. A failure to connect is only logged: the manager gets no answer,
@@ -80,9 +92,15 @@ impl Requests {
         self.call(move |dispatcher| execs.serve(dispatcher, agent_request.id, start));
     }
 
-    pub(super) fn transfer(&self, agent_request: v1::AgentTransferRequest) {
+    pub(super) fn transfer(&self, mut request: v1::AgentTransferRequest) {
         let volumes = self.volumes.clone();
-        self.call(move |dispatcher| volumes.serve(dispatcher, agent_request));
+        let backups = self.backups.clone();
+        self.call(move |dispatcher| {
+            volumes::serve(dispatcher, request.id.clone(), move |pipe| match request.backup.take() {
+                Some(task) => backups.perform(task, &request.volume_id, pipe),
+                None => volumes.transfer(&request, pipe),
+            })
+        });
     }
 }
 

@@ -15,7 +15,7 @@ use crate::disk;
 const PREFIX: &str = ".transfer-";
 
 /// A private directory beside a volume, for content on its way in or out. Dropping it deletes what it holds.
-pub(super) struct Staging {
+pub(crate) struct Staging {
     volume: PathBuf,
     directory: TempDir,
     /// Open from the start, so that `syncfs` reports all failed writes.
@@ -23,7 +23,7 @@ pub(super) struct Staging {
 }
 
 impl Staging {
-    pub(super) fn new(volume: &Path) -> io::Result<Self> {
+    pub(crate) fn new(volume: &Path) -> io::Result<Self> {
         let parent = volume.parent().unwrap_or(volume);
         fs::create_dir_all(parent)?;
         let directory =
@@ -31,18 +31,28 @@ impl Staging {
         Ok(Self { volume: volume.to_owned(), directory, parent: File::open(parent)? })
     }
 
+    /// Returns a path for anything that is deleted with it.
+    pub(crate) fn scratch(&self) -> PathBuf {
+        self.directory.path().join("scratch")
+    }
+
+    /// Writes what it holds to disk.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        Ok(syncfs(&self.parent)?)
+    }
+
     fn content(&self) -> PathBuf {
         self.directory.path().join("content")
     }
 
     /// Has `fill` write a new directory, which then replaces the volume's. It starts with the old one's owner and mode.
-    pub(super) fn replace<T>(&self, fill: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn replace<T>(&self, fill: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
         let (content, old) = (self.content(), fs::metadata(&self.volume).ok());
         fs::create_dir(&content)?;
         chown(&content, old.as_ref().map(|old| old.uid()), old.as_ref().map(|old| old.gid()))?;
         fs::set_permissions(&content, Permissions::from_mode(old.as_ref().map_or(0o755, |old| old.mode())))?;
         let filled = fill(&content)?;
-        syncfs(&self.parent)?;
+        self.sync()?;
         let flags = if old.is_some() { RenameFlags::EXCHANGE } else { RenameFlags::empty() };
         renameat_with(CWD, &content, CWD, &self.volume, flags)?;
         self.parent.sync_all()?;

@@ -11,6 +11,7 @@ use std::{
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use warren_proto::v1::{
     self, TransferOperation, dispatcher_client::DispatcherClient, serve_transfer_request::Message as Answer,
@@ -32,10 +33,13 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 const RELEASE_POLL: Duration = Duration::from_millis(20);
 
 /// Keeps other transfers from a volume, and delays its deletion, until it is dropped.
-struct VolumeReservation<'a> {
+pub(crate) struct VolumeReservation<'a> {
     volumes: &'a Volumes,
     id: &'a str,
 }
+
+/// Keeps new containers from a reserved volume until it is dropped.
+pub(crate) struct ContainerExclusion<'a>(&'a VolumeReservation<'a>);
 
 /// What is deleted only after the manager has its answer, because that may take long.
 #[derive(Default)]
@@ -45,44 +49,53 @@ struct TransferRemains {
 }
 
 /// The thread's connection to the manager. Reads and writes an archive; only an explicit end is the end of the input.
-struct TransferPipe {
-    orders: mpsc::Receiver<Order>,
-    answers: mpsc::Sender<Answer>,
+pub(crate) struct TransferPipe {
+    pub(crate) orders: mpsc::Receiver<Order>,
+    pub(crate) answers: mpsc::Sender<Answer>,
+    /// Cancelled when the call has ended.
+    pub(crate) ended: CancellationToken,
     unread: Cursor<Vec<u8>>,
     bytes: u64,
     has_ended: bool,
 }
 
-impl Volumes {
-    /// Answers a manager's request, until the manager ends the call.
-    pub(crate) async fn serve(self, mut dispatcher: DispatcherClient<Channel>, request: v1::AgentTransferRequest) {
-        let (to_manager, outgoing) = mpsc::channel(QUEUE);
-        let send = |answer| to_manager.send(v1::ServeTransferRequest { message: Some(answer) });
-        // The queue is empty, so this does not block.
-        let _ = send(Answer::Id(request.id.clone())).await;
-        let Ok(response) = dispatcher.serve_transfer(ReceiverStream::new(outgoing)).await else { return };
-        let mut from_manager = response.into_inner();
-        let ((to_thread, orders), (answers, mut from_thread)) = (mpsc::channel(QUEUE), mpsc::channel(QUEUE));
-        tokio::task::spawn_blocking(move || self.transfer(&request, TransferPipe::new(orders, answers)));
-        let receiving = async {
-            while let Ok(Some(v1::ServeTransferResponse { message: Some(order) })) = from_manager.message().await {
-                // If the thread has failed, the call stays open until the manager has read why.
-                let _ = to_thread.send(order).await;
-            }
-        };
-        let sending = async {
-            while let Some(answer) = from_thread.recv().await {
-                let _ = send(answer).await;
-            }
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            () = receiving => {}
-            () = sending => {}
+/// Answers a manager's request with `work`, in a thread, until the manager ends the call.
+pub(crate) async fn serve(
+    mut dispatcher: DispatcherClient<Channel>,
+    id: String,
+    work: impl FnOnce(TransferPipe) + Send + 'static,
+) {
+    let (to_manager, outgoing) = mpsc::channel(QUEUE);
+    let send = |answer| to_manager.send(v1::ServeTransferRequest { message: Some(answer) });
+    // The queue is empty, so this does not block.
+    let _ = send(Answer::Id(id)).await;
+    let Ok(response) = dispatcher.serve_transfer(ReceiverStream::new(outgoing)).await else { return };
+    let mut from_manager = response.into_inner();
+    let ((to_thread, orders), (answers, mut from_thread)) = (mpsc::channel(QUEUE), mpsc::channel(QUEUE));
+    let pipe = TransferPipe::new(orders, answers);
+    let _ending = pipe.ended.clone().drop_guard();
+    tokio::task::spawn_blocking(move || work(pipe));
+    let receiving = async {
+        while let Ok(Some(v1::ServeTransferResponse { message: Some(order) })) = from_manager.message().await {
+            // If the thread has failed, the call stays open until the manager has read why.
+            let _ = to_thread.send(order).await;
         }
+    };
+    let sending = async {
+        while let Some(answer) = from_thread.recv().await {
+            let _ = send(answer).await;
+        }
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        () = receiving => {}
+        () = sending => {}
     }
+}
 
-    fn transfer(&self, request: &v1::AgentTransferRequest, mut pipe: TransferPipe) {
+impl Volumes {
+    /// Runs an operation, and sends its result.
+    pub(crate) fn transfer(&self, request: &v1::AgentTransferRequest, mut pipe: TransferPipe) {
         let mut remains = TransferRemains::default();
         let answer = match self.try_transfer(request, &mut pipe, &mut remains) {
             Ok(warnings) => Answer::Done(v1::TransferSummary { bytes: pipe.bytes, warnings }),
@@ -103,11 +116,8 @@ impl Volumes {
         remains: &mut TransferRemains,
     ) -> io::Result<Vec<String>> {
         let (id, operation) = (request.volume_id.as_str(), request.operation());
-        if id.is_empty() || id.contains(['/', '.']) {
-            return Err(io::Error::other(format!("{id:?} is not the id of a volume")));
-        }
-        let _reservation = self.reserve(id, operation != TransferOperation::Backup)?;
-        let path = self.directories().directory.join(id);
+        let reservation = self.reserve(id, operation != TransferOperation::Backup)?;
+        let path = reservation.path();
         pipe.send(Answer::Ready(inspect(&path)?))?;
         let Order::Proceed(true) = pipe.receive()? else { return Err(cancelled()) };
         tracing::info!(volume = id, ?operation, "volume transfer started");
@@ -128,7 +138,11 @@ impl Volumes {
         }
     }
 
-    fn reserve<'a>(&'a self, id: &'a str, excludes_containers: bool) -> io::Result<VolumeReservation<'a>> {
+    /// Keeps other transfers from a volume, and optionally containers. Blocks until those are gone, or for 10 s.
+    pub(crate) fn reserve<'a>(&'a self, id: &'a str, excludes_containers: bool) -> io::Result<VolumeReservation<'a>> {
+        if id.is_empty() || id.contains(['/', '.']) {
+            return Err(io::Error::other(format!("{id:?} is not the id of a volume")));
+        }
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         loop {
             let obstacle = self.locked(id, || {
@@ -151,6 +165,30 @@ impl Volumes {
     }
 }
 
+impl VolumeReservation<'_> {
+    /// Returns the volume's directory, which need not exist.
+    pub(crate) fn path(&self) -> PathBuf {
+        self.volumes.directories().directory.join(self.id)
+    }
+
+    /// Lets new containers wait until the result is dropped.
+    pub(crate) fn exclude_new_containers(&self) -> ContainerExclusion<'_> {
+        self.set_excludes_containers(true);
+        ContainerExclusion(self)
+    }
+
+    fn set_excludes_containers(&self, excludes: bool) {
+        if let Some(reserved) = self.volumes.known().reserved.get_mut(self.id) {
+            reserved.excludes_containers = excludes;
+        }
+    }
+
+    /// Returns the ids of the containers that mount the volume, or are about to.
+    pub(crate) fn users(&self) -> BTreeSet<String> {
+        self.volumes.known().users.get(self.id).cloned().unwrap_or_default()
+    }
+}
+
 impl Drop for VolumeReservation<'_> {
     fn drop(&mut self) {
         let reserved = self.volumes.known().reserved.remove(self.id);
@@ -160,7 +198,14 @@ impl Drop for VolumeReservation<'_> {
     }
 }
 
-fn inspect(volume: &Path) -> io::Result<v1::VolumeCopy> {
+impl Drop for ContainerExclusion<'_> {
+    fn drop(&mut self) {
+        self.0.set_excludes_containers(false);
+    }
+}
+
+/// Says what there is of a volume at its path.
+pub(crate) fn inspect(volume: &Path) -> io::Result<v1::VolumeCopy> {
     Ok(if volume.try_exists()? {
         v1::VolumeCopy { exists: true, has_files: fs::read_dir(volume)?.next().is_some(), ..Default::default() }
     } else {
@@ -174,7 +219,7 @@ fn cancelled() -> io::Error {
 
 impl TransferPipe {
     fn new(orders: mpsc::Receiver<Order>, answers: mpsc::Sender<Answer>) -> Self {
-        Self { orders, answers, unread: Cursor::default(), bytes: 0, has_ended: false }
+        Self { orders, answers, ended: CancellationToken::new(), unread: Cursor::default(), bytes: 0, has_ended: false }
     }
 
     fn send(&self, answer: Answer) -> io::Result<()> {
@@ -244,7 +289,8 @@ mod tests {
         orders.iter().for_each(|order| to_thread.try_send(order.clone()).expect("queued"));
         drop(to_thread);
         let (volume_id, moved_to) = ("v1".to_owned(), "there".to_owned());
-        let request = v1::AgentTransferRequest { id: String::new(), volume_id, operation: operation.into(), moved_to };
+        let request =
+            v1::AgentTransferRequest { volume_id, operation: operation.into(), moved_to, ..Default::default() };
         volumes.transfer(&request, TransferPipe::new(received, answers));
         std::iter::from_fn(|| sent.try_recv().ok()).collect()
     }

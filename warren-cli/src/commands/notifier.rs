@@ -1,10 +1,6 @@
 //! `warren notifier ...`
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand, ValueEnum};
 use warren_manifest::parse;
@@ -12,7 +8,7 @@ use warren_proto::v1;
 
 use crate::{
     client::ClientArguments,
-    content::input,
+    content::input::{self, text_of},
     error::Error,
     objects::request_id,
     options::{filter::ListArguments, stack::TypedStacks},
@@ -135,12 +131,6 @@ impl CreateNotifier {
             request_id: request_id(),
         })
     }
-}
-
-fn text_of(path: PathBuf, read: impl FnOnce(&Path) -> io::Result<Vec<u8>>) -> Result<String, Error> {
-    let text = read(&path).and_then(|bytes| warren_input::decode(&bytes).map_err(io::Error::other));
-    let text = text.and_then(|text| if text.is_empty() { Err(io::Error::other("it is empty")) } else { Ok(text) });
-    text.map_err(|source| Error::File { path, source })
 }
 
 fn row(notifier: v1::Notifier) -> [String; 5] {

@@ -54,6 +54,7 @@ impl NodeError {
             Self::Backup(backup::Error::Formation(formation::Error::Taken(_))) => 5,
             Self::Backup(backup::Error::Vault(VaultError::UnlockKey | VaultError::NoUnlockKey))
             | Self::Vault(VaultError::UnlockKey) => 6,
+            Self::Backup(backup::Error::Restic(_) | backup::Error::Repository(_)) => 1,
             Self::Backup(_) | Self::Vault(_) => 8,
             Self::NoImage(_) => 3,
             Self::Runtime(error) if error.is_transient() => 4,

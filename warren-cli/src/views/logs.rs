@@ -3,17 +3,17 @@
 use std::{
     collections::BTreeSet,
     io::{self, IsTerminal as _, Write as _},
-    time::{Duration, SystemTime},
+    time::Duration,
 };
 
 use clap::Args;
-use warren_manifest::parse;
 use warren_proto::v1::{self, LogStream};
 
 use crate::{
     client::ClientArguments,
     error::Error,
     objects,
+    options::time,
     output::{self, terminal},
 };
 
@@ -26,7 +26,7 @@ pub(crate) struct LogArguments {
     #[arg(long, short = 'n', value_name = "LINES", value_parser = tail)]
     tail: Option<Tail>,
     /// Only lines since a timestamp, like 2026-11-22T10:00:00Z, or a relative time, like 10m.
-    #[arg(long, value_parser = since)]
+    #[arg(long, value_parser = time::past)]
     since: Option<pbjson_types::Timestamp>,
     /// Show timestamps.
     #[arg(long, short)]
@@ -41,20 +41,6 @@ type Tail = Option<u32>;
 
 fn tail(text: &str) -> Result<Tail, std::num::ParseIntError> {
     (text != "all").then(|| text.parse()).transpose()
-}
-
-fn since(text: &str) -> Result<pbjson_types::Timestamp, String> {
-    let time = match text.parse::<prost_types::Timestamp>() {
-        Ok(time) => time,
-        Err(_) => {
-            let ago = parse::duration(text).map_err(|_| {
-                format!("{text:?} is neither a timestamp, like 2026-11-22T10:00:00Z, nor a relative time, like 10m")
-            })?;
-            let ago = Duration::new(ago.seconds.unsigned_abs(), ago.nanos.unsigned_abs());
-            SystemTime::now().checked_sub(ago).unwrap_or(SystemTime::UNIX_EPOCH).into()
-        }
-    };
-    Ok(pbjson_types::Timestamp { seconds: time.seconds, nanos: time.nanos })
 }
 
 /// The containers whose logs are shown.

@@ -62,7 +62,8 @@ impl Nodes {
             Some(before) if before != hostname => Err(format!(
                 "service {service} has a constraint on {before} or {hostname}: replace it with one on a node label"
             )),
-            _ if namesakes().next().is_some() => Err(format!(
+            // After a restore, a machine that an admin has admitted may take the place of one that has not returned.
+            _ if namesakes().any(|node| !state.is_unreported(&node.id)) => Err(format!(
                 "service {service} is constrained to this hostname: first remove the node that has it (`warren node rm`), or \
                  use another --hostname"
             )),

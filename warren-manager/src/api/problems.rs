@@ -3,6 +3,7 @@
 //! Each submodule with rules is a pure function of the state and of what the leader has heard. The list is derived anew
 //! for each reader; [`memory`] has the little that takes time to observe.
 
+mod backups;
 mod blobs;
 mod managers;
 mod measured;
@@ -55,6 +56,7 @@ fn list(context: &Context, state: &State, scope: &Scope) -> v1::ListProblemsResp
     if scope.is_everything() {
         problems.extend(objects::notifiers(state, &context.notifications));
     }
+    problems.extend(backups::problems(state, scope, context.store.now()));
     problem::sort(&mut problems);
     context.problems.date(&mut problems, context.store.now());
     v1::ListProblemsResponse { problems, incomplete }

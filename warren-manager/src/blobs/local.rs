@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeSet, HashMap},
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -56,6 +56,11 @@ impl LocalBlobs {
             started,
             receiving_until: watch::Sender::new(started),
         }
+    }
+
+    /// Returns the directory that has them.
+    pub(crate) fn root(&self) -> &Path {
+        &self.directory.root
     }
 
     /// Stores a part of a blob of `size` bytes. Returns whether the blob is complete, verified and durable.

@@ -69,6 +69,14 @@ impl BlobStore {
         self.fetch(absent).await
     }
 
+    /// Fetches those of the blobs that this manager lacks, and returns those that it still lacks then.
+    pub(crate) async fn gather(&self, digests: &BTreeSet<Digest>) -> Result<BTreeSet<Digest>, BlobError> {
+        match self.hold(digests).await {
+            Ok(()) => Ok(BTreeSet::new()),
+            Err(_) => Ok(self.local.hold(digests).await?),
+        }
+    }
+
     /// Returns when a majority of the voters holds the blobs, so that the state may refer to them.
     pub(crate) async fn replicate(&self, digests: &BTreeSet<Digest>) -> Result<(), BlobError> {
         self.replicate_without(digests, None).await

@@ -37,6 +37,7 @@ pub(super) fn check_service(
         // Where, when and how often its containers run. There are no quotas.
         mode: _,
         stopped: _,
+        backup: _,
         job: _,
         resources: _,
         constraints: _,

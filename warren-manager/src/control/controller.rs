@@ -136,6 +136,7 @@ impl LastRound {
         let changed = stale.iter().filter_map(|id| state.service(id));
         let dependants: Vec<_> = changed.flat_map(|it| state.dependants_of(it)).map(|it| it.id.clone()).collect();
         stale.extend(dependants);
+        stale.extend(state.catalogue().start_order.keys().cloned());
         if !is_within(REVIEW_INTERVAL, self.reviewed_at, now) {
             self.reviewed_at = now;
             stale.extend(self.deployments.keys().cloned());

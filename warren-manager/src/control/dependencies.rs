@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc};
 
-use warren_proto::v1::{DependencyCondition, DeploymentPhase, JobRunState, VerdictReason};
+use warren_proto::v1::{Dependency, DependencyCondition, DeploymentPhase, JobRunState, VerdictReason};
 
 use crate::state::{Container, ContainerState, Desired, Mode, Service, State};
 
@@ -53,7 +53,11 @@ enum Reach {
 
 /// Returns the first dependency that has failed or, if none has, the first that has not reached its condition.
 pub(crate) fn unmet(state: &State, service: &Service) -> Option<Unmet> {
-    let unmet = service.spec.depends_on.iter().filter_map(|wanted| {
+    unmet_among(state, service, &service.spec.depends_on)
+}
+
+fn unmet_among(state: &State, service: &Service, dependencies: &[Dependency]) -> Option<Unmet> {
+    let unmet = dependencies.iter().filter_map(|wanted| {
         let dependency = state.service_named(&service.stack, &wanted.name)?;
         let (condition, reach) = match (dependency.spec.mode, wanted.condition()) {
             (Mode::Job, started @ DependencyCondition::Started) => (started, of_job(state, dependency, Reach::Reached)),
@@ -70,7 +74,7 @@ pub(crate) fn unmet(state: &State, service: &Service) -> Option<Unmet> {
     unmet.min_by_key(|unmet| !unmet.has_failed)
 }
 
-/// Returns the dependency that holds up a first start, a deployment or a run.
+/// Returns the dependency that holds up a first start, a deployment, a run, or the start after a restore.
 pub(crate) fn holding_up(state: &State, service: &Service) -> Option<Unmet> {
     let waits = match (service.spec.mode, state.deployment(&service.id)) {
         (Mode::Job, _) => state.latest_run(&service.id).is_some_and(|run| run.is_active() && run.attempts.is_empty()),
@@ -78,7 +82,11 @@ pub(crate) fn holding_up(state: &State, service: &Service) -> Option<Unmet> {
         (_, Some(it)) if it.is_active() => it.phase == DeploymentPhase::Waiting,
         _ => state.is_unstarted(&service.id),
     };
-    if waits { unmet(state, service) } else { None }
+    if waits {
+        unmet(state, service)
+    } else {
+        unmet_among(state, service, state.catalogue().start_order.get(&service.id)?)
+    }
 }
 
 /// Whether a service is being restarted after a failure, which may go on for ever.

@@ -4,7 +4,10 @@ mod conditions;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -14,6 +17,7 @@ use warren_proto::v1;
 use warren_spec::Controllers;
 
 pub(crate) use conditions::Conditions;
+pub(crate) use conditions::RESTIC_MISSING;
 pub use conditions::{CONDITIONS, Condition};
 
 use crate::{
@@ -224,6 +228,7 @@ impl Heartbeats {
 #[derive(Clone, Debug)]
 pub struct Liveness {
     heartbeats: Arc<Mutex<Heartbeats>>,
+    needs_restic: Arc<AtomicBool>,
     changes: watch::Sender<()>,
 }
 
@@ -232,7 +237,11 @@ impl Liveness {
     #[must_use]
     pub fn new(timing: HeartbeatOptions) -> Self {
         let heartbeats = Heartbeats::new(timing, Instant::now());
-        Self { heartbeats: Arc::new(Mutex::new(heartbeats)), changes: watch::Sender::new(()) }
+        Self {
+            heartbeats: Arc::new(Mutex::new(heartbeats)),
+            needs_restic: Arc::default(),
+            changes: watch::Sender::new(()),
+        }
     }
 
     fn heartbeats(&self) -> MutexGuard<'_, Heartbeats> {
@@ -334,7 +343,17 @@ impl Liveness {
         if !heartbeats.standing(node, Instant::now()).health.is_reachable() {
             return Vec::new();
         }
-        heartbeats.conditions.get(node).map(|conditions| conditions.all(Instant::now())).unwrap_or_default()
+        let mut all =
+            heartbeats.conditions.get(node).map(|conditions| conditions.all(Instant::now())).unwrap_or_default();
+        all.retain(|condition| condition.kind != RESTIC_MISSING || self.needs_restic.load(Ordering::Relaxed));
+        all
+    }
+
+    /// Sets whether a node without restic has a condition.
+    pub(crate) fn set_needs_restic(&self, needs: bool) {
+        if self.needs_restic.swap(needs, Ordering::Relaxed) != needs {
+            self.changes.send_replace(());
+        }
     }
 
     /// Removes nodes that were deleted from the cluster, so that their silence does not affect how the other nodes are

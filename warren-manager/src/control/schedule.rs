@@ -52,6 +52,11 @@ impl Schedule {
         Self::new(&config.schedule, time_zone(&config.time_zone)?).ok()
     }
 
+    /// Returns the schedule of backups.
+    pub(crate) fn of_backups(settings: &v1::BackupSettings) -> Option<Self> {
+        Self::new(&settings.schedule, time_zone(&settings.time_zone)?).ok()
+    }
+
     /// Whether it has any times, unlike 30 February.
     pub(crate) fn ever_matches(&self) -> bool {
         /// A day in 4960. The library searches up to the year 5000, and the calendar repeats after 28 years.

@@ -21,6 +21,7 @@ use std::{
 };
 
 use warren_proto::v1;
+use warren_spec::Stack;
 
 use self::evidence::{Evidence, Subject};
 use crate::{
@@ -92,6 +93,15 @@ impl Verdicts {
         }
     }
 
+    /// Ignores the samples of a stack's deployments until a time, because a backup pauses one of its services.
+    pub(crate) fn suspend(&self, state: &State, stack: &Stack, until: Timestamp) {
+        for (id, evidence) in self.lock().iter_mut() {
+            if state.service(id).is_some_and(|service| service.stack == *stack) {
+                evidence.suspend(until);
+            }
+        }
+    }
+
     /// Adds a node's samples to the current period. Ignores those of other containers.
     pub(crate) fn record(&self, state: &State, node: &NodeId, samples: Vec<v1::ContainerSample>, now: Timestamp) {
         let mut all = self.lock();
@@ -108,7 +118,9 @@ impl Verdicts {
                 let mut callees =
                     all.iter_mut().filter(|(_, evidence)| evidence.callers.services.contains(&container.service));
                 // Of several that are being deployed, any may be at fault.
-                if let (Some((callee, evidence)), None) = (callees.next(), callees.next()) {
+                if let (Some((callee, evidence)), None) = (callees.next(), callees.next())
+                    && !evidence.is_suspended(now)
+                {
                     let cohort = evidence.called_cohort(state.containers_of(callee).map(Arc::as_ref), now);
                     evidence.callers.record(&id, served, cohort);
                 }

@@ -40,6 +40,12 @@ pub enum Error {
         /// What is wrong with it.
         why: String,
     },
+    /// restic has failed.
+    #[error(transparent)]
+    Restic(#[from] warren_restic::Error),
+    /// A repository has no usable backup.
+    #[error("{0}")]
+    Repository(String),
     /// The Raft log or snapshot cannot be used.
     #[error("the log and snapshot in {} cannot be used: {source}", path.display())]
     Raft {
@@ -86,9 +92,12 @@ pub struct About {
     pub created_at: Timestamp,
     /// The version of Warren that created it.
     pub version: String,
+    /// What a scheduled backup is known to lack.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
     /// The key-encryption key (KEK) of the secrets in it, locked if autolock was on. If it is not locked, anyone with
     /// the file can decrypt the secrets.
-    key: StoredKey,
+    pub(super) key: StoredKey,
 }
 
 /// Returns the cluster's unlock key; `None` if autolock is off.
@@ -106,13 +115,14 @@ pub(crate) fn encode(state: &State, vault: &Vault, now: Timestamp) -> io::Result
         revision: state.revision(),
         created_at: now,
         version: warren_telemetry::build::LONG_VERSION.to_owned(),
+        warnings: Vec::new(),
         key: vault.stored(unlock.as_ref()).map_err(io::Error::other)?,
     };
     let state = zstd::encode_all(state.to_bytes()?.as_slice(), COMPRESSION_LEVEL)?;
     Ok(warren_durable::pack(KIND, &serde_json::to_vec(&about)?, &state))
 }
 
-fn decode(bytes: &[u8]) -> Result<(About, State), String> {
+pub(super) fn decode(bytes: &[u8]) -> Result<(About, State), String> {
     let (about, state) = warren_durable::unpack(KIND, bytes).map_err(|damage| damage.to_string())?;
     let about = serde_json::from_slice(about).map_err(|error| error.to_string())?;
     let state = zstd::decode_all(state).and_then(|state| State::from_bytes(&state));
@@ -146,6 +156,7 @@ fn allow_for_lost_changes(state: &mut State, now: Timestamp) {
     state.forget_transfers();
     state.await_inventories();
     state.skip_possible_runs(now);
+    state.skip_due_backups(now);
 }
 
 /// Makes `manager` the only manager in the state, and records an event of this kind.
@@ -200,7 +211,17 @@ pub fn restore(
     address: &str,
     unlock: Option<&UnlockKey>,
 ) -> Result<(About, u64), Error> {
-    let (about, mut state) = read(file)?;
+    install(directory, read(file)?, hostname, address, unlock)
+}
+
+/// Sets up a directory with the state of a backup.
+pub(super) fn install(
+    directory: &Path,
+    (about, mut state): (About, State),
+    hostname: &str,
+    address: &str,
+    unlock: Option<&UnlockKey>,
+) -> Result<(About, u64), Error> {
     formation::check_free(directory)?;
     let vault = about.key.open(unlock)?;
     let cluster = state.cluster().cloned().ok_or(Error::NoAuthority)?;

@@ -1,5 +1,6 @@
 //! Validation of requests. Errors name the field and say what would be valid.
 
+mod backup;
 mod certificate;
 mod container;
 mod health;
@@ -21,6 +22,7 @@ use warren_proto::v1;
 use warren_spec::{LEASES, MAX_PORTS};
 
 pub(crate) use self::{
+    backup::backup_settings,
     certificate::certificate_spec,
     ingress::{backends, ingress_spec},
 };
@@ -198,6 +200,7 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
     faults.take(spec.placement.iter().try_for_each(rollout::placement));
     faults.take(rollout::depends_on(&spec.depends_on));
     faults.take(network::check(&spec));
+    faults.take(spec.backup.iter_mut().try_for_each(backup::config));
     faults.end()?;
     with_defaults(spec).try_into().map_err(|why: &str| Invalid::new("spec.constraints", why))
 }

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use warren_spec::Stack;
 
 use super::{
-    ADMITTED_HOSTNAMES, Availability, CERTIFICATES, Certification, Cluster, Container, DRAINING, Deployment,
-    DeploymentStage, Expected, Grant, INGRESSES, ImageChange, Ingress, InventoryChange, JobChange, JoinToken, Manager,
-    NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object, Operator, Rollback, RotationPhase,
-    SCHEMA_17, SCHEMA_18, Sealed, SealedAuthority, Secret, Service, StackChange, Status, TRACES, TlsCertificate,
-    TokenRole, TransferStep, Volume, schema_of,
+    ADMITTED_HOSTNAMES, Availability, BackupChange, CERTIFICATES, Certification, Cluster, Container, DRAINING,
+    Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, Ingress, InventoryChange, JobChange,
+    JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object, Operator,
+    Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, Sealed, SealedAuthority, Secret, Service, StackChange, Status,
+    TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -223,6 +223,8 @@ pub enum Change {
     },
     /// Changes a notifier.
     Notifier(NotifierChange),
+    /// Changes the settings or the catalogue of backups.
+    Backup(BackupChange),
     /// Changes the pushed images.
     Image(ImageChange),
     /// Records that an `Apply` has had the objects with these ids, so that a later one may prune them. Unknown ids are
@@ -385,6 +387,8 @@ impl Change {
             | Self::Inventory(_)
             | Self::DiscardCopies(..)
             | Self::SetAgentSchema { id: _, schema: _ }
+            | Self::Backup(_)
+            | Self::TransferVolume { step: TransferStep::Hold(_) | TransferStep::Release, .. }
             | Self::Notifier(_) => SCHEMA_18,
             Self::RebalanceService { id: _, moved: _ }
             | Self::Image(_)

@@ -596,6 +596,7 @@ impl State {
             return Err(conflict(&container));
         }
         self.record_attempt(&container)?;
+        self.catalogue.start_order.remove(&container.service);
         if self.service(&container.service).is_some_and(|service| service.generation == container.revision.number) {
             self.unstarted.remove(&container.service);
         }

@@ -254,6 +254,7 @@ impl State {
         let is_deleted = !self.services.contains(service);
         if is_deleted {
             self.unstarted.remove(service);
+            self.catalogue.start_order.remove(service);
         }
         let keys = self.deployments_of(service).map(|deployment| (service.clone(), deployment.to));
         for key in keys.filter(|key| is_deleted || !self.revisions.contains_key(key)).collect::<Vec<_>>() {

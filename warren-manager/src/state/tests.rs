@@ -70,6 +70,34 @@ pub(crate) fn volume(name: &str, options: &[(&str, &str)]) -> Volume {
     }
 }
 
+/// Turns nightly backups on, at the epoch.
+pub(crate) fn enable_backups() -> Change {
+    let settings = v1::BackupSettings { schedule: "0 3 * * *".to_owned(), ..Default::default() };
+    let keys = Sealed { key: String::new(), value: String::new() };
+    let setup = BackupSetup { settings, keys, scheduled_until: Timestamp(0), since: Timestamp(0) };
+    Change::Backup(BackupChange::Enable(Box::new(setup)))
+}
+
+/// Records the nightly backup of a day since the epoch, which is also its id. A volume like `!data` has failed.
+pub(crate) fn nightly_backup(day: u64, volumes: &[&str]) -> Change {
+    let copy = |name: &&str| match name.strip_prefix('!') {
+        Some(name) => v1::VolumeBackup { name: name.to_owned(), error: "no room".to_owned(), ..Default::default() },
+        None => v1::VolumeBackup { name: (*name).to_owned(), snapshot: "s".to_owned(), ..Default::default() },
+    };
+    let at = Some(Timestamp((day * 24 + 3) * 3_600_000).to_proto());
+    let mut backup = v1::Backup {
+        id: day.to_string(),
+        cluster_id: "cluster".to_owned(),
+        started_at: at,
+        ended_at: at,
+        volumes: volumes.iter().map(copy).collect(),
+        state_snapshot: "s".to_owned(),
+        ..Default::default()
+    };
+    backup.set_state(if backup.failure().is_some() { v1::BackupState::Partial } else { v1::BackupState::Succeeded });
+    Change::Backup(BackupChange::Record(Box::new(backup)))
+}
+
 /// A service's current revision.
 pub(crate) fn revision(service: &Service) -> Arc<Revision> {
     Arc::new(Revision {

@@ -164,6 +164,7 @@ impl State {
                 self.put_certificate(certificate, secret.as_deref(), *expected)?
             }
             Change::DeleteCertificate { id } => self.delete_certificate(id)?,
+            Change::Backup(change) => return self.change_backups(change),
             Change::Notifier(change) => return self.change_notifier(change),
             Change::Image(change) => return self.change_images(change),
             Change::MarkApplied(ids) => {

@@ -169,7 +169,7 @@ impl fmt::Debug for Vault {
     }
 }
 
-fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, Error> {
+pub(super) fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, Error> {
     let mut bytes = Zeroizing::new([0_u8; N]);
     SystemRandom::new().fill(&mut bytes[..]).map_err(|_| Error::Random)?;
     Ok(bytes)
@@ -183,13 +183,13 @@ impl KeyEncryptionKey {
     }
 }
 
-fn key(bytes: &[u8]) -> Result<LessSafeKey, Error> {
+pub(super) fn key(bytes: &[u8]) -> Result<LessSafeKey, Error> {
     UnboundKey::new(&AES_256_GCM, bytes).map(LessSafeKey::new).map_err(|_| Error::Sealed)
 }
 
 /// Returns a nonce, followed by the ciphertext with its authentication tag. Each key encrypts few texts, so a random
 /// nonce is safe.
-fn encrypt(key: &LessSafeKey, text: &[u8], about: &str) -> Result<Vec<u8>, Error> {
+pub(super) fn encrypt(key: &LessSafeKey, text: &[u8], about: &str) -> Result<Vec<u8>, Error> {
     let nonce = random::<NONCE_LEN>()?;
     let mut body = text.to_vec();
     key.seal_in_place_append_tag(Nonce::assume_unique_for_key(*nonce), Aad::from(about.as_bytes()), &mut body)
@@ -197,7 +197,7 @@ fn encrypt(key: &LessSafeKey, text: &[u8], about: &str) -> Result<Vec<u8>, Error
     Ok([&nonce[..], &body].concat())
 }
 
-fn decrypt(key: &LessSafeKey, sealed: &[u8], about: &str) -> Result<Zeroizing<Vec<u8>>, Error> {
+pub(super) fn decrypt(key: &LessSafeKey, sealed: &[u8], about: &str) -> Result<Zeroizing<Vec<u8>>, Error> {
     let (nonce, body) = sealed.split_at_checked(NONCE_LEN).ok_or(Error::Sealed)?;
     let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| Error::Sealed)?;
     let mut body = Zeroizing::new(body.to_vec());
@@ -417,7 +417,7 @@ impl Vault {
         self.open_as(&notifier(id), sealed)
     }
 
-    fn seal_as(&self, about: &str, value: &[u8]) -> Result<Sealed, Error> {
+    pub(super) fn seal_as(&self, about: &str, value: &[u8]) -> Result<Sealed, Error> {
         let own = random::<KEY_LEN>()?;
         let encode = |bytes: Vec<u8>| STANDARD.encode(bytes);
         Ok(Sealed {
@@ -435,7 +435,7 @@ impl Vault {
         self.open_as(&identity(id, sequence), sealed)
     }
 
-    fn open_as(&self, about: &str, sealed: &Sealed) -> Result<Zeroizing<Vec<u8>>, Error> {
+    pub(super) fn open_as(&self, about: &str, sealed: &Sealed) -> Result<Zeroizing<Vec<u8>>, Error> {
         let decode = |text: &str| STANDARD.decode(text).map_err(|_| Error::Sealed);
         let own = decrypt(&self.0.cipher, &decode(&sealed.key)?, about)?;
         decrypt(&key(&own)?, &decode(&sealed.value)?, about)

@@ -10,7 +10,7 @@ const VIEWER: &str = "
     Check Watch ServerReflectionInfo JoinCluster RequestCertificate ConfirmAuthorities GetCaller
     GetClusterInfo GetClusterHealth GetRevision GetNode ListNodes ListImages ListProblems
     GetStack ListStacks ExportStack ListStackRevisions GetService ListServices GetRollout ListServiceRevisions
-    GetJob ListJobs GetContainer ListContainers WatchContainers GetSecretByName ListSecrets
+    ListBackups GetJob ListJobs GetContainer ListContainers WatchContainers GetSecretByName ListSecrets
     GetVolumeByName ListVolumes GetIngress ListIngresses GetTLSCertificate ListTLSCertificates
     StreamEvents StreamLogs StreamStats GetFindings GetHistory GetServiceMap ListServiceUsage CompareRevisions";
 const DEPLOYER: &str = "
@@ -18,12 +18,12 @@ const DEPLOYER: &str = "
     CreateService UpdateService DeleteService RebalanceService ScaleService RestartService RestartContainers
     UpdateServiceImage SteerDeployment RollbackService CreateJob StartJob StopJob DeleteJob
     CreateSecret UpdateSecret DeleteSecret CreateIngress UpdateIngress DeleteIngress
-    CreateVolume DeleteVolume BackupVolume RestoreVolume MoveVolume
+    CreateVolume DeleteVolume BackupVolume RestoreVolume MoveVolume StartBackup RestoreBackup
     CreateTLSCertificate UpdateTLSCertificate RenewTLSCertificate DeleteTLSCertificate";
 const ADMIN: &str = "
     CreateOperator UpdateOperator ListOperators DeleteOperator GenerateJoinToken ListJoinTokens RevokeJoinTokens
     UpdateManager RemoveManager RotateAuthority SetLock GetUnlockKey Unlock Backup
-    CreateNotifier ListNotifiers TestNotifier DeleteNotifier
+    CreateNotifier ListNotifiers TestNotifier DeleteNotifier EnableBackups DisableBackups CheckBackups
     AdoptVolume UpdateNode RemoveNode ListUnmovableContainers ReadBlob ApplyServices ValidateObjects";
 
 /// Reads a message from its JSON form.

@@ -33,13 +33,15 @@ const NEUTRAL: [&str; 8] = [
     "ListNodes",
     "RequestCertificate",
 ];
-/// Methods that find their object and then fail, with these words, in a cluster without nodes.
-const NEED_NODES: [(&str, &str); 5] = [
+/// Methods that find their object and then fail, with these words, in a cluster without nodes and backups.
+const NEED_NODES: [(&str, &str); 7] = [
     ("BackupVolume", "no data"),
     ("Exec", "is not running"),
     ("MoveVolume", "no node"),
     ("RebalanceService", "cannot be rebalanced"),
     ("RestoreVolume", "node"),
+    ("RestoreBackup", "backups are off"),
+    ("StartBackup", "backups are off"),
 ];
 
 /// Returns requests about a stack, in an order in which they succeed. `to` turns a name into a reference.
@@ -47,7 +49,7 @@ fn cases(stack: &str, to: impl Fn(&str) -> Value) -> Vec<(&'static str, Value)> 
     let (web, container, job, secret, volume) = (to("web"), to("web-1"), to("task"), to("key"), to("data"));
     let (site, certificate) = (to("site"), to("tls"));
     let host = |label: &str| format!("{label}.{stack}.example.com");
-    let groups: [(&[&str], Value); 33] = [
+    let groups: [(&[&str], Value); 36] = [
         (&LISTS, json!({"stack": stack})),
         (&["GetStack", "ExportStack", "ListStackRevisions", "GetHistory", "GetServiceMap"], json!({"stack": stack})),
         (
@@ -77,6 +79,9 @@ fn cases(stack: &str, to: impl Fn(&str) -> Value) -> Vec<(&'static str, Value)> 
         (&["UpdateTLSCertificate"], json!({"certificate": certificate, "spec": {"name": "tls", "hosts": [host("b")]}})),
         (&["Apply"], json!({"stack": stack, "objects": [service("api", json!({}))], "start_ended": true})),
         (&["RollbackStack"], json!({"stack": stack, "revision": 1})),
+        (&["ListBackups", "StartBackup", "RestoreBackup"], json!({"stack": stack})),
+        (&["RestoreBackup"], json!({"stack": "shop", "from_stack": stack})),
+        (&["RestoreBackup"], json!({"stack": "shop", "volumes": [format!("{stack}/data")]})),
         (&["RestoreVolume"], json!({"start": {"volume": volume}})),
         (&["MoveVolume"], json!({"volume": volume, "node": "elsewhere"})),
         (&["GetVolumeByName", "BackupVolume", "DeleteVolume"], json!({"volume": volume})),

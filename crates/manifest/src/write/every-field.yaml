@@ -81,6 +81,7 @@ spec:
   dockerDefaults: true
   ipv4Only: true
   stopped: true
+  backup: {mode: stop, command: [dump], timeout: 5m, maxPause: 10s}
   configs: [{source: c, target: /c, copy: true}]
   dependsOn: [{name: cache, optional: true}]
   tmpfs: [{target: /run, executable: true, uid: 1, gid: 2, sizePercent: 10}]

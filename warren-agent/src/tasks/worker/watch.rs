@@ -6,6 +6,7 @@ use std::{
 };
 
 use warren_proto::v1;
+use warren_spec::Stack;
 
 use super::{Event, RETRY, Worker, end_trace, timestamp};
 use crate::{
@@ -94,16 +95,17 @@ impl Worker {
         if health == Health::Starting {
             self.note_in_memory(|status| status.health = v1::Health::Starting.into());
         }
+        let Some(assignment) = self.assignment.clone() else { return };
         let subject = CheckedContainer {
             containerd: self.shared.containerd.clone(),
             id: self.id.clone(),
+            stack: Stack::split(&assignment.service_name).0,
             pid,
             addresses: status.addresses,
             check,
             health,
         };
         let (shared, sender) = (Arc::clone(&self.shared), self.sender.clone());
-        let Some(assignment) = self.assignment.clone() else { return };
         let (is_timed, began) = (self.is_started_by_this_agent(), Instant::now());
         let changed = move |health: Health, why: String| {
             // Also on disk, for a restarted agent.

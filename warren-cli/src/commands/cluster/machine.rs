@@ -1,9 +1,10 @@
 //! The commands of `warren cluster` that work on this machine's data directories.
 
 mod join;
+mod restore;
 
 use std::{
-    path::{Path, PathBuf},
+    path::PathBuf,
     time::{Duration, Instant},
 };
 
@@ -57,19 +58,7 @@ pub(crate) enum Command {
     ///
     /// The previous managers are no longer members and must not run again. Nodes remain members; they reconnect if this
     /// manager has the address of one of the previous managers, else after `warren cluster join HOST:PORT` on each.
-    Restore {
-        /// Backup file from `warren cluster backup`.
-        file: PathBuf,
-        /// Address at which other managers and agents reach this manager, as HOST:PORT [default: this machine's
-        /// address]
-        #[arg(long)]
-        advertise_addr: Option<String>,
-        /// Unlock key of the backup to restore, if autolock was on when the backup was made.
-        #[arg(long, env = "WARREN_UNLOCK_KEY", hide_env_values = true)]
-        unlock_key: Option<String>,
-        #[command(flatten)]
-        directories: DataDirectories,
-    },
+    Restore(restore::Arguments),
     /// Recover from permanent loss of quorum: continue with this machine's manager as the only manager.
     ///
     /// Without --force it only prints what it would do. Stop the manager first. Changes that were not replicated to
@@ -126,9 +115,7 @@ pub(super) async fn run(command: Command, client: &ClientArguments) -> Result<()
         Command::Join { token, address, directories, settling } => {
             join::run(client, token.as_deref(), &address, &directories, &settling).await
         }
-        Command::Restore { file, advertise_addr, unlock_key, directories } => {
-            restore(&file, advertise_addr.as_deref(), unlock_key.as_deref(), &directories)
-        }
+        Command::Restore(arguments) => restore::run(arguments).await,
         Command::Recover { force, directories } => recover(&directories, force),
     }
 }
@@ -205,32 +192,6 @@ async fn init(client: &ClientArguments, directories: &DataDirectories, settling:
     say!("The tokens expire in 24 hours.");
     // The tokens cannot be shown again, so they are printed before anything else can fail.
     wait_for_manager(client, directories, &founded.cluster_id, waits, settling).await
-}
-
-fn restore(
-    file: &Path,
-    address: Option<&str>,
-    unlock_key: Option<&str>,
-    directories: &DataDirectories,
-) -> Result<(), Error> {
-    let address = match address {
-        Some(address) => address.to_owned(),
-        None => {
-            let own = warren_pki::own_address().unwrap_or(std::net::Ipv4Addr::LOCALHOST.into());
-            std::net::SocketAddr::new(own, 7443).to_string()
-        }
-    };
-    warren_pki::check_address(&address)?;
-    let unlock = unlock_key.map(str::parse).transpose()?;
-    let hostname = warren_manager::hostname();
-    let (about, id) = backup::restore(&directories.manager(), file, &hostname, &address, unlock.as_ref())?;
-    let age = warren_spec::coarse(about.age());
-    say!("cluster {} is restored as it was {age} ago; its only manager is {id}, on this machine", about.cluster_id);
-    say!(
-        "next, start this manager. Never start the previous managers again. Containers created since the backup will be removed"
-    );
-    say!("the cluster does not know of migrations that ran since the backup: deploying their version runs them again");
-    Ok(())
 }
 
 fn recover(directories: &DataDirectories, force: bool) -> Result<(), Error> {

@@ -10,7 +10,7 @@ use crate::{
     history::{RequestCounts, Vantage},
     state::{
         Change, ContainerState, NewContainer,
-        tests::{apply, container, founded, node, observe, put, service},
+        tests::{apply, container, enable_backups, founded, nightly_backup, node, observe, put, service, volume},
     },
 };
 
@@ -239,4 +239,23 @@ fn failing_requests_come_before_other_outages_and_do_not_end_their_cause() {
     problem::sort(&mut problems);
     let kinds = Vec::from_iter(problems.iter().map(|problem| problem.kind.as_str()));
     assert_eq!(kinds, ["requests_failing", "service_degraded", "oom_kills", "disk_full"]);
+}
+
+#[test]
+fn a_backup_is_overdue_until_one_is_complete() {
+    let mut state = founded();
+    apply(
+        &mut state,
+        [enable_backups(), Change::CreateVolume(Box::new(volume("data", &[]))), nightly_backup(0, &["data"])],
+    );
+    let kinds = |state: &State, hour: u64| {
+        let problems = backups::problems(state, &Scope::Everything, Timestamp(hour * 3_600_000));
+        Vec::from_iter(problems.into_iter().map(|problem| problem.kind))
+    };
+    assert!(kinds(&state, 24 + 9).is_empty());
+    assert_eq!(kinds(&state, 24 + 10), ["backup_overdue"]);
+    apply(&mut state, [nightly_backup(1, &["!data"])]);
+    assert_eq!(kinds(&state, 24 + 10), ["backup_overdue", "backup_partial"]);
+    apply(&mut state, [nightly_backup(2, &["data"])]);
+    assert!(kinds(&state, 48 + 10).is_empty());
 }

@@ -4,8 +4,8 @@
 //! unlocks the volume. What that task cannot clean up, `cleanup` does.
 
 mod cleanup;
-mod link;
-mod rules;
+pub(in crate::api) mod link;
+pub(in crate::api) mod rules;
 
 use std::{
     collections::BTreeSet,
@@ -51,7 +51,7 @@ pub(crate) struct Transfers {
 }
 
 /// The lock of a volume. Dropping it abandons it.
-struct VolumeLock {
+pub(in crate::api) struct VolumeLock {
     transfers: Transfers,
     id: String,
     /// The volume as it was before, but with its current version.
@@ -81,11 +81,16 @@ impl Transfers {
         let volume = lookup::find::<Volume>(&state, reference)?;
         confinement::protected(&state, &volume.stack).check_volume(&volume)?;
         rules::check_type(&volume)?;
-        if self.is_running(&volume) {
+        self.check_idle(&volume)?;
+        Ok((state, volume))
+    }
+
+    fn check_idle(&self, volume: &Volume) -> Result<(), Error> {
+        if self.is_running(volume) {
             let why = format!("{} is being restored or moved: wait until that has ended", volume.label());
             return Err(Error::Precondition(why));
         }
-        Ok((state, volume))
+        Ok(())
     }
 
     /// Commits a step, and returns the volume's new version.
@@ -104,9 +109,19 @@ impl Transfers {
             ));
         }
         rules::check_unmounted(state, volume)?;
+        self.lock_with(volume, TransferStep::Lock).await
+    }
+
+    /// Keeps new containers from a volume.
+    pub(in crate::api) async fn hold(&self, volume: &Volume) -> Result<VolumeLock, Status> {
+        self.check_idle(volume)?;
+        self.lock_with(volume, TransferStep::Hold).await
+    }
+
+    async fn lock_with(&self, volume: &Volume, step: fn(String) -> TransferStep) -> Result<VolumeLock, Status> {
         let mut lock = VolumeLock { transfers: self.clone(), id: self.new_id(), volume: volume.clone() };
         self.running().insert(lock.id.clone());
-        lock.advance(TransferStep::Lock(lock.id.clone())).await?;
+        lock.advance(step(lock.id.clone())).await?;
         Ok(lock)
     }
 
@@ -239,7 +254,11 @@ impl VolumeLock {
     }
 
     /// Unlocks the volume: with `success` if the transfer has succeeded.
-    async fn release<T>(mut self, outcome: Result<T, Status>, success: TransferStep) -> Result<T, Status> {
+    pub(in crate::api) async fn release<T>(
+        mut self,
+        outcome: Result<T, Status>,
+        success: TransferStep,
+    ) -> Result<T, Status> {
         match &outcome {
             Ok(_) => self.advance(success).await?,
             // If this fails too, the lock is abandoned.

@@ -25,11 +25,13 @@ const MAX_PATHS: usize = 512;
 
 const CLOCK_SKEWED: &str = "clock_skewed";
 const REPORTS_REFUSED: &str = "reports_refused";
+/// Shown only while backups are on.
+pub(crate) const RESTIC_MISSING: &str = "restic_missing";
 /// How long `reports_refused` is shown after the last rejected report.
 const REFUSED_FOR: Duration = Duration::from_secs(600);
 
 /// The types of conditions that this version supports; see `NodeCondition` in the API.
-pub const CONDITIONS: [&str; 17] = [
+pub const CONDITIONS: [&str; 18] = [
     "clock_skewed",
     "containerd_unavailable",
     Controller::Cpu.condition(),
@@ -47,6 +49,7 @@ pub const CONDITIONS: [&str; 17] = [
     "probe_failed",
     "probes_absent",
     "reports_refused",
+    RESTIC_MISSING,
 ];
 
 /// A problem of a node.

@@ -1,7 +1,7 @@
 //! Holds back containers whose volume has, or may have, data that the cluster has lost track of. They would start on an
 //! empty directory, and look healthy.
 
-use crate::state::{Container, State, Unclaimed, Volume};
+use crate::state::{Container, State, Unclaimed, Volume, time_of};
 
 /// Says what keeps a container from the data of one of its volumes, and what to do.
 pub(super) fn obstacle(state: &State, waiting: &Container) -> Option<String> {
@@ -22,6 +22,16 @@ fn of_volume(state: &State, waiting: &Container, volume: &Volume) -> Option<Stri
     if let Some(found) = namesakes.find(|found| !is_present || !is_obsolete(found)) {
         let hostname = &found.node.description.hostname;
         return Some(format!("node {hostname} has earlier data of volume {name}: run `warren volume adopt {name}`"));
+    }
+    if state.is_lost(volume)
+        && let Some(backup) = state.last_backup_of(volume)
+    {
+        // The message is stored, so it has an age that stays true.
+        let age = warren_spec::coarse(waiting.created_at.since(time_of(backup.ended_at)));
+        return Some(format!(
+            "the node of volume {name} is down or removed; its last backup, {}, was {age} old by then: wait for the node, or run `warren backup restore --stack {}`",
+            backup.id, volume.stack
+        ));
     }
     match (&volume.node, state.unreported_node()) {
         (_, Some(node)) if !is_present => Some(format!(

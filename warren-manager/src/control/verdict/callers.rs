@@ -25,6 +25,10 @@ impl Callers {
         Self { services: BTreeSet::new(), failures: Comparison::outgoing(), latest: BTreeMap::new() }
     }
 
+    pub(super) fn forget_readings(&mut self) {
+        self.latest.clear();
+    }
+
     /// Adds what a caller's container has served since its previous sample. `cohort` gets the blame.
     pub(super) fn record(&mut self, container: &ContainerId, served: v1::Attempts, cohort: Option<Cohort>) {
         match Growth::read(self.latest.entry(container.clone()).or_default(), served, Fall::LostPart) {

@@ -53,6 +53,8 @@ pub(super) struct Evidence {
     pub(super) unreadable_responses: [u64; 2],
     /// Whether a new container has kept a request waiting, in any protocol.
     has_kept_waiting: bool,
+    /// The end of the last pause for a backup.
+    suspended_until: Option<Timestamp>,
     sampled: BTreeMap<ContainerId, Sampled>,
 }
 
@@ -97,13 +99,14 @@ impl Evidence {
             since: now,
             unreadable_responses: [0; 2],
             has_kept_waiting: false,
+            suspended_until: None,
             sampled: BTreeMap::new(),
         }
     }
 
     /// Adds what a node has counted of a container since its previous sample.
     pub(super) fn record(&mut self, node: &NodeId, container: &Container, sample: v1::ContainerSample, now: Timestamp) {
-        let Some(cohort) = self.subject.cohort(container) else { return };
+        let Some(cohort) = self.subject.cohort(container).filter(|_| !self.is_suspended(now)) else { return };
         let sampled = self.sampled.entry(container.id.clone()).or_default();
         let status = &container.status;
 
@@ -146,6 +149,23 @@ impl Evidence {
         }
     }
 
+    /// Leaves out all that happens until a time: the first readings after it are the new start of each count.
+    pub(super) fn suspend(&mut self, until: Timestamp) {
+        self.suspended_until = Some(until);
+        self.since = until;
+        self.forwarded.forget_readings();
+        self.served.forget_readings();
+        self.callers.forget_readings();
+        for sampled in self.sampled.values_mut() {
+            sampled.dns_queries = None;
+            sampled.connects = None;
+        }
+    }
+
+    pub(super) fn is_suspended(&self, now: Timestamp) -> bool {
+        self.suspended_until.is_some_and(|until| now < until)
+    }
+
     /// Updates the original containers, and forgets the others once they no longer exist.
     pub(super) fn refresh(&mut self, state: &State) {
         for (id, original) in &mut self.originals {
@@ -165,11 +185,12 @@ impl Evidence {
         self.connects.end_period();
     }
 
-    /// Whether the new containers look broken, proven or not.
+    /// Whether the new containers look broken, proven or not, or have gone unwatched for a while.
     pub(super) fn is_suspect(&self) -> bool {
         let comparisons = [&self.dns_queries, &self.connects, &self.callers.failures];
         self.forwarded.is_suspect()
             || self.served.is_suspect()
+            || self.suspended_until.is_some()
             || self.may_hang_unreadably()
             || comparisons.iter().any(|comparison| comparison.differs_grossly())
     }

@@ -110,6 +110,18 @@ fn failures_decide_if_they_last_and_exceed_the_threshold() {
 }
 
 #[test]
+fn the_failures_of_a_backups_pause_do_not_count_but_later_ones_do() {
+    for field in [REQUESTS, SERVED] {
+        let mut trial = Trial::new(field, GOOD);
+        trial.run(3, GOOD, GOOD);
+        trial.evidence.suspend(trial.now.after(Duration::from_secs(10)));
+        assert_ne!(trial.run(10, IDLE, DOWN), Worse);
+        assert_eq!(trial.run(5, GOOD, GOOD), NoWorse);
+        assert_eq!(trial.run(5, GOOD, DOWN), Worse);
+    }
+}
+
+#[test]
 fn requests_count_wherever_they_come_from() {
     let mut trial = Trial::new(SERVED, GOOD);
     assert_eq!((trial.run(4, GOOD, (1, 1)), trial.evidence.is_suspect()), (Inconclusive, true));

@@ -115,6 +115,11 @@ impl Traffic {
         self.silences.iter_mut().for_each(Silence::end_period);
     }
 
+    pub(super) fn forget_readings(&mut self) {
+        self.containers.clear();
+        self.silences = Default::default();
+    }
+
     pub(super) fn retain(&mut self, exists: impl Fn(&ContainerId) -> bool) {
         self.containers.retain(|container, _| exists(container));
     }

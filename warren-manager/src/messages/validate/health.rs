@@ -50,7 +50,7 @@ pub(super) fn check(check: &v1::HealthCheck) -> Result<(), Invalid> {
     Ok(())
 }
 
-fn command(field: String, words: &[String]) -> Result<(), Invalid> {
+pub(super) fn command(field: String, words: &[String]) -> Result<(), Invalid> {
     if words.is_empty() || words.iter().any(|word| word.contains('\0')) {
         return invalid(field, "is missing, or has NUL bytes");
     }

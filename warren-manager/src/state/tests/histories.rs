@@ -94,6 +94,15 @@ fn image_change() -> impl Strategy<Value = ImageChange> {
     ]
 }
 
+fn backup_change() -> impl Strategy<Value = BackupChange> {
+    let backup = || (id("b", 3), 1..5).prop_map(|(id, state)| v1::Backup { id, state, ..Default::default() });
+    prop_oneof![
+        backup().prop_map(|backup| BackupChange::Record(Box::new(backup))),
+        backup().prop_map(|backup| BackupChange::Import(vec![backup])),
+        id("b", 3).prop_map(|id| BackupChange::Forget([id].into())),
+    ]
+}
+
 fn notifier_change() -> impl Strategy<Value = NotifierChange> {
     let notifier = (id("t", 3), id("notifier", 2)).prop_map(|(id, name)| Notifier {
         id: id.as_str().into(),
@@ -222,6 +231,7 @@ fn object_change() -> impl Strategy<Value = Change> {
             .prop_map(|(id, supports_stacks)| Change::SetStackSupport { id: id.as_str().into(), supports_stacks }),
         1 => (node_id.clone(), 0..20_u32)
             .prop_map(|(id, schema)| Change::SetAgentSchema { id: id.as_str().into(), schema: schema.try_into().ok() }),
+        1 => backup_change().prop_map(Change::Backup),
         1 => notifier_change().prop_map(Change::Notifier),
         1 => image_change().prop_map(Change::Image),
         2 => prop::collection::vec("[sxvi][012]", 1..6).prop_map(Change::MarkApplied),
@@ -433,6 +443,7 @@ fn kind_of(change: &Change) -> usize {
         Change::DiscardCopies(..) => 55,
         Change::Notifier(_) => 56,
         Change::SetAgentSchema { .. } => 57,
+        Change::Backup(_) => 58,
     }
 }
 
@@ -450,7 +461,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..58).collect());
+    assert_eq!(kinds, (0..59).collect());
 }
 
 proptest! {

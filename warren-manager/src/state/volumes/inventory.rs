@@ -115,6 +115,11 @@ impl State {
         self.node(self.inventory.awaited.get_min()?).map(AsRef::as_ref)
     }
 
+    /// Whether a node has not connected since the state was restored.
+    pub(crate) fn is_unreported(&self, node: &NodeId) -> bool {
+        self.inventory.awaited.contains(node)
+    }
+
     /// Whether a volume is on a node of the cluster: it has been given one, and that was not removed.
     pub(crate) fn is_placed(&self, volume: &Volume) -> bool {
         volume.node.as_ref().is_some_and(|node| self.nodes.contains(node))

@@ -24,6 +24,10 @@ pub struct TransferState {
 pub enum TransferStep {
     /// Begins the restore or move with this id, unless a container mounts the volume.
     Lock(String),
+    /// Like `Lock`, but the containers that mount the volume go on.
+    Hold(String),
+    /// Ends a hold that has changed nothing.
+    Release,
     /// Announces that this node is about to get a copy, which is a leftover unless the move completes.
     Copy(NodeId),
     /// Completes a move to this node.
@@ -66,7 +70,11 @@ impl State {
             TransferStep::Lock(_) if self.is_held(&known) => {
                 return Err(Rejection::InUse { what: known.label(), users: self.users_of_volume(&known) });
             }
-            TransferStep::Lock(transfer) => {
+            TransferStep::Release => {
+                *lock = None;
+                None
+            }
+            TransferStep::Lock(transfer) | TransferStep::Hold(transfer) => {
                 *lock = Some(transfer.clone());
                 None
             }

@@ -10,7 +10,7 @@ use crate::{
     agents::TransferCall,
     control::liveness::Health,
     ids::NodeId,
-    state::{Record as _, Volume},
+    state::{Node, Record as _, Volume},
 };
 
 /// How long a client or a node may hold up a transfer.
@@ -19,7 +19,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const HEALTH_POLL: Duration = Duration::from_secs(1);
 
 /// A call of an agent that has reserved a volume. Dropping it cancels the agent's operation.
-pub(super) struct AgentLink {
+pub(in crate::api) struct AgentLink {
     transfers: Transfers,
     call: TransferCall,
     node: NodeId,
@@ -64,21 +64,69 @@ impl AgentLink {
             volume_id: volume.id.to_string(),
             operation: operation.into(),
             moved_to: volume.node.as_ref().and_then(hostname_of).unwrap_or_default(),
+            backup: None,
         };
         let subject = format!("{} on node {hostname}", volume.label());
+        let mut link = Self::connect(transfers, node, hostname, request, subject).await?;
+        link.copy = unless_stalled(&link.subject.clone(), link.ready()).await??;
+        Ok(link)
+    }
+
+    /// Gives a node a task with the repository of backups. The agent itself notices if that stalls.
+    pub(in crate::api) async fn assign(
+        transfers: &Transfers,
+        node: &Node,
+        volume: Option<&Volume>,
+        task: v1::BackupTask,
+    ) -> Result<Self, Status> {
+        let hostname = node.description.hostname.clone();
+        let subject = match volume {
+            Some(volume) => format!("{} on node {hostname}", volume.label()),
+            None => format!("node {hostname}"),
+        };
+        if node.agent_schema.is_none() {
+            return Err(Status::failed_precondition(format!(
+                "{subject}: its agent is too old for backups: upgrade it"
+            )));
+        }
+        // An agent that is restarting must not cost a night's backup.
+        let liveness = &transfers.context.liveness;
+        while transfers.relay.reach(&node.id, liveness).await.is_err() && liveness.health(&node.id).is_reachable() {
+            tokio::time::sleep(HEALTH_POLL).await;
+        }
+        let request = v1::AgentTransferRequest {
+            id: transfers.new_id(),
+            volume_id: volume.map(|volume| volume.id.to_string()).unwrap_or_default(),
+            backup: Some(task),
+            ..Default::default()
+        };
+        Self::connect(transfers, &node.id, hostname, request, subject).await
+    }
+
+    async fn connect(
+        transfers: &Transfers,
+        node: &NodeId,
+        hostname: String,
+        request: v1::AgentTransferRequest,
+        subject: String,
+    ) -> Result<Self, Status> {
         let named = |why: Status| Status::new(why.code(), format!("{subject}: {}", why.message()));
         transfers.relay.reach(node, &transfers.context.liveness).await.map_err(named)?;
         let call = transfers.relay.transfer(node, request).await.map_err(named)?;
         let copy = v1::VolumeCopy::default();
-        let mut link = Self { transfers: transfers.clone(), call, node: node.clone(), hostname, copy, subject };
-        match link.timely_answer().await? {
-            Answer::Ready(copy) => Ok(Self { copy, ..link }),
-            _ => Err(link.unexpected()),
+        Ok(Self { transfers: transfers.clone(), call, node: node.clone(), hostname, copy, subject })
+    }
+
+    /// Waits until the agent is ready for its next step.
+    pub(in crate::api) async fn ready(&mut self) -> Result<v1::VolumeCopy, Status> {
+        match self.answer().await? {
+            Answer::Ready(copy) => Ok(copy),
+            _ => Err(self.unexpected()),
         }
     }
 
     /// Lets the operation begin.
-    pub(super) async fn proceed(&mut self) {
+    pub(in crate::api) async fn proceed(&mut self) {
         // Fails only if the call has ended, and then so does the next step.
         let _ = self.call.to.send(Ok(v1::ServeTransferResponse { message: Some(Order::Proceed(true)) })).await;
     }
@@ -104,7 +152,7 @@ impl AgentLink {
     }
 
     /// Waits until the operation has succeeded.
-    pub(super) async fn done(mut self) -> Result<v1::TransferSummary, Status> {
+    pub(in crate::api) async fn done(mut self) -> Result<v1::TransferSummary, Status> {
         match self.timely_answer().await? {
             Answer::Done(summary) => Ok(summary),
             _ => Err(self.unexpected()),
@@ -112,7 +160,7 @@ impl AgentLink {
     }
 
     /// Waits for `step`, at a time when the agent has nothing to report but a failure.
-    pub(super) async fn unless_failed<F: Future>(&mut self, step: F) -> Result<F::Output, Status> {
+    pub(in crate::api) async fn unless_failed<F: Future>(&mut self, step: F) -> Result<F::Output, Status> {
         tokio::select! {
             biased;
             answer = self.answer() => Err(answer.err().unwrap_or_else(|| self.unexpected())),
@@ -132,7 +180,7 @@ impl AgentLink {
     }
 
     /// Receives the agent's next message. Cancel safe.
-    async fn answer(&mut self) -> Result<Answer, Status> {
+    pub(in crate::api) async fn answer(&mut self) -> Result<Answer, Status> {
         loop {
             if !*self.transfers.leads.borrow() {
                 return Err(self.error(Code::Unavailable, "the leader has changed"));
@@ -160,7 +208,7 @@ impl AgentLink {
         self.error(Code::Unavailable, "the connection to the node was lost")
     }
 
-    fn unexpected(&self) -> Status {
+    pub(in crate::api) fn unexpected(&self) -> Status {
         self.error(Code::Internal, "the agent sent an unexpected message")
     }
 }

@@ -37,7 +37,7 @@ impl MovePlan {
 }
 
 /// Checks that a volume is a directory that Warren manages.
-pub(super) fn check_type(volume: &Volume) -> Result<(), Error> {
+pub(in crate::api) fn check_type(volume: &Volume) -> Result<(), Error> {
     let kind = volume.options.get("type").map(String::as_str).unwrap_or_default();
     let advice = match kind {
         "" => return Ok(()),
@@ -50,7 +50,7 @@ pub(super) fn check_type(volume: &Volume) -> Result<(), Error> {
 }
 
 /// Returns the containers that mount a volume, or are about to.
-fn holders<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item = &'a Container> {
+pub(in crate::api) fn holders<'a>(state: &'a State, volume: &'a Volume) -> impl Iterator<Item = &'a Container> {
     let near = volume.node.iter().flat_map(|node| state.containers_on(node)).map(AsRef::as_ref);
     near.filter(|it: &&Container| it.holds_resources() && state.mounted_volumes(it).any(|it| it.id == volume.id))
 }

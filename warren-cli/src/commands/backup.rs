@@ -1,0 +1,143 @@
+//! `warren backup ...`
+
+mod enable;
+mod list;
+mod restore;
+
+use std::time::Instant;
+
+use clap::Subcommand;
+use tonic::Status;
+use warren_proto::v1::{self, BackupState};
+
+use crate::{
+    client::ClientArguments,
+    error::Error,
+    objects::follower::retry_while_unavailable,
+    options::filter::ListArguments,
+    output::{self, FormatArguments, say},
+    waiting::containers::{PATIENCE, POLL},
+};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Turn scheduled backups on, or change their settings.
+    ///
+    /// Creates the repository if there is none, and checks that each node can write to it. Settings that you leave out
+    /// stay as they are.
+    Enable(Box<enable::Arguments>),
+    /// Turn backups off, and end a running one; the repository keeps its data.
+    Disable,
+    /// Start a backup now: of the cluster, or with --stack of that stack's volumes.
+    Run {
+        /// Wait for its end; exits 1 unless all of it has succeeded.
+        #[arg(long)]
+        wait: bool,
+    },
+    /// List backups.
+    #[command(alias = "list")]
+    Ls(ListArguments),
+    /// Show the volumes of a backup, with their restic snapshots.
+    Inspect {
+        /// ID or unique ID prefix [default: the last backup]
+        backup: Option<String>,
+        #[command(flatten)]
+        format: FormatArguments,
+    },
+    /// Restore volumes, and restart their services.
+    ///
+    /// By default, it restores the volumes whose node is down or removed, on other nodes. If there are none, or with
+    /// --from, it restores all volumes of the stack.
+    Restore(restore::Arguments),
+    /// Read the repository back, and verify it.
+    Check {
+        /// Share of the data to read, chosen at random.
+        #[arg(long, default_value = "100", value_parser = clap::value_parser!(u32).range(1..=100))]
+        percent: u32,
+    },
+}
+
+pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<(), Error> {
+    match command {
+        Command::Enable(arguments) => enable::run(*arguments, client).await,
+        Command::Disable => {
+            client.backups().await?.disable_backups(v1::DisableBackupsRequest {}).await.map_err(refused)?;
+            say!("backups are off; the repository keeps its data");
+            Ok(())
+        }
+        Command::Run { wait } => start(client, wait).await,
+        Command::Ls(arguments) => list::ls(fetch(client, given_stack(client)).await?, &arguments),
+        Command::Inspect { backup, format } => {
+            list::inspect(&fetch(client, given_stack(client)).await?, backup.as_deref(), format.format)
+        }
+        Command::Restore(arguments) => restore::run(arguments, client).await,
+        Command::Check { percent } => {
+            let response = client.backups().await?.check_backups(v1::CheckBackupsRequest { percent }).await;
+            let check = response.map_err(refused)?.into_inner().check.unwrap_or_default();
+            if !check.error.is_empty() {
+                return Err(Error::Backup(format!("the check has failed: {}", check.error)));
+            }
+            say!("no errors: all backups are in the repository, and {percent} % of the data was read back");
+            Ok(())
+        }
+    }
+}
+
+async fn start(client: &ClientArguments, waits: bool) -> Result<(), Error> {
+    let request = v1::StartBackupRequest { stack: given_stack(client) };
+    let id = client.backups().await?.start_backup(request).await.map_err(refused)?.into_inner().id;
+    let subject =
+        client.given_stack().map_or_else(|| format!("backup {id}"), |stack| format!("backup {id} of stack {stack}"));
+    if !waits {
+        say!("{subject} started: see `warren backup ls`");
+        return Ok(());
+    }
+
+    let find = |list: v1::ListBackupsResponse| list.backups.into_iter().find(|backup| backup.id == id);
+    let backup = await_end(client, find, v1::Backup::state).await?;
+    if let Some(failure) = backup.failure() {
+        let outcome = if backup.state() == BackupState::Partial { "is partial" } else { "has failed" };
+        return Err(Error::Backup(format!("{subject} {outcome}: {failure}")));
+    }
+    if !backup.cleanup_error.is_empty() {
+        output::warn(&format!("expired backups could not be deleted: {}", backup.cleanup_error));
+    }
+    warn_of_uncovered(&fetch(client, given_stack(client)).await?);
+    say!("{subject} succeeded: {}", list::summary(&backup));
+    Ok(())
+}
+
+/// Waits until the backup or restore that `find` returns has ended.
+async fn await_end<T>(
+    client: &ClientArguments,
+    find: impl Fn(v1::ListBackupsResponse) -> Option<T>,
+    state: fn(&T) -> BackupState,
+) -> Result<T, Error> {
+    let began = Instant::now();
+    loop {
+        let list =
+            retry_while_unavailable(Some(Instant::now() + PATIENCE), async || fetch(client, String::new()).await);
+        let found = find(list.await?).ok_or(Error::NoAnswer)?;
+        if state(&found) != BackupState::Running {
+            return Ok(found);
+        }
+        tokio::time::sleep((began.elapsed() / 100).clamp(POLL, POLL * 50)).await;
+    }
+}
+
+async fn fetch(client: &ClientArguments, stack: String) -> Result<v1::ListBackupsResponse, Error> {
+    Ok(client.backups().await?.list_backups(v1::ListBackupsRequest { stack }).await.map_err(refused)?.into_inner())
+}
+
+fn warn_of_uncovered(list: &v1::ListBackupsResponse) {
+    list.uncovered.iter().for_each(|data| output::warn(&format!("backups do not include {data}")));
+}
+
+/// Returns the stack that the user has selected, or nothing.
+fn given_stack(client: &ClientArguments) -> String {
+    client.given_stack().map(ToString::to_string).unwrap_or_default()
+}
+
+fn refused(status: Status) -> Error {
+    Error::or_too_old(status, "use scheduled backups")
+}

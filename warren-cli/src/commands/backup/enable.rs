@@ -1,0 +1,90 @@
+//! `warren backup enable`.
+
+use clap::Args;
+use warren_proto::v1;
+
+use super::{fetch, list, refused, warn_of_uncovered};
+use crate::{
+    client::ClientArguments,
+    content::repository::RepositoryArguments,
+    error::Error,
+    output::{self, say},
+};
+
+#[derive(Args, Debug)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    repository: RepositoryArguments,
+    /// When to back up, as a cron expression [default: "0 3 * * *"]
+    #[arg(long, value_name = "CRON")]
+    schedule: Option<String>,
+    /// Time zone of the schedule, like Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "NAME")]
+    time_zone: Option<String>,
+    /// Leave out a volume, as STACK/NAME or STACK/*; may be repeated.
+    #[arg(long, value_name = "VOLUME")]
+    exclude: Vec<String>,
+    /// Undo an --exclude; may be repeated.
+    #[arg(long, value_name = "VOLUME")]
+    exclude_rm: Vec<String>,
+    /// Keep the last N backups. The --keep options together replace the retention [default: the last 7, 7 daily, 4
+    /// weekly, 6 monthly]
+    #[arg(long, value_name = "N")]
+    keep_last: Option<u32>,
+    /// Keep the last backup of each of N hours.
+    #[arg(long, value_name = "N")]
+    keep_hourly: Option<u32>,
+    /// Keep the last backup of each of N days.
+    #[arg(long, value_name = "N")]
+    keep_daily: Option<u32>,
+    /// Keep the last backup of each of N weeks.
+    #[arg(long, value_name = "N")]
+    keep_weekly: Option<u32>,
+    /// Keep the last backup of each of N months.
+    #[arg(long, value_name = "N")]
+    keep_monthly: Option<u32>,
+}
+
+pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    let known = fetch(client, String::new()).await?;
+    let mut settings = known.settings.or(known.former_settings).unwrap_or_default();
+    arguments.change(&mut settings, client)?;
+    let repository = arguments.repository.read()?;
+    let has_credentials = repository.is_some();
+    let request = v1::EnableBackupsRequest { repository, settings: Some(settings) };
+    output::warn_all(&client.backups().await?.enable_backups(request).await.map_err(refused)?.into_inner().warnings);
+
+    let enabled = fetch(client, String::new()).await?;
+    warn_of_uncovered(&enabled);
+    output::fields(&list::settings(&enabled));
+    if has_credentials {
+        say!("");
+        say!(
+            "Keep outside the cluster: the repository's address, its password, the credentials of its storage, and /etc/warren."
+        );
+        say!("Nothing can be restored without the password. To back up now, run `warren backup run --wait`.");
+    }
+    Ok(())
+}
+
+impl Arguments {
+    fn change(&self, settings: &mut v1::BackupSettings, client: &ClientArguments) -> Result<(), Error> {
+        self.schedule.iter().for_each(|schedule| settings.schedule.clone_from(schedule));
+        self.time_zone.iter().for_each(|zone| settings.time_zone.clone_from(zone));
+
+        let rules = [self.keep_last, self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly];
+        if rules.iter().any(Option::is_some) {
+            let [last, hourly, daily, weekly, monthly] = rules.map(Option::unwrap_or_default);
+            settings.retention = Some(v1::BackupRetention { last, hourly, daily, weekly, monthly });
+        }
+
+        for name in self.exclude_rm.iter().map(|name| client.qualify(name)) {
+            let at = settings.excluded.iter().position(|excluded| *excluded == name);
+            settings.excluded.remove(at.ok_or_else(|| Error::Usage(format!("--exclude-rm: {name} is not excluded")))?);
+        }
+        settings.excluded.extend(self.exclude.iter().map(|name| client.qualify(name)));
+        settings.excluded.sort();
+        settings.excluded.dedup();
+        Ok(())
+    }
+}

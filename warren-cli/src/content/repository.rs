@@ -1,0 +1,88 @@
+//! The location and the credentials of a restic repository.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use warren_proto::v1;
+
+use crate::{
+    content::input::{self, text_of},
+    error::Error,
+};
+
+/// Maximum size of each file, in bytes.
+const MAX_FILE: usize = 512 << 10;
+
+#[derive(Args, Debug)]
+pub(crate) struct RepositoryArguments {
+    /// The restic repository: s3:HOST/BUCKET, sftp:USER@HOST:PATH, rest:URL, or a directory that all machines share.
+    #[arg(long, value_name = "URL", requires = "password_file")]
+    repository: Option<String>,
+    /// File with the repository's password, or - for standard input.
+    #[arg(long, value_name = "FILE", requires = "repository")]
+    password_file: Option<PathBuf>,
+    /// File with lines AWS_ACCESS_KEY_ID=..., AWS_SECRET_ACCESS_KEY=... and optionally AWS_DEFAULT_REGION=... [default:
+    /// these variables]
+    #[arg(long, value_name = "FILE", requires = "repository")]
+    env_file: Option<PathBuf>,
+    /// PEM file with the CA of an S3 or REST server [default: the system's CAs]
+    #[arg(long, value_name = "FILE", requires = "repository")]
+    ca_file: Option<PathBuf>,
+    /// Private key for SFTP, without a passphrase [default: root's on each machine]
+    #[arg(long, value_name = "FILE", requires = "repository")]
+    ssh_key_file: Option<PathBuf>,
+    /// The SFTP server's keys, as from ssh-keyscan [default: root's known hosts on each machine]
+    #[arg(long, value_name = "FILE", requires = "repository")]
+    ssh_known_hosts_file: Option<PathBuf>,
+}
+
+impl RepositoryArguments {
+    /// Reads the files, if a repository was given.
+    pub(crate) fn read(self) -> Result<Option<v1::BackupRepository>, Error> {
+        let Some(url) = self.repository else { return Ok(None) };
+        let url = url.strip_prefix("local:").map_or_else(|| url.clone(), str::to_owned);
+        let text = |path: Option<PathBuf>| {
+            path.map_or(Ok(String::new()), |path| text_of(path, |path| input::read(path, MAX_FILE)))
+        };
+        let lines = |path| text(path).map(|text| text.replace("\r\n", "\n"));
+
+        let names = warren_spec::repository_variables(&url).unwrap_or_default();
+        let mut env = match self.env_file {
+            Some(path) => variables(&path, &text(Some(path.clone()))?)?,
+            None => names.iter().filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?))).collect(),
+        };
+        // A file for restic by hand has its other variables too.
+        env.retain(|name, _| {
+            !["RESTIC_REPOSITORY", "RESTIC_PASSWORD", "RESTIC_PASSWORD_FILE"].contains(&name.as_str())
+        });
+        Ok(Some(v1::BackupRepository {
+            url,
+            password: text(self.password_file)?,
+            env,
+            ca_certificates: lines(self.ca_file)?,
+            ssh_key: lines(self.ssh_key_file)?,
+            ssh_known_hosts: lines(self.ssh_known_hosts_file)?,
+            key_id: String::new(),
+        }))
+    }
+}
+
+/// Parses lines like `export NAME="VALUE"`. Errors never quote them.
+fn variables(path: &Path, text: &str) -> Result<BTreeMap<String, String>, Error> {
+    let mut found = BTreeMap::new();
+    for (number, line) in
+        (1..).zip(text.lines().map(str::trim)).filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
+    {
+        let (name, value) = line
+            .trim_start_matches("export ")
+            .split_once('=')
+            .ok_or_else(|| Error::Usage(format!("{}:{number}: expected NAME=VALUE", path.display())))?;
+        let value = value.trim();
+        let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+        found.insert(name.trim().to_owned(), unquoted.unwrap_or(value).to_owned());
+    }
+    Ok(found)
+}

@@ -1,0 +1,317 @@
+//! One backup: the volumes on all nodes, then the state with the record of them, and then the cleanup.
+
+use std::{collections::BTreeMap, fs, io, sync::Arc};
+
+use futures::{StreamExt as _, stream};
+use tonic::Status;
+use warren_proto::v1::{self, BackupState, backup_task::Work, serve_transfer_request::Message as Answer};
+use warren_restic::{BackupOptions, Repository};
+use warren_spec::Stack;
+
+use super::{
+    RunningOperation,
+    groups::{self, VolumeGroup},
+    quiesce::{Quiescence, suspend_verdicts},
+    retention, setup,
+};
+use crate::{
+    api::{Error, status, volumes::transfers::link::AgentLink},
+    data::{
+        backup,
+        repository::{BLOBS, CACHE, STATE, STATE_TAG, VOLUMES_TAG, tags},
+    },
+    ids::NodeId,
+    state::{BackupChange, Change, Node, State, Volume, duration, time_of},
+    trust::backup_keys::BackupKeys,
+};
+
+/// Nodes that back up at a time.
+const AT_ONCE: usize = 16;
+/// Most characters of a node's error that are stored.
+const MAX_ERROR: usize = 600;
+
+struct BackupRun {
+    operation: RunningOperation,
+    keys: BackupKeys,
+    repository: Repository,
+    record: v1::Backup,
+    /// Its snapshots that are of no further use.
+    drafts: Vec<String>,
+}
+
+/// Starts a backup of all stacks or of one, and returns its id.
+pub(super) async fn start(operation: RunningOperation, stack: Option<Stack>) -> Result<String, Status> {
+    let backups = operation.backups.clone();
+    let state = backups.context.store.read().await.map_err(status)?;
+    let keys = backups.keys(&state)?;
+    let volumes = included(&state, stack.as_ref())?;
+    let is_busy = |_| Status::failed_precondition("another backup, or a check, is running: see `warren backup ls`");
+    let turn = Arc::clone(&backups.turn).try_acquire_owned().map_err(is_busy)?;
+
+    let id = operation.id.clone();
+    let record = v1::Backup {
+        id: id.clone(),
+        cluster_id: state.cluster().map(|cluster| cluster.id.clone()).unwrap_or_default(),
+        state: BackupState::Running.into(),
+        started_at: Some(backups.context.store.now().to_proto()),
+        only_stack: stack.map(|stack| stack.to_string()).unwrap_or_default(),
+        ..Default::default()
+    };
+    let mut run =
+        BackupRun { operation, repository: backups.open(&keys.repository)?, keys, record, drafts: Vec::new() };
+    run.commit().await?;
+
+    tokio::spawn(async move {
+        if let Err(status) = backups.unless_cancelled(run.perform(volumes)).await.flatten() {
+            run.record.error = status.message().to_owned();
+        }
+        run.repository.settle().await;
+        run.record = run.concluded();
+        // Before the end is recorded, so that a client which has seen it can start the next one.
+        drop(turn);
+        // Otherwise the next leader records its end.
+        if run.commit().await.is_ok() {
+            backups.count(run.record.state());
+        }
+    });
+    Ok(id)
+}
+
+/// Returns the volumes to back up, by node.
+fn included(state: &State, stack: Option<&Stack>) -> Result<BTreeMap<NodeId, Vec<Arc<Volume>>>, Error> {
+    let setup = setup(state)?;
+    let mut by_node = BTreeMap::<_, Vec<_>>::new();
+    for volume in state.volumes().filter(|volume| stack.is_none_or(|stack| volume.stack == *stack)) {
+        if let Some(node) = volume.node.clone().filter(|_| volume.is_directory() && !setup.excludes(volume)) {
+            by_node.entry(node).or_default().push(Arc::clone(volume));
+        }
+    }
+    match stack {
+        Some(stack) if by_node.is_empty() => {
+            Err(Error::Precondition(format!("stack {stack} has no volume to back up")))
+        }
+        _ => Ok(by_node),
+    }
+}
+
+impl BackupRun {
+    async fn perform(&mut self, volumes: BTreeMap<NodeId, Vec<Arc<Volume>>>) -> Result<(), Status> {
+        let saving: Vec<_> = volumes.iter().map(|(node, volumes)| self.save_node(node, volumes)).collect();
+        let saved: Vec<_> = stream::iter(saving).buffer_unordered(AT_ONCE).concat().await;
+        saved.into_iter().for_each(|(group, report)| self.add(&group, report));
+        self.record.volumes.sort_by(|one, other| one.name.cmp(&other.name));
+
+        if let Err(error) = self.save_state().await {
+            self.record.error = error.to_string();
+        }
+        // Before anything is deleted in its favour.
+        self.commit().await?;
+        self.repository.settle().await;
+        // Also after a failure: a shorter retention is the way out of a full repository.
+        if let Err(status) = self.clean_up().await {
+            self.record.cleanup_error = status.message().to_owned();
+        }
+        Ok(())
+    }
+
+    async fn commit(&self) -> Result<(), Status> {
+        self.operation.commit(vec![Change::Backup(BackupChange::Record(Box::new(self.record.clone())))]).await
+    }
+
+    fn state(&self) -> State {
+        self.operation.backups.context.store.view()
+    }
+
+    /// Returns its record as it is if nothing more happens.
+    fn concluded(&self) -> v1::Backup {
+        let record = &self.record;
+        let has_volumes = record.volumes.iter().any(|volume| !volume.snapshot.is_empty());
+        let state = match record.failure() {
+            None => BackupState::Succeeded,
+            Some(_) if has_volumes || record.error.is_empty() => BackupState::Partial,
+            Some(_) => BackupState::Failed,
+        };
+        let ended_at = Some(self.operation.backups.context.store.now().to_proto());
+        v1::Backup { state: state.into(), ended_at, ..record.clone() }
+    }
+
+    /// Backs up one group after another, so that one service at most is paused for a node's disk and link.
+    async fn save_node(&self, node: &NodeId, volumes: &[Arc<Volume>]) -> Vec<(VolumeGroup, v1::SaveReport)> {
+        let state = self.state();
+        let mut lasting_failure = None;
+        let mut saved = Vec::new();
+        let mut groups = groups::of(&state, volumes);
+        // A command that hangs must not delay the others.
+        groups.sort_by_key(VolumeGroup::has_command);
+        for group in groups {
+            let outcome = match (lasting_failure.clone(), state.node(node)) {
+                (Some(error), _) => Err(error),
+                (None, None) => Err("its node was removed".to_owned()),
+                (None, Some(node)) => self.save_group(node, &group).await.map_err(|status| status.message().to_owned()),
+            };
+            let report = outcome.unwrap_or_else(|error| v1::SaveReport { error, ..Default::default() });
+            if report.repository_failed {
+                lasting_failure = Some(report.error.clone());
+            }
+            saved.push((group, report));
+        }
+        saved
+    }
+
+    async fn save_group(&self, node: &Node, group: &VolumeGroup) -> Result<v1::SaveReport, Status> {
+        let backups = &self.operation.backups;
+        let hostname = &node.description.hostname;
+        let task = v1::BackupTask {
+            repository: Some(self.keys.for_nodes(&backups.context.vault)),
+            work: Some(Work::Save(group.task(hostname, tags(VOLUMES_TAG, &self.record)))),
+        };
+        let mut link = AgentLink::assign(&backups.transfers, node, None, task).await?;
+        let mut report = match next_report(&mut link).await? {
+            Some(report) => report,
+            None => tokio::select! {
+                biased;
+                never = suspend_verdicts(backups, &group.volumes[0].stack) => match never {},
+                report = self.pause(&mut link, group) => report?,
+            },
+        };
+
+        // These reach restic's command line and the state.
+        let is_id = |id: &String| (8..=64).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if !report.drafts.iter().all(is_id) || !(report.snapshot.is_empty() || is_id(&report.snapshot)) {
+            return Err(link.unexpected());
+        }
+        if !report.error.is_empty() {
+            report.error = format!("node {hostname}: {:.MAX_ERROR$}", report.error);
+        }
+        Ok(report)
+    }
+
+    async fn pause(&self, link: &mut AgentLink, group: &VolumeGroup) -> Result<v1::SaveReport, Status> {
+        let quiescence = Quiescence::begin(&self.operation, group).await?;
+        let mut report = loop {
+            link.proceed().await;
+            if let Some(report) = next_report(link).await? {
+                break report;
+            }
+        };
+        report.pause = quiescence.end().await.map(Into::into).or(report.pause);
+        Ok(report)
+    }
+
+    fn add(&mut self, group: &VolumeGroup, report: v1::SaveReport) {
+        let state = self.state();
+        for volume in &group.volumes {
+            let node = volume.node.as_ref().and_then(|node| state.node(node));
+            let mut copy = v1::VolumeBackup {
+                name: volume.qualified_name(),
+                hostname: node.map(|node| node.description.hostname.clone()).unwrap_or_default(),
+                error: report.error.clone(),
+                labels: volume.labels.clone(),
+                exclusive: volume.exclusive,
+                pause: report.pause.map(|pause| duration(&pause).into()),
+                ..Default::default()
+            };
+            let had_data = || {
+                let exists = state.volume_named(&volume.stack, &volume.name).is_some_and(|now| now.id == volume.id);
+                exists && state.last_backup_of(volume).is_some_and(|last| time_of(last.started_at) > volume.created_at)
+            };
+            match report.bytes.get(volume.id.as_str()) {
+                _ if !report.error.is_empty() => {}
+                Some(&bytes) => {
+                    let live = report.changed && group.is_live(volume);
+                    copy = v1::VolumeBackup { snapshot: report.snapshot.clone(), bytes, live, ..copy };
+                }
+                None if had_data() => copy.error = format!("node {} no longer has its data", copy.hostname),
+                // No container has mounted it yet.
+                None => continue,
+            }
+            self.record.bytes = self.record.bytes.saturating_add(copy.bytes);
+            self.record.volumes.push(copy);
+        }
+        self.record.added_bytes = self.record.added_bytes.saturating_add(report.added_bytes);
+        self.drafts.extend(report.drafts);
+    }
+
+    async fn save_state(&mut self) -> Result<(), Error> {
+        let backups = &self.operation.backups;
+        let context = &backups.context;
+        let root = backups.data_dir()?;
+        let mut state = context.store.read().await?;
+        let missing = match &context.blobs {
+            Some(blobs) => blobs.gather(&state.needed_blobs()).await?,
+            None => Default::default(),
+        };
+        // Those of earlier revisions do not count: nobody may be able to push them again.
+        let lacks_blobs = state
+            .services()
+            .flat_map(|service| state.blobs_of(&service.spec.container))
+            .any(|(blob, _)| missing.contains(&blob));
+        if lacks_blobs {
+            "it lacks pushed images or files: see `warren cluster health`".clone_into(&mut self.record.error);
+        }
+        state.put_backup(&self.concluded());
+
+        let (keys, vault, now, directory) =
+            (self.keys.clone(), context.vault.clone(), context.store.now(), root.to_owned());
+        let writing = tokio::task::spawn_blocking(move || {
+            let encrypted = keys.encrypt_state(&backup::encode(&state, &vault, now)?).map_err(io::Error::other)?;
+            [BLOBS, CACHE].iter().try_for_each(|path| fs::create_dir_all(directory.join(path)))?;
+            fs::write(directory.join(STATE), encrypted)
+        });
+        let written = writing.await.map_err(io::Error::other).flatten();
+        written
+            .map_err(|error| Error::Precondition(format!("cannot write the state to {}: {error}", root.display())))?;
+
+        let tags = tags(STATE_TAG, &self.record);
+        let hostname = format!("manager-{}", context.store.raft().status().id);
+        let options = BackupOptions { root, paths: vec![STATE, BLOBS], hostname: &hostname, tags: &tags, setup: None };
+        let summary = self.repository.prepare_backup(&options).await?.run().await?;
+        self.record.state_snapshot = summary.snapshot_id;
+        self.record.bytes = self.record.bytes.saturating_add(summary.total_bytes_processed);
+        self.record.added_bytes = self.record.added_bytes.saturating_add(summary.data_added);
+
+        // An unused blob may be deleted at any time.
+        match summary.unread.iter().find(|path| root.join(path).exists()) {
+            Some(path) => Err(Error::Precondition(format!("cannot read {}", path.display()))),
+            None => Ok(()),
+        }
+    }
+
+    /// Removes its drafts, and the expired backups. It never removes what the catalogue does not know.
+    async fn clean_up(&self) -> Result<(), Status> {
+        let mut state = self.state();
+        state.put_backup(&self.concluded());
+        // While a restore reads, the next backup will do it.
+        let alone = self.operation.backups.readers.try_write().ok();
+        let mut expired = retention::expired(&state, &setup(&state)?.settings);
+        expired.retain(|_| alone.is_some());
+        let mut unwanted = Vec::from_iter(self.drafts.iter().map(String::as_str));
+        if expired.is_empty() {
+            return Ok(self.repository.forget(&unwanted).await.map_err(Error::from)?);
+        }
+
+        let snapshots = match self.repository.snapshots().await {
+            Ok(snapshots) => snapshots,
+            Err(error) => {
+                // Otherwise the records of failures would grow for as long as the repository is away.
+                expired.retain(|id| state.own_backups().any(|known| known.id == *id && known.bytes == 0));
+                self.operation.commit(vec![Change::Backup(BackupChange::Forget(expired))]).await?;
+                return Err(Error::from(error).into());
+            }
+        };
+        let of_expired = snapshots.iter().filter(|snapshot| expired.contains(snapshot.tag("backup")));
+        unwanted.extend(of_expired.map(|snapshot| snapshot.id.as_str()));
+        self.repository.forget(&unwanted).await.map_err(Error::from)?;
+        self.operation.commit(vec![Change::Backup(BackupChange::Forget(expired))]).await?;
+        Ok(self.repository.prune().await.map_err(Error::from)?)
+    }
+}
+
+/// Returns a node's report, or `None` if it asks for a pause.
+async fn next_report(link: &mut AgentLink) -> Result<Option<v1::SaveReport>, Status> {
+    match link.answer().await? {
+        Answer::Saved(report) => Ok(Some(report)),
+        Answer::Ready(_) => Ok(None),
+        _ => Err(link.unexpected()),
+    }
+}

@@ -1,0 +1,203 @@
+//! Which volumes a request restores, and from which backups. It also checks that the caller may do so.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use warren_proto::v1;
+use warren_spec::Stack;
+
+use super::setup;
+use crate::{
+    api::{
+        Error,
+        lookup::{self, Scope},
+        volumes::transfers::rules,
+    },
+    confinement,
+    state::{State, Volume},
+};
+
+/// What to restore.
+#[derive(Debug, Default)]
+pub(super) struct RestoreChoice {
+    pub(super) volumes: Vec<ChosenVolume>,
+    /// Whether they are the lost volumes of all stacks.
+    pub(super) is_recovery: bool,
+    pub(super) warnings: Vec<String>,
+}
+
+/// A volume, which need not exist.
+#[derive(Debug)]
+pub(super) struct ChosenVolume {
+    pub(super) stack: Stack,
+    pub(super) name: String,
+    /// `None` for a lost volume that never has backups. It only gets another node.
+    pub(super) source: Option<VolumeSource>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct VolumeSource {
+    pub(super) backup: Arc<v1::Backup>,
+    pub(super) copy: v1::VolumeBackup,
+}
+
+struct Chooser<'a> {
+    state: &'a State,
+    request: &'a v1::RestoreBackupRequest,
+    /// Those that the request allows: this cluster's before those of others, and each newest first.
+    backups: Vec<&'a Arc<v1::Backup>>,
+    choice: RestoreChoice,
+}
+
+pub(super) fn choose(
+    state: &State,
+    request: &v1::RestoreBackupRequest,
+    is_lost: impl Fn(&Volume) -> bool,
+) -> Result<RestoreChoice, Error> {
+    let scope = Scope::new(&request.stack, request.stack.is_empty())?;
+    let stack = if let Scope::One(stack) = &scope { stack.clone() } else { Stack::DEFAULT };
+    let from = Some(&request.from_stack).filter(|name| !name.is_empty()).map(|name| lookup::stack(name)).transpose()?;
+    let named: BTreeSet<_> = request.volumes.iter().map(|reference| stack.resolve(reference)).collect();
+    named.iter().try_for_each(|(stack, _)| lookup::stack(stack.as_str()).map(drop))?;
+    setup(state)?;
+    let mut chooser = Chooser::new(state, request)?;
+
+    let lost: Vec<_> = state.volumes().filter(|volume| scope.includes(&volume.stack) && is_lost(volume)).collect();
+    let of_stack = chooser.volumes_in(from.as_ref().unwrap_or(&stack));
+    // `force` must never turn the restore of a lost volume into that of healthy ones.
+    let can_restore_lost = lost.iter().any(|volume| chooser.source(&volume.stack, &volume.name).is_some());
+    let has_losses = !lost.is_empty() || (scope.is_everything() && state.unreported_node().is_some());
+    let wants_lost = from.is_none() && (can_restore_lost || (has_losses && !request.force));
+    if !named.is_empty() {
+        for (stack, name) in named {
+            chooser.add(&stack, name, from.as_ref().unwrap_or(&stack))?;
+        }
+    } else if wants_lost {
+        chooser.add_lost(&lost)?;
+        chooser.choice.is_recovery = scope.is_everything();
+        if request.force {
+            chooser
+                .warn("only the lost volumes are restored: run the command again for the rest of a stack".to_owned());
+        }
+    } else {
+        lookup::stack(stack.as_str())?;
+        let from = from.as_ref().unwrap_or(&stack);
+        if of_stack.is_empty() {
+            return Err(chooser.no_backup(&format!("stack {from}")));
+        }
+        of_stack.iter().try_for_each(|name| chooser.add(&stack, name, from))?;
+        let others = state.volumes().filter(|volume| volume.stack == stack && !of_stack.contains(&volume.name));
+        let (lost, kept): (Vec<_>, Vec<_>) = others.partition(|volume| is_lost(volume));
+        chooser.add_lost(&lost)?;
+        for volume in kept.into_iter().filter(|volume| volume.is_directory()) {
+            chooser.warn(format!("volume {} is not in the backup, and stays as it is", volume.qualified_name()));
+        }
+    }
+    Ok(chooser.finish())
+}
+
+impl<'a> Chooser<'a> {
+    fn new(state: &'a State, request: &'a v1::RestoreBackupRequest) -> Result<Self, Error> {
+        let fits = |backup: &&Arc<v1::Backup>| {
+            backup.ended_at.is_some_and(|ended| request.at.is_none_or(|at| ended.seconds <= at.seconds))
+                && backup.id.starts_with(&request.backup_id)
+        };
+        let mut backups: Vec<_> = state.catalogue().backups.iter().rev().filter(fits).collect();
+        backups.sort_by_key(|backup| is_foreign(state, backup));
+        let (kind, name) = ("backup", request.backup_id.clone());
+        match backups.len() {
+            0 if !name.is_empty() => Err(Error::NotFound { kind, name }),
+            2.. if !name.is_empty() => Err(Error::Ambiguous { kind, name }),
+            _ => Ok(Self { state, request, backups, choice: RestoreChoice::default() }),
+        }
+    }
+
+    /// Returns the names of the volumes that a stack had at its last backup.
+    fn volumes_in(&self, stack: &Stack) -> Vec<String> {
+        let names = |backup: &&Arc<v1::Backup>| {
+            let all = backup.volumes.iter().map(|volume| Stack::split(&volume.name));
+            let own = all.filter(|(of, name)| of == stack && self.source(stack, name).is_some());
+            Vec::from_iter(own.map(|(_, name)| name.to_owned()))
+        };
+        self.backups.iter().map(names).find(|names| !names.is_empty()).unwrap_or_default()
+    }
+
+    fn source(&self, stack: &Stack, name: &str) -> Option<VolumeSource> {
+        let name = stack.qualify(name);
+        let of = |backup: &&Arc<v1::Backup>| {
+            Some(VolumeSource { copy: backup.copy_of(&name)?.clone(), backup: Arc::clone(backup) })
+        };
+        self.backups.iter().find_map(of)
+    }
+
+    fn add(&mut self, stack: &Stack, name: &str, from: &Stack) -> Result<(), Error> {
+        for volume in [stack, from].into_iter().filter_map(|stack| self.state.volume_named(stack, name)) {
+            confinement::protected(self.state, &volume.stack).check_volume(volume)?;
+        }
+        self.state.volume_named(stack, name).map_or(Ok(()), |volume| rules::check_type(volume))?;
+        let source =
+            self.source(from, name).ok_or_else(|| self.no_backup(&format!("volume {}", from.qualify(name))))?;
+
+        let qualified = stack.qualify(name);
+        if let Some(found) = self.state.unclaimed_volumes().find(|found| found.name == qualified && !self.request.force)
+        {
+            return Err(Error::Precondition(format!(
+                "node {} has data of volume {qualified}: keep it with `warren volume adopt {qualified}`, or use --force",
+                found.node.description.hostname
+            )));
+        }
+        if source.copy.live {
+            self.warn(format!("volume {qualified} was copied while it changed: load a database in it from its dump"));
+        }
+        if is_foreign(self.state, &source.backup) {
+            self.warn(format!("the backup of volume {qualified} is of another cluster, {}", source.backup.cluster_id));
+        }
+        self.choice.volumes.push(ChosenVolume { stack: stack.clone(), name: name.to_owned(), source: Some(source) });
+        Ok(())
+    }
+
+    fn add_lost(&mut self, volumes: &[&Arc<Volume>]) -> Result<(), Error> {
+        for volume in volumes {
+            let Volume { stack, name, .. } = volume.as_ref();
+            let is_disposable = volume.options.get("type").is_some_and(|kind| kind == "tmpfs")
+                || (volume.is_directory() && setup(self.state)?.excludes(volume));
+            if is_disposable {
+                confinement::protected(self.state, stack).check_volume(volume)?;
+                self.choice.volumes.push(ChosenVolume { stack: stack.clone(), name: name.clone(), source: None });
+            } else if volume.is_directory() && self.source(stack, name).is_some() {
+                self.add(stack, name, stack)?;
+            } else {
+                let lack = self.no_backup(&format!("the lost volume {}", volume.qualified_name()));
+                self.warn(format!("{lack}; its services wait until it is removed and created again"));
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> RestoreChoice {
+        let sources =
+            self.choice.volumes.iter().filter_map(|volume| Some((&volume.stack, &volume.source.as_ref()?.backup.id)));
+        let used = Vec::from_iter(BTreeSet::from_iter(sources));
+        let mixed = used.chunk_by(|one, other| one.0 == other.0).filter(|backups| backups.len() > 1);
+        self.choice
+            .warnings
+            .extend(mixed.map(|backups| format!("the volumes of stack {} are from different backups", backups[0].0)));
+        self.choice
+    }
+
+    fn warn(&mut self, warning: String) {
+        self.choice.warnings.push(warning);
+    }
+
+    fn no_backup(&self, subject: &str) -> Error {
+        let lack = match (self.request.at, self.request.backup_id.as_str()) {
+            (None, "") => "has no backup".to_owned(),
+            (Some(_), "") => "has no backup from before that time".to_owned(),
+            (_, id) => format!("is not in backup {id}"),
+        };
+        Error::Precondition(format!("{subject} {lack}"))
+    }
+}
+
+fn is_foreign(state: &State, backup: &v1::Backup) -> bool {
+    state.cluster().is_none_or(|cluster| cluster.id != backup.cluster_id)
+}

@@ -1,0 +1,199 @@
+//! The settings of scheduled backups, and the catalogue of what they have stored. Only the snapshots in the catalogue are
+//! known to be complete and consistent.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use imbl::{OrdMap, Vector};
+use serde::{Deserialize, Serialize};
+use warren_proto::v1::{self, BackupState};
+use warren_spec::Stack;
+
+use super::{Rejection, Sealed, State, Volume, events::EventDraft};
+use crate::{clock::Timestamp, ids::ServiceId};
+
+/// A volume that has this label with the value `false` is not backed up.
+const LABEL: &str = "warren.io/backup";
+/// Number of ended restores that are kept.
+const KEPT_RESTORES: usize = 20;
+
+/// Where and when backups are made.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BackupSetup {
+    /// With their defaults.
+    pub(crate) settings: v1::BackupSettings,
+    pub(crate) keys: Sealed,
+    /// Times of the schedule up to this one are done with.
+    pub(crate) scheduled_until: Timestamp,
+    /// When the schedule was set.
+    pub(crate) since: Timestamp,
+}
+
+/// All that the state has on backups.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Catalogue {
+    pub(crate) setup: Option<Arc<BackupSetup>>,
+    /// While backups are off. With the default retention in their place, the next backup would delete others.
+    pub(crate) former_settings: Option<Arc<v1::BackupSettings>>,
+    /// Oldest first.
+    pub(crate) backups: Vector<Arc<v1::Backup>>,
+    pub(crate) restores: Vector<Arc<v1::BackupRestore>>,
+    pub(crate) last_check: Option<Arc<v1::BackupCheck>>,
+    /// The services that a restore has stopped and that have no new container yet, with what each waits for.
+    pub(crate) start_order: OrdMap<ServiceId, Vec<v1::Dependency>>,
+}
+
+/// A change of the settings or the catalogue.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum BackupChange {
+    /// Turns backups on, or replaces their settings.
+    Enable(Box<BackupSetup>),
+    /// Turns them off. The catalogue stays.
+    Disable,
+    /// Adds backups that were found in the repository.
+    Import(Vec<v1::Backup>),
+    /// Removes the backups with these ids.
+    Forget(BTreeSet<String>),
+    /// Adds or replaces a backup.
+    Record(Box<v1::Backup>),
+    /// Adds or replaces a restore.
+    RecordRestore(Box<v1::BackupRestore>),
+    /// Replaces the result of the last check.
+    RecordCheck(v1::BackupCheck),
+    /// Lets the next containers of a service wait for others.
+    StartAfter(ServiceId, Vec<v1::Dependency>),
+}
+
+/// Converts a time of the catalogue; one that is not set is the epoch.
+pub(crate) fn time_of(wire: Option<pbjson_types::Timestamp>) -> Timestamp {
+    Timestamp::from_proto(&wire.unwrap_or_default())
+}
+
+impl BackupSetup {
+    /// Whether a volume has opted out.
+    pub(crate) fn excludes(&self, volume: &Volume) -> bool {
+        let names_it = |(stack, name): (Stack, &str)| stack == volume.stack && (name == "*" || name == volume.name);
+        volume.labels.get(LABEL).is_some_and(|value| value == "false")
+            || self.settings.excluded.iter().map(|excluded| Stack::split(excluded)).any(names_it)
+    }
+}
+
+impl Catalogue {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    fn put(&mut self, backup: &v1::Backup) {
+        match self.backups.iter().position(|known| known.id == backup.id) {
+            Some(at) => self.backups[at] = Arc::new(backup.clone()),
+            None => self.backups.push_back(Arc::new(backup.clone())),
+        }
+    }
+}
+
+impl State {
+    pub(crate) fn catalogue(&self) -> &Catalogue {
+        &self.catalogue
+    }
+
+    /// Returns the backups that this cluster has made, and that have ended, newest first.
+    pub(crate) fn own_backups(&self) -> impl Iterator<Item = &v1::Backup> + Clone {
+        let is_own = |backup: &&v1::Backup| self.cluster().is_some_and(|cluster| cluster.id == backup.cluster_id);
+        let all = self.catalogue.backups.iter().rev().map(Arc::as_ref);
+        all.filter(is_own).filter(|backup| backup.state() != BackupState::Running)
+    }
+
+    /// Returns the last backup that has all of this cluster.
+    pub(crate) fn last_complete_backup(&self) -> Option<&v1::Backup> {
+        self.own_backups().find(|backup| backup.only_stack.is_empty() && backup.state() == BackupState::Succeeded)
+    }
+
+    /// Returns the last backup from which a volume can be restored.
+    pub(crate) fn last_backup_of(&self, volume: &Volume) -> Option<&v1::Backup> {
+        let name = volume.qualified_name();
+        self.own_backups().find(|backup| backup.copy_of(&name).is_some())
+    }
+
+    /// Whether a volume's node was removed, or is recorded as down.
+    pub(crate) fn is_lost(&self, volume: &Volume) -> bool {
+        volume.node.as_ref().is_some_and(|node| self.is_down(node) || !self.nodes.contains(node))
+    }
+
+    /// Stores a backup in a copy of the state that is part of it, or was read from it.
+    pub(crate) fn put_backup(&mut self, backup: &v1::Backup) {
+        self.catalogue.put(backup);
+    }
+
+    /// Forgets the backups other than these, in a state that was read from the repository.
+    pub(crate) fn retain_backups(&mut self, ids: &BTreeSet<String>) {
+        self.catalogue.backups.retain(|backup| ids.contains(&backup.id));
+    }
+
+    /// Replaces the location and the credentials of the repository in a state that was read from there.
+    pub(crate) fn relocate_backups(&mut self, repository: String, keys: Sealed) {
+        if let Some(setup) = self.catalogue.setup.as_mut().map(Arc::make_mut) {
+            setup.settings.repository = repository;
+            setup.keys = keys;
+        }
+    }
+
+    /// Lets the schedule go on with its next time after `now`.
+    pub(crate) fn skip_due_backups(&mut self, now: Timestamp) {
+        if let Some(setup) = self.catalogue.setup.as_mut().map(Arc::make_mut) {
+            setup.scheduled_until = now;
+        }
+    }
+
+    pub(super) fn change_backups(&mut self, change: &BackupChange) -> Result<Option<EventDraft>, Rejection> {
+        let catalogue = &mut self.catalogue;
+        match change {
+            BackupChange::Enable(setup) => {
+                catalogue.former_settings = None;
+                let former = catalogue.setup.replace(Arc::new(BackupSetup::clone(setup)));
+                if former.is_some_and(|former| former.settings.repository != setup.settings.repository) {
+                    catalogue.last_check = None;
+                }
+                return Ok(Some(EventDraft::new("backup.enabled", "", "", &setup.settings.repository)));
+            }
+            BackupChange::Disable => {
+                let Some(setup) = catalogue.setup.take() else { return Ok(None) };
+                catalogue.former_settings = Some(Arc::new(setup.settings.clone()));
+                return Ok(Some(EventDraft::new("backup.disabled", "", "", "")));
+            }
+            BackupChange::Import(found) => {
+                found.iter().for_each(|backup| catalogue.put(backup));
+                let mut all = Vec::from_iter(catalogue.backups.iter().cloned());
+                all.sort_by_key(|backup| time_of(backup.started_at));
+                catalogue.backups = all.into();
+            }
+            BackupChange::Forget(ids) => catalogue.backups.retain(|backup| !ids.contains(&backup.id)),
+            BackupChange::Record(backup) => return Ok(self.record_backup(backup)),
+            BackupChange::RecordRestore(restore) => {
+                let restores = &mut catalogue.restores;
+                restores.retain(|known| known.id != restore.id);
+                restores.push_back(Arc::new(v1::BackupRestore::clone(restore)));
+                let oldest = restores.iter().position(|known| known.state() != BackupState::Running);
+                if let Some(oldest) = oldest.filter(|_| restores.len() > KEPT_RESTORES) {
+                    restores.remove(oldest);
+                }
+            }
+            BackupChange::RecordCheck(check) => catalogue.last_check = Some(Arc::new(check.clone())),
+            BackupChange::StartAfter(service, others) => {
+                self.services.find(service)?;
+                catalogue.start_order.insert(service.clone(), others.clone());
+            }
+        }
+        Ok(None)
+    }
+
+    fn record_backup(&mut self, backup: &v1::Backup) -> Option<EventDraft> {
+        let before = self.catalogue.backups.iter().find(|known| known.id == backup.id).map(|known| known.state());
+        self.catalogue.put(backup);
+        if before.is_none() && backup.only_stack.is_empty() {
+            self.skip_due_backups(time_of(backup.started_at));
+        }
+        let word = if backup.state() == BackupState::Running { "started" } else { backup.state().word() };
+        let event =
+            EventDraft::new(format!("backup.{word}"), &backup.id, &backup.id, backup.failure().unwrap_or_default());
+        (before != Some(backup.state())).then_some(event)
+    }
+}
