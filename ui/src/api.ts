@@ -3,6 +3,7 @@
 import { createClient, type CallOptions } from "@connectrpc/connect";
 import { createGrpcWebTransport } from "@connectrpc/connect-web";
 
+import { Backups } from "#proto/backup";
 import { Certificates } from "#proto/certificate";
 import { Cluster } from "#proto/cluster";
 import { Containers } from "#proto/container";
@@ -24,6 +25,7 @@ import { fetchInSession } from "./session";
 const transport = createGrpcWebTransport({ baseUrl: "/", fetch: fetchInSession });
 
 export const api = {
+  backups: createClient(Backups, transport),
   certificates: createClient(Certificates, transport),
   cluster: createClient(Cluster, transport),
   containers: createClient(Containers, transport),

@@ -4,6 +4,7 @@ import type { ComponentType, VNode } from "preact";
 
 import { Page } from "./components/layout";
 import { Empty } from "./components/states";
+import { BackupsPage } from "./pages/backups";
 import { EventsPage } from "./pages/events";
 import { IngressesPage } from "./pages/ingresses";
 import { JobsPage } from "./pages/jobs";
@@ -26,6 +27,7 @@ const INDEXES = new Map<string, ComponentType>([
   ["ingresses", IngressesPage],
   ["jobs", JobsPage],
   ["volumes", VolumesPage],
+  ["backups", BackupsPage],
   ["events", EventsPage],
 ]);
 

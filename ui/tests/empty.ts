@@ -1,11 +1,13 @@
 /** Sessions, and the pages of a cluster on which nothing runs. */
 
 import assert from "node:assert/strict";
+import { writeFile } from "node:fs/promises";
+import { join } from "node:path";
 import { test } from "node:test";
 
 import { newPage, problems, signIn, visit } from "./harness/browser";
 import { excuse, fitsPhone, isAccessible, scenario, shows } from "./harness/checks";
-import { apply, BUSYBOX, eventually, manifest, root, warren } from "./harness/cluster";
+import { apply, BUSYBOX, cluster, eventually, manifest, root, warren } from "./harness/cluster";
 import { startGateway } from "./harness/gateway";
 import { allPages } from "./harness/pages";
 
@@ -78,6 +80,7 @@ scenario("an empty cluster", () => {
       ingresses: /No ingresses.* warren ingress create .*No certificates.* warren certificate create/,
       jobs: /No jobs.* warren job run/,
       volumes: /No volumes.* warren volume create/,
+      backups: /Backups are off.* warren backup enable/,
       events: /node-0/,
     };
     for (const [name, path] of await allPages("shop", "web")) {
@@ -115,5 +118,16 @@ scenario("an empty cluster", () => {
     assert.doesNotMatch(await dialog.innerText(), /volume data/);
     await dialog.getByLabel("Replicas").fill("2");
     await shows(dialog, "all replicas of db write to volume data");
+  });
+
+  test("an open page follows a backup", async () => {
+    await visit(page, "/backups");
+    const password = join(cluster.directory, "password");
+    await writeFile(password, "secret");
+    await warren(`backup enable --repository ${join(cluster.directory, "repository")} --password-file ${password}`);
+    await warren("backup run");
+    await shows(page.getByRole("table", { name: "Backups" }), /succeeded.* KiB.*\d m?s/);
+    await isAccessible(page);
+    await fitsPhone(page);
   });
 });

@@ -23,6 +23,7 @@ export async function allPages(stack: string, service: string): Promise<[string,
     ingresses: "/ingresses",
     jobs: "/jobs",
     volumes: "/volumes",
+    backups: "/backups",
     events: "/events",
   });
 }
