@@ -15,7 +15,7 @@ const PROGRAMS: [&str; 7] =
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// Any of containers, hundred, network, names, observe, probes, ingress, packets, raft, scale, apply, scrapes,
-    /// agents, failover, updates, deployments, push, ui, memory.
+    /// agents, failover, updates, deployments, push, backup, ui, memory.
     sections: Vec<String>,
 }
 

@@ -3,6 +3,7 @@
 //! Run by `cargo xtask bench`, which builds everything optimised first.
 
 mod apply;
+mod backup;
 mod deployments;
 mod failover;
 mod hundred;
@@ -40,7 +41,7 @@ use warren_tests::{Cli as _, DnsServer, Transport, World, ask, image_name, run_s
 fn main() {
     /// Name, function, and the programs that it needs.
     type Section = (&'static str, fn(), &'static [&'static str]);
-    const SECTIONS: [Section; 19] = [
+    const SECTIONS: [Section; 20] = [
         ("containers", containers, &["containerd", "runc"]),
         ("hundred", hundred::measure, &["containerd", "crun", "dockerd"]),
         ("network", network::measure, &["containerd", "iptables", "/usr/lib/cni/bridge"]),
@@ -58,6 +59,7 @@ fn main() {
         ("updates", updates::measure, &["containerd", "dockerd", "docker-compose"]),
         ("deployments", deployments::measure, &["containerd", "dockerd"]),
         ("push", push::measure, &["containerd", "skopeo", "docker-registry"]),
+        ("backup", backup::measure, &["containerd", "restic"]),
         ("ui", ui, &["containerd", "node", "chromium-headless-shell"]),
         ("memory", memory, &["containerd"]),
     ];
@@ -376,6 +378,19 @@ fn scrape(port: u16, accept: &str, encoding: &str) -> (Vec<u8>, f64) {
     let mut response = request.header("accept-encoding", encoding).call().expect("it responds");
     let body = response.body_mut().with_config().read_to_vec().expect("it is complete");
     (body, ms(began.elapsed()))
+}
+
+/// Runs a command, and returns how long it took in milliseconds.
+fn timed(command: &mut Command) -> f64 {
+    // Neither waits for the disk to write what was there before.
+    rustix::fs::sync();
+    let began = Instant::now();
+    let _ = World::run(command).succeeded();
+    ms(began.elapsed())
+}
+
+fn peak_mib(process: &warren_tests::Process) -> Option<f64> {
+    memory_mib(process.id(), "VmHWM:")
 }
 
 fn resident_mib(pid: u32) -> f64 {

@@ -1,15 +1,11 @@
 //! Benchmark of `warren image push` to one manager, against `skopeo copy` to `docker-registry`. Both read the same OCI
 //! layout, whose layers neither compresses again, and both use TLS.
 
-use std::{
-    fs,
-    process::Command,
-    time::{Duration, Instant},
-};
+use std::{fs, process::Command, time::Duration};
 
 use warren_tests::{Cli as _, ImageLayout, Process, Registry, RegistryOptions, World, cluster::login_arguments, find};
 
-use crate::{SCRIPT, median, ms};
+use crate::{SCRIPT, median, peak_mib, timed};
 
 const MB: u64 = 1_000_000;
 const NAME: &str = "localhost/web";
@@ -37,14 +33,6 @@ fn operator(world: &World) -> Command {
 fn log_in(world: &World) {
     let invitation = world.warren(&["operator", "create", "bench"]).succeeded();
     let _ = World::run(operator(world).args(login_arguments(&invitation))).succeeded();
-}
-
-fn timed(command: &mut Command) -> f64 {
-    // Neither waits for the disk to write what was there before.
-    rustix::fs::sync();
-    let began = Instant::now();
-    let _ = World::run(command).succeeded();
-    ms(began.elapsed())
 }
 
 fn durations() {
@@ -94,8 +82,4 @@ fn peaks(size: u64) -> [f64; 3] {
         world.warren(&["service", "create", "web", "--image", NAME, "--wait", "--", "sh", "-c", SCRIPT]).succeeded();
     let [manager, agent] = [&world.manager, &world.agent].map(|process| peak_mib(process.as_ref()?));
     [client, manager, agent].map(|peak| peak.expect("it ran"))
-}
-
-fn peak_mib(process: &Process) -> Option<f64> {
-    crate::memory_mib(process.id(), "VmHWM:")
 }

@@ -1,0 +1,92 @@
+//! Benchmark of `warren backup run` against `restic backup` of the same directory, each to an empty repository on the
+//! same disk.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    ops::Range,
+    path::Path,
+    process::Command,
+};
+
+use serde_json::Value;
+use warren_tests::{Cli as _, World};
+
+use crate::{median, peak_mib, timed};
+
+const MB: u64 = 1_000_000;
+const ROUNDS: usize = 3;
+/// While there is a file `/busy`, it rewrites ten files every second.
+const WRITER: &str = "while :; do if [ -e /busy ]; then for n in $(seq 10); do dd if=/dev/urandom of=/data/$n bs=1000000 count=1; done; fi; sleep 1; done";
+
+pub(crate) fn measure() {
+    let world = World::with_warren("bench-backup");
+    fs::write(world.path("password"), "bench").expect("writable");
+    let _ = world.warren_line("volume create data").succeeded();
+    world.create("db", 1, &["--volume", "data:/data"], WRITER);
+    let directory = world.volume_directory("data");
+    let peaks = || [&world.manager, &world.agent].map(|process| process.as_ref().and_then(peak_mib).expect("it runs"));
+
+    fill(&directory, 0..100);
+    by_warren(&world);
+    let small = peaks();
+    fill(&directory, 100..1000);
+    println!("first backup of 1 GB in 1,000 files of random bytes, median of {ROUNDS}, in turns");
+    for what in ["at rest", "while 1 % of the files keep changing"] {
+        let rounds: Vec<_> =
+            (0..ROUNDS).map(|_| [by_hand(&world, &directory), by_warren(&world), pause(&world)]).collect();
+        let [restic, warren, pause] =
+            [0, 1, 2].map(|at| median(&mut Vec::from_iter(rounds.iter().map(|round| round[at]))));
+        println!("  {what}");
+        println!("    restic backup                             {restic:8.0} ms");
+        println!("    warren backup run --wait                  {warren:8.0} ms   {:.2} of restic", warren / restic);
+        println!("    its pause                                 {pause:8.0} ms   {:.2} of restic", pause / restic);
+        let _ = world.warren_line("container exec db-1 touch /busy").succeeded();
+    }
+
+    println!("peak resident memory in MiB, without restic");
+    println!("  {:42}  {:>8} {:>8}", "", "manager", "agent");
+    for (size, [manager, agent]) in [("after 100 MB", small), ("after 1 GB", peaks())] {
+        println!("  {size:42}  {manager:8.1} {agent:8.1}");
+    }
+    println!();
+}
+
+fn fill(directory: &Path, names: Range<u32>) {
+    for name in names {
+        let mut file = File::create(directory.join(name.to_string())).expect("writable");
+        io::copy(&mut File::open("/dev/urandom").expect("readable").take(MB), &mut file).expect("writable");
+    }
+}
+
+fn by_hand(world: &World, directory: &Path) -> f64 {
+    let repository = tempfile::tempdir_in(world.directory.path()).expect("a directory");
+    let restic = |command| {
+        let mut restic = Command::new("restic");
+        restic.env("RESTIC_PASSWORD_FILE", world.path("password")).env("RESTIC_CACHE_DIR", world.path("cache"));
+        restic.args([command, "--quiet", "--repo"]).arg(repository.path());
+        restic
+    };
+    let _ = World::run(&mut restic("init")).succeeded();
+    timed(restic("backup").arg(directory))
+}
+
+fn by_warren(world: &World) -> f64 {
+    let repository = tempfile::tempdir_in(world.directory.path()).expect("a directory");
+    let mut enable = world.warren_command();
+    enable
+        .args(["backup", "enable", "--repository"])
+        .arg(repository.path())
+        .arg("--password-file")
+        .arg(world.path("password"));
+    let _ = World::run(&mut enable).succeeded();
+    timed(world.warren_command().args(["backup", "run", "--wait"]))
+}
+
+/// Returns the pause of the last backup, in milliseconds.
+fn pause(world: &World) -> f64 {
+    let last: Value =
+        serde_json::from_str(&world.warren_line("backup inspect --format json").succeeded()).expect("JSON");
+    let seconds = last["volumes"][0]["pause"].as_str().unwrap_or("0s").trim_end_matches('s');
+    seconds.parse::<f64>().expect("a duration") * 1000.0
+}
