@@ -78,22 +78,37 @@ impl Site {
         };
         site.hosts.add_router();
         for at in 0..count {
-            let [network, uts] = site.namespaces(at);
+            let [_, uts] = site.namespaces(at);
             File::create(&uts).expect("writable");
-            let (network, uts) = (format!("--net={}", network.display()), format!("--uts={}", uts.display()));
-            let _ = run("unshare", &[&uts, "true"]).succeeded();
+            let _ = run("unshare", &[&format!("--uts={}", uts.display()), "true"]).succeeded();
             site.rename(at, &Self::hostname(at));
-            // A new world moves its thread to an empty network, so containerd is started by another one.
-            let mut machine = site.inside(at, || World::empty(name));
-            (machine.api_port, machine.manager_port, machine.agent_port) = (7443, 9464, 9465);
-            if at < managers {
-                site.managers.push(Manager::beside_agent(&machine, format!("manager-{at}"), vec![network, uts]));
-            }
-            site.machines.push(site.inside(at, || machine.and_containerd()));
-            site.renumber(at);
+            site.add_machine(name, at < managers);
         }
         site.world.use_manager(site.managers[0].socket());
         site
+    }
+
+    /// Destroys all machines, and puts empty ones with the same hostnames and other addresses in their place.
+    pub fn replace_machines(&mut self, name: &str) {
+        (0..self.machines.len()).for_each(|at| self.power_off(at));
+        let managers = self.managers.drain(..).count();
+        let machines = self.machines.drain(..).count();
+        (0..machines).for_each(|at| self.add_machine(name, at < managers));
+        self.world.use_manager(self.managers[0].socket());
+    }
+
+    fn add_machine(&mut self, name: &str, has_manager: bool) {
+        let at = self.machines.len();
+        let [network, uts] = self.namespaces(at);
+        let (network, uts) = (format!("--net={}", network.display()), format!("--uts={}", uts.display()));
+        // A new world moves its thread to an empty network, so containerd is started by another one.
+        let mut machine = self.inside(at, || World::empty(name));
+        (machine.api_port, machine.manager_port, machine.agent_port) = (7443, 9464, 9465);
+        if has_manager {
+            self.managers.push(Manager::beside_agent(&machine, format!("manager-{at}"), vec![network, uts]));
+        }
+        self.machines.push(self.inside(at, || machine.and_containerd()));
+        self.renumber(at);
     }
 
     /// Starts managers and agents, forms the cluster with the guide's commands, and waits until all nodes are ready.

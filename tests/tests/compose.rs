@@ -1,5 +1,6 @@
 //! `warren compose up` and `down`.
 
+mod backups;
 mod builds;
 mod commands;
 mod differential;

@@ -65,6 +65,18 @@ warren notifier test team
 warren notifier test --help | head -1
 warren notifier rm team
 warren notifier rm team
+warren backup ls
+warren backup inspect
+warren backup run
+warren backup restore
+warren backup check
+warren backup disable
+printf s3cret > $DIRECTORY/password
+warren backup enable --repository /srv/backup
+warren backup enable --repository backup --password-file $DIRECTORY/password
+warren backup enable --repository /srv/backup --password-file /dev/null
+warren backup enable --schedule nightly
+warren backup enable --keep-last 0
 warren completion tcsh
 warren man $DIRECTORY
 warren man /proc/pages

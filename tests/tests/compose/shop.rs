@@ -1,10 +1,15 @@
 //! A project with a Dockerfile, a mounted nginx.conf, PostgreSQL and a migration, on three nodes and under load.
 
-use std::{collections::BTreeSet, fs, time::Duration};
+use std::{collections::BTreeSet, fs, process::Command, time::Duration};
 
-use warren_tests::{Cli as _, Hosts, Registry, RegistryOptions, Requests, Site, Target, find, run, until};
+use warren_tests::{
+    Cli as _, Daemon, Hosts, Process, Registry, RegistryOptions, Requests, Site, Target, World, find, run, until,
+};
 
-use super::Project;
+use super::{
+    Project,
+    backups::{S3_KEY, serve},
+};
 use crate::application::{Layer, postgres, push_images};
 
 const COMPOSE: &str = r#"
@@ -78,8 +83,8 @@ fn write_application(project: &Project<'_>) {
     project.write("nginx.conf", NGINX);
 }
 
-#[test]
-fn a_project_is_built_updated_and_rolled_back_under_load() {
+/// Returns machines without a cluster, and the registry of public images.
+fn three_machines() -> (Site, Registry) {
     let mut site = Site::new("shop", 3, 0);
     // Stands for Docker Hub. What the project builds never gets there.
     let options = RegistryOptions { address: Some(Hosts::ROUTER), ..Default::default() };
@@ -87,6 +92,12 @@ fn a_project_is_built_updated_and_rolled_back_under_load() {
     push_images(&site.machines[0], &registry);
     site.manager_arguments = vec!["--registry-plain".to_owned(), registry.host.clone()];
     site.agent_arguments = site.manager_arguments.clone();
+    (site, registry)
+}
+
+#[test]
+fn a_project_is_built_updated_and_rolled_back_under_load() {
+    let (site, registry) = three_machines();
     let site = site.and_cluster();
     let project = Project::new(&site.world, COMPOSE);
     project.write(".env", format!("REGISTRY={}\nPASSWORD=staple\n", registry.host));
@@ -134,4 +145,81 @@ fn a_project_is_built_updated_and_rolled_back_under_load() {
         assert!(outcome.failed.is_empty() && outcome.answers.contains_key("hello code-2 conf-2"), "{outcome:?}");
     }
     assert_eq!(site.managers[0].running("shop/db"), database, "the database was never restarted");
+}
+
+#[test]
+fn a_lost_cluster_comes_back_from_its_bucket_and_password() {
+    const BALANCED: &str = "SELECT count(*), sum(delta) = ALL (VALUES ((SELECT sum(abalance) FROM pgbench_accounts)),
+        ((SELECT sum(tbalance) FROM pgbench_tellers)), ((SELECT sum(bbalance) FROM pgbench_branches))) FROM pgbench_history";
+    let bucket = tempfile::tempdir().expect("a directory");
+    let start_s3 = |site: &Site, port: u16| {
+        let address = format!("{}:{port}", Hosts::ROUTER);
+        let server = serve(&site.world, "s3", &address, bucket.path(), &["--auth-key", &format!("warren,{S3_KEY}")]);
+        (server, format!("s3:http://{address}/shop"))
+    };
+    let client = |site: &Site, program: &str| {
+        let mut command = Command::new(postgres().0.join("bin").join(program));
+        command.envs([
+            ("PGHOST", site.address(0)),
+            ("PGUSER", "app"),
+            ("PGDATABASE", "postgres"),
+            ("PGPASSWORD", "staple"),
+        ]);
+        command
+    };
+    let transactions = |site: &Site| -> Option<u64> {
+        let answer = World::run(client(site, "psql").args(["-Atc", BALANCED])).stdout;
+        answer.strip_suffix("|t\n")?.parse().ok()
+    };
+
+    let (site, registry) = three_machines();
+    let mut site = site.and_cluster();
+    let project =
+        Project::new(&site.world, &COMPOSE.replace("    secrets: [db", "    ports: [\"5432:5432\"]\n    secrets: [db"));
+    project.write(".env", format!("REGISTRY={}\nPASSWORD=staple\n", registry.host));
+    write_application(&project);
+    let _ = project.compose("up --wait --timeout 300").succeeded();
+    let (server, url) = start_s3(&site, 9000);
+    let _ = project.enable_backups(&url).succeeded();
+
+    let _ = World::run(client(&site, "pgbench").arg("--initialize")).succeeded();
+    let mut load = Process::start(
+        "pgbench",
+        client(&site, "pgbench").args(["-c4", "-R200", "-T3600"]),
+        site.world.directory.path(),
+    );
+    let committed = until("it writes", || transactions(&site).filter(|count| *count > 100));
+    assert!(project.warren_line("backup run --wait").succeeded().contains("longest pause"));
+    assert!(load.is_running(), "{}", load.log());
+    drop((load, server));
+
+    let former = site.address(0).to_owned();
+    site.replace_machines("shop");
+    assert_ne!(site.address(0), former);
+    fs::remove_dir_all(site.world.path("shop")).expect("removable");
+    let (_server, url) = start_s3(&site, 9001);
+    let options = Project::new(&site.world, "").repository_options(&url);
+    let _ = site.cluster(0, &Vec::from_iter(["restore"].into_iter().chain(options.split(' ')))).succeeded();
+    for at in 0..3 {
+        site.start(at, Daemon::Manager);
+        site.start(at, Daemon::Agent);
+    }
+    let token = until("it leads", || {
+        let created = site.world.warren_line("cluster token create --role manager").stdout;
+        created.split_whitespace().find(|word| word.starts_with("WRN-")).map(str::to_owned)
+    });
+    for at in 1..3 {
+        let _ = site
+            .cluster(at, &["join", "--token", &token, &site.managers[0].address(), "--wait", "--timeout", "300"])
+            .succeeded();
+    }
+    let _ = site.world.warren_line("backup restore --wait").succeeded();
+
+    for at in 0..3 {
+        let ask = || run("curl", &["--silent", "--max-time", "10", &format!("{}:8080", site.address(at))]).stdout;
+        until("the shop answers", || (ask() == "hello code-1 conf-1").then_some(()));
+    }
+    assert!(transactions(&site).expect("the balances add up") > committed);
+    until("the cluster is healthy", || (site.world.warren_line("cluster health").code == 0).then_some(()));
+    let _ = Project::new(&site.world, "").warren_line("backup run --wait").succeeded();
 }

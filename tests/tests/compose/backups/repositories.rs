@@ -1,0 +1,161 @@
+//! Kinds of repositories, and their failures. None of those damages an earlier backup.
+
+use std::{fs, path::Path, process::Command};
+
+use rustix::process::Signal;
+use serde_json::Value;
+use warren_tests::{Cli as _, Disk, Process, Webhook, World, run, tool, until};
+
+use super::{COMPOSE, PASSWORD, Project, S3_KEY, error, restic_of, serve};
+
+fn count(directory: &Path) -> usize {
+    fs::read_dir(directory).expect("readable").count()
+}
+
+#[test]
+fn failures_of_debians_restic_are_explained() {
+    failures_are_explained(World::with_warren("backup-faults"));
+}
+
+#[test]
+fn failures_of_a_later_restic_are_explained() {
+    let path = format!("{}:{}", tool("restic-0.18.1").display(), std::env::var("PATH").expect("set"));
+    // SAFETY: each test has its own process, and this one has started no thread yet.
+    unsafe { std::env::set_var("PATH", path) };
+    failures_are_explained(World::with_warren("backup-later"));
+}
+
+fn failures_are_explained(world: World) {
+    let project = Project::new(&world, COMPOSE);
+    let repository = world.path("repository");
+    let disk = Disk::new(&repository, 64);
+    let _ = project.compose("up").succeeded();
+    project.in_db("echo first >/b/note");
+    let _ = project.enable_backups(&project.directory_repository()).succeeded();
+    let _ = project.backup("run --wait").succeeded();
+    assert_eq!(count(&repository.join("snapshots")), 2, "the draft is gone");
+    let fails_with = |line: &str, cause: &str| {
+        let failure = error(project.backup(line), 1);
+        assert!(failure.contains(cause), "{failure}");
+    };
+    fails_with(&format!("enable --repository {} --password-file s3.env", repository.display()), "wrong password");
+
+    disk.fill();
+    fails_with("run --wait", "is full");
+    project.in_db("echo second >/b/note");
+    let _ = project.backup("restore --volume shop/two --force --wait").succeeded();
+    assert_eq!(project.in_db("cat /b/note"), "first\n");
+    disk.free();
+
+    // It takes its lock, and then waits for a password that never comes.
+    let pipe = world.path("pipe").display().to_string();
+    let _ = run("mkfifo", &[&pipe]).succeeded();
+    let holder = Process::start(
+        "holder",
+        &mut project.restic(&format!("key passwd --new-password-file {pipe}")),
+        world.directory.path(),
+    );
+    until("it is locked", || {
+        (World::run(&mut project.restic("list locks --no-lock")).stdout.len() >= 64).then_some(())
+    });
+    fails_with("run --wait", &format!("is locked by PID {}", holder.id()));
+    holder.kill();
+
+    let _ = project.backup("enable --keep-last 1").succeeded();
+    let _ = project.backup("run --wait").succeeded();
+    assert_eq!(count(&repository.join("snapshots")), 2, "the first backup has expired");
+    assert!(project.backup("check").succeeded().starts_with("no errors"));
+
+    let _ = project
+        .shell("for pack in ../repository/data/*/*; do printf rot | dd of=$pack bs=1 seek=20 conv=notrunc; done")
+        .succeeded();
+    fails_with("check", "the check has failed");
+    assert!(project.warren_line("problems --format json").stdout.contains("backup_damaged"));
+    project.in_db("echo third >/b/note");
+    fails_with("restore --stack shop --force --wait", "no volume was changed");
+    assert_eq!(project.in_db("cat /b/note"), "third\n");
+}
+
+#[test]
+fn an_unreachable_bucket_and_a_lost_leader_are_reported_without_credentials() {
+    let mut world = World::with_warren("backup-s3");
+    let start_server = |world: &World| {
+        serve(world, "s3", "127.0.0.1:9000", &world.path("s3"), &["--auth-key", &format!("warren,{S3_KEY}")])
+    };
+    let server = start_server(&world);
+    let hook = Webhook::start("127.0.0.1");
+    let project = Project::new(&world, COMPOSE);
+    let _ = project.compose("up").succeeded();
+    project.in_db("echo first >/b/note");
+    let _ = project.warren_line(&format!("notifier create team --url {}/hook", hook.url)).succeeded();
+    let _ = project.enable_backups("s3:http://127.0.0.1:9000/bucket").succeeded();
+
+    let _ = project.warren(&["backup", "enable", "--schedule", "*/2 * * * * *"]).succeeded();
+    let restic = restic_of(world.agent.as_ref().expect("it runs"), "backup");
+    let mut seen = run("ps", &["-ww", "-o", "args", &restic]).stdout;
+    let _ = project.warren(&["backup", "enable", "--schedule", "0 0 29 2 *"]).succeeded();
+    assert_eq!(project.last_backup()["state"], "BACKUP_STATE_SUCCEEDED");
+    project.in_db("echo second >/b/note");
+
+    server.signal(Signal::STOP);
+    for (operation, command) in [("run", "backup"), ("restore --stack shop --force", "restore")] {
+        let _ = world.warren_line(&format!("backup {operation}")).succeeded();
+        let restic = restic_of(world.agent.as_ref().expect("it runs"), command);
+        seen += &world.manager.as_ref().expect("it runs").log();
+        world.manager.take().expect("it runs").kill();
+        world.start_manager();
+        until("its restic has ended", || (!Path::new("/proc").join(&restic).exists()).then_some(()));
+    }
+    until("both have failed", || {
+        (world.warren_line("backup ls").stdout.matches("the leader has changed").count() == 2).then_some(())
+    });
+    let project = Project::new(&world, COMPOSE);
+    assert_eq!(project.in_db("cat /b/note"), "second\n");
+
+    server.kill();
+    let failure = error(project.backup("run --wait"), 1);
+    assert!(failure.contains("the repository is unreachable"), "{failure}");
+    let tells = |(_, notification): &(_, Value)| notification.to_string().contains("backup_failed");
+    until("the notifier is told", || hook.notifications("/hook").iter().any(tells).then_some(()));
+
+    let _server = start_server(&world);
+    let _ = project.backup("restore --stack shop --force --wait").succeeded();
+    assert_eq!(project.in_db("cat /b/note"), "first\n");
+    seen.extend(["events", "backup ls", "backup ls --format json"].map(|line| project.warren_line(line).succeeded()));
+    seen.extend([&world.manager, &world.agent].into_iter().flatten().map(Process::log));
+    assert!(!seen.contains(PASSWORD) && !seen.contains(S3_KEY));
+    assert_eq!(run("grep", &["-rle", PASSWORD, "-e", S3_KEY, &world.path("manager").display().to_string()]).stdout, "");
+}
+
+#[test]
+fn a_new_cluster_finds_the_backups_on_an_sftp_server() {
+    let storage = tempfile::tempdir().expect("a directory");
+    // restic 0.14 cannot do that through this server.
+    let _ = World::run(
+        Command::new("restic")
+            .env("RESTIC_PASSWORD", PASSWORD)
+            .args(["init", "-r"])
+            .arg(storage.path().join("backups")),
+    )
+    .succeeded();
+    for is_first in [true, false] {
+        let world = World::with_warren("backup-sftp");
+        let project = Project::new(&world, COMPOSE);
+        let _ = project.shell("ssh-keygen -q -t ed25519 -N '' -f key").succeeded();
+        let public = project.directory.join("key.pub").display().to_string();
+        let _server = serve(&world, "sftp", "127.0.0.1:2222", storage.path(), &["--authorized-keys", &public]);
+        let _ = project.shell("ssh-keyscan -p 2222 127.0.0.1 >hosts").succeeded();
+        let _ = project
+            .enable_backups("sftp://me@127.0.0.1:2222/backups --ssh-key-file key --ssh-known-hosts-file hosts")
+            .succeeded();
+        if is_first {
+            let _ = project.compose("up").succeeded();
+            project.in_db("echo first >/b/note");
+            let _ = project.backup("run --wait").succeeded();
+        } else {
+            assert!(project.backup("restore --stack shop").stderr.contains("is of another cluster"));
+            let _ = project.compose("up --wait").succeeded();
+            assert_eq!(project.in_db("cat /b/note"), "first\n");
+        }
+    }
+}
