@@ -2,6 +2,11 @@
 
 use crate::v1;
 
+impl v1::BackupRetention {
+    /// The one that applies unless another is set.
+    pub const USUAL: Self = Self { last: 7, hourly: 0, daily: 7, weekly: 4, monthly: 6 };
+}
+
 impl v1::BackupState {
     /// Returns its name for people, and for metric labels.
     #[must_use]

@@ -12,8 +12,6 @@ fn is_absent(metric: &str) -> bool {
         "warren_raft_replication_lag_entries" | "warren_dns_forwarded_failures_total" => true,
         // It begins with the first lost ping.
         "warren_network_pings_total" => true,
-        // It needs a repository.
-        "warren_backup_last_success_timestamp_seconds" => true,
         "warren_container_pressure_seconds_total" => fs::read("/proc/pressure/cpu").is_err(),
         _ => false,
     }

@@ -76,7 +76,7 @@ warren backup enable --repository /srv/backup
 warren backup enable --repository backup --password-file $DIRECTORY/password
 warren backup enable --repository /srv/backup --password-file /dev/null
 warren backup enable --schedule nightly
-warren backup enable --keep-last 0
+warren backup enable --keep-last 5000
 warren completion tcsh
 warren man $DIRECTORY
 warren man /proc/pages

@@ -49,7 +49,9 @@ enum Error {
     Io(#[from] io::Error),
     #[error("the backup command of {service} failed: {why}")]
     Command { service: String, why: String },
-    #[error("its changes were not saved within a pause of {0:?}: raise backup.maxPause, or use a backup.command")]
+    #[error(
+        "its changes were not saved within a pause of {0:?}: if the repository answers, raise backup.maxPause or use a backup.command"
+    )]
     PauseTooLong(Duration),
     #[error("its containers kept starting or ending, so they could not be paused")]
     Restless,

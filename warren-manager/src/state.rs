@@ -54,8 +54,8 @@ mod volumes;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub(crate) use backups::time_of;
 pub use backups::{BackupChange, BackupSetup};
+pub(crate) use backups::{names_volume, time_of};
 pub(crate) use certificate_owner::CertificateOwner;
 pub(crate) use certificates::is_in_wildcard;
 pub use certificates::{Certification, TlsCertificate};

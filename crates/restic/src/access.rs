@@ -53,7 +53,7 @@ pub fn check_access(repository: &v1::BackupRepository) -> Result<(), Error> {
     let v1::BackupRepository { url, env, password, .. } = repository;
     let invalid = |why: &str| Err(Error::Invalid(why.to_owned()));
     let Some(allowed) = warren_spec::repository_variables(url) else {
-        return invalid("the repository must be an absolute path, or begin with s3:, sftp: or rest:");
+        return invalid("its URL must be an absolute path, or begin with s3:, sftp: or rest:");
     };
     if let Some(name) = env.keys().find(|name| !allowed.contains(&name.as_str())) {
         return invalid(&format!("the variable {name} does not apply to this repository"));

@@ -123,7 +123,7 @@ metrics! {
     warren_problems Gauge Manager "{problem}" ["severity" "kind"] &[]; "Current problems, as `warren problems` lists them"
     warren_notifications_total Counter Manager "{message}" ["notifier" "result"] &[]; "Attempts to send a message to a notifier, by result: success or failure"
     warren_backups_total Counter Manager "{backup}" ["result"] &[]; "Backups that have ended, by result: success, partial or failure"
-    warren_backup_last_success_timestamp_seconds Gauge Manager "s" [] &[]; "Unix time at which the last complete backup of the cluster ended; 0 if there is none, and absent while backups are off"
+    warren_backup_last_success_timestamp_seconds Gauge Manager "s" [] &[]; "Unix time at which the last complete backup of the cluster ended; 0 if there is none"
     warren_services_total Gauge Manager "{service}" [] &[]; "Services"
     warren_service_containers Gauge Manager "{container}" ["stack" "service" "state"] &[]; "Containers of a service, by state: desired; running (on nodes that send heartbeats); ready (by default: listening on their declared ports, and healthy); completed (and not to be restarted); unknown (last seen ready, on nodes that have not been heard from yet)"
     warren_secrets_total Gauge Manager "{secret}" [] &[]; "Secrets"

@@ -213,6 +213,7 @@ fn a_lost_cluster_comes_back_from_its_bucket_and_password() {
             .cluster(at, &["join", "--token", &token, &site.managers[0].address(), "--wait", "--timeout", "300"])
             .succeeded();
     }
+    let _ = site.world.warren_line("node label node-0 disk=ssd").succeeded();
     let _ = site.world.warren_line("backup restore --wait").succeeded();
 
     for at in 0..3 {

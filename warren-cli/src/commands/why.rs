@@ -15,7 +15,7 @@ use warren_spec::Stack;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{container, deployment, node, service},
+    objects::{container, deployment, node, service, volume},
     options::complete,
     output::{self, Format, FormatArguments, say},
     views::{logs, stats},
@@ -175,6 +175,11 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         return Ok(());
     }
     report::print_causes(client, &report).await;
+    if let Some(owner) = owner.as_ref().filter(|_| containers.iter().any(|container| container.silent_node.is_some())) {
+        for lost in volume::losses(client, owner).await.unwrap_or_default() {
+            say!("{}\n", output::printable(&format!("{}: wait for the node, or {}", lost.message, lost.next_step)));
+        }
+    }
     if let Some(remark) = &remark {
         let name = owner.as_ref().and_then(|owner| owner.spec.as_ref()).map_or("", |spec| &spec.name);
         say!("{name}: {}\n", output::printable(remark));

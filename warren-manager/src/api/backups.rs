@@ -78,13 +78,9 @@ impl Backups {
     /// Creates it, and registers its metrics.
     pub(crate) fn new(context: Context, transfers: Transfers, leads: watch::Receiver<bool>, meters: &Meters) -> Self {
         let store = context.store.clone();
-        let is_leader = leads.clone();
         meters.gauge("warren_backup_last_success_timestamp_seconds", move |gauge| {
-            let state = store.view();
-            if *is_leader.borrow() && state.catalogue().setup.is_some() {
-                let ended_at = state.last_complete_backup().and_then(|backup| backup.ended_at);
-                gauge.observe(ended_at.unwrap_or_default().seconds as f64, &[]);
-            }
+            let ended_at = store.view().last_complete_backup().and_then(|backup| backup.ended_at);
+            gauge.observe(ended_at.unwrap_or_default().seconds as f64, &[]);
         });
         let total = meters.counter("warren_backups_total");
         RESULTS.iter().for_each(|(_, result)| total.add(0, &[KeyValue::new("result", *result)]));

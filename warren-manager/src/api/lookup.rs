@@ -169,6 +169,16 @@ fn any_container(state: &State, reference: &str) -> Result<Arc<Container>, Error
     by_id("container", reference, state.containers().map(|it| (it.id.as_str(), it.stack(), it)))
 }
 
+/// Like [`node`], but a machine that has taken the place of a lost one has its hostname for itself.
+pub(super) fn current_node(state: &State, name: &str) -> Result<Arc<Node>, Error> {
+    let is_current = |node: &&Arc<Node>| !state.is_down(&node.id) && !state.is_unreported(&node.id);
+    let current: Vec<_> = state.nodes().filter(|node| node.description.hostname == name).filter(is_current).collect();
+    match (node(state, name), current.as_slice()) {
+        (Err(Error::Ambiguous { .. }), [only]) => Ok(Arc::clone(only)),
+        (found, _) => found,
+    }
+}
+
 pub(super) fn node(state: &State, name: &str) -> Result<Arc<Node>, Error> {
     // Ids take precedence over hostnames, because a node chooses its hostname and could use another node's id.
     if let Some(node) = state.node(&NodeId::from(name)) {

@@ -152,7 +152,7 @@ impl Nodes {
 
     async fn update(&self, request: v1::UpdateNodeRequest) -> Result<v1::Node, Error> {
         let state = self.context.store.read().await?;
-        let node = lookup::node(&state, &request.node)?;
+        let node = lookup::current_node(&state, &request.node)?;
         let availability = match v1::Availability::try_from(request.availability) {
             Ok(v1::Availability::Unspecified) => None,
             Ok(v1::Availability::Active) => Some(Availability::Active),

@@ -68,12 +68,17 @@ pub(crate) fn time_of(wire: Option<pbjson_types::Timestamp>) -> Timestamp {
     Timestamp::from_proto(&wire.unwrap_or_default())
 }
 
+/// Whether `STACK/NAME` or `STACK/*` stands for a volume.
+pub(crate) fn names_volume(pattern: &str, volume: &Volume) -> bool {
+    let (stack, name) = Stack::split(pattern);
+    stack == volume.stack && (name == "*" || name == volume.name)
+}
+
 impl BackupSetup {
     /// Whether a volume has opted out.
     pub(crate) fn excludes(&self, volume: &Volume) -> bool {
-        let names_it = |(stack, name): (Stack, &str)| stack == volume.stack && (name == "*" || name == volume.name);
         volume.labels.get(LABEL).is_some_and(|value| value == "false")
-            || self.settings.excluded.iter().map(|excluded| Stack::split(excluded)).any(names_it)
+            || self.settings.excluded.iter().any(|entry| names_volume(entry, volume))
     }
 }
 

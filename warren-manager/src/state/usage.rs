@@ -3,11 +3,11 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use warren_proto::v1;
-use warren_spec::Stack;
+use warren_spec::{PROJECT_LABEL, Stack};
 
 use super::{
-    Container, EARLIER_REVISIONS_USE, INGRESSES, SCHEMA_17, Secret, Service, State, Trigger, Volume, needed_volumes,
-    secret_mounts, secret_mounts_mut,
+    Container, EARLIER_REVISIONS_USE, INGRESSES, SCHEMA_17, SCHEMA_18, Secret, Service, State, Trigger, Volume,
+    needed_volumes, secret_mounts, secret_mounts_mut,
 };
 
 /// Lets a service's mounts of a secret or config take its current value again.
@@ -81,6 +81,23 @@ impl State {
             }
             self.prune_revisions(&key.0);
         }
+    }
+
+    /// Records which anonymous volumes a Compose service begins to mount. After `up -V` and a rollback, nothing else
+    /// tells which of them a removed service had last.
+    pub(super) fn record_attachments(&mut self, before: Option<&Service>, service: &Service) {
+        let Some(project) = service.spec.labels.get(PROJECT_LABEL).filter(|_| self.schema() >= SCHEMA_18) else {
+            return;
+        };
+        let had: Vec<_> = before.iter().flat_map(|before| needed_volumes(&before.spec.container)).collect();
+        let attached: Vec<_> = self
+            .volumes_of(&service.stack, &service.spec.container)
+            .filter(|volume| volume.exclusive && volume.labels.get(PROJECT_LABEL) == Some(project))
+            .filter(|volume| !had.contains(&volume.name.as_str()))
+            .map(|volume| Volume { attached: Some(self.revision), ..Volume::clone(volume) })
+            .collect();
+        // With their versions, on which a transfer relies.
+        attached.into_iter().for_each(|volume| self.volumes.insert(Arc::new(volume)));
     }
 
     /// Returns the names of the services that use a volume.

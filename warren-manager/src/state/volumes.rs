@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use warren_proto::v1;
-use warren_spec::{PROJECT_LABEL, Stack};
+use warren_spec::Stack;
 
 use super::{
-    DELETED_VOLUMES, DRAINING, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, SCHEMA_18, Service, State, Table,
+    DELETED_VOLUMES, DRAINING, OLDEST_WRITTEN_SCHEMA, Record, Rejection, SCHEMA_17, SCHEMA_18, State, Table,
     events::EventDraft, schema_of,
 };
 use crate::{
@@ -176,23 +176,6 @@ impl State {
         self.volumes.create(volume.clone(), self.revision)?;
         self.shared_revision = self.revision;
         Ok(EventDraft::new("volume.created", &volume.id, &volume.name, "").in_stack(&volume.stack))
-    }
-
-    /// Records which anonymous volumes a Compose service begins to mount. After `up -V` and a rollback, nothing else
-    /// tells which of them a removed service had last.
-    pub(super) fn record_attachments(&mut self, before: Option<&Service>, service: &Service) {
-        let Some(project) = service.spec.labels.get(PROJECT_LABEL).filter(|_| self.schema() >= SCHEMA_18) else {
-            return;
-        };
-        let had: Vec<_> = before.iter().flat_map(|before| needed_volumes(&before.spec.container)).collect();
-        let attached: Vec<_> = self
-            .volumes_of(&service.stack, &service.spec.container)
-            .filter(|volume| volume.exclusive && volume.labels.get(PROJECT_LABEL) == Some(project))
-            .filter(|volume| !had.contains(&volume.name.as_str()))
-            .map(|volume| Volume { attached: Some(self.revision), ..Volume::clone(volume) })
-            .collect();
-        // With their versions, on which a transfer relies.
-        attached.into_iter().for_each(|volume| self.volumes.insert(Arc::new(volume)));
     }
 
     pub(super) fn delete_volume(&mut self, id: &VolumeId, force: bool) -> Result<EventDraft, Rejection> {

@@ -133,6 +133,7 @@ async fn no_response_to_a_viewer_contains_a_password() {
         GetNodeRequest {"node": "edge"} => "edge",
         ListNodesRequest {} => "edge",
         ListImagesRequest {} => "",
+        ListBackupsRequest {} => "",
         StreamLogsRequest {"service": "web"} => "",
         StreamStatsRequest {} => "",
         GetFindingsRequest {} => "",

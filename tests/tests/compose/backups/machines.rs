@@ -20,7 +20,7 @@ fn one_command_brings_back_the_services_of_a_lost_machine() {
     site.power_off(1);
     let project = Project::new(&site.world, &compose);
     until("it names its backup", || {
-        project.warren_line("why shop/db").stdout.contains(&format!("its last backup, {id}, was")).then_some(())
+        project.warren_line("why shop/db").stdout.contains(&format!("its backup {id} is")).then_some(())
     });
     assert!(project.warren_line("problems").stdout.contains(&format!("its backup {id} is")));
     assert!(error(project.backup("run --wait"), 1).contains("the node is down"));

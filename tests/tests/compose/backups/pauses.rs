@@ -63,6 +63,7 @@ fn a_pause_ends_whatever_happens_to_restic_or_the_agent() {
         if fault != "restic hangs" {
             agent.kill();
             world.start_agent(&[]);
+            world.wait_ready();
             agent = world.agent.take().expect("it runs");
         }
 

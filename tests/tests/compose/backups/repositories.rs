@@ -61,7 +61,7 @@ fn failures_are_explained(world: World) {
     fails_with("run --wait", &format!("is locked by PID {}", holder.id()));
     holder.kill();
 
-    let _ = project.backup("enable --keep-last 1").succeeded();
+    let _ = project.backup("enable --keep-last 1 --keep-daily 0 --keep-weekly 0 --keep-monthly 0").succeeded();
     let _ = project.backup("run --wait").succeeded();
     assert_eq!(count(&repository.join("snapshots")), 2, "the first backup has expired");
     assert!(project.backup("check").succeeded().starts_with("no errors"));

@@ -27,20 +27,19 @@ pub(crate) struct Arguments {
     /// Undo an --exclude; may be repeated.
     #[arg(long, value_name = "VOLUME")]
     exclude_rm: Vec<String>,
-    /// Keep the last N backups. The --keep options together replace the retention [default: the last 7, 7 daily, 4
-    /// weekly, 6 monthly]
+    /// Keep the last N backups [default: 7]
     #[arg(long, value_name = "N")]
     keep_last: Option<u32>,
-    /// Keep the last backup of each of N hours.
+    /// Keep the last backup of each of N hours [default: 0]
     #[arg(long, value_name = "N")]
     keep_hourly: Option<u32>,
-    /// Keep the last backup of each of N days.
+    /// Keep the last backup of each of N days [default: 7]
     #[arg(long, value_name = "N")]
     keep_daily: Option<u32>,
-    /// Keep the last backup of each of N weeks.
+    /// Keep the last backup of each of N weeks [default: 4]
     #[arg(long, value_name = "N")]
     keep_weekly: Option<u32>,
-    /// Keep the last backup of each of N months.
+    /// Keep the last backup of each of N months [default: 6]
     #[arg(long, value_name = "N")]
     keep_monthly: Option<u32>,
 }
@@ -72,11 +71,14 @@ impl Arguments {
         self.schedule.iter().for_each(|schedule| settings.schedule.clone_from(schedule));
         self.time_zone.iter().for_each(|zone| settings.time_zone.clone_from(zone));
 
-        let rules = [self.keep_last, self.keep_hourly, self.keep_daily, self.keep_weekly, self.keep_monthly];
-        if rules.iter().any(Option::is_some) {
-            let [last, hourly, daily, weekly, monthly] = rules.map(Option::unwrap_or_default);
-            settings.retention = Some(v1::BackupRetention { last, hourly, daily, weekly, monthly });
-        }
+        let known = settings.retention.unwrap_or(v1::BackupRetention::USUAL);
+        settings.retention = Some(v1::BackupRetention {
+            last: self.keep_last.unwrap_or(known.last),
+            hourly: self.keep_hourly.unwrap_or(known.hourly),
+            daily: self.keep_daily.unwrap_or(known.daily),
+            weekly: self.keep_weekly.unwrap_or(known.weekly),
+            monthly: self.keep_monthly.unwrap_or(known.monthly),
+        });
 
         for name in self.exclude_rm.iter().map(|name| client.qualify(name)) {
             let at = settings.excluded.iter().position(|excluded| *excluded == name);

@@ -12,7 +12,7 @@ use crate::{
     api::{Error, volumes::transfers::link::AgentLink},
     data::repository::{STATE_TAG, last_states, read_state},
     messages::validate::{Invalid, backup_settings},
-    state::{BackupChange, BackupSetup, Change, SCHEMA_18, State},
+    state::{BackupChange, BackupSetup, Change, SCHEMA_18, State, names_volume},
     trust::backup_keys::BackupKeys,
 };
 
@@ -52,6 +52,11 @@ pub(super) async fn run(backups: &Backups, request: v1::EnableBackupsRequest) ->
     let unchanged = state.catalogue().setup.as_ref().filter(|known| known.settings.schedule == settings.schedule);
     let since = unchanged.map_or(now, |known| known.since);
     let setup = BackupSetup { settings, keys: keys.seal(&context.vault)?, scheduled_until: now, since };
+    for entry in
+        setup.settings.excluded.iter().filter(|entry| !state.volumes().any(|volume| names_volume(entry, volume)))
+    {
+        warnings.push(format!("{entry} is excluded, but there is no such volume; its form is STACK/NAME"));
+    }
     changes.push(BackupChange::Enable(Box::new(setup)));
     context.commit_once(String::new(), changes.into_iter().map(Change::Backup).collect()).await?;
 

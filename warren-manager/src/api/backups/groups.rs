@@ -10,7 +10,7 @@ use warren_proto::v1::{self, BackupMode};
 
 use crate::{
     data::repository::volume_path,
-    state::{Service, State, Volume, duration},
+    state::{Constraint, Service, State, Volume, duration},
 };
 
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -74,6 +74,10 @@ impl VolumeGroup {
     /// Whether a service goes on writing to a volume while it is read.
     pub(super) fn is_live(&self, volume: &Volume) -> bool {
         self.services.iter().any(|service| writes(service, volume) && self.mode_of(service) == BackupMode::Live)
+    }
+
+    pub(super) fn constraints(&self) -> impl Iterator<Item = &Constraint> {
+        self.services.iter().flat_map(|service| &service.spec.constraints)
     }
 
     pub(super) fn has_command(&self) -> bool {

@@ -40,14 +40,24 @@ impl<'a> VolumePlacer<'a> {
             let node = match self.wanted.or(present) {
                 Some(node) => node,
                 None => self.successor(&group, former, &successors).ok_or_else(|| {
-                    let why = "is up, active and meets the constraints of its services: choose one with --node";
-                    Error::Precondition(format!("no node for {} {why}", own[0].label()))
+                    let needs =
+                        String::from_iter(group.constraints().map(|constraint| format!(", and meets {constraint}")));
+                    Error::Precondition(format!("{} needs a node that is up and active{needs}", own[0].label()))
                 })?,
             };
+            if let Some(unmet) =
+                group.constraints().find(|constraint| self.wanted.is_some() && !constraint.allows(node))
+            {
+                let hostname = &node.description.hostname;
+                return Err(Error::Precondition(format!(
+                    "node {hostname} does not meet {unmet}, which a service of {} needs",
+                    own[0].label()
+                )));
+            }
             if let Some(other) = others.iter().find(|other| self.node_of(other).is_some_and(|its| its.id != node.id)) {
                 let [one, other] = [own[0], other].map(|volume| volume.label());
                 return Err(Error::Precondition(format!(
-                    "{one} is mounted together with {other}, which is on another node: restore both"
+                    "{one} is mounted together with {other}, which is on another node: restore both, or use `warren volume move`"
                 )));
             }
             successors.entry(former).or_insert(&node.id);
@@ -68,8 +78,7 @@ impl<'a> VolumePlacer<'a> {
     ) -> Option<&'a Arc<Node>> {
         let specs = || group.services.iter().map(|service| &service.spec);
         let is_eligible = |node: &&Arc<Node>| {
-            node.availability == Availability::Active
-                && specs().flat_map(|spec| &spec.constraints).all(|constraint| constraint.allows(node))
+            node.availability == Availability::Active && group.constraints().all(|constraint| constraint.allows(node))
         };
         self.nodes.iter().copied().filter(is_eligible).min_by_key(|node| {
             let lacks_room = !specs().all(|spec| can_reserve(self.state, &node.id, spec.resources.reservations));

@@ -136,8 +136,10 @@ impl RestoreRun {
         confinement::check(&state, &creations)?;
         creations.iter().try_for_each(|creation| state.preview(creation))?;
 
-        let wanted =
-            Some(&request.node).filter(|name| !name.is_empty()).map(|name| lookup::node(&state, name)).transpose()?;
+        let wanted = Some(&request.node)
+            .filter(|name| !name.is_empty())
+            .map(|name| lookup::current_node(&state, name))
+            .transpose()?;
         let former =
             |source: &Option<VolumeSource>| source.iter().map(|source| source.copy.hostname.as_str()).collect();
         let placer = VolumePlacer {

@@ -82,7 +82,12 @@ pub(super) fn choose(
         lookup::stack(stack.as_str())?;
         let from = from.as_ref().unwrap_or(&stack);
         if of_stack.is_empty() {
-            return Err(chooser.no_backup(&format!("stack {from}")));
+            let losses = if request.stack.is_empty() && lost.is_empty() {
+                "no node with volumes counts as down, and "
+            } else {
+                ""
+            };
+            return Err(chooser.no_backup(&format!("{losses}stack {from}")));
         }
         of_stack.iter().try_for_each(|name| chooser.add(&stack, name, from))?;
         let others = state.volumes().filter(|volume| volume.stack == stack && !of_stack.contains(&volume.name));
@@ -146,7 +151,7 @@ impl<'a> Chooser<'a> {
             )));
         }
         if source.copy.live {
-            self.warn(format!("volume {qualified} was copied while it changed: load a database in it from its dump"));
+            self.warn(format!("volume {qualified} was copied without a pause: a dump in it is consistent, the files of a database are not"));
         }
         if is_foreign(self.state, &source.backup) {
             self.warn(format!("the backup of volume {qualified} is of another cluster, {}", source.backup.cluster_id));

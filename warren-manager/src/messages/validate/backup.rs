@@ -10,7 +10,6 @@ use crate::{
 };
 
 const NIGHTLY: &str = "0 3 * * *";
-const RETENTION: v1::BackupRetention = v1::BackupRetention { last: 7, hourly: 0, daily: 7, weekly: 4, monthly: 6 };
 /// Of all rules together. The state has a record of each backup.
 const MAX_KEPT: u64 = 1000;
 
@@ -42,7 +41,8 @@ pub(crate) fn backup_settings(mut settings: v1::BackupSettings) -> Result<v1::Ba
         return invalid("schedule", "never matches");
     }
 
-    let v1::BackupRetention { last, hourly, daily, weekly, monthly } = *settings.retention.get_or_insert(RETENTION);
+    let v1::BackupRetention { last, hourly, daily, weekly, monthly } =
+        *settings.retention.get_or_insert(v1::BackupRetention::USUAL);
     if !(1..=MAX_KEPT).contains(&[last, hourly, daily, weekly, monthly].map(u64::from).iter().sum()) {
         return invalid("retention", format!("must keep between 1 and {MAX_KEPT} backups"));
     }
