@@ -191,6 +191,7 @@ fn now() -> Timestamp {
 /// Turns the state of a backup into that of the restored cluster. Returns the id of its only manager.
 pub fn revive(state: &mut State, hostname: &str, now: Timestamp) -> u64 {
     allow_for_lost_changes(state, now);
+    state.fork_lineage(now);
     let id = state.next_manager();
     let manager = Manager { id, hostname: hostname.to_owned(), created_at: now, voter: true };
     let words = format!("from a backup of revision {}, with manager {id}", state.revision());

@@ -147,7 +147,7 @@ impl BackupSource {
     fn select<'a>(&self, snapshots: &'a [Snapshot]) -> Result<&'a Snapshot, String> {
         let fits = |snapshot: &&Snapshot| {
             self.at.is_none_or(|at| snapshot.time.seconds <= at.seconds)
-                && self.id.as_ref().is_none_or(|id| snapshot.tag("backup") == id)
+                && self.id.as_ref().is_none_or(|id| snapshot.tag("backup").starts_with(id))
         };
         let describe = |snapshot: &&Snapshot| {
             let time = jiff::Timestamp::from_second(snapshot.time.seconds).unwrap_or_default();

@@ -31,6 +31,8 @@ pub struct BackupSetup {
 /// All that the state has on backups.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Catalogue {
+    /// What [`State::lineage`] appends to the cluster's id.
+    restorations: String,
     pub(crate) setup: Option<Arc<BackupSetup>>,
     /// While backups are off. With the default retention in their place, the next backup would delete others.
     pub(crate) former_settings: Option<Arc<v1::BackupSettings>>,
@@ -100,11 +102,24 @@ impl State {
         &self.catalogue
     }
 
-    /// Returns the backups that this cluster has made, and that have ended, newest first.
+    /// Returns the id under which this cluster stores backups: its own, and a suffix for each time that it was restored.
+    /// The cluster that it was restored from may still run, and use the same repository.
+    pub(crate) fn lineage(&self) -> String {
+        format!("{}{}", self.cluster().map_or("", |cluster| &cluster.id), self.catalogue.restorations)
+    }
+
+    /// Gives a restored state a lineage of its own.
+    pub(crate) fn fork_lineage(&mut self, now: Timestamp) {
+        if !self.catalogue.is_empty() {
+            self.catalogue.restorations += &format!("-{:08x}", now.0 / 1000);
+        }
+    }
+
+    /// Returns the ended backups of this cluster, and of those that it was restored from, newest first.
     pub(crate) fn own_backups(&self) -> impl Iterator<Item = &v1::Backup> + Clone {
-        let is_own = |backup: &&v1::Backup| self.cluster().is_some_and(|cluster| cluster.id == backup.cluster_id);
+        let lineage = self.lineage();
         let all = self.catalogue.backups.iter().rev().map(Arc::as_ref);
-        all.filter(is_own).filter(|backup| backup.state() != BackupState::Running)
+        all.filter(move |backup| lineage.starts_with(&backup.cluster_id) && backup.state() != BackupState::Running)
     }
 
     /// Returns the last backup that has all of this cluster.

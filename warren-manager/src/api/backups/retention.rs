@@ -37,18 +37,22 @@ pub(super) fn expired(state: &State, settings: &v1::BackupSettings) -> BTreeSet<
     }
     for (name, series) in by_volume {
         let (stack, name) = Stack::split(name);
-        if state.volume_named(&stack, name).is_some() {
-            kept.extend(select(&series, rules, &zone));
-        } else {
-            // A deleted volume keeps its last backup for as far back as there are others.
-            kept.extend(series.first().filter(|last| Some(time_of(last.started_at)) >= horizon));
-        }
+        let exists = state.volume_named(&stack, name).is_some();
+        // Those of a deleted volume stay for as far back as there are others.
+        let selected = select(&series, rules, &zone).into_iter();
+        kept.extend(selected.filter(|backup| exists || Some(time_of(backup.started_at)) >= horizon));
     }
     kept.extend(state.own_backups().take(1));
     kept.extend(state.own_backups().take(KEPT_FAILURES).filter(|backup| backup.state() == v1::BackupState::Failed));
 
     let kept: BTreeSet<_> = kept.into_iter().map(|backup| &backup.id).collect();
-    state.own_backups().filter(|backup| !kept.contains(&backup.id)).map(|backup| backup.id.clone()).collect()
+    // This cluster may be the rehearsal of a restore, and the other one still need what it has made.
+    let lineage = state.lineage();
+    state
+        .own_backups()
+        .filter(|backup| backup.cluster_id == lineage && !kept.contains(&backup.id))
+        .map(|backup| backup.id.clone())
+        .collect()
 }
 
 /// Applies the rules to backups, which are given newest first.

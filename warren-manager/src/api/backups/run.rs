@@ -51,7 +51,7 @@ pub(super) async fn start(operation: RunningOperation, stack: Option<Stack>) -> 
     let id = operation.id.clone();
     let record = v1::Backup {
         id: id.clone(),
-        cluster_id: state.cluster().map(|cluster| cluster.id.clone()).unwrap_or_default(),
+        cluster_id: state.lineage(),
         state: BackupState::Running.into(),
         started_at: Some(backups.context.store.now().to_proto()),
         only_stack: stack.map(|stack| stack.to_string()).unwrap_or_default(),

@@ -204,5 +204,5 @@ impl<'a> Chooser<'a> {
 }
 
 fn is_foreign(state: &State, backup: &v1::Backup) -> bool {
-    state.cluster().is_none_or(|cluster| cluster.id != backup.cluster_id)
+    !state.lineage().starts_with(&backup.cluster_id)
 }

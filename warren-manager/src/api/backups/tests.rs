@@ -1,9 +1,13 @@
 use warren_proto::v1::BackupMode;
 
 use super::*;
-use crate::state::{
-    Service, Volume,
-    tests::{apply, enable_backups, founded, nightly_backup, put, service, volume},
+use crate::{
+    clock::Timestamp,
+    data::backup::revive,
+    state::{
+        Service, Volume,
+        tests::{apply, enable_backups, founded, nightly_backup, put, service, volume},
+    },
 };
 
 fn cluster(volumes: &[&str]) -> State {
@@ -34,7 +38,19 @@ fn retention_never_takes_the_last_good_backup_of_a_volume() {
     let deleted = |day| {
         [("early", 10), ("late", 70)].into_iter().filter(|(_, last)| day <= *last).map(|(name, _)| name).collect()
     };
-    assert_eq!(kept(cluster(&[]), deleted), [99, 98, 94, 89, 70, 58]);
+    assert_eq!(kept(cluster(&[]), deleted), [99, 98, 94, 89, 70, 69, 66, 58]);
+}
+
+#[test]
+fn a_restored_cluster_deletes_no_backup_of_the_one_before() {
+    let mut state = cluster(&["a"]);
+    apply(&mut state, (0..3).map(|day| nightly_backup(day, &["a"])));
+    let retention = Some(v1::BackupRetention { last: 1, ..Default::default() });
+    let settings = v1::BackupSettings { retention, ..Default::default() };
+    assert_eq!(retention::expired(&state, &settings).len(), 2);
+
+    revive(&mut state, "rehearsal", Timestamp(1));
+    assert_eq!((retention::expired(&state, &settings).len(), state.own_backups().count()), (0, 3));
 }
 
 #[test]
