@@ -97,8 +97,8 @@ fn a_stack_is_backed_up_at_one_moment_and_restored() {
     let world = World::with_warren("backup");
     let project = Project::new(&world, COMPOSE);
     let _ = project.compose("up").succeeded();
-    // It is read between the two logs.
-    project.in_db("head -c 20000000 /dev/urandom >/a/more; echo first >/b/note; chown 7:8 /b; chmod 750 /b");
+    // These are read between the two logs; restic reads two files at a time.
+    project.in_db("truncate -s 20M /a/m /a/n /a/o /a/p; echo first >/b/note; chown 7:8 /b; chmod 750 /b");
     assert!(project.enable_backups(&project.directory_repository()).succeeded().contains("Keep outside the cluster"));
     assert!(project.backup("run --wait").succeeded().contains("succeeded: 2 volumes"));
     let backup = project.last_backup();

@@ -122,3 +122,31 @@ impl VolumeChanges {
         Ok(None)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::symlink, thread};
+
+    use super::*;
+
+    #[test]
+    fn changed_files_get_a_new_change_time_but_not_through_links() {
+        let [volume, outside] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+        let baseline = Baseline::now();
+        let files = [&volume, &outside].map(|directory| directory.path().join("file"));
+        files.iter().for_each(|file| fs::write(file, "data").expect("writable"));
+        symlink(&outside, volume.path().join("link")).expect("a link");
+        let times = || {
+            files
+                .each_ref()
+                .map(|file| file.metadata().map(|file| (file.ctime_nsec(), file.mtime_nsec())).expect("there"))
+        };
+        let [(changed, modified), beyond] = times();
+        // Longer than a tick of the kernel's clock.
+        thread::sleep(Duration::from_millis(20));
+
+        assert!(baseline.mark_changes(volume.path()).expect("readable").has_changed);
+        assert_ne!(times()[0].0, changed);
+        assert_eq!((times()[0].1, times()[1]), (modified, beyond));
+    }
+}

@@ -23,7 +23,7 @@ pub(crate) fn measure() {
     let world = World::with_warren("bench-backup");
     fs::write(world.path("password"), "bench").expect("writable");
     let _ = world.warren_line("volume create data").succeeded();
-    world.create("db", 1, &["--volume", "data:/data"], WRITER);
+    world.create("db", 1, &["--mount", "data:/data"], WRITER);
     let directory = world.volume_directory("data");
     let peaks = || [&world.manager, &world.agent].map(|process| process.as_ref().and_then(peak_mib).expect("it runs"));
 

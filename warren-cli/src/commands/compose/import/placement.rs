@@ -96,6 +96,7 @@ mod tests {
         let services = [service(&["a", "b"], &[]), service(&["b", "c"], &["node.id!=1"]), service(&["d"], &[])];
         let services: Vec<_> = services.iter().collect();
         assert_eq!(choose(&["a", "c", "d"], &services, &[], &nodes).unwrap(), ["2", "2", "1"]);
+        assert_eq!(choose(&["d", "e"], &services, &[], &nodes).unwrap(), ["1", "2"]);
         assert!(choose(&["a"], &services, &[], &nodes[..1]).is_err());
     }
 }
