@@ -113,6 +113,10 @@ fn a_stack_is_backed_up_at_one_moment_and_restored() {
     project.in_db("echo second >/b/note; touch /b/later; chown 0:0 /b");
     assert!(error(project.backup("restore --stack shop"), 1).contains("is not empty: use --force"));
     assert!(error(project.backup("restore --stack shop --force --at 24h"), 1).contains("no backup from before"));
+    assert!(
+        error(project.backup("restore --stack staging --from shop --volume shop/two --force"), 2)
+            .contains("not in stack staging")
+    );
     let restored = project.backup(&format!(
         "restore --volume shop/two --force --wait --at {}",
         backup["endedAt"].as_str().expect("a time")

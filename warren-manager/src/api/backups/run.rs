@@ -96,9 +96,10 @@ fn included(state: &State, stack: Option<&Stack>) -> Result<BTreeMap<NodeId, Vec
 
 impl BackupRun {
     async fn perform(&mut self, volumes: BTreeMap<NodeId, Vec<Arc<Volume>>>) -> Result<(), Status> {
+        let before = self.state();
         let saving: Vec<_> = volumes.iter().map(|(node, volumes)| self.save_node(node, volumes)).collect();
         let saved: Vec<_> = stream::iter(saving).buffer_unordered(AT_ONCE).concat().await;
-        saved.into_iter().for_each(|(group, report)| self.add(&group, report));
+        saved.into_iter().for_each(|(group, report)| self.add(&before, &group, report));
         self.record.volumes.sort_by(|one, other| one.name.cmp(&other.name));
 
         if let Err(error) = self.save_state().await {
@@ -198,7 +199,8 @@ impl BackupRun {
         Ok(report)
     }
 
-    fn add(&mut self, group: &VolumeGroup, report: v1::SaveReport) {
+    /// `before` is the state at the start of the backup.
+    fn add(&mut self, before: &State, group: &VolumeGroup, report: v1::SaveReport) {
         let state = self.state();
         for volume in &group.volumes {
             let node = volume.node.as_ref().and_then(|node| state.node(node));
@@ -218,7 +220,8 @@ impl BackupRun {
             match report.bytes.get(volume.id.as_str()) {
                 _ if !report.error.is_empty() => {}
                 Some(&bytes) => {
-                    let live = report.changed && group.is_live(volume);
+                    let live =
+                        report.changed && group.is_live(volume) && (before.is_held(volume) || state.is_held(volume));
                     copy = v1::VolumeBackup { snapshot: report.snapshot.clone(), bytes, live, ..copy };
                 }
                 None if had_data() => copy.error = format!("node {} no longer has its data", copy.hostname),

@@ -13,6 +13,7 @@ use crate::{
         volumes::transfers::rules,
     },
     confinement,
+    messages::validate::Invalid,
     state::{State, Volume},
 };
 
@@ -58,6 +59,11 @@ pub(super) fn choose(
     let from = Some(&request.from_stack).filter(|name| !name.is_empty()).map(|name| lookup::stack(name)).transpose()?;
     let named: BTreeSet<_> = request.volumes.iter().map(|reference| stack.resolve(reference)).collect();
     named.iter().try_for_each(|(stack, _)| lookup::stack(stack.as_str()).map(drop))?;
+    // With `from_stack`, it is easily meant as the source, which would then be replaced.
+    if let Some((other, name)) = named.iter().find(|(own, _)| !request.stack.is_empty() && *own != stack) {
+        let why = format!("{other}/{name} is not in stack {stack}: name the volume to replace, like {name}");
+        return Err(Invalid::new("volumes", why).into());
+    }
     setup(state)?;
     let mut chooser = Chooser::new(state, request)?;
 
