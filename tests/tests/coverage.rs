@@ -172,7 +172,8 @@ fn exactly_the_documented_metrics_are_exported() {
 }
 
 /// Metrics that this test does not trigger; other tests do.
-const UNTRIGGERED: [&str; 22] = [
+const UNTRIGGERED: [&str; 23] = [
+    "warren_backups_total",
     "warren_container_listen_overflows_total",
     "warren_ingress_abandoned_requests_total",
     "warren_container_oom_kills_total",
