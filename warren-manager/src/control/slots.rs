@@ -70,7 +70,7 @@ pub(super) fn reconcile(
     for SlotGroup { slots, pace } in groups {
         let mut turns = Turns::new(view, pace);
         for slot in slots {
-            turns.add(slot, slot.reconcile(plan, view, &pace.watch));
+            turns.add(slot, slot.reconcile(plan, view, &pace.watch, pace.bounds.surge > 0));
         }
         if !is_shrinking {
             turns.begin_next(plan);

@@ -127,6 +127,7 @@ impl<'a> Slot<'a> {
         plan: &mut ReconcilePlan,
         view: &ServiceView<'_>,
         watch: &Watch,
+        may_surge: bool,
     ) -> SlotProgress<'a> {
         for container in self.containers.iter().filter(|container| !container.status.state.is_terminal()) {
             view.give_up_if_lost(plan, container);
@@ -139,14 +140,20 @@ impl<'a> Slot<'a> {
             _ if self.is_postponed(view) => SlotProgress::Idle,
             Some(stays) => hand_over(plan, view, &running, stays, watch),
             None if running.is_empty() => self.vacant(plan, view),
-            None => self.outdated(plan, view, &running),
+            None => self.outdated(plan, view, &running, may_surge),
         };
         self.tidy(plan, KEPT_PER_SLOT);
         progress
     }
 
     /// Decides what happens if all running containers are to be replaced.
-    fn outdated(&self, plan: &mut ReconcilePlan, view: &ServiceView<'_>, former: &[&'a Container]) -> SlotProgress<'a> {
+    fn outdated(
+        &self,
+        plan: &mut ReconcilePlan,
+        view: &ServiceView<'_>,
+        former: &[&'a Container],
+        may_surge: bool,
+    ) -> SlotProgress<'a> {
         let now = view.moment.now;
         // If several serve, one that has been stable is kept: the newest may be from an update that was superseded.
         let watch = Watch::new(view.service.spec.update_policy().monitor);
@@ -171,6 +178,8 @@ impl<'a> Slot<'a> {
         };
         match self.replaced_at(view, last) {
             Some(due) if due > now => plan.wake(&view.service.id, due),
+            // It never ran beside this one, and only seems newer: the clock of the leader that created it was ahead.
+            Some(_) if !may_surge => return SlotProgress::Outdated(serving),
             Some(_) => plan.create.push(self.creation(view, Some(last), Some(serving))),
             // The successor has completed its task, so the old container is not needed any more.
             None if !last.status.state.is_failure() => view.release(plan, serving),
