@@ -26,7 +26,7 @@ pub(crate) use project::unpack_project_files;
 pub(crate) use unpack::unpack;
 
 /// Deepest nesting of directories. Each level takes a file descriptor while it is read or deleted.
-const MAX_DEPTH: usize = 512;
+pub(crate) const MAX_DEPTH: usize = 512;
 /// This extended attribute belongs to the node, not to the data.
 const SELINUX_LABEL: &[u8] = b"security.selinux";
 

@@ -17,6 +17,7 @@ use warren_proto::v1::{
     self, backup_task::Work, serve_transfer_request::Message as Answer, serve_transfer_response::Message as Order,
 };
 use warren_restic::Repository;
+use warren_rollout::time::span;
 
 pub(crate) use self::pause::{GUARD_COMMAND, guard, resume_abandoned};
 use crate::{
@@ -112,8 +113,7 @@ impl Backups {
             }
             Some(Work::Excuse(task)) => {
                 let _notice = self.checks.pauses.begin(task.stack.parse().unwrap_or_default());
-                let _ =
-                    tokio::time::timeout(duration(task.limit), await_consent(pipe, v1::VolumeCopy::default())).await;
+                let _ = tokio::time::timeout(span(task.limit), await_consent(pipe, v1::VolumeCopy::default())).await;
             }
         }
         Ok(Answer::Done(v1::TransferSummary::default()))
@@ -170,8 +170,4 @@ fn below(directory: &Path, path: &str) -> io::Result<PathBuf> {
     } else {
         Err(io::Error::other(format!("{path:?} is not a path of a volume")))
     }
-}
-
-fn duration(wire: Option<pbjson_types::Duration>) -> Duration {
-    wire.and_then(|wire| wire.try_into().ok()).unwrap_or_default()
 }

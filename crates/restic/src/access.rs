@@ -45,11 +45,7 @@ pub(crate) struct Access {
 }
 
 /// Checks the form of a repository's URL and credentials.
-///
-/// # Errors
-///
-/// [`Error::Invalid`], with the reason.
-pub fn check_access(repository: &v1::BackupRepository) -> Result<(), Error> {
+fn check_access(repository: &v1::BackupRepository) -> Result<(), Error> {
     let v1::BackupRepository { url, env, password, .. } = repository;
     let invalid = |why: &str| Err(Error::Invalid(why.to_owned()));
     let Some(allowed) = warren_spec::repository_variables(url) else {

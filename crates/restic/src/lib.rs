@@ -9,7 +9,7 @@ mod error;
 mod process;
 mod repository;
 
-pub use access::{check_access, public_url, remove_abandoned_credentials};
+pub use access::{public_url, remove_abandoned_credentials};
 pub use backup::{BackupOptions, PendingBackup, Summary};
 pub use error::Error;
 pub use process::{ThreadSetup, is_installed};

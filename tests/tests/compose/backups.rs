@@ -87,8 +87,8 @@ pub(super) fn serve(world: &World, protocol: &str, address: &str, directory: &Pa
 }
 
 /// Returns the process id of the restic that an agent runs with this command.
-fn restic_of(agent: &Process, command: &str) -> String {
-    let find = || run("pgrep", &["--parent", &agent.id().to_string(), "--full", &format!(" {command} ")]).stdout;
+fn restic_of(daemon: &Process, command: &str) -> String {
+    let find = || run("pgrep", &["--parent", &daemon.id().to_string(), "--full", &format!(" {command} ")]).stdout;
     until("restic runs", || find().lines().next().map(str::to_owned))
 }
 

@@ -21,6 +21,8 @@ use rustix::{
     io::Errno,
 };
 
+use crate::archive::MAX_DEPTH;
+
 /// A write sets the times before it copies its data, and by a coarse clock.
 const MARGIN: Duration = Duration::from_secs(1);
 
@@ -84,6 +86,9 @@ impl Baseline {
                 continue;
             };
             match found.visit(directory, entry.file_name(), threshold) {
+                Ok(Some(_)) if open.len() > MAX_DEPTH => {
+                    return Err(io::Error::other(format!("it is more than {MAX_DEPTH} directories deep")));
+                }
                 Ok(child) => open.extend(child),
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => found.has_changed = true,
                 Err(error) => return Err(error.into()),
@@ -148,5 +153,14 @@ mod tests {
         assert!(baseline.mark_changes(volume.path()).expect("readable").has_changed);
         assert_ne!(times()[0].0, changed);
         assert_eq!((times()[0].1, times()[1]), (modified, beyond));
+    }
+
+    #[test]
+    fn a_deep_volume_cannot_use_up_the_file_descriptors() {
+        let volume = tempfile::tempdir().expect("a directory");
+        for depth in [MAX_DEPTH, MAX_DEPTH + 1] {
+            fs::create_dir_all(volume.path().join("d/".repeat(depth))).expect("writable");
+            assert_eq!(Baseline::now().mark_changes(volume.path()).is_ok(), depth == MAX_DEPTH);
+        }
     }
 }

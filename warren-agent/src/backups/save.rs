@@ -6,11 +6,11 @@ use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 use tokio_util::sync::CancellationToken;
 use warren_proto::v1::{self, BackupMode, ContainerState};
 use warren_restic::{BackupOptions, Repository, Summary};
+use warren_rollout::time::span;
 
 use super::{
     Backups, Error, await_consent, below,
     changes::Baseline,
-    duration,
     pause::Pause,
     view::{self, ViewedVolume},
 };
@@ -108,8 +108,7 @@ impl VolumeSaver<'_> {
         for (service, config) in self.task.services.iter().filter(|(_, config)| !config.command.is_empty()) {
             let own = self.running_users().into_iter().filter(|container| container.service == *service);
             let Some(container) = own.min_by_key(|container| container.slot) else { continue };
-            let ran =
-                checks.run_command(containerd, &container.id, &config.command, duration(config.timeout), ended).await;
+            let ran = checks.run_command(containerd, &container.id, &config.command, span(config.timeout), ended).await;
             ran.map_err(|why| Error::Command { service: service.clone(), why })?;
         }
         Ok(())
@@ -132,14 +131,14 @@ impl VolumeSaver<'_> {
         let exclusions = Vec::from_iter(self.reservations.iter().map(VolumeReservation::exclude_new_containers));
         let before = self.user_states();
         let cgroups = self.freezers()?;
-        let limit = duration(self.task.max_pause);
+        let limit = span(self.task.max_pause);
         let began = Baseline::now();
         let pause = Pause::begin(cgroups, limit, &self.root)?;
         let outcome = tokio::time::timeout(limit, pending.run()).await;
         let after = self.user_states();
         drop(exclusions);
         let was_frozen = pause.end();
-        self.report.pause = Some((duration(self.report.pause) + began.elapsed()).into());
+        self.report.pause = Some((span(self.report.pause) + began.elapsed()).into());
 
         let summary = outcome.map_err(|_| Error::PauseTooLong(limit))??;
         self.conclude_pass(&summary, baseline)?;

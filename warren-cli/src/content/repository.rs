@@ -62,7 +62,11 @@ impl RepositoryArguments {
             url,
             password: text(self.password_file)?,
             env,
-            ca_certificates: lines(self.ca_file)?,
+            ca_certificates: self
+                .ca_file
+                .map(|path| text_of(path, warren_input::read_pem))
+                .transpose()?
+                .unwrap_or_default(),
             ssh_key: lines(self.ssh_key_file)?,
             ssh_known_hosts: lines(self.ssh_known_hosts_file)?,
             key_id: String::new(),

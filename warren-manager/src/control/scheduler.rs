@@ -24,6 +24,7 @@ use warren_proto::v1;
 use warren_spec::{Controller, Controllers};
 
 pub use self::refusal::Refusal;
+pub(crate) use self::suitability::runs_image;
 use self::{
     refusal::{count, explain, words},
     replicas::Replicas,
@@ -39,7 +40,7 @@ use crate::{
 
 mod affinity;
 mod by_slot;
-mod linked;
+pub(crate) mod linked;
 mod missing_data;
 pub(crate) mod rebalance;
 mod refusal;

@@ -118,13 +118,22 @@ fn an_unreachable_bucket_and_a_lost_leader_are_reported_without_credentials() {
     let tells = |(_, notification): &(_, Value)| notification.to_string().contains("backup_failed");
     until("the notifier is told", || hook.notifications("/hook").iter().any(tells).then_some(()));
 
-    let _server = start_server(&world);
+    let server = start_server(&world);
     let _ = project.backup("restore --stack shop --force --wait").succeeded();
     assert_eq!(project.in_db("cat /b/note"), "first\n");
     seen.extend(["events", "backup ls", "backup ls --format json"].map(|line| project.warren_line(line).succeeded()));
     seen.extend([&world.manager, &world.agent].into_iter().flatten().map(Process::log));
     assert!(!seen.contains(PASSWORD) && !seen.contains(S3_KEY));
     assert_eq!(run("grep", &["-rle", PASSWORD, "-e", S3_KEY, &world.path("manager").display().to_string()]).stdout, "");
+
+    server.signal(Signal::STOP);
+    let mut command = world.warren_command();
+    let check = std::thread::spawn(move || World::run(command.args(["backup", "check"])));
+    restic_of(world.manager.as_ref().expect("it runs"), "snapshots");
+    let _ = project.backup("disable").succeeded();
+    server.kill();
+    let ended = check.join().expect("no panic").stderr;
+    assert!(ended.contains("backups were turned off"), "{ended}");
 }
 
 #[test]

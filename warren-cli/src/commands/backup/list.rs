@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tonic::Status;
 use warren_proto::v1::{self, BackupState};
-use warren_rollout::time::span;
+use warren_rollout::time::{span, unix};
 
 use super::warn_of_uncovered;
 use crate::{
@@ -127,13 +127,10 @@ fn longest_pause(backup: &v1::Backup) -> Option<String> {
 
 fn duration(backup: &v1::Backup) -> String {
     let started = backup.started_at.unwrap_or_default();
-    let since_epoch =
-        |time: pbjson_types::Timestamp| Duration::new(time.seconds.unsigned_abs(), time.nanos.unsigned_abs());
-    seconds(
-        backup
-            .ended_at
-            .map_or_else(|| output::since(&started), |ended| since_epoch(ended).saturating_sub(since_epoch(started))),
-    )
+    match backup.ended_at {
+        Some(_) => seconds(unix(backup.ended_at).saturating_sub(unix(backup.started_at))),
+        None => seconds(output::since(&started)),
+    }
 }
 
 fn seconds(duration: Duration) -> String {

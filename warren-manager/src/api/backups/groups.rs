@@ -9,8 +9,9 @@ use std::{
 use warren_proto::v1::{self, BackupMode};
 
 use crate::{
+    control::scheduler::linked,
     data::repository::volume_path,
-    state::{Constraint, Service, State, Volume, duration},
+    state::{Service, State, Volume, duration},
 };
 
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -25,10 +26,25 @@ pub(super) struct VolumeGroup {
 
 /// Divides volumes into groups, in the order of their names.
 pub(super) fn of<'a>(state: &State, volumes: impl IntoIterator<Item = &'a Arc<Volume>>) -> Vec<VolumeGroup> {
+    divide(state, volumes, |service| {
+        state.volumes_of(&service.stack, &service.spec.container).map(|volume| volume.qualified_name()).collect()
+    })
+}
+
+/// Divides the local volumes into those that must be on one node, also for a shared network namespace.
+pub(super) fn colocated(state: &State) -> Vec<VolumeGroup> {
+    divide(state, state.volumes().filter(|volume| volume.is_local()), |service| {
+        linked::group(state, service).values().map(|volume| volume.qualified_name()).collect()
+    })
+}
+
+/// `mounted` returns the qualified names of the volumes that a service ties together.
+fn divide<'a>(
+    state: &State,
+    volumes: impl IntoIterator<Item = &'a Arc<Volume>>,
+    mounted: impl Fn(&Arc<Service>) -> Vec<String>,
+) -> Vec<VolumeGroup> {
     let mut left: BTreeMap<_, _> = volumes.into_iter().map(|volume| (volume.qualified_name(), volume)).collect();
-    let mounted = |service: &Service| {
-        Vec::from_iter(state.volumes_of(&service.stack, &service.spec.container).map(|volume| volume.qualified_name()))
-    };
     let stacks: BTreeSet<_> = left.values().map(|volume| &volume.stack).collect();
     let mut users = BTreeMap::<_, Vec<_>>::new();
     for service in state.services().filter(|service| stacks.contains(&service.stack)) {
@@ -74,10 +90,6 @@ impl VolumeGroup {
     /// Whether a service goes on writing to a volume while it is read.
     pub(super) fn is_live(&self, volume: &Volume) -> bool {
         self.services.iter().any(|service| writes(service, volume) && self.mode_of(service) == BackupMode::Live)
-    }
-
-    pub(super) fn constraints(&self) -> impl Iterator<Item = &Constraint> {
-        self.services.iter().flat_map(|service| &service.spec.constraints)
     }
 
     pub(super) fn has_command(&self) -> bool {

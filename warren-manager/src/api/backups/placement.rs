@@ -10,7 +10,7 @@ use warren_proto::v1::{self, DependencyCondition};
 use super::groups::{self, VolumeGroup};
 use crate::{
     api::Error,
-    control::scheduler::can_reserve,
+    control::scheduler::{can_reserve, runs_image},
     ids::{NodeId, ServiceId, VolumeId},
     state::{Availability, Node, Record as _, Service, State, Volume, needed_volumes},
 };
@@ -31,7 +31,7 @@ impl<'a> VolumePlacer<'a> {
         let mut placed = BTreeMap::new();
         // Volumes that have shared a node go on doing so: a service that is yet to be deployed may mount them together.
         let mut successors = BTreeMap::new();
-        for group in groups::of(self.state, self.state.volumes().filter(|volume| volume.is_local())) {
+        for group in groups::colocated(self.state) {
             let (own, others): (Vec<_>, Vec<_>) =
                 group.volumes.iter().partition(|volume| self.restored.contains_key(&volume.id));
             let Some(former) = own.iter().map(|volume| &self.restored[&volume.id]).max() else { continue };
@@ -40,19 +40,13 @@ impl<'a> VolumePlacer<'a> {
             let node = match self.wanted.or(present) {
                 Some(node) => node,
                 None => self.successor(&group, former, &successors).ok_or_else(|| {
-                    let needs =
-                        String::from_iter(group.constraints().map(|constraint| format!(", and meets {constraint}")));
-                    Error::Precondition(format!("{} needs a node that is up and active{needs}", own[0].label()))
+                    let obstacle = self.nodes.iter().find_map(|node| self.obstacle(&group, node));
+                    let example = obstacle.map(|why| format!(", and suits its services: {why}")).unwrap_or_default();
+                    Error::Precondition(format!("{} needs a node that is up and active{example}", own[0].label()))
                 })?,
             };
-            if let Some(unmet) =
-                group.constraints().find(|constraint| self.wanted.is_some() && !constraint.allows(node))
-            {
-                let hostname = &node.description.hostname;
-                return Err(Error::Precondition(format!(
-                    "node {hostname} does not meet {unmet}, which a service of {} needs",
-                    own[0].label()
-                )));
+            if let Some(why) = self.wanted.and_then(|wanted| self.obstacle(&group, wanted)) {
+                return Err(Error::Precondition(format!("cannot restore {} there: {why}", own[0].label())));
             }
             if let Some(other) = others.iter().find(|other| self.node_of(other).is_some_and(|its| its.id != node.id)) {
                 let [one, other] = [own[0], other].map(|volume| volume.label());
@@ -66,6 +60,19 @@ impl<'a> VolumePlacer<'a> {
         Ok(placed)
     }
 
+    /// Says why a service of the group could never run on a node.
+    fn obstacle(&self, group: &VolumeGroup, node: &Node) -> Option<String> {
+        let hostname = &node.description.hostname;
+        group.services.iter().find_map(|service| {
+            let name = service.qualified_name();
+            match service.spec.constraints.iter().find(|constraint| !constraint.allows(node)) {
+                Some(unmet) => Some(format!("node {hostname} does not meet {unmet}, which {name} needs")),
+                None if runs_image(self.state, node, &service.spec.container) => None,
+                None => Some(format!("the image of {name} is not built for the architecture of node {hostname}")),
+            }
+        })
+    }
+
     fn node_of(&self, volume: &Volume) -> Option<&'a Arc<Node>> {
         self.nodes.iter().copied().find(|node| volume.node.as_ref() == Some(&node.id))
     }
@@ -77,9 +84,8 @@ impl<'a> VolumePlacer<'a> {
         successors: &BTreeMap<&String, &NodeId>,
     ) -> Option<&'a Arc<Node>> {
         let specs = || group.services.iter().map(|service| &service.spec);
-        let is_eligible = |node: &&Arc<Node>| {
-            node.availability == Availability::Active && group.constraints().all(|constraint| constraint.allows(node))
-        };
+        let is_eligible =
+            |node: &&Arc<Node>| node.availability == Availability::Active && self.obstacle(group, node).is_none();
         self.nodes.iter().copied().filter(is_eligible).min_by_key(|node| {
             let lacks_room = !specs().all(|spec| can_reserve(self.state, &node.id, spec.resources.reservations));
             let is_other =

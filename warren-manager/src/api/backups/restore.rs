@@ -295,6 +295,9 @@ impl RestoreRun {
             let why = format!("{}; {done} of {} volumes were restored: repeat it", failure.message(), outcomes.len());
             return Err(Status::new(failure.code(), why));
         }
+        if self.gone.is_empty() {
+            return Ok(());
+        }
         let state = self.operation.backups.context.store.view();
         let removals =
             self.gone.iter().filter(|id| state.is_unreported(id)).map(|id| Change::DeleteNode { id: id.clone() });

@@ -70,9 +70,10 @@ pub(super) fn choose(
     let lost: Vec<_> = state.volumes().filter(|volume| scope.includes(&volume.stack) && is_lost(volume)).collect();
     let of_stack = chooser.volumes_in(from.as_ref().unwrap_or(&stack));
     // `force` must never turn the restore of a lost volume into that of healthy ones.
-    let can_restore_lost = lost.iter().any(|volume| chooser.source(&volume.stack, &volume.name).is_some());
     let has_losses = !lost.is_empty() || (scope.is_everything() && state.unreported_node().is_some());
-    let wants_lost = from.is_none() && (can_restore_lost || (has_losses && !request.force));
+    let replaces_stack =
+        request.force && !request.stack.is_empty() && !lost.iter().any(|volume| has_backup(state, volume));
+    let wants_lost = from.is_none() && has_losses && !replaces_stack;
     if !named.is_empty() {
         for (stack, name) in named {
             chooser.add(&stack, name, from.as_ref().unwrap_or(&stack))?;
@@ -80,9 +81,8 @@ pub(super) fn choose(
     } else if wants_lost {
         chooser.add_lost(&lost)?;
         chooser.choice.is_recovery = scope.is_everything();
-        if request.force {
-            chooser
-                .warn("only the lost volumes are restored: run the command again for the rest of a stack".to_owned());
+        if request.force && !chooser.choice.volumes.is_empty() {
+            chooser.warn("only the lost volumes are restored: for the others, run it again with --stack".to_owned());
         }
     } else {
         lookup::stack(stack.as_str())?;
@@ -94,6 +94,11 @@ pub(super) fn choose(
                 ""
             };
             return Err(chooser.no_backup(&format!("{losses}stack {from}")));
+        }
+        // It may be the repetition of a recovery that has succeeded.
+        if request.stack.is_empty() && request.from_stack.is_empty() && chooser.has_other_stacks() {
+            let why = "no node with volumes counts as down: choose what to replace with --stack or --volume";
+            return Err(Error::Precondition(why.to_owned()));
         }
         of_stack.iter().try_for_each(|name| chooser.add(&stack, name, from))?;
         let others = state.volumes().filter(|volume| volume.stack == stack && !of_stack.contains(&volume.name));
@@ -130,6 +135,12 @@ impl<'a> Chooser<'a> {
             Vec::from_iter(own.map(|(_, name)| name.to_owned()))
         };
         self.backups.iter().map(names).find(|names| !names.is_empty()).unwrap_or_default()
+    }
+
+    /// Whether the backups have volumes outside of the stack `default`.
+    fn has_other_stacks(&self) -> bool {
+        let mut volumes = self.state.catalogue().backups.iter().flat_map(|backup| &backup.volumes);
+        volumes.any(|volume| !Stack::split(&volume.name).0.is_default())
     }
 
     fn source(&self, stack: &Stack, name: &str) -> Option<VolumeSource> {
@@ -170,7 +181,7 @@ impl<'a> Chooser<'a> {
         for volume in volumes {
             let Volume { stack, name, .. } = volume.as_ref();
             let is_disposable = volume.options.get("type").is_some_and(|kind| kind == "tmpfs")
-                || (volume.is_directory() && setup(self.state)?.excludes(volume));
+                || (volume.is_directory() && setup(self.state)?.excludes(volume) && !has_backup(self.state, volume));
             if is_disposable {
                 confinement::protected(self.state, stack).check_volume(volume)?;
                 self.choice.volumes.push(ChosenVolume { stack: stack.clone(), name: name.clone(), source: None });
@@ -207,6 +218,12 @@ impl<'a> Chooser<'a> {
         };
         Error::Precondition(format!("{subject} {lack}"))
     }
+}
+
+/// Whether any backup has a volume, also one that the request does not allow.
+fn has_backup(state: &State, volume: &Volume) -> bool {
+    let name = volume.qualified_name();
+    state.catalogue().backups.iter().any(|backup| backup.copy_of(&name).is_some())
 }
 
 fn is_foreign(state: &State, backup: &v1::Backup) -> bool {

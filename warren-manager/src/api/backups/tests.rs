@@ -1,3 +1,5 @@
+use std::collections::BTreeMap;
+
 use warren_proto::v1::BackupMode;
 
 use super::*;
@@ -5,8 +7,8 @@ use crate::{
     clock::Timestamp,
     data::backup::revive,
     state::{
-        Service, Volume,
-        tests::{apply, enable_backups, founded, nightly_backup, put, service, volume},
+        ImageChange, ImageContent, Service, Volume,
+        tests::{apply, enable_backups, founded, nightly_backup, node, put, service, volume},
     },
 };
 
@@ -53,19 +55,20 @@ fn a_restored_cluster_deletes_no_backup_of_the_one_before() {
     assert_eq!((retention::expired(&state, &settings).len(), state.own_backups().count()), (0, 3));
 }
 
+fn mounting(name: &str, volumes: &[&str], read_only: bool) -> Service {
+    let mount = |source: &&str| v1::Mount {
+        r#type: v1::MountType::Volume.into(),
+        source: (*source).to_owned(),
+        read_only,
+        ..Default::default()
+    };
+    let mut service = service(name, name, 1);
+    Arc::make_mut(&mut service.spec.container).mounts = volumes.iter().map(mount).collect();
+    service
+}
+
 #[test]
 fn volumes_that_are_mounted_together_share_a_snapshot_and_readers_go_on() {
-    let mounting = |name: &str, volumes: &[&str], read_only| -> Service {
-        let mount = |source: &&str| v1::Mount {
-            r#type: v1::MountType::Volume.into(),
-            source: (*source).to_owned(),
-            read_only,
-            ..Default::default()
-        };
-        let mut service = service(name, name, 1);
-        Arc::make_mut(&mut service.spec.container).mounts = volumes.iter().map(mount).collect();
-        service
-    };
     let mut state = cluster(&["a", "b", "c", "d"]);
     apply(
         &mut state,
@@ -106,4 +109,78 @@ fn a_list_has_nothing_of_other_stacks() {
     let list = listing::list(&state, &Scope::One("shop".parse().expect("a stack")));
     assert_eq!((list.backups[0].state(), list.backups[0].volumes.len()), (BackupState::Succeeded, 1));
     assert!(!format!("{list:?}").contains("rival"));
+}
+
+/// Returns the volumes of a restore with their backups, while one is lost.
+fn restored(state: &State, request: &v1::RestoreBackupRequest, lost: &str) -> Result<Vec<String>, String> {
+    let choice = selection::choose(state, request, |volume| volume.name == lost).map_err(|error| error.to_string())?;
+    let shown = |volume: selection::ChosenVolume| {
+        volume.name + volume.source.as_ref().map_or(" empty", |source| &source.backup.id)
+    };
+    Ok(choice.volumes.into_iter().map(shown).collect())
+}
+
+#[test]
+fn force_does_not_turn_a_recovery_into_a_restore_of_healthy_volumes() {
+    let mut state = cluster(&["a", "later", "never"]);
+    apply(&mut state, [nightly_backup(0, &["a"]), nightly_backup(1, &["a", "later", "shop/db"])]);
+    let bare = v1::RestoreBackupRequest { force: true, ..Default::default() };
+    let of_stack = v1::RestoreBackupRequest { stack: "default".to_owned(), ..bare.clone() };
+    let too_early = v1::RestoreBackupRequest { at: state.catalogue().backups[0].ended_at, ..of_stack.clone() };
+
+    assert_eq!(restored(&state, &too_early, "later"), Ok(vec![]));
+    assert_eq!(restored(&state, &bare, "never"), Ok(vec![]));
+    assert!(restored(&state, &bare, "").is_err_and(|error| error.contains("--stack")));
+    assert_eq!(restored(&state, &of_stack, "never").expect("a choice"), ["a1", "later1"]);
+}
+
+#[test]
+fn a_lost_volume_that_has_opted_out_starts_empty_only_without_a_backup() {
+    let mut state = cluster(&[]);
+    let labels = BTreeMap::from([("warren.io/backup".to_owned(), "false".to_owned())]);
+    let excluded = |name| Change::CreateVolume(Box::new(Volume { labels: labels.clone(), ..volume(name, &[]) }));
+    apply(
+        &mut state,
+        [excluded("archive"), excluded("cache"), nightly_backup(0, &["archive"]), nightly_backup(1, &[])],
+    );
+
+    let request = v1::RestoreBackupRequest::default();
+    assert_eq!(restored(&state, &request, "cache").expect("a choice"), ["cache empty"]);
+    assert_eq!(restored(&state, &request, "archive").expect("a choice"), ["archive0"]);
+}
+
+/// Restores the volumes `a` and `b` from the nodes `one` and `two`, and returns their nodes.
+fn placed(changes: impl IntoIterator<Item = Change>) -> Vec<String> {
+    let mut state = cluster(&["a", "b"]);
+    for (name, architecture) in [("one", "aarch64"), ("two", "x86_64")] {
+        let mut node = node(name, 1, 1);
+        node.description.architecture = architecture.to_owned();
+        apply(&mut state, [Change::PutNode(Box::new(node))]);
+    }
+    assert!(apply(&mut state, changes).iter().all(Result::is_ok));
+    let restored = [("a".into(), "one".to_owned()), ("b".into(), "two".to_owned())].into();
+    let placer = placement::VolumePlacer { state: &state, restored, nodes: state.nodes().collect(), wanted: None };
+    placer.place().expect("nodes").values().map(|node| node.id.to_string()).collect()
+}
+
+#[test]
+fn a_volume_is_restored_where_its_image_runs() {
+    let digest = format!("sha256:{}", "0".repeat(64));
+    let content = ImageContent { architectures: vec!["amd64".to_owned()], ..Default::default() };
+    let push = ImageChange::Put { name: "demo".to_owned(), digest: digest.parse().expect("a digest"), content };
+    let mut db = mounting("db", &["a"], false);
+    assert_eq!(placed([put(db.clone())]), ["one", "two"]);
+
+    let container = Arc::make_mut(&mut db.spec.container);
+    container.image_digest = digest;
+    container.image_pushed = true;
+    assert_eq!(placed([Change::Image(push), put(db)]), ["two", "two"]);
+}
+
+#[test]
+fn volumes_of_services_that_share_a_network_namespace_are_restored_on_one_node() {
+    let mut guest = mounting("guest", &["b"], false);
+    Arc::make_mut(&mut guest.spec.container).network_of = "vpn".to_owned();
+    guest.spec.depends_on = vec![v1::Dependency { name: "vpn".to_owned(), ..Default::default() }];
+    assert_eq!(placed([mounting("vpn", &["a"], false), guest].map(put)), ["two", "two"]);
 }

@@ -30,7 +30,7 @@ pub(super) fn volumes(state: &State, container: &Container) -> Vec<Arc<Volume>> 
 }
 
 /// Returns the local volumes of a service and its guests.
-fn group<'a>(state: &'a State, service: &'a Arc<Service>) -> Group<'a> {
+pub(crate) fn group<'a>(state: &'a State, service: &'a Arc<Service>) -> Group<'a> {
     let services = iter::once(service).chain(state.guests_of(&service.stack, &service.spec.name));
     let volumes = services.flat_map(|it| state.volumes_of(&it.stack, &it.spec.container));
     volumes.filter(|volume| volume.is_local()).map(|volume| (&volume.id, volume)).collect()

@@ -26,24 +26,21 @@ impl Suitability {
     pub(super) fn new(state: &State, container: &Container) -> Self {
         let (stack, spec) = (container.stack(), &container.revision.spec);
         let too_old = if stack.is_default() { Refusal::Settings } else { Refusal::Stacks };
-        let architectures = state.pushed_architectures(&spec.image_digest).filter(|_| spec.image_pushed);
         Self {
             on_old_agents: (!runs_on_any_agent(stack, spec)).then_some(too_old),
             needs_schema_18: spec.console() != v1::Console::Unspecified,
-            architectures: architectures.unwrap_or_default().to_vec(),
+            architectures: architectures(state, spec).to_vec(),
             joins_network: !spec.network_of.is_empty(),
             owner: state.network_owner(&container.revision).and_then(|owner| owner.node.clone()),
         }
     }
 
     pub(super) fn refuses(&self, node: &Node) -> Option<Refusal> {
-        let machine = warren_spec::architecture(&node.description.architecture);
-        let runs = |it: &String| it == machine || warren_image::fallback_architecture(machine) == Some(it);
         if self.on_old_agents.is_some() && !node.supports_stacks {
             self.on_old_agents
         } else if self.needs_schema_18 && node.agent_schema.is_none() {
             Some(Refusal::Settings)
-        } else if !self.architectures.is_empty() && !self.architectures.iter().any(runs) {
+        } else if !runs_any(node, &self.architectures) {
             Some(Refusal::Architecture)
         } else if self.joins_network && self.owner.as_ref() != Some(&node.id) {
             Some(Refusal::SharedNetwork)
@@ -51,4 +48,19 @@ impl Suitability {
             None
         }
     }
+}
+
+/// Whether a node has an architecture of a container's image, as far as that is known.
+pub(crate) fn runs_image(state: &State, node: &Node, spec: &v1::ContainerSpec) -> bool {
+    runs_any(node, architectures(state, spec))
+}
+
+fn architectures<'a>(state: &'a State, spec: &v1::ContainerSpec) -> &'a [String] {
+    state.pushed_architectures(&spec.image_digest).filter(|_| spec.image_pushed).unwrap_or_default()
+}
+
+fn runs_any(node: &Node, architectures: &[String]) -> bool {
+    let machine = warren_spec::architecture(&node.description.architecture);
+    let runs = |name: &String| name == machine || warren_image::fallback_architecture(machine) == Some(name);
+    architectures.is_empty() || architectures.iter().any(runs)
 }
