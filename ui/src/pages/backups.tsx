@@ -1,6 +1,6 @@
 // Backups, and below them the volumes of the one that the address selects.
 
-import type { VNode } from "preact";
+import type { ComponentChildren, VNode } from "preact";
 
 import { BackupState, type Backup, type ListBackupsResponse, type VolumeBackup } from "#proto/backup";
 import { api } from "../api";
@@ -25,10 +25,10 @@ function stateOf({ state }: Backup): State {
   return { label: word(BackupState, state), tone: TONES[state] ?? "idle" };
 }
 
-function notesOn({ error, cleanupError, onlyStack, volumes }: Backup): string[] {
+function notesOn({ error, cleanupError, foreign, onlyStack, volumes }: Backup): string[] {
   const missing = volumes.filter((volume) => volume.error).map((volume) => volume.name);
   const lack = missing.length > 0 ? `lacks ${missing.join(", ")}` : "";
-  return [onlyStack && `only stack ${onlyStack}`, error || lack || cleanupError];
+  return [foreign ? "of another cluster" : "", onlyStack && `only stack ${onlyStack}`, error || lack || cleanupError];
 }
 
 function longestPause(volumes: VolumeBackup[]): number | undefined {
@@ -66,31 +66,33 @@ export function BackupsPage(): VNode {
   const list = useQuery(api.backups.listBackups, {});
   const [id] = useParameter("backup");
   const backups = list.data?.backups ?? [];
-  const selected = backups.find((backup) => backup.id === id) ?? backups.at(-1);
+  // A running backup lists its volumes only at its end.
+  const selected = backups.findLast((backup) => (id ? backup.id === id : backup.state !== BackupState.RUNNING));
   return (
     <Page title="Backups">
       <Loaded query={list}>{(data) => <Settings {...data} />}</Loaded>
+      {id && list.data && !selected && <Notice tone="warn">There is no backup {id}. It may have expired.</Notice>}
+      {backups.length > 0 && (
+        <div class="card">
+          <Table label="Backups" columns={COLUMNS} rows={backups.toReversed()} rowKey={idOf} />
+        </div>
+      )}
       {selected && (
-        <>
-          <div class="card">
-            <Table label="Backups" columns={COLUMNS} rows={backups.toReversed()} rowKey={idOf} />
-          </div>
-          <Card title={`Volumes in ${selected.id}`} flush>
-            <Table
-              label="Volumes"
-              columns={VOLUME_COLUMNS}
-              rows={selected.volumes}
-              rowKey={(volume) => volume.name}
-              empty={<Empty title="No volumes" />}
-            />
-          </Card>
-        </>
+        <Card title={`Volumes in ${selected.id}`} flush>
+          <Table
+            label="Volumes"
+            columns={VOLUME_COLUMNS}
+            rows={selected.volumes}
+            rowKey={(volume) => volume.name}
+            empty={<Empty title={selected.state === BackupState.RUNNING ? "It is still running" : "No volumes"} />}
+          />
+        </Card>
       )}
     </Page>
   );
 }
 
-function Settings({ settings, nextAt, lastCheck, uncovered }: ListBackupsResponse): VNode {
+function Settings({ settings, nextAt, lastCheck, restores, uncovered }: ListBackupsResponse): VNode {
   if (!settings) {
     return (
       <div class="card">
@@ -98,19 +100,26 @@ function Settings({ settings, nextAt, lastCheck, uncovered }: ListBackupsRespons
       </div>
     );
   }
+  const facts: [string, ComponentChildren][] = [
+    ["Repository", settings.repository],
+    ["Schedule", `${settings.schedule} (${settings.timeZone || "UTC"})`],
+    ["Next backup", <Ago at={nextAt} />],
+  ];
+  if (lastCheck) facts.push(["Last check", <Ago at={lastCheck.endedAt} />]);
+  const restore = restores.at(-1);
+  const restored = restore?.volumes.map((volume) => volume.name).join(", ");
   return (
     <>
+      {restore?.state === BackupState.RUNNING && <Notice tone="busy">Restoring {restored}.</Notice>}
+      {restore?.error && (
+        <Notice tone="bad">
+          The last restore, of {restored}, has failed: {restore.error}
+        </Notice>
+      )}
       {lastCheck?.error && <Notice tone="bad">The last check has failed: {lastCheck.error}</Notice>}
       {uncovered.length > 0 && <Notice tone="warn">Backups do not include {uncovered.join("; ")}.</Notice>}
       <Card title="Settings">
-        <Facts
-          facts={[
-            ["Repository", settings.repository],
-            ["Schedule", `${settings.schedule} (${settings.timeZone || "UTC"})`],
-            ["Next backup", <Ago at={nextAt} />],
-            ["Last check", <Ago at={lastCheck?.endedAt} />],
-          ]}
-        />
+        <Facts facts={facts} />
       </Card>
     </>
   );
