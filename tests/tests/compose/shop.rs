@@ -222,5 +222,13 @@ fn a_lost_cluster_comes_back_from_its_bucket_and_password() {
     }
     assert!(transactions(&site).expect("the balances add up") > committed);
     until("the cluster is healthy", || (site.world.warren_line("cluster health").code == 0).then_some(()));
-    let _ = Project::new(&site.world, "").warren_line("backup run --wait").succeeded();
+
+    // The former cluster's backup is for that cluster to delete.
+    let project = Project::new(&site.world, "");
+    let _ =
+        project.warren_line("backup enable --keep-last 1 --keep-daily 0 --keep-weekly 0 --keep-monthly 0").succeeded();
+    for _ in 0..2 {
+        let _ = project.warren_line("backup run --wait").succeeded();
+    }
+    assert_eq!(project.warren_line("backup ls --format json").succeeded().matches("stateSnapshot").count(), 2);
 }

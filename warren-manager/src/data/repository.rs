@@ -153,6 +153,9 @@ impl BackupSource {
             let time = jiff::Timestamp::from_second(snapshot.time.seconds).unwrap_or_default();
             format!("{} ({time}, cluster {})", snapshot.tag("backup"), snapshot.tag("cluster"))
         };
+        if let Some(id) = self.id.as_ref().filter(|_| snapshots.iter().filter(fits).count() > 1) {
+            return Err(format!("{id:?} is a prefix of several backup IDs: give more characters"));
+        }
         match (last_states(snapshots.iter().filter(fits)).as_slice(), snapshots.first()) {
             ([only], _) => Ok(only),
             (_, None) => Err("the repository has no backup of a cluster".to_owned()),
@@ -162,5 +165,22 @@ impl BackupSource {
                 Err(format!("the repository has backups of several clusters: choose {choices} with --backup"))
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_ambiguous_id_selects_no_backup() {
+        let snapshots = ["a1", "a7"].map(|id| {
+            let listed =
+                serde_json::json!({"id": id, "time": "2026-01-01T00:00:00Z", "tags": [format!("backup={id}")]});
+            serde_json::from_str::<Snapshot>(&listed.to_string()).expect("a snapshot")
+        });
+        let source = |id: &str| BackupSource { repository: Default::default(), at: None, id: Some(id.to_owned()) };
+        assert_eq!(source("a1").select(&snapshots).expect("unique").id, "a1");
+        assert!(source("a").select(&snapshots).is_err_and(|why| why.contains("several backup IDs")));
     }
 }

@@ -32,7 +32,7 @@ pub struct BackupSetup {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Catalogue {
     /// What [`State::lineage`] appends to the cluster's id.
-    restorations: String,
+    suffix: String,
     pub(crate) setup: Option<Arc<BackupSetup>>,
     /// While backups are off. With the default retention in their place, the next backup would delete others.
     pub(crate) former_settings: Option<Arc<v1::BackupSettings>>,
@@ -89,6 +89,10 @@ impl Catalogue {
         *self == Self::default()
     }
 
+    fn fork(&mut self, now: Timestamp) {
+        self.suffix += &format!("-{:08x}", now.0 / 1000);
+    }
+
     fn put(&mut self, backup: &v1::Backup) {
         match self.backups.iter().position(|known| known.id == backup.id) {
             Some(at) => self.backups[at] = Arc::new(backup.clone()),
@@ -102,24 +106,23 @@ impl State {
         &self.catalogue
     }
 
-    /// Returns the id under which this cluster stores backups: its own, and a suffix for each time that it was restored.
-    /// The cluster that it was restored from may still run, and use the same repository.
+    /// Returns the id under which this cluster stores backups: its own, with the times when they were first turned on and
+    /// when it was restored since. The cluster that it was restored from may still run, and use the same repository.
     pub(crate) fn lineage(&self) -> String {
-        format!("{}{}", self.cluster().map_or("", |cluster| &cluster.id), self.catalogue.restorations)
+        format!("{}{}", self.cluster().map_or("", |cluster| &cluster.id), self.catalogue.suffix)
     }
 
-    /// Gives a restored state a lineage of its own.
+    /// Gives a restored state a lineage of its own. One that never had backups gets it when they are turned on.
     pub(crate) fn fork_lineage(&mut self, now: Timestamp) {
         if !self.catalogue.is_empty() {
-            self.catalogue.restorations += &format!("-{:08x}", now.0 / 1000);
+            self.catalogue.fork(now);
         }
     }
 
-    /// Returns the ended backups of this cluster, and of those that it was restored from, newest first.
+    /// Returns the ended backups of this cluster, and those in the state that it was restored from, newest first.
     pub(crate) fn own_backups(&self) -> impl Iterator<Item = &v1::Backup> + Clone {
-        let lineage = self.lineage();
         let all = self.catalogue.backups.iter().rev().map(Arc::as_ref);
-        all.filter(move |backup| lineage.starts_with(&backup.cluster_id) && backup.state() != BackupState::Running)
+        all.filter(|backup| !backup.foreign && backup.state() != BackupState::Running)
     }
 
     /// Returns the last backup that has all of this cluster.
@@ -164,9 +167,13 @@ impl State {
     }
 
     pub(super) fn change_backups(&mut self, change: &BackupChange) -> Result<Option<EventDraft>, Rejection> {
+        let lineage = self.lineage();
         let catalogue = &mut self.catalogue;
         match change {
             BackupChange::Enable(setup) => {
+                if catalogue.suffix.is_empty() {
+                    catalogue.fork(setup.since);
+                }
                 catalogue.former_settings = None;
                 let former = catalogue.setup.replace(Arc::new(BackupSetup::clone(setup)));
                 if former.is_some_and(|former| former.settings.repository != setup.settings.repository) {
@@ -180,7 +187,9 @@ impl State {
                 return Ok(Some(EventDraft::new("backup.disabled", "", "", "")));
             }
             BackupChange::Import(found) => {
-                found.iter().for_each(|backup| catalogue.put(backup));
+                for backup in found {
+                    catalogue.put(&v1::Backup { foreign: backup.cluster_id != lineage, ..backup.clone() });
+                }
                 let mut all = Vec::from_iter(catalogue.backups.iter().cloned());
                 all.sort_by_key(|backup| time_of(backup.started_at));
                 catalogue.backups = all.into();

@@ -87,7 +87,7 @@ pub(crate) fn nightly_backup(day: u64, volumes: &[&str]) -> Change {
     let at = Some(Timestamp((day * 24 + 3) * 3_600_000).to_proto());
     let mut backup = v1::Backup {
         id: day.to_string(),
-        cluster_id: "cluster".to_owned(),
+        cluster_id: "cluster-00000000".to_owned(),
         started_at: at,
         ended_at: at,
         volumes: volumes.iter().map(copy).collect(),

@@ -47,6 +47,10 @@ fn a_pause_ends_whatever_happens_to_restic_or_the_agent() {
         || fs::read_to_string(cgroup.join("cgroup.events")).expect("the same container").contains("frozen 1");
 
     for fault in ["restic hangs", "the agent hangs", "the agent dies", "the guard dies too"] {
+        if fault == "the agent dies" {
+            // From here on, the limit must not be what ends the pause.
+            let _ = Project::new(&world, &BUSY.replace("15s", "10m")).compose("up --wait").succeeded();
+        }
         let _ = world.warren_line("backup run").succeeded();
         until("it is paused", || is_frozen().then_some(()));
         let restic = restic_of(&agent, "backup");

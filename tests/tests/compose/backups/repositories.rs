@@ -61,6 +61,7 @@ fn failures_are_explained(world: World) {
     fails_with("run --wait", &format!("is locked by PID {}", holder.id()));
     holder.kill();
 
+    assert!(project.backup("enable --keep-daily 14").succeeded().contains("7 last, 14 daily, 4 weekly, 6 monthly"));
     let _ = project.backup("enable --keep-last 1 --keep-daily 0 --keep-weekly 0 --keep-monthly 0").succeeded();
     let _ = project.backup("run --wait").succeeded();
     assert_eq!(count(&repository.join("snapshots")), 2, "the first backup has expired");
@@ -91,16 +92,17 @@ fn an_unreachable_bucket_and_a_lost_leader_are_reported_without_credentials() {
     let _ = project.enable_backups("s3:http://127.0.0.1:9000/bucket").succeeded();
 
     let _ = project.warren(&["backup", "enable", "--schedule", "*/2 * * * * *"]).succeeded();
-    let restic = restic_of(world.agent.as_ref().expect("it runs"), "backup");
-    let mut seen = run("ps", &["-ww", "-o", "args", &restic]).stdout;
+    restic_of(world.agent.as_ref().expect("it runs"), "backup");
     let _ = project.warren(&["backup", "enable", "--schedule", "0 0 29 2 *"]).succeeded();
     assert_eq!(project.last_backup()["state"], "BACKUP_STATE_SUCCEEDED");
     project.in_db("echo second >/b/note");
 
     server.signal(Signal::STOP);
+    let mut seen = String::new();
     for (operation, command) in [("run", "backup"), ("restore --stack shop --force", "restore")] {
         let _ = world.warren_line(&format!("backup {operation}")).succeeded();
         let restic = restic_of(world.agent.as_ref().expect("it runs"), command);
+        seen += &run("ps", &["-ww", "-o", "args", &restic]).succeeded();
         seen += &world.manager.as_ref().expect("it runs").log();
         world.manager.take().expect("it runs").kill();
         world.start_manager();
@@ -124,7 +126,7 @@ fn an_unreachable_bucket_and_a_lost_leader_are_reported_without_credentials() {
     seen.extend(["events", "backup ls", "backup ls --format json"].map(|line| project.warren_line(line).succeeded()));
     seen.extend([&world.manager, &world.agent].into_iter().flatten().map(Process::log));
     assert!(!seen.contains(PASSWORD) && !seen.contains(S3_KEY));
-    assert_eq!(run("grep", &["-rle", PASSWORD, "-e", S3_KEY, &world.path("manager").display().to_string()]).stdout, "");
+    assert_eq!(run("grep", &["-rle", PASSWORD, "-e", S3_KEY, &world.path("manager").display().to_string()]).code, 1);
 
     server.signal(Signal::STOP);
     let mut command = world.warren_command();
@@ -162,6 +164,7 @@ fn a_new_cluster_finds_the_backups_on_an_sftp_server() {
             project.in_db("echo first >/b/note");
             let _ = project.backup("run --wait").succeeded();
         } else {
+            assert!(project.backup("ls").succeeded().contains("of another cluster"));
             assert!(project.backup("restore --stack shop").stderr.contains("is of another cluster"));
             let _ = project.compose("up --wait").succeeded();
             assert_eq!(project.in_db("cat /b/note"), "first\n");

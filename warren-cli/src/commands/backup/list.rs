@@ -104,6 +104,10 @@ pub(super) fn summary(backup: &v1::Backup) -> String {
 
 fn row(backup: &v1::Backup) -> [String; 9] {
     let scope = (!backup.only_stack.is_empty()).then(|| format!("only stack {}", backup.only_stack));
+    let mut message = backup.failure().or(scope).unwrap_or_else(|| backup.cleanup_error.clone());
+    if backup.foreign {
+        message.insert_str(0, if message.is_empty() { "of another cluster" } else { "of another cluster; " });
+    }
     [
         backup.id.clone(),
         time(backup.ended_at),
@@ -113,7 +117,7 @@ fn row(backup: &v1::Backup) -> [String; 9] {
         if backup.added_bytes > 0 { size::bytes(backup.added_bytes) } else { "-".to_owned() },
         duration(backup),
         longest_pause(backup).unwrap_or_else(|| "-".to_owned()),
-        backup.failure().or(scope).unwrap_or_else(|| backup.cleanup_error.clone()),
+        message,
     ]
 }
 

@@ -54,8 +54,13 @@ async fn find_damage(
 async fn find_missing(repository: &Repository, state: &State, password: &str) -> Result<Option<String>, Error> {
     let snapshots = repository.snapshots().await?;
     let mut last_state = None;
+    let lineage = state.lineage();
     for backup in state.own_backups() {
         let own: Vec<_> = snapshots.iter().filter(|snapshot| snapshot.tag("backup") == backup.id).collect();
+        // The cluster that this one was restored from may still run, and apply its retention.
+        if own.is_empty() && backup.cluster_id != lineage {
+            continue;
+        }
         let ids = backup.volumes.iter().map(|volume| &volume.snapshot).chain([&backup.state_snapshot]);
         for id in ids.filter(|id| !id.is_empty()) {
             let Some(snapshot) = own.iter().find(|snapshot| snapshot.id.starts_with(id)) else {

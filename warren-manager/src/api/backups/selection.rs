@@ -60,7 +60,8 @@ pub(super) fn choose(
     let named: BTreeSet<_> = request.volumes.iter().map(|reference| stack.resolve(reference)).collect();
     named.iter().try_for_each(|(stack, _)| lookup::stack(stack.as_str()).map(drop))?;
     // With `from_stack`, it is easily meant as the source, which would then be replaced.
-    if let Some((other, name)) = named.iter().find(|(own, _)| !request.stack.is_empty() && *own != stack) {
+    let is_misplaced = |own: &Stack| *own != stack && (!request.stack.is_empty() || from.as_ref() == Some(own));
+    if let Some((other, name)) = named.iter().find(|(own, _)| is_misplaced(own)) {
         let why = format!("{other}/{name} is not in stack {stack}: name the volume to replace, like {name}");
         return Err(Invalid::new("volumes", why).into());
     }
@@ -118,7 +119,7 @@ impl<'a> Chooser<'a> {
                 && backup.id.starts_with(&request.backup_id)
         };
         let mut backups: Vec<_> = state.catalogue().backups.iter().rev().filter(fits).collect();
-        backups.sort_by_key(|backup| is_foreign(state, backup));
+        backups.sort_by_key(|backup| backup.foreign);
         let (kind, name) = ("backup", request.backup_id.clone());
         match backups.len() {
             0 if !name.is_empty() => Err(Error::NotFound { kind, name }),
@@ -170,7 +171,7 @@ impl<'a> Chooser<'a> {
         if source.copy.live {
             self.warn(format!("volume {qualified} was copied without a pause: a dump in it is consistent, the files of a database are not"));
         }
-        if is_foreign(self.state, &source.backup) {
+        if source.backup.foreign {
             self.warn(format!("the backup of volume {qualified} is of another cluster, {}", source.backup.cluster_id));
         }
         self.choice.volumes.push(ChosenVolume { stack: stack.clone(), name: name.to_owned(), source: Some(source) });
@@ -224,8 +225,4 @@ impl<'a> Chooser<'a> {
 fn has_backup(state: &State, volume: &Volume) -> bool {
     let name = volume.qualified_name();
     state.catalogue().backups.iter().any(|backup| backup.copy_of(&name).is_some())
-}
-
-fn is_foreign(state: &State, backup: &v1::Backup) -> bool {
-    !state.lineage().starts_with(&backup.cluster_id)
 }

@@ -55,6 +55,39 @@ fn a_restored_cluster_deletes_no_backup_of_the_one_before() {
     assert_eq!((retention::expired(&state, &settings).len(), state.own_backups().count()), (0, 3));
 }
 
+#[test]
+fn what_the_former_cluster_stores_later_is_neither_deleted_nor_preferred() {
+    let mut production = cluster(&["a"]);
+    apply(&mut production, [nightly_backup(0, &["a"])]);
+    let mut with_backups = production.clone();
+    revive(&mut with_backups, "rehearsal", Timestamp(1000));
+    let mut from_before = founded();
+    revive(&mut from_before, "rehearsal", Timestamp(1000));
+    let mut later = BackupSetup::clone(setup(&production).expect("backups are on"));
+    later.since = Timestamp(2000);
+    apply(&mut from_before, [Change::Backup(BackupChange::Enable(Box::new(later)))]);
+
+    apply(&mut production, (1..3).map(|day| nightly_backup(day, &["a"])));
+    let of_production = |backup: &v1::Backup| v1::Backup { cluster_id: production.lineage(), ..backup.clone() };
+    let found = Vec::from_iter(production.own_backups().take(2).map(of_production));
+    for (mut rehearsal, preferred) in [(with_backups, "a0"), (from_before, "a2")] {
+        apply(&mut rehearsal, [Change::Backup(BackupChange::Import(found.clone()))]);
+        assert_eq!(retention::expired(&rehearsal, &v1::BackupSettings::default()), BTreeSet::new());
+        assert_eq!(restored(&rehearsal, &v1::RestoreBackupRequest::default(), "").expect("a choice"), [preferred]);
+    }
+}
+
+#[test]
+fn the_source_of_a_copy_is_never_taken_for_its_target() {
+    let mut state = cluster(&[]);
+    apply(&mut state, [nightly_backup(0, &["shop/db"])]);
+    for (volume, is_allowed) in [("db", true), ("staging/db", true), ("shop/db", false)] {
+        let volumes = vec![volume.to_owned()];
+        let request = v1::RestoreBackupRequest { from_stack: "shop".to_owned(), volumes, ..Default::default() };
+        assert_eq!(restored(&state, &request, "").is_ok(), is_allowed, "{volume}");
+    }
+}
+
 fn mounting(name: &str, volumes: &[&str], read_only: bool) -> Service {
     let mount = |source: &&str| v1::Mount {
         r#type: v1::MountType::Volume.into(),
