@@ -171,15 +171,14 @@ impl<'a> Slot<'a> {
         if former.len() > 1 {
             return SlotProgress::Changing;
         }
-        // A successor may have been started and have ended already.
+        // A successor may have been started and have ended already. Without a surge, such a container only seems newer:
+        // the clock of the leader that created it was ahead.
         let mut successors = self.containers.iter().take_while(|container| container.id != serving.id);
-        let Some(last) = successors.find(|container| self.ended_by_itself(container)) else {
+        let Some(last) = successors.find(|container| may_surge && self.ended_by_itself(container)) else {
             return SlotProgress::Outdated(serving);
         };
         match self.replaced_at(view, last) {
             Some(due) if due > now => plan.wake(&view.service.id, due),
-            // It never ran beside this one, and only seems newer: the clock of the leader that created it was ahead.
-            Some(_) if !may_surge => return SlotProgress::Outdated(serving),
             Some(_) => plan.create.push(self.creation(view, Some(last), Some(serving))),
             // The successor has completed its task, so the old container is not needed any more.
             None if !last.status.state.is_failure() => view.release(plan, serving),
