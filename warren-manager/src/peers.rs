@@ -2,11 +2,13 @@
 
 use std::{
     collections::HashMap,
+    io,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use futures::future::BoxFuture;
+use tokio::net::TcpStream;
 use tonic::transport::Channel;
 use warren_pki::{Credentials, Dialer};
 use warren_proto::v1::{RaftMessage, raft_client::RaftClient};
@@ -82,6 +84,12 @@ impl Transport for Peers {
                 Ok(Err(status)) => Err(failed(status.message().to_owned())),
                 Err(_) => Err(failed(format!("no answer within {time_limit:?}"))),
             }
+        })
+    }
+
+    fn is_refused<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            TcpStream::connect(address).await.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
         })
     }
 }

@@ -81,6 +81,11 @@ impl Transport for Wires {
             answer.map_err(|error| TransportError(error.to_string()))
         })
     }
+
+    /// turmoil also refuses connections across a partition, like a firewall that rejects them while the leader lives.
+    fn is_refused<'a>(&'a self, address: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move { TcpStream::connect((address, RAFT_PORT)).await.is_err() })
+    }
 }
 
 /// Handles Raft messages of other managers.

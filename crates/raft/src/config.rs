@@ -23,7 +23,7 @@ impl Profile {
 
     /// Returns the heartbeat interval and the minimum election timeout. A follower keeps its leader for twice that
     /// timeout after the last heartbeat, then waits a random time of one to two timeouts before it becomes a candidate:
-    /// three to four timeouts after the leader failed.
+    /// three to four timeouts after the leader failed. The first two are skipped if its process is known to have ended.
     fn times(self) -> (Duration, Duration) {
         let ms = Duration::from_millis;
         match self {

@@ -59,6 +59,11 @@ pub trait Transport: Send + Sync + 'static {
         message: Vec<u8>,
         time_limit: Duration,
     ) -> BoxFuture<'a, Result<Vec<u8>, TransportError>>;
+
+    /// Whether the machine at `address` answers that no manager listens there. Silence is no such answer.
+    fn is_refused<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async { false })
+    }
 }
 
 /// The transport of a single manager: every call fails.

@@ -1,5 +1,6 @@
 //! A member of the Raft cluster: proposes commands, waits for linearizable reads, and changes the membership.
 
+mod leader_exit;
 mod locate;
 mod receive;
 
@@ -215,6 +216,7 @@ impl Node {
             changes: Arc::default(),
             led: Arc::default(),
         };
+        tokio::spawn(node.clone().watch_for_leader_exit(heartbeat_interval));
         node.wait_for_members().await?;
         // A single voter can elect itself at once.
         if node.is_alone() {
@@ -649,7 +651,7 @@ mod tests {
 
     /// Counts the commands applied.
     #[derive(Clone, Default)]
-    struct Counter(Arc<Mutex<u64>>);
+    pub(super) struct Counter(Arc<Mutex<u64>>);
 
     impl StateMachine for Counter {
         fn apply(&mut self, _index: u64, _command: &str) -> io::Result<String> {
