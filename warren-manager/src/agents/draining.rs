@@ -136,12 +136,13 @@ pub(super) async fn run(
         let mut next_check = Instant::now() + POLL_INTERVAL;
         if *leads.borrow() {
             let state = store.view();
-            let draining = known.draining().filter_map(|(id, _)| state.container(id)).map(Arc::as_ref);
+            let (gone, next_end) = find_drained(&state, &known, &confirmations, &occupancies, &mut leaving);
+            let waiting = leaving.iter().filter(|(_, progress)| progress.left.is_some());
+            let waiting = waiting.filter_map(|(id, _)| state.container(id)).map(Arc::as_ref);
             occupancies.follow(
                 &relay,
-                draining.filter(|container| matches!(Grace::of(&state, container), Grace::UntilIdle { .. })),
+                waiting.filter(|container| matches!(Grace::of(&state, container), Grace::UntilIdle { .. })),
             );
-            let (gone, next_end) = find_drained(&state, &known, &confirmations, &occupancies, &mut leaving);
             next_check = next_end.map_or(next_check, |end| end.min(next_check));
             if !gone.is_empty()
                 && let Err(error) = store.transact_each(gone).await
@@ -156,6 +157,7 @@ pub(super) async fn run(
         tokio::select! {
             changed = directory.changed() => if changed.is_err() { return },
             _ = wakeup.changed(), if !is_idle => {}
+            () = occupancies.changed(), if !is_idle => {}
             () = tokio::time::sleep_until(next_check), if !is_idle => {}
         }
     }

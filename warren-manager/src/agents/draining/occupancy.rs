@@ -1,8 +1,11 @@
 //! Asks the nodes of draining containers whether these still have connections and requests.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::{Notify, watch},
+    time::Instant,
+};
 use tokio_util::task::AbortOnDropHandle;
 use warren_proto::v1;
 
@@ -12,8 +15,9 @@ use crate::{
     state::{Container, duration},
 };
 
-/// Time between a node's reports.
-const INTERVAL: Duration = Duration::from_millis(200);
+/// Time between a node's reports. They begin with a drain's wait, whose usual lengths are multiples of it, so the
+/// deciding report comes without delay.
+const INTERVAL: Duration = Duration::from_millis(250);
 
 /// What is known about the clients of a container.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +39,7 @@ pub(super) struct Occupancies {
     calls: BTreeMap<(NodeId, ServiceId), ReportingCall>,
     /// Number of calls so far, which makes their ids unique.
     opened: u64,
+    reported: Arc<Notify>,
 }
 
 #[derive(Debug)]
@@ -64,10 +69,16 @@ impl Occupancies {
                     ..Default::default()
                 };
                 let (sender, latest) = watch::channel(LatestSamples::default());
-                let task = tokio::spawn(receive(relay.clone(), node.clone(), request, sender));
+                let task =
+                    tokio::spawn(receive(relay.clone(), node.clone(), request, sender, Arc::clone(&self.reported)));
                 ReportingCall { latest, task: AbortOnDropHandle::new(task) }
             });
         }
+    }
+
+    /// Waits for the next report of any node.
+    pub(super) async fn changed(&self) {
+        self.reported.notified().await;
     }
 
     pub(super) fn of(&self, container: &Container) -> Occupancy {
@@ -94,6 +105,7 @@ async fn receive(
     node: NodeId,
     request: v1::AgentStatsRequest,
     latest: watch::Sender<LatestSamples>,
+    reported: Arc<Notify>,
 ) -> Option<()> {
     let mut messages = relay.stats(&node, request).await.ok()?;
     loop {
@@ -104,5 +116,6 @@ async fn receive(
                 .by_container
                 .extend(samples.into_iter().filter_map(|sample| Some((sample.container_id, sample.served?))));
         });
+        reported.notify_one();
     }
 }
