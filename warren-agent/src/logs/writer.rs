@@ -35,7 +35,6 @@ pub fn write(argument: &str) -> ExitCode {
     // still hold output, such as the last lines before a crash. The process ends when the pipes are closed.
     let _ = ctrlc::set_handler(|| ());
     let directory = PathBuf::from(next());
-    join_writers_cgroup(&directory);
     let rotating = Mutex::new(Rotating::new(directory, max_bytes, files));
     // Opened through `/proc`, because `from_raw_fd` would be unsound if the descriptors were not open. Without pipes,
     // this process does not report that it is ready, and the container is not started.
@@ -57,6 +56,8 @@ pub fn write(argument: &str) -> ExitCode {
         if let Ok(mut ready) = File::options().write(true).open("/proc/self/fd/5") {
             let _ = ready.write_all(b"1");
         }
+        // Only now: the move waits for an RCU grace period, in which the runtime can create the container.
+        join_writers_cgroup(directory);
     });
     ExitCode::SUCCESS
 }
