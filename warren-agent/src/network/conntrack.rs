@@ -22,7 +22,7 @@ use rtnetlink::{
 };
 use warren_proto::v1;
 
-use super::exchange;
+use super::{exchange, ruleset};
 use crate::directory::{Addressing, Tables, addresses, published};
 
 /// Expected targets of UDP flows to services.
@@ -36,6 +36,8 @@ pub(super) struct Expected {
     virtuals: HashMap<IpAddr, BTreeSet<IpAddr>>,
     /// Networks of all containers' and virtual addresses.
     cluster: Vec<IpNet>,
+    /// Those of the virtual addresses.
+    virtual_networks: Vec<IpNet>,
 }
 
 /// Targets that TCP connections cannot reach, because their nodes are silent.
@@ -60,7 +62,8 @@ struct Flow {
 
 impl Expected {
     pub(super) fn new(addressing: &Addressing, tables: &Tables) -> Self {
-        let mut expected = Self { cluster: addressing.cluster.clone(), ..Self::default() };
+        let virtual_networks = ruleset::virtual_networks(addressing).copied().collect();
+        let mut expected = Self { cluster: addressing.cluster.clone(), virtual_networks, ..Self::default() };
         for service in tables.services.values() {
             let serving: Vec<_> = service.serving().collect();
             let all: BTreeSet<IpAddr> = serving.iter().flat_map(|endpoint| addresses(endpoint)).collect();
@@ -85,14 +88,23 @@ impl Expected {
 
     /// Whether all flows that were right for `earlier` still are, because services have only got more targets.
     pub(super) fn extends(&self, earlier: &Self) -> bool {
+        // A virtual address without a target has no flows: the rules reject a packet before it is tracked.
+        let keeps_targets = |(address, targets): (&IpAddr, &BTreeSet<IpAddr>)| {
+            targets.is_empty() || self.virtuals.get(address).is_some_and(|now| now.is_superset(targets))
+        };
         self.cluster == earlier.cluster
             && only_adds_targets(&earlier.published, &self.published)
             && only_adds_targets(&earlier.loopback, &self.loopback)
-            && only_adds_targets(&earlier.virtuals, &self.virtuals)
+            && earlier.virtuals.iter().all(keeps_targets)
     }
 
     /// Whether a flow goes to a target that is not expected for its destination. `own` are the node's addresses.
     fn is_stale(&self, flow: &Flow, own: &BTreeSet<IpAddr>) -> bool {
+        // It began while there were no rules, and would miss the first target that its address gets.
+        if flow.target == flow.destination && self.virtual_networks.iter().any(|network| network.contains(&flow.target))
+        {
+            return true;
+        }
         let of_family =
             |targets: &BTreeSet<IpAddr>| targets.iter().any(|target| target.is_ipv4() == flow.destination.is_ipv4());
         let is_wrong = |targets: &BTreeSet<IpAddr>| {
@@ -344,6 +356,17 @@ mod tests {
     }
 
     #[test]
+    fn a_virtual_address_has_wrong_flows_only_after_losing_a_target() {
+        let expecting = |targets: &[&str]| {
+            let virtuals = HashMap::from([(address("10.127.0.1"), targets.iter().map(|text| address(text)).collect())]);
+            Expected { virtuals, ..Expected::default() }
+        };
+        let [absent, empty, serving] = [Expected::default(), expecting(&[]), expecting(&["10.128.0.2"])];
+        assert!(empty.extends(&absent) && absent.extends(&empty) && serving.extends(&empty));
+        assert!(!empty.extends(&serving) && !absent.extends(&serving));
+    }
+
+    #[test]
     fn connections_to_a_last_endpoint_are_spared_until_it_is_removed() {
         let (id, last) = ("lost".to_owned(), address("10.128.1.2"));
         let node = v1::NodeEntry { subnets: vec!["10.128.1.0/24".to_owned()], ..Default::default() };
@@ -371,6 +394,7 @@ mod tests {
             loopback: HashMap::from([((address("127.0.0.1"), 5302), set(&["10.128.0.2"]))]),
             virtuals: HashMap::from([(address("10.127.0.1"), set(&["10.128.0.2"]))]),
             cluster: ["10.128.0.0/10", "10.127.0.0/16"].map(|net| net.parse().expect("a network")).into(),
+            virtual_networks: vec!["10.127.0.0/16".parse().expect("a network")],
         };
         let own = set(&["192.0.2.1", "127.0.0.1", "fd00::1"]);
         for (flow, stale, why) in [
@@ -390,6 +414,7 @@ mod tests {
             (flow("10.127.0.1", 7000, "10.128.0.3"), true, "the container is gone"),
             (flow("10.127.0.1", 7000, "10.127.0.1"), true, "it began before there was one"),
             (flow("10.127.0.9", 7000, "10.128.0.3"), true, "the service is gone"),
+            (flow("10.127.0.9", 7000, "10.127.0.9"), true, "it began before the rules"),
             (flow("10.128.0.2", 7000, "10.128.0.2"), false, "it is a container's own"),
         ] {
             assert_eq!(expected.is_stale(&flow, &own), stale, "{flow:?}: {why}");
