@@ -110,7 +110,7 @@ const LEARN: u32 = 15;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout of a question to this machine's manager during a session with another one.
 const LOCAL_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long to wait for further status changes before they are reported together.
+/// Minimum time between two reports of statuses.
 const QUIET: Duration = Duration::from_millis(2);
 /// Maximum size of a message from a manager, in bytes. A complete set of assignments is one message.
 const MAX_MESSAGE: usize = 256 << 20;
@@ -321,6 +321,7 @@ impl Session<'_> {
         let renewals = renew_leases(self.options.leases.clone(), dispatcher, self.options.node_id.clone(), shortest);
         let _renewals = AbortOnDropHandle::new(tokio::spawn(renewals));
         let (mut next_snapshot, mut next_question) = (Instant::now(), Instant::now());
+        let mut next_report = Instant::now();
         let mut reap = tokio::time::interval(Duration::from_secs(1));
         let mut repair = tokio::time::interval(RESYNC_INTERVAL);
         let requests = Requests::new(self.manager.dialer.clone(), self.options, self.board.clone());
@@ -368,7 +369,8 @@ impl Session<'_> {
                     confirmed = version;
                 }
                 () = self.board.changed() => {
-                    tokio::time::sleep(QUIET).await;
+                    sleep_until(next_report).await;
+                    next_report = Instant::now() + QUIET;
                     for statuses in in_parts(self.board.take_unsent()) {
                         let report = v1::StatusReport { statuses, sent_at: Some(tasks::now()) };
                         send(&sender, agent_message::Message::Status(report)).await?;

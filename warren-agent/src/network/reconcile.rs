@@ -36,8 +36,6 @@ use crate::directory::{Addressing, Consumer, Tables};
 /// Minimum time between two updates of the nftables rules. Changes of the tables in the meantime become one update.
 /// Neither a container that waits to start nor one that must get no more connections is held up by it.
 const QUIET: Duration = Duration::from_millis(50);
-/// Delay after a single change, to combine it with others that belong to it.
-const DEBOUNCE: Duration = Duration::from_millis(3);
 /// Interval between checks of the kernel's state if it notifies of no change.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum time between checks of the kernel's state.
@@ -157,7 +155,7 @@ impl Network {
                             if tables.borrow().withdraws_endpoint_of(&current) {
                                 return noticed;
                             }
-                            batch_end.get_or_insert((began + QUIET).max(Instant::now() + DEBOUNCE));
+                            batch_end = Some(began + QUIET);
                         }
                         () = tokio::time::sleep_until(batch_end.unwrap_or(until)), if batch_end.is_some() => return noticed,
                         () = self.0.attaching.notified() => return noticed,

@@ -20,7 +20,7 @@ use crate::{
     store::Store,
 };
 
-/// Debounce time for reports. More of them accumulate while a batch is written.
+/// Pause after a batch. Reports also accumulate while it is written.
 const QUIET: Duration = Duration::from_millis(1);
 /// Delay before a failed write is retried.
 const RETRY: Duration = Duration::from_millis(500);
@@ -93,8 +93,9 @@ async fn write(store: Store, pending: Arc<Mutex<Pending>>, changed: Arc<Notify>)
     let paces = RateLimits::new(STATUS_CHANGES);
     let mut some_later = false;
     loop {
+        tokio::time::sleep(QUIET).await;
         tokio::select! {
-            () = changed.notified() => tokio::time::sleep(QUIET).await,
+            () = changed.notified() => {}
             () = tokio::time::sleep(LATER), if some_later => {}
         }
         let mut taken = std::mem::take(&mut *pending.lock().unwrap_or_else(PoisonError::into_inner));

@@ -30,8 +30,8 @@ use crate::{
 
 /// The longest pause between two rounds. This is also how often silent nodes are detected.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// Debounce time: changes within it are handled in one round.
-const DEBOUNCE: Duration = Duration::from_millis(1);
+/// The shortest pause between two rounds. The changes within it are handled in one.
+const MIN_PAUSE: Duration = Duration::from_millis(1);
 
 /// Interval at which active deployments are reconciled without a change, for their verdicts and deadlines.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(500);
@@ -205,13 +205,13 @@ impl Controller {
             led = leads;
             state.mark_unchanged();
             let pause = if leads { self.cycle(&mut last).await } else { MAX_PAUSE };
+            tokio::time::sleep(MIN_PAUSE).await;
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 changed = state.changed() => if changed.is_err() { return },
                 _ = health.changed() => {}
                 () = tokio::time::sleep(pause) => {}
             }
-            tokio::time::sleep(DEBOUNCE).await;
         }
     }
 

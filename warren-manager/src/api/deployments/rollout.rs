@@ -21,8 +21,11 @@ use crate::{
 const MAX_WAIT: Duration = Duration::from_secs(30);
 /// How often a held call is judged although its service is unchanged: its nodes and dependencies matter too.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Minimum time between two looks of a held call at the state, however often that changes.
-const PACE: Duration = Duration::from_millis(25);
+/// Minimum time between two looks of a held call at the state, however often that changes: for each service of the cluster
+/// up to a limit, since each may have such a call, and for each container to judge.
+const PACE_PER_SERVICE: Duration = Duration::from_micros(250);
+const MAX_PACED_SERVICES: usize = 100;
+const PACE_PER_CONTAINER: Duration = Duration::from_micros(100);
 /// Maximum length of a chain of dependencies that is followed.
 const MAX_DEPTH: usize = 100;
 
@@ -46,8 +49,8 @@ pub(super) async fn get(context: &Context, request: v1::GetRolloutRequest) -> Re
             RolloutState::Progressing if !left.is_zero() => {
                 confirmed = None;
                 let at_most = expires_in.unwrap_or(left).min(left).min(RECHECK_INTERVAL);
-                // A large service takes longer to judge.
-                let pace = PACE * (1 + rollout.desired / 500);
+                let services = state.services().take(MAX_PACED_SERVICES).count() as u32;
+                let pace = PACE_PER_SERVICE * services + PACE_PER_CONTAINER * rollout.desired;
                 let _ = timeout(at_most, changed(context, &id, versions(&state, &id), pace)).await;
             }
             _ => return Ok(rollout),
