@@ -68,12 +68,16 @@ impl Board {
 
     /// Changes a container's status if it has one.
     pub fn amend(&self, id: &str, change: impl FnOnce(&mut v1::ContainerStatus)) {
+        self.amend_quietly(id, change);
+        self.wakeup.notify_one();
+    }
+
+    /// Like [`Self::amend`], for a change that can wait for the next report. Each report is a write of the managers.
+    pub(super) fn amend_quietly(&self, id: &str, change: impl FnOnce(&mut v1::ContainerStatus)) {
         let mut entries = self.entries();
         let Some(status) = entries.statuses.get_mut(id) else { return };
         change(status);
         entries.unsent.insert(id.to_owned());
-        drop(entries);
-        self.wakeup.notify_one();
     }
 
     /// Returns the notification for changes that may affect a container's readiness.

@@ -301,8 +301,13 @@ impl Worker {
     fn adopt(&mut self, pid: u32, is_certain: bool) {
         // This has an effect only if the cached assignment could not be read.
         self.resolve_check(&v1::HealthCheck::default());
+        let at_start = self.readiness().at_start();
         self.note(|status| {
             status.pid = pid;
+            // The previous agent has ended right after the start. Without a readiness, it would count as ready.
+            if status.state() == ContainerState::Starting {
+                status.readiness.get_or_insert(at_start);
+            }
             // If the cached status could not be read, the kernel's routes still have its addresses.
             if status.addresses.is_empty() {
                 status.addresses = self.shared.network.addresses_of(&self.id).iter().map(ToString::to_string).collect();
@@ -425,11 +430,11 @@ impl Worker {
         }
     }
 
-    /// Changes the container's status on the board; the next [`Self::note`] stores it too. This saves a write to disk,
-    /// which waits for two syncs. Use it only for what a restarted agent can recover from containerd, the kernel's
-    /// routes or a check.
+    /// Changes the container's status on the board; the next [`Self::note`] stores and reports it. This saves a write
+    /// to disk, which waits for two syncs. Use it only for what a restarted agent can recover from containerd, the
+    /// kernel's routes or a check.
     fn note_in_memory(&self, change: impl FnOnce(&mut v1::ContainerStatus)) {
-        self.shared.board.amend(&self.id, change);
+        self.shared.board.amend_quietly(&self.id, change);
     }
 
     /// Changes the container's status on the board and on disk.
@@ -466,9 +471,7 @@ impl Worker {
                     if readiness.ipv4 || readiness.ipv6 {
                         end_trace(&self.starting);
                     }
-                    // On disk before the container counts as running: otherwise a restarted agent would take it for
-                    // ready.
-                    self.note(|status| status.readiness = Some(readiness));
+                    self.note_in_memory(|status| status.readiness = Some(readiness));
                     self.watch_ready(pid);
                 }
             }
