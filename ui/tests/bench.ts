@@ -12,8 +12,8 @@ import { startGateway } from "./harness/gateway";
 import { allPages } from "./harness/pages";
 import { openShop } from "./shop/shop";
 
-const ROUNDS = 9;
-const WATCH_S = 20;
+const ROUNDS = 5;
+const WATCH_S = 10;
 
 function report(what: string, figure: number, rest: string): void {
   console.log(`  ${what.padEnd(42)}  ${figure.toFixed(1).padStart(8)} ${rest}`);

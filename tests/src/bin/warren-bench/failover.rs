@@ -15,9 +15,9 @@ use warren_tests::{
     find, run, until, until_within,
 };
 
-const ROUNDS: usize = 100;
+const ROUNDS: usize = 21;
 /// Fewer rounds, since each takes ten times as long.
-const ROUNDS_OF_DOCKER: usize = 10;
+const ROUNDS_OF_DOCKER: usize = 5;
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
 pub(crate) fn measure() {

@@ -13,6 +13,17 @@ use crate::{SCRIPT, median};
 const REPLICAS: &str = "100";
 const ROUNDS: usize = 3;
 const MAX_WAIT: Duration = Duration::from_secs(300);
+/// Pause between two polls, on both sides. Each poll runs a program, which takes CPU time from what is measured.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Polls until all replicas are healthy. The growing pauses of `until_within` would add up to a second to the result.
+fn wait_until_healthy(count_healthy: impl Fn() -> usize) {
+    let began = Instant::now();
+    while count_healthy().to_string() != REPLICAS {
+        assert!(began.elapsed() < MAX_WAIT, "never within {MAX_WAIT:?}: all are healthy");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
 
 /// Returns Warren's time in seconds, with this OCI runtime.
 fn warren(runtime: &str) -> f64 {
@@ -25,10 +36,9 @@ fn warren(runtime: &str) -> f64 {
     let health = ["--health", "exec:true", "--health-interval", "1s"];
     let command = ["--", "sh", "-c", SCRIPT];
     let _ = world.warren(&[&create[..], &health, &command].concat()).succeeded();
-    until_within(MAX_WAIT, "all are healthy", || {
+    wait_until_healthy(|| {
         let containers = world.containers("web");
-        let healthy = containers.iter().filter(|c| c["status"]["health"] == "HEALTH_HEALTHY").count();
-        (healthy.to_string() == REPLICAS).then_some(())
+        containers.iter().filter(|container| container["status"]["health"] == "HEALTH_HEALTHY").count()
     });
     let took = began.elapsed().as_secs_f64();
     let _ = world.warren(&["service", "rm", "web", "--wait", "--timeout", "300"]).succeeded();
@@ -44,10 +54,7 @@ fn docker() -> f64 {
     let create = ["service", "create", "--name", "web", "--replicas", REPLICAS, "--detach", "--no-resolve-image"];
     let health = ["--health-cmd", "true", "--health-interval", "1s"];
     let _ = docker.run(&[&create[..], &health, &[image_name(), "sh", "-c", SCRIPT]].concat()).succeeded();
-    until_within(MAX_WAIT, "all are healthy", || {
-        let healthy = docker.run(&["ps", "--quiet", "--filter", "health=healthy"]).succeeded().lines().count();
-        (healthy.to_string() == REPLICAS).then_some(())
-    });
+    wait_until_healthy(|| docker.run(&["ps", "--quiet", "--filter", "health=healthy"]).succeeded().lines().count());
     let took = began.elapsed().as_secs_f64();
     let _ = docker.run(&["service", "rm", "web"]).succeeded();
     until_within(MAX_WAIT, "all are gone", || {

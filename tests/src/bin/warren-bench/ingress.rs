@@ -19,7 +19,7 @@ use warren_tests::{Ingress, Process, World, find, free_port, until};
 
 use crate::{median, ms, processor_time, resident_mib};
 
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 3;
 /// Host of all requests, in the certificate.
 const HOST: &str = "bench.test";
 /// Size of a response's body in bytes.

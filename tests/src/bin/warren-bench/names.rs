@@ -7,7 +7,7 @@ use warren_tests::{Cli as _, Inside, Process, World, free_port, run, until};
 
 use crate::median;
 
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 3;
 const SECONDS: &str = "3";
 /// Queries per second for measuring latency: far below the capacity of each server.
 const RATE: &str = "5000";

@@ -19,7 +19,7 @@ use warren_tests::{World, run};
 
 use crate::{median, ms};
 
-const CONTAINERS: usize = 50;
+const CONTAINERS: usize = 21;
 /// Where Debian's package installs the plugins.
 const PLUGINS: &str = "/usr/lib/cni";
 /// Same network as `attach` sets up: an address per family, the node as gateway, masquerading of outgoing traffic.

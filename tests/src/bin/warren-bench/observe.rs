@@ -32,7 +32,7 @@ use crate::{
     processor_time, resident_mib, scrape,
 };
 
-const ROUNDS: usize = 5;
+const ROUNDS: usize = 3;
 /// Duration of a round of DNS queries.
 const SECONDS: &str = "3";
 /// Queries per second at which the agent's CPU time is measured.

@@ -9,7 +9,7 @@ use std::{
 use serde_json::Value;
 use warren_tests::{Cli as _, Server, Site, cluster::leader, run, until};
 
-const ROUNDS: usize = 10;
+const ROUNDS: usize = 5;
 /// Interval between connections, and the time after which one has failed: before its SYN is repeated.
 const INTERVAL: Duration = Duration::from_millis(10);
 const TIMEOUT: Duration = Duration::from_millis(500);

@@ -20,9 +20,9 @@ use crate::{
 };
 
 /// Many short rounds, because a virtual machine's speed changes by more than the probes cost.
-const ROUNDS: usize = 21;
+const ROUNDS: usize = 11;
 const REQUESTS: u32 = 10_000;
-const ROUND_TRIPS: u32 = 100_000;
+const ROUND_TRIPS: u32 = 50_000;
 const BULK_MIB: u32 = 1024;
 const NGINX: &str = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {} \
                      http { access_log off; server { listen 8000; return 200 ok; } }";

@@ -17,7 +17,9 @@ use warren_tests::{
 };
 
 /// Minimum number of requests by each path in each operation.
-const REQUESTS: usize = 20_000;
+const REQUESTS: usize = 5000;
+/// With one replica, no other can take its requests. With two, an update has several turns; more only repeat them.
+const REPLICAS: [u32; 2] = [1, 2];
 const MAX_WAIT: Duration = Duration::from_secs(600);
 /// Delay before the application listens.
 const DELAY_MS: u32 = 3000;
@@ -35,7 +37,7 @@ pub(crate) fn measure() {
     );
     println!("| operation | replicas | published port, new / kept | virtual address, new / kept | name, new / kept |");
     println!("|---|---|---|---|---|");
-    for replicas in (1..=3).filter(|replicas| only.is_none_or(|only| only == *replicas)) {
+    for replicas in only.map_or_else(|| REPLICAS.to_vec(), |only| vec![only]) {
         warren(replicas, requests);
         failover(replicas, requests);
     }
