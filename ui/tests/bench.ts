@@ -1,7 +1,8 @@
 /** `cargo xtask bench ui`: the pages' size, their time to first content, and what they cost the manager. */
 
+import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -15,8 +16,19 @@ import { openShop } from "./shop/shop";
 const ROUNDS = 5;
 const WATCH_S = 10;
 
-function report(what: string, figure: number, rest: string): void {
-  console.log(`  ${what.padEnd(42)}  ${figure.toFixed(1).padStart(8)} ${rest}`);
+/** A `Table` of tests/src/bin/warren-bench/report.rs. */
+interface Table {
+  key: string;
+  header: string[];
+  rows: string[][];
+}
+
+/** Figures by the labels of their rows. */
+type Column = Record<string, string>;
+
+function sideBySide(key: string, title: string, few: Column, many: Column): Table {
+  const rows = Object.entries(few).map(([label, figure]) => [label, figure, many[label] ?? ""]);
+  return { key, header: [title, "8 services", "1000 more, with pending containers"], rows };
 }
 
 function median(samples: number[]): number {
@@ -24,7 +36,7 @@ function median(samples: number[]): number {
 }
 
 /** Adds up the files that the pages load, as they are transferred. */
-async function measureSize(link: string): Promise<void> {
+async function measureSize(link: string): Promise<Table> {
   const page = await newPage(link);
   const files = new Map<string, number>();
   await visit(page, link);
@@ -40,11 +52,10 @@ async function measureSize(link: string): Promise<void> {
     for (const [name, bytes] of loaded) files.set(name, Math.max(bytes, files.get(name) ?? 0));
   }
   await page.context().close();
-  report(
-    `all pages, ${files.size} files, compressed`,
-    [...files.values()].reduce((a, b) => a + b) / 1000,
-    "KB  (goal: 150)",
-  );
+
+  const kilobytes = [...files.values()].reduce((a, b) => a + b) / 1000;
+  const row = ["all pages together", String(files.size), `${kilobytes.toFixed(0)} KB`];
+  return { key: "ui", header: ["", "files", "transferred, compressed"], rows: [row] };
 }
 
 /** Follows a link with an empty cache. Returns the milliseconds until the first paint, and the first frame with all data. */
@@ -71,15 +82,19 @@ async function load(link: string): Promise<{ paint: number; data: number }> {
   return { paint, data: Math.max(paint, data) };
 }
 
-async function measureLoads(): Promise<void> {
+async function measureLoads(): Promise<Column> {
   const [blanks, overviews] = [[] as number[], [] as { paint: number; data: number }[]];
   for (let round = 0; round < ROUNDS; round++) {
     blanks.push((await load(`http://127.0.0.1:${(blank.address() as AddressInfo).port}/`)).paint);
     overviews.push(await load(await gateway.link()));
   }
-  report("a page of one word: first paint", median(blanks), "ms");
-  report("overview: first paint", median(overviews.map(({ paint }) => paint)), "ms  (goal: 300)");
-  report("overview: with its data", median(overviews.map(({ data }) => data)), "ms");
+
+  const cell = (times: number[]) => `${median(times).toFixed(0)} ms`;
+  return {
+    "a page of one word: first paint": cell(blanks),
+    "overview: first paint, with the navigation": cell(overviews.map(({ paint }) => paint)),
+    "overview: with all its data": cell(overviews.map(({ data }) => data)),
+  };
 }
 
 /** Returns the manager's user and system time in hundredths of a second. */
@@ -88,38 +103,45 @@ function managerTicks(): number {
   return Number(fields[13]) + Number(fields[14]);
 }
 
-async function watchManager(what: string): Promise<void> {
+async function watchManager(): Promise<string> {
   await sleep(2000);
   const [calls, ticks] = [await apiCalls(), managerTicks()];
   await sleep(WATCH_S * 1000);
   const percent = (managerTicks() - ticks) / WATCH_S;
-  report(`manager: ${what}`, ((await apiCalls()) - calls) / WATCH_S, `calls/s  ${percent.toFixed(2)} % of a core`);
+  const rate = ((await apiCalls()) - calls) / WATCH_S;
+  return `${rate.toFixed(1)} calls/s, ${percent.toFixed(1)} % of a core`;
 }
 
-async function measureManager(): Promise<void> {
-  await watchManager("no page open");
+async function measureManager(): Promise<Column> {
+  const closed = await watchManager();
   const page = await signIn(root);
-  await watchManager("overview");
+  const overview = await watchManager();
   await visit(page, "/stacks/shop/services/web");
-  await watchManager("a service's page");
+  const service = await watchManager();
   await setHidden(page, true);
-  await watchManager("the same in a hidden tab");
+  const hidden = await watchManager();
   await page.context().close();
+  return { "no page open": closed, overview, "a service's page": service, "the same in a hidden tab": hidden };
 }
+
+const reportFile = process.argv[2];
+assert(reportFile, "the file for the report is missing: run `cargo xtask bench ui`");
 
 const blank = createServer((_, response) => response.setHeader("content-type", "text/html").end("<h1>Warren</h1>"));
 await once(blank.listen(0, "127.0.0.1").unref(), "listening");
 const gateway = startGateway(root);
 
 await openShop();
-console.log(`web UI, 8 services under load; from the link with an empty cache, median of ${ROUNDS}, in turns`);
-await measureSize(await gateway.link());
-await measureLoads();
-await measureManager();
+const size = await measureSize(await gateway.link());
+const few = { loads: await measureLoads(), manager: await measureManager() };
 
 await applyThousand("many");
-console.log("with 1,000 more services, whose containers are pending");
-await measureLoads();
-await measureManager();
-console.log();
+const many = { loads: await measureLoads(), manager: await measureManager() };
+
+const tables = [
+  size,
+  sideBySide("ui", `median of ${ROUNDS}`, few.loads, many.loads),
+  sideBySide("ui-manager", `the manager, over ${WATCH_S} s`, few.manager, many.manager),
+];
+writeFileSync(reportFile, JSON.stringify({ tables, headline: [] }));
 await quit();

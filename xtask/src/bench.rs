@@ -1,5 +1,7 @@
 //! Benchmarks Warren against its alternatives.
 
+use std::process::Command;
+
 use anyhow::Result;
 
 use crate::{
@@ -15,16 +17,24 @@ const PROGRAMS: [&str; 7] =
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// Any of containers, hundred, network, names, observe, probes, ingress, packets, raft, scale, apply, scrapes,
-    /// agents, failover, updates, deployments, push, backup, ui, memory.
+    /// agents, failover, updates, deployments, push, backup, ui, memory. Named sections are only printed; without any,
+    /// all run, and their figures are written into docs/scale.md and README.md.
     sections: Vec<String>,
+    /// Write the saved figures of the last whole run into the docs, without building or measuring.
+    #[arg(long, conflicts_with = "sections")]
+    write_saved: bool,
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    let mut bench = Command::new(target().join(PACKAGED).join("warren-bench"));
+    if arguments.write_saved {
+        return step("writing the saved figures", bench.arg("--write-saved"));
+    }
+
     setup::run(setup::Arguments { tests: true, bench: true })?;
     build_ebpf::run()?;
     build_ui::run()?;
     // Not --quiet: the first optimised build takes many minutes.
     step("building the programs as they are packaged", &mut build(cargo(), PACKAGED, PROGRAMS))?;
-    let bench = target().join(PACKAGED).join("warren-bench");
-    step("measuring", std::process::Command::new(bench).args(&arguments.sections).env("PATH", node::path()?))
+    step("measuring", bench.args(&arguments.sections).env("PATH", node::path()?))
 }

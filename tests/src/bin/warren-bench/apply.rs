@@ -9,7 +9,13 @@ use warren_tests::{
     until,
 };
 
-use crate::median;
+use crate::{
+    measuring::median,
+    report::{Report, Table},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section = Section { name: "apply", measure, programs: &[], keys: &["apply"], headline: None };
 
 const SERVICES: usize = 1000;
 const ROUNDS: usize = 5;
@@ -36,7 +42,7 @@ fn settle(leader: &Manager, stack: &str, revision: u64) {
     });
 }
 
-pub(crate) fn measure() {
+fn measure() -> Report {
     let world = World::empty("bench-apply");
     // With the default interval of snapshots, not that of the tests.
     let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name).with(&["--snapshot-after", "5000"]));
@@ -68,12 +74,12 @@ pub(crate) fn measure() {
     }
     let one_by_one = began.elapsed().as_secs_f64();
     let [created, unchanged, updated] = [created, unchanged, updated].map(|mut samples| median(&mut samples));
-    println!("{SERVICES} services at three managers; for apply, median of {ROUNDS}");
-    println!("  warren service create, one by one           {one_by_one:8.2} s");
-    println!(
-        "  warren apply: all created                   {created:8.2} s   {:.3} of that (goal: under 2 s)",
-        created / one_by_one
-    );
-    println!("  warren apply: all updated                   {updated:8.2} s");
-    println!("  warren apply: all unchanged                 {unchanged:8.2} s   {entries} log entries (goal: 0)\n");
+
+    let title = format!("{SERVICES} services, median of {ROUNDS}");
+    let mut table = Table::new("apply", &title, &["result"]);
+    table.row("`warren apply` creates them", [format!("{created:.2} s")]);
+    table.row("`warren apply` updates them", [format!("{updated:.2} s")]);
+    table.row("`warren apply` finds them unchanged", [format!("{unchanged:.2} s, {entries} log entries")]);
+    table.row("`warren service create`, one by one (one run)", [format!("{one_by_one:.1} s")]);
+    Report::new([table])
 }

@@ -12,14 +12,21 @@ use std::{
 use serde_json::Value;
 use warren_tests::{Cli as _, World};
 
-use crate::{median, peak_mib, timed};
+use crate::{
+    measuring::{median, peak_mib, timed},
+    report::{Report, Table, mib, millis, ratio},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section =
+    Section { name: "backup", measure, programs: &["containerd", "restic"], keys: &["backup"], headline: None };
 
 const MB: u64 = 1_000_000;
 const ROUNDS: usize = 3;
 /// While there is a file `/busy`, it rewrites ten files every second.
 const WRITER: &str = "while :; do if [ -e /busy ]; then for n in $(seq 10); do dd if=/dev/urandom of=/data/$n bs=1000000 count=1; done; fi; sleep 1; done";
 
-pub(crate) fn measure() {
+fn measure() -> Report {
     let world = World::with_warren("bench-backup");
     fs::write(world.path("password"), "bench").expect("writable");
     let _ = world.warren_line("volume create data").succeeded();
@@ -31,25 +38,23 @@ pub(crate) fn measure() {
     by_warren(&world);
     let small = peaks();
     fill(&directory, 100..1000);
-    println!("first backup of 1 GB in 1,000 files of random bytes, median of {ROUNDS}, in turns");
+
+    let title = format!("1 GB in 1000 files, median of {ROUNDS}");
+    let mut times = Table::new("backup", &title, &["Warren", "first `restic backup`", "ratio"]);
     for what in ["at rest", "while 1 % of the files keep changing"] {
         let rounds: Vec<_> =
             (0..ROUNDS).map(|_| [by_hand(&world, &directory), by_warren(&world), pause(&world)]).collect();
         let [restic, warren, pause] =
             [0, 1, 2].map(|at| median(&mut Vec::from_iter(rounds.iter().map(|round| round[at]))));
-        println!("  {what}");
-        println!("    restic backup                             {restic:8.0} ms");
-        println!("    warren backup run --wait                  {warren:8.0} ms   {:.2} of restic", warren / restic);
-        println!("    its pause                                 {pause:8.0} ms   {:.2} of restic", pause / restic);
+        times.row(&format!("first backup, {what}"), [millis(warren), millis(restic), ratio(warren, restic)]);
+        times.row("its pause", [millis(pause), millis(restic), ratio(pause, restic)]);
         let _ = world.warren_line("container exec db-1 touch /busy").succeeded();
     }
 
-    println!("peak resident memory in MiB, without restic");
-    println!("  {:42}  {:>8} {:>8}", "", "manager", "agent");
-    for (size, [manager, agent]) in [("after 100 MB", small), ("after 1 GB", peaks())] {
-        println!("  {size:42}  {manager:8.1} {agent:8.1}");
-    }
-    println!();
+    let mut memory = Table::new("backup", "peak resident memory, without restic", &["manager", "agent"]);
+    memory.row("after 100 MB", small.map(mib));
+    memory.row("after 1 GB", peaks().map(mib));
+    Report::new([times, memory])
 }
 
 fn fill(directory: &Path, names: Range<u32>) {

@@ -5,7 +5,19 @@ use std::time::{Duration, Instant};
 
 use warren_tests::{Cli as _, Docker, Server, ServiceClients, World};
 
-use crate::updates::swarm_server;
+use crate::{
+    report::{Report, Table, count, ratio},
+    section::Section,
+    updates::swarm_server,
+};
+
+pub(crate) const SECTION: Section = Section {
+    name: "deployments",
+    measure,
+    programs: &["containerd", "dockerd"],
+    keys: &["deployments"],
+    headline: Some("update 10 replicas one at a time; all at once"),
+};
 
 const REPLICAS: u32 = 10;
 const RUNS: usize = 3;
@@ -15,15 +27,22 @@ const PAUSE: Duration = Duration::from_millis(20);
 const KINDS: [(&str, &str, &str); 2] =
     [("one at a time", "", "1"), ("all at once", "  updateConfig: {maxSurge: 100%}\n", "0")];
 
-pub(crate) fn measure() {
-    println!("update of {REPLICAS} replicas, new containers first; median of {RUNS}");
-    println!("| | Warren | failed requests | Docker Swarm | Warren / Swarm |\n|---|---|---|---|---|");
+fn measure() -> Report {
+    let title = format!("{REPLICAS} replicas, median of {RUNS}");
+    let mut table = Table::new("deployments", &title, &["Warren", "failed requests", "Docker Swarm", "ratio"]);
+    let mut own_times = Vec::new();
+    let mut swarm_times = Vec::new();
     for (kind, settings, parallelism) in KINDS {
-        let ((own, failed, requests), theirs) = (warren(settings), swarm(parallelism));
-        println!("| {kind} | {own:.1} s | {failed} of {requests} | {theirs:.1} s | {:.2} |", own / theirs);
-        assert_eq!(failed, 0, "requests have failed");
+        let (own, failed, requests) = warren(settings);
+        assert_eq!(failed, 0, "some of {requests} requests have failed in updates {kind}, of {own:.1} s each");
+        let theirs = swarm(parallelism);
+
+        let failures = format!("{failed} of {}", count(requests as f64));
+        table.row(kind, [format!("{own:.1} s"), failures, format!("{theirs:.1} s"), ratio(own, theirs)]);
+        own_times.push(format!("{own:.1} s"));
+        swarm_times.push(format!("{theirs:.1} s"));
     }
-    println!();
+    Report::new([table]).with_headline(own_times.join("; "), format!("Docker Swarm: {}", swarm_times.join("; ")))
 }
 
 /// Returns the median time of updates to a new value of a variable, in seconds.

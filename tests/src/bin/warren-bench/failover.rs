@@ -15,28 +15,42 @@ use warren_tests::{
     find, run, until, until_within,
 };
 
+use crate::{
+    measuring::{median, ms},
+    peers,
+    report::{Report, Table, millis},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section = Section {
+    name: "failover",
+    measure,
+    programs: &["containerd", "dockerd"],
+    keys: &["failover", "lost-machine"],
+    headline: Some("from `kill -9` of the leader to the next write, median"),
+};
+
 const ROUNDS: usize = 21;
 /// Fewer rounds, since each takes ten times as long.
 const ROUNDS_OF_DOCKER: usize = 5;
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
-pub(crate) fn measure() {
-    crate::peers::measure();
-    let (mut own, mut gaps): (Vec<f64>, Vec<f64>) = warren().into_iter().unzip();
-    let mut other = docker();
-    println!("from kill -9 of the leader of three to the next acknowledged write");
-    let row = |what: &str, samples: &mut Vec<f64>| {
-        let median = crate::median(samples);
-        let at = |share: f64| samples[((samples.len() - 1) as f64 * share).round() as usize];
-        let p99 = if samples.len() < 100 { "-".to_owned() } else { format!("{:.0} ms", at(0.99)) };
-        println!("  {what:42} {median:6.0} ms, p99 {p99}, longest {:.0} ms, {} rounds", at(1.0), samples.len());
-        median
+fn measure() -> Report {
+    let [outages, watching] = peers::measure();
+    let (writes, gaps): (Vec<f64>, Vec<f64>) = warren().into_iter().unzip();
+
+    let mut table = Table::new("failover", "", &["rounds", "median", "longest"]);
+    // Returns the median in seconds.
+    let mut add_row = |label: &str, mut samples: Vec<f64>| {
+        let middle = median(&mut samples);
+        let longest = samples.iter().copied().fold(0.0, f64::max);
+        table.row(label, [samples.len().to_string(), millis(middle), millis(longest)]);
+        middle / 1e3
     };
-    let other = row("docker service create", &mut other);
-    let own = row("warren service create, profile lan", &mut own);
-    println!("  {:.2} of docker's median", own / other);
-    row("four clients of warren that always write", &mut gaps);
-    println!("  (goal: p99 below 2000 ms)\n");
+    let swarm = add_row("`docker service create`", docker());
+    let own = add_row("`warren service create`, default election timeout (`warren-manager --profile lan`)", writes);
+    add_row("longest gap between acknowledged writes, while four clients write to Warren continuously", gaps);
+    Report::new([table, outages, watching]).with_headline(format!("{own:.2} s"), format!("Docker Swarm: {swarm:.1} s"))
 }
 
 /// Returns for each round, in milliseconds, how long the command-line tool waits for a write at a surviving manager,
@@ -68,7 +82,7 @@ fn warren() -> Vec<(f64, f64)> {
         let (_, longest) = load.stop();
         managers[led].start();
         cluster::wait_caught_up(&managers, led);
-        (crate::ms(waited), crate::ms(longest))
+        (ms(waited), ms(longest))
     };
     (0..ROUNDS).map(round).collect()
 }
@@ -151,7 +165,7 @@ fn docker() -> Vec<f64> {
                 ["service", "create", "--detach", "--no-resolve-image", "--replicas", "0", "--name", &name, "none"];
             (daemons[other].run(&create).code == 0).then_some(())
         });
-        samples.push(crate::ms(killed.elapsed()));
+        samples.push(ms(killed.elapsed()));
         daemons[at].start(&world, &hosts);
     }
     for daemon in &mut daemons {

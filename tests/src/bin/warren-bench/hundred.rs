@@ -8,7 +8,19 @@ use std::{
 
 use warren_tests::{Cli as _, Docker, World, image_name, until_within};
 
-use crate::{SCRIPT, median};
+use crate::{
+    measuring::{SCRIPT, median},
+    report::{Report, Table, ratio},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section = Section {
+    name: "hundred",
+    measure,
+    programs: &["containerd", "crun", "dockerd"],
+    keys: &["hundred"],
+    headline: Some("start 100 containers on one node, until all are healthy"),
+};
 
 const REPLICAS: &str = "100";
 const ROUNDS: usize = 3;
@@ -64,22 +76,35 @@ fn docker() -> f64 {
     took
 }
 
-pub(crate) fn measure() {
-    compare("runc");
-    if Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        compare("crun");
-    } else {
-        println!("crun: SKIPPED, it refuses hybrid cgroups\n");
+fn measure() -> Report {
+    let can_use_crun = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    let mut with_runc = Vec::new();
+    let mut with_crun = Vec::new();
+    let mut by_docker = Vec::new();
+    for _ in 0..ROUNDS {
+        with_runc.push(warren("runc"));
+        by_docker.push(docker());
+        if can_use_crun {
+            with_crun.push(warren("crun"));
+        }
     }
-}
 
-/// Compares Warren with this OCI runtime to Docker with runc.
-fn compare(runtime: &str) {
-    let rounds: Vec<_> = (0..ROUNDS).map(|_| (warren(runtime), docker())).collect();
-    println!("{REPLICAS} containers of one service on one node, from its creation to all healthy, in turns");
-    for (warren, docker) in &rounds {
-        println!("  warren service create, {runtime} {warren:5.1} s    docker service create {docker:5.1} s");
+    let own = median(&mut with_runc);
+    let swarm = median(&mut by_docker);
+    let cells = |mut times: Vec<f64>| {
+        let middle = median(&mut times);
+        [format!("{middle:.1} s"), format!("{:.1} to {:.1} s", times[0], times[ROUNDS - 1]), ratio(middle, swarm)]
+    };
+
+    let title = format!("{REPLICAS} containers until all are healthy, {ROUNDS} rounds");
+    let mut table = Table::new("hundred", &title, &["median", "range", "ratio to Docker Swarm"]);
+    table.row("`docker service create`", cells(by_docker));
+    table.row("`warren service create`", cells(with_runc));
+    let label = "the same with `--oci-runtime crun`";
+    if can_use_crun {
+        table.row(label, cells(with_crun));
+    } else {
+        table.row(label, ["not measured: crun refuses hybrid cgroups".to_owned()]);
     }
-    let mut ratios: Vec<_> = rounds.iter().map(|(warren, docker)| warren / docker).collect();
-    println!("  median of the ratios: {:.2} of docker (goal: 0.25)\n", median(&mut ratios));
+    Report::new([table]).with_headline(format!("{own:.1} s"), format!("Docker Swarm: {swarm:.1} s"))
 }

@@ -17,7 +17,19 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use warren_proto::v1;
 use warren_tests::{Ingress, Process, World, find, free_port, until};
 
-use crate::{median, ms, processor_time, resident_mib};
+use crate::{
+    measuring::{median, ms, percentile, processor_time, resident_mib},
+    report::{Report, Table, count, mib, millis, per_second},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section = Section {
+    name: "ingress",
+    measure,
+    programs: &["nginx", "haproxy", "caddy", "h2load"],
+    keys: &["ingress", "ingress-changes"],
+    headline: Some("HTTP/1.1 requests through the ingress"),
+};
 
 const ROUNDS: usize = 3;
 /// Host of all requests, in the certificate.
@@ -294,7 +306,7 @@ fn start(
 
 /// Measures how long the ingress takes to apply a changed configuration with a thousand ingresses, each with a
 /// certificate, and a tenth with a regular expression.
-fn changes(ingress: &Ingress) {
+fn changes(ingress: &Ingress) -> Table {
     let mut config = ingress.config.clone();
     let model = config.ingresses.remove(0);
     config.ingresses = (0..1000)
@@ -314,12 +326,14 @@ fn changes(ingress: &Ingress) {
             ms(ingress.configure(config.clone()))
         })
         .collect();
-    println!("a change of the ingress's configuration with 1000 rules, from sending it to the answer");
-    println!("  the first one                               {:8.1} ms", times[0]);
-    println!("  later ones, median of 20                    {:8.1} ms   (goal: 10)\n", median(&mut times[1..]));
+
+    let mut table = Table::new("ingress-changes", "a configuration with 1000 rules", &["time to apply it"]);
+    table.row("the first load", [millis(times[0])]);
+    table.row("a change, median of 20", [millis(median(&mut times[1..]))]);
+    table
 }
 
-pub(crate) fn measure() {
+fn measure() -> Report {
     // As the agent does: with a low limit of open files, the ingress accepts only a few connections of one client.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("it may be raised");
@@ -334,55 +348,60 @@ pub(crate) fn measure() {
     let backend = start(&world, "backend", &nginx, BACKEND, &workers, 0);
     backend.wait_ready(&world);
     let port = backend.ports[0];
-    changes(&Ingress::start(&world, free_port(), &certificate));
+    let changes = changes(&Ingress::start(&world, free_port(), &certificate));
     let ingress = Ingress::start(&world, port, &certificate);
     let mut proxies = [
+        HttpServer::new("warren-ingress", ingress.process, ingress.ports),
         start(&world, "nginx", &nginx, NGINX, &workers, port),
         start(&world, "haproxy", &["haproxy", "-db", "-f"], HAPROXY, &workers, port),
         start(&world, "caddy", &["caddy", "run", "--adapter", "caddyfile", "--config"], CADDY, &workers, port),
-        HttpServer::new("warren-ingress", ingress.process, ingress.ports),
     ];
     proxies.iter().for_each(|proxy| proxy.wait_ready(&world));
-    println!("memory of a reverse proxy, before and with {IDLE} idle HTTP/1.1 connections");
-    for proxy in &proxies {
-        let [before, with] = proxy.idle_memory();
-        let each = (with - before) * 1024.0 / IDLE as f64;
-        println!("  {:14}  {before:6.1} MiB   {with:6.1} MiB   {each:5.1} KiB each", proxy.name);
-    }
-    println!();
+    let memory = memory_table(&proxies);
     for _ in 0..ROUNDS {
         proxies.iter_mut().for_each(|proxy| proxy.measure(&world));
     }
 
-    println!(
-        "requests through a reverse proxy with {workers} workers to a server that responds with {BODY} bytes, by h2load\n\
-         beside them, in turns; medians of {ROUNDS} rounds, and latencies at 1600 /s of all rounds together"
-    );
-    for (i, load) in WORKLOADS.iter().enumerate() {
-        println!("  {}", load.name);
-        let results = proxies.each_mut().map(|proxy| {
-            let Figures { rates, costs, latencies } = &mut proxy.figures[i];
-            latencies.sort_by(f64::total_cmp);
-            let slow = latencies.get(latencies.len() * 99 / 100).copied();
-            (proxy.name, median(rates), median(costs), slow)
-        });
-        let (_, own_rate, own_cost, own_slow) = results[3];
-        for (name, rate, cost, slow) in results {
-            // Microseconds per request are milliseconds per 1000 requests.
-            print!(
-                "    {name:14}  {rate:8.0} /s ({:.2})   {cost:7.1} ms of a processor per 1000 ({:.2})",
-                own_rate / rate,
-                own_cost / cost
-            );
-            if let (Some(slow), Some(own_slow)) = (slow, own_slow) {
-                print!("   p99 {slow:6.2} ms ({:.2})", own_slow / slow);
-            }
-            println!();
-        }
-    }
-    println!("  (in brackets: warren's ratio to it; goal: at most 1.00 of nginx's processor time)\n");
+    let requests = requests_table(&mut proxies);
+    let [own_rate, nginx_rate, ..] = proxies.each_mut().map(|proxy| per_second(median(&mut proxy.figures[0].rates)));
+
     // SIGKILL would leave nginx's workers running. After a panic, `Process` sends SIGTERM too.
     for server in proxies.into_iter().chain([backend]) {
         server.process.terminate();
     }
+    Report::new([requests, memory, changes]).with_headline(own_rate, format!("nginx: {nginx_rate}"))
+}
+
+/// Measures the memory that each proxy needs for idle connections.
+fn memory_table(proxies: &[HttpServer; 4]) -> Table {
+    let sizes = proxies.each_ref().map(HttpServer::idle_memory);
+    let each = sizes.map(|[before, with]| (with - before) * 1024.0 / IDLE as f64);
+
+    let mut table = Table::new("ingress", "memory", &proxies.each_ref().map(|proxy| proxy.name));
+    table.row("without connections", sizes.map(|[before, _]| mib(before)));
+    table.row(&format!("with {} idle connections", count(IDLE as f64)), sizes.map(|[_, with]| mib(with)));
+    table.row("for each of them", each.map(|size| format!("{size:.1} KiB")));
+    table
+}
+
+/// Sums up the rounds: medians of rates and CPU times, and the latencies of all rounds together.
+fn requests_table(proxies: &mut [HttpServer; 4]) -> Table {
+    let mut columns = vec![""];
+    columns.extend(proxies.iter().map(|proxy| proxy.name));
+    let mut table = Table::new("ingress", &format!("median of {ROUNDS}"), &columns);
+
+    for (at, load) in WORKLOADS.iter().enumerate() {
+        let mut add_row = |label: &str, quantity: &str, cell: fn(&mut Figures) -> String| {
+            let mut cells = vec![quantity.to_owned()];
+            cells.extend(proxies.iter_mut().map(|proxy| cell(&mut proxy.figures[at])));
+            table.row(label, cells);
+        };
+        add_row(load.name, "requests per second", |figures| count(median(&mut figures.rates)));
+        // Microseconds per request are milliseconds per 1000 requests.
+        add_row("", "CPU time per 1000", |figures| millis(median(&mut figures.costs)));
+        if load.steady.is_some() {
+            add_row("", "p99 latency", |figures| millis(percentile(&mut figures.latencies, 99)));
+        }
+    }
+    table
 }

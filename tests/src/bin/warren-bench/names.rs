@@ -5,7 +5,19 @@ use std::{fmt::Write as _, fs, process::Command};
 
 use warren_tests::{Cli as _, Inside, Process, World, free_port, run, until};
 
-use crate::median;
+use crate::{
+    measuring::{median, percentile},
+    report::{Report, Table, count, millis, ratio},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section = Section {
+    name: "names",
+    measure,
+    programs: &["containerd", "dnsmasq", "unbound", "dnsperf"],
+    keys: &["names"],
+    headline: None,
+};
 
 const ROUNDS: usize = 3;
 const SECONDS: &str = "3";
@@ -39,11 +51,6 @@ impl Server {
         let latency = |line: &str| line.strip_prefix("> NOERROR ")?.rsplit(' ').next()?.parse::<f64>().ok();
         self.latencies.extend(each.lines().filter_map(latency).map(|seconds| seconds * 1e3));
     }
-
-    fn latency(&mut self, percent: usize) -> f64 {
-        self.latencies.sort_by(f64::total_cmp);
-        self.latencies.get(self.latencies.len() * percent / 100).copied().unwrap_or(f64::NAN)
-    }
 }
 
 /// Returns the number of responses in a report of dnsperf, and how many there were per second. All must be successful.
@@ -72,7 +79,7 @@ pub(crate) fn start_unbound(world: &World, (address, port): (&str, u16), local_d
     Process::start("unbound", Command::new("unbound").args(["-d", "-c"]).arg(path), world.directory.path())
 }
 
-pub(crate) fn measure() {
+fn measure() -> Report {
     let mut world = World::empty("bench-dns").and_containerd();
     world.start_manager();
     // Otherwise the resolver's rate limit would reject most queries.
@@ -112,7 +119,7 @@ pub(crate) fn measure() {
 
     let client = Inside::only(&world, &names[0]);
     let mut servers =
-        [Server::new("dnsmasq", dnsmasq_port), Server::new("unbound", unbound_port), Server::new("warren", 53)];
+        [Server::new("dnsmasq", dnsmasq_port), Server::new("unbound", unbound_port), Server::new("Warren", 53)];
     for server in &servers {
         let dig = ["dig", &format!("@{GATEWAY}"), "-p", &server.port.to_string(), "+short", "web-0.warren", "A"];
         until("the server answers", || client.enter(&dig).parse::<std::net::IpAddr>().ok());
@@ -120,21 +127,19 @@ pub(crate) fn measure() {
     for _ in 0..ROUNDS {
         servers.iter_mut().for_each(|server| server.measure(&client, &queries));
     }
-    let figures = servers.map(|mut server| {
-        let (middle, slow) = (server.latency(50), server.latency(99));
-        (server.name, median(&mut server.rates), middle, slow)
-    });
-    println!(
-        "names of {SERVICES} services, A and AAAA, by dnsperf in a container, in turns; medians of {ROUNDS} rounds of {SECONDS} s,\n\
-         and latencies at {RATE} /s of all rounds together"
-    );
-    let (_, own_rate, _, own_slow) = figures[2];
-    for (name, rate, middle, slow) in figures {
-        println!(
-            "  {name:14}  {rate:8.0} /s ({:.2})   median {middle:.3} ms   p99 {slow:.3} ms ({:.2})",
-            own_rate / rate,
-            own_slow / slow
-        );
+
+    let title = format!("{ROUNDS} rounds of {SECONDS} s");
+    let mut columns = Vec::from_iter(servers.iter().map(|server| server.name));
+    columns.push("against the better one");
+    let mut table = Table::new("names", &title, &columns);
+
+    let [dnsmasq, unbound, own] = servers.each_mut().map(|server| median(&mut server.rates));
+    let cells = [count(dnsmasq), count(unbound), count(own), ratio(own, dnsmasq.max(unbound))];
+    table.row("queries per second, median", cells);
+    for percent in [50, 99] {
+        let [dnsmasq, unbound, own] = servers.each_mut().map(|server| percentile(&mut server.latencies, percent));
+        let cells = [millis(dnsmasq), millis(unbound), millis(own), ratio(own, dnsmasq.min(unbound))];
+        table.row(&format!("p{percent} latency at {RATE} queries per second"), cells);
     }
-    println!("  (in brackets: warren's share of it; goal: 1.6 times the higher rate)\n");
+    Report::new([table])
 }

@@ -17,7 +17,19 @@ use warren_agent::{
 };
 use warren_tests::{World, run};
 
-use crate::{median, ms};
+use crate::{
+    measuring::{median, ms},
+    report::{Report, Table, millis, ratio},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section = Section {
+    name: "network",
+    measure,
+    programs: &["containerd", "iptables", "/usr/lib/cni/bridge"],
+    keys: &["network"],
+    headline: None,
+};
 
 const CONTAINERS: usize = 21;
 /// Where Debian's package installs the plugins.
@@ -44,7 +56,7 @@ fn plugin(command: &str, id: &str, configuration: &str) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }
 
-pub(crate) fn measure() {
+fn measure() -> Report {
     let world = World::empty("bench-net");
     let configuration = CONFIGURATION.replace("DIRECTORY", &world.path("ipam").to_string_lossy());
     // Single-threaded: other threads are in the machine's own network namespace.
@@ -103,11 +115,11 @@ pub(crate) fn measure() {
     shutdown.cancel();
     let _ = fs::remove_dir_all(world.path("ipam"));
     let (warren, plugin) = (median(&mut by_warren), median(&mut by_plugin));
-    println!("connect one container, both families, median of {CONTAINERS}, in turns");
-    println!("  CNI bridge with host-local and masquerading {plugin:8.1} ms   into a namespace that is there");
-    println!("  the same with `ip netns add`                {:8.1} ms", median(&mut with_namespace));
-    println!(
-        "  warren, making the namespace too            {warren:8.1} ms   {:.2} of the plugin alone (goal: below 1.00, and 15 ms)\n",
-        warren / plugin
-    );
+
+    let title = format!("connect one container, median of {CONTAINERS}");
+    let mut table = Table::new("network", &title, &["time", "ratio to the plugin alone"]);
+    table.row("CNI `bridge`, into an existing namespace", [millis(plugin)]);
+    table.row("the same with `ip netns add`", [millis(median(&mut with_namespace))]);
+    table.row("Warren, which creates the namespace too", [millis(warren), ratio(warren, plugin)]);
+    Report::new([table])
 }

@@ -27,9 +27,18 @@ use warren_histogram::Histogram;
 use warren_tests::{Answer, Process, Transport, World, ask, find, free_port, image_name, query, run, until};
 
 use crate::{
-    median, ms,
+    measuring::{median, ms, processor_time, resident_mib, scrape},
     names::{responses, start_unbound},
-    processor_time, resident_mib, scrape,
+    report::{Report, Table, count, mib, millis, per_second},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section = Section {
+    name: "observe",
+    measure,
+    programs: &["containerd", "runc", "unbound", "dnsperf"],
+    keys: &["observe"],
+    headline: Some("time in the eBPF programs per DNS query"),
 };
 
 const ROUNDS: usize = 3;
@@ -49,18 +58,22 @@ const INTERVAL: Duration = Duration::from_millis(60);
 const SCRAPES: usize = 20;
 const CADVISOR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/tools/cadvisor/usr/bin/cadvisor");
 
-pub(crate) fn measure() {
+fn measure() -> Report {
     let mut world = World::with_containerd("bench-observe");
     let _ = world.ctr(&["run", "--detach", image_name(), CLIENT, "sleep", "100000"]).succeeded();
     let (_, client) = world.tasks().into_iter().find(|(id, _)| id == CLIENT).expect("it runs");
-    queries(&mut world, &cgroup(client));
-    steady_queries(&mut world, &cgroup(client));
-    starts(&mut world);
-    scrapes(&mut world, "no workloads");
+    let (fastest, in_programs) = queries(&mut world, &cgroup(client));
+    let mut tables = vec![fastest, steady_queries(&mut world, &cgroup(client)), starts(&mut world)];
+
+    let title = format!("a scrape as text, median of {SCRAPES}");
+    let mut scraped = Table::new("observe", &title, &["time", "CPU time", "size", "memory afterwards"]);
+    scrapes(&mut world, "no workloads", &mut scraped);
     record_workloads(&world);
-    silent_collector(&mut world);
-    scrapes(&mut world, &format!("{MAX_WORKLOADS} workloads with 20 series each"));
-    println!();
+    let collector = silent_collector(&mut world);
+    scrapes(&mut world, &format!("{MAX_WORKLOADS} workloads"), &mut scraped);
+
+    tables.extend([scraped, collector]);
+    Report::new(tables).with_headline(in_programs, String::new())
 }
 
 /// Starts the agent, and returns its process id.
@@ -100,7 +113,9 @@ fn dnsperf(cgroup: &Path, port: u16, queries: &Path) -> (f64, f64) {
 }
 
 /// Measures how many DNS queries of a container are answered. `client` is its cgroup.
-fn queries(world: &mut World, client: &Path) {
+///
+/// Also returns the cell with the time in the eBPF programs per query.
+fn queries(world: &mut World, client: &Path) -> (Table, String) {
     let port = world.dns_port;
     let _unbound = start_unbound(world, ("127.0.0.1", port), "  local-data: \"web.warren. 5 IN A 192.0.2.1\"\n");
     until("unbound answers", || (ask(Transport::Udp4, port, 1, "web.warren", 1, 1) == Answer::Code(0)).then_some(()));
@@ -128,14 +143,15 @@ fn queries(world: &mut World, client: &Path) {
     let in_kernel = world.agent_metrics().sum("warren_probe_run_seconds_total", &["program=\"dns_"]) / responses;
     stop_agent(world);
     let (without, with) = (median(&mut without), median(&mut with));
-    println!(
-        "DNS queries of a container, by dnsperf and unbound on the same machine, in turns; medians of {ROUNDS} rounds of {SECONDS} s"
-    );
-    println!("  without the agent                           {without:8.0} /s");
-    println!("  warren-agent observe                        {with:8.0} /s   {:.2} of that", with / without);
-    println!("  its CPU time per million queries            {:8.1} ms", used / 1e3 / (answered / 1e6));
-    println!("  its eBPF programs' time per query           {:8.2} us", in_kernel * 1e6);
-    println!("  queries answered, counted; events lost      {answered:8.0}, {counted:.0}; {lost:.0}\n");
+    let in_programs = format!("{:.1} µs", in_kernel * 1e6);
+
+    let title = format!("DNS queries of dnsperf to unbound, median of {ROUNDS} rounds of {SECONDS} s");
+    let mut table = Table::new("observe", &title, &["with the agent", "without it"]);
+    table.row("highest rate", [per_second(with), per_second(without)]);
+    table.row("CPU time of the agent per million queries", [millis(used / 1e3 / (answered / 1e6))]);
+    table.row("time in the eBPF programs per query and its answer", [in_programs.clone()]);
+    table.row("queries answered; counted; events lost", [[answered, counted, lost].map(count).join("; ")]);
+    (table, in_programs)
 }
 
 /// Returns how many queries of [`CLIENT`] the agent has counted as answered.
@@ -194,7 +210,7 @@ impl Pair {
 }
 
 /// Measures the CPU time of [`RATE`] DNS queries per second of a container. `client` is its cgroup.
-fn steady_queries(world: &mut World, client: &Path) {
+fn steady_queries(world: &mut World, client: &Path) -> Table {
     const DURATION: Duration = Duration::from_secs(3);
     const COUNT: u32 = RATE * DURATION.as_secs() as u32;
     let pairs = [1, 2].map(|i| Pair::new((Ipv4Addr::new(127, 0, 0, i), world.dns_port), client));
@@ -219,13 +235,14 @@ fn steady_queries(world: &mut World, client: &Path) {
         stop_agent(world);
     }
     let (without, with) = (median(&mut without) * 100.0, median(&mut with) * 100.0);
-    println!(
-        "{RATE} DNS queries per second of a container, with minimal clients and servers, in turns; medians of {ROUNDS} rounds"
-    );
-    println!("  CPU time without the agent                  {without:8.1} % of a core");
-    println!("  with the agent and its eBPF programs        {with:8.1} %    {:+.1} % of a core", with - without);
-    println!("  rate that was reached with the agent        {:8.0} /s", median(&mut rates));
-    println!("  queries answered, counted                   {:8}, {counted:.0}\n", COUNT * ROUNDS as u32);
+    let answered = f64::from(COUNT) * ROUNDS as f64;
+
+    let title = format!("{} DNS queries per second, median of {ROUNDS}", count(f64::from(RATE)));
+    let mut table = Table::new("observe", &title, &["with the agent", "without it"]);
+    table.row("CPU time", [with, without].map(|percent| format!("{percent:.0} % of a core")));
+    table.row("rate that was reached", [per_second(median(&mut rates))]);
+    table.row("queries answered; counted", [[answered, counted].map(count).join("; ")]);
+    table
 }
 
 /// An OCI bundle whose program exits immediately, and a state directory for runc.
@@ -275,7 +292,7 @@ impl Runc {
 }
 
 /// Measures starts of containers.
-fn starts(world: &mut World) {
+fn starts(world: &mut World) -> Table {
     let mut runc = Runc::new(world);
     let (mut without, mut with) = (Vec::new(), Vec::new());
     let (mut used, mut memory, mut counted, mut lost) = (f64::NAN, f64::NAN, f64::NAN, f64::NAN);
@@ -296,22 +313,23 @@ fn starts(world: &mut World) {
         stop_agent(world);
     }
     let (without, with) = (median(&mut without), median(&mut with));
-    println!(
-        "`runc run` of a program that exits immediately, at most 1000 a minute, in turns; medians of {} starts",
-        ROUNDS * STARTS
-    );
-    println!("  without the agent                           {without:8.1} ms");
-    println!("  warren-agent observe                        {with:8.1} ms   {:.2} of that", with / without);
+    let [cadvisor_time, cadvisor_used, cadvisor_memory] = cadvisor(world, &mut runc);
+
+    let title = "`runc run` of a program that exits immediately";
+    let mut table = Table::new("observe", title, &["with the agent", "with cAdvisor 0.38", "with neither"]);
+    table.row("until the container is removed, median", [with, cadvisor_time, without].map(millis));
     // Microseconds per start are milliseconds per 1000 starts.
-    println!("  its CPU time per 1000 starts                {:8.1} ms", used / MORE_STARTS as f64);
-    println!("  its memory after {:3} starts                 {memory:8.1} MiB", STARTS + MORE_STARTS);
-    println!("  starts counted; events lost                 {counted:8.0}; {lost:.0}");
-    cadvisor(world, &mut runc, used);
+    table.row("its CPU time per 1000 starts", [used, cadvisor_used].map(|time| millis(time / MORE_STARTS as f64)));
+    table.row(&format!("its memory after {} starts", STARTS + MORE_STARTS), [memory, cadvisor_memory].map(mib));
+    table.row("starts counted; events lost", [[counted, lost].map(count).join("; ")]);
+    table
 }
 
 /// Measures cAdvisor, the agent for container metrics that each kubelet contains, with as many starts. It reports other
-/// things: the resource usage of containers. `own` is the CPU time of Warren's agent in microseconds.
-fn cadvisor(world: &World, runc: &mut Runc, own: f64) {
+/// things: the resource usage of containers.
+///
+/// Returns the median milliseconds of a container, cAdvisor's CPU time in microseconds, and its memory in MiB.
+fn cadvisor(world: &World, runc: &mut Runc) -> [f64; 3] {
     let (mut command, port) = (Command::new(CADVISOR), free_port());
     command.args(["-listen_ip=127.0.0.1", &format!("-port={port}")]);
     let process = Process::start("cadvisor", &mut command, world.directory.path());
@@ -320,16 +338,11 @@ fn cadvisor(world: &World, runc: &mut Runc, own: f64) {
     let before = processor_time(process.id());
     times.extend(runc.run(MORE_STARTS));
     let used = processor_time(process.id()) - before;
-    println!("  cAdvisor 0.38                               {:8.1} ms", median(&mut times));
-    let (per_start, ratio) = (used / MORE_STARTS as f64, own / used);
-    println!(
-        "  its CPU time per 1000 starts                {per_start:8.1} ms   Warren's agent uses {ratio:.2} of that"
-    );
-    println!("  its memory afterwards                       {:8.1} MiB\n", resident_mib(process.id()));
+    [median(&mut times), used, resident_mib(process.id())]
 }
 
 /// Measures an agent with many series whose collector accepts connections, but never responds.
-fn silent_collector(world: &mut World) {
+fn silent_collector(world: &mut World) -> Table {
     const PERIOD: Duration = Duration::from_secs(20);
     let collector = TcpListener::bind("127.0.0.1:0").expect("a port");
     let endpoint = format!("http://{}", collector.local_addr().expect("an address"));
@@ -342,9 +355,13 @@ fn silent_collector(world: &mut World) {
     });
     let began = Instant::now();
     stop_agent(world);
-    println!("{workloads} workloads, pushed to a collector that never responds");
-    println!("  the agent's memory, every {} s              {memory:.1?} MiB", PERIOD.as_secs());
-    println!("  from SIGTERM until it has exited            {:8.1} s    (goal: 3)", began.elapsed().as_secs_f64());
+    let exit = began.elapsed().as_secs_f64();
+
+    let title = format!("{workloads} workloads, and an OTLP collector that never responds");
+    let mut table = Table::new("observe", &title, &["result"]);
+    table.row(&format!("memory, every {} s (not an upper bound)", PERIOD.as_secs()), [memory.map(mib).join("; ")]);
+    table.row("from SIGTERM until the agent exits", [format!("{exit:.1} s")]);
+    table
 }
 
 /// Returns a histogram of a hundred durations between `shortest` and five times that.
@@ -399,10 +416,9 @@ fn record_workloads(world: &World) {
 }
 
 /// Measures scrapes of an agent that is started for them.
-fn scrapes(world: &mut World, what: &str) {
+fn scrapes(world: &mut World, what: &str, table: &mut Table) {
     let agent = start_agent(world);
-    println!("a scrape of /metrics with {what}, median of {SCRAPES}");
-    for (name, encoding) in [("uncompressed", "identity"), ("gzip, as Prometheus requests it", "gzip")] {
+    for (name, encoding) in [("uncompressed", "identity"), ("with gzip", "gzip")] {
         let before = processor_time(agent);
         let (lengths, mut times): (Vec<_>, Vec<_>) = (0..SCRAPES)
             .map(|_| scrape(world.agent_port, "text/plain", encoding))
@@ -410,8 +426,8 @@ fn scrapes(world: &mut World, what: &str) {
             .unzip();
         let used = (processor_time(agent) - before) / 1e3 / SCRAPES as f64;
         let size = lengths.last().copied().unwrap_or_default() as f64 / 1e6;
-        println!("    {name:40}  {:8.1} ms   {used:.1} ms of CPU time   {size:.2} MB", median(&mut times));
+        let cells = [millis(median(&mut times)), millis(used), format!("{size:.2} MB"), mib(resident_mib(agent))];
+        table.row(&format!("{what}, {name}"), cells);
     }
-    println!("    the agent's memory afterwards             {:8.1} MiB", resident_mib(agent));
     stop_agent(world);
 }

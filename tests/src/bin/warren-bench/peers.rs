@@ -9,6 +9,11 @@ use std::{
 use serde_json::Value;
 use warren_tests::{Cli as _, Server, Site, cluster::leader, run, until};
 
+use crate::{
+    measuring::{median, ms, processor_time},
+    report::{Table, millis, per_second},
+};
+
 const ROUNDS: usize = 5;
 /// Interval between connections, and the time after which one has failed: before its SYN is repeated.
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -17,24 +22,30 @@ const TIMEOUT: Duration = Duration::from_millis(500);
 const CONNECTIONS: usize = 400;
 const IDLE: Duration = Duration::from_secs(20);
 
-pub(crate) fn measure() {
+pub(crate) fn measure() -> [Table; 2] {
     let site = Site::of_three("bench-peers");
     // The outages of several rounds may add up until the node is down. Its replica must stay.
     let server = Server { more: "  lostAfter: 10m\n", ..Server::new(3) };
     let _ = site.world.apply(&server.manifest(), &["--wait"]).succeeded();
-    println!("from the loss of one machine of three to the last failed connection to a published port");
+
+    let title = "from the loss to the last failed connection";
+    let mut outages = Table::new("lost-machine", title, &["rounds", "median", "longest"]);
     for (whose, offset) in [("a follower's machine", 1), ("the leader's machine", 0)] {
-        let round = |_| crate::ms(lose(&site, (leader(&site.managers) + offset) % 3, server.port));
+        let round = |_| ms(lose(&site, (leader(&site.managers) + offset) % 3, server.port));
         let mut samples: Vec<_> = (0..ROUNDS).map(round).collect();
-        let median = crate::median(&mut samples);
-        println!("  {whose:42} {median:6.0} ms, longest {:.0} ms, {ROUNDS} rounds", samples[ROUNDS - 1]);
+        let middle = median(&mut samples);
+        outages.row(whose, [ROUNDS.to_string(), millis(middle), millis(samples[ROUNDS - 1])]);
     }
+
     let before = usage(&site);
     thread::sleep(IDLE);
     let after = usage(&site);
     let [packets, processor] = [0, 1].map(|i| (after[i] - before[i]) / IDLE.as_secs_f64());
-    println!("  an idle node sends {packets:.0} packets/s to the overlay");
-    println!("  its whole agent uses {:.2} % of a core\n", processor * 100.0);
+
+    let mut watching = Table::new("lost-machine", "an idle node of the three", &["result"]);
+    watching.row("packets to the overlay", [per_second(packets)]);
+    watching.row("CPU of its whole agent", [format!("{:.2} % of a core", processor * 100.0)]);
+    [outages, watching]
 }
 
 /// Disconnects a machine for a while. Returns the time until the last connection that fails begins.
@@ -65,5 +76,5 @@ fn usage(site: &Site) -> [f64; 2] {
     let link = site.inside(0, || run("ip", &["-json", "-stats", "link", "show", "warren-vxlan"])).succeeded();
     let link: Value = serde_json::from_str(&link).expect("JSON");
     let agent = site.machines[0].agent.as_ref().expect("it runs");
-    [link[0]["stats64"]["tx"]["packets"].as_f64().expect("a count"), crate::processor_time(agent.id()) / 1e6]
+    [link[0]["stats64"]["tx"]["packets"].as_f64().expect("a count"), processor_time(agent.id()) / 1e6]
 }

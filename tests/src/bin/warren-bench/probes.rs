@@ -15,8 +15,18 @@ use warren_agent::probes::Maps;
 use warren_tests::{Inside, Process, Workload, World, until};
 
 use crate::{
-    median,
+    measuring::median,
     observe::{cgroup, in_cgroup},
+    report::{Report, Table, per_second},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section = Section {
+    name: "probes",
+    measure,
+    programs: &["containerd", "nginx", "ab", "redis-server", "redis-benchmark"],
+    keys: &["probes", "probes-time"],
+    headline: None,
 };
 
 /// Many short rounds, because a virtual machine's speed changes by more than the probes cost.
@@ -27,7 +37,7 @@ const BULK_MIB: u32 = 1024;
 const NGINX: &str = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {} \
                      http { access_log off; server { listen 8000; return 200 ok; } }";
 
-pub(crate) fn measure() {
+fn measure() -> Report {
     let mut world = World::with_warren("bench-probes");
     let [client, server] = ["client", "server"].map(|name| Inside::of(&world, name, &[]));
     let url = format!("http://{}:8000/", server.addresses[0]);
@@ -58,36 +68,43 @@ pub(crate) fn measure() {
             }
         }
     }
-    println!("all probes against none, in containers, in turns; medians of {ROUNDS} rounds, quartiles of their ratios");
+
+    let title = format!("{ROUNDS} pairs of rounds");
+    let mut table = Table::new("probes", &title, &["without probes", "with them, median ratio", "quartiles"]);
     let loads = [
-        ("requests to nginx, a new connection each", 0.98),
-        ("requests to nginx on kept connections", 0.97),
-        ("commands to Redis from 50 clients", 0.95),
-        ("MiB of one bulk transfer", 0.98),
-        ("context switches over a pipe", 0.95),
+        "requests to nginx, a new connection each",
+        "requests to nginx on kept connections",
+        "commands to Redis from 50 clients",
+        "MiB of one bulk transfer",
+        "context switches over a pipe",
     ];
-    for (at, (load, goal)) in loads.into_iter().enumerate() {
+    for (at, load) in loads.into_iter().enumerate() {
         let mut ratios: Vec<_> = with.iter().zip(&without).map(|(with, without)| with[at] / without[at]).collect();
         let ratio = median(&mut ratios);
         let (low, high) = (ratios[ROUNDS / 4], ratios[ROUNDS * 3 / 4]);
         let rate = median(&mut without.iter().map(|rates| rates[at]).collect::<Vec<_>>());
-        println!("  {load:42}  {ratio:.3} of {rate:.0} /s   {low:.3} to {high:.3}   (goal: {goal})");
+        table.row(load, [per_second(rate), format!("{ratio:.2}"), format!("{low:.2} to {high:.2}")]);
     }
+
     restart_agent(&mut world, true);
-    time_in_programs(&world, || in_cgroup(&cgroup(client.pid), || requests(&client, &["-k", &url])));
-    println!();
+    let times = time_in_programs(&world, || in_cgroup(&cgroup(client.pid), || requests(&client, &["-k", &url])));
+    Report::new([table, times])
 }
 
-/// Prints the time that the programs take for one request, by the kernel's statistics.
-fn time_in_programs(world: &World, send: impl FnOnce() -> f64) {
+/// Measures the time that the programs take for one request, by the kernel's statistics.
+fn time_in_programs(world: &World, send: impl FnOnce() -> f64) -> Table {
+    let mut table = Table::new("probes-time", "one request, at client and server together", &["time"]);
     let Ok(_statistics) = aya::sys::enable_stats(aya::sys::Stats::RunTime) else {
-        return println!("  time in the programs: SKIPPED, the kernel keeps no statistics of BPF programs");
+        table.row("in all programs", ["not measured: the kernel keeps no statistics".to_owned()]);
+        return table;
     };
     send();
     let metrics = world.agent_metrics();
     let [all, own] = ["program=", "program=\"request_"]
         .map(|programs| metrics.sum("warren_probe_run_seconds_total", &[programs]) * 1e6 / f64::from(REQUESTS));
-    println!("  time in the programs for a request: {all:.2} µs, of which {own:.2} in those for requests   (goal: 1)");
+    table.row("in all programs", [format!("{all:.2} µs")]);
+    table.row("in those for requests", [format!("{own:.2} µs")]);
+    table
 }
 
 /// Restarts the agent with new probes or none. Its containers keep running.

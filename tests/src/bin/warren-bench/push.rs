@@ -5,7 +5,19 @@ use std::{fs, process::Command, time::Duration};
 
 use warren_tests::{Cli as _, ImageLayout, Process, Registry, RegistryOptions, World, cluster::login_arguments, find};
 
-use crate::{SCRIPT, median, peak_mib, timed};
+use crate::{
+    measuring::{SCRIPT, median, peak_mib, timed},
+    report::{Report, Table, mib, millis, ratio},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section = Section {
+    name: "push",
+    measure,
+    programs: &["containerd", "skopeo", "docker-registry"],
+    keys: &["push"],
+    headline: None,
+};
 
 const MB: u64 = 1_000_000;
 const NAME: &str = "localhost/web";
@@ -13,15 +25,15 @@ const FIRST_PUSHES: usize = 3;
 /// Pushes of a changed layer after each first one.
 const CHANGES: usize = 5;
 
-pub(crate) fn measure() {
-    durations();
-    println!("peak resident memory in MiB, of a push and the start of its container");
-    println!("  {:42}  {:>8} {:>8} {:>8}", "", "client", "manager", "agent");
+fn measure() -> Report {
+    let times = durations();
+
+    let title = "peak resident memory of a push and a container's start";
+    let mut memory = Table::new("push", title, &["client", "manager", "agent"]);
     for size in [200, 800] {
-        let [client, manager, agent] = peaks(size * MB);
-        println!("  {:42}  {client:8.1} {manager:8.1} {agent:8.1}", format!("one layer of {size} MB"));
+        memory.row(&format!("one layer of {size} MB"), peaks(size * MB).map(mib));
     }
-    println!();
+    Report::new([times, memory])
 }
 
 fn operator(world: &World) -> Command {
@@ -35,7 +47,7 @@ fn log_in(world: &World) {
     let _ = World::run(operator(world).args(login_arguments(&invitation))).succeeded();
 }
 
-fn durations() {
+fn durations() -> Table {
     let mut world = World::empty("bench-push");
     world.start_manager();
     log_in(&world);
@@ -55,13 +67,15 @@ fn durations() {
         first.push(push(base.with_file("code", MB)));
         changed.extend((0..CHANGES).map(|_| push(base.with_file("code", MB))));
     }
-    for (what, samples) in [("for the first time", first), ("with a changed layer of 1 MB", changed)] {
-        println!("push an image of 200 MB {what}, median of {}, in turns", samples.len());
+
+    let mut table = Table::new("push", "an image of 200 MB", &["Warren", "skopeo", "ratio"]);
+    for (what, samples) in [("first push", first), ("one changed layer of 1 MB", changed)] {
+        let label = format!("{what}, median of {}", samples.len());
         let (mut skopeo, mut warren): (Vec<_>, Vec<_>) = samples.into_iter().unzip();
         let (skopeo, warren) = (median(&mut skopeo), median(&mut warren));
-        println!("  skopeo copy to docker-registry              {skopeo:8.1} ms");
-        println!("  warren image push                           {warren:8.1} ms   {:.2} of skopeo", warren / skopeo);
+        table.row(&label, [millis(warren), millis(skopeo), ratio(warren, skopeo)]);
     }
+    table
 }
 
 /// Returns the peak memory of client, manager and agent, each in a new process.

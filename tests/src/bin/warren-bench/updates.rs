@@ -2,18 +2,25 @@
 //! exits immediately on SIGTERM. Warren runs on two nodes and is measured by every path to a service; Docker
 //! Swarm and docker-compose by a published host port, the only path that they have without the kernel's IPVS.
 
-use std::{
-    fs,
-    net::SocketAddr,
-    path::Path,
-    sync::atomic::{AtomicUsize, Ordering},
-    time::Duration,
-};
+use std::{fs, net::SocketAddr, path::Path, time::Duration};
 
 use warren_tests::{
     Cli as _, Docker, Outcome, Requests, Server, ServiceClients, Target, World,
     cluster::{self, Manager, leader},
     free_port, image_name, run, start_two_nodes, until, until_within,
+};
+
+use crate::{
+    report::{Report, Table, count},
+    section::Section,
+};
+
+pub(crate) const SECTION: Section = Section {
+    name: "updates",
+    measure,
+    programs: &["containerd", "dockerd", "docker-compose"],
+    keys: &["updates"],
+    headline: Some("requests lost in updates, scaling and drains"),
 };
 
 /// Minimum number of requests by each path in each operation.
@@ -27,56 +34,65 @@ const DELAY_MS: u32 = 3000;
 const PAUSE: Duration = Duration::from_micros(300);
 const OTHER_IMAGE: &str = "localhost/warren-demo:2";
 
-pub(crate) fn measure() {
+/// A change of a service, and what its clients saw meanwhile.
+#[derive(Debug)]
+struct Operation {
+    name: &'static str,
+    replicas: u32,
+    /// By path and kind of connection.
+    outcomes: Vec<(String, Outcome)>,
+}
+
+impl Operation {
+    fn sum(&self, amount: fn(&Outcome) -> usize) -> usize {
+        self.outcomes.iter().map(|(_, outcome)| amount(outcome)).sum()
+    }
+
+    fn requests(&self) -> usize {
+        self.sum(|outcome| outcome.requests)
+    }
+
+    fn lost(&self) -> usize {
+        self.sum(|outcome| outcome.failed.values().sum())
+    }
+
+    fn add_to(&self, table: &mut Table) {
+        let numbers = [self.replicas as usize, self.requests(), self.lost(), self.sum(|outcome| outcome.repeated)];
+        table.row(self.name, numbers.map(|number| count(number as f64)));
+    }
+}
+
+fn measure() -> Report {
     let number = |variable: &str| std::env::var(variable).ok().and_then(|text| text.parse().ok());
     let requests = number("WARREN_BENCH_REQUESTS").unwrap_or(REQUESTS);
     // If set, measures only services with this number of replicas, and does not compare with Docker.
     let only = number("WARREN_BENCH_REPLICAS").and_then(|replicas| u32::try_from(replicas).ok());
-    println!(
-        "requests lost, of at least {requests} by each way in each operation; the application needs {DELAY_MS} ms to listen"
-    );
-    println!("| operation | replicas | published port, new / kept | virtual address, new / kept | name, new / kept |");
-    println!("|---|---|---|---|---|");
+
+    let mut operations = Vec::new();
     for replicas in only.map_or_else(|| REPLICAS.to_vec(), |only| vec![only]) {
-        warren(replicas, requests);
-        failover(replicas, requests);
+        operations.extend(warren(replicas, requests));
+        operations.push(failover(replicas, requests));
     }
+    let lossy: Vec<_> = operations.iter().filter(|operation| operation.lost() > 0).collect();
+    assert!(lossy.is_empty(), "requests were lost: {lossy:#?}");
+    let sent: usize = operations.iter().map(Operation::requests).sum();
+
+    let mut tables = vec![tabulate("Warren", &operations)];
     if only.is_none() {
-        docker();
+        tables.push(tabulate("another environment, through a published port", &docker()));
     }
-    println!();
-    assert_eq!(LOST.load(Ordering::Relaxed), 0, "requests were lost");
+    Report::new(tables).with_headline(format!("0 of {}", count(sent as f64)), String::new())
 }
 
-/// Number of requests that Warren has lost so far.
-static LOST: AtomicUsize = AtomicUsize::new(0);
-
-fn failures(outcome: &Outcome) -> usize {
-    outcome.failed.values().sum()
-}
-
-fn lost(outcome: &Outcome) -> String {
-    format!("{} of {}", failures(outcome), outcome.requests)
-}
-
-/// Prints a row with Warren's results. If requests were lost, the benchmark fails at the end.
-fn own_row(operation: &str, replicas: u32, outcomes: &[(String, Outcome)]) {
-    LOST.fetch_add(outcomes.iter().map(|(_, outcome)| failures(outcome)).sum(), Ordering::Relaxed);
-    row(operation, replicas, outcomes);
-}
-
-fn row(operation: &str, replicas: u32, outcomes: &[(String, Outcome)]) {
-    let cells: Vec<_> =
-        outcomes.chunks(2).map(|pair| pair.iter().map(|(_, one)| lost(one)).collect::<Vec<_>>().join(" / ")).collect();
-    println!("| {operation} | {replicas} | {} |", cells.join(" | "));
-    for (way, outcome) in outcomes.iter().filter(|(_, outcome)| !outcome.failed.is_empty()) {
-        println!("<!-- {way}: {:?} -->", outcome.failed);
+fn tabulate(title: &str, operations: &[Operation]) -> Table {
+    let mut table = Table::new("updates", title, &["replicas", "requests", "lost", "retried"]);
+    for operation in operations {
+        operation.add_to(&mut table);
     }
-    let repeated: usize = outcomes.iter().map(|(_, outcome)| outcome.repeated).sum();
-    println!("<!-- sent again, because a kept connection had been closed: {repeated} -->");
+    table
 }
 
-fn warren(replicas: u32, requests: usize) {
+fn warren(replicas: u32, requests: usize) -> Vec<Operation> {
     let (mut world, _other, _second) = start_two_nodes("bench-updates", &[]);
     for namespace in ["warren", "node-2"] {
         let _ = world.ctr_of(namespace, &["images", "tag", image_name(), OTHER_IMAGE]).succeeded();
@@ -91,11 +107,13 @@ fn warren(replicas: u32, requests: usize) {
         Server { delay_ms: DELAY_MS, more: "  secrets: [{source: key, env: SECRET}]\n", ..Server::new(replicas) };
     let wait = ["--wait", "--timeout", "120"];
     let _ = world.apply(&server.manifest(), &wait).succeeded();
-    let measured = |world: &mut World, server: &Server, operation: &str, act: &mut dyn FnMut(&mut World)| {
+
+    let mut operations = Vec::new();
+    let mut measured = |world: &mut World, server: &Server, name: &'static str, act: &mut dyn FnMut(&mut World)| {
         let load = ServiceClients::start(world, server, PAUSE);
         act(world);
         until_within(MAX_WAIT, "there are enough requests", || (load.fewest() >= requests).then_some(()));
-        own_row(operation, replicas, &load.stop());
+        operations.push(Operation { name, replicas, outcomes: load.stop() });
     };
     measured(&mut world, &server.clone(), "another environment", &mut |world| {
         server.version = 2;
@@ -133,6 +151,7 @@ fn warren(replicas: u32, requests: usize) {
         server.version = 3;
         until("the manager answers", || (world.apply(&server.manifest(), &wait).code == 0).then_some(()));
     });
+    operations
 }
 
 /// Manifest of nginx in front of the application, with the basic configuration of its documentation.
@@ -154,7 +173,7 @@ fn nginx(port: u16) -> String {
 }
 
 /// Kills the leader of three managers during an update, while the old container drains.
-fn failover(replicas: u32, requests: usize) {
+fn failover(replicas: u32, requests: usize) -> Operation {
     let mut world = World::with_containerd("bench-updates-leader");
     let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name).with(&["--allow-host-path", "/"]));
     let worker_token = cluster::found(&mut managers);
@@ -176,7 +195,7 @@ fn failover(replicas: u32, requests: usize) {
     let wait = ["service", "wait", "api", "--timeout", "120"];
     until("another one leads and goes on", || (world.warren(&wait).code == 0).then_some(()));
     until_within(MAX_WAIT, "there are enough requests", || (load.fewest() >= requests).then_some(()));
-    own_row("`kill -9` of the leader of three, in an update", replicas, &load.stop());
+    Operation { name: "`kill -9` of the leader of three, in an update", replicas, outcomes: load.stop() }
 }
 
 /// Measures an update through a host port, with new and with kept connections.
@@ -216,7 +235,7 @@ pub(crate) fn swarm_server(docker: &Docker, options: &[&str]) {
     let _ = docker.run(&[&create, options, &[image_name()], &COMMAND].concat()).succeeded();
 }
 
-fn docker() {
+fn docker() -> [Operation; 2] {
     let world = World::with_containerd("bench-updates-docker");
     let docker = Docker::start(&world, &[]);
     let is_version = |port: u16, version: u32| {
@@ -232,7 +251,7 @@ fn docker() {
         || drop(docker.run(&["service", "update", "--detach", "--env-add", "VERSION=2", "api"]).succeeded()),
         || is_version(port, 2),
     );
-    row("another environment: Docker Swarm, a port of the machine", 1, &outcomes);
+    let swarm = Operation { name: "Docker Swarm", replicas: 1, outcomes };
     let _ = docker.run(&["service", "rm", "api"]).succeeded();
     let _ = docker.run(&["swarm", "leave", "--force"]);
 
@@ -256,10 +275,10 @@ fn docker() {
     };
     compose(1);
     let outcomes = by_port(port, || compose(2), || is_version(port, 2));
-    row("another environment: docker-compose", 1, &outcomes);
     let file = file.display().to_string();
     let _ = run(
         "docker-compose",
         &["--host", &docker.socket, "--file", &file, "--project-name", "bench", "down", "--timeout", "1"],
     );
+    [swarm, Operation { name: "docker-compose", replicas: 1, outcomes }]
 }
