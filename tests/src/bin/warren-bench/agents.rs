@@ -20,7 +20,7 @@ const AGENTS: usize = 5000;
 fn measure() -> Report {
     let fleet = Fleet::start("bench-idle", &[]);
     let began = Instant::now();
-    fleet.join(AGENTS);
+    fleet.join(AGENTS, None);
     let joined = began.elapsed();
     let settled = fleet.settle();
 

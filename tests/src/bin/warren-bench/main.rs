@@ -28,6 +28,7 @@ mod scale;
 mod scrapes;
 mod section;
 mod simulated;
+mod size;
 mod ui;
 mod updates;
 
@@ -59,6 +60,7 @@ const SECTIONS: &[Section] = &[
     apply::SECTION,
     scrapes::SECTION,
     agents::SECTION,
+    size::SECTION,
     push::SECTION,
     backup::SECTION,
     ui::SECTION,

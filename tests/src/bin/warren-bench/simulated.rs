@@ -3,11 +3,14 @@
 pub(crate) mod agent;
 pub(crate) mod fleet;
 pub(crate) mod series;
+pub(crate) mod traffic;
 
 use std::time::{Duration, Instant};
 
 use tokio::runtime;
 
+/// The heartbeat period until the leader sets another one, which it does beyond 1000 nodes.
+pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Time over which an idle cluster is measured.
 pub(crate) const IDLE: Duration = Duration::from_secs(30);
 /// The cluster counts as idle after this time without a log entry or a message to an agent.

@@ -19,10 +19,8 @@ use warren_proto::v1::{
     nodes_client::NodesClient,
 };
 
-use super::series;
+use super::{HEARTBEAT, series, traffic::Traffic};
 
-/// The heartbeat period until the leader sets another one, which it does beyond 1000 nodes.
-pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 /// Number of heartbeats between two requests for the list of managers.
 const HEARTBEATS_PER_LIST: u32 = 15;
 
@@ -31,6 +29,8 @@ pub(crate) struct Agent {
     hostname: String,
     /// Its first report in each session.
     pub(crate) series: Vec<v1::Series>,
+    /// What its containers do; `None` for an idle agent.
+    pub(crate) traffic: Option<Traffic>,
     /// Counts the messages that it receives.
     messages: Arc<AtomicUsize>,
 }
@@ -42,7 +42,13 @@ pub(crate) fn hostname(number: usize) -> String {
 impl Agent {
     /// Creates an idle agent.
     pub(crate) fn new(number: usize, messages: Arc<AtomicUsize>) -> Self {
-        Self { id: format!("n{number:05}"), hostname: hostname(number), series: series::idle(), messages }
+        Self {
+            id: format!("n{number:05}"),
+            hostname: hostname(number),
+            series: series::idle(),
+            traffic: None,
+            messages,
+        }
     }
 
     /// Registers its node, and runs a session. Returns `None` when that fails or ends.
@@ -67,8 +73,12 @@ impl Agent {
                     self.messages.fetch_add(1, Ordering::Relaxed);
                     match message.message {
                         Some(manager_message::Message::Assignments(assigned)) => {
+                            if let Some(traffic) = &mut self.traffic {
+                                traffic.assign(&assigned);
+                            }
                             send(&sender, all_running(assigned)).await?;
                         }
+                        Some(manager_message::Message::Stats(request)) => self.upload_activity(&dispatcher, request),
                         Some(manager_message::Message::Welcome(v1::Welcome { heartbeat_period: Some(period), .. }))
                         | Some(manager_message::Message::HeartbeatPeriod(v1::HeartbeatPeriod { period: Some(period) })) => {
                             let period = Duration::try_from(period).ok()?;
@@ -101,8 +111,26 @@ impl Agent {
         v1::RegisterNodeRequest { node_id: self.id.clone(), description: Some(description) }
     }
 
+    /// Answers the leader's request for the counts from which it derives findings.
+    fn upload_activity(&self, dispatcher: &DispatcherClient<Channel>, request: v1::AgentStatsRequest) {
+        let Some(traffic) = &self.traffic else { return };
+        let Some(window) = request.activity.and_then(|query| Duration::try_from(query.window?).ok()) else { return };
+        let messages = [
+            v1::UploadStatsRequest { id: request.id, ..Default::default() },
+            v1::UploadStatsRequest { activity: Some(traffic.activity(window)), ..Default::default() },
+        ];
+
+        let mut dispatcher = dispatcher.clone();
+        tokio::spawn(async move {
+            let _ = dispatcher.upload_stats(tokio_stream::iter(messages)).await;
+        });
+    }
+
     /// Returns the messages of a heartbeat.
     fn report(&mut self) -> Vec<agent_message::Message> {
+        if let Some(traffic) = &mut self.traffic {
+            return traffic.report();
+        }
         // An agent without changes sends an empty increment.
         vec![agent_message::Message::Telemetry(v1::TelemetrySnapshot { incremental: true, ..Default::default() })]
     }

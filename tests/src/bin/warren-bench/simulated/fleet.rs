@@ -24,6 +24,7 @@ use super::{
     MAX_WAIT,
     agent::{Agent, hostname},
     named_runtime, settle,
+    traffic::{Application, Traffic},
 };
 use crate::measuring::{core_percent, processor_time};
 
@@ -33,7 +34,7 @@ const JOINED_AT_ONCE: usize = 10;
 /// The fields are dropped in their order: agents, then managers, then their files.
 pub(crate) struct Fleet {
     /// Runs the agents.
-    runtime: Runtime,
+    pub(crate) runtime: Runtime,
     managers: [Manager; 3],
     token: Token,
     /// Number of messages that all agents have received.
@@ -50,8 +51,8 @@ impl Fleet {
         Self { runtime: named_runtime("agents"), managers, token, messages: Arc::default(), _world: world }
     }
 
-    /// Joins the nodes, starts their agents, and waits until all are ready.
-    pub(crate) fn join(&self, nodes: usize) {
+    /// Joins the nodes, starts their agents, and waits until all are ready. Without an application, they are idle.
+    pub(crate) fn join(&self, nodes: usize, application: Option<&Application>) {
         let leader = self.leader().address();
         let addresses: Vec<_> = self.managers.iter().map(Manager::address).collect();
         let numbers: Vec<_> = (0..nodes).collect();
@@ -62,6 +63,7 @@ impl Fleet {
                 for (number, (id, credentials)) in batch {
                     let mut agent = Agent::new(number, Arc::clone(&self.messages));
                     agent.id = id;
+                    agent.traffic = application.cloned().map(Traffic::new);
                     tokio::spawn(stay(agent, addresses.clone(), credentials));
                 }
             }
