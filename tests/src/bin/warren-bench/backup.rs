@@ -1,5 +1,5 @@
 //! Benchmark of `warren backup run` against `restic backup` of the same directory, each to an empty repository on the
-//! same disk.
+//! same disk, and of the pause of later backups.
 
 use std::{
     fs::{self, File},
@@ -10,6 +10,7 @@ use std::{
 };
 
 use serde_json::Value;
+use tempfile::TempDir;
 use warren_tests::{Cli as _, World};
 
 use crate::{
@@ -50,6 +51,7 @@ fn measure() -> Report {
         times.row("its pause", [millis(pause), millis(restic), ratio(pause, restic)]);
         let _ = world.warren_line("container exec db-1 touch /busy").succeeded();
     }
+    times.row("the pause of a later backup, with the same changes", [millis(later_pause(&world))]);
 
     let mut memory = Table::new("backup", "peak resident memory, without restic", &["manager", "agent"]);
     memory.row("after 100 MB", small.map(mib));
@@ -77,6 +79,27 @@ fn by_hand(world: &World, directory: &Path) -> f64 {
 }
 
 fn by_warren(world: &World) -> f64 {
+    let _repository = use_empty_repository(world);
+    back_up(world)
+}
+
+/// Returns the median pause of backups into a repository that has earlier ones, whose index restic loads in the pause.
+fn later_pause(world: &World) -> f64 {
+    let _repository = use_empty_repository(world);
+    back_up(world);
+
+    // A later backup may be over between two rounds of the writer, and then pauses nothing.
+    let pauses = (0..5 * ROUNDS).map(|_| {
+        back_up(world);
+        pause(world)
+    });
+    let mut pauses: Vec<_> = pauses.filter(|time| *time > 0.0).take(ROUNDS).collect();
+    assert_eq!(pauses.len(), ROUNDS, "too few backups have paused the writer");
+    median(&mut pauses)
+}
+
+/// Makes the cluster use a new repository, which exists until the result is dropped.
+fn use_empty_repository(world: &World) -> TempDir {
     let repository = tempfile::tempdir_in(world.directory.path()).expect("a directory");
     let mut enable = world.warren_command();
     enable
@@ -85,6 +108,10 @@ fn by_warren(world: &World) -> f64 {
         .arg("--password-file")
         .arg(world.path("password"));
     let _ = World::run(&mut enable).succeeded();
+    repository
+}
+
+fn back_up(world: &World) -> f64 {
     timed(world.warren_command().args(["backup", "run", "--wait"]))
 }
 
