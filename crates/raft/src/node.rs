@@ -53,6 +53,8 @@ pub struct Node {
     changes: Arc<tokio::sync::Mutex<()>>,
     /// Time of the last message from a leader.
     led: Arc<Mutex<Option<tokio::time::Instant>>>,
+    /// The value of `led` when this manager last ended a leader's lease.
+    given_up: Arc<Mutex<Option<tokio::time::Instant>>>,
 }
 
 impl std::fmt::Debug for Node {
@@ -215,6 +217,7 @@ impl Node {
             reads,
             changes: Arc::default(),
             led: Arc::default(),
+            given_up: Arc::default(),
         };
         tokio::spawn(node.clone().watch_for_leader_exit(heartbeat_interval));
         node.wait_for_members().await?;

@@ -1,9 +1,12 @@
 //! Shortens the wait for an election when the leader's process has ended (ADR 59).
 
-use std::time::Duration;
+use std::{
+    sync::{MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use openraft::{ServerState, async_runtime::WatchReceiver as _, raft::TransferLeaderRequest};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Node;
 use crate::types::Vote;
@@ -11,15 +14,16 @@ use crate::types::Vote;
 impl Node {
     /// Ends the lease of a leader that has missed a heartbeat and refuses connections. Returns when consensus stops.
     pub(super) async fn watch_for_leader_exit(self, heartbeat_interval: Duration) {
-        let lease = Duration::from_millis(self.raft.config().election_timeout_max);
+        let lease = self.lease();
         let suspicious = heartbeat_interval * 3 / 2..lease;
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             sleep(heartbeat_interval).await;
-            let is_silent = self.led().is_some_and(|at| suspicious.contains(&at.elapsed()));
-            if is_silent
+            let heard_at = *self.led();
+            if heard_at.is_some_and(|at| suspicious.contains(&at.elapsed()))
                 && let Some((vote, leader, address)) = self.followed_leader()
                 && timeout(lease, self.transport.is_refused(&address)).await == Ok(true)
             {
+                *self.given_up() = heard_at;
                 // For a follower, a transfer to any other member only ends the lease. It is ignored after another vote.
                 let transfer = TransferLeaderRequest::new(vote, leader, None);
                 if self.raft.handle_transfer_leader(transfer).await.is_err() {
@@ -27,6 +31,23 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// Whether a leader has been heard within the time of a lease, after one was given up. openraft does not renew a
+    /// lease that was ended, so a leader that has refused connections only briefly would have none until its term ends.
+    pub(super) fn is_leader_back(&self) -> bool {
+        let given_up = *self.given_up();
+        self.led()
+            .zip(given_up)
+            .is_some_and(|(heard_at, given_up)| heard_at > given_up && heard_at.elapsed() < self.lease())
+    }
+
+    fn given_up(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.given_up.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn lease(&self) -> Duration {
+        Duration::from_millis(self.raft.config().election_timeout_max)
     }
 
     /// On a follower, returns the vote, the id and the address of its leader.
@@ -79,8 +100,8 @@ mod tests {
         }
     }
 
-    /// Whether manager 2 would vote for manager 3, three heartbeats after the last one of manager 1.
-    async fn would_vote(transport: Refusing) -> bool {
+    /// Whether manager 2 would vote for manager 3, three heartbeats after the last one of manager 1, and after the next.
+    async fn would_vote(transport: Refusing) -> [bool; 2] {
         let directory = tempfile::tempdir().expect("a directory");
         let profile = Profile::Edge;
         let options = Options { id: 2, address: "2".to_owned(), profile, snapshot_after: 9, snapshot_after_bytes: 999 };
@@ -92,24 +113,32 @@ mod tests {
         let first = LogId::new(vote.leader_id, 0);
         let nodes = BTreeMap::from([1, 2, 3].map(|id| (id, BasicNode::new(id))));
         let members = Membership::new(vec![BTreeSet::from([1, 2, 3])], nodes).expect("members");
-        // The heartbeat renews the lease, however long the disk has taken for the entry.
-        for entries in [vec![Entry::new(first, Payload::Membership(members))], Vec::new()] {
-            let append =
-                Message::Append(AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries });
-            node.handle(&serde_json::to_vec(&append).expect("encodes")).await.expect("a message");
-        }
+        let send = async |message: Message| {
+            node.handle(&serde_json::to_vec(&message).expect("encodes")).await.expect("a message")
+        };
+        let append =
+            |entries| Message::Append(AppendEntriesRequest { vote, prev_log_id: None, leader_commit: None, entries });
+        let is_granted = async || {
+            let answer = send(Message::PreVote(VoteRequest::new(Vote::new(2, 3), Some(first)))).await;
+            serde_json::from_slice::<serde_json::Value>(&answer).expect("JSON")["Ok"]["vote_granted"] == true
+        };
+        send(append(vec![Entry::new(first, Payload::Membership(members))])).await;
+        // It renews the lease, however long the disk has taken for the entry.
+        send(append(Vec::new())).await;
 
         tokio::time::pause();
         sleep(profile.heartbeat_interval() * 3).await;
         tokio::time::resume();
-        let answer = node.raft.pre_vote(VoteRequest::new(Vote::new(2, 3), Some(first))).await.expect("it runs");
+        let in_silence = is_granted().await;
+        send(append(Vec::new())).await;
+        let afterwards = is_granted().await;
         node.shutdown().await;
-        answer.vote_granted
+        [in_silence, afterwards]
     }
 
     #[tokio::test]
-    async fn a_silent_leader_keeps_its_lease_unless_it_refuses_connections() {
-        assert!(!would_vote(Refusing("3")).await);
-        assert!(would_vote(Refusing("1")).await);
+    async fn a_leader_has_no_lease_only_while_it_is_silent_and_refuses_connections() {
+        assert_eq!(would_vote(Refusing("3")).await, [false, false]);
+        assert_eq!(would_vote(Refusing("1")).await, [true, false]);
     }
 }

@@ -68,7 +68,10 @@ impl Node {
                 answer(appended)
             }
             Message::Vote(rpc) => answer(self.raft.vote(rpc).await),
-            Message::PreVote(rpc) => answer(self.raft.pre_vote(rpc).await),
+            Message::PreVote(rpc) => answer(self.raft.pre_vote(rpc).await.map(|mut response| {
+                response.vote_granted &= !self.is_leader_back();
+                response
+            })),
             Message::TransferLeader(rpc) => answer(self.raft.handle_transfer_leader(rpc).await),
             Message::Reads => answer::<u32, String>(Ok(self.reads)),
             Message::Announce(location) => serde_json::to_vec(&self.announced(location)),
