@@ -51,6 +51,7 @@ const CALLER: &str = "warren-caller";
 const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a call waits for a leader, unless elections may take longer.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a follower waits to learn of a member that the leader has just admitted.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -318,11 +319,18 @@ impl Front {
                 let channel = connect(&self.peers, &self.raft.address_of(leader))
                     .map_err(|error| Status::internal(error.to_string()))?;
                 // A follower keeps a dead leader until the election, and a forwarded call cannot be repeated.
-                if answers(channel.clone()).await {
-                    return Ok(Some(channel));
+                let replaced = async {
+                    while self.raft.status().leader == status.leader {
+                        tokio::time::sleep(LEADER_POLL_INTERVAL).await;
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    is_there = answers(channel.clone()) => if is_there { return Ok(Some(channel)) },
+                    () = replaced => continue,
                 }
             }
-            tokio::time::sleep(Duration::from_millis(50)).await;
+            tokio::time::sleep(LEADER_POLL_INTERVAL).await;
         }
         let why = "the cluster has no leader: no majority of the managers can be reached";
         Err(Details::from(Cause::NoLeader).status(Code::Unavailable, why))

@@ -31,13 +31,23 @@ pub(crate) const SECTION: Section = Section {
 };
 
 const ROUNDS: usize = 21;
-/// Fewer rounds, since each takes ten times as long.
-const ROUNDS_OF_DOCKER: usize = 5;
+/// For what takes several times as long.
+const FEW_ROUNDS: usize = 5;
 const MAX_WAIT: Duration = Duration::from_secs(60);
+
+/// What is lost of the leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Loss {
+    /// Its machine refuses connections.
+    Process,
+    /// Nothing answers.
+    Machine,
+}
 
 fn measure() -> Report {
     let [outages, watching] = peers::measure();
-    let (writes, gaps): (Vec<f64>, Vec<f64>) = warren().into_iter().unzip();
+    let (writes, gaps): (Vec<f64>, Vec<f64>) = warren(Loss::Process, ROUNDS).into_iter().unzip();
+    let after_silence = warren(Loss::Machine, FEW_ROUNDS).into_iter().map(|(write, _)| write).collect();
 
     let mut table = Table::new("failover", "", &["rounds", "median", "longest"]);
     // Returns the median in seconds.
@@ -50,12 +60,13 @@ fn measure() -> Report {
     let swarm = add_row("`docker service create`", docker());
     let own = add_row("`warren service create`, default election timeout (`warren-manager --profile lan`)", writes);
     add_row("longest gap between acknowledged writes, while four clients write to Warren continuously", gaps);
+    add_row("`warren service create`, if the leader's machine is disconnected too", after_silence);
     Report::new([table, outages, watching]).with_headline(format!("{own:.2} s"), format!("Docker Swarm: {swarm:.1} s"))
 }
 
 /// Returns for each round, in milliseconds, how long the command-line tool waits for a write at a surviving manager,
 /// and the longest gap between acknowledgements to the clients that write continuously.
-fn warren() -> Vec<(f64, f64)> {
+fn warren(loss: Loss, rounds: usize) -> Vec<(f64, f64)> {
     let world = World::empty("bench-failover");
     let hosts = Hosts::new(&world, 3);
     let manager = |at: usize| Manager::at(&world, &format!("m{at}"), &Hosts::address(at), Some(hosts.name(at)));
@@ -67,6 +78,9 @@ fn warren() -> Vec<(f64, f64)> {
             managers.iter().enumerate().filter(|(at, _)| *at != led).map(|(_, manager)| manager.socket()).collect();
         let load = Load::start(4, &others);
         until_within(MAX_WAIT, "writes are acknowledged", || (load.count() > 20).then_some(()));
+        if loss == Loss::Machine {
+            hosts.unplug(led);
+        }
         managers[led].kill();
         let killed = Instant::now();
         let other = &managers[(led + 1) % 3];
@@ -77,6 +91,9 @@ fn warren() -> Vec<(f64, f64)> {
         });
         let waited = killed.elapsed();
         assert!(answered, "no write is acknowledged any more");
+        if loss == Loss::Machine {
+            hosts.heal();
+        }
         let before = load.count();
         until_within(MAX_WAIT, "writes go on", || (load.count() > before + 20).then_some(()));
         let (_, longest) = load.stop();
@@ -84,7 +101,7 @@ fn warren() -> Vec<(f64, f64)> {
         cluster::wait_caught_up(&managers, led);
         (ms(waited), ms(longest))
     };
-    (0..ROUNDS).map(round).collect()
+    (0..rounds).map(round).collect()
 }
 
 struct Docker {
@@ -153,7 +170,7 @@ fn docker() -> Vec<f64> {
     };
     let mut number = 0;
     let mut samples = Vec::new();
-    for _ in 0..ROUNDS_OF_DOCKER {
+    for _ in 0..FEW_ROUNDS {
         let at = led(&daemons);
         let other = (at + 1) % 3;
         daemons[at].daemon.take().expect("it runs").kill();
