@@ -174,6 +174,10 @@ impl Directory {
         self.draining.iter().map(|(id, position)| (id, *position))
     }
 
+    pub(super) fn is_draining(&self, id: &ContainerId) -> bool {
+        self.draining.contains_key(id)
+    }
+
     /// Sets which nodes are down, and updates the services with containers on them.
     fn set_down(&mut self, state: &State, down: BTreeSet<NodeId>) {
         if down == self.down {

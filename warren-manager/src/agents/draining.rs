@@ -29,6 +29,8 @@ use crate::{
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks while containers drain: nodes may go down, or fail to confirm in time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The shortest time between checks, however many nodes confirm or report.
+const MIN_PAUSE: Duration = Duration::from_millis(5);
 
 /// What an agent has confirmed in its session.
 #[derive(Debug)]
@@ -153,6 +155,7 @@ pub(super) async fn run(
             leaving.clear();
             occupancies.follow(&relay, std::iter::empty());
         }
+        tokio::time::sleep(MIN_PAUSE).await;
         let is_idle = known.draining().next().is_none();
         tokio::select! {
             changed = directory.changed() => if changed.is_err() { return },
@@ -172,7 +175,7 @@ fn find_drained(
     leaving: &mut HashMap<ContainerId, Leaving>,
 ) -> (Vec<Change>, Option<Instant>) {
     let now = Instant::now();
-    leaving.retain(|id, _| directory.draining().any(|(draining, _)| draining == id));
+    leaving.retain(|id, _| directory.is_draining(id));
     // After this time a silent node counts as down and need not confirm.
     let max_silence = CONFIRMATION_TIMEOUT.max(confirmations.liveness.max_silence() + POLL_INTERVAL);
     let (mut gone, mut next_end) = (Vec::new(), None);
