@@ -265,9 +265,11 @@ fn logs_of_ended_containers_share_a_size_limit() {
         let command = String::from_utf8_lossy(&command);
         command.contains("container-log") && command.contains(&writing.id)
     });
-    let cgroups = fs::read_to_string(writer.expect("a writer").path().join("cgroup")).expect("it runs");
+    let cgroups = writer.expect("a writer").path().join("cgroup");
     let own = format!("{}-logs", world.cgroup_parent());
-    assert!(cgroups.lines().any(|line| line.ends_with(&own)), "{cgroups}");
+    until("it has moved", || {
+        fs::read_to_string(&cgroups).expect("it runs").lines().any(|line| line.ends_with(&own)).then_some(())
+    });
     let limited = world.cgroups().into_iter().filter(|path| path.to_string_lossy().ends_with(&own));
     let quota = |directory: std::path::PathBuf| {
         let said =

@@ -357,8 +357,8 @@ impl Worker {
             match event {
                 Event::Exited(code) => self.exited(code),
                 Event::Found(pid) => {
-                    self.note(|status| status.pid = pid);
                     self.watch_health(pid);
+                    self.note(|status| status.pid = pid);
                     self.watch_ready(pid);
                 }
                 Event::Renewed(ref changed) if self.lifecycle.phase() == Phase::Running => self.renew(changed).await,
