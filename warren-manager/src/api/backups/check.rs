@@ -1,8 +1,10 @@
 //! Reads the repository back.
 
+use std::collections::BTreeSet;
+
 use tonic::Status;
 use warren_proto::v1;
-use warren_restic::{Error as ResticError, Repository};
+use warren_restic::{Error as ResticError, Repository, Snapshot};
 
 use super::Backups;
 use crate::{
@@ -25,24 +27,36 @@ pub(super) async fn run(backups: &Backups, percent: u32) -> Result<v1::BackupChe
     let access = backups.keys(&state)?.repository;
     let repository = backups.open(&access)?;
 
-    let damage = backups.unless_cancelled(find_damage(&repository, &state, &access.password, percent)).await;
+    let mut expired = BTreeSet::new();
+    let checking = async {
+        let snapshots = repository.snapshots().await?;
+        expired = expired_elsewhere(&state, &snapshots);
+        let expected = state.own_backups().filter(|backup| !expired.contains(&backup.id)).collect();
+        match find_missing(&repository, &snapshots, expected, &access.password).await {
+            Some(missing) => Ok(Some(missing)),
+            None => find_damage(&repository, percent).await,
+        }
+    };
+    let damage = backups.unless_cancelled(checking).await;
     // An interrupted restic still has its lock, which would make the next backup fail.
     repository.settle().await;
     let check =
         v1::BackupCheck { ended_at: Some(store.now().to_proto()), percent, error: damage??.unwrap_or_default() };
-    backups.context.commit_once(String::new(), vec![Change::Backup(BackupChange::RecordCheck(check.clone()))]).await?;
+    let changes = [BackupChange::Forget(expired), BackupChange::RecordCheck(check.clone())];
+    backups.context.commit_once(String::new(), changes.map(Change::Backup).into()).await?;
     Ok(check)
 }
 
-async fn find_damage(
-    repository: &Repository,
-    state: &State,
-    password: &str,
-    percent: u32,
-) -> Result<Option<String>, Error> {
-    if let Some(missing) = find_missing(repository, state, password).await? {
-        return Ok(Some(missing));
-    }
+/// Returns the backups of other clusters that are gone. The one that this cluster was restored from may still run, and
+/// apply its retention.
+fn expired_elsewhere(state: &State, snapshots: &[Snapshot]) -> BTreeSet<String> {
+    let lineage = state.lineage();
+    let stored: BTreeSet<_> = snapshots.iter().map(|snapshot| snapshot.tag("backup")).collect();
+    let of_others = state.catalogue().backups.iter().filter(|backup| backup.cluster_id != lineage);
+    of_others.map(|backup| backup.id.clone()).filter(|id| !stored.contains(id.as_str())).collect()
+}
+
+async fn find_damage(repository: &Repository, percent: u32) -> Result<Option<String>, Error> {
     match repository.check(percent).await {
         Ok(()) => Ok(None),
         Err(damage @ ResticError::Failed(_)) => Ok(Some(damage.to_string())),
@@ -51,26 +65,24 @@ async fn find_damage(
 }
 
 /// Looks for what restic cannot know: a snapshot that was deleted, or a last state that the password does not open.
-async fn find_missing(repository: &Repository, state: &State, password: &str) -> Result<Option<String>, Error> {
-    let snapshots = repository.snapshots().await?;
+async fn find_missing(
+    repository: &Repository,
+    snapshots: &[Snapshot],
+    expected: Vec<&v1::Backup>,
+    password: &str,
+) -> Option<String> {
     let mut last_state = None;
-    let lineage = state.lineage();
-    for backup in state.own_backups() {
+    for backup in expected {
         let own: Vec<_> = snapshots.iter().filter(|snapshot| snapshot.tag("backup") == backup.id).collect();
-        // The cluster that this one was restored from may still run, and apply its retention.
-        if own.is_empty() && backup.cluster_id != lineage {
-            continue;
-        }
         let ids = backup.volumes.iter().map(|volume| &volume.snapshot).chain([&backup.state_snapshot]);
         for id in ids.filter(|id| !id.is_empty()) {
             let Some(snapshot) = own.iter().find(|snapshot| snapshot.id.starts_with(id)) else {
-                return Ok(Some(format!("snapshot {id:.8} of backup {} is missing from the repository", backup.id)));
+                return Some(format!("snapshot {id:.8} of backup {} is missing from the repository", backup.id));
             };
             if *id == backup.state_snapshot {
                 last_state.get_or_insert(*snapshot);
             }
         }
     }
-    let Some(snapshot) = last_state else { return Ok(None) };
-    Ok(read_state(repository, snapshot, password).await.err().map(|error| error.to_string()))
+    read_state(repository, last_state?, password).await.err().map(|error| error.to_string())
 }

@@ -14,7 +14,7 @@ use crate::{
     },
     confinement,
     messages::validate::Invalid,
-    state::{State, Volume},
+    state::{State, Volume, time_of},
 };
 
 /// What to restore.
@@ -174,6 +174,19 @@ impl<'a> Chooser<'a> {
         if source.backup.foreign {
             self.warn(format!("the backup of volume {qualified} is of another cluster, {}", source.backup.cluster_id));
         }
+        // After a restore from an old file, the lost cluster's last backups count as another's.
+        let is_later = |backup: &&&Arc<v1::Backup>| time_of(backup.ended_at) > time_of(source.backup.ended_at);
+        if let Some(later) = self
+            .backups
+            .iter()
+            .filter(is_later)
+            .find(|backup| backup.foreign && backup.copy_of(&source.copy.name).is_some())
+        {
+            self.warn(format!(
+                "another cluster has a later backup of volume {qualified}: for that, use --backup {}",
+                later.id
+            ));
+        }
         self.choice.volumes.push(ChosenVolume { stack: stack.clone(), name: name.to_owned(), source: Some(source) });
         Ok(())
     }
@@ -181,8 +194,9 @@ impl<'a> Chooser<'a> {
     fn add_lost(&mut self, volumes: &[&Arc<Volume>]) -> Result<(), Error> {
         for volume in volumes {
             let Volume { stack, name, .. } = volume.as_ref();
+            let last = self.state.last_backup_of(volume);
             let is_disposable = volume.options.get("type").is_some_and(|kind| kind == "tmpfs")
-                || (volume.is_directory() && setup(self.state)?.excludes(volume) && !has_backup(self.state, volume));
+                || (volume.is_directory() && setup(self.state)?.excludes(volume) && last.is_none());
             if is_disposable {
                 confinement::protected(self.state, stack).check_volume(volume)?;
                 self.choice.volumes.push(ChosenVolume { stack: stack.clone(), name: name.clone(), source: None });
@@ -190,7 +204,10 @@ impl<'a> Chooser<'a> {
                 self.add(stack, name, stack)?;
             } else {
                 let lack = self.no_backup(&format!("the lost volume {}", volume.qualified_name()));
-                self.warn(format!("{lack}; its services wait until it is removed and created again"));
+                self.warn(match last {
+                    Some(last) => format!("{lack}; its last backup is {}", last.id),
+                    None => format!("{lack}; its services wait until it is removed and created again"),
+                });
             }
         }
         Ok(())

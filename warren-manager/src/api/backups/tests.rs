@@ -74,6 +74,8 @@ fn what_the_former_cluster_stores_later_is_neither_deleted_nor_preferred() {
         apply(&mut rehearsal, [Change::Backup(BackupChange::Import(found.clone()))]);
         assert_eq!(retention::expired(&rehearsal, &v1::BackupSettings::default()), BTreeSet::new());
         assert_eq!(restored(&rehearsal, &v1::RestoreBackupRequest::default(), "").expect("a choice"), [preferred]);
+        let choice = selection::choose(&rehearsal, &v1::RestoreBackupRequest::default(), |_| false).expect("a choice");
+        assert_eq!(choice.warnings.concat().contains("use --backup 2"), preferred == "a0");
     }
 }
 
