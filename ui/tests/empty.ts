@@ -127,9 +127,9 @@ scenario("an empty cluster", () => {
     await warren(`backup enable --repository ${join(cluster.directory, "repository")} --password-file ${password}`);
     await warren("backup run");
     await shows(page.getByRole("table", { name: "Backups" }), /succeeded.* KiB.*\d m?s/);
-    await visit(page, "/backups?backup=0123456789");
-    await shows(page.getByRole("main"), /There is no backup 0123456789/);
     await isAccessible(page);
     await fitsPhone(page);
+    await visit(page, "/backups?backup=0123456789");
+    await shows(page.getByRole("main"), /There is no backup 0123456789/);
   });
 });
