@@ -42,17 +42,22 @@ pub(super) async fn run(backups: &Backups, percent: u32) -> Result<v1::BackupChe
     repository.settle().await;
     let check =
         v1::BackupCheck { ended_at: Some(store.now().to_proto()), percent, error: damage??.unwrap_or_default() };
+    if !check.error.is_empty() {
+        expired.clear();
+    }
     let changes = [BackupChange::Forget(expired), BackupChange::RecordCheck(check.clone())];
     backups.context.commit_once(String::new(), changes.map(Change::Backup).into()).await?;
     Ok(check)
 }
 
 /// Returns the backups of other clusters that are gone. The one that this cluster was restored from may still run, and
-/// apply its retention.
+/// apply its retention. The loss of the last complete backup is damage all the same.
 fn expired_elsewhere(state: &State, snapshots: &[Snapshot]) -> BTreeSet<String> {
     let lineage = state.lineage();
     let stored: BTreeSet<_> = snapshots.iter().map(|snapshot| snapshot.tag("backup")).collect();
-    let of_others = state.catalogue().backups.iter().filter(|backup| backup.cluster_id != lineage);
+    let last = state.last_complete_backup().map(|backup| &backup.id);
+    let of_others =
+        state.catalogue().backups.iter().filter(|backup| backup.cluster_id != lineage && Some(&backup.id) != last);
     of_others.map(|backup| backup.id.clone()).filter(|id| !stored.contains(id.as_str())).collect()
 }
 
@@ -85,4 +90,23 @@ async fn find_missing(
         }
     }
     read_state(repository, last_state?, password).await.err().map(|error| error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        clock::Timestamp,
+        state::tests::{apply, enable_backups, founded, nightly_backup},
+    };
+
+    #[test]
+    fn only_inherited_backups_before_the_last_may_be_gone() {
+        let mut state = founded();
+        apply(&mut state, [enable_backups(), nightly_backup(0, &[]), nightly_backup(1, &[])]);
+        assert_eq!(expired_elsewhere(&state, &[]), BTreeSet::new());
+
+        state.fork_lineage(Timestamp(1000));
+        assert_eq!(expired_elsewhere(&state, &[]), BTreeSet::from(["0".to_owned()]));
+    }
 }
