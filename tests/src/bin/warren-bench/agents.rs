@@ -18,7 +18,7 @@ pub(crate) const SECTION: Section =
 const AGENTS: usize = 5000;
 
 fn measure() -> Report {
-    let fleet = Fleet::start("bench-idle", &[]);
+    let fleet = Fleet::start("bench-idle");
     let began = Instant::now();
     fleet.join(AGENTS, None);
     let joined = began.elapsed();

@@ -56,7 +56,10 @@ fn measure() -> Report {
     table.row("Warren, until it runs", [millis(running), ratio(running, ctr)]);
     table.row("of that, the agent's calls to containerd", [millis(median_of(|start| start.in_containerd))]);
     table.row("Warren, until all nodes can route to it", [millis(routable), ratio(routable, ctr)]);
-    Report::new([table]).with_headline(millis(running), format!("`ctr run`: {}", millis(ctr)))
+    Report::new([table]).with_headline(
+        format!("{} without the CLI; {} with it, until all nodes route to it", millis(running), millis(routable)),
+        format!("`ctr run`: {}", millis(ctr)),
+    )
 }
 
 /// Returns the milliseconds from a process's start to its exit. `World::run` would add those of its watchdog thread.

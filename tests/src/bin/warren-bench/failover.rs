@@ -60,8 +60,11 @@ fn measure() -> Report {
     let swarm = add_row("`docker service create`", docker());
     let own = add_row("`warren service create`, default election timeout (`warren-manager --profile lan`)", writes);
     add_row("longest gap between acknowledged writes, while four clients write to Warren continuously", gaps);
-    add_row("`warren service create`, if the leader's machine is disconnected too", after_silence);
-    Report::new([table, outages, watching]).with_headline(format!("{own:.2} s"), format!("Docker Swarm: {swarm:.1} s"))
+    let silent = add_row("`warren service create`, if the leader's machine is disconnected too", after_silence);
+    Report::new([table, outages, watching]).with_headline(
+        format!("{own:.2} s ({silent:.1} s if its machine is lost)"),
+        format!("Docker Swarm: {swarm:.1} s"),
+    )
 }
 
 /// Returns for each round, in milliseconds, how long the command-line tool waits for a write at a surviving manager,
@@ -175,13 +178,17 @@ fn docker() -> Vec<f64> {
         let other = (at + 1) % 3;
         daemons[at].daemon.take().expect("it runs").kill();
         let killed = Instant::now();
-        until_within(MAX_WAIT, "a write is acknowledged", || {
+        // Without pauses, as for Warren.
+        loop {
+            assert!(killed.elapsed() < MAX_WAIT, "no write is acknowledged any more");
             number += 1;
             let name = format!("w{number}");
             let create =
                 ["service", "create", "--detach", "--no-resolve-image", "--replicas", "0", "--name", &name, "none"];
-            (daemons[other].run(&create).code == 0).then_some(())
-        });
+            if daemons[other].run(&create).code == 0 {
+                break;
+            }
+        }
         samples.push(ms(killed.elapsed()));
         daemons[at].start(&world, &hosts);
     }

@@ -43,8 +43,11 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// Starts the managers, with additional arguments.
-    pub(crate) fn start(name: &str, arguments: &[&str]) -> Self {
+    /// Starts the managers.
+    pub(crate) fn start(name: &str) -> Self {
+        // The default interval of snapshots. A long election timeout, because the agents compete with the managers for
+        // the processors, and an election would discard the history.
+        let arguments = &["--snapshot-after", "5000", "--profile=wan"];
         let world = World::empty(name);
         let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name).with(arguments));
         let token = cluster::found(&mut managers).parse().expect("a token");
