@@ -142,6 +142,7 @@ impl<'a> Review<'a> {
             | Change::Assign { .. }
             | Change::Refuse { .. }
             | Change::Drain { .. }
+            | Change::RemoveUnready { .. }
             | Change::Observe { .. }
             | Change::DeleteContainer { .. } => Err(Denial::needs_admin("change the cluster")),
         }

@@ -101,7 +101,11 @@ impl ReconcilePlan {
             }
         };
         let changes = self.changes.into_iter().map(|change| {
-            let (Change::Drain { id } | Change::Remove { id } | Change::Observe { id, .. }) = &change else {
+            let (Change::Drain { id }
+            | Change::Remove { id }
+            | Change::RemoveUnready { id }
+            | Change::Observe { id, .. }) = &change
+            else {
                 return change;
             };
             let Some(container) = state.container(id) else { return change };

@@ -9,7 +9,9 @@ use super::{
 };
 use crate::{
     ids::NodeId,
-    state::{Availability, Change, Constraint, Container, DRAINING, Desired, Node, Service, State, duration},
+    state::{
+        Availability, Change, Constraint, Container, DRAINING, Desired, Node, SCHEMA_18, Service, State, duration,
+    },
 };
 
 /// Whether a node is eligible for containers with these constraints, regardless of its health and load.
@@ -129,7 +131,13 @@ impl<'a> ServiceView<'a> {
             return;
         }
         let id = container.id.clone();
-        let drains = self.may_serve(container) && self.state.schema() >= DRAINING;
-        plan.changes.push(if drains { Change::Drain { id } } else { Change::Remove { id } });
+        let schema = self.state.schema();
+        plan.changes.push(if self.may_serve(container) && schema >= DRAINING {
+            Change::Drain { id }
+        } else if !container.status.serves() && schema >= SCHEMA_18 {
+            Change::RemoveUnready { id }
+        } else {
+            Change::Remove { id }
+        });
     }
 }

@@ -319,6 +319,12 @@ pub enum Change {
         /// The container.
         id: ContainerId,
     },
+    /// Like [`Self::Remove`], but ignored if the container has begun to serve since the plan was made. It may have
+    /// requests by now, so the next plan decides.
+    RemoveUnready {
+        /// The container.
+        id: ContainerId,
+    },
     /// Records a status that an agent reports. A report whose state is behind the known one is outdated and ignored.
     Observe {
         /// The container.
@@ -388,6 +394,7 @@ impl Change {
             | Self::DiscardCopies(..)
             | Self::SetAgentSchema { id: _, schema: _ }
             | Self::Backup(_)
+            | Self::RemoveUnready { id: _ }
             | Self::TransferVolume { step: TransferStep::Hold(_) | TransferStep::Release, .. }
             | Self::Notifier(_) => SCHEMA_18,
             Self::RebalanceService { id: _, moved: _ }

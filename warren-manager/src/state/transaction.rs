@@ -224,6 +224,12 @@ impl State {
                 self.want_removed(id);
                 return Ok(None);
             }
+            Change::RemoveUnready { id } => {
+                if self.container(id).is_some_and(|container| !container.status.serves()) {
+                    self.want_removed(id);
+                }
+                return Ok(None);
+            }
             Change::Observe { id, node, status } => {
                 self.observe(id, node, status);
                 return Ok(None);

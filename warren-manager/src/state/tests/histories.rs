@@ -44,6 +44,7 @@ fn container_change() -> impl Strategy<Value = Change> {
         }),
         container_id.clone().prop_map(|id| Change::Drain { id: id.as_str().into() }),
         container_id.clone().prop_map(|id| Change::Remove { id: id.as_str().into() }),
+        container_id.clone().prop_map(|id| Change::RemoveUnready { id: id.as_str().into() }),
         (container_id.clone(), node_id, observed).prop_map(|(id, node, state)| observe(&id, &node, state, 9)),
         container_id.prop_map(|id| Change::DeleteContainer { id: id.as_str().into() }),
     ]
@@ -444,6 +445,7 @@ fn kind_of(change: &Change) -> usize {
         Change::Notifier(_) => 56,
         Change::SetAgentSchema { .. } => 57,
         Change::Backup(_) => 58,
+        Change::RemoveUnready { .. } => 59,
     }
 }
 
@@ -461,7 +463,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..59).collect());
+    assert_eq!(kinds, (0..60).collect());
 }
 
 proptest! {
