@@ -20,7 +20,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use warren_proto::v1;
+use warren_proto::v1::{self, DeploymentStrategy::Rolling};
 use warren_spec::Stack;
 
 use self::evidence::{Evidence, Subject};
@@ -111,6 +111,8 @@ impl Verdicts {
             let Some(container) = container else { continue };
             // The failures of a caller that is being deployed itself may be its own.
             if let Some(evidence) = all.get_mut(&container.service) {
+                let rolling = state.active_deployment(&container.service).filter(|it| it.strategy == Rolling);
+                evidence.handover.wave_weight = rolling.and_then(|deployment| deployment.weight);
                 evidence.record(node, &container, sample, now);
             } else if container.node.as_ref() == Some(node)
                 && let Some(served) = sample.served.and_then(|served| served.requests)

@@ -8,7 +8,7 @@ use std::ops::Add;
 /// Operations of the new containers below which they are never worse.
 pub(super) const MIN_SAMPLES: f64 = 20.0;
 /// Operations of the new containers from which they can be no worse. If one in 20 fails, 95 % of such samples show it.
-const ENOUGH_SAMPLES: f64 = 60.0;
+pub(super) const ENOUGH_SAMPLES: f64 = 60.0;
 /// Bound on the probability that independent failures at equal rates ever look significant, however often one looks.
 const FALSE_ALARMS: f64 = 1e-4;
 /// Number of failed or unanswered operations that are more than a mishap.
