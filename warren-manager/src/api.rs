@@ -26,6 +26,7 @@ mod ports;
 mod problems;
 mod raft;
 mod rebalance;
+mod reflection;
 mod secrets;
 mod services;
 mod stacks;
@@ -150,13 +151,6 @@ const MAX_SECRET_REQUEST: usize = 16 << 20;
 /// reads, because only the objects that change count towards the limit of an apply.
 const MAX_APPLY_REQUEST: usize = 80 << 20;
 
-/// Everything that the API serves, as encoded descriptors.
-const DESCRIPTORS: [&[u8]; 3] = [
-    warren_proto::FILE_DESCRIPTOR_SET,
-    tonic_health::pb::FILE_DESCRIPTOR_SET,
-    tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
-];
-
 /// Maximum size in bytes of a request to services that can be called without a certificate. A request for a
 /// certificate, with its token, is a tenth of that. Larger requests are rejected by their length, before memory is
 /// allocated for them.
@@ -214,6 +208,7 @@ pub(crate) fn router(
                 .max_encoding_message_size(MAX_MESSAGE),
         )
         .add_service(DispatcherServer::new(dispatcher))
+        .add_service(reflection::Reflection)
         .add_service(health.max_decoding_message_size(MAX_NEWCOMER));
     if let Some(store) = &context.blobs {
         let blobs = BlobsServer::new(blobs::Blobs::new(context.clone(), store.clone()));
@@ -221,16 +216,6 @@ pub(crate) fn router(
             .add_service(blobs.accept_compressed(CompressionEncoding::Gzip))
             .add_service(BlobCopiesServer::new(blobs::copies::BlobCopies(context.clone(), store.clone())))
             .add_service(ImagesServer::new(images::Images(context.clone(), store.clone())));
-    }
-    // The reflection service adds its own descriptors.
-    let [own, health, _] = DESCRIPTORS;
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(own)
-        .register_encoded_file_descriptor_set(health)
-        .build_v1();
-    match reflection {
-        Ok(reflection) => drop(routes.add_service(reflection)),
-        Err(error) => tracing::error!(%error, "reflection is not served"),
     }
     routes.routes()
 }

@@ -20,7 +20,6 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 use tracing::{Instrument as _, Span, field};
 
-use super::DESCRIPTORS;
 use crate::{access::front::is_forwarded, metrics::ManagerMetrics};
 
 /// Middleware that measures the API's services.
@@ -77,7 +76,11 @@ impl Methods {
 
 /// Returns `package.Service/Method` for every method that is served.
 fn names() -> Vec<String> {
-    let files = DESCRIPTORS.into_iter().filter_map(|set| FileDescriptorSet::decode(set).ok()).flat_map(|set| set.file);
+    // Decoding Warren's own descriptors would leave megabytes of the heap in use.
+    let own = warren_proto::Method::ALL.iter().map(|method| method.path.trim_start_matches('/').to_owned());
+
+    let standard = [tonic_health::pb::FILE_DESCRIPTOR_SET, tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET];
+    let files = standard.into_iter().filter_map(|set| FileDescriptorSet::decode(set).ok()).flat_map(|set| set.file);
     let services = files.flat_map(|file| {
         let package = file.package().to_owned();
         file.service.into_iter().map(move |service| (package.clone(), service))
@@ -87,6 +90,7 @@ fn names() -> Vec<String> {
             let prefix = format!("{package}.{}", service.name());
             service.method.into_iter().map(move |method| format!("{prefix}/{}", method.name()))
         })
+        .chain(own)
         .collect()
 }
 
