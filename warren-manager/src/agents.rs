@@ -8,6 +8,7 @@ pub(crate) mod pace;
 mod relay;
 mod reports;
 mod samples;
+mod work_queue;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -43,6 +44,7 @@ use hello::Unrecorded;
 pub(crate) use relay::{Relay, TransferCall};
 use reports::Reports;
 pub(crate) use samples::SampleCollector;
+use work_queue::WorkQueue;
 
 /// Capacity of the queue of messages to one agent.
 const QUEUE: usize = 16;
@@ -71,6 +73,7 @@ pub(crate) struct Dispatcher {
     liveness: Liveness,
     collected: Collected,
     history: History,
+    telemetry_queue: WorkQueue,
     metrics: Arc<ManagerMetrics>,
     reports: Reports,
     directory: watch::Receiver<Directory>,
@@ -111,6 +114,7 @@ impl Dispatcher {
             liveness,
             collected,
             history,
+            telemetry_queue: WorkQueue::default(),
             metrics,
             reports,
             directory,
@@ -177,7 +181,7 @@ impl Dispatcher {
         managers.mark_unchanged();
         let mut position = None;
         let mut leads = self.leads.clone();
-        let (mut sent_authorities, mut sent_revision) = (None, None);
+        let (mut sent_bundle, mut sent_revision) = (None, None);
         loop {
             let view = state.borrow_and_update().clone();
             if view.node(&node).is_none() {
@@ -212,10 +216,10 @@ impl Dispatcher {
                     return;
                 }
             }
-            let authorities = view.is_admitted(&node).then(|| authorities(&view)).flatten();
-            if authorities != sent_authorities {
-                sent_authorities.clone_from(&authorities);
-                if let Some(message) = authorities
+            let bundle = view.is_admitted(&node).then(|| TrustBundle::of(&view)).flatten();
+            if bundle != sent_bundle {
+                sent_bundle = bundle;
+                if let Some(message) = sent_bundle.as_ref().map(TrustBundle::announcement)
                     && to.send(Ok(wrap(manager_message::Message::Authorities(message)))).await.is_err()
                 {
                     return;
@@ -283,16 +287,7 @@ impl Dispatcher {
                 }
                 Some(agent_message::Message::Telemetry(snapshot)) => {
                     self.compare_clock(node, snapshot.taken_at);
-                    let term = self.store.raft().status().term;
-                    let record = |readings| self.history.add_telemetry(node, readings);
-                    let accepted = self.collected.accept(term, session, node, hostname, snapshot, record);
-                    if accepted == Err(NotAccepted::TooMuch) {
-                        self.liveness.set_refused(node, "it has too many metric series", self.store.now());
-                    }
-                    match accepted {
-                        Ok(()) => self.metrics.accepted_telemetry.add(hostname, 1),
-                        Err(_) => self.metrics.rejected_telemetry.add(hostname, 1),
-                    }
+                    self.telemetry_queue.run(|| self.add_telemetry(session, node, hostname, snapshot)).await;
                 }
                 Some(agent_message::Message::Usage(usage)) => self.history.add_usage(node, usage),
                 Some(agent_message::Message::Conditions(report)) => self.set_conditions(node, report),
@@ -302,6 +297,19 @@ impl Dispatcher {
                 Some(agent_message::Message::Heartbeat(heartbeat)) => self.compare_clock(node, heartbeat.sent_at),
                 Some(agent_message::Message::Hello(_)) | None => {}
             }
+        }
+    }
+
+    fn add_telemetry(&self, session: SessionNumber, node: &NodeId, hostname: &str, snapshot: v1::TelemetrySnapshot) {
+        let term = self.store.raft().status().term;
+        let record = |readings| self.history.add_telemetry(node, readings);
+        let accepted = self.collected.accept(term, session, node, hostname, snapshot, record);
+        if accepted == Err(NotAccepted::TooMuch) {
+            self.liveness.set_refused(node, "it has too many metric series", self.store.now());
+        }
+        match accepted {
+            Ok(()) => self.metrics.accepted_telemetry.add(hostname, 1),
+            Err(_) => self.metrics.rejected_telemetry.add(hostname, 1),
         }
     }
 
@@ -364,11 +372,24 @@ fn follow_managers(raft: warren_raft::Node) -> watch::Receiver<v1::ManagerList> 
     receiver
 }
 
-/// Returns the digest of the trust bundle; `None` if the cluster has no certificate authority.
-fn authorities(state: &State) -> Option<v1::Authorities> {
-    let cluster = state.cluster().filter(|cluster| cluster.authority.is_some())?;
-    let digest = warren_pki::authorities_digest(&cluster.authorities());
-    Some(v1::Authorities { digest, confirm: cluster.rotation.is_some() })
+/// The certificates that members trust. Each session compares it after each change of the state, which is much cheaper
+/// than computing its digest.
+#[derive(PartialEq, Eq)]
+struct TrustBundle {
+    pem: String,
+    is_rotating: bool,
+}
+
+impl TrustBundle {
+    /// Returns `None` if the cluster has no certificate authority.
+    fn of(state: &State) -> Option<Self> {
+        let cluster = state.cluster().filter(|cluster| cluster.authority.is_some())?;
+        Some(Self { pem: cluster.authorities(), is_rotating: cluster.rotation.is_some() })
+    }
+
+    fn announcement(&self) -> v1::Authorities {
+        v1::Authorities { digest: warren_pki::authorities_digest(&self.pem), confirm: self.is_rotating }
+    }
 }
 
 fn wrap(message: manager_message::Message) -> v1::ManagerMessage {
