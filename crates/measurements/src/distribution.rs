@@ -34,7 +34,11 @@ impl Distribution {
 
     /// Adds all observations of `other`.
     pub fn merge(&mut self, other: &Self) {
-        other.buckets().for_each(|(bucket, count)| self.add(bucket, count));
+        if self.buckets.is_empty() {
+            self.buckets.clone_from(&other.buckets);
+        } else {
+            other.buckets().for_each(|(bucket, count)| self.add(bucket, count));
+        }
     }
 
     /// Returns the buckets that are not empty, in ascending order, each with its observations.
@@ -87,7 +91,14 @@ impl Distribution {
     }
 
     fn position(&self, bucket: i32) -> Result<usize, usize> {
-        self.buckets.binary_search_by_key(&bucket, |(bucket, _)| *bucket)
+        // Most distributions are built in ascending order, and have few gaps.
+        let Some((last, _)) = self.buckets.last().filter(|(last, _)| *last >= bucket) else {
+            return Err(self.buckets.len());
+        };
+        match (self.buckets.len() - 1).checked_sub(last.abs_diff(bucket) as usize) {
+            Some(at) if self.buckets[at].0 == bucket => Ok(at),
+            _ => self.buckets.binary_search_by_key(&bucket, |(bucket, _)| *bucket),
+        }
     }
 }
 
@@ -98,8 +109,9 @@ fn seconds(bucket: f64) -> f64 {
 
 impl FromIterator<(i32, u64)> for Distribution {
     fn from_iter<I: IntoIterator<Item = (i32, u64)>>(buckets: I) -> Self {
-        let mut distribution = Self::EMPTY;
-        buckets.into_iter().for_each(|(bucket, count)| distribution.add(bucket, count));
+        let buckets = buckets.into_iter();
+        let mut distribution = Self { buckets: Vec::with_capacity(buckets.size_hint().0) };
+        buckets.for_each(|(bucket, count)| distribution.add(bucket, count));
         distribution.buckets.shrink_to_fit();
         distribution
     }

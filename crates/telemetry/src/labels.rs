@@ -52,9 +52,13 @@ impl<'a> FromIterator<(&'a str, &'a str)> for Labels {
     fn from_iter<I: IntoIterator<Item = (&'a str, &'a str)>>(labels: I) -> Self {
         let mut labels = Vec::from_iter(labels);
         labels.sort_unstable();
-        let mut text = String::new();
+        let mut text = String::with_capacity(labels.iter().map(|(name, value)| name.len() + value.len() + 2).sum());
         for part in labels.into_iter().flat_map(<[_; 2]>::from) {
-            text.extend(part.split(END));
+            if part.contains(END) {
+                text.extend(part.split(END));
+            } else {
+                text.push_str(part);
+            }
             text.push(END);
         }
         Self(text.into())

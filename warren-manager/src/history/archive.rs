@@ -186,11 +186,14 @@ impl Track {
             let first = self.index(topic, span.end) * COLUMNS;
             cells.extend(tally.cells().map(|(column, amount)| (first + column, amount)));
         }
+        // Then each frame only has to merge two sorted lists.
+        cells.sort_by_key(|(column, _)| *column);
+
         let length = Tier::Fine.step();
         for begin in (span.start / length..=span.end / length).map(|step| step * length) {
             let part = |amount| share_before(begin + length, span, amount) - share_before(begin, span, amount);
-            let parts = cells.iter().map(|(column, amount)| (*column, part(*amount)));
-            let parts: Vec<_> = parts.filter(|(_, amount)| *amount > 0).collect();
+            let mut parts: Vec<_> = cells.iter().map(|(column, amount)| (*column, part(*amount))).collect();
+            parts.retain(|(_, amount)| *amount > 0);
             for tier in Tier::ALL {
                 let step = begin / tier.step();
                 if !parts.is_empty() && step >= horizons[tier as usize] {

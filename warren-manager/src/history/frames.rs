@@ -24,7 +24,13 @@ impl Frames {
         let index = self.extend_to(step);
         let begin = self.offset(index);
         let old = begin..begin + self.lengths[index] as usize;
-        let frame = encode(decode(&self.bytes[old.clone()]).chain(cells.iter().copied()).collect());
+
+        // Each cell takes at least a byte.
+        let mut all = Vec::with_capacity(old.len() + cells.len());
+        all.extend(decode(&self.bytes[old.clone()]));
+        all.extend_from_slice(cells);
+        let frame = encode(all);
+
         if self.bytes.capacity() - self.bytes.len() < frame.len() {
             self.bytes.reserve_exact(frame.len() + slack(self.bytes.len()));
         }

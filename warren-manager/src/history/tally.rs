@@ -125,7 +125,10 @@ impl Tally {
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
-        other.cells().for_each(|(column, amount)| self.add(column, amount));
+        for (counter, amount) in self.counters.iter_mut().zip(other.counters) {
+            *counter = counter.saturating_add(amount);
+        }
+        self.durations.merge(&other.durations);
     }
 
     /// Returns the columns that are not zero.

@@ -110,7 +110,7 @@ fn size_of_a_day(tallies: &[(Topic, Tally)]) -> usize {
     sizes.max().unwrap()
 }
 
-/// Prints the figures of docs/history.md. Histories share nothing, so their sizes add up.
+/// Prints the sizes. Histories share nothing, so their sizes add up.
 #[test]
 fn a_day_of_a_thousand_busy_services_fits() {
     let usage =
