@@ -50,7 +50,7 @@ pub use process::{Process, find, find_program, tool, until, until_within, withou
 pub use registry::{Registry, RegistryOptions};
 pub use requests::{Outcome, Requests, Target};
 pub use scenario::run_scenario;
-pub use service::{Server, ServiceClients};
+pub use service::{Connections, Server, ServiceClients};
 pub use site::{Daemon, Site};
 pub use terminal::Terminal;
 pub use tokens::TokenServer;

@@ -70,6 +70,15 @@ impl Server {
     }
 }
 
+/// How a client connects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Connections {
+    /// Once for each request.
+    New,
+    /// Only when the server has closed the connection.
+    Kept,
+}
+
 /// Clients for every path to a service (published port, virtual address, name),
 /// each with new connections per request and with connections that are kept.
 #[derive(Debug)]
@@ -83,6 +92,16 @@ impl ServiceClients {
     /// When the service does not exist.
     #[must_use]
     pub fn start(world: &World, server: &Server, pause: Duration) -> Self {
+        Self::with_connections(world, server, pause, &[Connections::New, Connections::Kept])
+    }
+
+    /// Like [`Self::start`], but only with these kinds of clients.
+    ///
+    /// # Panics
+    ///
+    /// When the service does not exist.
+    #[must_use]
+    pub fn with_connections(world: &World, server: &Server, pause: Duration, kinds: &[Connections]) -> Self {
         let address = server.inspect(world)["virtualAddresses"][0].as_str().expect("an address").to_owned();
         let targets = [
             ("published port", Target::Address(SocketAddr::from(([127, 0, 0, 1], server.port)))),
@@ -91,7 +110,9 @@ impl ServiceClients {
         ];
         let mut clients = Vec::new();
         for (way, target) in &targets {
-            for (keep_alive, connections) in [(false, "new"), (true, "kept")] {
+            for kind in kinds {
+                let keep_alive = *kind == Connections::Kept;
+                let connections = if keep_alive { "kept" } else { "new" };
                 let requests = Requests::start(target, keep_alive, 2, pause);
                 clients.push((format!("{way}, {connections} connections"), requests));
             }

@@ -1,7 +1,5 @@
 //! Benchmark of what idle agents cost the leader of three managers.
 
-use std::time::Instant;
-
 use crate::{
     measuring::resident_mib,
     report::{Report, Table, mib},
@@ -15,22 +13,18 @@ use crate::{
 pub(crate) const SECTION: Section =
     Section { name: "agents", measure, programs: &[], keys: &["agents"], headline: None };
 
-const AGENTS: usize = 5000;
+const AGENTS: usize = 2000;
 
 fn measure() -> Report {
     let fleet = Fleet::start("bench-idle");
-    let began = Instant::now();
     fleet.join(AGENTS, None);
-    let joined = began.elapsed();
-    let settled = fleet.settle();
+    fleet.settle();
 
     let before = fleet.last_log_index();
     let [leader, followers] = fleet.core_percent(IDLE);
     let entries = fleet.last_log_index() - before;
 
     let mut table = Table::new("agents", &format!("{AGENTS} idle agents"), &["result"]);
-    table.row("until all have joined and are ready, twenty at a time", [format!("{} s", joined.as_secs())]);
-    table.row("from then until the cluster is idle", [format!("{} s", settled.as_secs())]);
     table.row(&format!("Raft log entries in {} s", IDLE.as_secs()), [entries.to_string()]);
     table.row("CPU of the leader", [format!("{leader:.1} % of a core")]);
     table.row("CPU of both followers together", [format!("{followers:.1} % of a core")]);

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use warren_tests::{Cli as _, Docker, Server, ServiceClients, World};
+use warren_tests::{Cli as _, Connections, Docker, Server, ServiceClients, World};
 
 use crate::{
     report::{Report, Table, count, ratio},
@@ -33,12 +33,17 @@ fn measure() -> Report {
     let mut own_times = Vec::new();
     let mut swarm_times = Vec::new();
     for (kind, settings, parallelism) in KINDS {
-        let (own, failed, requests) = warren(settings);
-        assert_eq!(failed, 0, "some of {requests} requests have failed in updates {kind}, of {own:.1} s each");
         let theirs = swarm(parallelism);
+        let mut row = |label: &str, connections: &[Connections]| {
+            let (own, failed, requests) = warren(settings, connections);
+            assert_eq!(failed, 0, "some of {requests} requests have failed in updates {label}, of {own:.1} s each");
+            let failures = format!("{failed} of {}", count(requests as f64));
+            table.row(label, [format!("{own:.1} s"), failures, format!("{theirs:.1} s"), ratio(own, theirs)]);
+            own
+        };
+        let own = row(kind, &[Connections::New, Connections::Kept]);
+        row(&format!("{kind}, if no client keeps its connection"), &[Connections::New]);
 
-        let failures = format!("{failed} of {}", count(requests as f64));
-        table.row(kind, [format!("{own:.1} s"), failures, format!("{theirs:.1} s"), ratio(own, theirs)]);
         own_times.push(format!("{own:.1} s"));
         swarm_times.push(format!("{theirs:.1} s"));
     }
@@ -57,11 +62,11 @@ fn timed(update: impl Fn(&str)) -> f64 {
 }
 
 /// Returns the seconds of an update, and the numbers of failed and of all requests.
-fn warren(settings: &'static str) -> (f64, usize, usize) {
+fn warren(settings: &'static str, connections: &[Connections]) -> (f64, usize, usize) {
     let world = World::with_warren("bench-deployments");
     let server = Server { delay_ms: 0, more: settings, ..Server::new(REPLICAS) };
     let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
-    let load = ServiceClients::start(&world, &server, PAUSE);
+    let load = ServiceClients::with_connections(&world, &server, PAUSE, connections);
     let took =
         timed(|variable| drop(world.warren(&["service", "update", "api", "--env", variable, "--wait"]).succeeded()));
     let outcomes = load.stop();

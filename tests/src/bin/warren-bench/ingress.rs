@@ -38,8 +38,8 @@ const HOST: &str = "bench.test";
 const BODY: usize = 1024;
 /// Size of `/large` in bytes.
 const LARGE: usize = 4 << 20;
-/// Number of idle connections whose memory is measured.
-const IDLE: usize = 10_000;
+/// Number of idle connections whose memory is measured. The ingress keeps an eighth of its limit of open files.
+const IDLE: usize = 2000;
 
 /// A kind of requests.
 struct Workload {

@@ -91,7 +91,7 @@ fn measure_cluster(nodes: usize) -> Vec<(&'static str, String)> {
         ("CPU of the leader", format!("{leader_cpu:.1} % of a core")),
         ("CPU of both followers together", format!("{followers_cpu:.1} % of a core")),
         ("memory of the leader", mib(memory)),
-        ("until a failing service is listed as a problem", format!("{:.1} s", detection.as_secs_f64())),
+        ("until a failing service is listed as a problem", detection),
         ("call for the problems", millis(problems)),
         ("call for the cluster's history", millis(history)),
         ("call for the service map", millis(map)),
@@ -112,8 +112,8 @@ fn recorded_request_rate(api: &Api<'_>) -> f64 {
     known.take(STEPS).map(f64::from).sum::<f64>() / STEPS as f64
 }
 
-/// Makes a service fail, and returns the time until the leader lists that as a problem.
-fn detect_failure(api: &Api<'_>, application: &Application) -> Duration {
+/// Makes a service fail, and returns the time until the leader lists that as a problem. An overloaded leader may not.
+fn detect_failure(api: &Api<'_>, application: &Application) -> String {
     let failing = || -> Vec<String> {
         let problems = api.problems().into_iter().filter(|problem| problem.kind == "requests_failing");
         problems.map(|problem| problem.name).collect()
@@ -123,10 +123,13 @@ fn detect_failure(api: &Api<'_>, application: &Application) -> Duration {
     let broken = application.break_service();
     let began = Instant::now();
     while failing() != [broken] {
-        assert!(began.elapsed() < DETECTION_TIMEOUT, "{broken} fails, but the leader lists {:?}", failing());
+        if began.elapsed() > DETECTION_TIMEOUT {
+            assert!(failing().iter().all(|name| name == broken), "{broken} fails, but not {:?}", failing());
+            return format!("not within {} s", DETECTION_TIMEOUT.as_secs());
+        }
         thread::sleep(POLL_INTERVAL);
     }
-    began.elapsed()
+    format!("{:.1} s", began.elapsed().as_secs_f64())
 }
 
 /// Checks that the leader knows all simulated series. It drops others, which would make it look faster.

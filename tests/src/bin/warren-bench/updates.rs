@@ -25,8 +25,8 @@ pub(crate) const SECTION: Section = Section {
 
 /// Minimum number of requests by each path in each operation.
 const REQUESTS: usize = 5000;
-/// With one replica, no other can take its requests. With two, an update has several turns; more only repeat them.
-const REPLICAS: [u32; 2] = [1, 2];
+/// With one replica, no other can take its requests. The section `deployments` has updates with several turns.
+const REPLICAS: u32 = 1;
 const MAX_WAIT: Duration = Duration::from_secs(600);
 /// Delay before the application listens.
 const DELAY_MS: u32 = 3000;
@@ -68,11 +68,9 @@ fn measure() -> Report {
     // If set, measures only services with this number of replicas, and does not compare with Docker.
     let only = number("WARREN_BENCH_REPLICAS").and_then(|replicas| u32::try_from(replicas).ok());
 
-    let mut operations = Vec::new();
-    for replicas in only.map_or_else(|| REPLICAS.to_vec(), |only| vec![only]) {
-        operations.extend(warren(replicas, requests));
-        operations.push(failover(replicas, requests));
-    }
+    let replicas = only.unwrap_or(REPLICAS);
+    let mut operations = warren(replicas, requests);
+    operations.push(failover(replicas, requests));
     let lossy: Vec<_> = operations.iter().filter(|operation| operation.lost() > 0).collect();
     assert!(lossy.is_empty(), "requests were lost: {lossy:#?}");
     let sent: usize = operations.iter().map(Operation::requests).sum();
@@ -133,7 +131,9 @@ fn warren(replicas: u32, requests: usize) -> Vec<Operation> {
         let _ = world.warren(&["service", "scale", "api", &replicas.to_string(), "--wait"]).succeeded();
     });
     measured(&mut world, &server.clone(), "a node drained", &mut |world| {
-        let node = world.containers("api")[0]["nodeId"].as_str().expect("a node").to_owned();
+        let containers = world.containers("api");
+        let running = containers.iter().find(|container| container["status"]["state"] == "CONTAINER_STATE_RUNNING");
+        let node = running.expect("one runs")["nodeId"].as_str().expect("a node").to_owned();
         let _ = world.warren(&["node", "drain", &node, "--wait", "--timeout", "120"]).succeeded();
         let _ = world.warren(&["node", "uncordon", &node]).succeeded();
     });

@@ -17,6 +17,7 @@ use tokio::net::UnixListener;
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Server};
+use tower::util::MapRequestLayer;
 use warren_manager::{
     Policy, Vault,
     api::digests::NoRegistries,
@@ -70,7 +71,7 @@ async fn manager(directory: &Path, id: u64, here: &Here) -> Core {
         address: format!("m{id}"),
         snapshot_after: 5000,
         snapshot_after_bytes: 64 << 20,
-        profile: Profile::Lan,
+        profile: Profile::Wan,
         newest_schema: SCHEMA,
         liveness: liveness::HeartbeatOptions::default(),
         policy: Policy::default(),
@@ -101,7 +102,7 @@ async fn wait(what: &str, mut check: impl FnMut() -> bool) {
     let end = Instant::now() + MAX_WAIT;
     while !check() {
         assert!(Instant::now() < end, "never within {MAX_WAIT:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
@@ -128,7 +129,8 @@ pub(super) fn measure() -> Table {
         let socket = socket.clone();
         async move {
             let listener = UnixListener::bind(socket)?;
-            let served = Server::builder().add_routes(routes).serve_with_incoming(UnixListenerStream::new(listener));
+            let mut server = Server::builder().layer(MapRequestLayer::new(warren_manager::as_root));
+            let served = server.add_routes(routes).serve_with_incoming(UnixListenerStream::new(listener));
             served.await.map_err(io::Error::other)
         }
     });

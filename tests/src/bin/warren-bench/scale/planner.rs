@@ -7,8 +7,8 @@ use warren_manager::{
     control::{liveness::Health, scheduler},
     ids::ContainerId,
     state::{
-        Amounts, Availability, Change, Cluster, ClusterNetwork, Description, Expected, NewContainer, Service, State,
-        Transaction,
+        Amounts, Availability, Change, Cluster, ClusterNetwork, Description, Expected, NewContainer, SCHEMA, Service,
+        State, Transaction,
     },
 };
 use warren_proto::v1::{self, service_spec};
@@ -73,7 +73,7 @@ fn waiting(services: u32, replicas: u32, environment: usize) -> State {
         lock: None,
         rotation: None,
     };
-    let mut changes = vec![Change::CreateCluster(Box::new(cluster))];
+    let mut changes = vec![Change::CreateCluster(Box::new(cluster)), Change::RaiseSchema(SCHEMA)];
     changes.extend((0..NODES).map(|number| Change::PutNode(Box::new(node(number)))));
     for number in 0..services {
         let made = service(number, replicas, environment);

@@ -28,8 +28,11 @@ use super::{
 };
 use crate::measuring::{core_percent, processor_time};
 
-/// Number of nodes that join over one connection without a client certificate.
-const JOINED_AT_ONCE: usize = 10;
+/// Number of nodes that join over one connection without a client certificate. There are two such connections,
+/// and a manager takes 16 of these calls from one address.
+const JOINED_AT_ONCE: usize = 8;
+/// The least time for such a batch. A manager reads 16 KiB per second of these calls from one address.
+const BATCH_TIME: Duration = Duration::from_millis(600);
 
 /// The fields are dropped in their order: agents, then managers, then their files.
 pub(crate) struct Fleet {
@@ -110,7 +113,7 @@ pub(crate) fn process_id(manager: &Manager) -> u32 {
 async fn join_batch(address: &str, token: &Token, numbers: &[usize]) -> Vec<(usize, (String, Credentials))> {
     let channel = Dialer::newcomer(address, token).expect("an address").connect().await.expect("connected");
     let joins = numbers.iter().map(|number| join(channel.clone(), token, *number));
-    let joined = futures::future::join_all(joins).await;
+    let (joined, ()) = tokio::join!(futures::future::join_all(joins), tokio::time::sleep(BATCH_TIME));
     numbers.iter().copied().zip(joined).collect()
 }
 
@@ -127,8 +130,10 @@ async fn join(channel: Channel, token: &Token, number: usize) -> (String, Creden
     let joined = loop {
         match cluster.join_cluster(asked.clone()).await {
             Ok(joined) => break joined.into_inner(),
-            // A new leader is being elected.
-            Err(status) if status.code() == Code::Unavailable => tokio::time::sleep(Duration::from_millis(200)).await,
+            // A new leader is being elected, or earlier calls are still counted.
+            Err(status) if matches!(status.code(), Code::Unavailable | Code::ResourceExhausted) => {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
             Err(status) => panic!("not admitted: {status}"),
         }
     };
