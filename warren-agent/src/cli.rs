@@ -310,7 +310,7 @@ pub struct NodeArguments {
     #[arg(long, env = "WARREN_NO_PROBES")]
     pub no_probes: bool,
     /// Seconds between the agent's reports of its metrics to the leader; at least the heartbeat interval (2 s, longer
-    /// with more than a thousand nodes).
+    /// with more than a thousand nodes), and 4 or 8 s while the leader cannot keep up.
     #[arg(long, env = "WARREN_TELEMETRY_INTERVAL_S", default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..))]
     pub telemetry_interval_s: u64,
     #[command(flatten)]

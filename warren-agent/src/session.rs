@@ -300,6 +300,7 @@ impl Session<'_> {
     ) -> Result<std::convert::Infallible, Ended> {
         let Opened { sender, mut incoming, channel, whereabouts, dispatcher, welcome } = opened;
         let mut period = positive(welcome.heartbeat_period, DEFAULT_PERIOD);
+        let mut snapshot_interval = self.options.telemetry_interval.max(period);
         let mut sent_conditions = self.conditions();
         send(&sender, agent_message::Message::Conditions(sent_conditions.clone())).await?;
         self.link.up();
@@ -342,7 +343,13 @@ impl Session<'_> {
                         Some(manager_message::Message::Assignments(message)) => supervisor.assign(message)?,
                         Some(manager_message::Message::HeartbeatPeriod(message)) => {
                             period = positive(message.period, period);
+                            let shortest = positive(message.min_telemetry_interval, period).max(period);
+                            snapshot_interval = self.options.telemetry_interval.max(shortest);
                             set_period.send_replace(period);
+                            if message.min_telemetry_interval.is_some() {
+                                // All nodes get this message at once, and must not report at once.
+                                next_snapshot = Instant::now() + snapshot_interval.mul_f64(rand::random());
+                            }
                         }
                         Some(manager_message::Message::Network(part)) => {
                             if let Some(update) = parts.add_part(part) {
@@ -377,7 +384,7 @@ impl Session<'_> {
                     }
                 }
                 () = sleep_until(next_snapshot) => {
-                    next_snapshot = Instant::now() + self.options.telemetry_interval.max(period);
+                    next_snapshot = Instant::now() + snapshot_interval;
                     for part in sent_telemetry.next(self.collect().await, welcome.incremental_telemetry) {
                         let (epoch, taken_at) = (self.options.epoch.clone(), Some(tasks::now()));
                         let snapshot = v1::TelemetrySnapshot { epoch, taken_at, ..part };

@@ -8,7 +8,7 @@ pub(crate) mod pace;
 mod relay;
 mod reports;
 mod samples;
-mod work_queue;
+mod telemetry_queue;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
@@ -44,7 +44,7 @@ use hello::Unrecorded;
 pub(crate) use relay::{Relay, TransferCall};
 use reports::Reports;
 pub(crate) use samples::SampleCollector;
-use work_queue::WorkQueue;
+use telemetry_queue::TelemetryQueue;
 
 /// Capacity of the queue of messages to one agent.
 const QUEUE: usize = 16;
@@ -73,7 +73,7 @@ pub(crate) struct Dispatcher {
     liveness: Liveness,
     collected: Collected,
     history: History,
-    telemetry_queue: WorkQueue,
+    telemetry_queue: TelemetryQueue,
     metrics: Arc<ManagerMetrics>,
     reports: Reports,
     directory: watch::Receiver<Directory>,
@@ -114,7 +114,7 @@ impl Dispatcher {
             liveness,
             collected,
             history,
-            telemetry_queue: WorkQueue::default(),
+            telemetry_queue: TelemetryQueue::new(),
             metrics,
             reports,
             directory,
@@ -164,6 +164,13 @@ impl Dispatcher {
         Moment { now, leads_since: now.shifted(-led) }
     }
 
+    fn periods(&self, min_telemetry_interval: Option<Duration>) -> v1::HeartbeatPeriod {
+        v1::HeartbeatPeriod {
+            period: Some(self.liveness.period().into()),
+            min_telemetry_interval: min_telemetry_interval.map(Into::into),
+        }
+    }
+
     /// Sends assignments, authorities, the heartbeat period and the network directory as they change, until the agent
     /// disconnects, its node is removed or this manager loses the leadership.
     async fn send(
@@ -174,7 +181,8 @@ impl Dispatcher {
         to: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
     ) {
         let mut state = self.store.watch();
-        let mut period = self.liveness.period();
+        let mut telemetry_interval = self.telemetry_queue.interval();
+        let mut sent_periods = self.periods(None);
         let (mut directory, mut followed) = (self.directory.clone(), self.followed.clone());
         let mut managers = self.managers.clone();
         // The agent asks for the managers when its session begins.
@@ -225,10 +233,10 @@ impl Dispatcher {
                     return;
                 }
             }
-            if self.liveness.period() != period {
-                period = self.liveness.period();
-                let message = v1::HeartbeatPeriod { period: Some(period.into()) };
-                if to.send(Ok(wrap(manager_message::Message::HeartbeatPeriod(message)))).await.is_err() {
+            let periods = self.periods(*telemetry_interval.borrow_and_update());
+            if periods != sent_periods {
+                sent_periods = periods;
+                if to.send(Ok(wrap(manager_message::Message::HeartbeatPeriod(periods)))).await.is_err() {
                     return;
                 }
             }
@@ -236,6 +244,7 @@ impl Dispatcher {
             tokio::select! {
                 changed = state.changed() => if changed.is_err() { return },
                 changed = directory.changed() => if changed.is_err() { return },
+                changed = telemetry_interval.changed() => if changed.is_err() { return },
                 changed = leads.changed() => if changed.is_err() { return },
                 () = tokio::time::sleep(until_next.unwrap_or_default()), if until_next.is_some() => {}
                 Ok(()) = managers.changed() => {

@@ -69,6 +69,7 @@ fn measure_cluster(nodes: usize) -> Vec<(&'static str, String)> {
 
     // Before any reader: a call for problems makes the leader ask the nodes more often, and a scrape takes memory.
     let [leader_cpu, followers_cpu] = fleet.core_percent(MEASURED);
+    let interval = application.heartbeats_per_report() * HEARTBEAT.as_secs();
     let memory = resident_mib(process_id(leader));
 
     let sent = containers as f64 * REQUESTS as f64 / HEARTBEAT.as_secs_f64();
@@ -88,6 +89,7 @@ fn measure_cluster(nodes: usize) -> Vec<(&'static str, String)> {
         ("ready nodes", ready.to_string()),
         ("services; containers", format!("{}; {}", application.services.len(), count(containers as f64))),
         ("requests per second at the ingress: simulated; in the history", [sent, recorded].map(count).join("; ")),
+        ("interval between a node's reports", format!("{interval} s")),
         ("CPU of the leader", format!("{leader_cpu:.1} % of a core")),
         ("CPU of both followers together", format!("{followers_cpu:.1} % of a core")),
         ("memory of the leader", mib(memory)),

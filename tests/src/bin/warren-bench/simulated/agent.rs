@@ -71,6 +71,11 @@ impl Agent {
                 message = incoming.message() => {
                     let Ok(Some(message)) = message else { return None };
                     self.messages.fetch_add(1, Ordering::Relaxed);
+                    if let Some(manager_message::Message::HeartbeatPeriod(periods)) = &message.message
+                        && let Some(traffic) = &self.traffic
+                    {
+                        traffic.set_interval(periods.min_telemetry_interval.unwrap_or_default().try_into().ok()?);
+                    }
                     match message.message {
                         Some(manager_message::Message::Assignments(assigned)) => {
                             if let Some(traffic) = &mut self.traffic {
@@ -80,7 +85,7 @@ impl Agent {
                         }
                         Some(manager_message::Message::Stats(request)) => self.upload_activity(&dispatcher, request),
                         Some(manager_message::Message::Welcome(v1::Welcome { heartbeat_period: Some(period), .. }))
-                        | Some(manager_message::Message::HeartbeatPeriod(v1::HeartbeatPeriod { period: Some(period) })) => {
+                        | Some(manager_message::Message::HeartbeatPeriod(v1::HeartbeatPeriod { period: Some(period), .. })) => {
                             let period = Duration::try_from(period).ok()?;
                             if period != heartbeat.period() {
                                 heartbeat = interval_at(Instant::now() + period, period);

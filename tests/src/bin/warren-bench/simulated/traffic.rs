@@ -6,7 +6,7 @@ use std::{
     mem,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -15,7 +15,7 @@ use warren_proto::v1::{self, ActivitySignal as Signal, agent_message::Message, s
 
 use super::{HEARTBEAT, series};
 
-/// Requests that a container gets from the ingress between two reports. It sends as many to each of its peers.
+/// Requests that a container gets from the ingress between two heartbeats. It sends as many to each of its peers.
 pub(crate) const REQUESTS: u64 = 20;
 const PEERS: usize = 2;
 /// Requests that it serves meanwhile.
@@ -25,7 +25,7 @@ const FIRST_BUCKET: i32 = -80;
 const BUCKETS: u64 = 32;
 const MEAN_SECONDS: f64 = 0.005;
 /// The leader asks for CPU and memory at every third heartbeat.
-const REPORTS_PER_USAGE: u64 = 3;
+const HEARTBEATS_PER_USAGE: u64 = 3;
 
 /// The services of a cluster, each of which calls the next [`PEERS`]. Cheap to clone.
 #[derive(Clone)]
@@ -33,6 +33,8 @@ pub(crate) struct Application {
     pub(crate) services: Arc<[String]>,
     /// Whether requests to the first service fail.
     is_failing: Arc<AtomicBool>,
+    /// The interval between reports that the leader has last asked for, in heartbeats; 0 if it has not.
+    interval: Arc<AtomicU64>,
 }
 
 /// What the containers of one node have done so far.
@@ -44,14 +46,14 @@ pub(crate) struct Traffic {
     flows: BTreeMap<String, Vec<Flow>>,
     /// Series that only the next report has.
     unsent: Vec<v1::Series>,
-    reports: u64,
+    heartbeats: u64,
 }
 
 /// A series that grows steadily.
 struct Flow {
     series: v1::Series,
     signal: Signal,
-    /// Its increase for each container and report.
+    /// Its increase for each container and heartbeat.
     step: u64,
     /// Whether it counts failures, and so grows only while its service fails.
     is_failure: bool,
@@ -61,7 +63,16 @@ struct Flow {
 
 impl Application {
     pub(crate) fn new(services: usize) -> Self {
-        Self { services: (0..services).map(|number| format!("service-{number}")).collect(), is_failing: Arc::default() }
+        Self {
+            services: (0..services).map(|number| format!("service-{number}")).collect(),
+            is_failing: Arc::default(),
+            interval: Arc::default(),
+        }
+    }
+
+    /// Returns the number of heartbeats from one report of a node to the next.
+    pub(crate) fn heartbeats_per_report(&self) -> u64 {
+        self.interval.load(Ordering::Relaxed).max(1)
     }
 
     /// Makes half of one service's requests fail from now on, and returns its name.
@@ -118,7 +129,11 @@ fn empty_histogram() -> Value {
 
 impl Traffic {
     pub(super) fn new(application: Application) -> Self {
-        Self { application, containers: BTreeMap::new(), flows: BTreeMap::new(), unsent: Vec::new(), reports: 0 }
+        Self { application, containers: BTreeMap::new(), flows: BTreeMap::new(), unsent: Vec::new(), heartbeats: 0 }
+    }
+
+    pub(super) fn set_interval(&self, interval: Duration) {
+        self.application.interval.store(interval.as_secs().div_ceil(HEARTBEAT.as_secs()), Ordering::Relaxed);
     }
 
     /// Adds the assigned containers. None is ever removed.
@@ -133,19 +148,23 @@ impl Traffic {
 
     /// Lets one heartbeat period pass, and returns the messages about it.
     pub(super) fn report(&mut self) -> Vec<Message> {
-        self.reports += 1;
-        let mut changed = mem::take(&mut self.unsent);
+        self.heartbeats += 1;
+        let is_due = self.heartbeats.is_multiple_of(self.application.heartbeats_per_report());
         for (service, flows) in &mut self.flows {
             let replicas = count_replicas(&self.containers, service);
             for flow in flows.iter_mut().filter(|flow| self.application.is_active(service, flow)) {
-                flow.advance(replicas, self.reports);
-                changed.push(flow.series.clone());
+                flow.advance(replicas, self.heartbeats);
+                self.unsent.extend(is_due.then(|| flow.series.clone()));
             }
         }
 
-        let telemetry = v1::TelemetrySnapshot { series: changed, incremental: true, ..Default::default() };
-        let mut messages = vec![Message::Telemetry(telemetry)];
-        if self.reports.is_multiple_of(REPORTS_PER_USAGE) {
+        let mut messages = vec![if is_due {
+            let series = mem::take(&mut self.unsent);
+            Message::Telemetry(v1::TelemetrySnapshot { series, incremental: true, ..Default::default() })
+        } else {
+            Message::Heartbeat(v1::Heartbeat::default())
+        }];
+        if self.heartbeats.is_multiple_of(HEARTBEATS_PER_USAGE) {
             messages.push(Message::Usage(self.usage()));
         }
         messages
@@ -153,8 +172,8 @@ impl Traffic {
 
     /// Each container uses a tenth of a core, and a changing amount of memory.
     fn usage(&self) -> v1::StreamStatsResponse {
-        let cpu_usage_nanos = self.reports * HEARTBEAT.as_nanos() as u64 / 10;
-        let memory_bytes = (100 + self.reports % 10) << 20;
+        let cpu_usage_nanos = self.heartbeats * HEARTBEAT.as_nanos() as u64 / 10;
+        let memory_bytes = (100 + self.heartbeats % 10) << 20;
         let containers = self.containers.keys().map(|id| v1::ContainerStats {
             container_id: id.clone(),
             cpu_usage_nanos,
