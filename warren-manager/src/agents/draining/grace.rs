@@ -15,7 +15,7 @@ const MAX_WAIT: Duration = Duration::from_secs(30);
 /// The longest wait for a node's report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time in which the last connection arrives at the container, and shows in a report.
-pub(super) const TRANSIT: Duration = Duration::from_millis(250);
+const TRANSIT: Duration = Duration::from_millis(250);
 /// TTL of DNS records (`warren_dns`), which may contain the containers' own addresses.
 const DNS_TTL: Duration = Duration::from_secs(5);
 

@@ -9,7 +9,6 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 use warren_proto::v1;
 
-use super::grace::TRANSIT;
 use crate::{
     agents::relay::Relay,
     ids::{NodeId, ServiceId},
@@ -18,7 +17,7 @@ use crate::{
 
 /// Time between a node's reports. They begin with a drain's wait, whose usual lengths are multiples of it, so the
 /// deciding report comes without delay.
-const INTERVAL: Duration = TRANSIT;
+const INTERVAL: Duration = Duration::from_millis(250);
 
 /// What is known about the clients of a container.
 #[derive(Clone, Copy, Debug)]
