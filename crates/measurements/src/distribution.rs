@@ -91,14 +91,7 @@ impl Distribution {
     }
 
     fn position(&self, bucket: i32) -> Result<usize, usize> {
-        // Most distributions are built in ascending order, and have few gaps.
-        let Some((last, _)) = self.buckets.last().filter(|(last, _)| *last >= bucket) else {
-            return Err(self.buckets.len());
-        };
-        match (self.buckets.len() - 1).checked_sub(last.abs_diff(bucket) as usize) {
-            Some(at) if self.buckets[at].0 == bucket => Ok(at),
-            _ => self.buckets.binary_search_by_key(&bucket, |(bucket, _)| *bucket),
-        }
+        self.buckets.binary_search_by_key(&bucket, |(bucket, _)| *bucket)
     }
 }
 

@@ -125,9 +125,8 @@ impl Topic {
     /// Returns the topic of a series with this signal.
     #[must_use]
     pub fn new(signal: Signal, labels: &Labels) -> Self {
-        let rank = |label| ["name", "peer", "by", "resource", "path", "protocol"].iter().position(|it| *it == label);
-        let subjects = labels.iter().filter_map(|(label, value)| Some((rank(label)?, value)));
-        let subject = subjects.min().map(|(_, value)| value);
+        let subject =
+            ["name", "peer", "by", "resource", "path", "protocol"].into_iter().find_map(|label| labels.get(label));
         let fault = match signal {
             Signal::Requests => labels.get("code").filter(|code| code.starts_with('5')),
             Signal::Connects => labels.get("result").filter(|result| *result != "established"),
