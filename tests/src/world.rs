@@ -651,7 +651,8 @@ impl World {
     }
 
     /// Process ids of this containerd's running shims.
-    fn shims(&self) -> Vec<i32> {
+    #[must_use]
+    pub fn shims(&self) -> Vec<i32> {
         let socket = self.containerd_socket().display().to_string();
         let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
         let is_shim = |pid: &i32| {

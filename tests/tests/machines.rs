@@ -79,6 +79,39 @@ fn new_containers_use_the_chosen_oci_runtime_and_older_ones_keep_theirs() {
     until("nothing is left", || world.leftovers().is_empty().then_some(()));
 }
 
+#[test]
+fn an_agent_that_dies_while_tasks_are_created_leaves_no_shim() {
+    // Freezes the shim, so that it misses containerd's request to end. The working directory is the task's bundle.
+    const RUNTIME: &str = r#"#!/bin/sh
+case "$*" in *" create "*) [ -e "$0.mended" ] || { kill -STOP $PPID; pwd >>"$0.calls"; exit 1; } esac
+exec runc "$@"
+"#;
+    let mut world = World::with_containerd("stray-shim");
+    let (runtime, calls) = (world.path("slow"), world.path("slow.calls"));
+    fs::write(&runtime, RUNTIME).expect("writable");
+    fs::set_permissions(&runtime, fs::Permissions::from_mode(0o755)).expect("its own file");
+    world.start_manager();
+    world.start_agent(&["--oci-runtime", &runtime.to_string_lossy()]);
+    world.wait_ready();
+
+    for name in ["kept", "removed"] {
+        let _ = world.try_create(name, &[], EXIT_ON_SIGTERM).succeeded();
+    }
+    let bundles = until("both hang", || fs::read_to_string(&calls).ok().filter(|it| it.lines().count() == 2));
+    world.agent.take().expect("it runs").kill();
+    until("containerd has given up", || bundles.lines().all(|bundle| !Path::new(bundle).exists()).then_some(()));
+    let strays = world.shims();
+    assert_eq!(strays.len(), 2);
+    let first = world.containers("kept")[0]["id"].clone();
+
+    fs::write(world.path("slow.mended"), "").expect("writable");
+    let _ = world.warren(&["service", "rm", "removed"]).succeeded();
+    world.start_agent(&[]);
+    let _ = world.warren(&["service", "wait", "kept", "--timeout", "60"]).succeeded();
+    assert_eq!(Inside::only(&world, "kept").id, first);
+    until("the first shims are gone", || world.shims().iter().all(|shim| !strays.contains(shim)).then_some(()));
+}
+
 /// Takes a node with an empty containerd through the life of a pulled image and its container.
 fn a_fresh_node_works(version: &str) {
     let mut world = World::empty("fresh");

@@ -194,6 +194,8 @@ pub(super) struct Worker {
     /// `None` for a container that is not assigned and is only removed.
     assignment: Option<v1::Assignment>,
     stop: StopOptions,
+    /// Whether an earlier agent has created the container, and may have died while containerd created its task.
+    may_have_stray_shim: bool,
     lifecycle: Lifecycle,
     sender: mpsc::UnboundedSender<Event>,
     events: mpsc::UnboundedReceiver<Event>,
@@ -237,13 +239,14 @@ impl Worker {
             // The image's stop signal is applied in `prepare`, once the image is known.
             StopOptions { signal: warren_spec::signal(&spec.stop_signal).unwrap_or(SIGTERM), timeout }
         };
+        let exists = stop.is_some();
         let stop = stop.unwrap_or_else(from_spec);
         shared.writers.add(&assignment);
-        Self::spawn(shared, id, Some(assignment), stop, beginning)
+        Self::spawn(shared, id, Some(assignment), stop, beginning, exists)
     }
 
     pub(super) fn orphan(shared: Arc<Shared>, id: String, stop: StopOptions, beginning: Beginning) -> Spawned {
-        let spawned = Self::spawn(shared, id, None, stop, beginning);
+        let spawned = Self::spawn(shared, id, None, stop, beginning, true);
         spawned.remove();
         spawned
     }
@@ -254,6 +257,7 @@ impl Worker {
         assignment: Option<v1::Assignment>,
         stop: StopOptions,
         beginning: Beginning,
+        exists: bool,
     ) -> Spawned {
         let (sender, events) = mpsc::unbounded_channel();
         let (lifecycle, actions) = match &beginning {
@@ -267,6 +271,7 @@ impl Worker {
             id,
             assignment,
             stop,
+            may_have_stray_shim: exists && !matches!(beginning, Beginning::Running { .. }),
             lifecycle,
             sender: sender.clone(),
             events,

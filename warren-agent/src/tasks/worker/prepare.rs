@@ -95,6 +95,7 @@ impl Worker {
         let files = async {
             // An attempt that was interrupted may have left a task, which would be in the way.
             retry(|| self.shared.containerd.delete_task(&self.id)).await?;
+            self.kill_stray_shim().await;
             let rootfs = retry(|| self.shared.containerd.prepare_container(&image, &snapshot, &spec)).await?;
             let failed = |error: runtime::Error| Ending::Failed(error.to_string());
             rootfs.fill(&spec, &volumes).await.map_err(failed)?;

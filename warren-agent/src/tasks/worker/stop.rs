@@ -30,10 +30,22 @@ impl Worker {
         );
         tracing::warn!(container = self.id, message, "the container's shim is killed");
         self.note(|status| status.message.clone_from(&message));
+        self.kill_shim().await;
+        message
+    }
+
+    /// Kills a shim that is left although the container has no task. containerd forgets a shim if the creation of its
+    /// task is cancelled, and the log writer of that shim would block the next one.
+    pub(super) async fn kill_stray_shim(&self) {
+        if self.may_have_stray_shim {
+            self.kill_shim().await;
+        }
+    }
+
+    async fn kill_shim(&self) {
         let id = self.id.clone();
         // A panic is logged.
         let _ = tokio::task::spawn_blocking(move || runtime::kill_shim(&id)).await;
-        message
     }
 
     pub(super) fn kill_later(&self, after: Duration) {
@@ -60,7 +72,10 @@ impl Worker {
                 }
             };
             let cleaned = match deleted {
-                Ok(()) => self.shared.containerd.remove_container(&self.id).await,
+                Ok(()) => {
+                    self.kill_stray_shim().await;
+                    self.shared.containerd.remove_container(&self.id).await
+                }
                 Err(error) => {
                     // A task that was created and never started must be killed first.
                     let _ = self.shared.containerd.kill_task(&self.id, SIGKILL, true).await;
