@@ -301,6 +301,7 @@ impl Session<'_> {
         let Opened { sender, mut incoming, channel, whereabouts, dispatcher, welcome } = opened;
         let mut period = positive(welcome.heartbeat_period, DEFAULT_PERIOD);
         let mut snapshot_interval = self.options.telemetry_interval.max(period);
+        let mut asked_interval = None;
         let mut sent_conditions = self.conditions();
         send(&sender, agent_message::Message::Conditions(sent_conditions.clone())).await?;
         self.link.up();
@@ -346,7 +347,8 @@ impl Session<'_> {
                             let shortest = positive(message.min_telemetry_interval, period).max(period);
                             snapshot_interval = self.options.telemetry_interval.max(shortest);
                             set_period.send_replace(period);
-                            if message.min_telemetry_interval.is_some() {
+                            if message.min_telemetry_interval != asked_interval {
+                                asked_interval = message.min_telemetry_interval;
                                 // All nodes get this message at once, and must not report at once.
                                 next_snapshot = Instant::now() + snapshot_interval.mul_f64(rand::random());
                             }
