@@ -126,6 +126,7 @@ fn detect_failure(api: &Api<'_>, application: &Application) -> String {
     let began = Instant::now();
     while failing() != [broken] {
         if began.elapsed() > DETECTION_TIMEOUT {
+            assert!(application.heartbeats_per_report() > 1, "the leader keeps up, but does not list {broken}");
             assert!(failing().iter().all(|name| name == broken), "{broken} fails, but not {:?}", failing());
             return format!("not within {} s", DETECTION_TIMEOUT.as_secs());
         }

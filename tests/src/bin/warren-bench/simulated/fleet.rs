@@ -91,9 +91,9 @@ impl Fleet {
         self.managers[0].info().and_then(|info| info["lastLogIndex"].as_str()?.parse().ok()).unwrap_or(0)
     }
 
-    /// Waits until nothing is written to the log or sent to agents, and returns how long that took.
-    pub(crate) fn settle(&self) -> Duration {
-        settle(|| (self.last_log_index(), self.messages.load(Ordering::Relaxed)))
+    /// Waits until nothing is written to the log or sent to agents.
+    pub(crate) fn settle(&self) {
+        settle(|| (self.last_log_index(), self.messages.load(Ordering::Relaxed)));
     }
 
     /// Measures the CPU usage of the leader, and of both followers together, in percent of one core.
