@@ -143,7 +143,24 @@ fn a_version_whose_results_cannot_be_seen_is_judged_by_its_callers() {
 
 #[test]
 fn a_version_that_clients_reach_only_when_the_old_one_stops_is_rolled_back() {
-    let world = World::with_warren("verdict-pooled");
+    roll_back_for_pooled_clients("verdict-pooled", |_| {});
+}
+
+#[test]
+fn a_leader_that_comes_after_the_old_container_has_stopped_rolls_back_too() {
+    roll_back_for_pooled_clients("verdict-leader", |world| {
+        let has_stopped = |old: &str| world.tasks().iter().all(|(id, _)| id != old);
+        let containers = world.containers("api");
+        let old = containers.iter().min_by_key(|it| it["createdAt"].as_str()).expect("a container");
+        until("the old container has stopped", || has_stopped(old["id"].as_str()?).then_some(()));
+        world.manager.take().expect("it runs").kill();
+        world.start_manager();
+    });
+}
+
+/// Deploys a version that fails all requests, which come over open connections.
+fn roll_back_for_pooled_clients(name: &str, meanwhile: fn(&mut World)) {
+    let mut world = World::with_warren(name);
     let good = Server { delay_ms: 0, more: "  updateConfig: {onFailure: rollback}\n", ..Server::new(1) };
     let _ = world.apply(&good.manifest(), &WAIT).succeeded();
     let port = Target::Address(SocketAddr::from(([127, 0, 0, 1], good.port)));
@@ -151,6 +168,7 @@ fn a_version_that_clients_reach_only_when_the_old_one_stops_is_rolled_back() {
     until("the old container has served", || (pool.answered() >= 50).then_some(()));
 
     let _ = world.apply(&Server { env: ", FAIL_PERCENT: \"100\"", ..good }.manifest(), &[]).succeeded();
+    meanwhile(&mut world);
     let ended = deployment_when(&world, "api", 2, has_ended);
     assert!(ended["phase"] == ROLLED_BACK && matches("requests failed", &ended["message"]), "{ended}");
 }

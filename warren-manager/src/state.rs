@@ -67,7 +67,7 @@ use containers::SlotKey;
 pub use containers::{Container, ContainerChange, ContainerState, Desired, NewContainer, Readiness, Status, Timing};
 pub(crate) use copies::{WrittenCopy, writable_copies};
 use deployments::Trigger;
-pub use deployments::{Deployment, DeploymentProgress, DeploymentStage};
+pub use deployments::{Baseline, Deployment, DeploymentProgress, DeploymentStage, RequestBaseline};
 pub use events::{Actor, Event, Origin};
 pub use grants::{Grant, OperatorRole};
 pub(crate) use images::NamedImage;

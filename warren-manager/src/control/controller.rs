@@ -248,12 +248,13 @@ impl Controller {
         last.due.retain(|id, _| matches!(&stale, Stale::Services(services) if !services.contains(id)));
         let judge = |deployment: &Deployment| Some(self.verdicts.of(&state, deployment));
         let doubts = |deployment: &Deployment| self.verdicts.doubts(deployment);
+        let baseline = |deployment: &Deployment| self.verdicts.baseline(deployment);
         let plan_with = |lost_blobs: &BTreeMap<_, _>| {
             reconciler::plan_stale(
                 &state,
                 &stale,
                 &standing,
-                Insight { judge: &judge, doubts: &doubts, lost_blobs },
+                Insight { judge: &judge, doubts: &doubts, baseline: &baseline, lost_blobs },
                 moment,
             )
         };

@@ -44,7 +44,12 @@ pub fn plan<S: Into<Standing>>(
     standing: impl Fn(&NodeId) -> S,
     moment: impl Into<Moment>,
 ) -> ReconcilePlan {
-    let insight = Insight { judge: &|_| None, doubts: &|_| Default::default(), lost_blobs: &BTreeMap::new() };
+    let insight = Insight {
+        judge: &|_| None,
+        doubts: &|_| Default::default(),
+        baseline: &|_| None,
+        lost_blobs: &BTreeMap::new(),
+    };
     plan_stale(state, &Stale::All, &|node| standing(node).into(), insight, moment.into())
 }
 

@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     ids::ServiceId,
-    state::{Change, Deployment},
+    state::{Baseline, Change, Deployment, SCHEMA_18},
 };
 
 /// What the leader knows about deployments beyond the state.
@@ -34,6 +34,7 @@ pub(super) struct Insight<'a> {
     /// Compares the new containers of a deployment with the old ones; `None` if nothing is measured.
     pub(super) judge: &'a dyn Fn(&Deployment) -> Option<v1::Verdict>,
     pub(super) doubts: &'a dyn Fn(&Deployment) -> Doubts,
+    pub(super) baseline: &'a dyn Fn(&Deployment) -> Option<Baseline>,
     /// For each service whose rollback needs a blob that is gone, the error that names it.
     pub(super) lost_blobs: &'a BTreeMap<ServiceId, String>,
 }
@@ -43,7 +44,7 @@ pub(super) fn plan<'a>(
     plan: &mut ReconcilePlan,
     view: &ServiceView<'_>,
     slots: Vec<Slot<'a>>,
-    Insight { judge, doubts, lost_blobs }: Insight<'_>,
+    Insight { judge, doubts, baseline, lost_blobs }: Insight<'_>,
 ) -> Vec<SlotGroup<'a>> {
     let (policy, now) = (view.service.spec.update_policy(), view.moment.now);
     let Some(stored) = view.state.active_deployment(&view.service.id) else {
@@ -84,6 +85,10 @@ pub(super) fn plan<'a>(
     }
     let groups = targets::groups(&next, &survey, &slots);
     if next != **stored {
+        // Nor is the baseline: it goes with other writes.
+        if next.is_judged() && view.state.schema() >= SCHEMA_18 {
+            next.baseline = baseline(stored).map(Box::new).or(next.baseline);
+        }
         plan.deployments.push(stored.move_to(next, now));
     }
     groups

@@ -1,6 +1,7 @@
 //! Compares the new containers of a deployment with the old ones; see ADR 40.
 //!
-//! The counts are only in the leader's memory. Nothing here reads a clock or acts on a verdict.
+//! The counts are in the leader's memory; only their [`Baseline`] is stored. Nothing here reads a clock or acts on a
+//! verdict.
 
 mod callers;
 mod comparison;
@@ -27,7 +28,7 @@ use self::evidence::{Evidence, Subject};
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId, ServiceId},
-    state::{Container, Deployment, State},
+    state::{Baseline, Container, Deployment, State},
 };
 
 /// The evidence on the deployments that are being judged. Cheap to clone.
@@ -41,6 +42,8 @@ pub(super) struct Doubts {
     pub(super) is_suspect: bool,
     /// Clients have stayed with the old containers until this time.
     pub(super) handed_over_at: Option<Timestamp>,
+    /// This leader knows nothing about the new containers before this time.
+    pub(super) first_sample_at: Option<Timestamp>,
 }
 
 impl Verdicts {
@@ -60,12 +63,17 @@ impl Verdicts {
 
     /// Returns the reasons to watch a deployment for longer.
     pub(super) fn doubts(&self, deployment: &Deployment) -> Doubts {
-        let all = self.lock();
-        let evidence = all.get(&deployment.service).filter(|evidence| evidence.subject == subject(deployment));
-        evidence.map_or_else(Doubts::default, |evidence| Doubts {
+        let doubts = self.read(deployment, |evidence| Doubts {
             is_suspect: evidence.is_suspect(),
             handed_over_at: evidence.handover.at,
-        })
+            first_sample_at: evidence.first_sample_at,
+        });
+        doubts.unwrap_or_default()
+    }
+
+    /// Returns the counts of a deployment's old containers, for the next leader.
+    pub(super) fn baseline(&self, deployment: &Deployment) -> Option<Baseline> {
+        self.read(deployment, Evidence::baseline)
     }
 
     /// Returns the counts behind the verdict on a service's deployment, while it is being judged.
@@ -80,7 +88,11 @@ impl Verdicts {
         for deployment in deployments {
             let kept = known.remove(&deployment.service).filter(|evidence| evidence.subject == subject(deployment));
             has_added |= kept.is_none();
-            let begin = || Evidence::new(subject(deployment), state.containers_of(&deployment.service), now);
+            let begin = || {
+                let baseline = deployment.baseline.as_deref().copied();
+                Evidence::new(subject(deployment), state.containers_of(&deployment.service), now)
+                    .with_baseline(baseline)
+            };
             all.insert(deployment.service.clone(), kept.unwrap_or_else(begin));
         }
         has_added
@@ -136,6 +148,10 @@ impl Verdicts {
             evidence.refresh(state);
             evidence.end_period();
         }
+    }
+
+    fn read<T>(&self, deployment: &Deployment, read: impl FnOnce(&Evidence) -> T) -> Option<T> {
+        self.lock().get(&deployment.service).filter(|evidence| evidence.subject == subject(deployment)).map(read)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceId, Evidence>> {

@@ -3,6 +3,7 @@
 //! The transaction that creates the revision opens the deployment. From then on, the updater and operators move it by
 //! compare-and-swap. It is kept as long as its revision.
 
+mod baseline;
 mod open;
 mod steer;
 pub(super) mod stored;
@@ -13,6 +14,7 @@ use std::{sync::Arc, time::Duration};
 use serde::{Deserialize, Serialize};
 use warren_proto::v1::{self, DeploymentPhase, DeploymentStrategy, VerdictOutcome, VerdictReason};
 
+pub use self::baseline::{Baseline, RequestBaseline};
 use super::{Record as _, Rejection, State, events::EventDraft};
 use crate::{clock::Timestamp, ids::ServiceId};
 
@@ -47,6 +49,9 @@ pub struct Deployment {
     pub is_trial: bool,
     /// The verdict when its outcome or the phase last changed.
     pub verdict: Option<v1::Verdict>,
+    /// The old containers' counts at its last write, while it is judged. Since schema 18.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub baseline: Option<Box<Baseline>>,
     /// The failures that operators have accepted by resuming it.
     pub accepted: Vec<VerdictReason>,
     /// The dependency that it waits for, or why it cannot be rolled back, for people.

@@ -114,7 +114,7 @@ fn roll(deployment: &mut Deployment, survey: &Survey<'_>) -> Awaited {
         container if is_complete || slot.old > 0 => Some(pace.watch.stable_at(container, moment)),
         container => Some(pace.turn_ends_at(slot.slot, container, moment)),
     });
-    let last_watch = end_of_last_watch(survey).filter(|_| is_complete);
+    let last_watch = end_of_last_watch(deployment, survey).filter(|_| is_complete);
     match waits.chain(last_watch).filter(|until| *until > moment.now).min() {
         Some(until) => Awaited::Time(until),
         None if is_complete => {
@@ -126,10 +126,21 @@ fn roll(deployment: &mut Deployment, survey: &Survey<'_>) -> Awaited {
     }
 }
 
-/// If clients have stayed with the old containers, the new ones are watched again once they have the requests.
-fn end_of_last_watch(survey: &Survey<'_>) -> Option<Timestamp> {
+/// If clients have stayed with the old containers, the new ones are watched again once they have the requests. A
+/// leader that has taken the deployment over cannot know whether they have stayed.
+fn end_of_last_watch(deployment: &Deployment, survey: &Survey<'_>) -> Option<Timestamp> {
+    let (doubts, moment) = (survey.doubts, survey.view.moment);
     let usual = Watch::new(survey.policy.monitor).lasts.min(targets::OVERTIME);
-    let lasts = if survey.doubts.is_suspect { usual + targets::OVERTIME } else { usual };
+    let lasts = if doubts.is_suspect { usual + targets::OVERTIME } else { usual };
+
     // After the clock was set back, that time may be far ahead.
-    survey.doubts.handed_over_at.filter(|at| *at <= survey.view.moment.now).map(|at| at.after(lasts))
+    let handed_over_at = doubts.handed_over_at.filter(|at| *at <= moment.now);
+
+    let has_clients = deployment.baseline.as_ref().is_some_and(|baseline| baseline.has_requests());
+    let is_taken_over = (deployment.started_at..=moment.now).contains(&moment.leads_since);
+    let taken_over_at = (has_clients && is_taken_over && deployment.failure().is_none()).then(|| {
+        let latest = moment.leads_since.after(targets::OVERTIME);
+        doubts.first_sample_at.map_or(latest, |at| at.min(latest))
+    });
+    handed_over_at.max(taken_over_at).map(|at| at.after(lasts))
 }

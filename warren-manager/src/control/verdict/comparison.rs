@@ -5,6 +5,8 @@
 
 use std::ops::Add;
 
+use warren_proto::v1;
+
 /// Operations of the new containers below which they are never worse.
 pub(super) const MIN_SAMPLES: f64 = 20.0;
 /// Operations of the new containers from which they can be no worse. If one in 20 fails, 95 % of such samples show it.
@@ -48,6 +50,8 @@ pub(super) struct Comparison {
     earlier: Option<Ratio>,
     /// The same with most weight on the latest, which show an outage that has just begun.
     latest: Ratio,
+    /// The baseline of the previous leader.
+    inherited: Option<Ratio>,
 }
 
 /// What a comparison shows, from the least to the most important.
@@ -98,6 +102,18 @@ impl Ratio {
     }
 }
 
+impl From<v1::Attempts> for Ratio {
+    fn from(v1::Attempts { count, failures }: v1::Attempts) -> Self {
+        Self { count: count as f64, failures: failures.min(count) as f64 }
+    }
+}
+
+impl From<Ratio> for v1::Attempts {
+    fn from(Ratio { count, failures }: Ratio) -> Self {
+        Self { count: count.round() as u64, failures: failures.round() as u64 }
+    }
+}
+
 impl Add for Ratio {
     type Output = Self;
 
@@ -133,6 +149,24 @@ impl Comparison {
         self.earlier = Some(self.earlier.unwrap_or_default() + ratio);
     }
 
+    /// Takes over what [`Self::baseline`] has returned to another leader.
+    pub(super) fn inherit(&mut self, baseline: Option<v1::Attempts>) {
+        self.inherited = baseline.map(Ratio::from);
+        if self.latest.count == 0.0 {
+            self.latest = self.inherited.unwrap_or_default();
+        }
+    }
+
+    /// Returns the counts with which new containers are compared when the old ones have no more operations.
+    pub(super) fn baseline(&self) -> Option<Ratio> {
+        self.past().map(|all| Ratio::with_share(all.count, all.share().max(self.latest.share())))
+    }
+
+    /// Containers count from their start, so the inherited counts overlap with this leader's.
+    fn past(&self) -> Option<Ratio> {
+        self.inherited.into_iter().chain(self.earlier).max_by(|a, b| a.count.total_cmp(&b.count))
+    }
+
     pub(super) fn end_period(&mut self) {
         let (old, new) = (std::mem::take(&mut self.old), std::mem::take(&mut self.new));
         if old.count > 0.0 {
@@ -152,7 +186,7 @@ impl Comparison {
         match cohort {
             Cohort::New => self.together.sum.new + self.alone.sum.new,
             Cohort::Old if self.together.sum.old.count > 0.0 => self.together.sum.old,
-            Cohort::Old => self.earlier.unwrap_or_default(),
+            Cohort::Old => self.past().unwrap_or_default(),
         }
     }
 
@@ -169,10 +203,8 @@ impl Comparison {
         if together.conclusion == Conclusion::Worse || self.alone.sum.new.count <= together.new.count {
             return together;
         }
-        let baseline = self.earlier.map_or_else(Ratio::default, |all| {
-            Ratio::with_share(all.count.max(self.min_baseline), all.share().max(self.latest.share()))
-        });
-        self.alone.against(baseline).conclude(threshold)
+        let baseline = self.baseline().map(|it| Ratio::with_share(it.count.max(self.min_baseline), it.share()));
+        self.alone.against(baseline.unwrap_or_default()).conclude(threshold)
     }
 }
 

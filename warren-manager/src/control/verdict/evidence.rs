@@ -15,7 +15,7 @@ use super::{
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId},
-    state::{Container, State},
+    state::{Baseline, Container, State},
 };
 
 /// How long after a container has become ready its node may still report connections and DNS queries of its start.
@@ -48,6 +48,8 @@ pub(super) struct Evidence {
     pub(super) handover: Handover,
     pub(super) dns_queries: Comparison,
     pub(super) connects: Comparison,
+    /// When a new container's node has first sent a sample of it.
+    pub(super) first_sample_at: Option<Timestamp>,
     pub(super) since: Timestamp,
     /// The responses of each cohort since then, in protocols that do not tell their result.
     pub(super) unreadable_responses: [u64; 2],
@@ -55,6 +57,8 @@ pub(super) struct Evidence {
     has_kept_waiting: bool,
     /// The end of the last pause for a backup.
     suspended_until: Option<Timestamp>,
+    /// That of the previous leader, until it is needed.
+    stored_baseline: Option<Baseline>,
     sampled: BTreeMap<ContainerId, Sampled>,
 }
 
@@ -96,11 +100,42 @@ impl Evidence {
             handover: Handover::default(),
             dns_queries: Comparison::outgoing(),
             connects: Comparison::outgoing(),
+            first_sample_at: None,
             since: now,
             unreadable_responses: [0; 2],
             has_kept_waiting: false,
             suspended_until: None,
+            stored_baseline: None,
             sampled: BTreeMap::new(),
+        }
+    }
+
+    /// Returns what another leader needs to go on without the old containers.
+    pub(super) fn baseline(&self) -> Baseline {
+        let own = Baseline {
+            forwarded: self.forwarded.baseline(),
+            served: self.served.baseline(),
+            unreadable_responses: self.unreadable_responses[Cohort::Old as usize],
+            dns_queries: self.dns_queries.baseline().map(Into::into),
+            connects: self.connects.baseline().map(Into::into),
+        };
+        self.stored_baseline.filter(|_| !own.has_requests()).unwrap_or(own)
+    }
+
+    pub(super) fn with_baseline(self, stored_baseline: Option<Baseline>) -> Self {
+        Self { stored_baseline, ..self }
+    }
+
+    /// Falls back on the stored baseline once no old container serves. Until then, their nodes have newer counts.
+    fn inherit_baseline(&mut self) {
+        let mut old = self.originals.values().filter(|it| self.subject.cohort(it) == Some(Cohort::Old));
+        if let Some(baseline) = self.stored_baseline.take_if(|_| !old.any(|it| it.is_live() && it.status.serves())) {
+            self.forwarded.inherit(baseline.forwarded);
+            self.served.inherit(baseline.served);
+            self.dns_queries.inherit(baseline.dns_queries);
+            self.connects.inherit(baseline.connects);
+            let unreadable = &mut self.unreadable_responses[Cohort::Old as usize];
+            *unreadable = unreadable.saturating_add(baseline.unreadable_responses);
         }
     }
 
@@ -119,6 +154,9 @@ impl Evidence {
 
         if container.node.as_ref() != Some(node) {
             return;
+        }
+        if cohort == Cohort::New {
+            self.first_sample_at.get_or_insert(now);
         }
         if let Some(served) = sample.served {
             let requests = served.requests.unwrap_or_default();
@@ -178,6 +216,7 @@ impl Evidence {
     }
 
     pub(super) fn end_period(&mut self) {
+        self.inherit_baseline();
         self.forwarded.end_period();
         self.served.end_period();
         self.callers.failures.end_period();

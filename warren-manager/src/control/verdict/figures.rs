@@ -14,10 +14,7 @@ pub(super) fn figures(evidence: &Evidence, containers: &[&Container]) -> v1::Com
     let subject = evidence.subject;
     let traffic = evidence.main_traffic();
     let of = |cohort: Cohort, revision| {
-        let attempts = |comparison: &Comparison| {
-            let counted = comparison.clone().counted(cohort);
-            Some(v1::Attempts { count: counted.count as u64, failures: counted.failures as u64 })
-        };
+        let attempts = |comparison: &Comparison| Some(v1::Attempts::from(comparison.clone().counted(cohort)));
         let members = || containers.iter().copied().filter(|it| crashes::counts_for(subject, cohort, it));
         v1::RevisionFigures {
             revision,

@@ -16,11 +16,9 @@ pub(super) enum Growth {
 impl Growth {
     /// Replaces the last reading of a counter.
     pub(super) fn read(last: &mut Option<v1::Attempts>, current: v1::Attempts, fall: Fall) -> Self {
-        let ratio =
-            |v1::Attempts { count, failures }| Ratio { count: count as f64, failures: failures.min(count) as f64 };
         match last.replace(current) {
-            None => Self::Undated(ratio(current)),
-            Some(last) => Self::Grown(ratio(current.since(&last, fall))),
+            None => Self::Undated(current.into()),
+            Some(last) => Self::Grown(current.since(&last, fall).into()),
         }
     }
 

@@ -5,8 +5,9 @@ use crate::clock::Timestamp;
 
 /// The old containers serve this many times as much as the new ones, if clients stay with them.
 const IMBALANCE: u64 = 4;
-/// A wave that gets less than this part of the traffic that its weight allows has not been tried by most clients.
-const MIN_UPTAKE: f64 = 1.0 / 3.0;
+/// A wave with this part of the traffic that its weight allows has had all of it: of a watch's five samples, the first is
+/// incomplete.
+const MIN_UPTAKE: f64 = 0.75;
 
 /// The responses of both cohorts during a deployment, in any protocol.
 #[derive(Debug, Default)]
@@ -63,7 +64,7 @@ mod tests {
     fn the_small_weight_of_a_wave_is_not_taken_for_clients_that_stay() {
         assert!(have_clients_stayed(None, 900, 100));
         assert!(!have_clients_stayed(Some(10), 900, 100), "its whole share");
-        assert!(have_clients_stayed(Some(10), 3900, 100), "a quarter of it");
+        assert!(have_clients_stayed(Some(10), 1900, 100), "half of the clients have stayed");
         assert!(have_clients_stayed(Some(10), 90, 10), "too few to judge");
     }
 }

@@ -180,6 +180,30 @@ fn new_containers_that_answer_nothing_are_worse_unless_the_old_ones_hang_too() {
 }
 
 #[test]
+fn a_leader_that_has_never_seen_the_old_containers_judges_by_their_baseline() {
+    let taken_over = |field, old| {
+        let mut first = Trial::new(field, GOOD);
+        first.run(3, old, IDLE);
+        let stored = serde_json::to_string(&first.evidence.baseline()).unwrap();
+        let evidence = Evidence::new(SUBJECT, [], first.now).with_baseline(serde_json::from_str(&stored).unwrap());
+        Trial { evidence, samples: Default::default(), ..first }
+    };
+    for field in [REQUESTS, SERVED, QUERIES, CONNECTS] {
+        assert_eq!(taken_over(field, GOOD).run(8, IDLE, DOWN), Worse);
+        assert_eq!(taken_over(field, GOOD).run(8, IDLE, GOOD), NoWorse);
+        assert_ne!(taken_over(field, DOWN).run(8, IDLE, DOWN), Worse, "an outage that had begun before");
+    }
+
+    let mut draining = taken_over(REQUESTS, DOWN);
+    draining.samples[OLD].requests = Some(v1::Attempts { count: 100_000, failures: 300 });
+    assert_ne!(draining.run(8, IDLE, DOWN), Worse, "the lifetime's counts hide no outage");
+
+    let mut hanging = taken_over(REQUESTS, GOOD);
+    hanging.samples[NEW].open_requests = 4;
+    assert_eq!(hanging.run(30, IDLE, IDLE), Worse);
+}
+
+#[test]
 fn figures_show_new_beside_old() {
     let mut trial = Trial::new(REQUESTS, (5000, 7));
     let both = |trial: &Trial| {

@@ -13,6 +13,7 @@ use super::{
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId},
+    state::RequestBaseline,
 };
 
 /// Time from a new container's first request in which its latency is ignored: caches and pools are still empty.
@@ -31,6 +32,8 @@ pub(super) struct Traffic {
     /// By cohort.
     pub(super) times: [Distribution; 2],
     silences: [Silence; 2],
+    /// Whether the previous leader has seen the old containers answer promptly.
+    was_prompt: bool,
     fall: Fall,
     containers: BTreeMap<ContainerId, Received>,
 }
@@ -78,9 +81,19 @@ impl Traffic {
             latency: Latency { slow: Comparison::incoming(), limit: None, usual: Distribution::EMPTY },
             times: Default::default(),
             silences: Default::default(),
+            was_prompt: false,
             fall,
             containers: BTreeMap::new(),
         }
+    }
+
+    pub(super) fn baseline(&self) -> RequestBaseline {
+        RequestBaseline { requests: self.failures.baseline().map(Into::into), is_prompt: self.is_prompt() }
+    }
+
+    pub(super) fn inherit(&mut self, baseline: RequestBaseline) {
+        self.failures.inherit(baseline.requests);
+        self.was_prompt = baseline.is_prompt;
     }
 
     /// Adds what a node has counted since its previous sample.
@@ -140,8 +153,11 @@ impl Traffic {
     /// Returns the silence of the new containers, unless the old ones are silent too, or known for long waits.
     fn unusual_silence(&self) -> Option<&Silence> {
         let [old, new] = &self.silences;
-        let usual = self.times[Cohort::Old as usize].quantile(0.999)?;
-        (new.has_begun() && !old.has_begun() && usual < MAX_USUAL).then_some(new)
+        (new.has_begun() && !old.has_begun() && self.is_prompt()).then_some(new)
+    }
+
+    fn is_prompt(&self) -> bool {
+        self.times[Cohort::Old as usize].quantile(0.999).map_or(self.was_prompt, |usual| usual < MAX_USUAL)
     }
 }
 

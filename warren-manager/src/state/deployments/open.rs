@@ -89,6 +89,7 @@ impl State {
             weight: (strategy != DeploymentStrategy::Rolling).then_some(0),
             promoted_at: None,
             is_trial,
+            baseline: None,
             verdict: None,
             accepted: Vec::new(),
             obstacle: None,

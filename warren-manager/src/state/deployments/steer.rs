@@ -98,6 +98,7 @@ impl Deployment {
     pub(crate) fn end(&mut self, phase: DeploymentPhase, at: Timestamp) {
         self.enter(phase, at);
         (self.ended_at, self.paused, self.weight, self.obstacle) = (Some(at), false, None, None);
+        self.baseline = None;
         self.reset_stopwatch();
     }
 

@@ -3,7 +3,10 @@
 use warren_proto::v1::{DeploymentAction, DeploymentPhase, VerdictOutcome, VerdictReason};
 
 use super::*;
-use crate::state::{Deployment, Readiness};
+use crate::{
+    control::verdict::Doubts,
+    state::{Baseline, Deployment, Readiness},
+};
 
 /// Milliseconds between two rounds. Starting, draining and stopping a container take one round each.
 const TICK: u64 = 250;
@@ -14,6 +17,8 @@ pub(super) struct Rig {
     /// Whether the leader has heard from no node yet.
     pub(super) is_unheard: bool,
     pub(super) verdict: VerdictOutcome,
+    pub(super) baseline: Option<Baseline>,
+    pub(super) first_sample_at: Option<Timestamp>,
     /// The most containers that have had a node at a time, and the fewest slots that have served, since the update.
     pub(super) extremes: (usize, usize),
 }
@@ -30,7 +35,15 @@ impl Rig {
         shape(&mut web);
         apply(&mut world.state, [put(web)]);
         let verdict = VerdictOutcome::Inconclusive;
-        let mut rig = Self { world, leads_since: Timestamp(0), is_unheard: false, verdict, extremes: (0, 0) };
+        let mut rig = Self {
+            world,
+            leads_since: Timestamp(0),
+            is_unheard: false,
+            verdict,
+            baseline: None,
+            first_sample_at: None,
+            extremes: (0, 0),
+        };
         rig.run(10);
         rig
     }
@@ -91,6 +104,7 @@ impl Rig {
     pub(super) fn change_leader(&mut self) {
         self.world.state = State::from_bytes(&self.world.state.to_bytes().expect("bytes")).expect("a state");
         (self.leads_since, self.verdict) = (Timestamp(self.world.now), VerdictOutcome::Inconclusive);
+        self.baseline = None;
     }
 
     fn health(&self, node: &NodeId) -> Health {
@@ -108,7 +122,8 @@ impl Rig {
         let standing = |node: &NodeId| self.health(node).into();
         let insight = Insight {
             judge: &|_| Some(verdict.clone()),
-            doubts: &|_| Default::default(),
+            doubts: &|_| Doubts { first_sample_at: self.first_sample_at, ..Default::default() },
+            baseline: &|_| self.baseline,
             lost_blobs: &BTreeMap::new(),
         };
         let plan = plan_stale(&self.world.state, &Stale::All, &standing, insight, moment);

@@ -157,6 +157,25 @@ fn a_failed_revision_has_not_taken_over_although_it_has_all_traffic() {
     assert_eq!((rig.serving([1, 2]), rig.deployment().from), ([3, 0], 1));
 }
 
+#[test]
+fn a_new_leader_watches_a_service_with_clients_before_its_deployment_succeeds() {
+    // The responses of the old containers, the seconds until the first sample, and those from then until the end.
+    for (unreadable_responses, silence, watch) in [(0, None, 0), (100, Some(12), 5), (100, None, 35)] {
+        let mut rig = Rig::new(3, BLUE_GREEN);
+        rig.baseline = Some(crate::state::Baseline { unreadable_responses, ..Default::default() });
+        rig.update("next");
+        rig.reach(Rolling);
+
+        rig.change_leader();
+        if let Some(seconds) = silence {
+            rig.run(seconds);
+            rig.first_sample_at = Some(Timestamp(rig.world.now));
+        }
+        assert_eq!(rig.reach(Succeeded), watch, "{unreadable_responses} {silence:?}");
+        assert_eq!(rig.deployment().baseline, None);
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
