@@ -270,6 +270,10 @@ impl Dispatcher {
         hostname: &str,
         mut from: Streaming<v1::AgentMessage>,
     ) -> Option<Status> {
+        let telemetry = self.telemetry_queue.open({
+            let (dispatcher, node, hostname) = (self.clone(), node.clone(), hostname.to_owned());
+            move |snapshot| dispatcher.add_telemetry(session, &node, &hostname, snapshot)
+        });
         let mut allowance = TokenBucket::new(MESSAGES);
         loop {
             let message = match from.message().await {
@@ -296,7 +300,7 @@ impl Dispatcher {
                 }
                 Some(agent_message::Message::Telemetry(snapshot)) => {
                     self.compare_clock(node, snapshot.taken_at);
-                    self.telemetry_queue.run(|| self.add_telemetry(session, node, hostname, snapshot)).await;
+                    telemetry.send(snapshot).await.ok()?;
                 }
                 Some(agent_message::Message::Usage(usage)) => self.history.add_usage(node, usage),
                 Some(agent_message::Message::Conditions(report)) => self.set_conditions(node, report),

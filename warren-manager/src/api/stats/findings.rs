@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 use warren_findings::{LENGTH, Summary};
 use warren_proto::v1;
@@ -20,6 +21,8 @@ use crate::{
 const MIN_WINDOW: Duration = Duration::from_secs(1);
 /// How long a report waits for a node.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Nodes are asked about many services at this interval. A thousand answers at once would hold up Raft; see ADR 60.
+const INTERVAL_PER_NODE: Duration = Duration::from_millis(2);
 /// Maximum size of a node's activity in bytes, as it is encoded.
 const MAX_ACTIVITY: usize = 16 << 20;
 
@@ -67,10 +70,15 @@ impl Stats {
         let wanted = if request.node.is_empty() { None } else { Some(lookup::node(state, &request.node)?) };
         let query = &v1::ActivityQuery { service, window: Some(convert::wire_duration(window)) };
         // Also nodes without containers of the service: their ingresses count its requests.
+        let nodes = state.nodes().filter(|node| wanted.as_ref().is_none_or(|wanted| wanted.id == node.id));
         let mut answers = FuturesUnordered::new();
-        for node in state.nodes().filter(|node| wanted.as_ref().is_none_or(|wanted| wanted.id == node.id)) {
-            let answer = tokio::time::timeout(TIMEOUT, self.activity(&node.id, query.clone()));
-            answers.push(async move { (&node.description.hostname, answer.await) });
+        for (turn, node) in (0_u32..).zip(nodes) {
+            answers.push(async move {
+                if query.service.is_empty() {
+                    sleep(INTERVAL_PER_NODE * turn).await;
+                }
+                (&node.description.hostname, timeout(TIMEOUT, self.activity(&node.id, query.clone())).await)
+            });
         }
         let mut summary = Summary::new(names, window);
         while let Some((hostname, answer)) = answers.next().await {
