@@ -50,15 +50,12 @@ impl Verdicts {
     /// Judges a deployment by the state, and by the samples so far.
     pub(crate) fn of(&self, state: &State, deployment: &Deployment) -> v1::Verdict {
         let Some(service) = state.service(&deployment.service) else { return v1::Verdict::default() };
-        let none = Evidence::new(subject(deployment), [], deployment.started_at);
-        let all = self.lock();
-        let evidence = all.get(&service.id).filter(|evidence| evidence.subject == none.subject).unwrap_or(&none);
-        judge::judge(
-            evidence,
-            &containers(state, &service.id, evidence),
-            service.spec.update_policy().failure_threshold_percent,
-            &deployment.accepted,
-        )
+        let threshold = service.spec.update_policy().failure_threshold_percent;
+        let judge = |evidence: &Evidence| {
+            judge::judge(evidence, &containers(state, &service.id, evidence), threshold, &deployment.accepted)
+        };
+        self.read(deployment, judge)
+            .unwrap_or_else(|| judge(&Evidence::new(subject(deployment), [], deployment.started_at)))
     }
 
     /// Returns the reasons to watch a deployment for longer.
