@@ -6,6 +6,7 @@ mod link;
 mod liveness;
 mod registration;
 mod requests;
+mod schedule;
 mod sent;
 mod usage;
 
@@ -46,6 +47,7 @@ use liveness::{heartbeats, renew_leases};
 pub(crate) use registration::Registration;
 use registration::Whereabouts;
 use requests::Requests;
+use schedule::SnapshotSchedule;
 use sent::{MAX_PART, SentTelemetry};
 
 /// The latest schema whose fields of containers this agent knows.
@@ -300,8 +302,7 @@ impl Session<'_> {
     ) -> Result<std::convert::Infallible, Ended> {
         let Opened { sender, mut incoming, channel, whereabouts, dispatcher, welcome } = opened;
         let mut period = positive(welcome.heartbeat_period, DEFAULT_PERIOD);
-        let mut snapshot_interval = self.options.telemetry_interval.max(period);
-        let mut asked_interval = None;
+        let mut snapshots = SnapshotSchedule::new(self.options.telemetry_interval, period);
         let mut sent_conditions = self.conditions();
         send(&sender, agent_message::Message::Conditions(sent_conditions.clone())).await?;
         self.link.up();
@@ -322,7 +323,7 @@ impl Session<'_> {
         let (leased, shortest) = watch::channel(supervisor.shortest_lease());
         let renewals = renew_leases(self.options.leases.clone(), dispatcher, self.options.node_id.clone(), shortest);
         let _renewals = AbortOnDropHandle::new(tokio::spawn(renewals));
-        let (mut next_snapshot, mut next_question) = (Instant::now(), Instant::now());
+        let mut next_question = Instant::now();
         let mut next_report = Instant::now();
         let mut reap = tokio::time::interval(Duration::from_secs(1));
         let mut repair = tokio::time::interval(RESYNC_INTERVAL);
@@ -344,14 +345,8 @@ impl Session<'_> {
                         Some(manager_message::Message::Assignments(message)) => supervisor.assign(message)?,
                         Some(manager_message::Message::HeartbeatPeriod(message)) => {
                             period = positive(message.period, period);
-                            let shortest = positive(message.min_telemetry_interval, period).max(period);
-                            snapshot_interval = self.options.telemetry_interval.max(shortest);
                             set_period.send_replace(period);
-                            if message.min_telemetry_interval != asked_interval {
-                                asked_interval = message.min_telemetry_interval;
-                                // All nodes get this message at once, and must not report at once.
-                                next_snapshot = Instant::now() + snapshot_interval.mul_f64(rand::random());
-                            }
+                            snapshots.pace(period, positive(message.min_telemetry_interval, Duration::ZERO));
                         }
                         Some(manager_message::Message::Network(part)) => {
                             if let Some(update) = parts.add_part(part) {
@@ -385,8 +380,7 @@ impl Session<'_> {
                         send(&sender, agent_message::Message::Status(report)).await?;
                     }
                 }
-                () = sleep_until(next_snapshot) => {
-                    next_snapshot = Instant::now() + snapshot_interval;
+                () = snapshots.tick() => {
                     for part in sent_telemetry.next(self.collect().await, welcome.incremental_telemetry) {
                         let (epoch, taken_at) = (self.options.epoch.clone(), Some(tasks::now()));
                         let snapshot = v1::TelemetrySnapshot { epoch, taken_at, ..part };
