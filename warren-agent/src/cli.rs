@@ -507,6 +507,7 @@ pub const THREAD_SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::fr
 /// Runs a command and prints an error as one line on stderr. Exit codes are those of [`agent::Error::exit_code`].
 #[must_use]
 pub fn main(arguments: Arguments) -> ExitCode {
+    crate::allocator::use_one_arena();
     let absence = match &arguments.command {
         Command::Observe(observe) if !observe.load_only => match privileges::load_and_drop() {
             Ok(absence) => absence,

@@ -23,9 +23,10 @@
 //! | [`blobs`], [`membership`] | pushed blobs, cluster membership |
 //! | [`probes`], `lease`, `cgroup`, `disk` | kernel probes, leases, cgroups, file systems |
 //! | [`directory`] | the node's copy of the cluster's services, nodes and ingresses |
-//! | [`host`], `archive` | paths of the host's file systems; directories as tar streams |
+//! | [`host`], `archive`, `allocator` | paths of the host's file systems; directories as tar streams; glibc's heap |
 
 pub mod agent;
+mod allocator;
 mod archive;
 mod attribution;
 mod backups;

@@ -44,7 +44,8 @@ impl Maps {
             None if loader.is_current(&directory) => {}
             None => loader.install(&directory)?,
         }
-        release_memory();
+        // Parsing the kernel's BTF takes more memory than the agent needs afterwards.
+        crate::allocator::release_memory();
         migrate::remove_others(&options.pin_dir, &directory);
         Self::from_pins(&directory, options, loader.probes.failures, lock)
     }
@@ -277,14 +278,5 @@ impl Loader {
         let links = Links { directory, build: self.build, cgroup: &self.cgroup, cgroup_id: self.cgroup_id };
         links.retain(&self.probes.working);
         control.set_meta(Meta { programs: self.programs, ..meta })
-    }
-}
-
-/// Returns memory to the system after the kernel's BTF was parsed, which takes more than the agent needs afterwards.
-fn release_memory() {
-    #[cfg(target_env = "gnu")]
-    // SAFETY: takes no pointers and may be called at any time.
-    unsafe {
-        libc::malloc_trim(0);
     }
 }
