@@ -27,7 +27,8 @@ pub(crate) fn settle(mut state: impl FnMut() -> (u64, usize)) -> Duration {
     let began = Instant::now();
     let mut before = state();
     let mut quiet_since = Instant::now();
-    while quiet_since.elapsed() < QUIET && began.elapsed() < MAX_WAIT {
+    while quiet_since.elapsed() < QUIET {
+        assert!(began.elapsed() < MAX_WAIT, "the cluster does not become idle");
         std::thread::sleep(Duration::from_millis(500));
         let now = state();
         if now != before {

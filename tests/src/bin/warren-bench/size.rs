@@ -11,14 +11,14 @@ use warren_pki::Dialer;
 use warren_proto::v1::{
     self, history_client::HistoryClient, problems_client::ProblemsClient, service_spec, services_client::ServicesClient,
 };
-use warren_tests::Metrics;
+use warren_tests::{Metrics, until_within};
 
 use crate::{
     measuring::{PROTOBUF, median, ms, resident_mib, scrape},
     report::{Report, Table, count, mib, millis},
     section::Section,
     simulated::{
-        HEARTBEAT,
+        HEARTBEAT, MAX_WAIT,
         fleet::{Fleet, process_id},
         traffic::{Application, REQUESTS},
     },
@@ -65,6 +65,7 @@ fn measure_cluster(nodes: usize) -> Vec<(&'static str, String)> {
     for service in application.services.iter() {
         api.create_service(service);
     }
+    until_within(MAX_WAIT, "all containers start", || (application.started_containers() >= containers).then_some(()));
     fleet.settle();
 
     // Before any reader: a call for problems makes the leader ask the nodes more often, and a scrape takes memory.
@@ -83,7 +84,9 @@ fn measure_cluster(nodes: usize) -> Vec<(&'static str, String)> {
     let map = time_call(|| api.service_map());
     let scraping = time_call(|| scrape(leader.metrics_port(), PROTOBUF, "gzip"));
     let later_memory = resident_mib(process_id(leader));
+    assert_eq!(process_id(fleet.leader()), process_id(leader), "another manager has become the leader");
     assert_reports_accepted(leader.metrics_port());
+    assert_eq!(application.started_containers(), containers, "the leader has replaced containers of healthy nodes");
 
     vec![
         ("ready nodes", ready.to_string()),
@@ -110,11 +113,11 @@ fn recorded_request_rate(api: &Api<'_>) -> f64 {
     let has_requests = |edge: &v1::MapEdge| edge.requests.as_ref().is_some_and(|requests| requests.count > 0);
     assert!(api.service_map().edges.iter().any(has_requests), "the history has no requests between services");
 
-    let known = history.request_rate.into_iter().rev().filter(|rate| !rate.is_nan());
-    known.take(STEPS).map(f64::from).sum::<f64>() / STEPS as f64
+    let known: Vec<_> = history.request_rate.into_iter().rev().filter(|rate| !rate.is_nan()).take(STEPS).collect();
+    f64::from(known.iter().sum::<f32>()) / known.len() as f64
 }
 
-/// Makes a service fail, and returns the time until the leader lists that as a problem. An overloaded leader may not.
+/// Makes a service fail, and returns the time until the leader lists that as a problem.
 fn detect_failure(api: &Api<'_>, application: &Application) -> String {
     let failing = || -> Vec<String> {
         let problems = api.problems().into_iter().filter(|problem| problem.kind == "requests_failing");
@@ -125,11 +128,7 @@ fn detect_failure(api: &Api<'_>, application: &Application) -> String {
     let broken = application.break_service();
     let began = Instant::now();
     while failing() != [broken] {
-        if began.elapsed() > DETECTION_TIMEOUT {
-            assert!(application.heartbeats_per_report() > 1, "the leader keeps up, but does not list {broken}");
-            assert!(failing().iter().all(|name| name == broken), "{broken} fails, but not {:?}", failing());
-            return format!("not within {} s", DETECTION_TIMEOUT.as_secs());
-        }
+        assert!(began.elapsed() < DETECTION_TIMEOUT, "{broken} fails, but the leader lists {:?}", failing());
         thread::sleep(POLL_INTERVAL);
     }
     format!("{:.1} s", began.elapsed().as_secs_f64())

@@ -6,7 +6,7 @@ use std::{
     mem,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -35,6 +35,7 @@ pub(crate) struct Application {
     is_failing: Arc<AtomicBool>,
     /// The interval between reports that the leader has last asked for, in heartbeats; 0 if it has not.
     interval: Arc<AtomicU64>,
+    started: Arc<AtomicUsize>,
 }
 
 /// What the containers of one node have done so far.
@@ -67,7 +68,13 @@ impl Application {
             services: (0..services).map(|number| format!("service-{number}")).collect(),
             is_failing: Arc::default(),
             interval: Arc::default(),
+            started: Arc::default(),
         }
+    }
+
+    /// Returns the number of containers that all nodes have started so far, including those that replace others.
+    pub(crate) fn started_containers(&self) -> usize {
+        self.started.load(Ordering::Relaxed)
     }
 
     /// Returns the number of heartbeats from one report of a node to the next.
@@ -140,7 +147,9 @@ impl Traffic {
     pub(super) fn assign(&mut self, assigned: &v1::Assignments) {
         for assignment in &assigned.changed {
             let service = &assignment.service_name;
-            self.containers.insert(assignment.container_id.clone(), service.clone());
+            if self.containers.insert(assignment.container_id.clone(), service.clone()).is_none() {
+                self.application.started.fetch_add(1, Ordering::Relaxed);
+            }
             self.flows.entry(service.clone()).or_insert_with(|| self.application.flows(service));
             self.unsent.extend(series::lifecycle(service));
         }
