@@ -5,6 +5,7 @@
 //! as raw bytes and as they arrive, streams included, so followers need not understand them.
 
 mod redaction;
+mod refusals;
 mod until;
 
 use std::{
@@ -82,10 +83,7 @@ fn authorize(caller: &Caller, path: &str) -> Result<(), Status> {
     }
     let method = Method::of(path).ok_or_else(|| Status::unimplemented("this manager does not know the method"))?;
     match OperatorRole::from_proto(method.role) {
-        Some(needed) if caller.grant.role < needed => {
-            let (own, name) = (caller.grant.role, path.rsplit('/').next().unwrap_or(path));
-            Err(Status::permission_denied(format!("the role {own} may not call {name}: it needs the role {needed}")))
-        }
+        Some(needed) if caller.grant.role < needed => Err(refusals::needs_role(caller.grant.role, needed, path)),
         _ => Ok(()),
     }
 }
@@ -195,9 +193,6 @@ impl Front {
         let address = peer.address.to_string();
         let state = self.state.borrow();
         let Some(identity) = &peer.identity else { return Ok((Caller::new(&state, None, "", address), false)) };
-        let stranger = |who: String| {
-            Status::permission_denied(format!("{who} is not a member of this cluster, or was removed from it"))
-        };
         if !is_member(&state, identity.role, &identity.id) && !self.may_be_newly_admitted(&state, identity, path) {
             // A node that receives this error deletes its secrets, so only the leader may return it.
             if identity.role == Role::Worker && !leads(&self.raft.status()) {
@@ -205,7 +200,7 @@ impl Front {
                     "{identity} is not in this follower's state; only the leader can tell whether it is a member"
                 )));
             }
-            return Err(stranger(identity.to_string()));
+            return Err(refusals::not_a_member(identity.role, &identity.id));
         }
         if identity.role == Role::Manager
             && let Some(passed_on) = headers.get(CALLER)
@@ -217,7 +212,7 @@ impl Front {
                 && !caller.is_root()
                 && !is_member(&state, role, &caller.id)
             {
-                return Err(stranger(format!("{role} {}", caller.id)));
+                return Err(refusals::not_a_member(role, &caller.id));
             }
             return Ok((caller, true));
         }

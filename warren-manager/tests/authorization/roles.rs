@@ -115,17 +115,19 @@ async fn every_method_needs_its_role_at_leader_and_follower() {
             let needed = roles.iter().position(|(_, names)| names.split_whitespace().any(|it| it == name));
             let is_for_machines = [&MANAGERS[..], &NODES].concat().contains(&method.as_str());
             assert_eq!(needed.is_none(), is_for_machines, "{method} must be in one of the tables");
-            let expected = match needed {
+            let ending = match needed {
                 Some(needed) if needed <= rank => None,
-                Some(needed) => {
-                    Some(format!("the role {own} may not call {name}: it needs the role {}", roles[needed].0))
-                }
-                None => Some(format!("the role {own} may not call this")),
+                Some(needed) => Some(format!(": it needs the role {}", roles[needed].0)),
+                None => Some("may not call this".to_owned()),
             };
             for channel in &channels {
                 let answer = call(channel, &method).await;
                 let refusal = answer.as_ref().err().filter(|_| is_turned_away(&answer, Code::PermissionDenied));
-                assert_eq!(refusal.map(Status::message), expected.as_deref(), "{own} at {method}: {answer:?}");
+                assert_eq!(refusal.is_some(), ending.is_some(), "{own} at {method}: {answer:?}");
+                if let Some((message, ending)) = refusal.map(Status::message).zip(ending.as_deref()) {
+                    assert!(message.starts_with(&format!("the role {own} may not ")), "{method}: {message}");
+                    assert!(message.ends_with(ending) && !message.contains(name), "{method}: {message}");
+                }
             }
         }
         for channel in &channels {
