@@ -9,6 +9,8 @@ use warren_proto::v1;
 
 use crate::clock::Timestamp;
 
+const NAMES: [&str; 7] = ["@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"];
+
 /// The times at which a job runs.
 #[derive(Debug)]
 pub(crate) struct Schedule {
@@ -26,10 +28,24 @@ pub(crate) fn time_zone(name: &str) -> Option<TimeZone> {
     Some(TimeZone::get(name).unwrap_or(built_in))
 }
 
+/// Rewrites a name like `@DAILY` in lower case, and removes white space around it and around the time zone. This must
+/// happen before they are stored: a leader of an earlier version reads no other spelling, and would start no runs.
+pub(crate) fn normalize(expression: &mut String, zone: &mut String) {
+    // Other expressions stay as written, so that they still equal those that are stored.
+    let name = expression.trim().to_ascii_lowercase();
+    if NAMES.contains(&name.as_str()) {
+        *expression = name;
+    }
+    // A blank zone is a mistake, and must not become UTC.
+    let trimmed = zone.trim().to_owned();
+    if !trimmed.is_empty() {
+        *zone = trimmed;
+    }
+}
+
 impl Schedule {
     /// Parses a cron expression. The error says what is wrong with it.
     pub(crate) fn new(expression: &str, zone: TimeZone) -> Result<Self, String> {
-        const NAMES: [&str; 7] = ["@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"];
         if !NAMES.contains(&expression) && !(5..=6).contains(&expression.split_whitespace().count()) {
             return Err(
                 "use minute, hour, day, month and weekday, like \"30 2 * * *\", or a name like @daily".to_owned()

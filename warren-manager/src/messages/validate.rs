@@ -26,9 +26,12 @@ pub(crate) use self::{
     certificate::certificate_spec,
     ingress::{backends, ingress_spec},
 };
-use crate::state::{
-    ACME_ACCOUNT, AGENT_LABELS, Amounts, ClusterNetwork, Constraint, Description, NodeAttribute, ServiceSpec, duration,
-    protocol_name, with_defaults,
+use crate::{
+    control::schedule,
+    state::{
+        ACME_ACCOUNT, AGENT_LABELS, Amounts, ClusterNetwork, Constraint, Description, NodeAttribute, ServiceSpec,
+        duration, protocol_name, with_defaults,
+    },
 };
 
 /// Whether a name can be displayed and sent in a header.
@@ -165,6 +168,9 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
     let Some(mut spec) = spec else { return invalid("spec", "is missing") };
     let mut faults = Faults::default();
     faults.take(service_name(&spec.name));
+    if let Some(job) = &mut spec.job {
+        schedule::normalize(&mut job.schedule, &mut job.time_zone);
+    }
     faults.take(job::check(&spec));
     if let Some(v1::service_spec::Mode::Replicated(v1::Replicated { replicas })) = spec.mode
         && !(0..=MAX_REPLICAS).contains(&replicas)
@@ -501,6 +507,31 @@ mod tests {
             name: "web".to_owned(),
             container: Some(v1::ContainerSpec { image: "nginx".to_owned(), ..Default::default() }),
             ..Default::default()
+        }
+    }
+
+    #[test]
+    fn schedules_are_stored_as_earlier_versions_read_them() {
+        for (text, zone, stored) in [
+            ("@daily ", "", Some(["@daily", ""])),
+            ("@DAILY", "UTC", Some(["@daily", "UTC"])),
+            ("\t@Weekly\n", " Europe/Berlin\n", Some(["@weekly", "Europe/Berlin"])),
+            ("0  9 * * MON", "", Some(["0  9 * * MON", ""])),
+            ("@REBOOT", "", None),
+            (" ", "", None),
+            ("@daily", " ", None),
+        ] {
+            let stored = stored.map(|fields| fields.map(str::to_owned));
+
+            let job = v1::JobConfig { schedule: text.to_owned(), time_zone: zone.to_owned(), ..Default::default() };
+            let valid = service_spec(Some(v1::ServiceSpec { job: Some(job), ..spec() }), &Policy::default());
+            let job = valid.ok().and_then(|valid| valid.to_proto().job);
+            assert_eq!(job.map(|job| [job.schedule, job.time_zone]), stored, "{text:?}");
+
+            let settings =
+                v1::BackupSettings { schedule: text.to_owned(), time_zone: zone.to_owned(), ..Default::default() };
+            let settings = backup_settings(settings).ok();
+            assert_eq!(settings.map(|settings| [settings.schedule, settings.time_zone]), stored, "{text:?}");
         }
     }
 

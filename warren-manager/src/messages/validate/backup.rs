@@ -5,7 +5,7 @@ use warren_spec::Stack;
 
 use super::{Invalid, entries, health, invalid, known, object_name, timeout};
 use crate::{
-    control::schedule::{Schedule, time_zone},
+    control::schedule::{Schedule, normalize, time_zone},
     state::duration,
 };
 
@@ -34,6 +34,7 @@ pub(crate) fn backup_settings(mut settings: v1::BackupSettings) -> Result<v1::Ba
     if settings.schedule.is_empty() {
         NIGHTLY.clone_into(&mut settings.schedule);
     }
+    normalize(&mut settings.schedule, &mut settings.time_zone);
     let Some(zone) = time_zone(&settings.time_zone) else {
         return invalid("time_zone", format!("{:?} is not a time zone like Europe/Berlin", settings.time_zone));
     };
