@@ -189,12 +189,39 @@ fn state(run: &v1::JobRun) -> String {
 }
 
 fn schedule(config: &v1::JobConfig) -> String {
-    let mut words =
-        vec![config.schedule.as_str(), &config.time_zone, if config.suspended { "(suspended)" } else { "" }];
-    words.retain(|word| !word.is_empty());
+    let mut words: Vec<&str> = config.schedule.split_whitespace().collect();
+    if !words.is_empty() {
+        words.push(if config.time_zone.is_empty() { "UTC" } else { config.time_zone.as_str() });
+    }
+    if config.suspended {
+        words.push("(suspended)");
+    }
     output::joined(&words, " ")
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_schedule_is_shown_with_its_time_zone() {
+        for (text, zone, suspended, shown) in [
+            ("30 2 * * *\n", "", false, "30 2 * * * UTC"),
+            ("@daily", "Europe/Berlin", true, "@daily Europe/Berlin (suspended)"),
+            ("", "", true, "(suspended)"),
+            ("", "", false, "-"),
+        ] {
+            let config = v1::JobConfig {
+                schedule: text.to_owned(),
+                time_zone: zone.to_owned(),
+                suspended,
+                ..Default::default()
+            };
+            assert_eq!(schedule(&config), shown);
+        }
+    }
 }
