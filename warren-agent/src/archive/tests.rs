@@ -130,6 +130,24 @@ fn archives_of_gnu_tar_are_read() {
 }
 
 #[test]
+fn zstd_may_have_several_frames_and_skippable_ones() {
+    let root = directory();
+    let plain = shell(root.path(), "echo text > file; tar -cf - file");
+    for first in [0x50_u8, 0x5f] {
+        let skippable = [first, 0x2a, 0x4d, 0x18, 4, 0, 0, 0, 1, 2, 3, 4];
+        let mut archive = skippable.to_vec();
+        for part in plain.chunks(514) {
+            archive.extend(zstd::encode_all(part, 1).expect("compressed"));
+            archive.extend(skippable);
+        }
+        let copy = unpacked(&archive).expect("unpacked");
+        assert_eq!(shell(copy.path(), "cat file"), b"text\n");
+        // It would empty the volume.
+        assert!(unpacked(&skippable).is_err());
+    }
+}
+
+#[test]
 fn paths_may_be_longer_than_path_max() {
     let root = directory();
     let name = "d".repeat(250);

@@ -55,9 +55,9 @@ impl Files {
             [] => return Err(archive.bad("it is empty")),
             [0x1f, 0x8b, ..] => archive.spool(flate2::bufread::MultiGzDecoder::new(stream))?,
             #[cfg(not(feature = "zstd"))]
-            [0x28, 0xb5, 0x2f, 0xfd] => return Err(archive.bad(unsupported("zstd"))),
+            start if is_zstd(start) => return Err(archive.bad(unsupported("zstd"))),
             #[cfg(feature = "zstd")]
-            [0x28, 0xb5, 0x2f, 0xfd] => archive.spool(zstd::Decoder::with_buffer(stream).map_err(failed)?)?,
+            start if is_zstd(start) => archive.spool(zstd::Decoder::with_buffer(stream).map_err(failed)?)?,
             [0xfd, b'7', b'z', b'X'] => return Err(archive.bad(unsupported("xz"))),
             [b'B', b'Z', b'h', _] => return Err(archive.bad(unsupported("bzip2"))),
             _ if !kind.is_file() => archive.spool(stream)?,
@@ -182,4 +182,32 @@ fn normalized(path: &Path) -> PathBuf {
         }
     }
     normal
+}
+
+/// Whether four bytes begin a zstd frame: one with data, or a skippable one, as from pzstd (RFC 8878, section 3.1).
+fn is_zstd(magic: &[u8]) -> bool {
+    matches!(magic, [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18])
+}
+
+#[cfg(feature = "zstd")]
+#[cfg(test)]
+mod tests {
+    use super::Files;
+
+    #[test]
+    fn the_frames_of_pzstd_are_read() {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(4);
+        let mut builder = tar::Builder::new(Vec::<u8>::new());
+        builder.append_data(&mut header, "file", b"text".as_slice()).expect("appended");
+
+        let mut archive = Vec::<u8>::new();
+        for part in builder.into_inner().expect("finished").chunks(514) {
+            archive.extend_from_slice(&[0x50, 0x2a, 0x4d, 0x18, 4, 0, 0, 0, 1, 2, 3, 4]);
+            archive.extend(zstd::encode_all(part, 1).expect("compressed"));
+        }
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(file.path(), archive).expect("written");
+        assert_eq!(Files::open(file.path()).expect("opened").read("file").expect("read"), b"text");
+    }
 }
