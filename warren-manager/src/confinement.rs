@@ -45,6 +45,16 @@ pub(crate) fn protected<'a>(state: &'a State, stack: &Stack) -> Protected<'a> {
     current().map(|_| Protected::of(state, stack)).unwrap_or_default()
 }
 
+/// Returns the denial of a field that gives access to a node; `None` if the current task's caller may set such fields.
+pub(crate) fn deny_node_access(field: &str) -> Option<Denial> {
+    current().map(|_| Denial::node_access(field))
+}
+
+/// Checks that the current task's caller may use a host in a stack.
+pub(crate) fn check_host(state: &State, stack: &Stack, host: &str) -> Result<(), Denial> {
+    current().map_or(Ok(()), |_| claims::check_host(state, stack, host))
+}
+
 /// Checks that a secret is its stack's own, and not the one that the cluster keeps in `default`.
 pub(crate) fn check_own_secret(stack: &Stack, kind: SecretKind, name: &str) -> Result<(), Denial> {
     if stack.is_default() && (kind, name) == (SecretKind::Secret, ACME_ACCOUNT) {
@@ -178,7 +188,7 @@ impl<'a> Review<'a> {
             protected.check_service(&service.id, "change more than its replicas")?;
             protected.check_apart(spec)?;
             if let Some(field) = node_access::find(state, stack, &spec.container) {
-                return Err(Denial::needs_admin("give containers access to their node").at(field));
+                return Err(Denial::node_access(&field));
             }
             needed_secrets(&spec.container).try_for_each(|(kind, name)| check_own_secret(stack, kind, name))?;
             images::check_spec(grant, spec, before)?;

@@ -7,7 +7,12 @@ use warren_proto::{
 };
 
 use crate::{
-    blobs::BlobError, confinement::Denial, messages::validate::Invalid, state::Rejection, store, trust::vault,
+    blobs::BlobError,
+    confinement::{self, Denial},
+    messages::validate::Invalid,
+    state::Rejection,
+    store,
+    trust::vault,
 };
 
 /// The error of an API call.
@@ -73,6 +78,15 @@ pub enum Error {
 }
 
 impl Error {
+    /// Converts the error of an object's validation. What the container policy forbids is denied to a deployer
+    /// instead: the advice to relax the policy would not help it.
+    pub(crate) fn invalid_or_denied(invalid: Invalid, label: &str) -> Self {
+        match invalid.forbidden_field().and_then(confinement::deny_node_access) {
+            Some(denial) => denial.at(label).into(),
+            None => invalid.into(),
+        }
+    }
+
     /// Returns the invalid fields. An error about no field in particular is one violation with an empty path.
     pub(crate) fn violations(&self) -> Vec<Violation> {
         let (field, why, cause) = match self {

@@ -166,7 +166,7 @@ impl Certificates {
         }
         for (i, host) in spec.hosts.iter().enumerate() {
             let field = format!("spec.hosts[{i}]");
-            self.0.policy.check_requested(field.clone(), host)?;
+            hosts::check_issuable(&self.0, stack, &field, host)?;
             hosts::check_unused(state, stack, host).map_err(|why| Invalid::new(field, why))?;
         }
         let now = self.0.environment.now();

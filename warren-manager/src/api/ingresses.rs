@@ -111,7 +111,7 @@ impl Ingresses {
         }
         if spec.tls.as_ref().is_some_and(|tls| tls.auto_issue) {
             for (i, rule) in spec.rules.iter().enumerate() {
-                self.0.policy.check_requested(format!("spec.rules[{i}].host"), &rule.host)?;
+                hosts::check_issuable(&self.0, stack, &format!("spec.rules[{i}].host"), &rule.host)?;
             }
         }
         for (i, rule) in spec.rules.iter().enumerate() {

@@ -67,8 +67,8 @@ impl Jobs {
         if let Some(spec) = &mut request.spec {
             spec.job.get_or_insert_default();
         }
-        let spec = validate::service_spec(request.spec, &self.0.policy)?;
         let stack = support::writable_stack(&self.0.store.view(), &request.stack)?;
+        let spec = checks::validated(&self.0, &stack, request.spec)?;
         let spec = images::pinned(&self.0, &stack, spec, None, false).await?;
         let (state, name) = (self.0.store.read().await?, stack.qualify(&spec.name));
         if !state.is_applied(&request.request_id) {

@@ -46,8 +46,8 @@ impl Services {
 
     async fn create(&self, request: v1::CreateServiceRequest) -> Result<v1::CreateServiceResponse, Error> {
         let began = Instant::now();
-        let spec = validate::service_spec(request.spec, &self.0.policy)?;
         let stack = support::writable_stack(&self.0.store.view(), &request.stack)?;
+        let spec = checks::validated(&self.0, &stack, request.spec)?;
         let spec = images::pinned(&self.0, &stack, spec, None, false).await?;
         // If a client repeats a request because the response was lost, it receives the service that the first request
         // created.
@@ -74,10 +74,10 @@ impl Services {
             let before = known.as_ref().map(|known| known.spec.to_proto()).unwrap_or_default();
             old_clients::keep_unknown_fields(spec, before, request.schema);
         }
-        let spec = validate::service_spec(request.spec, &self.0.policy)?;
+        let stack = known.as_ref().map_or_else(|_| Stack::split(&request.service).0, |known| known.stack.clone());
+        let spec = checks::validated(&self.0, &stack, request.spec)?;
         if state.is_applied(&request.request_id) {
             // The request was repeated because the response was lost. A renamed service is not found by its old name.
-            let stack = known.map_or_else(|_| Stack::split(&request.service).0, |known| known.stack.clone());
             let service = self.shown(&stack.qualify(&spec.name)).or_else(|_| self.shown(&request.service))?;
             return Ok(v1::UpdateServiceResponse { service: Some(service), warnings: Vec::new() });
         }

@@ -121,7 +121,9 @@ fn shown(volume: &Volume, state: &State) -> v1::Volume {
 impl Volumes {
     /// Validates a request and returns the new volume, which is not stored yet.
     pub(super) fn first(&self, state: &State, request: v1::CreateVolumeRequest) -> Result<Volume, Error> {
-        checked(&request, &self.0.policy.containers)?;
+        let stack = support::writable_stack(state, &request.stack)?;
+        let label = format!("volume {:?}", stack.qualify(&request.name));
+        checked(&request, &self.0.policy.containers).map_err(|invalid| Error::invalid_or_denied(invalid, &label))?;
         if state.schema() < DRAINING && request.driver_options.contains_key(LEASE) {
             return Err(Invalid::unsupported("driver_options.lease").into());
         }
@@ -131,7 +133,7 @@ impl Volumes {
         };
         let volume = Volume {
             id: VolumeId::generate(&*self.0.environment),
-            stack: support::writable_stack(state, &request.stack)?,
+            stack,
             version: 0,
             name: request.name,
             options: request.driver_options,

@@ -130,7 +130,7 @@ fn check_port(state: &State, stack: &Stack, port: &v1::Port) -> Result<(), Denia
     )))
 }
 
-fn check_host(state: &State, stack: &Stack, host: &str) -> Result<(), Denial> {
+pub(super) fn check_host(state: &State, stack: &Stack, host: &str) -> Result<(), Denial> {
     let is_own = |host: &str| state.ingresses_with_host(host).any(|it| it.stack == *stack);
     let is_foreign = |host: &str| state.ingresses_with_host(host).any(|it| it.stack != *stack);
     let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}"));

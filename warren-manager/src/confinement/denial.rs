@@ -20,6 +20,10 @@ impl Denial {
         Self(format!("only an admin may {action}"))
     }
 
+    pub(super) fn node_access(field: &str) -> Self {
+        Self::needs_admin("give containers access to their node").at(field)
+    }
+
     /// Names the field or object that it is about.
     pub(crate) fn at(self, place: impl Display) -> Self {
         Self(format!("{place}: {self}"))

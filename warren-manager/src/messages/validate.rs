@@ -76,6 +76,11 @@ impl Invalid {
         Self::new(field, why)
     }
 
+    /// Returns the first field that the container policy forbids.
+    pub(crate) fn forbidden_field(&self) -> Option<&str> {
+        self.all().find(|one| one.why.starts_with(warren_spec::NotAllowed::PREFIX)).map(|one| &*one.field)
+    }
+
     /// Returns all invalid fields.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Self> {
         std::iter::once(self).chain(&self.rest)

@@ -133,6 +133,13 @@ impl Host {
         serving.await.expect("the manager serves");
     }
 
+    /// Restarts it with other options, and waits until it answers.
+    pub(crate) async fn reconfigure(&mut self, configure: impl FnOnce(&mut Options)) {
+        configure(&mut self.options);
+        self.restart(PASSIVE).await;
+        self.settle().await;
+    }
+
     pub(crate) async fn stop(&mut self) {
         if let Some((shutdown, thread)) = self.running.take() {
             shutdown.cancel();

@@ -114,3 +114,45 @@ async fn a_rollback_does_not_bring_access_back() {
     assert_denied(deployer.call("RollbackService", json!({"service": "shop/web", "revision": 1})).await, GIVES_ACCESS);
     assert_denied(deployer.call("RollbackStack", json!({"stack": "shop", "revision": 1})).await, GIVES_ACCESS);
 }
+
+#[tokio::test]
+async fn only_an_admin_is_advised_to_relax_the_policy() {
+    let stopped = |container: Value| {
+        let mut web = spec("web", container);
+        web["replicated"] = json!({});
+        web
+    };
+    let privileged = stopped(json!({"privileged": true}));
+    let mut host = Host::with(|options| options.policy.containers = warren_spec::Policy::everything()).await;
+    for web in [privileged.clone(), stopped(json!({}))] {
+        Client(host.root()).apply("shop", &[json!({"service": web})]).await.expect("applied");
+    }
+    host.reconfigure(|options| options.policy = Default::default()).await;
+    let admin = Client(host.root());
+    let deployer = Client::log_in(&host, OperatorRole::Deployer, "shop").await;
+
+    let with_device = spec("new", json!({"devices": [{"source": "/dev/sda"}]}));
+    let in_host_network = spec("new", json!({"network": "NETWORK_MODE_HOST"}));
+    for (method, request) in [
+        ("CreateService", json!({"stack": "shop", "spec": with_device})),
+        ("CreateJob", json!({"stack": "shop", "spec": in_host_network})),
+        ("UpdateService", json!({"service": "shop/web", "spec": privileged})),
+        ("Apply", json!({"stack": "shop", "objects": [{"service": privileged}], "dryRun": true})),
+        ("RollbackService", json!({"service": "shop/web", "revision": 1})),
+        ("RollbackStack", json!({"stack": "shop", "revision": 1})),
+        ("CreateVolume", json!({"stack": "shop", "name": "etc", "driverOptions": {"type": "bind", "device": "/etc"}})),
+    ] {
+        let refusal = admin.call(method, request.clone()).await.expect_err(method);
+        assert!(refusal.message().contains("--allow-"), "{method}: {refusal}");
+        assert_denied(deployer.call(method, request).await, GIVES_ACCESS);
+    }
+
+    let wildcard = [json!({"certificate": {"name": "tls", "hosts": ["*.example.com"]}})];
+    assert_fails(admin.apply("shop", &wildcard).await, Code::InvalidArgument, "--acme-dns-hook");
+    assert_denied(deployer.apply("shop", &wildcard).await, "only an admin may give a stack the wildcard");
+    assert_fails(
+        deployer.apply("shop", &[service("new", json!({"workingDir": "here"}))]).await,
+        Code::InvalidArgument,
+        "absolute",
+    );
+}

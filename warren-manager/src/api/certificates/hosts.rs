@@ -4,7 +4,19 @@
 
 use warren_spec::Stack;
 
-use crate::{api::ports::holder, state::State};
+use crate::{
+    api::{Context, Error, ports::holder},
+    confinement,
+    state::State,
+};
+
+/// Checks that the managers can request a certificate for a host.
+pub(in crate::api) fn check_issuable(context: &Context, stack: &Stack, field: &str, host: &str) -> Result<(), Error> {
+    let Err(invalid) = context.policy.check_requested(field.to_owned(), host) else { return Ok(()) };
+    // The advice to set up a DNS hook would not help a deployer that may not have the host.
+    confinement::check_host(&context.store.view(), stack, host).map_err(|denial| denial.at(field))?;
+    Err(invalid.into())
+}
 
 /// Checks that no other stack requests a certificate for a host.
 pub(in crate::api) fn check_not_requested(state: &State, stack: &Stack, host: &str) -> Result<(), String> {

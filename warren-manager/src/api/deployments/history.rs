@@ -73,7 +73,10 @@ pub(super) async fn roll_back(
     };
     let checked =
         before.check_rollback(&rollback).map_err(Error::from).and_then(|()| check(context, &before, &known, to));
-    checked.map_err(|error| Error::Precondition(format!("revision {} cannot be restored: {error}", to.number)))?;
+    checked.map_err(|error| match error {
+        Error::Refused(_) => error,
+        _ => Error::Precondition(format!("revision {} cannot be restored: {error}", to.number)),
+    })?;
     let changes = vec![Change::RollBack(rollback)];
     images::require_blobs(context, &changes).await?;
     context.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
@@ -106,7 +109,7 @@ fn check(context: &Context, state: &State, service: &Service, to: &Revision) -> 
     let mut spec = state.rolled_back_spec(service, to);
     // A rollback does not use the service's strategy.
     spec.update_config = None;
-    validate::service_spec(Some(spec.to_proto()), &context.policy)?;
+    checks::validated(context, &service.stack, Some(spec.to_proto()))?;
     checks::check(context, state, &service.stack, &spec, Some(&service.spec))
 }
 

@@ -12,9 +12,20 @@ use crate::{
         secrets::check_variable,
     },
     ids::NodeId,
-    messages::validate::Invalid,
+    messages::validate::{self, Invalid},
     state::{Mode, Rejection, Service, ServiceSpec, State, protocol_name},
 };
+
+/// Validates the spec of a service or job for the current task's caller, and fills in its defaults.
+pub(in crate::api) fn validated(
+    context: &Context,
+    stack: &Stack,
+    spec: Option<v1::ServiceSpec>,
+) -> Result<ServiceSpec, Error> {
+    let label =
+        spec.as_ref().map(|spec| format!("{} {:?}", spec.kind().word(), stack.qualify(&spec.name))).unwrap_or_default();
+    validate::service_spec(spec, &context.policy).map_err(|invalid| Error::invalid_or_denied(invalid, &label))
+}
 
 /// Checks whether this state and its nodes allow a validated spec. `before` is the service's current spec.
 pub(in crate::api) fn check(

@@ -26,7 +26,7 @@ use crate::{
         },
         volumes::Volumes,
     },
-    messages::validate::{self, Invalid},
+    messages::validate::Invalid,
     state::{
         Change, Expected, Object, Record as _, Rejection, RevisionSource, SCHEMA_17, StackChange, State, WrittenCopy,
     },
@@ -282,7 +282,7 @@ impl<'a> Planner<'a> {
     }
 
     fn service(&mut self, spec: v1::ServiceSpec, values: &HashMap<&str, &[u8]>) -> Result<Option<Change>, Error> {
-        let mut spec = validate::service_spec(Some(spec), &self.context.policy)?;
+        let mut spec = checks::validated(self.context, self.stack, Some(spec))?;
         let known = self.before.service_named(self.stack, &spec.name);
         let login = |name: &str| match values.get(name) {
             Some(value) => Ok(Zeroizing::new(value.to_vec())),

@@ -16,6 +16,10 @@ use crate::{
 
 /// Returns one error with the planner's refusals, objects that are given twice, and changes of immutable fields.
 pub(super) fn check(state: &State, stack: &Stack, objects: &[Spec], refusals: &Refusals) -> Result<(), Error> {
+    // A denial has its own status code, and correcting the other fields would not lift it.
+    if let Some(denial) = refusals.values().find(|error| matches!(error, Error::Refused(_))) {
+        return Err(Error::Refused(denial.to_string()));
+    }
     let first: HashMap<_, _> = objects.iter().enumerate().rev().map(|(index, spec)| (spec.name(), index)).collect();
     let has = |kind, name: &str| {
         first.contains_key(&ObjectName::new(kind, name)) || state.object_named(stack, kind, name).is_some()

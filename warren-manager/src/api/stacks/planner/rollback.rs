@@ -6,9 +6,12 @@ use warren_proto::v1::{ObjectKind, ObjectName, PlanAction, PlannedObject, Secret
 
 use super::{Deletion, Planner, kept, name_of, rank, step};
 use crate::{
-    api::{Error, ingresses::Ingresses, services::changes},
+    api::{
+        Error,
+        ingresses::Ingresses,
+        services::{changes, checks},
+    },
     caller::Caller,
-    messages::validate,
     state::{
         Change, Expected, JobChange, RecordedObject, RecordedObjects, RecordedValue, RevisionSource, Service,
         StackChange, TlsCertificate, secret_mounts_mut,
@@ -33,8 +36,9 @@ impl Planner<'_> {
             self.prunable().map(name_of).filter(is_added).partition(is_in_the_way);
         let deletion = Deletion { volumes: false, keeps_values: true };
         self.delete(in_the_way, deletion);
-        let refused = |name: &ObjectName, error: Error| {
-            Error::Precondition(format!("revision {number} cannot be restored: {name}: {error}"))
+        let refused = |name: &ObjectName, error: Error| match error {
+            Error::Refused(_) => error,
+            _ => Error::Precondition(format!("revision {number} cannot be restored: {name}: {error}")),
         };
 
         let mut sorted: Vec<_> = objects.iter().map(|(&(kind, name), &it)| (ObjectName::new(kind, name), it)).collect();
@@ -124,7 +128,7 @@ impl Planner<'_> {
                 return Err(Error::Precondition(format!("it had not succeeded, and {} depends on it", it.spec.name)));
             }
         }
-        validate::service_spec(Some(job.spec.to_proto()), &self.context.policy)?;
+        checks::validated(self.context, self.stack, Some(job.spec.to_proto()))?;
         self.push(change)?;
         Ok(step(&name, action))
     }
@@ -154,7 +158,7 @@ impl Planner<'_> {
         spec.stopped &= known.is_some_and(|known| known.spec.stopped);
         if known.is_none_or(|known| known.spec != spec) {
             // The manager's policy may have become stricter.
-            validate::service_spec(Some(spec.to_proto()), &self.context.policy)?;
+            checks::validated(self.context, self.stack, Some(spec.to_proto()))?;
         } else if !is_stale {
             return Ok(());
         }
