@@ -37,6 +37,11 @@ pub fn runs(container: &v1::Container) -> bool {
     state(container) == v1::ContainerState::Running && container.desired_state() == v1::ContainerState::Running
 }
 
+/// Returns whether a container's image is being downloaded or unpacked. Its node ends a download that stalls.
+pub(crate) fn is_downloading(container: &v1::Container) -> bool {
+    state(container) == v1::ContainerState::Preparing && status(container).message.starts_with(DOWNLOADING)
+}
+
 /// Returns a container's status.
 #[must_use]
 pub fn status(container: &v1::Container) -> v1::ContainerStatus {

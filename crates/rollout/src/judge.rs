@@ -112,7 +112,7 @@ fn explain(found: &mut Assessment<'_>, active: Option<&v1::Deployment>, stable: 
 }
 
 /// Judges a job by the run that is waited for; `None` if that has not been created yet. `attempt` is the run's latest
-/// container. A run makes progress for as long as its process runs.
+/// container. A run makes progress for as long as its image is downloaded or its process runs.
 #[must_use]
 pub fn judge_run(
     job: v1::Service,
@@ -136,7 +136,7 @@ pub fn judge_run(
         JobRunState::Pending | JobRunState::Unspecified => rollout.reasons.push(describe("is pending")),
     }
     let progressed_at = match attempt {
-        Some(it) if container::runs(it) && it.silent_node.is_none() => now,
+        Some(it) if (container::runs(it) || container::is_downloading(it)) && it.silent_node.is_none() => now,
         Some(it) if it.node_id.is_empty() => unix(it.created_at),
         Some(it) => changed_at(it),
         None => unix(run.map_or(job.updated_at, |run| run.created_at)),

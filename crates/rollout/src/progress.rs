@@ -49,8 +49,7 @@ fn first_attempt(it: &v1::Container, template: &v1::ContainerSpec, watch: Durati
     match status.state() {
         // The reason why it is pending changes without any progress.
         ContainerState::Pending | ContainerState::Failed | ContainerState::Rejected => unix(it.created_at),
-        // The node ends a download that stalls.
-        ContainerState::Preparing if status.message.starts_with(container::DOWNLOADING) => Duration::MAX,
+        _ if container::is_downloading(it) => Duration::MAX,
         ContainerState::Running if is_open_ended && matches!(status.health(), Health::Starting | Health::Unhealthy) => {
             Duration::MAX
         }

@@ -100,5 +100,10 @@ fn a_download_is_progress_but_a_silent_registry_is_not() {
         let mut container = since(1, 1, ContainerState::Preparing);
         container.status.get_or_insert_default().message = message.to_owned();
         assert_eq!(span(judge(web(None), [&container], None, NOW).rollout.stalled_for).as_secs(), stalled);
+
+        let of_job = |attempt: &v1::Container| span(judge_run(web(None), None, Some(attempt), NOW).rollout.stalled_for);
+        assert_eq!(of_job(&container).as_secs(), stalled);
+        container.silent_node = Some(v1::SilentNode::default());
+        assert_eq!(of_job(&container).as_secs(), 99, "its node is silent");
     }
 }
