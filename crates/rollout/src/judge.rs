@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use warren_proto::v1::{self, DeploymentPhase, FailureAction, JobRunState, RolloutState, VerdictReason};
+use warren_proto::v1::{
+    self, DeploymentPhase, DeploymentStrategy, FailureAction, JobRunState, RolloutState, VerdictReason,
+};
 
 use crate::{
     assess::{Assessment, assess},
@@ -38,7 +40,7 @@ pub fn judge<'a>(
     let active = service.deployment.as_ref().filter(|deployment| deployment.ended_at.is_none());
     let halted = active.and_then(|deployment| Some((halt(deployment, now)?, deployment.message.clone())));
     // A failure is reported together with the rollback that it causes.
-    let on_failure = service.spec.as_ref().and_then(|spec| spec.update_config.as_ref()).map(|it| it.on_failure());
+    let on_failure = service.spec.as_ref().and_then(|spec| spec.update_config.as_ref()).map(failure_action);
     let rolls_back = on_failure == Some(FailureAction::Rollback) && active.is_some_and(|it| it.restores_revision == 0);
     // The state that it is going to have, and from when.
     let outlook = match (&halted, found.stuck.filter(|_| !rolls_back)) {
@@ -72,6 +74,18 @@ pub fn judge<'a>(
         service: Some(service),
     };
     Judgement { rollout, expires_in: outlook.filter(|(_, from)| *from > now).map(|(_, from)| from - now) }
+}
+
+/// Returns what follows the failure of a deployment: `onFailure`, or else the default of its strategy.
+#[must_use]
+pub fn failure_action(config: &v1::UpdateConfig) -> FailureAction {
+    match (config.on_failure(), config.strategy()) {
+        (FailureAction::Unspecified, DeploymentStrategy::Unspecified | DeploymentStrategy::Rolling) => {
+            FailureAction::Continue
+        }
+        (FailureAction::Unspecified, _) => FailureAction::Rollback,
+        (action, _) => action,
+    }
 }
 
 /// Returns the state of a rollout whose active deployment needs an operator.

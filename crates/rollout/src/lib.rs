@@ -10,4 +10,4 @@ pub mod restart;
 pub mod time;
 
 pub use assess::{End, end};
-pub use judge::{Judgement, STABLE, judge, judge_run};
+pub use judge::{Judgement, STABLE, failure_action, judge, judge_run};

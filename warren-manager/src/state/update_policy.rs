@@ -68,14 +68,12 @@ impl From<v1::UpdateConfig> for UpdatePolicy {
     fn from(config: v1::UpdateConfig) -> Self {
         let or = |wire: Option<pbjson_types::Duration>, default| wire.as_ref().map_or(default, duration);
         let strategy = if_set(config.strategy()).unwrap_or(DeploymentStrategy::Rolling);
-        let on_failure =
-            if strategy == DeploymentStrategy::Rolling { FailureAction::Continue } else { FailureAction::Rollback };
         Self {
             strategy,
             monitor: config.monitor.as_ref().map(duration),
             delay: or(config.delay, Duration::ZERO),
             progress_deadline: or(config.progress_deadline, PROGRESS_DEADLINE),
-            on_failure: if_set(config.on_failure()).unwrap_or(on_failure),
+            on_failure: warren_rollout::failure_action(&config),
             failure_threshold_percent: if_set(config.failure_threshold_percent).unwrap_or(FAILURE_THRESHOLD_PERCENT),
             canary_stability_window: or(config.canary_stability_window, CANARY_STABILITY_WINDOW),
             blue_green_grace_period: or(config.blue_green_grace_period, BLUE_GREEN_GRACE_PERIOD),

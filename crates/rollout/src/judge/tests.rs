@@ -107,3 +107,21 @@ fn a_download_is_progress_but_a_silent_registry_is_not() {
         assert_eq!(of_job(&container).as_secs(), 99, "its node is silent");
     }
 }
+
+#[test]
+fn a_failure_waits_for_the_rollback_that_is_the_default_of_its_strategy() {
+    for (strategy, on_failure, expected) in [
+        (DeploymentStrategy::Canary, FailureAction::Unspecified, RolloutState::Progressing),
+        (DeploymentStrategy::BlueGreen, FailureAction::Unspecified, RolloutState::Progressing),
+        (DeploymentStrategy::Canary, FailureAction::Continue, RolloutState::Failed),
+        (DeploymentStrategy::Unspecified, FailureAction::Unspecified, RolloutState::Failed),
+    ] {
+        let mut service = service(1, v1::RestartCondition::Never);
+        service.deployment = Some(in_phase(DeploymentPhase::Rolling));
+        let config = service.spec.get_or_insert_default().update_config.get_or_insert_default();
+        config.set_strategy(strategy);
+        config.set_on_failure(on_failure);
+        let rollout = judge(service, [&since(1, 1, Failed)], None, NOW).rollout;
+        assert_eq!(rollout.state(), expected, "{strategy:?}, {on_failure:?}");
+    }
+}
