@@ -35,6 +35,8 @@ enum Readiness {
     Running,
     /// It is healthy.
     Health,
+    /// It is healthy or, without a health check, has listened or had time to.
+    Settled,
 }
 
 impl From<Readiness> for i32 {
@@ -43,6 +45,7 @@ impl From<Readiness> for i32 {
             Readiness::Listening => v1::ReadinessCondition::Listening,
             Readiness::Running => v1::ReadinessCondition::Running,
             Readiness::Health => v1::ReadinessCondition::Health,
+            Readiness::Settled => v1::ReadinessCondition::Settled,
         })
     }
 }
