@@ -212,7 +212,7 @@ impl Diff {
         // No part differs: it has none, or is an empty message that was added or removed.
         if self.changes.len() == known {
             let [before, after] = both.map(|value| value?.text(path));
-            self.changes.push(v1::FieldChange { field: path.to_owned(), before, after, confidential: false });
+            self.changes.push(v1::FieldChange { field: path.to_owned(), before, after, ..Default::default() });
         }
     }
 }

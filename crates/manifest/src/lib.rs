@@ -25,7 +25,7 @@ mod write;
 pub use amend::{amend_ingress, amend_workload, workload_fields};
 pub use head::Identity;
 pub use invalid::{Invalid, Source};
-pub use paths::{changes_in_manifest, referent, refused};
+pub use paths::{changes_in_manifest, named_changes, referent, refused};
 pub use read::{Document, documents, identity, read};
 pub use schema::json_schema;
 pub use shape::camel_case;

@@ -5,6 +5,7 @@
 use serde::Deserialize;
 use warren_proto::{
     details::Violation,
+    fields,
     v1::{self, Cause, ObjectKind, object::Spec as Object},
 };
 
@@ -18,6 +19,10 @@ use crate::{
     values::Pairs,
 };
 
+const HEALTH_CHECK: &str = "spec.container.health_check.";
+const IMAGE: &str = "spec.container.image";
+const IMAGE_DIGEST: &str = "spec.container.image_digest";
+const IMAGE_PUSHED: &str = "spec.container.image_pushed";
 const MOUNTS: &str = "spec.container.mounts";
 const PORTS: &str = "spec.ports";
 
@@ -57,6 +62,47 @@ pub fn referent(field: &str, object: &Object) -> Option<v1::ObjectName> {
     Some(v1::ObjectName::new(kind, spec.pointer(&pointer)?.as_str()?))
 }
 
+/// Returns the differences between two services, ingresses or certificates, with the names that people are shown.
+#[must_use]
+pub fn named_changes(old: &Object, new: &Object) -> Vec<v1::FieldChange> {
+    let mut changes = match (old, new) {
+        (Object::Service(old), Object::Service(new)) => fields::changes(old, new),
+        (Object::Ingress(old), Object::Ingress(new)) => fields::changes(old, new),
+        (Object::Certificate(old), Object::Certificate(new)) => fields::changes(old, new),
+        _ => Vec::new(),
+    };
+    let is_other_image = changes.iter().any(|change| change.field == IMAGE);
+    for change in &mut changes {
+        let field = change.field.as_str();
+        let owner = if change.after.is_some() { new } else { old };
+        change.display_name = path_in_manifest(field, owner, &tmpfs_flags(owner));
+        change.display_name.extend(name_suffix(field, owner));
+        change.redundant = match field {
+            IMAGE_DIGEST | IMAGE_PUSHED => is_other_image,
+            // A mount's type follows from its list and its source.
+            _ => field.starts_with(MOUNTS) && field.ends_with(".type"),
+        };
+    }
+    changes
+}
+
+/// Tells apart the fields of the API that have one path in manifests, and names the project files behind a digest.
+fn name_suffix(field: &str, object: &Object) -> Option<String> {
+    if let Some((i, ".digest")) = field.strip_prefix(MOUNTS).and_then(split_index) {
+        return mounts(object).get(i).map(|mount| format!(" ({})", mount.source));
+    }
+    if let Some((check, part)) = field.strip_prefix(HEALTH_CHECK).and_then(|rest| rest.split_once('.')) {
+        let index = part.strip_prefix("command").map(str::to_owned);
+        let header = part.strip_prefix("headers").map(Pairs::path);
+        return Some(index.or(header).unwrap_or_else(|| format!(" ({check} {part})")));
+    }
+    match field {
+        IMAGE_DIGEST => Some(" (digest)".to_owned()),
+        IMAGE_PUSHED => Some(" (pushed)".to_owned()),
+        _ => None,
+    }
+}
+
 /// Converts the changes that a plan has for an object to the paths of its manifest.
 #[must_use]
 pub fn changes_in_manifest(changes: &[v1::FieldChange], object: &Object) -> Vec<v1::FieldChange> {
@@ -90,8 +136,12 @@ pub fn changes_in_manifest(changes: &[v1::FieldChange], object: &Object) -> Vec<
 
 /// Returns for each mount of a service whether it is a tmpfs.
 fn tmpfs_flags(object: &Object) -> Vec<bool> {
-    let Object::Service(v1::ServiceSpec { container: Some(container), .. }) = object else { return Vec::new() };
-    container.mounts.iter().map(|mount| mount.r#type() == v1::MountType::Tmpfs).collect()
+    mounts(object).iter().map(|mount| mount.r#type() == v1::MountType::Tmpfs).collect()
+}
+
+fn mounts(object: &Object) -> &[v1::Mount] {
+    let Object::Service(v1::ServiceSpec { container: Some(container), .. }) = object else { return &[] };
+    &container.mounts
 }
 
 fn path_in_manifest(field: &str, object: &Object, is_tmpfs: &[bool]) -> String {

@@ -85,12 +85,16 @@ pub(crate) fn lines(object: &v1::PlannedObject, dry_run: bool) -> Vec<String> {
 
 /// Returns the changed fields and the effects of an object, as indented lines.
 pub(crate) fn details(object: &v1::PlannedObject) -> impl Iterator<Item = String> {
-    object.changes.iter().map(change).chain(object.effects.iter().cloned()).map(|line| format!("  {line}"))
+    changes(&object.changes).chain(object.effects.iter().cloned()).map(|line| format!("  {line}"))
 }
 
-/// Describes the change of a field, like `~ spec.replicas: 1 -> 2`.
-pub(crate) fn change(change: &v1::FieldChange) -> String {
-    let field = &change.field;
+/// Describes changed fields, each like `~ spec.replicas: 1 -> 2`.
+pub(crate) fn changes(all: &[v1::FieldChange]) -> impl Iterator<Item = String> {
+    all.iter().filter(|change| !change.redundant).map(change)
+}
+
+fn change(change: &v1::FieldChange) -> String {
+    let field = if change.display_name.is_empty() { &change.field } else { &change.display_name };
     let quoted_if_empty = |value| if str::is_empty(value) { "\"\"" } else { value };
     match [&change.before, &change.after].map(|value| value.as_deref().map(quoted_if_empty)) {
         _ if change.confidential => format!("~ {field}: (not shown)"),
@@ -98,5 +102,18 @@ pub(crate) fn change(change: &v1::FieldChange) -> String {
         [None, Some(after)] => format!("+ {field}: {after}"),
         [Some(before), None] => format!("- {field}: {before}"),
         [None, None] => format!("~ {field}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_shown_as_the_manager_names_them() {
+        let unnamed = v1::FieldChange { field: "field".to_owned(), ..Default::default() };
+        let named = v1::FieldChange { display_name: "name".to_owned(), ..unnamed.clone() };
+        let redundant = v1::FieldChange { redundant: true, ..named.clone() };
+        assert_eq!(Vec::from_iter(changes(&[unnamed, named, redundant])), ["~ field", "~ name"]);
     }
 }

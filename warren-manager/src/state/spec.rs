@@ -132,7 +132,8 @@ impl ServiceSpec {
 
     /// Returns what an update to `new` changes.
     pub(crate) fn changes(&self, new: &Self) -> Vec<v1::FieldChange> {
-        fields::changes(&self.comparable(), &new.comparable())
+        let [old, new] = [self, new].map(|spec| v1::object::Spec::Service(spec.comparable()));
+        warren_manifest::named_changes(&old, &new)
     }
 
     /// Whether an update to `new` must replace the containers: if a field says so, or if they are to become ready by

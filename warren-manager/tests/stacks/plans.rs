@@ -25,13 +25,20 @@ async fn a_plan_has_changed_fields_and_effects_but_no_secrets() {
     assert_eq!(changed.effects, [replaces, "starts 2 containers"]);
     let changes: Vec<_> = changed.changes.iter().map(|it| (it.field.as_str(), it.before(), it.after())).collect();
     assert_eq!(changes, [("spec.replicated.replicas", "3", "5"), ("spec.container.env[\"MODE\"]", "a", "b")]);
+    assert_eq!(changed.changes[1].display_name, "spec.env.MODE");
 
     let rotated = plan(&[secret("key", "two"), uploaded("tls"), database(3, "a")]).await;
-    let withheld =
-        |field: &str| [v1::FieldChange { field: field.to_owned(), confidential: true, ..Default::default() }];
-    assert_eq!(rotated[0].changes, withheld("data"));
+    let withheld = |field: &str, name: &str| {
+        [v1::FieldChange {
+            field: field.to_owned(),
+            display_name: name.to_owned(),
+            confidential: true,
+            ..Default::default()
+        }]
+    };
+    assert_eq!(rotated[0].changes, withheld("data", "spec.data"));
     assert_eq!(rotated[0].effects, ["restarts service db", "signals service proxy"]);
-    assert_eq!(rotated[1].changes, withheld("spec.certificate"));
+    assert_eq!(rotated[1].changes, withheld("spec.certificate", "spec.certificate"));
     assert_eq!(rotated[2].effects, [replaces]);
 
     for expected in [["db", "proxy"], ["", ""]] {

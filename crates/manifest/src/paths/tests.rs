@@ -72,3 +72,34 @@ fn a_removed_mount_is_shown_in_the_list_that_had_it() {
         ["spec.volumes[0].source >a", "spec.tmpfs[0].target /b>", "spec.volumes[0].target >/a"]
     );
 }
+
+fn shown_names(old: &Object, new: &Object) -> Vec<String> {
+    named_changes(old, new).into_iter().filter(|change| !change.redundant).map(|change| change.display_name).collect()
+}
+
+#[test]
+fn a_digest_is_shown_only_if_the_image_has_the_same_name() {
+    let service = |image: &str, digest: &str| {
+        let container =
+            v1::ContainerSpec { image: image.to_owned(), image_digest: digest.to_owned(), ..Default::default() };
+        Object::Service(v1::ServiceSpec { container: Some(container), ..Default::default() })
+    };
+    assert_eq!(shown_names(&service("web:1", "a"), &service("web:2", "b")), ["spec.image"]);
+    assert_eq!(shown_names(&service("web:1", "a"), &service("web:1", "b")), ["spec.image (digest)"]);
+}
+
+#[test]
+fn each_change_has_a_name_of_its_own() {
+    let names = |old: &str, new: &str| shown_names(&document("Service", old).0, &document("Service", new).0);
+    let files = |digest: &str| format!("volumes: ['a:/a', {{source: ./site, target: /b, digest: {digest}}}]");
+    assert_eq!(names(&files("old"), &files("new")), ["spec.volumes[1].digest (./site)"]);
+    assert_eq!(names("volumes: ['a:/a'], tmpfs: [/b]", "volumes: ['a:/a']"), ["spec.tmpfs[0].target"]);
+    assert_eq!(
+        names("healthCheck: 'http://:80/a'", "healthCheck: 'http://:81/b'"),
+        ["spec.healthCheck.endpoint (http port)", "spec.healthCheck.endpoint (http path)"]
+    );
+    assert_eq!(
+        names("healthCheck: {type: exec, command: [a, b]}", "healthCheck: {type: exec, command: [c, d]}"),
+        ["spec.healthCheck.command[0]", "spec.healthCheck.command[1]"]
+    );
+}

@@ -62,7 +62,7 @@ async fn history(client: &ClientArguments, service: &str, wanted: &ListArguments
             image_cell(&revision.spec.and_then(|spec| spec.container).unwrap_or_default()),
             revision.deployment.as_ref().map_or_else(|| "-".to_owned(), deployment::summary),
         ];
-        (cells, revision.changes.iter().map(plan::change).collect())
+        (cells, plan::changes(&revision.changes).collect())
     };
     plan::table_with_changes(["REVISION", "CREATED", "BY", "IMAGE", "DEPLOYMENT"], revisions.into_iter().map(row));
     Ok(())
@@ -79,8 +79,8 @@ async fn roll_back(client: &ClientArguments, service: &str, to: Option<u64>, wai
     let spec = service.spec.clone().unwrap_or_default();
     let outcome = if response.revision == service.revision { "is already at" } else { "rolled back to" };
     say!("{} {outcome} revision {}", spec.name, response.revision);
-    for change in changes_in_manifest(&response.changes, &Object::Service(spec)) {
-        say!("  {}", printable(&plan::change(&change)));
+    for change in plan::changes(&changes_in_manifest(&response.changes, &Object::Service(spec))) {
+        say!("  {}", printable(&change));
     }
     output::warn_all(&response.warnings);
     waiting::ready(client, vec![service], wait).await

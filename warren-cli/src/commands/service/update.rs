@@ -2,8 +2,8 @@
 
 use clap::{Arg, Args};
 use tonic::Code;
-use warren_manifest::{Object, changes_in_manifest};
-use warren_proto::{fields, v1};
+use warren_manifest::{Object, changes_in_manifest, named_changes};
+use warren_proto::v1;
 
 use crate::{
     client::ClientArguments,
@@ -65,14 +65,14 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         known = service::get(client, &known.id).await?;
     };
     let (before, after) = (known.spec.unwrap_or_default(), updated.spec.clone().unwrap_or_default());
-    let changes = fields::changes(&before, &after);
+    let changes = named_changes(&Object::Service(before), &Object::Service(after.clone()));
     say!(
         "{} {}",
         after.name,
         if changes.is_empty() && updated.revision == known.revision { "unchanged" } else { "updated" }
     );
-    for change in changes_in_manifest(&changes, &Object::Service(after)) {
-        say!("  {}", printable(&plan::change(&change)));
+    for change in plan::changes(&changes_in_manifest(&changes, &Object::Service(after))) {
+        say!("  {}", printable(&change));
     }
     waiting::ready(client, vec![updated], arguments.wait).await
 }

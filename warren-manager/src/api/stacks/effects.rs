@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use warren_proto::{
-    fields,
-    v1::{self, DeploymentStrategy, PlanAction},
-};
+use warren_manifest::named_changes;
+use warren_proto::v1::{self, DeploymentStrategy, PlanAction, object::Spec};
 use warren_spec::Stack;
 
 use crate::{
@@ -139,7 +137,14 @@ impl Outcome<'_> {
         {
             return;
         }
-        step.changes.push(v1::FieldChange { field: field.to_owned(), confidential: true, ..Default::default() });
+        // A secret has no `spec` in the API, but has one in manifests.
+        let display_name = format!("spec.{}", field.trim_start_matches("spec."));
+        step.changes.push(v1::FieldChange {
+            field: field.to_owned(),
+            display_name,
+            confidential: true,
+            ..Default::default()
+        });
         for (verb, names) in ["restarts", "signals"].into_iter().zip(restarted_and_signalled(self.after, new)) {
             let running = names.iter().filter(|name| self.before.service_named(self.stack, name).is_some());
             step.effects.extend(running.map(|name| format!("{verb} service {name}")));
@@ -148,7 +153,7 @@ impl Outcome<'_> {
 
     fn certificate(&self, new: &TlsCertificate, step: &mut v1::PlannedObject) {
         let old = self.before.certificate(&new.id);
-        step.changes = old.map(|old| fields::changes(&public_spec(old), &public_spec(new))).unwrap_or_default();
+        step.changes = old.map(|old| certificate_changes(old, new)).unwrap_or_default();
         if let Some(secret) = self.after.secret(&new.secret()) {
             self.value(secret, "spec.certificate", step);
         }
@@ -157,7 +162,7 @@ impl Outcome<'_> {
 
     fn ingress(&self, new: &Ingress, step: &mut v1::PlannedObject) {
         let old = self.before.ingress(&new.id);
-        step.changes = old.map(|old| fields::changes(&old.spec, &new.spec)).unwrap_or_default();
+        step.changes = old.map(|old| ingress_changes(&old.spec, &new.spec)).unwrap_or_default();
         let requested = |it: &Ingress| match &it.spec.tls {
             Some(tls) if tls.auto_issue => it.hosts(),
             _ => BTreeSet::new(),
@@ -175,6 +180,14 @@ impl Outcome<'_> {
             (None, None) => "deletes its data".to_owned(),
         }
     }
+}
+
+pub(super) fn certificate_changes(old: &TlsCertificate, new: &TlsCertificate) -> Vec<v1::FieldChange> {
+    named_changes(&Spec::Certificate(public_spec(old)), &Spec::Certificate(public_spec(new)))
+}
+
+pub(super) fn ingress_changes(old: &v1::IngressSpec, new: &v1::IngressSpec) -> Vec<v1::FieldChange> {
+    named_changes(&Spec::Ingress(old.clone()), &Spec::Ingress(new.clone()))
 }
 
 /// Returns a phrase like `starts 2 containers`, unless there are none.

@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use warren_proto::{
-    fields,
-    v1::{self, ObjectName, PlanAction},
-};
+use warren_proto::v1::{self, ObjectName, PlanAction};
 use warren_spec::Stack;
 
-use super::planner::step;
+use super::{
+    effects::{certificate_changes, ingress_changes},
+    planner::step,
+};
 use crate::{
-    api::{Error, certificates::public_spec},
+    api::Error,
     messages::convert,
     state::{RecordedObject, RecordedObjects, RevisionSource, StackRevision, State},
 };
@@ -93,15 +93,13 @@ pub(super) fn describe(revisions: &[Arc<StackRevision>]) -> Vec<v1::StackRevisio
 fn differences(old: &RecordedObject, new: &RecordedObject) -> Vec<v1::FieldChange> {
     let mut changes = match (old, new) {
         (RecordedObject::Service(old), RecordedObject::Service(new)) => old.spec.changes(&new.spec),
-        (RecordedObject::Ingress(old), RecordedObject::Ingress(new)) => fields::changes(&old.spec, &new.spec),
-        (RecordedObject::Certificate(old, _), RecordedObject::Certificate(new, _)) => {
-            fields::changes(&public_spec(old), &public_spec(new))
-        }
+        (RecordedObject::Ingress(old), RecordedObject::Ingress(new)) => ingress_changes(&old.spec, &new.spec),
+        (RecordedObject::Certificate(old, _), RecordedObject::Certificate(new, _)) => certificate_changes(old, new),
         _ => Vec::new(),
     };
     if old.value() != new.value() {
         let [before, after] = [old, new].map(|object| object.value().map(|value| value.sequence.to_string()));
-        changes.push(v1::FieldChange { field: "version".to_owned(), before, after, confidential: false });
+        changes.push(v1::FieldChange { field: "version".to_owned(), before, after, ..Default::default() });
     }
     changes
 }
