@@ -50,13 +50,16 @@ impl Output {
         self.stdout
     }
 
-    /// Returns stderr, which must be one line; panics unless the command failed with exit code `code`.
+    /// Returns stderr, which must be one line after the last output of any failed containers; panics unless the command
+    /// failed with exit code `code`.
     #[must_use]
     pub fn failed(self, code: i32) -> String {
         assert_eq!(self.code, code, "{}{}", self.stdout, self.stderr);
-        let line = self.stderr.trim_end();
-        assert!(line.starts_with("error: ") && !line.contains('\n'), "not one clear sentence: {line}");
-        line.to_owned()
+        let said = self.stderr.trim_end();
+        let rest = said.lines().skip_while(|line| line.starts_with("last output of ") || line.starts_with("  "));
+        let rest: Vec<_> = rest.collect();
+        assert!(rest.len() == 1 && rest[0].starts_with("error: "), "not one clear sentence: {said}");
+        said.to_owned()
     }
 }
 

@@ -93,7 +93,7 @@ fn a_failing_update_shows_the_old_containers_and_the_output_of_the_new() {
     let said = apply_web(&world, "echo no database >&2; exit 3", "restartPolicy: {delay: 10m}").failed(1);
     for words in [
         "(0 of 3 new containers ready, 3 old ones still serve): the next attempt comes after the timeout",
-        "last output of web-1: no database",
+        "last output of web-1:\n  no database",
     ] {
         assert!(said.contains(words), "{said}");
     }

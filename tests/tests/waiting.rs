@@ -201,10 +201,11 @@ fn a_running_migration_is_progress_and_a_failed_one_ends_the_wait() {
         let web = manifest("web", 1, &format!("[sh, -c, {EXIT_ON_SIGTERM:?}]")) + "  dependsOn: [migrate]\n";
         [job.replace("kind: Service", "kind: Job").replace("  replicas: 1\n", ""), web]
     };
-    let said = apply_and_wait(&world, &stack("echo no table; exit 3"), &[]).failed(1);
-    for words in ["job migrate has not completed", "service web: waits for job migrate to complete", "no table"] {
+    let said = apply_and_wait(&world, &stack("echo begin; echo no table; exit 3"), &[]).failed(1);
+    for words in ["job migrate has not completed", "service web: waits for job migrate to complete"] {
         assert!(said.contains(words), "{said}");
     }
+    assert!(said.contains(":\n  begin\n  no table\n") && said.matches("no table").count() == 1, "{said}");
     assert!(Defaults(&world).warren(&["service", "ls"]).stderr.contains("web: waits for job migrate"));
     assert!(Defaults(&world).warren(&["why", "web"]).succeeded().contains("web: waits for job migrate"));
     // A timeout that is given is a total.

@@ -32,7 +32,8 @@ services:
     project.write("compose.yaml", COMPOSE.replace("CHECK", "curl localhost"));
     let failed = project.compose("up --wait --timeout 300");
     assert_eq!(failed.code, 1, "{failed:?}");
-    for words in ["code 127: /bin/sh: curl: not found", "last output of api-1: listening", "`warren compose up -V api`"]
+    for words in
+        ["code 127: /bin/sh: curl: not found", "last output of api-1:\n  listening", "`warren compose up -V api`"]
     {
         assert!(failed.stderr.contains(words), "{words}: {failed:?}");
     }

@@ -1,7 +1,8 @@
 //! Waits for rollouts: shows what the manager says about them, and decides only when to give up.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
     time::{Duration, Instant},
 };
 
@@ -24,7 +25,7 @@ use crate::{
         follower::{RETRY, is_over},
         service,
     },
-    output::{self, printable},
+    output::{self, printable, printable_lines},
     signals,
     views::logs,
 };
@@ -52,6 +53,8 @@ struct Waiter<'a> {
     /// Time between reports on a rollout in progress. Its end is reported at once.
     interval: Duration,
     display: Display,
+    /// The last log lines of failed containers, by name. A dependency's failure is also that of all its dependants.
+    last_output: RefCell<BTreeMap<String, Vec<String>>>,
 }
 
 /// Waits for all of these services and jobs at once.
@@ -72,6 +75,7 @@ pub(crate) async fn all_ready(
         // At most 100 calls a second for up to 2,000 services.
         interval: Duration::from_millis(10 * services.len().clamp(25, 2000) as u64),
         display: Display::new(),
+        last_output: RefCell::default(),
     };
     let outcomes = tokio::select! {
         outcomes = join_all(services.iter().map(|service| waiter.until_ready(service))) => outcomes,
@@ -82,7 +86,11 @@ pub(crate) async fn all_ready(
             return Err(Error::Exited(code));
         }
     };
+    let last_output = waiter.last_output.take();
     drop(waiter);
+    for (name, lines) in last_output {
+        eprintln!("last output of {}:\n  {}", printable(&name), printable_lines(&lines.join("\n  ")));
+    }
     Error::all(outcomes.into_iter().zip(&services).map(|(outcome, asked)| outcome.map(|ready| report(&ready, asked))))
 }
 
@@ -208,7 +216,7 @@ impl Waiter<'_> {
             && let lines = logs::last_lines(self.client, failed).await
             && !lines.is_empty()
         {
-            why = format!("{why}; last output of {}: {}", container::name(failed), lines.join(" | "));
+            self.last_output.borrow_mut().insert(container::name(failed), lines);
         }
         if spec.job.is_some() {
             return Error::NotCompleted { job: spec.name, after, why };
