@@ -26,7 +26,7 @@ pub struct Output {
     pub code: i32,
     /// Output on stdout.
     pub stdout: String,
-    /// Output on stderr.
+    /// Output on stderr, without the progress of waits, which depends on the speed of the machine.
     pub stderr: String,
 }
 
@@ -36,10 +36,11 @@ impl Output {
     }
 
     pub(crate) fn from(output: &std::process::Output) -> Self {
+        let stderr = String::from_utf8_lossy(&output.stderr);
         Self {
             code: output.status.code().unwrap_or(-1),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+            stderr: stderr.split_inclusive('\n').filter(|line| !line.starts_with("still waiting after ")).collect(),
         }
     }
 

@@ -213,7 +213,9 @@ fn a_running_migration_is_progress_and_a_failed_one_ends_the_wait() {
     assert!(said.contains("service web is not ready after") && said.contains("waits for job migrate"), "{said}");
     std::thread::scope(|scope| {
         let stalled = scope.spawn(|| create_and_wait(&world, "big", &["--reserve-memory", "900G"], EXIT_ON_SIGTERM));
-        let _ = world.warren(&["service", "scale", "web", "1", "--wait"]).succeeded();
+        let scaled = world.warren_command().args(["service", "scale", "web", "1", "--wait"]).output().expect("it runs");
+        let progress = String::from_utf8_lossy(&scaled.stderr);
+        assert!(scaled.status.success() && progress.contains(" s: web 0/1 (waits for job migrate"), "{progress}");
         assert_eq!(Inside::all(&world, "web").len(), 1);
         let said = stalled.join().expect("no panic").failed(1);
         assert!(said.contains("service big is not ready after"), "{said}");

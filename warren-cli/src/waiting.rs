@@ -288,7 +288,7 @@ async fn one_gone(
             let left = left.join("; ");
             return Err(Error::NotGone { service: name, timeout: Duration::from_secs(wait.timeout), left });
         }
-        match follower.changed(deadline).await {
+        match follower.changed(deadline.min(Instant::now() + REFETCH_INTERVAL)).await {
             Err(error) if error.is_transient() && Instant::now() < deadline => {
                 tokio::time::sleep(RETRY).await;
                 // The deleted service cannot be looked up, so all containers are listed and selected by ID.
@@ -299,5 +299,6 @@ async fn one_gone(
         }
         follower.containers.retain(|id, _| own.contains(id));
     }
+    display.finish(&name);
     Ok(())
 }

@@ -136,6 +136,7 @@ impl Waiter<'_> {
                 // The connection to the manager was lost: continues with another one.
                 Err(error) if error.is_transient() && !is_over(self.deadline()) => {
                     (*self.connection.lock().await, fallback) = (None, None);
+                    self.display.show(&spec.name, "(reconnecting to a manager)".to_owned());
                     tokio::time::sleep(RETRY).await;
                     continue;
                 }
@@ -150,6 +151,7 @@ impl Waiter<'_> {
             self.display.show(&spec.name, reason.unwrap_or(line));
             let more = match rollout.state() {
                 RolloutState::Complete | RolloutState::AwaitingPromotion => {
+                    self.display.finish(&spec.name);
                     return Ok(rollout.service.unwrap_or_default());
                 }
                 RolloutState::Failed | RolloutState::Paused => None,
@@ -157,6 +159,7 @@ impl Waiter<'_> {
                 _ if self.is_retried_too_late(&rollout) => Some("the next attempt comes after the timeout"),
                 _ => continue,
             };
+            self.display.finish(&spec.name);
             return Err(self.not_ready(spec, &rollout, more).await);
         }
     }
