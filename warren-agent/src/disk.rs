@@ -11,6 +11,7 @@ use rustix::{
     mount::{UnmountFlags, unmount},
 };
 use tokio::task::JoinHandle;
+use warren_proto::v1;
 
 /// Timeout after which a file system counts as unresponsive.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -55,6 +56,15 @@ pub(crate) fn is_tight(directory: &Path, bytes: u64) -> bool {
     rustix::fs::statvfs(directory).is_ok_and(|found| {
         let (free, all, _) = space(&found);
         free.saturating_sub(bytes) < 2 * reserve(all) || found.f_favail < found.f_files / 100
+    })
+}
+
+/// Returns the used and available space of a directory's file system; `None` if it cannot be read.
+pub(crate) fn usage(directory: &Path) -> Option<v1::DiskSpace> {
+    let found = rustix::fs::statvfs(directory).ok()?;
+    Some(v1::DiskSpace {
+        used_bytes: found.f_blocks.saturating_sub(found.f_bfree).saturating_mul(found.f_frsize),
+        available_bytes: found.f_bavail.saturating_mul(found.f_frsize),
     })
 }
 

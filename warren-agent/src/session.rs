@@ -10,7 +10,7 @@ mod schedule;
 mod sent;
 mod usage;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use prost::Message as _;
 use tokio::{
@@ -81,6 +81,8 @@ pub struct Options {
     pub logs: Logs,
     /// Commands that run in containers.
     pub(crate) execs: Execs,
+    /// The agent's data directory, whose disk space is part of the node's resource usage.
+    pub(crate) data_dir: PathBuf,
     /// The node's volumes.
     pub(crate) volumes: Volumes,
     /// Backs them up.

@@ -3,13 +3,14 @@
 mod samples;
 mod used;
 
-use std::{fs, sync::Arc, time::Duration};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use warren_proto::v1;
 use warren_telemetry::Source;
 
 use crate::{
     cgroup::Hierarchies,
+    disk,
     tasks::{RunningContainer, now},
 };
 pub(crate) use samples::Sampler;
@@ -30,12 +31,17 @@ const SERIES: [&str; 7] = [
 const TICK: Duration = Duration::from_millis(10);
 
 /// Reads the resource usage of the node and its containers. Containers that end meanwhile are left out.
-pub(crate) fn read(running: &[RunningContainer], sources: &[Arc<dyn Source>]) -> v1::StreamStatsResponse {
+pub(crate) fn read(
+    running: &[RunningContainer],
+    sources: &[Arc<dyn Source>],
+    data_dir: &Path,
+) -> v1::StreamStatsResponse {
     let hierarchies = Hierarchies::of_this_process();
     let containers = running.iter().filter_map(|container| of_container(container, &hierarchies)).collect();
     let series = sources.iter().flat_map(|source| source.collect());
     let series = series.filter(|series| SERIES.contains(&series.metric)).map(|series| series.to_proto()).collect();
-    v1::StreamStatsResponse { node: Some(v1::NodeStats { series, ..of_node() }), containers }
+    let node = v1::NodeStats { series, disk: disk::usage(data_dir), ..of_node() };
+    v1::StreamStatsResponse { node: Some(node), containers }
 }
 
 /// Like [`read`], but only the CPU time and the memory in use, which takes fewer files.

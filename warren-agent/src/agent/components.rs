@@ -177,6 +177,7 @@ impl Components {
             sources,
             recorder,
             sampler: stats::Sampler { ingress: self.ingress.clone(), probes: self.probing.kernel() },
+            data_dir: options.data_dir.clone(),
             volumes: self.volumes.clone(),
             backups: Backups {
                 directory: options.data_dir.join(backups::DIRECTORY),

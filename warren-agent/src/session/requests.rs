@@ -4,6 +4,7 @@
 //! would include the heartbeats.
 
 use std::{
+    path::PathBuf,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -35,6 +36,7 @@ pub(super) struct Requests {
     sources: Vec<Arc<dyn Source>>,
     recorder: Arc<Recorder>,
     sampler: stats::Sampler,
+    data_dir: PathBuf,
     volumes: Volumes,
     backups: Backups,
 }
@@ -51,6 +53,7 @@ impl Requests {
             sources,
             recorder: Arc::clone(&options.recorder),
             sampler,
+            data_dir: options.data_dir.clone(),
             volumes,
             backups: options.backups.clone(),
         }
@@ -83,7 +86,8 @@ impl Requests {
             return self.call(move |dispatcher| upload_activity(dispatcher, recorder, agent_request.id, query));
         }
         let (board, sources) = (self.board.clone(), self.sources.clone());
-        self.call(move |dispatcher| upload_stats(dispatcher, board, sources, agent_request));
+        let data_dir = self.data_dir.clone();
+        self.call(move |dispatcher| upload_stats(dispatcher, board, sources, data_dir, agent_request));
     }
 
     pub(super) fn exec(&self, agent_request: v1::AgentExecRequest) {
@@ -188,6 +192,7 @@ async fn upload_stats(
     mut dispatcher: DispatcherClient<Channel>,
     board: Board,
     sources: Vec<Arc<dyn Source>>,
+    data_dir: PathBuf,
     agent_request: v1::AgentStatsRequest,
 ) {
     const DEFAULT: Duration = Duration::from_secs(1);
@@ -203,8 +208,9 @@ async fn upload_stats(
             tick.tick().await;
             let running = board.running();
             let sources = sources.clone();
+            let data_dir = data_dir.clone();
             // This reads hundreds of small files.
-            let read = tokio::task::spawn_blocking(move || stats::read(&running, &sources)).await;
+            let read = tokio::task::spawn_blocking(move || stats::read(&running, &sources, &data_dir)).await;
             let Ok(stats) = read else { return };
             if sender.send(v1::UploadStatsRequest { stats: Some(stats), ..Default::default() }).await.is_err() {
                 return;
