@@ -41,7 +41,8 @@ pub(super) async fn list(
             current: revision.number == service.generation,
         }
     });
-    Ok(v1::ListServiceRevisionsResponse { revisions: revisions.collect() })
+    let rollback_revision = state.rollback_target(&service).map_or(0, |target| target.number);
+    Ok(v1::ListServiceRevisionsResponse { revisions: revisions.collect(), rollback_revision })
 }
 
 pub(super) async fn roll_back(
