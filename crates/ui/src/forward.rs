@@ -9,13 +9,17 @@ use futures::{
     stream::{self, BoxStream},
 };
 use http::uri::PathAndQuery;
+use prost::Message as _;
 use tonic::{
     Code, Status,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
 use tonic_web::GrpcWebLayer;
 use tower::{Layer as _, ServiceExt as _, service_fn};
-use warren_proto::{Method, v1::OperatorRole};
+use warren_proto::{
+    Method,
+    v1::{self, OperatorRole},
+};
 
 use crate::{
     sessions::Session,
@@ -29,12 +33,20 @@ type Messages = BoxStream<'static, Result<Bytes, Status>>;
 struct Verbatim;
 
 /// The only changes that the pages can make, also for an admin.
-const ACTIONS: [&str; 4] = [
+const ACTIONS: [&str; 7] = [
     "/warren.v1.Deployments/RestartService",
     "/warren.v1.Deployments/RollbackService",
     "/warren.v1.Deployments/ScaleService",
     "/warren.v1.Deployments/SteerDeployment",
+    "/warren.v1.Jobs/StartJob",
+    "/warren.v1.Stacks/RollbackStack",
+    UPDATE_NODE,
 ];
+
+const UPDATE_NODE: &str = "/warren.v1.Nodes/UpdateNode";
+
+/// The only read that needs a higher role than a viewer's: what a drain would stop.
+const DRAIN_PREVIEW: &str = "/warren.v1.Containers/ListUnmovableContainers";
 
 /// Methods that viewers may call, but pages must not: a session could get a certificate that outlives it.
 const RENEWAL: [&str; 2] = ["/warren.v1.Cluster/ConfirmAuthorities", "/warren.v1.Cluster/RequestCertificate"];
@@ -64,6 +76,7 @@ async fn call(upstream: &Upstream, path: &str, message: Bytes) -> Result<Message
     let Some(method) = Method::of(path).filter(|method| is_read(method) || ACTIONS.contains(&method.path)) else {
         return Err(Status::permission_denied(format!("the web UI cannot call {path}: use the command line")));
     };
+    let message = if method.path == UPDATE_NODE { only_availability(message)? } else { message };
     match attempt(upstream.connection(), method, message.clone()).await {
         // An action may have been carried out, so only the user can repeat it.
         Err(status) if status.code() == Code::Unavailable && is_read(method) => {
@@ -74,7 +87,15 @@ async fn call(upstream: &Upstream, path: &str, message: Bytes) -> Result<Message
 }
 
 fn is_read(method: &Method) -> bool {
-    method.role == OperatorRole::Viewer && !RENEWAL.contains(&method.path)
+    method.path == DRAIN_PREVIEW || (method.role == OperatorRole::Viewer && !RENEWAL.contains(&method.path))
+}
+
+/// Reduces the update of a node to its availability. With labels, a session could choose which node gets a service's
+/// secrets.
+fn only_availability(message: Bytes) -> Result<Bytes, Status> {
+    let v1::UpdateNodeRequest { node, availability, .. } =
+        v1::UpdateNodeRequest::decode(message).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok(v1::UpdateNodeRequest { node, availability, ..Default::default() }.encode_to_vec().into())
 }
 
 async fn attempt(connection: Connection, method: &Method, message: Bytes) -> Result<Messages, Status> {
@@ -147,9 +168,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn pages_cannot_label_a_node() {
+        let drain = v1::UpdateNodeRequest {
+            node: "node-0".to_owned(),
+            availability: v1::Availability::Drained.into(),
+            ..Default::default()
+        };
+        let mut with_labels = drain.clone();
+        with_labels.set_labels.insert("zone".to_owned(), "trusted".to_owned());
+        with_labels.remove_labels.push("public".to_owned());
+
+        let forwarded = only_availability(with_labels.encode_to_vec().into()).expect("a valid message");
+        assert_eq!(forwarded, drain.encode_to_vec());
+    }
+
+    #[test]
     fn only_the_actions_change_anything() {
         for path in ACTIONS {
-            assert_eq!(Method::of(path).map(|method| method.role), Some(OperatorRole::Deployer), "{path}");
+            let role = if path == UPDATE_NODE { OperatorRole::Admin } else { OperatorRole::Deployer };
+            assert_eq!(Method::of(path).map(|method| method.role), Some(role), "{path}");
         }
         for Method { path, .. } in Method::ALL.iter().filter(|method| is_read(method)) {
             let verbs = ["/Get", "/List", "/Stream", "/Watch", "/Compare", "/Export"];
