@@ -14,15 +14,19 @@ import { useQuery } from "../live";
 import { nameOf, qualified } from "../names";
 import { servicePath, stackName } from "../paths";
 import { certificateState, ingressState } from "../status";
+import { allCertificates } from "./ingresses/certificates";
+import { RuleMatch } from "./ingresses/rule-match";
 import { rulesOf } from "./ingresses/rules";
 import { ALL_STACKS, Filtered, idOf, nameColumn, sizeOf, STACK_COLUMN, stateColumn, timeColumn } from "./lists";
 
 function rules(ingress: Ingress): VNode[] {
-  return rulesOf(ingress).map(({ match, targets }) => (
+  return rulesOf(ingress).map((rule) => (
     <div class="list-rule row">
-      <code>{match}</code>
+      <RuleMatch rule={rule} />
       <span class="muted">→</span>
-      {targets.map(({ text, service }) => (service ? <a href={servicePath(ingress.stack, service)}>{text}</a> : text))}
+      {rule.targets.map(({ text, service }) =>
+        service ? <a href={servicePath(ingress.stack, service)}>{text}</a> : text,
+      )}
     </div>
   ));
 }
@@ -66,7 +70,11 @@ const CERTIFICATE_COLUMNS: Column<TLSCertificate>[] = [
 
 export function IngressesPage(): VNode {
   const ingresses = useQuery(list.ingresses, ALL_STACKS);
-  const certificates = useQuery(list.certificates, ALL_STACKS);
+  const listed = useQuery(list.certificates, ALL_STACKS);
+  const certificates = {
+    data: listed.data && ingresses.data && allCertificates(listed.data, ingresses.data),
+    error: listed.error ?? ingresses.error,
+  };
   const filter = useFilter("Filter by name or host");
   return (
     <Page title="Ingresses" summary={sizeOf(ingresses)} actions={filter.input}>

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { create } from "@bufbuild/protobuf";
 
 import { IngressSchema, PathType } from "#proto/ingress";
-import { rulesOf } from "./rules";
+import { rulesOf, rulesTo } from "./rules";
 
 test("rules read as in the CLI", () => {
   const [web, next] = [
@@ -27,5 +27,18 @@ test("rules read as in the CLI", () => {
       "*/ -> status 410",
       "8080/tcp -> web:80",
     ],
+  );
+});
+
+test("the rules of a service have an address unless they are patterns", () => {
+  const path = { path: "/a", backend: { serviceName: "web" } };
+  const ingresses = [
+    { rules: [{ host: "a.example", paths: [path, { path: "/b", backend: { serviceName: "other" } }] }] },
+    { rules: [{ host: "b.example", paths: [path, { ...path, pathType: PathType.REGULAR_EXPRESSION }] }], tls: {} },
+    { rules: [{ host: "*.example", paths: [path] }, { paths: [path] }] },
+  ].map((spec) => create(IngressSchema, { spec }));
+  assert.deepEqual(
+    rulesTo("web", ingresses).map(({ url }) => url),
+    ["http://a.example/a", "https://b.example/a", undefined, undefined, undefined],
   );
 });

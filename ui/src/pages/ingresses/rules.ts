@@ -6,6 +6,8 @@ import { word } from "../../format";
 export interface Rule {
   /** Like "GET www.example.com/api [x-canary=1 ?v=2]". */
   match: string;
+  /** Not set if the rule stands for no single address, as with a wildcard. */
+  url?: string;
   /** `service` is not set where the ingress answers by itself. */
   targets: { text: string; service?: string }[];
 }
@@ -17,6 +19,12 @@ function match(host: string, { path, pathType, methods, headers, query }: Ingres
   ].join(" ");
   const kind = pathType > PathType.PREFIX && `(${word(PathType, pathType)})`;
   return [methods.join(), (host || "*") + path, kind, conditions && `[${conditions}]`].filter(Boolean).join(" ");
+}
+
+/** The API does not tell the ports of the nodes' ingress, so this takes the scheme's own. */
+function url(scheme: string, host: string, { path, pathType }: IngressPath): string | undefined {
+  const isPattern = host === "" || host.startsWith("*") || pathType === PathType.REGULAR_EXPRESSION;
+  return isPattern ? undefined : `${scheme}://${host}${path}`;
 }
 
 function shares(backends: IngressBackend[]): Rule["targets"] {
@@ -34,7 +42,13 @@ function targets(host: string, { respond, redirect, backend, backends }: Ingress
 
 export function rulesOf({ spec }: Ingress): Rule[] {
   if (spec?.tcp) return [{ match: `${spec.tcp.port}/tcp`, targets: shares(spec.tcp.backends) }];
+  const scheme = spec?.tls ? "https" : "http";
   return (spec?.rules ?? []).flatMap(({ host, paths }) =>
-    paths.map((path) => ({ match: match(host, path), targets: targets(host, path) })),
+    paths.map((path) => ({ match: match(host, path), url: url(scheme, host, path), targets: targets(host, path) })),
   );
+}
+
+/** Returns the rules that lead to a service, among the ingresses of its stack. */
+export function rulesTo(service: string, ingresses: Ingress[]): Rule[] {
+  return ingresses.flatMap(rulesOf).filter(({ targets }) => targets.some((target) => target.service === service));
 }
