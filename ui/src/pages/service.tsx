@@ -2,27 +2,29 @@
 
 import { Code } from "@connectrpc/connect";
 import type { VNode } from "preact";
-import { useRef, useState } from "preact/hooks";
+import { useRef } from "preact/hooks";
 
 import type { Service } from "#proto/service";
 import { api } from "../api";
 import { useMayDeploy } from "../caller";
 import { Page, Tabs } from "../components/layout";
+import { useProposal } from "../components/proposal";
 import { Empty, Loaded, Notice, Status } from "../components/states";
 import { count } from "../format";
 import { useQuery } from "../live";
 import { servicePath, stackPath } from "../paths";
 import { deploymentState, serviceState } from "../status";
 import type { Action, Propose } from "./service/actions";
-import { Confirmation } from "./service/confirmation";
+import { ServiceConfirmation } from "./service/confirmation";
 import { ContainersTab } from "./service/containers";
 import { DeploymentCard } from "./service/deployment";
 import { Diagnosis } from "./service/diagnosis";
 import { LogView } from "./service/logs";
 import { RevisionsTab } from "./service/revisions";
+import { SettingsTab } from "./service/settings";
 import { Signals } from "./service/signals";
 
-const TABS = { "": "Overview", containers: "Containers", logs: "Logs", revisions: "Revisions" };
+const TABS = { "": "Overview", settings: "Settings", containers: "Containers", logs: "Logs", revisions: "Revisions" };
 
 interface Address {
   stack: string;
@@ -55,9 +57,8 @@ export function ServicePage(address: Address): VNode {
 }
 
 function Existing({ service, stack, name, tab = "" }: Address & { service: Service }): VNode {
-  const [proposed, setProposed] = useState<Action>();
-  const [warnings, setWarnings] = useState<string[]>([]);
-  const propose = useMayDeploy(stack) && !service.spec?.job ? setProposed : undefined;
+  const proposal = useProposal<Action>();
+  const propose = useMayDeploy(stack) && !service.spec?.job ? proposal.propose : undefined;
   const tabs = Object.entries(TABS).map(([id, title]) => ({
     title,
     href: servicePath(stack, name, id),
@@ -71,24 +72,10 @@ function Existing({ service, stack, name, tab = "" }: Address & { service: Servi
       actions={propose && <Buttons service={service} propose={propose} />}
     >
       <Tabs label="Service" tabs={tabs} />
-      {warnings.length > 0 && (
-        <Notice tone="warn">
-          <div class="row">
-            {warnings.join("; ")}
-            <button class="quiet end" onClick={() => setWarnings([])}>
-              Dismiss
-            </button>
-          </div>
-        </Notice>
-      )}
+      {proposal.warnings}
       <Tab {...{ service, stack, name, tab, propose }} />
-      {proposed && (
-        <Confirmation
-          service={service}
-          proposed={proposed}
-          onClose={() => setProposed(undefined)}
-          onWarnings={setWarnings}
-        />
+      {proposal.proposed && (
+        <ServiceConfirmation service={service} proposed={proposal.proposed} {...proposal.handlers} />
       )}
     </Page>
   );
@@ -147,6 +134,8 @@ function Tab({ service, stack, name, tab, propose }: Address & { service: Servic
           <Signals stack={stack} name={name} />
         </>
       );
+    case "settings":
+      return <SettingsTab service={service} />;
     case "containers":
       return <ContainersTab service={service} />;
     case "logs":

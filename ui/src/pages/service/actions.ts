@@ -1,13 +1,10 @@
 // The changes that the page can make to a service.
 
-import type { Client } from "@connectrpc/connect";
+import type { CallOptions, Client } from "@connectrpc/connect";
 
 import { DeploymentAction, type Deployments, type ServiceRevision } from "#proto/rollout";
 import type { Service } from "#proto/service";
 import { mayPromote, stages } from "./summary";
-
-/** Long enough for a registry to resolve a tag. */
-const TIMEOUT_MS = 60_000;
 
 export type Action =
   /** `replicas` is as typed. */
@@ -40,8 +37,8 @@ export async function perform(
   client: Client<typeof Deployments>,
   action: Action,
   target: { service: string; requestId: string },
+  options: CallOptions,
 ): Promise<string[]> {
-  const options = { timeoutMs: TIMEOUT_MS };
   switch (action.kind) {
     case "scale":
       return (await client.scaleService({ ...target, replicas: Number(action.replicas) }, options)).warnings;

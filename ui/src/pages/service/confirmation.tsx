@@ -1,103 +1,74 @@
-// The dialog that explains an action, and performs it.
+// What the dialog says and asks about an action on a service.
 
-import { ConnectError } from "@connectrpc/connect";
 import type { VNode } from "preact";
-import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 
 import type { Service } from "#proto/service";
 import { api } from "../../api";
-import { Notice } from "../../components/states";
+import { Confirmation, type DialogHandlers } from "../../components/confirmation";
+import { Loaded, Notice } from "../../components/states";
 import { count } from "../../format";
-import { isTransient, refresh } from "../../live";
+import { useQuery, type Query } from "../../live";
+import { nameOf } from "../../names";
 import { isStale, perform, type Action } from "./actions";
 import { Judgement } from "./deployment";
 import { stages } from "./summary";
-import "./confirmation.css";
 
 const VERBS = { scale: "Scale", restart: "Restart", promote: "Promote", rollback: "Roll back" };
 const MAX_REPLICAS = 100_000;
 
-interface ConfirmationProps {
+interface ServiceConfirmationProps extends DialogHandlers {
   service: Service;
   proposed: Action;
-  onClose: () => void;
-  /** Receives what the user must still learn after the dialog has closed. */
-  onWarnings: (warnings: string[]) => void;
 }
 
-export function Confirmation({ service, proposed, onClose, onWarnings }: ConfirmationProps): VNode {
-  const id = useId();
-  const dialog = useRef<HTMLDialogElement>(null);
-  useLayoutEffect(() => dialog.current?.showModal(), []);
+/** Completes a rollback with the revision that the manager would choose, so that the user confirms that one. */
+function useWithTarget(action: Action, service: Service): Query<Action> {
+  const lacksTarget = action.kind === "rollback" && action.to === undefined;
+  const request = lacksTarget ? { service: service.id } : undefined;
+  const { data, error } = useQuery(api.deployments.listServiceRevisions, request);
+  if (!lacksTarget) return { data: action };
+  if (!data) return { error };
+  return { data: { kind: "rollback", to: data.revisions.find(({ number }) => number === data.rollbackRevision) } };
+}
 
+export function ServiceConfirmation({ service, proposed, ...handlers }: ServiceConfirmationProps): VNode {
   const [seen] = useState(service);
-  const [{ action, requestId }, setRequest] = useState({ action: proposed, requestId: crypto.randomUUID() });
-  const renew = (action: Action) => setRequest({ action, requestId: crypto.randomUUID() });
-  const [isBusy, setBusy] = useState(false);
-  const [failure, setFailure] = useState<string>();
-  const isOutdated = !isBusy && isStale(action, seen, service);
-  const verb = VERBS[action.kind];
-
-  async function submit(event: Event) {
-    event.preventDefault();
-    if (isBusy || isOutdated) return;
-    setBusy(true);
-    setFailure(undefined);
-    try {
-      onWarnings(await perform(api.deployments, action, { service: service.id, requestId }));
-      dialog.current?.close();
-    } catch (cause) {
-      const error = ConnectError.from(cause);
-      // A request whose answer was lost keeps its id, so that a second attempt does not apply it twice.
-      if (!isTransient(error)) renew(action);
-      if (dialog.current?.open) setFailure(error.rawMessage);
-      else onWarnings([`${verb} failed: ${error.rawMessage}`]);
-      setBusy(false);
-    }
-    refresh();
-  }
-
+  const [entered, setEntered] = useState(proposed);
+  const completed = useWithTarget(entered, service);
+  const action = completed.data ?? entered;
   return (
-    <dialog ref={dialog} class="card confirmation" aria-labelledby={id} onClose={onClose}>
-      <form onSubmit={(event) => void submit(event)}>
-        <h2 id={id}>
-          {verb} {service.spec?.name}
-        </h2>
-        {action.kind === "scale" && (
-          <label>
-            Replicas
-            <input
-              type="number"
-              required
-              min={0}
-              max={MAX_REPLICAS}
-              readOnly={isBusy}
-              defaultValue={seen.status?.desired}
-              onFocus={(event) => event.currentTarget.select()}
-              onInput={(event) => renew({ kind: "scale", replicas: event.currentTarget.value })}
-            />
-          </label>
-        )}
-        <p class="muted">{consequence(action, action.kind === "scale" ? service : seen)}</p>
-        {action.kind === "scale" && Number(action.replicas) > 1 && service.scaleWarning !== "" && (
-          <Notice tone="warn">{service.scaleWarning}</Notice>
-        )}
-        {action.kind === "promote" && <Judgement verdict={service.deployment?.verdict} />}
-        {failure !== undefined && <Notice tone="bad">{failure}</Notice>}
-        {isOutdated && (
-          <Notice tone="warn">The deployment has changed since this dialog opened. Cancel to review it.</Notice>
-        )}
-        <div class="row end">
-          <button type="button" onClick={() => dialog.current?.close()}>
-            {isBusy ? "Close" : "Cancel"}
-          </button>
-          {/* Not `disabled`, which would drop the keyboard's focus. */}
-          <button class="primary" aria-disabled={isBusy || isOutdated}>
-            {verb}
-          </button>
-        </div>
-      </form>
-    </dialog>
+    <Confirmation
+      {...handlers}
+      verb={VERBS[action.kind]}
+      subject={nameOf(service)}
+      input={action.kind === "scale" ? action.replicas : undefined}
+      isReady={completed.data !== undefined}
+      outdated={isStale(entered, seen, service) ? "deployment" : undefined}
+      perform={(requestId, options) => perform(api.deployments, action, { service: service.id, requestId }, options)}
+    >
+      {action.kind === "scale" && (
+        <label>
+          Replicas
+          <input
+            type="number"
+            required
+            min={0}
+            max={MAX_REPLICAS}
+            defaultValue={seen.status?.desired}
+            onFocus={(event) => event.currentTarget.select()}
+            onInput={(event) => setEntered({ kind: "scale", replicas: event.currentTarget.value })}
+          />
+        </label>
+      )}
+      <Loaded query={completed}>
+        {() => <p class="muted">{consequence(action, action.kind === "scale" ? service : seen)}</p>}
+      </Loaded>
+      {action.kind === "scale" && Number(action.replicas) > 1 && service.scaleWarning !== "" && (
+        <Notice tone="warn">{service.scaleWarning}</Notice>
+      )}
+      {action.kind === "promote" && <Judgement verdict={service.deployment?.verdict} />}
+    </Confirmation>
   );
 }
 
