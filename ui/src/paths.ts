@@ -5,8 +5,8 @@ export function stackName(stack: string): string {
   return stack || "default";
 }
 
-export function stackPath(stack: string): string {
-  return `/stacks/${encodeURIComponent(stackName(stack))}`;
+export function stackPath(stack: string, tab?: string): string {
+  return `/stacks/${encodeURIComponent(stackName(stack))}${tab ? `/${tab}` : ""}`;
 }
 
 export function servicePath(stack: string, name: string, tab?: string): string {

@@ -37,7 +37,7 @@ function match([first = "", object, kind, name, tab]: string[]): VNode | undefin
     return Index && <Index />;
   }
   if (first === "nodes" && kind === undefined) return <NodePage key={object} id={object} />;
-  if (first === "stacks" && kind === undefined) return <StackPage key={object} stack={object} />;
+  if (first === "stacks" && name === undefined) return <StackPage key={object} stack={object} tab={kind} />;
   if (first === "stacks" && kind === "services" && name !== undefined) {
     return <ServicePage key={`${object}/${name}`} stack={object} name={name} tab={tab} />;
   }

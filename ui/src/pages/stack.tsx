@@ -1,31 +1,25 @@
-// A stack: its service map, what is wrong with it, its traffic and its services.
+// The page of one stack.
 
 import { Code } from "@connectrpc/connect";
 import type { VNode } from "preact";
-import { useState } from "preact/hooks";
 
-import type { Finding, GetFindingsResponse } from "#proto/findings";
-import { ObjectKind, type Stack } from "#proto/stack";
-import { api, list } from "../api";
-import { useHistory } from "../charts/history";
-import { Charts, DnsPanel, LatencyPanel, RequestsPanel } from "../charts/panels";
+import { ObjectKind, type GetStackResponse, type Stack } from "#proto/stack";
+import { api } from "../api";
 import { WindowPicker } from "../charts/window";
-import { Card, Page } from "../components/layout";
+import { Page, Tabs } from "../components/layout";
 import { Empty, Loaded, Notice } from "../components/states";
 import { count } from "../format";
 import { isTransient, useQuery, type Query } from "../live";
-import { ServiceMap } from "../map/service-map";
-import { servicePath } from "../paths";
-import { ServiceTable } from "./service-table";
-import { FindingList } from "./service/findings";
-import "./stack.css";
+import { stackPath } from "../paths";
+import { LogView } from "./service/logs";
+import { HistoryTab } from "./stack/history";
+import { OverviewTab } from "./stack/overview";
 
-/** Each request for findings is passed on to every node. */
-const FINDINGS_MS = 10_000;
-const MAX_SERVICES_WITH_FINDINGS = 8;
+const TABS = { "": "Overview", logs: "Logs", history: "History" };
 
-export function StackPage({ stack }: { stack: string }): VNode {
-  const { data, error } = useQuery(api.stacks.getStack, { stack });
+export function StackPage({ stack, tab = "" }: { stack: string; tab?: string }): VNode {
+  const query = useQuery(api.stacks.getStack, { stack });
+  const { data, error } = query;
   const head = { title: stack, trail: [{ title: "Stacks", href: "/stacks" }] };
   if (error && !isTransient(error)) {
     return (
@@ -38,9 +32,11 @@ export function StackPage({ stack }: { stack: string }): VNode {
       </Page>
     );
   }
+  const tabs = Object.entries(TABS).map(([id, title]) => ({ title, href: stackPath(stack, id), current: id === tab }));
   return (
-    <Page {...head} summary={data?.stack && summary(data.stack)} actions={<WindowPicker />}>
-      <Contents stack={stack} jobs={namesOf(data?.stack, ObjectKind.JOB)} />
+    <Page {...head} summary={data?.stack && summary(data.stack)} actions={tab === "" && <WindowPicker />}>
+      <Tabs label="Stack" tabs={tabs} />
+      <Tab stack={stack} tab={tab} query={query} />
     </Page>
   );
 }
@@ -57,79 +53,21 @@ function summary(stack: Stack): string {
   return `${services} · ${count(ready)} of ${count(desired, "container")} ready${unreported}`;
 }
 
-function Contents({ stack, jobs }: { stack: string; jobs: string[] }): VNode {
-  const services = useQuery(list.services, { stack });
-  const findings = useQuery(api.stats.getFindings, { stack, allKinds: true }, FINDINGS_MS);
-  return (
-    <>
-      <ServiceMap
-        stack={stack}
-        members={{ services: services.data ?? [], findings: findings.data?.services ?? [], jobs }}
-      />
-      <Findings stack={stack} query={findings} jobs={jobs} />
-      <Traffic stack={stack} />
-      <Card title="Services" flush>
-        <Loaded query={services}>
-          {(all) =>
-            all.length > 0 ? (
-              <ServiceTable services={all} stack={stack} />
-            ) : (
-              <Empty title="No services" command="warren apply -f FILE --stack NAME" />
-            )
-          }
-        </Loaded>
-      </Card>
-    </>
-  );
+function Tab({ stack, tab, query }: { stack: string; tab: string; query: Query<GetStackResponse> }): VNode {
+  switch (tab) {
+    case "":
+      return <OverviewTab stack={stack} jobs={namesOf(query.data?.stack, ObjectKind.JOB)} />;
+    case "logs":
+      return <Loaded query={query}>{(data) => data.stack && <Logs name={stack} stack={data.stack} />}</Loaded>;
+    case "history":
+      return <HistoryTab stack={stack} />;
+    default:
+      return <Empty title="There is no page at this address" />;
+  }
 }
 
-function Findings({ stack, query, jobs }: { stack: string; query: Query<GetFindingsResponse>; jobs: string[] }): VNode {
-  const [withPast, setWithPast] = useState(false);
-  const services = query.data?.services ?? [];
-  const past = services.flatMap(({ findings }) => findings.filter(({ overFor }) => overFor)).length;
-  const isOngoing = (findings: Finding[]) => findings.some(({ overFor }) => !overFor);
-  const affected = services
-    .map(({ name, findings }) => ({ name, findings: findings.filter(({ overFor }) => withPast || !overFor) }))
-    .filter(({ findings }) => findings.length > 0)
-    .sort((a, b) => Number(isOngoing(b.findings)) - Number(isOngoing(a.findings)));
-  const toggle = (
-    <button class="quiet small stack-past" onClick={() => setWithPast(!withPast)}>
-      {withPast ? "Hide" : "Show"} {count(past, "past finding")}
-    </button>
-  );
-  const omitted = affected.length - MAX_SERVICES_WITH_FINDINGS;
-  return (
-    <Card title="Findings" hint="from the last 5 min" actions={past > 0 && toggle}>
-      <Loaded query={query}>
-        {({ gaps }) => (
-          <>
-            {affected.length === 0 && gaps.every(({ window }) => window) && (
-              <p class="muted">The measurements show no ongoing problem.</p>
-            )}
-            <div class="stack-findings">
-              {affected.slice(0, MAX_SERVICES_WITH_FINDINGS).map(({ name, findings }) => (
-                <div key={name}>
-                  <a href={jobs.includes(name) ? "/jobs" : servicePath(stack, name)}>{name}</a>
-                  <FindingList findings={findings} />
-                </div>
-              ))}
-            </div>
-            {omitted > 0 && <p class="muted">And {count(omitted, "more service")} with findings.</p>}
-            <FindingList findings={[]} gaps={gaps} />
-          </>
-        )}
-      </Loaded>
-    </Card>
-  );
-}
-
-function Traffic({ stack }: { stack: string }): VNode {
-  const history = useHistory({ stack });
-  return (
-    <Charts history={history}>
-      <RequestsPanel history={history} />
-      <LatencyPanel history={history} />
-      <DnsPanel history={history} />
-    </Charts>
-  );
+function Logs({ name, stack }: { name: string; stack: Stack }): VNode {
+  const hasWorkloads = stack.objects.some(({ kind }) => kind === ObjectKind.SERVICE || kind === ObjectKind.JOB);
+  if (!hasWorkloads) return <Empty title="No services or jobs" />;
+  return <LogView stack={name} replicas={stack.status?.desired} />;
 }

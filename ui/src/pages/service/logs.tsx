@@ -1,4 +1,4 @@
-// Follows the logs of a service or container.
+// Follows the logs of a stack, service or container.
 
 import type { CallOptions } from "@connectrpc/connect";
 import type { VNode } from "preact";
@@ -22,7 +22,9 @@ const SLACK = 8;
 const BURST = 500;
 
 interface LogViewProps {
-  /** An id or a qualified name, like `container`. One of them is required. */
+  /** One of `stack`, `service` and `container` is required. */
+  stack?: string;
+  /** An id or a qualified name, like `container`. */
   service?: string;
   container?: string;
   /** The more there are, the fewer past lines are requested of each. */
@@ -30,17 +32,21 @@ interface LogViewProps {
 }
 
 export function LogView(props: LogViewProps): VNode {
-  return <Follower key={props.service ?? props.container} {...props} />;
+  return <Follower key={props.stack ?? props.service ?? props.container} {...props} />;
 }
 
 /** Streams into `buffer`, and calls `changed` for each line. */
-function useLogStream({ service, container, replicas = 1 }: LogViewProps, buffer: LogBuffer, changed: () => void) {
+function useLogStream(
+  { stack, service, container, replicas = 1 }: LogViewProps,
+  buffer: LogBuffer,
+  changed: () => void,
+) {
   const [hasEnded, setEnded] = useState(false);
   async function* open(options: CallOptions) {
     if (hasEnded) return;
     const range = buffer.resume(Math.ceil(CAPACITY / Math.max(replicas, 10)));
     let received = 0;
-    for await (const response of api.logs.streamLogs({ service, container, follow: true, ...range }, options)) {
+    for await (const response of api.logs.streamLogs({ stack, service, container, follow: true, ...range }, options)) {
       yield response;
       // In a flood the next line is always there, and the page would never get to handle input.
       if (++received % BURST === 0) await new Promise((resolve) => setTimeout(resolve));
@@ -89,7 +95,7 @@ function Follower(props: LogViewProps): VNode {
     <div class="card logs">
       <div class="row logs-head">
         {filter.input}
-        {props.service && <ReplicaPicker names={buffer.replicas} value={replica} onChange={setReplica} />}
+        {!props.container && <ReplicaPicker names={buffer.replicas} value={replica} onChange={setReplica} />}
         <div class="row end">
           <span class="muted small">
             {live.length === CAPACITY && "latest "}
