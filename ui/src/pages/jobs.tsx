@@ -5,16 +5,20 @@ import { useEffect, useRef } from "preact/hooks";
 
 import type { Job, JobRun } from "#proto/job";
 import { list } from "../api";
+import { useMayDeploy } from "../caller";
 import { useFilter } from "../components/filter";
 import { Card, Page } from "../components/layout";
+import { useProposal } from "../components/proposal";
 import { Empty, Notice } from "../components/states";
 import { Table, type Column } from "../components/table";
-import { count, duration, seconds, UNKNOWN } from "../format";
+import { count, duration, seconds } from "../format";
 import { useQuery } from "../live";
 import { imageName, nameOf, qualified } from "../names";
 import { jobPath, stackName } from "../paths";
 import { useParameter } from "../router";
 import { jobRunState } from "../status";
+import { scheduleText } from "./jobs/schedule";
+import { StartConfirmation } from "./jobs/start";
 import {
   ALL_STACKS,
   figureColumn,
@@ -32,11 +36,6 @@ function fullName(job: Job): string {
   return qualified(stackName(job.stack), nameOf(job));
 }
 
-function schedule({ spec }: Job): string {
-  const config = spec?.job;
-  return [config?.schedule, config?.timeZone, config?.suspended && "(suspended)"].filter(Boolean).join(" ") || UNKNOWN;
-}
-
 const COLUMNS: Column<Job>[] = [
   nameColumn<Job>(nameOf, (it) => jobPath(it.stack, nameOf(it))),
   STACK_COLUMN,
@@ -44,7 +43,7 @@ const COLUMNS: Column<Job>[] = [
     (it) => jobRunState(it.runs.at(-1)),
     (it) => [it.runs.at(-1)?.message ?? ""],
   ),
-  { title: "Schedule", cell: (it) => <code>{schedule(it)}</code>, minor: true },
+  { title: "Schedule", cell: (it) => <code>{scheduleText(it.spec?.job)}</code>, minor: true },
   timeColumn("Last run", (it) => it.runs.at(-1)?.createdAt),
   timeColumn("Next run", (it) => it.nextRunAt),
 ];
@@ -70,7 +69,9 @@ export function JobsPage(): VNode {
 }
 
 function Runs({ job }: { job: Job }): VNode {
-  const [number] = useParameter("run");
+  const mayDeploy = useMayDeploy(job.stack);
+  const { proposed, propose, handlers, warnings } = useProposal<"start">();
+  const [number, setNumber] = useParameter("run");
   const run = number ? job.runs.find((it) => String(it.number) === number) : job.runs.at(-1);
   // A long list of jobs would hide that anything has opened.
   const start = useRef<HTMLDivElement>(null);
@@ -95,8 +96,15 @@ function Runs({ job }: { job: Job }): VNode {
   ];
   return (
     <>
+      {warnings}
+      {proposed && <StartConfirmation job={job} onStarted={() => setNumber("")} {...handlers} />}
       <div class="list-detail" ref={start} tabIndex={-1}>
-        <Card title={`Runs of ${nameOf(job)}`} hint={imageName(job.spec?.container?.image)} flush>
+        <Card
+          title={`Runs of ${nameOf(job)}`}
+          hint={imageName(job.spec?.container?.image)}
+          actions={mayDeploy && <button onClick={() => propose("start")}>Run now</button>}
+          flush
+        >
           <Table
             label="Runs"
             columns={columns}
