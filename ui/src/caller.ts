@@ -9,6 +9,10 @@ import { stackName } from "./paths";
 
 export const CallerContext = createContext<GetCallerResponse | undefined>(undefined);
 
+export function useIsAdmin(): boolean {
+  return useContext(CallerContext)?.role === OperatorRole.ADMIN;
+}
+
 export function useMayDeploy(stack: string): boolean {
   const caller = useContext(CallerContext);
   if (caller?.role !== OperatorRole.ADMIN && caller?.role !== OperatorRole.DEPLOYER) return false;

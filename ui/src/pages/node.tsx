@@ -6,13 +6,15 @@ import { useState } from "preact/hooks";
 
 import type { Container } from "#proto/container";
 import { NodeStatus, type Node } from "#proto/node";
-import type { StreamStatsResponse } from "#proto/stats";
+import type { DiskSpace, StreamStatsResponse } from "#proto/stats";
 import { api, list } from "../api";
+import { useIsAdmin } from "../caller";
 import { useHistory } from "../charts/history";
 import { Charts, CpuPanel, MemoryPanel } from "../charts/panels";
 import { WindowPicker } from "../charts/window";
 import { useFilter } from "../components/filter";
 import { Card, Facts, Page } from "../components/layout";
+import { useProposal } from "../components/proposal";
 import { Empty, Loaded, Notice } from "../components/states";
 import { Table, type Column } from "../components/table";
 import { Ago } from "../components/time";
@@ -34,7 +36,8 @@ import {
   StateLabel,
   timeColumn,
 } from "./lists";
-import { CpuMeter, MemoryMeter } from "./node/meter";
+import { ActivateConfirmation, AvailabilityButtons, DrainConfirmation, type NodeAction } from "./node/availability";
+import { CpuMeter, DiskMeter, MemoryMeter } from "./node/meter";
 import { usageBetween } from "./node/rates";
 import type { Usage } from "./usage";
 import { withoutReplaced, workloadPath } from "./workloads";
@@ -44,8 +47,18 @@ const TRAIL = [{ title: "Nodes", href: "/nodes" }];
 export function NodePage({ id }: { id: string }): VNode {
   const query = useQuery(api.nodes.getNode, { node: id }, POLL_MS);
   const node = query.data?.node;
+  const { proposed, propose, handlers, warnings } = useProposal<NodeAction>();
+  const mayAct = useIsAdmin() && node?.status !== NodeStatus.PENDING;
   return (
-    <Page title={node ? nodeName(node) : "Node"} trail={TRAIL} summary={node && <StateLabel {...nodeState(node)} />}>
+    <Page
+      title={node ? nodeName(node) : "Node"}
+      trail={TRAIL}
+      summary={node && <StateLabel {...nodeState(node)} />}
+      actions={node && mayAct && <AvailabilityButtons node={node} propose={propose} />}
+    >
+      {warnings}
+      {node && proposed === "drain" && <DrainConfirmation node={node} {...handlers} />}
+      {node && proposed === "activate" && <ActivateConfirmation node={node} {...handlers} />}
       {query.error?.code === Code.NotFound ? (
         <Empty title="There is no such node" command="warren node ls" />
       ) : (
@@ -64,19 +77,20 @@ export function NodePage({ id }: { id: string }): VNode {
   );
 }
 
-/** Returns what the node and its containers use, by their ids; nothing while it does not report. */
-function useStats({ id, status }: Node): Map<string, Usage> {
+/** Returns what the node and its containers use, by their ids, and its disk space; nothing while it does not report. */
+function useStats({ id, status }: Node): { usage: Map<string, Usage>; disk?: DiskSpace } {
   const [[before, now], setReports] = useState<(StreamStatsResponse | undefined)[]>([]);
   const error = useStream(
     (options) => api.stats.streamStats({ node: id, ...ALL_STACKS }, options),
     (report) => setReports(([, last]) => [last, report]),
     [id, status],
   );
-  return usageBetween(before, error || status === NodeStatus.DOWN ? undefined : now);
+  const current = error || status === NodeStatus.DOWN ? undefined : now;
+  return { usage: usageBetween(before, current), disk: current?.node?.disk };
 }
 
 function NodeContent({ node }: { node: Node }): VNode {
-  const usage = useStats(node);
+  const { usage, disk } = useStats(node);
   return (
     <>
       {node.statusMessage && node.conditions.length === 0 && (
@@ -96,6 +110,7 @@ function NodeContent({ node }: { node: Node }): VNode {
             <CpuMeter label="CPU reserved" node={node} used={Number(node.reserved?.cpuMillis ?? 0) / 1000} />
             <MemoryMeter label="Memory in use" node={node} used={usage.get(node.id)?.memoryBytes} />
             <MemoryMeter label="Memory reserved" node={node} used={Number(node.reserved?.memoryBytes ?? 0)} />
+            <DiskMeter label="Disk in use" disk={disk} />
           </div>
         </Card>
       </div>

@@ -15,6 +15,7 @@ import { nodeName } from "../names";
 import { nodePath } from "../paths";
 import { checkState, nodeState } from "../status";
 import { ALL_STACKS, figureColumn, Filtered, idOf, nameColumn, pairs, POLL_MS, sizeOf, stateColumn } from "./lists";
+import { useDiskColumn } from "./node/disks";
 import { CpuMeter, MemoryMeter } from "./node/meter";
 
 function conditions(node: Node): string[] {
@@ -31,6 +32,7 @@ export function NodesPage(): VNode {
   const usage = useQuery(api.history.listServiceUsage, ALL_STACKS, POLL_MS);
   const filter = useFilter("Filter nodes");
   const byId = new Map(usage.data?.nodes.map((it) => [it.nodeId, it]));
+  const disk = useDiskColumn<Node>("Disk", (node) => node);
   const columns: Column<Node>[] = [
     nameColumn(nodeName, (it) => nodePath(it.id)),
     stateColumn(nodeState, conditions),
@@ -48,6 +50,7 @@ export function NodesPage(): VNode {
       sort: (it) => byId.get(it.id)?.memoryBytes ?? -1,
       minor: true,
     },
+    disk,
     { ...figureColumn<Node>("Containers", (it) => it.containers, count), minor: false },
   ];
   const empty = <Empty title="No nodes" command="warren cluster token create --role worker" />;

@@ -12,6 +12,7 @@ import { useQuery } from "../live";
 import { nodeName, shortId } from "../names";
 import { nodePath, stackName } from "../paths";
 import { ALL_STACKS, Filtered, idOf, nameColumn, pairs, sizeOf, STACK_COLUMN, timeColumn } from "./lists";
+import { useDiskColumn } from "./node/disks";
 import { workloadPath } from "./workloads";
 
 function typeOf({ driverOptions, exclusive }: Volume): string {
@@ -23,6 +24,10 @@ export function VolumesPage(): VNode {
   const jobs = useQuery(list.jobs, ALL_STACKS);
   const nodes = new Map(useQuery(list.nodes, {}).data?.map((it) => [it.id, it]));
   const filter = useFilter("Filter volumes");
+  // A volume with a type has its data elsewhere than in the agent's data directory.
+  const disk = useDiskColumn<Volume>("Node's disk", ({ driverOptions, nodeId }) =>
+    driverOptions.type ? undefined : nodes.get(nodeId),
+  );
 
   function hostname({ nodeId }: Volume) {
     const node = nodes.get(nodeId);
@@ -50,6 +55,7 @@ export function VolumesPage(): VNode {
     STACK_COLUMN,
     { title: "Type", cell: typeOf, sort: typeOf, minor: true },
     { title: "Node", cell: (it) => (it.nodeId ? place(it) : UNKNOWN), sort: hostname },
+    disk,
     { title: "Used by", cell: users, sort: (it) => it.usedBy.join() },
     timeColumn("Created", (it) => it.createdAt),
   ];

@@ -1,8 +1,9 @@
-// How much of a node's CPU and memory is taken.
+// How much of a node's CPU, memory and disk is taken.
 
 import type { VNode } from "preact";
 
 import type { Node } from "#proto/node";
+import type { DiskSpace } from "#proto/stats";
 import { bytes, count, percent, UNKNOWN } from "../../format";
 import "./meter.css";
 
@@ -24,6 +25,15 @@ export function CpuMeter({ node, used, label }: MeterProps): VNode {
 export function MemoryMeter({ node, used, label }: MeterProps): VNode {
   const total = Number(node.description?.resources?.memoryBytes ?? 0);
   return <Meter label={label} share={(used ?? NaN) / total} text={`${bytes(used)} of ${bytes(total)}`} />;
+}
+
+export function DiskMeter({ disk, label }: { disk: DiskSpace | undefined; label?: string }): VNode {
+  const total = disk && disk.usedBytes + disk.availableBytes;
+  return <Meter label={label} share={diskShare(disk) ?? NaN} text={`${bytes(disk?.usedBytes)} of ${bytes(total)}`} />;
+}
+
+export function diskShare(disk: DiskSpace | undefined): number | undefined {
+  return disk && Number(disk.usedBytes) / Math.max(Number(disk.usedBytes + disk.availableBytes), 1);
 }
 
 function Meter({ label, share, text }: { label?: string; share: number; text: string }): VNode {

@@ -1,0 +1,75 @@
+// Drains a node and makes it active again, like `warren node drain` and `uncordon`.
+
+import { Code, ConnectError, type CallOptions } from "@connectrpc/connect";
+import type { VNode } from "preact";
+
+import { Availability, type Node } from "#proto/node";
+import { api } from "../../api";
+import { Confirmation, type DialogHandlers } from "../../components/confirmation";
+import { Loaded, Notice } from "../../components/states";
+import { useQuery } from "../../live";
+import { containerName, nodeName, qualified } from "../../names";
+
+export type NodeAction = "drain" | "activate";
+
+interface NodeDialogProps extends DialogHandlers {
+  node: Node;
+}
+
+export function AvailabilityButtons({ node, propose }: { node: Node; propose: (action: NodeAction) => void }): VNode {
+  return (
+    <>
+      {node.availability > Availability.ACTIVE && <button onClick={() => propose("activate")}>Activate</button>}
+      {node.availability !== Availability.DRAINED && <button onClick={() => propose("drain")}>Drain</button>}
+    </>
+  );
+}
+
+export function DrainConfirmation({ node, ...handlers }: NodeDialogProps): VNode {
+  const preview = useQuery(drainWarnings, node.id);
+  return (
+    <Confirmation
+      {...handlers}
+      verb="Drain"
+      subject={nodeName(node)}
+      isReady={preview.data !== undefined}
+      perform={(_, options) => setAvailability(node, Availability.DRAINED, options)}
+    >
+      <p class="muted">
+        It receives no new containers, and those that it has move to other nodes, one per service at a time.
+      </p>
+      <Loaded query={preview}>{(warnings) => warnings.map((warning) => <Notice tone="warn">{warning}</Notice>)}</Loaded>
+    </Confirmation>
+  );
+}
+
+export function ActivateConfirmation({ node, ...handlers }: NodeDialogProps): VNode {
+  return (
+    <Confirmation
+      {...handlers}
+      verb="Activate"
+      subject={nodeName(node)}
+      perform={(_, options) => setAvailability(node, Availability.ACTIVE, options)}
+    >
+      <p class="muted">It receives new containers again. Those that have moved to other nodes stay there.</p>
+    </Confirmation>
+  );
+}
+
+async function drainWarnings(node: string, options: CallOptions): Promise<string[]> {
+  try {
+    const { containers } = await api.containers.listUnmovableContainers({ node }, options);
+    return containers.map((container) => {
+      const name = qualified(container.stack, containerName(container));
+      return `The drain stops ${name}, which cannot move: ${container.reason}`;
+    });
+  } catch (cause) {
+    if (ConnectError.from(cause).code !== Code.Unimplemented) throw cause;
+    return ["The leader's version cannot tell whether all containers can move."];
+  }
+}
+
+async function setAvailability(node: Node, availability: Availability, options: CallOptions): Promise<string[]> {
+  await api.nodes.updateNode({ node: node.id, availability }, options);
+  return [];
+}
