@@ -10,7 +10,7 @@ import { Empty, Status } from "../../components/states";
 import { count } from "../../format";
 import { groupBy } from "../../group";
 import { containerName, nodeName, qualified } from "../../names";
-import { nodePath } from "../../paths";
+import { nodePath, stackName } from "../../paths";
 import { conditionState, containerState, hasEnded, nodeState, worstFirst } from "../../status";
 import { StateLabel } from "../lists";
 import { CpuMeter, MemoryMeter } from "../node/meter";
@@ -75,6 +75,8 @@ function NodeCard({ node, usage, containers, jobs }: NodeCardProps): VNode {
     );
   }
 
+  const shown = worstFirst(containers, containerState).slice(0, MAX_CONTAINERS);
+  const byStack = groupBy(shown, ({ stack }) => stackName(stack));
   return (
     <article class="card node-card">
       <div class="row">
@@ -95,8 +97,13 @@ function NodeCard({ node, usage, containers, jobs }: NodeCardProps): VNode {
           </span>
         ))}
       </div>
+      {[...byStack].map(([stack, members]) => (
+        <div key={stack} class="node-chips small">
+          <span class="muted">{stack}</span>
+          {members.map(chip)}
+        </div>
+      ))}
       <div class="node-chips small">
-        {worstFirst(containers, containerState).slice(0, MAX_CONTAINERS).map(chip)}
         {containers.length > MAX_CONTAINERS && (
           <a href={nodePath(node.id)}>{count(containers.length - MAX_CONTAINERS)} more</a>
         )}
