@@ -22,7 +22,6 @@ const NAME_COLUMNS: Column<FailingName>[] = [
 export function Signals({ stack, name }: { stack: string; name: string }): VNode {
   const history = useHistory({ service: `${stack}/${name}` });
   const { createTimes, startTimes, stopTimes, failingNames = [] } = history.data ?? {};
-  const lifecycle = { history, command: `warren service restart ${stack}/${name}` };
   return (
     <>
       <div class="row">
@@ -36,7 +35,7 @@ export function Signals({ stack, name }: { stack: string; name: string }): VNode
         <ErrorsPanel history={history} />
         <LatencyPanel history={history} />
         <Heatmap
-          {...lifecycle}
+          history={history}
           title="Create time"
           hint="in the runtime"
           times={createTimes}
@@ -44,7 +43,7 @@ export function Signals({ stack, name }: { stack: string; name: string }): VNode
           empty="No container was created in this window"
         />
         <Heatmap
-          {...lifecycle}
+          history={history}
           title="Start time"
           hint="until the process runs"
           times={startTimes}
@@ -52,7 +51,7 @@ export function Signals({ stack, name }: { stack: string; name: string }): VNode
           empty="No container started in this window"
         />
         <Heatmap
-          {...lifecycle}
+          history={history}
           title="Stop time"
           hint="signal to exit"
           times={stopTimes}
