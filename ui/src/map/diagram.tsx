@@ -12,8 +12,8 @@ import { arrange, ARROW, linkKey, NARROW, WIDE, type Size } from "./layout";
 /** Below this width in pixels, traffic flows downwards. */
 const MIN_WIDE = 640;
 const MARGIN = 16;
-/** Text must stay legible: a map that is still too wide scrolls. */
-const MIN_SCALE = 0.75;
+/** A map that must shrink more than this to fit can be enlarged, and then scrolls. */
+const LEGIBLE_SCALE = 0.75;
 
 const sized = ({ width, height }: Size, scale = 1) => ({ width: `${width * scale}px`, height: `${height * scale}px` });
 const placed = ({ x, y }: Point) => ({ left: `${x}px`, top: `${y}px` });
@@ -54,12 +54,15 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
   const shape = (width || innerWidth) < MIN_WIDE ? NARROW : WIDE;
   const links = edges.map(({ figures }) => figures);
   const layout = useMemo(() => arrange(links, shape), [links.map(linkKey).sort().join(), shape]);
-  const scale = Math.max(MIN_SCALE, Math.min((width - 2 * MARGIN) / layout.width, 1));
+  const fitting = width === 0 ? 1 : Math.min((width - 2 * MARGIN) / layout.width, 1);
+  const mayEnlarge = fitting < LEGIBLE_SCALE;
+  const [isEnlarged, setEnlarged] = useState(false);
+  const scale = mayEnlarge && isEnlarged ? 1 : fitting;
   useLayoutEffect(() => {
     // A map that scrolls opens at its worst edge.
     const worst = links[0] && layout.routes.get(linkKey(links[0]));
     if (worst) frame.current?.scrollTo(MARGIN + worst.label.x * scale - width / 2, 0);
-  }, [shape, width]);
+  }, [shape, width, isEnlarged]);
 
   const vertices = new Map([...ends(edges)].map((vertex) => [vertex.id, vertex]));
   const [pointed, setPointed] = useState("");
@@ -80,7 +83,7 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
       : [];
   });
 
-  return (
+  const picture = (
     <div
       class="map-frame"
       ref={frame}
@@ -148,5 +151,15 @@ export function Diagram({ edges }: { edges: Edge[] }): VNode {
         </div>
       </div>
     </div>
+  );
+  return (
+    <>
+      {mayEnlarge && (
+        <button class="map-zoom small" onClick={() => setEnlarged(!isEnlarged)}>
+          {isEnlarged ? "Fit" : "Enlarge"}
+        </button>
+      )}
+      {picture}
+    </>
   );
 }
