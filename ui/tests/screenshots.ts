@@ -1,13 +1,14 @@
-/** `cargo xtask screenshots`: runs the demo shop for five minutes, and takes pictures of all pages and for the README. */
+/** `cargo xtask screenshots`: runs the demo shop for five minutes, and takes pictures of all pages and for the docs. */
 
 import assert from "node:assert/strict";
-import { join } from "node:path";
+import { mkdir } from "node:fs/promises";
+import { basename, dirname, join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { card, NARROW, problems, quit, signIn, visit, WIDE } from "./harness/browser";
 import { execute, logIn } from "./harness/cluster";
 import { allPages } from "./harness/pages";
-import { openShop, operateShop } from "./shop/shop";
+import { openShop, operateShop, reviseShop } from "./shop/shop";
 
 /** A little more than the charts show, so that they are full. */
 const DEMO_MS = 320_000;
@@ -19,22 +20,33 @@ const [directory, best] = process.argv.slice(2);
 assert(directory && best, "usage: screenshots.ts DIRECTORY README_PICTURE");
 
 await openShop();
+await reviseShop();
 await Promise.all([operateShop(25_000), sleep(DEMO_MS)]);
 const operator = await logIn("ada", "--role admin");
 
 const sharp = await signIn(operator, { deviceScaleFactor: 1.5 });
-const original = join(directory, "readme.png");
+const originals = join(directory, "docs");
+const images = join(dirname(best), "images");
+await mkdir(images, { recursive: true });
+
+/** Writes the top of the open page to `path`, compressed for Git. */
+async function publish(path: string, height: number): Promise<void> {
+  const original = join(originals, basename(path));
+  await sharp.screenshot({ path: original, fullPage: true, clip: { x: 0, y: 0, width: WIDE.width, height } });
+  await execute("pngquant", ["--force", "--strip", "--nofs", "--speed", "1", "--output", path, original]);
+}
+
 await visit(sharp, "/stacks/shop");
 await sleep(SETTLE_MS);
 const table = await card(sharp, "Services").boundingBox();
 assert(table);
-await sharp.screenshot({
-  path: original,
-  fullPage: true,
-  clip: { x: 0, y: 0, width: WIDE.width, height: table.y - 1 },
-});
+await publish(best, table.y - 1);
+
+await visit(sharp, "/stacks/shop/services/catalog/settings");
+await publish(join(images, "ui-service-settings.png"), WIDE.height);
+await visit(sharp, "/stacks/shop/history");
+await publish(join(images, "ui-stack-history.png"), WIDE.height);
 await sharp.close();
-await execute("pngquant", ["--force", "--strip", "--nofs", "--speed", "1", "--output", best, original]);
 
 for (const [look, options] of Object.entries(LOOKS)) {
   const page = await signIn(operator, options);
@@ -47,4 +59,4 @@ for (const [look, options] of Object.entries(LOOKS)) {
 }
 await quit();
 assert.deepEqual(problems, []);
-console.log(`wrote ${directory} and ${best}`);
+console.log(`wrote ${directory}, ${images} and ${best}`);

@@ -28,6 +28,11 @@ export async function openShop(): Promise<void> {
   sendCustomers();
 }
 
+/** Applies a new release of `catalog`, which gives the stack a second revision. */
+export async function reviseShop(): Promise<void> {
+  await warren(["apply", "--stack", "shop", "--file", join(import.meta.dirname, "release.yaml"), ...WAIT.split(" ")]);
+}
+
 /** Kills one container of a service, which is then restarted. */
 async function killOne(service: string): Promise<void> {
   const [id] = await running("shop", service);
