@@ -22,6 +22,11 @@ fn remote_operators_act_by_role_and_markup_stays_text() {
 }
 
 #[test]
+fn a_team_reads_settings_rolls_back_stacks_runs_jobs_and_drains_by_role() {
+    check(1, "team.ts");
+}
+
+#[test]
 fn pages_work_with_a_thousand_services() {
     check(1, "thousand.ts");
 }

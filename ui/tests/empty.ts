@@ -74,6 +74,8 @@ scenario("an empty cluster", () => {
       overview: /No services.* warren /,
       stacks: /No stacks.* warren /,
       stack: /no such stack.* warren /,
+      "stack-logs": /no such stack.* warren /,
+      "stack-history": /no such stack.* warren /,
       services: /No services.* warren /,
       nodes: /node-0/,
       node: /No containers.* warren /,
@@ -94,7 +96,8 @@ scenario("an empty cluster", () => {
   test("an open page follows a service without containers from its creation to its removal", async () => {
     await visit(page, "/stacks/shop/services/web");
     await apply("shop", [manifest("Service", "web", { image: BUSYBOX, pullPolicy: "Never", replicas: 0 })]);
-    await shows(main, "0 of 0 ready");
+    await shows(main, "0 of 0 ready", "No container was stopped in this window");
+    assert.doesNotMatch(await main.innerText(), /service restart/);
     await isAccessible(page);
     for (const [name, text] of Object.entries({
       Containers: "warren service scale",

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 
-import { card, signIn, visit } from "./harness/browser";
+import { card, NARROW, signIn, visit, WIDE } from "./harness/browser";
 import { counts, fitsPhone, isAccessible, scenario, shows, tabTo } from "./harness/checks";
 import { cluster, eventually, leader, logIn, rootOn, warren } from "./harness/cluster";
 import { allPages } from "./harness/pages";
@@ -42,7 +42,7 @@ scenario("a cluster in use", () => {
       nodes: ["node-0", "node-1", "node-2", "leader"],
       node: [/zone=eu-\d/, /[a-z]-\d shop running/],
       ingresses: ["storefront", "api.shop.example.com", "shop-tls"],
-      jobs: [/migrate .*succeeded/, "*/2 * * * *"],
+      jobs: [/migrate .*succeeded/, "*/2 * * * * UTC"],
       volumes: [/db-data .*node-\d/],
       events: ["deployment.", "container."],
     };
@@ -74,6 +74,19 @@ scenario("a cluster in use", () => {
     await tabTo(page.locator('a.map-vertex[data-name="payments"]'));
     await page.keyboard.press("Enter");
     await shows(card(page, "Findings"), "api.bank.example");
+  });
+
+  test("a phone shows the whole map", async () => {
+    await visit(page, "/stacks/shop");
+    await page.setViewportSize(NARROW);
+    const frame = page.locator(".map-frame:has(.map-vertical)");
+    const cutOff = () => frame.evaluate(({ scrollWidth, clientWidth }) => scrollWidth - clientWidth);
+    await eventually(async () => assert.equal(await cutOff(), 0));
+    // So narrow that the text is too small with any layout.
+    await page.setViewportSize({ ...NARROW, width: 280 });
+    await main.getByRole("button", { name: "Enlarge" }).click();
+    await eventually(async () => assert((await cutOff()) > 0));
+    await page.setViewportSize(WIDE);
   });
 
   test("a service has findings, charts, heatmaps, and its canary against the old containers", async () => {

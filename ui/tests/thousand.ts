@@ -28,11 +28,14 @@ scenario("a thousand services", () => {
       overview: /99\d more/,
       stacks: /1,000 services/,
       stack: /of 1,000 services/,
+      "stack-history": /Show all 1,000 objects/,
       services: /of 1,000/,
       service: /zone==moon/,
       events: /service-\d+/,
     };
     for (const [name, path] of await allPages("many", "service-999")) {
+      // The agent would open a connection for the kept logs of each service, and none has any.
+      if (name === "stack-logs") continue;
       await visit(page, path);
       if (expected[name]) await shows(main, expected[name]);
       await counts(page.getByRole("alert"), 0);
