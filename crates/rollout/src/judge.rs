@@ -40,8 +40,11 @@ pub fn judge<'a>(
     let active = service.deployment.as_ref().filter(|deployment| deployment.ended_at.is_none());
     let halted = active.and_then(|deployment| Some((halt(deployment, now)?, deployment.message.clone())));
     // A failure is reported together with the rollback that it causes.
-    let on_failure = service.spec.as_ref().and_then(|spec| spec.update_config.as_ref()).map(failure_action);
-    let rolls_back = on_failure == Some(FailureAction::Rollback) && active.is_some_and(|it| it.restores_revision == 0);
+    let config = service.spec.as_ref().and_then(|spec| spec.update_config.as_ref());
+    let rolls_back = config.zip(active).is_some_and(|(config, active)| {
+        // The deployment's own strategy: a rebalance is rolling, whatever the spec says.
+        active.restores_revision == 0 && failure_action(config, active.strategy()) == FailureAction::Rollback
+    });
     // The state that it is going to have, and from when.
     let outlook = match (&halted, found.stuck.filter(|_| !rolls_back)) {
         (Some((state, _)), _) => Some((*state, now)),
@@ -78,8 +81,8 @@ pub fn judge<'a>(
 
 /// Returns what follows the failure of a deployment: `onFailure`, or else the default of its strategy.
 #[must_use]
-pub fn failure_action(config: &v1::UpdateConfig) -> FailureAction {
-    match (config.on_failure(), config.strategy()) {
+pub fn failure_action(config: &v1::UpdateConfig, strategy: DeploymentStrategy) -> FailureAction {
+    match (config.on_failure(), strategy) {
         (FailureAction::Unspecified, DeploymentStrategy::Unspecified | DeploymentStrategy::Rolling) => {
             FailureAction::Continue
         }

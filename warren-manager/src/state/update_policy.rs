@@ -73,7 +73,7 @@ impl From<v1::UpdateConfig> for UpdatePolicy {
             monitor: config.monitor.as_ref().map(duration),
             delay: or(config.delay, Duration::ZERO),
             progress_deadline: or(config.progress_deadline, PROGRESS_DEADLINE),
-            on_failure: warren_rollout::failure_action(&config),
+            on_failure: warren_rollout::failure_action(&config, strategy),
             failure_threshold_percent: if_set(config.failure_threshold_percent).unwrap_or(FAILURE_THRESHOLD_PERCENT),
             canary_stability_window: or(config.canary_stability_window, CANARY_STABILITY_WINDOW),
             blue_green_grace_period: or(config.blue_green_grace_period, BLUE_GREEN_GRACE_PERIOD),

@@ -114,12 +114,12 @@ fn a_failure_waits_for_the_rollback_that_is_the_default_of_its_strategy() {
         (DeploymentStrategy::Canary, FailureAction::Unspecified, RolloutState::Progressing),
         (DeploymentStrategy::BlueGreen, FailureAction::Unspecified, RolloutState::Progressing),
         (DeploymentStrategy::Canary, FailureAction::Continue, RolloutState::Failed),
-        (DeploymentStrategy::Unspecified, FailureAction::Unspecified, RolloutState::Failed),
+        (DeploymentStrategy::Rolling, FailureAction::Unspecified, RolloutState::Failed),
     ] {
         let mut service = service(1, v1::RestartCondition::Never);
-        service.deployment = Some(in_phase(DeploymentPhase::Rolling));
+        service.deployment = Some(v1::Deployment { strategy: strategy.into(), ..in_phase(DeploymentPhase::Rolling) });
         let config = service.spec.get_or_insert_default().update_config.get_or_insert_default();
-        config.set_strategy(strategy);
+        config.set_strategy(DeploymentStrategy::Canary);
         config.set_on_failure(on_failure);
         let rollout = judge(service, [&since(1, 1, Failed)], None, NOW).rollout;
         assert_eq!(rollout.state(), expected, "{strategy:?}, {on_failure:?}");
