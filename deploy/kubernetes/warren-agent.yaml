@@ -1,5 +1,5 @@
 # Measures the containers and DNS queries of every node with eBPF. Each pod serves its node's metrics on port 9465.
-# docs/agent.md has the metrics' names and labels.
+# docs/standalone-agent.md has the metrics' names and labels.
 apiVersion: v1
 kind: Namespace
 metadata:

@@ -187,9 +187,9 @@ impl Podman {
     }
 }
 
-/// Returns the options of `docker run` in docs/agent.md, after those of its first line.
+/// Returns the options of `docker run` in docs/standalone-agent.md, after those of its first line.
 fn documented_options() -> Vec<&'static str> {
-    let (_, command) = include_str!("../../docs/agent.md").split_once("    docker run ").expect("a command");
+    let (_, command) = include_str!("../../docs/standalone-agent.md").split_once("    docker run ").expect("a command");
     let words = command.split_whitespace().skip_while(|word| *word != "\\").take_while(|word| *word != "IMAGE");
     let mut options: Vec<_> = words.filter(|word| *word != "\\").collect();
     // An engine cannot grant what it lacks itself. Only kernels before 5.11 need it.

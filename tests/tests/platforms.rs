@@ -244,7 +244,7 @@ fn the_chart_measures_the_pods_of_a_kubernetes_node() {
     until_sum("warren_container_sigterm_ignored_total", "db", &[], 1.0);
     until_sum(STARTS, "api", &[], 2.0);
 
-    // As docs/agent.md says.
+    // As docs/standalone-agent.md says.
     machine.run(&format!("{upgrade} detachOnExit=true; {ROLLOUT}; helm uninstall warren-agent --namespace warren"));
     machine.retry("test ! -e /sys/fs/bpf/warren || test -z \"$(ls /sys/fs/bpf/warren)\"");
 }

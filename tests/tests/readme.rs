@@ -1,4 +1,4 @@
-//! Runs the commands of the transcripts in the README and docs/cli.md. Their output must match except for IDs, times
+//! Runs the commands of the transcripts in the README and docs/guides/command-line.md. Their output must match except for IDs, times
 //! and similar values.
 
 use std::fs;
@@ -73,7 +73,7 @@ fn readme_commands_print_the_output_shown() {
     until("the containers are timed", || {
         (world.manager_metrics().sum("warren_container_start_duration_seconds_count", &[]) == 3.0).then_some(())
     });
-    let session = transcript("docs/cli.md");
+    let session = transcript("docs/guides/command-line.md");
     let mut commands = 0;
     for command in session.split("# ").skip(1) {
         let (command, shown) = command.split_once('\n').unwrap_or((command, ""));
@@ -82,7 +82,7 @@ fn readme_commands_print_the_output_shown() {
         // The kernel's durations reach the manager shortly after the container runs.
         let mut last = String::new();
         let mut ran = None;
-        until(&format!("{command} prints what docs/cli.md shows"), || {
+        until(&format!("{command} prints what docs/guides/command-line.md shows"), || {
             // Only read-only commands may be repeated.
             let repeats = ["ls", "ps", "curl"].iter().any(|verb| command.split_whitespace().any(|word| word == *verb));
             if repeats || ran.is_none() {

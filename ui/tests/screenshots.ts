@@ -26,7 +26,7 @@ const operator = await logIn("ada", "--role admin");
 
 const sharp = await signIn(operator, { deviceScaleFactor: 1.5 });
 const originals = join(directory, "docs");
-const images = join(dirname(best), "images");
+const images = dirname(best);
 await mkdir(images, { recursive: true });
 
 /** Writes the top of the open page to `path`, compressed for Git. */

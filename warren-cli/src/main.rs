@@ -55,7 +55,7 @@ use crate::{
     output::FormatArguments,
 };
 
-/// Exit codes, for scripts; docs/cli.md has the same table.
+/// Exit codes, for scripts; docs/guides/command-line.md has the same table.
 const EXIT_CODES: &str = "\
 Exit codes:
   0  done
@@ -384,14 +384,14 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
             warren_config::markdown(&Arguments::command(), FILE),
         ];
         let text = INTRODUCTION.to_owned() + &sections.join("\n");
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
         if std::env::var_os("WARREN_BLESS").is_some() {
             std::fs::write(path, &text).expect("docs/ is writable");
         }
-        let documented = std::fs::read_to_string(path).expect("docs/configuration.md exists");
+        let documented = std::fs::read_to_string(path).expect("docs/reference/configuration.md exists");
         assert!(
             documented == text,
-            "docs/configuration.md is out of date: run `WARREN_BLESS=1 cargo test -p warren-cli`"
+            "docs/reference/configuration.md is out of date: run `WARREN_BLESS=1 cargo test -p warren-cli`"
         );
     }
 
@@ -415,7 +415,8 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
 
     #[test]
     fn exit_codes_match_the_docs() {
-        let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md")).expect("readable");
+        let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/command-line.md"))
+            .expect("readable");
         let codes: Vec<_> =
             EXIT_CODES.lines().skip(1).map(|line| line.trim().split_once("  ").expect("a code")).collect();
         assert_eq!(codes.len(), 9);

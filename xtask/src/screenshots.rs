@@ -32,7 +32,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     } else {
         install_missing(&[("pngquant", "pngquant")])?;
         demo.args(["3", "screenshots.ts"]).arg(absolute(target())?.join("screenshots"));
-        demo.arg(workspace().join("docs/ui.png"));
+        demo.arg(workspace().join("docs/images/ui.png"));
     }
     // The demo receives Ctrl-C too, and needs time to remove its cluster.
     ctrlc::set_handler(|| ()).context("signals cannot be handled")?;

@@ -1,8 +1,8 @@
 //! Translates a Compose project into the objects of one stack. It does no I/O.
 //!
 //! [`needs`] says which files, images and builds a project refers to. The caller looks them up, and passes these
-//! [`Facts`] to [`translate()`]. Every key is translated, warned about or refused; docs/compose-keys.md says which.
-//! Values are left to the manager's validation, whose errors [`Translation::locate`] traces back to their keys.
+//! [`Facts`] to [`translate()`]. Every key is translated, warned about or refused; docs/reference/compose-keys.md says
+//! which. Values are left to the manager's validation, whose errors [`Translation::locate`] traces back to their keys.
 
 mod container;
 mod context;

@@ -1,4 +1,4 @@
-//! Renders the settings of a program as Markdown, for `docs/configuration.md`.
+//! Renders the settings of a program as Markdown, for `docs/reference/configuration.md`.
 
 use std::fmt::Write as _;
 

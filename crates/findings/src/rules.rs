@@ -1,4 +1,5 @@
-//! What counts as a problem, how it is worded, and which one is the worst. docs/troubleshooting.md lists the thresholds.
+//! What counts as a problem, how it is worded, and which one is the worst. docs/guides/troubleshooting.md lists the
+//! thresholds.
 
 mod limits;
 mod requests;

@@ -1,5 +1,5 @@
-//! Defines all metrics that Warren emits. The instruments, the endpoint's HELP and TYPE lines, docs/metrics.md and the
-//! test that compares them with a running system are derived from this table.
+//! Defines all metrics that Warren emits. The instruments, the endpoint's HELP and TYPE lines,
+//! docs/reference/metrics.md and the test that compares them with a running system are derived from this table.
 
 use std::fmt;
 
@@ -280,7 +280,7 @@ pub fn find(name: &str) -> Option<&'static Metric> {
     METRICS.iter().find(|metric| metric.name == name)
 }
 
-/// Returns the table as a Markdown document, the contents of docs/metrics.md.
+/// Returns the table as a Markdown document, the contents of docs/reference/metrics.md.
 #[must_use]
 pub fn markdown() -> String {
     use fmt::Write as _;
@@ -296,7 +296,7 @@ pub fn markdown() -> String {
          The label `stack` is absent for the stack `default`. In `peer` and `by`, a service of another stack is \
          `STACK/NAME`.\n\n\
          `warren-agent observe`, which runs without a cluster, has the labels `namespace`, `workload` and `container` in \
-         place of `stack` and `service`: see [agent.md](agent.md).\n\n\
+         place of `stack` and `service`: see [its page](../standalone-agent.md).\n\n\
          | metric | type | unit | labels | endpoint | description |\n|---|---|---|---|---|---|\n",
     );
     for metric in METRICS {
@@ -342,14 +342,14 @@ mod tests {
 
     #[test]
     fn the_metrics_reference_is_up_to_date() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
         if std::env::var_os("WARREN_BLESS").is_some() {
             std::fs::write(path, markdown()).expect("docs/ is writable");
         }
-        let documented = std::fs::read_to_string(path).expect("docs/metrics.md exists");
+        let documented = std::fs::read_to_string(path).expect("docs/reference/metrics.md exists");
         assert!(
             documented == markdown(),
-            "docs/metrics.md is out of date: run `WARREN_BLESS=1 cargo test -p warren-telemetry`"
+            "docs/reference/metrics.md is out of date: run `WARREN_BLESS=1 cargo test -p warren-telemetry`"
         );
     }
 }

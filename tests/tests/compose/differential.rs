@@ -144,7 +144,7 @@ fn warren_differs_from_docker_only_as_listed() {
 #[test]
 fn the_manual_has_the_listed_differences() {
     const HEADER: &str = "| topic | in Warren | why |\n|---|---|---|\n";
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compose.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides/compose.md");
     let page = fs::read_to_string(&path).expect("readable");
     let (before, rest) = page.split_once(HEADER).expect("the table");
     let (_, after) = rest.split_once("\n\n").expect("its end");

@@ -1,4 +1,4 @@
-//! The limits in docs/limits.md are those of the programs.
+//! The limits in docs/reference/limits.md are those of the programs.
 
 use warren_tests::{Cli as _, Output, World};
 
@@ -6,7 +6,7 @@ use super::{assert_says, manifest, save_and_apply, with_manager};
 
 /// Returns the rows of the table: what is limited, like `service: ports`, and the limit.
 fn documented() -> Vec<(String, usize)> {
-    let rows = include_str!("../../../docs/limits.md").lines().filter(|line| line.starts_with('|')).skip(2);
+    let rows = include_str!("../../../docs/reference/limits.md").lines().filter(|line| line.starts_with('|')).skip(2);
     let parsed = |row: &str| {
         let cells: Vec<_> = row.split('|').map(str::trim).collect();
         let (number, unit) = cells[3].split_once(' ').unwrap_or((cells[3], ""));

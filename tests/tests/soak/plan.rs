@@ -76,7 +76,7 @@ impl Round {
         };
         let deploys = match action {
             Action::Update | Action::StallRegistry => true,
-            // A node without an agent cannot learn of new containers (docs/updates.md, "Draining").
+            // A node without an agent cannot learn of new containers (docs/guides/updates.md, "Draining").
             Action::Kill(Daemon::Agent) => false,
             _ => random.random_ratio(1, 4),
         };

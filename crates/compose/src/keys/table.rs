@@ -1,4 +1,4 @@
-//! What becomes of each key of the Compose specification. docs/compose-keys.md is generated from this.
+//! What becomes of each key of the Compose specification. docs/reference/compose-keys.md is generated from this.
 
 use Treatment::{Implicit, Refused, Translated, Warned};
 
@@ -62,7 +62,7 @@ const SERVICE: &[Row] = &[
     (
         "depends_on.*.condition",
         Translated,
-        "also orders updates. A service that must complete is created as a [job](jobs.md)",
+        "also orders updates. A service that must complete is created as a [job](../guides/jobs.md)",
     ),
     ("depends_on.*.required", Implicit, "an optional dependency may be absent, and is waited for until it fails"),
     (
@@ -212,7 +212,11 @@ const DEPLOY: &[Row] = &[
         "`node.id`, `node.hostname`, `node.labels` and `node.platform`. `node.role` gives a warning; \
          `engine.labels` is refused",
     ),
-    ("placement.preferences.spread placement.max_replicas_per_node", Translated, "see [placement](placement.md)"),
+    (
+        "placement.preferences.spread placement.max_replicas_per_node",
+        Translated,
+        "see [placement](../guides/placement.md)",
+    ),
     (
         "resources.limits.cpus resources.limits.memory resources.limits.pids",
         Translated,
@@ -238,7 +242,7 @@ const DEPLOY: &[Row] = &[
     (
         "update_config.order update_config.parallelism update_config.delay update_config.monitor",
         Translated,
-        "with [Warren's defaults](updates.md)",
+        "with [Warren's defaults](../guides/updates.md)",
     ),
     ("update_config.failure_action", Translated, "default: `rollback`"),
     ("update_config.max_failure_ratio", Warned, "an update fails if the new revision does worse than the old one"),
@@ -248,7 +252,7 @@ pub(super) const EXTENSION: &[Row] = &[
     (
         "host hosts",
         Translated,
-        "hosts of an [ingress](ingress.md) for the service. Refused if the project publishes port 80 or 443",
+        "hosts of an [ingress](../guides/ingress.md) for the service. Refused if the project publishes port 80 or 443",
     ),
     (
         "port",
@@ -259,19 +263,27 @@ pub(super) const EXTENSION: &[Row] = &[
     (
         "tls",
         Translated,
-        "whether it has [HTTPS](tls.md), with a certificate from the ACME server. Default: yes, except for hosts \
-         like `app.localhost` that no public CA certifies, unless there is a `certificate` or `basic_auth_secret`",
+        "whether it has [HTTPS](../guides/https.md), with a certificate from the ACME server. Default: yes, except \
+         for hosts like `app.localhost` that no public CA certifies, unless there is a `certificate` or `basic_auth_secret`",
     ),
     ("certificate", Translated, "name of a certificate of the stack, to use instead"),
     ("email", Translated, "address for the ACME account"),
     ("allow_http", Translated, "`true` serves HTTP too, instead of redirecting it"),
     ("allowed_clients", Translated, "addresses and networks that may use the ingress. Default: all"),
     ("basic_auth_secret", Translated, "name of a secret of the stack, with lines of `htpasswd -nB`"),
-    ("ingress", Translated, "further [fields of its ingress](ingress.md), like `{compress: true, max_body_size: 1G}`"),
+    (
+        "ingress",
+        Translated,
+        "further [fields of its ingress](../guides/ingress.md), like `{compress: true, max_body_size: 1G}`",
+    ),
     ("traefik", Translated, "`false` ignores the labels for Traefik"),
-    ("allow_from", Translated, "[other stacks](stacks.md) that may connect: `STACK`, `STACK/SERVICE` or `*`"),
-    ("registry_secret", Translated, "name of a secret of the stack, with the [login for the registry](images.md)"),
-    ("schedule time_zone", Translated, "makes it a [scheduled job](jobs.md#schedules)"),
+    ("allow_from", Translated, "[other stacks](../guides/stacks.md) that may connect: `STACK`, `STACK/SERVICE` or `*`"),
+    (
+        "registry_secret",
+        Translated,
+        "name of a secret of the stack, with the [login for the registry](../guides/images.md)",
+    ),
+    ("schedule time_zone", Translated, "makes it a [scheduled job](../guides/jobs.md#schedules)"),
     ("volumes", Translated, "paths in the container whose project directory becomes a volume, even if it has content"),
     (
         "files",

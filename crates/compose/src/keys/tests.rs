@@ -43,12 +43,12 @@ fn the_reference_is_up_to_date() {
             page += &format!("| `{}` | {treatment} | {text} |\n", keys.replace(' ', "`, `"));
         }
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compose-keys.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/compose-keys.md");
     if std::env::var_os("WARREN_BLESS").is_some() {
         std::fs::write(path, &page).unwrap();
     }
     assert!(
         std::fs::read_to_string(path).unwrap() == page,
-        "docs/compose-keys.md is out of date: run `WARREN_BLESS=1 cargo test -p warren-compose`"
+        "docs/reference/compose-keys.md is out of date: run `WARREN_BLESS=1 cargo test -p warren-compose`"
     );
 }

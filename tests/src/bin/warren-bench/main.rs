@@ -181,7 +181,7 @@ fn write_saved(directory: &Path) -> io::Result<()> {
         }
     }
     pages::write(SECTIONS, &reports, &machine)?;
-    println!("Wrote docs/scale.md and README.md.");
+    println!("Wrote docs/reference/benchmarks.md and README.md.");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Writes the figures of a whole run into docs/scale.md and the README.
+//! Writes the figures of a whole run into docs/reference/benchmarks.md and the README.
 //!
 //! Only the text between a line `<!-- bench: KEY -->` and the next line `<!-- /bench -->` changes.
 
@@ -38,7 +38,7 @@ pub(crate) fn write(sections: &[Section], reports: &Reports, machine: &str) -> i
 fn render(sections: &[Section], reports: &Reports, machine: &str) -> io::Result<Vec<(PathBuf, String)>> {
     let mut pages = Vec::new();
     for (name, mut blocks) in
-        [("docs/scale.md", tables(sections, reports)), ("README.md", headlines(sections, reports))]
+        [("docs/reference/benchmarks.md", tables(sections, reports)), ("README.md", headlines(sections, reports))]
     {
         blocks.insert("machine", machine.to_owned());
         let path = Path::new(WORKSPACE).join(name);

@@ -17,7 +17,7 @@ pub(crate) struct Section {
     pub(crate) measure: fn() -> Report,
     /// The programs that it needs, other than Warren's.
     pub(crate) programs: &'static [&'static str],
-    /// The keys of its tables. docs/scale.md has a pair of markers for each.
+    /// The keys of its tables. docs/reference/benchmarks.md has a pair of markers for each.
     pub(crate) keys: &'static [&'static str],
     /// The label of its row in the README, if it has one.
     pub(crate) headline: Option<&'static str>,

@@ -1,4 +1,4 @@
-# What a container sees differently than under Docker, and why. The table in docs/compose.md is generated from this.
+# What a container sees differently than under Docker, and why. The table in docs/guides/compose.md is generated from this.
 # Each of `lines` is a pattern for the end of `PROJECT/SERVICE TOPIC: DOCKER -> WARREN`, and must match some line.
 # Without `lines`, no single report shows it.
 - topic: updates
@@ -10,14 +10,14 @@
   warren: >-
     they keep files and hostname, but not the container ID. On another node, and after `warren service restart`, the files are those of
     the image
-  reason: "[each start has its own record](adr/0051-restarts-keep-the-root.md)"
+  reason: "[each start has its own record](../adr/0051-restarts-keep-the-root.md)"
 - topic: migrations
   warren: >-
     a service that another awaits with `service_completed_successfully` is a [job](jobs.md). It runs again when it changes, and has no
     DNS name
   reason: it must not run twice when a node is lost
 - topic: health
-  warren: unhealthy containers get connections [only while none is ready](networking.md#unready-containers)
+  warren: unhealthy containers get connections [only while none is ready](../reference/networking.md#unready-containers)
   reason: other replicas can serve
 - topic: ports
   warren: >-
@@ -26,8 +26,8 @@
   reason: the kernel forwards them, without a proxy
 - topic: names
   warren: >-
-    names and [aliases](networking.md#aliases) resolve in the whole stack, to a virtual address; a service's own are in /etc/hosts.
-    resolv.conf has 169.254.1.1, but [127.0.0.11](networking.md#docker-compatible-names) answers too
+    names and [aliases](../reference/networking.md#aliases) resolve in the whole stack, to a virtual address; a service's own are in /etc/hosts.
+    resolv.conf has 169.254.1.1, but [127.0.0.11](../reference/networking.md#docker-compatible-names) answers too
   reason: the address survives updates
   lines:
     - 'nameserver: 127.0.0.11 -> 169.254.1.1'
@@ -35,7 +35,7 @@
     - 'host plain: - -> \(absent\)'
 - topic: networks
   warren: >-
-    they [decide which services can connect](networking.md#networks). A container has one interface, and no static addresses, broadcast
+    they [decide which services can connect](../reference/networking.md#networks). A container has one interface, and no static addresses, broadcast
     or multicast, nor the names for that in /etc/hosts
   reason: packets are routed between nodes, not bridged
   lines:

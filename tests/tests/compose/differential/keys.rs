@@ -33,7 +33,7 @@ fn has(value: &Value, path: &[&str]) -> bool {
 fn each_translated_key_has_a_case() {
     let mut missing = Vec::new();
     let mut prefix = String::new();
-    for line in include_str!("../../../../docs/compose-keys.md").lines() {
+    for line in include_str!("../../../../docs/reference/compose-keys.md").lines() {
         if let Some(section) = line.strip_prefix("## `") {
             prefix = section.replace('`', ".");
         } else if let Some((keys, _)) = line.split_once(" | translated | ").filter(|_| !prefix.contains("x-warren")) {
