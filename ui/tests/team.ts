@@ -12,6 +12,7 @@ import { counts, fitsPhone, isAccessible, scenario, shows } from "./harness/chec
 import { apply, BUSYBOX, cluster, eventually, logIn, manifest, root, running, warren } from "./harness/cluster";
 
 const DB = "/stacks/team/services/db";
+const FILL = "head -c 2097152 /dev/urandom >/data/rows";
 const HISTORY = "/stacks/team/history";
 const JOB = "/jobs?job=team/report";
 const NODE = "/nodes/node-0";
@@ -25,11 +26,12 @@ const pem = await Promise.all(["shop.crt", "shop.key"].map((name) => readFile(jo
 async function deploy(password: string, ...others: object[]): Promise<void> {
   await apply("team", [
     manifest("Volume", "data", {}),
+    manifest("Volume", "spare", {}),
     manifest("Secret", "key", { stringData: SECRET }),
     manifest("Secret", "site-tls", { stringData: pem.join("") }),
     manifest("Service", "db", {
       ...image,
-      command: ["sh", "-c", "trap exit TERM; httpd -p 8080; echo listening; while :; do sleep 0.2; done"],
+      command: ["sh", "-c", `trap exit TERM; ${FILL}; httpd -p 8080; echo listening; while :; do sleep 0.2; done`],
       env: { PASSWORD: password },
       ports: [8080],
       volumes: ["data:/data"],
@@ -111,7 +113,12 @@ scenario("a team", () => {
     await visit(viewer, "/nodes");
     await shows(viewer.getByRole("table", { name: "Nodes" }).locator(".meter").last(), SPACE);
     await visit(viewer, "/volumes");
-    await shows(viewer.getByRole("table", { name: "Volumes" }), SPACE);
+    await shows(
+      viewer.getByRole("table", { name: "Volumes" }),
+      SPACE,
+      "data team directory 2 MiB",
+      "spare team directory –",
+    );
     await visit(viewer, "/ingresses");
     await shows(card(viewer, "Certificates"), "site-tls team valid shop.example.com");
     await viewer.close();

@@ -4,6 +4,7 @@
 
 mod bind_sources;
 mod inventory;
+mod sizes;
 mod staging;
 mod transfer;
 
@@ -234,6 +235,7 @@ pub struct Volumes {
     /// A lock per volume, held while it is mounted, unmounted or removed. A file server that hangs blocks only its own
     /// volumes.
     turns: Arc<Mutex<BTreeMap<String, Arc<Mutex<()>>>>>,
+    size_cache: Arc<sizes::SizeCache>,
     policy: Policy,
     metrics: Operations,
 }
@@ -246,7 +248,14 @@ impl Volumes {
         let duration = meters.exponential_histogram("warren_volume_operation_duration_seconds");
         let operations = ["mount", "unmount", "remove", "backup", "restore", "move_out", "move_in", "discard"];
         let metrics = Operations::new(total, duration, "operation", &operations);
-        let volumes = Self { directory, known: Arc::default(), turns: Arc::default(), policy, metrics };
+        let volumes = Self {
+            directory,
+            known: Arc::default(),
+            turns: Arc::default(),
+            size_cache: Arc::default(),
+            policy,
+            metrics,
+        };
         staging::delete_abandoned(&volumes.directories().directory);
         volumes
     }

@@ -15,7 +15,7 @@ import { nodeName } from "../names";
 import { nodePath } from "../paths";
 import { checkState, nodeState } from "../status";
 import { ALL_STACKS, figureColumn, Filtered, idOf, nameColumn, pairs, POLL_MS, sizeOf, stateColumn } from "./lists";
-import { useDiskColumn } from "./node/disks";
+import { diskColumn, useDiskUse } from "./node/disks";
 import { CpuMeter, MemoryMeter } from "./node/meter";
 
 function conditions(node: Node): string[] {
@@ -32,7 +32,8 @@ export function NodesPage(): VNode {
   const usage = useQuery(api.history.listServiceUsage, ALL_STACKS, POLL_MS);
   const filter = useFilter("Filter nodes");
   const byId = new Map(usage.data?.nodes.map((it) => [it.nodeId, it]));
-  const disk = useDiskColumn<Node>("Disk", (node) => node);
+  const diskUseOf = useDiskUse();
+  const disk = diskColumn<Node>("Disk", (node) => diskUseOf(node)?.disk);
   const columns: Column<Node>[] = [
     nameColumn(nodeName, (it) => nodePath(it.id)),
     stateColumn(nodeState, conditions),

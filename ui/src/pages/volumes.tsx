@@ -7,12 +7,12 @@ import { useFilter } from "../components/filter";
 import { Page } from "../components/layout";
 import { Empty } from "../components/states";
 import { Table, type Column } from "../components/table";
-import { UNKNOWN } from "../format";
+import { bytes, UNKNOWN } from "../format";
 import { useQuery } from "../live";
 import { nodeName, shortId } from "../names";
 import { nodePath, stackName } from "../paths";
 import { ALL_STACKS, Filtered, idOf, nameColumn, pairs, sizeOf, STACK_COLUMN, timeColumn } from "./lists";
-import { useDiskColumn } from "./node/disks";
+import { diskColumn, useDiskUse } from "./node/disks";
 import { workloadPath } from "./workloads";
 
 function typeOf({ driverOptions, exclusive }: Volume): string {
@@ -24,9 +24,11 @@ export function VolumesPage(): VNode {
   const jobs = useQuery(list.jobs, ALL_STACKS);
   const nodes = new Map(useQuery(list.nodes, {}).data?.map((it) => [it.id, it]));
   const filter = useFilter("Filter volumes");
+  const diskUseOf = useDiskUse({ measureVolumes: true });
+  const bytesOf = ({ id, nodeId }: Volume) => diskUseOf(nodes.get(nodeId))?.volumeBytes[id];
   // A volume with a type has its data elsewhere than in the agent's data directory.
-  const disk = useDiskColumn<Volume>("Node's disk", ({ driverOptions, nodeId }) =>
-    driverOptions.type ? undefined : nodes.get(nodeId),
+  const disk = diskColumn<Volume>("Node's disk", ({ driverOptions, nodeId }) =>
+    driverOptions.type ? undefined : diskUseOf(nodes.get(nodeId))?.disk,
   );
 
   function hostname({ nodeId }: Volume) {
@@ -54,6 +56,7 @@ export function VolumesPage(): VNode {
     nameColumn((it) => it.name),
     STACK_COLUMN,
     { title: "Type", cell: typeOf, sort: typeOf, minor: true },
+    { title: "Size", cell: (it) => bytes(bytesOf(it)), sort: (it) => Number(bytesOf(it) ?? -1), numeric: true },
     { title: "Node", cell: (it) => (it.nodeId ? place(it) : UNKNOWN), sort: hostname },
     disk,
     { title: "Used by", cell: users, sort: (it) => it.usedBy.join() },

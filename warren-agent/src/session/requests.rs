@@ -6,7 +6,7 @@
 use std::{
     path::PathBuf,
     sync::Arc,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 use tokio::sync::mpsc;
@@ -87,7 +87,8 @@ impl Requests {
         }
         let (board, sources) = (self.board.clone(), self.sources.clone());
         let data_dir = self.data_dir.clone();
-        self.call(move |dispatcher| upload_stats(dispatcher, board, sources, data_dir, agent_request));
+        let volumes = self.volumes.clone();
+        self.call(move |dispatcher| upload_stats(dispatcher, board, sources, data_dir, volumes, agent_request));
     }
 
     pub(super) fn exec(&self, agent_request: v1::AgentExecRequest) {
@@ -193,9 +194,11 @@ async fn upload_stats(
     board: Board,
     sources: Vec<Arc<dyn Source>>,
     data_dir: PathBuf,
+    volumes: Volumes,
     agent_request: v1::AgentStatsRequest,
 ) {
     const DEFAULT: Duration = Duration::from_secs(1);
+    let measure_volumes = agent_request.measure_volumes;
     let (sender, receiver) = mpsc::channel(1);
     let sending = async {
         let first = v1::UploadStatsRequest { id: agent_request.id, ..Default::default() };
@@ -204,16 +207,25 @@ async fn upload_stats(
         }
         let mut tick = tokio::time::interval(positive(agent_request.interval, DEFAULT));
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        // The first tick is immediate.
+        tick.tick().await;
         loop {
-            tick.tick().await;
             let running = board.running();
             let sources = sources.clone();
             let data_dir = data_dir.clone();
             // This reads hundreds of small files.
             let read = tokio::task::spawn_blocking(move || stats::read(&running, &sources, &data_dir)).await;
-            let Ok(stats) = read else { return };
+            let Ok(mut stats) = read else { return };
+            if measure_volumes && let Some(node) = &mut stats.node {
+                node.volume_bytes = volumes.sizes();
+            }
             if sender.send(v1::UploadStatsRequest { stats: Some(stats), ..Default::default() }).await.is_err() {
                 return;
+            }
+            // New sizes are sent at once. A measurement that outlasts the interval continues on its thread.
+            tokio::select! {
+                _ = tick.tick() => {}
+                true = refresh_sizes(volumes.clone()), if measure_volumes => {}
             }
         }
     };
@@ -221,4 +233,9 @@ async fn upload_stats(
         () = sending => {}
         _ = dispatcher.upload_stats(ReceiverStream::new(receiver)) => {}
     }
+}
+
+/// Runs [`Volumes::refresh_sizes`] on a thread that may block.
+async fn refresh_sizes(volumes: Volumes) -> bool {
+    tokio::task::spawn_blocking(move || volumes.refresh_sizes(Instant::now())).await.unwrap_or(false)
 }

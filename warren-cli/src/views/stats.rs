@@ -217,6 +217,7 @@ pub(crate) async fn watch(
         interval: Some(arguments.interval),
         stack: client.stack().to_proto(),
         all_stacks: arguments.stacks.all_stacks,
+        measure_volumes: false,
     };
     let mut messages = client.stats().await?.stream_stats(request).await?.into_inner();
     let mut nodes = Nodes::default();

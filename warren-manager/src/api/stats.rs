@@ -14,9 +14,9 @@ use super::{Context, Error, lookup};
 use crate::{
     agents::Relay,
     control::liveness::Health,
-    ids::{ContainerId, NodeId, ServiceId},
+    ids::{ContainerId, NodeId, ServiceId, VolumeId},
     messages::{convert, validate::Invalid},
-    state::{Service, State},
+    state::{Record as _, Service, State, Volume},
 };
 
 #[derive(Clone, Debug)]
@@ -39,6 +39,7 @@ struct Filter {
     service: Option<ServiceId>,
     container: Option<ContainerId>,
     node: Option<NodeId>,
+    measure_volumes: bool,
 }
 
 impl Filter {
@@ -46,7 +47,14 @@ impl Filter {
         // A reference has its own stack.
         let has_reference = !request.service.is_empty() || !request.container.is_empty();
         let scope = lookup::Scope::new(&request.stack, request.all_stacks || has_reference)?;
-        let mut filter = Self { scope, visible: lookup::Scope::visible(), service: None, container: None, node: None };
+        let mut filter = Self {
+            scope,
+            visible: lookup::Scope::visible(),
+            service: None,
+            container: None,
+            node: None,
+            measure_volumes: request.measure_volumes,
+        };
         if !request.service.is_empty() {
             filter.service = Some(lookup::find::<Service>(state, &request.service)?.id.clone());
         }
@@ -77,10 +85,18 @@ impl Filter {
         }
     }
 
-    /// Adds the names of node and services, and removes containers that were not requested.
+    /// Whether a node's directory is that of a requested volume. A node may also have unclaimed volumes, and copies that
+    /// a move has left behind.
+    fn includes_volume(&self, state: &State, node: &NodeId, id: &str) -> bool {
+        let Some(volume) = Volume::table(state).get(&VolumeId::from(id)) else { return false };
+        self.scope.includes(&volume.stack) && volume.node.as_ref() == Some(node)
+    }
+
+    /// Adds the names of node and services, and removes containers and volumes that were not requested.
     fn complete(&self, state: &State, node: &NodeId, mut stats: v1::StreamStatsResponse) -> v1::StreamStatsResponse {
         if let Some(stats) = &mut stats.node {
             stats.series.retain(|series| self.is_visible(series));
+            stats.volume_bytes.retain(|id, _| self.includes_volume(state, node, id));
             stats.node_id = node.to_string();
             stats.hostname = state.node(node).map(|node| node.description.hostname.clone()).unwrap_or_default();
         }
@@ -113,8 +129,12 @@ impl Stats {
     async fn pass(self, node: NodeId, filter: Filter, interval: Duration, to: StatsSender) {
         while !to.is_closed() && self.0.store.view().node(&node).is_some() {
             let id = format!("{:032x}", self.0.environment.random());
-            let agent_request =
-                v1::AgentStatsRequest { id, interval: Some(convert::wire_duration(interval)), ..Default::default() };
+            let agent_request = v1::AgentStatsRequest {
+                id,
+                interval: Some(convert::wire_duration(interval)),
+                measure_volumes: filter.measure_volumes,
+                ..Default::default()
+            };
             if let Ok(mut answers) = self.1.stats(&node, agent_request).await {
                 loop {
                     tokio::select! {

@@ -47,7 +47,14 @@ async fn nodes_deliver_nothing_of_other_stacks() {
     let Cluster { host, admin, deployer, .. } = &Cluster::start().await;
     let (own, foreign) = (fill(admin, "shop").await, fill(admin, "rival").await);
     let (mut agent, mut session) = connect_node(host).await;
-    let request = v1::StreamStatsRequest { all_stacks: true, ..Default::default() };
+    let mut volumes = Vec::new();
+    for stack in ["shop", "rival"] {
+        let created = admin.get("CreateVolume", json!({"name": "placed", "stack": stack, "node": "node"})).await;
+        volumes.push(created["volume"]["id"].as_str().expect("an id").to_owned());
+    }
+    volumes.push(own["data"].as_str().expect("the id of a volume that is not on this node").to_owned());
+    volumes.push("unclaimed".to_owned());
+    let request = v1::StreamStatsRequest { all_stacks: true, measure_volumes: true, ..Default::default() };
     let mut stats = StatsClient::new(deployer.0.clone()).stream_stats(request).await.expect("a stream");
     let id = loop {
         if let Some(Message::Stats(request)) = next(&mut session).await.message {
@@ -63,10 +70,14 @@ async fn nodes_deliver_nothing_of_other_stacks() {
     ];
     let series = labels.map(|labels| json!({"labels": labels}));
     let containers = [&foreign, &own].map(|ids| json!({"containerId": ids["web-1"]}));
-    let parts = [json!({"id": id}), json!({"stats": {"node": {"series": series}, "containers": containers}})];
+    let sizes: Value = volumes.iter().map(|id| (id.as_str(), json!("4096"))).collect();
+    let node = json!({"series": series, "volumeBytes": sizes});
+    let parts = [json!({"id": id}), json!({"stats": {"node": node, "containers": containers}})];
     agent.upload_stats(iter(parts.map(message::<v1::UploadStatsRequest>))).await.expect("uploaded");
     let seen = next(stats.get_mut()).await;
-    assert_eq!(json!(seen.node.expect("a node").series), json!(series[..2]));
+    let node = seen.node.expect("a node");
+    assert_eq!(json!(node.series), json!(series[..2]));
+    assert_eq!(Vec::from_iter(node.volume_bytes.keys()), [&volumes[0]]);
     assert_eq!(Vec::from_iter(seen.containers.iter().map(|it| &it.stack)), ["shop"]);
 
     // The node would have the logs of any id. This one does not answer, so asking it ends with another error.
