@@ -72,7 +72,7 @@ fn alert_rules_pass_their_promtool_tests() {
 
 #[test]
 fn the_documented_query_finds_an_oom_kill_before_the_first_scrape() {
-    let page = fs::read_to_string(deploy().join("../docs/agent.md")).expect("readable");
+    let page = fs::read_to_string(deploy().join("../docs/standalone-agent.md")).expect("readable");
     let query = page.lines().find(|line| line.contains(" unless ")).expect("the query").trim();
     let kills = |workload: &str, values: &str| json!({"series": format!("warren_container_exits_total{{workload=\"{workload}\",reason=\"oom\"}}"), "values": values});
     let test = json!({"tests": [{
@@ -179,8 +179,8 @@ fn documented() -> Vec<(String, String)> {
     const START: &str = "(?:sum|max|topk|rate|increase|histogram_quantile)[ (]";
     let query = Regex::new(&format!("(?m)^ {{4,}}{START}.*warren_.*|`{START}[^`]*warren_[^`]*`")).expect("valid");
     let mut queries = Vec::new();
-    for page in fs::read_dir(deploy().join("../docs")).expect("readable").flatten().map(|entry| entry.path()) {
-        let text = fs::read_to_string(&page).unwrap_or_default();
+    for page in crate::manual::pages() {
+        let text = crate::manual::read(&page);
         let found = query.find_iter(&text).map(|found| found.as_str().trim_matches([' ', '`']).to_owned());
         queries.extend(found.map(|query| (page.display().to_string(), query)));
     }

@@ -365,7 +365,7 @@ fn thousands_of_updates_to_an_equally_good_version_are_never_worse() {
     assert!(conclusive > UPDATES * 9 / 10, "{conclusive}");
 }
 
-/// The table in docs/reference/verdicts.md.
+/// The table in docs/reference/deployments.md.
 #[test]
 fn a_worse_version_is_found_within_a_bounded_number_of_requests() {
     for (share, requests) in [(1.0, 20), (0.5, 100), (0.2, 600), (0.1, 2500)] {
