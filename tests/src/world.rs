@@ -31,6 +31,9 @@ pub struct Output {
 }
 
 impl Output {
+    /// The beginning of the lines with which `--wait` reports its progress without a terminal.
+    pub const PROGRESS: &str = "still waiting after ";
+
     fn of(command: &mut Command) -> Self {
         Self::from(&command.output().expect("the command can be run"))
     }
@@ -40,7 +43,7 @@ impl Output {
         Self {
             code: output.status.code().unwrap_or(-1),
             stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
-            stderr: stderr.split_inclusive('\n').filter(|line| !line.starts_with("still waiting after ")).collect(),
+            stderr: stderr.split_inclusive('\n').filter(|line| !line.starts_with(Self::PROGRESS)).collect(),
         }
     }
 

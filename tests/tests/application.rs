@@ -60,7 +60,7 @@ impl Layer {
             .expect("appended");
     }
 
-    fn directory(&mut self, path: &str, owner: u64, mode: u32) {
+    pub(crate) fn directory(&mut self, path: &str, owner: u64, mode: u32) {
         let mut header = tar::Header::new_gnu();
         header.set_entry_type(tar::EntryType::Directory);
         header.set_mode(mode);
@@ -74,7 +74,7 @@ impl Layer {
         self.0.append_dir_all(relative(Path::new(to)), from).expect("appended");
     }
 
-    fn file(&mut self, path: &str, mode: u32, content: &str) {
+    pub(crate) fn file(&mut self, path: &str, mode: u32, content: &str) {
         let mut header = tar::Header::new_gnu();
         header.set_mode(mode);
         header.set_size(content.len() as u64);

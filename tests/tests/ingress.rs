@@ -295,8 +295,12 @@ impl Acme {
     /// Builds the command of a manager that reaches the ACME server at `port`.
     pub(crate) fn manager_command(&self, world: &World, port: u16) -> Command {
         let mut manager = world.manager_command();
-        manager.args(["--acme-directory", &format!("https://localhost:{port}/dir"), "--acme-ca", &self.authority]);
+        manager.args(self.manager_arguments(port));
         manager
+    }
+
+    pub(crate) fn manager_arguments(&self, port: u16) -> [String; 2] {
+        [format!("--acme-directory=https://localhost:{port}/dir"), format!("--acme-ca={}", self.authority)]
     }
 
     /// Starts the server and its DNS server, and waits until it answers. Also returns the file with the certificate of

@@ -45,6 +45,7 @@ mod kept_data;
 mod logs;
 mod lost_responses;
 mod machines;
+mod manual;
 mod mixin;
 mod names;
 mod neighbours;

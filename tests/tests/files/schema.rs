@@ -26,8 +26,7 @@ fn the_manifests_of_docs_and_tests_are_valid() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let files = ["tests/application.yaml", "crates/manifest/src/write/every-field.yaml"];
     let mut manifests = files.map(|file| fs::read_to_string(root.join(file)).expect(file)).to_vec();
-    let docs = fs::read_dir(root.join("docs")).expect("docs").map(|entry| entry.expect("readable").path());
-    for page in docs.chain([root.join("README.md")]).filter(|path| path.extension().is_some_and(|it| it == "md")) {
+    for page in crate::manual::pages().into_iter().chain([root.join("README.md")]) {
         let text = fs::read_to_string(page).expect("readable");
         let blocks = text.split("```").filter_map(|block| block.strip_prefix("yaml\n"));
         manifests.extend(blocks.filter(|block| block.contains("apiVersion: warren.io/v1")).map(str::to_owned));

@@ -11,6 +11,7 @@ const KERNELS: [&str; 2] = ["5.10", "6.1"];
 // Filters among the end-to-end tests that .config/nextest.toml leaves out by default. All others are in `Part::Load`.
 const UPGRADE: &str = "test(/^upgrade::/)";
 const PACKAGES: &str = "test(/^packages::/)";
+const GUIDES: &str = "test(/^manual::/)";
 const SUITES: &str =
     "test(/^collector::/) | test(/^compose::differential::/) | test(/^framing::/) | test(/^suites::/) | test(/^ui::/)";
 
@@ -22,6 +23,8 @@ pub(super) enum Part {
     Packages,
     /// Outside test suites, Docker Compose, an OpenTelemetry Collector, accessibility, and a million fuzzed requests.
     Suites,
+    /// The transcripts of the guides.
+    Guides,
     /// Linux 5.10 and 6.1 in QEMU.
     Kernels,
     /// Long runs under load.
@@ -49,10 +52,13 @@ impl Part {
                 slow_tests("outside test suites", SUITES, report)?;
                 fuzz::ingress()
             }
+            Self::Guides => slow_tests("transcripts of the guides", GUIDES, report),
             Self::Kernels => kernels::test(kernels::select(&KERNELS)?, Architecture::HOST, true),
-            Self::Load => {
-                slow_tests("long runs under load", &format!("not ({UPGRADE} | {PACKAGES} | {SUITES})"), report)
-            }
+            Self::Load => slow_tests(
+                "long runs under load",
+                &format!("not ({UPGRADE} | {PACKAGES} | {SUITES} | {GUIDES})"),
+                report,
+            ),
         }
     }
 }
