@@ -79,8 +79,12 @@ pub fn named_changes(old: &Object, new: &Object) -> Vec<v1::FieldChange> {
         change.display_name.extend(name_suffix(field, owner));
         change.redundant = match field {
             IMAGE_DIGEST | IMAGE_PUSHED => is_other_image,
-            // A mount's type follows from its list and its source.
-            _ => field.starts_with(MOUNTS) && field.ends_with(".type"),
+            // The type of a mount that comes or goes follows from its list and its source.
+            _ => {
+                field.starts_with(MOUNTS)
+                    && field.ends_with(".type")
+                    && change.before.is_some() != change.after.is_some()
+            }
         };
     }
     changes
