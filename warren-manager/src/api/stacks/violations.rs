@@ -14,11 +14,16 @@ use crate::{
     state::{Object, State},
 };
 
+/// The most denied objects that one error names.
+const MAX_DENIALS: usize = 10;
+
 /// Returns one error with the planner's refusals, objects that are given twice, and changes of immutable fields.
 pub(super) fn check(state: &State, stack: &Stack, objects: &[Spec], refusals: &Refusals) -> Result<(), Error> {
     // A denial has its own status code, and correcting the other fields would not lift it.
-    if let Some(denial) = refusals.values().find(|error| matches!(error, Error::Refused(_))) {
-        return Err(Error::Refused(denial.to_string()));
+    let denials = refusals.values().filter(|error| matches!(error, Error::Refused(_)));
+    let denials: Vec<_> = denials.take(MAX_DENIALS).map(ToString::to_string).collect();
+    if !denials.is_empty() {
+        return Err(Error::Refused(denials.join("; ")));
     }
     let first: HashMap<_, _> = objects.iter().enumerate().rev().map(|(index, spec)| (spec.name(), index)).collect();
     let has = |kind, name: &str| {
