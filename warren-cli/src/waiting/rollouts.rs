@@ -130,6 +130,13 @@ impl Waiter<'_> {
     /// Waits until a service is ready or awaits promotion, and returns it.
     async fn until_ready(&self, asked: &v1::Service) -> Result<v1::Service, Error> {
         let spec = asked.spec.clone().unwrap_or_default();
+        let name = spec.name.clone();
+        let outcome = self.follow(asked, spec).await;
+        self.display.finish(&name);
+        outcome
+    }
+
+    async fn follow(&self, asked: &v1::Service, spec: v1::ServiceSpec) -> Result<v1::Service, Error> {
         let (mut revision, mut fallback) = (asked.revision, None);
         loop {
             let rollout = match self.rollout(asked, revision, &mut fallback).await {
@@ -151,7 +158,6 @@ impl Waiter<'_> {
             self.display.show(&spec.name, reason.unwrap_or(line));
             let more = match rollout.state() {
                 RolloutState::Complete | RolloutState::AwaitingPromotion => {
-                    self.display.finish(&spec.name);
                     return Ok(rollout.service.unwrap_or_default());
                 }
                 RolloutState::Failed | RolloutState::Paused => None,
@@ -159,7 +165,6 @@ impl Waiter<'_> {
                 _ if self.is_retried_too_late(&rollout) => Some("the next attempt comes after the timeout"),
                 _ => continue,
             };
-            self.display.finish(&spec.name);
             return Err(self.not_ready(spec, &rollout, more).await);
         }
     }
