@@ -9,7 +9,7 @@ use warren_spec::ImageName;
 
 use crate::{Document, Entry, Error, Member};
 use files::Files;
-pub use files::temporary_directory;
+pub use files::{is_zstd, temporary_directory};
 
 /// Annotation with an image's full name.
 const NAME: &str = "io.containerd.image.name";

@@ -10,7 +10,7 @@ mod manifest;
 mod member;
 mod platform;
 
-pub use archive::{Archive, temporary_directory};
+pub use archive::{Archive, is_zstd, temporary_directory};
 pub use declarations::Declarations;
 pub use digests::{digest, digest_of};
 pub use error::Error;

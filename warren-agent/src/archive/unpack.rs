@@ -44,8 +44,7 @@ fn decompressed<'a>(mut from: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> 
     let all = io::Cursor::new(magic.clone()).chain(from);
     Ok(match magic[..] {
         [0x1f, 0x8b, ..] => Box::new(flate2::read::MultiGzDecoder::new(all)),
-        // A frame with data, or a skippable one, with which pzstd begins (RFC 8878, section 3.1).
-        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Box::new(zstd::Decoder::new(all)?),
+        _ if warren_image::is_zstd(&magic) => Box::new(zstd::Decoder::new(all)?),
         _ => Box::new(all),
     })
 }

@@ -185,7 +185,8 @@ fn normalized(path: &Path) -> PathBuf {
 }
 
 /// Whether four bytes begin a zstd frame: one with data, or a skippable one, as from pzstd (RFC 8878, section 3.1).
-fn is_zstd(magic: &[u8]) -> bool {
+#[must_use]
+pub fn is_zstd(magic: &[u8]) -> bool {
     matches!(magic, [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18])
 }
 
