@@ -9,7 +9,7 @@ use std::{
     os::fd::AsRawFd as _,
 };
 
-use futures::TryStreamExt as _;
+use futures::{TryStream, TryStreamExt as _};
 use ipnet::IpNet;
 use rtnetlink::{
     Handle, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder,
@@ -21,6 +21,7 @@ use rtnetlink::{
         route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteScope},
     },
 };
+use tokio::sync::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Error;
@@ -29,6 +30,8 @@ use super::Error;
 #[derive(Debug)]
 pub(super) struct Netlink {
     handle: Handle,
+    /// Held during a dump: the kernel answers a second one on the same socket with `EBUSY`.
+    dumping: Mutex<()>,
     _connection: AbortOnDropHandle<()>,
 }
 
@@ -78,7 +81,7 @@ impl Netlink {
     pub(super) fn here() -> Result<Self, Error> {
         let (connection, handle, _) = rtnetlink::new_connection()
             .map_err(|source| Error::Io { action: "opening a netlink socket".to_owned(), source })?;
-        Ok(Self { handle, _connection: AbortOnDropHandle::new(tokio::spawn(connection)) })
+        Ok(Self { handle, dumping: Mutex::default(), _connection: AbortOnDropHandle::new(tokio::spawn(connection)) })
     }
 
     /// Opens a connection in another namespace.
@@ -86,7 +89,16 @@ impl Netlink {
         let socket = super::namespace::netlink(namespace)
             .map_err(|source| Error::Io { action: "opening a netlink socket in a container".to_owned(), source })?;
         let (connection, handle, _) = rtnetlink::from_socket(socket);
-        Ok(Self { handle, _connection: AbortOnDropHandle::new(tokio::spawn(connection)) })
+        Ok(Self { handle, dumping: Mutex::default(), _connection: AbortOnDropHandle::new(tokio::spawn(connection)) })
+    }
+
+    /// Collects the messages of the dump that `request` starts.
+    async fn dump<S>(&self, action: &'static str, request: impl FnOnce() -> S) -> Result<Vec<S::Ok>, Error>
+    where
+        S: TryStream<Error = rtnetlink::Error>,
+    {
+        let _dumping = self.dumping.lock().await;
+        request().try_collect().await.map_err(failed(action))
     }
 
     /// Returns the index of a link, or `None` if it does not exist.
@@ -105,8 +117,7 @@ impl Netlink {
 
     /// Lists the index, name and MTU of all links.
     pub(super) async fn links(&self) -> Result<Vec<(u32, String, u32)>, Error> {
-        let listed =
-            self.handle.link().get().execute().try_collect::<Vec<_>>().await.map_err(failed("listing links"))?;
+        let listed = self.dump("listing links", || self.handle.link().get().execute()).await?;
         let entry = |link: rtnetlink::packet_route::link::LinkMessage| {
             let mut entry = (link.header.index, String::new(), 0);
             for attribute in link.attributes {
@@ -150,8 +161,7 @@ impl Netlink {
         let mut routes = HashSet::new();
         let (v4, v6) = (RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build());
         for family in [v4, v6] {
-            let listed = self.handle.route().get(family).execute().try_collect::<Vec<_>>().await;
-            for message in listed.map_err(failed("listing routes"))? {
+            for message in self.dump("listing routes", || self.handle.route().get(family).execute()).await? {
                 if message.header.table != RouteHeader::RT_TABLE_MAIN {
                     continue;
                 }
@@ -178,8 +188,8 @@ impl Netlink {
     pub(super) async fn neighbours(&self) -> Result<HashSet<(u32, IpAddr, Vec<u8>)>, Error> {
         let mut found = HashSet::new();
         for family in [AddressFamily::Unspec, AddressFamily::Bridge] {
-            let listed = self.handle.neighbours().get().set_address_family(family).execute().try_collect::<Vec<_>>();
-            for message in listed.await.map_err(failed("listing neighbours"))? {
+            let request = self.handle.neighbours().get().set_address_family(family);
+            for message in self.dump("listing neighbours", || request.execute()).await? {
                 let (mut address, mut mac) = (None, None);
                 for attribute in message.attributes {
                     match attribute {
@@ -204,23 +214,25 @@ impl Netlink {
         Ok(found)
     }
 
+    async fn address_messages(&self) -> Result<Vec<AddressMessage>, Error> {
+        self.dump("listing addresses", || self.handle.address().get().execute()).await
+    }
+
     /// All addresses of this machine.
     pub(super) async fn addresses(&self) -> Result<BTreeSet<IpAddr>, Error> {
-        let listed = self.handle.address().get().execute().try_collect::<Vec<_>>().await;
+        let listed = self.address_messages().await?;
         let own = |attribute: AddressAttribute| match attribute {
             AddressAttribute::Address(address) | AddressAttribute::Local(address) => Some(address),
             _ => None,
         };
-        let all = listed.map_err(failed("listing addresses"))?.into_iter().flat_map(|message| message.attributes);
-        Ok(all.filter_map(own).collect())
+        Ok(listed.into_iter().flat_map(|message| message.attributes).filter_map(own).collect())
     }
 
     /// Returns the index of the link that has `address`.
     pub(super) async fn link_with(&self, address: IpAddr) -> Result<Option<u32>, Error> {
-        let listed = self.handle.address().get().execute().try_collect::<Vec<_>>().await;
+        let listed = self.address_messages().await?;
         let has = |attribute: &AddressAttribute| matches!(attribute, AddressAttribute::Address(known) | AddressAttribute::Local(known) if *known == address);
-        let mut found = listed.map_err(failed("listing addresses"))?.into_iter();
-        Ok(found.find(|message| message.attributes.iter().any(has)).map(|message| message.header.index))
+        Ok(listed.iter().find(|message| message.attributes.iter().any(has)).map(|message| message.header.index))
     }
 
     /// Removes a link with its routes and neighbours. Succeeds if it does not exist.
@@ -293,8 +305,7 @@ impl Netlink {
         link: u32,
         is_unwanted: impl Fn(&AddressMessage, IpAddr) -> bool,
     ) -> Result<(), Error> {
-        let listed = self.handle.address().get().set_link_index_filter(link).execute().try_collect::<Vec<_>>().await;
-        for message in listed.map_err(failed("listing addresses"))? {
+        for message in self.address_messages().await?.into_iter().filter(|message| message.header.index == link) {
             let address = message.attributes.iter().find_map(|attribute| match attribute {
                 AddressAttribute::Address(address) => Some(*address),
                 _ => None,
@@ -410,4 +421,19 @@ pub(super) fn everything(address: IpAddr) -> IpNet {
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     IpNet::new_assert(zero, 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn several_tasks_can_list_at_once() {
+        let netlink = Netlink::here().unwrap();
+
+        let list_all = async |_| tokio::try_join!(netlink.links(), netlink.routes(), netlink.addresses());
+        let lists = futures::future::try_join_all((0..10).map(list_all)).await.unwrap();
+
+        assert!(lists.iter().all(|(links, ..)| links.iter().any(|(_, name, _)| name == "lo")));
+    }
 }
