@@ -6,6 +6,7 @@ import { create } from "@bufbuild/protobuf";
 import { TLSCertificateSchema } from "#proto/certificate";
 import { IngressSchema } from "#proto/ingress";
 import { nameOf } from "../../names";
+import { certificateState } from "../../status";
 import { allCertificates } from "./certificates";
 
 test("a certificate that was issued for an ingress is listed with its hosts and expiry", () => {
@@ -36,4 +37,15 @@ test("a certificate is listed once in its stack, and only if the ingress termina
     allCertificates([listed], ingresses).map((found) => `${found.stack}/${nameOf(found)} ${found.usedBy.join()}`),
     ["shop/tls a", "blog/tls b,c"],
   );
+});
+
+test("a certificate that lacks a host of its ingress has a problem", () => {
+  const ingress = create(IngressSchema, {
+    spec: { name: "www", tls: { secretName: "tls" }, rules: [{ host: "a.example" }, { host: "b.example" }] },
+    hostCertificatesNotAfter: { "a.example": { seconds: 7n } },
+  });
+  const [certificate] = allCertificates([], [ingress]);
+  assert.deepEqual(certificate?.validHosts, ["a.example"]);
+  assert.deepEqual(certificate.problems, ["no certificate for b.example"]);
+  assert.equal(certificateState(certificate, 0).label, "not ok");
 });

@@ -11,17 +11,21 @@ function secretName(ingress: Ingress): string {
   return ingress.spec?.tls?.secretName ?? "";
 }
 
-/** Describes a certificate by the ingresses that share its secret. Its problems are listed with those. */
+/** Describes a certificate by the ingresses that share its secret. Its other problems are listed with those. */
 function describe(id: string, users: Ingress[]): TLSCertificate {
   const [first] = users;
   const hosts = [...new Set(users.flatMap(({ spec }) => spec?.rules.map(({ host }) => host) ?? []))].filter(Boolean);
+  const validHosts = hosts.filter((host) => users.some((user) => Object.hasOwn(user.hostCertificatesNotAfter, host)));
+  const expiries = users.flatMap((user) => Object.values(user.hostCertificatesNotAfter));
+  const [earliest] = expiries.sort((a, b) => Number(a.seconds - b.seconds));
   const isAutomatic = users.some(({ spec }) => spec?.tls?.autoIssue);
   return create(TLSCertificateSchema, {
     id,
     stack: first?.stack,
     spec: { name: first && secretName(first), hosts: isAutomatic ? hosts : [] },
-    validHosts: hosts,
-    notAfter: users.map(({ certificateNotAfter }) => certificateNotAfter).find(Boolean),
+    validHosts,
+    problems: hosts.filter((host) => !validHosts.includes(host)).map((host) => `no certificate for ${host}`),
+    notAfter: earliest ?? users.map(({ certificateNotAfter }) => certificateNotAfter).find(Boolean),
     retryAt: users.map(({ certificateRetryAt }) => certificateRetryAt).find(Boolean),
     usedBy: users.map(nameOf),
   });
