@@ -65,13 +65,15 @@ export function Changes({ changes }: { changes: FieldChange[] }): VNode {
 }
 
 function Change({ change: { field, displayName, before, after, confidential } }: { change: FieldChange }): VNode {
+  // The API has this mode as an empty message.
+  const shown = (value: string) => (field === "spec.global" ? "global" : value || '""');
   return (
     <div>
       <dt>{(displayName || field).replace(/^spec\./, "")}</dt>
       <dd>
         {confidential && <span class="muted">changed (values hidden)</span>}
-        {before !== undefined && <del class="bad">− {before || '""'}</del>}
-        {after !== undefined && <ins class="ok">+ {after || '""'}</ins>}
+        {before !== undefined && <del class="bad">− {shown(before)}</del>}
+        {after !== undefined && <ins class="ok">+ {shown(after)}</ins>}
       </dd>
     </div>
   );
