@@ -11,7 +11,10 @@ import { TimeChart } from "./time-chart";
 import { timelineOf } from "./timeline";
 
 const MAX_GAPS = 3;
-const NO_REQUESTS = { empty: "No requests through an ingress in this window", command: "warren apply -f ingress.yaml" };
+const NO_REQUESTS = {
+  empty: "No requests through an ingress in this window",
+  command: "warren ingress ls --all-stacks",
+};
 const NO_CONTAINERS = { empty: "Nothing was measured in this window", command: "warren apply -f FILE" };
 
 /** Arranges charts, and explains once what is missing from them. */

@@ -29,7 +29,7 @@ export function ServiceMap({ stack, members }: { stack: string; members: Members
   return (
     <Card
       title="Service map"
-      hint="Rate and median time of TCP connects, as the kernel sees them, and of the ingress’s requests"
+      hint="Rate and median time of requests, or of TCP connects where there are none"
       actions={<Picker choice={VIEWS} />}
       flush
     >
@@ -51,7 +51,7 @@ function View({ graph }: { graph: ServiceGraph }): VNode {
       {edges.length > 0 ? (
         <Diagram edges={edges} />
       ) : (
-        <Empty title="No connections seen yet" command="warren apply -f ingress.yaml">
+        <Empty title="No connections seen yet">
           They appear when a container opens a TCP connection, or an ingress forwards a request.
         </Empty>
       )}

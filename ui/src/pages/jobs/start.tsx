@@ -24,12 +24,14 @@ export function StartConfirmation({ job, onStarted, ...handlers }: StartProps): 
 
   const active = job.runs.findLast(({ endedAt }) => !endedAt);
   const isReplaced = job.spec?.job?.overlap === OverlapPolicy.REPLACE;
+  const mayStart = !active || isReplaced || job.spec?.job?.overlap === OverlapPolicy.ALLOW;
   return (
-    <Confirmation {...handlers} verb="Run" subject={nameOf(job)} perform={start}>
+    <Confirmation {...handlers} verb="Run" subject={nameOf(job)} isReady={mayStart} perform={start}>
       <p class="muted">A run starts now, with the image {imageName(job.spec?.container?.image)}.</p>
       {active && (
         <Notice tone="warn">
-          Run {active.number} has not ended{isReplaced && ", and will be stopped"}.
+          Run {active.number} has not ended{isReplaced && ", and will be stopped"}
+          {!mayStart && ", and runs may not overlap"}.
         </Notice>
       )}
     </Confirmation>
