@@ -182,9 +182,7 @@ impl stacks_server::Stacks for Stacks {
         let stack = lookup::stack(&request.into_inner().stack)?;
         let state = self.0.store.read().await.map_err(super::status)?;
         objects_of(&state, &stack)?;
-        Ok(Response::new(v1::ListStackRevisionsResponse {
-            revisions: history::describe(state.stack_revisions(&stack)),
-        }))
+        Ok(Response::new(v1::ListStackRevisionsResponse { revisions: history::describe(&state, &stack) }))
     }
 
     async fn rollback_stack(

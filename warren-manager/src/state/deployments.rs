@@ -205,6 +205,12 @@ impl State {
         self.deployments.get(&(service.clone(), revision))
     }
 
+    /// Returns the deployment of a revision of a service, if it was judged worse or was undone before its end.
+    pub(crate) fn failed_deployment(&self, service: &ServiceId, revision: u64) -> Option<&Arc<Deployment>> {
+        let deployment = self.deployment_to(service, revision)?;
+        (deployment.failure().is_some() || deployment.phase == DeploymentPhase::RolledBack).then_some(deployment)
+    }
+
     /// A service's deployment that has not ended.
     #[must_use]
     pub fn active_deployment(&self, service: &ServiceId) -> Option<&Arc<Deployment>> {

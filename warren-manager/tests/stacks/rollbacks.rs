@@ -218,6 +218,22 @@ async fn the_revision_in_service_outlasts_failed_updates_and_keeps_its_container
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_history_shows_a_deployment_that_was_undone_and_a_return_to_it_warns() {
+    let manager = Manager::current().await;
+    tokio::spawn(agent(manager.direct(), "nodea"));
+    manager.apply("", &[secret("key", "one"), user("web", 2, "good")]).await;
+    until("it runs", || running(&manager.core) == 2).await;
+    manager.apply("", &[user("web", 2, "bad")]).await;
+    manager.undo("web", 0).await.expect("rolled back");
+
+    assert_eq!(manager.history().await[1].changes[0].effects, ["deployment of its revision 2: rolled back"]);
+
+    let warnings = async |to| manager.undo_stack(to).await.expect("rolled back").objects[1].warnings.join("\n");
+    assert!(warnings(2).await.ends_with("returns to a version that had problems (rolled back)"));
+    assert_eq!(warnings(1).await, "");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rollback_does_not_take_a_port_back_or_recreate_a_volume() {
     let manager = Manager::current().await;
     manager.apply("", &[service_with("web", port(8080))]).await;

@@ -31,7 +31,7 @@ export function affected(objects: PlannedObject[]): PlannedObject[] {
     .sort((a, b) => Number(isRemoved(b)) - Number(isRemoved(a)));
 }
 
-/** Returns a rollback's risks for data, and what it cannot restore. */
+/** Returns a rollback's risks, and what it cannot restore. */
 export function rollbackWarnings(plan: Plan | undefined): string[] {
   return (plan?.objects ?? []).flatMap((object) =>
     object.action === PlanAction.ABSENT

@@ -53,7 +53,7 @@ impl Outcome<'_> {
         }
         if let Some(Object::Service(service)) = new {
             let is_declared = |other: &Service| self.declared.contains(&other.spec.name);
-            step.warnings = second_writers::warnings(self.before, self.after, service, is_declared);
+            step.warnings.extend(second_writers::warnings(self.before, self.after, service, is_declared));
             step.warnings.extend(written_files::warnings(self.after, service));
         }
         step

@@ -1,7 +1,5 @@
 //! Describes the revisions of a stack, and selects the one for a rollback.
 
-use std::sync::Arc;
-
 use warren_proto::v1::{self, ObjectName, PlanAction};
 use warren_spec::Stack;
 
@@ -12,7 +10,7 @@ use super::{
 use crate::{
     api::Error,
     messages::convert,
-    state::{RecordedObject, RecordedObjects, RevisionSource, StackRevision, State},
+    state::{RecordedObject, RecordedObjects, RevisionSource, State},
 };
 
 /// Returns the number of the revision that a rollback restores. `wanted` is 0 for the default.
@@ -58,15 +56,16 @@ pub(super) fn last_restored(state: &State, stack: &Stack) -> Option<u64> {
 }
 
 /// Describes the kept revisions of a stack, each by its differences from the one before it.
-pub(super) fn describe(revisions: &[Arc<StackRevision>]) -> Vec<v1::StackRevision> {
+pub(super) fn describe(state: &State, stack: &Stack) -> Vec<v1::StackRevision> {
     let (mut objects, mut described) = (RecordedObjects::new(), Vec::new());
-    for revision in revisions {
+    for revision in state.stack_revisions(stack) {
         let is_comparable = revision.number == 1 || !described.is_empty();
         let changes = revision.changes.iter().filter(|_| is_comparable).map(|(kind, name, new)| {
             let step = |action| step(&ObjectName::new(*kind, name), action);
             match (objects.get(&(*kind, name.as_str())), new) {
                 (Some(old), Some(new)) => {
-                    v1::PlannedObject { changes: differences(old, new), ..step(PlanAction::Update) }
+                    let effects = failure(state, new).into_iter().collect();
+                    v1::PlannedObject { changes: differences(old, new), effects, ..step(PlanAction::Update) }
                 }
                 (None, _) => step(PlanAction::Create),
                 (_, None) => step(PlanAction::Delete),
@@ -88,6 +87,12 @@ pub(super) fn describe(revisions: &[Arc<StackRevision>]) -> Vec<v1::StackRevisio
         revision.replay(&mut objects);
     }
     described
+}
+
+fn failure(state: &State, object: &RecordedObject) -> Option<String> {
+    let RecordedObject::Service(service) = object else { return None };
+    let deployment = state.failed_deployment(&service.id, service.generation)?;
+    Some(format!("deployment of its revision {}: {}", service.generation, deployment.message()))
 }
 
 fn differences(old: &RecordedObject, new: &RecordedObject) -> Vec<v1::FieldChange> {

@@ -53,7 +53,12 @@ impl Planner<'_> {
                 }
                 _ => self.restore(name, object, &mut stale),
             };
-            let step = step.map_err(|error| refused(name, error))?;
+            let mut step = step.map_err(|error| refused(name, error))?;
+            if let (RecordedObject::Service(service), PlanAction::Update) = (object, step.action())
+                && let Some(failed) = self.before.failed_deployment(&service.id, service.generation)
+            {
+                step.warnings.push(format!("{name} returns to a version that had problems ({})", failed.message()));
+            }
             self.applied.insert((rank(name), index), step);
         }
         self.delete(added, deletion);
