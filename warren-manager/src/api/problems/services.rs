@@ -11,7 +11,7 @@ use crate::{
     control::liveness::{Condition, Health},
     ids::NodeId,
     messages::convert,
-    state::{Container, ContainerState, Desired, Service, State},
+    state::{Container, ContainerState, Desired, Service, State, time_of},
 };
 
 /// One kind for all stages from a crash to a stable replacement, so that these are one problem.
@@ -70,6 +70,13 @@ fn follows_reboot(container: &Container, state: &State) -> bool {
     failed.is_some_and(|it| it.status.started_at.is_some() && it.status.exit_code.is_none())
 }
 
+/// Whether a restore has just restarted the service with this qualified name.
+fn follows_restore(service: &str, state: &State, now: Timestamp) -> bool {
+    let restores = state.catalogue().restores.iter();
+    let mut recent = restores.filter(|restore| now.since(time_of(restore.ended_at.or(restore.started_at))) < STARTING);
+    recent.any(|restore| restore.services.iter().any(|restarted| restarted == service))
+}
+
 /// Describes what is known to be wrong with a service.
 fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State, now: Timestamp) -> Option<Problem> {
     let name = service.qualified_name();
@@ -93,7 +100,7 @@ fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State,
     };
     if well + status.unknown < status.desired {
         let is_pulling = others.iter().any(|it| it.status.message.starts_with(warren_rollout::container::DOWNLOADING));
-        let is_new = now.since(service.updated_at) < STARTING || is_pulling;
+        let is_new = now.since(service.updated_at) < STARTING || is_pulling || follows_restore(&name, state, now);
         let has_lost_some = serving.len() > (status.ready + status.unknown) as usize;
         let severity = match well + status.unknown {
             _ if is_new && !has_lost_some && !others.iter().any(|it| is_stuck(it)) => Severity::Info,

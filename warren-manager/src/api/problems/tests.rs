@@ -9,7 +9,7 @@ use crate::{
     control::liveness::Condition,
     history::{RequestCounts, Vantage},
     state::{
-        Change, ContainerState, NewContainer,
+        BackupChange, Change, ContainerState, NewContainer,
         tests::{apply, container, enable_backups, founded, nightly_backup, node, observe, put, service, volume},
     },
 };
@@ -193,6 +193,24 @@ fn a_service_that_only_starts_is_no_reason_for_alarm() {
         let found =
             services::section(&state, &Scope::Everything, Timestamp(after_s * 1000), |_| Health::Ready, |_| vec![]);
         assert_eq!(found.problems[0].severity(), expected, "{reached:?} after {after_s} s");
+    }
+}
+
+#[test]
+fn a_service_that_starts_after_a_restore_is_no_reason_for_alarm() {
+    use v1::Severity::{Critical, Info};
+    for (restarted, at_s, expected) in [("web", 609, Info), ("web", 690, Critical), ("other/web", 609, Critical)] {
+        let mut state = slot(v1::RestartCondition::Any, &[(ContainerState::Starting, 0)]);
+        let restore = v1::BackupRestore {
+            ended_at: Some(Timestamp(600_000).to_proto()),
+            services: vec![restarted.to_owned()],
+            ..Default::default()
+        };
+        apply(&mut state, [Change::Backup(BackupChange::RecordRestore(Box::new(restore)))]);
+
+        let found =
+            services::section(&state, &Scope::Everything, Timestamp(at_s * 1000), |_| Health::Ready, |_| vec![]);
+        assert_eq!(found.problems[0].severity(), expected, "{restarted} at {at_s} s");
     }
 }
 
