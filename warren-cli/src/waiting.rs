@@ -1,7 +1,7 @@
 //! Waits until services are ready, have ended or are removed, and until containers have ended.
 
 pub(crate) mod containers;
-mod display;
+pub(crate) mod display;
 pub(crate) mod rollouts;
 
 use std::{

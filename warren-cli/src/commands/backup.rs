@@ -16,7 +16,10 @@ use crate::{
     objects::follower::retry_while_unavailable,
     options::filter::ListArguments,
     output::{self, FormatArguments, say},
-    waiting::containers::{PATIENCE, POLL},
+    waiting::{
+        containers::{PATIENCE, POLL},
+        display::Display,
+    },
 };
 
 #[derive(Debug, Subcommand)]
@@ -94,7 +97,7 @@ async fn start(client: &ClientArguments, waits: bool) -> Result<(), Error> {
     }
 
     let find = |list: v1::ListBackupsResponse| list.backups.into_iter().find(|backup| backup.id == id);
-    let backup = await_end(client, find, v1::Backup::state).await?;
+    let backup = await_end(client, &subject, find, v1::Backup::state).await?;
     if let Some(failure) = backup.failure() {
         let outcome = if backup.state() == BackupState::Partial { "is partial" } else { "has failed" };
         return Err(Error::Backup(format!("{subject} {outcome}: {failure}")));
@@ -110,10 +113,12 @@ async fn start(client: &ClientArguments, waits: bool) -> Result<(), Error> {
 /// Waits until the backup or restore that `find` returns has ended.
 async fn await_end<T>(
     client: &ClientArguments,
+    subject: &str,
     find: impl Fn(v1::ListBackupsResponse) -> Option<T>,
     state: fn(&T) -> BackupState,
 ) -> Result<T, Error> {
     let began = Instant::now();
+    let display = Display::new();
     loop {
         let list =
             retry_while_unavailable(Some(Instant::now() + PATIENCE), async || fetch(client, String::new()).await);
@@ -121,6 +126,7 @@ async fn await_end<T>(
         if state(&found) != BackupState::Running {
             return Ok(found);
         }
+        display.show(subject, "is running".to_owned());
         tokio::time::sleep((began.elapsed() / 100).clamp(POLL, POLL * 50)).await;
     }
 }

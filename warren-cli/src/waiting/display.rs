@@ -14,8 +14,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of services that such a line names.
 const LOGGED_SERVICES: usize = 3;
 
-/// Shows the progress of services on stderr: on one line of a terminal, and otherwise on a new line at intervals.
-pub(super) struct Display {
+/// Shows the progress of a wait on stderr: on one line of a terminal, and otherwise on a new line at intervals.
+pub(crate) struct Display {
     progress: Mutex<WaitProgress>,
     began: Instant,
     is_terminal: bool,
@@ -32,12 +32,12 @@ struct WaitProgress {
 // === impl Display ===
 
 impl Display {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self { progress: Mutex::default(), began: Instant::now(), is_terminal: std::io::stderr().is_terminal() }
     }
 
-    /// Sets the progress of a service. There is no timer: call it regularly, also if nothing has changed.
-    pub(super) fn show(&self, service: &str, line: String) {
+    /// Sets the progress of a service or another subject. There is no timer: call it regularly, changed or not.
+    pub(crate) fn show(&self, service: &str, line: String) {
         /// Maximum width: a line that wraps cannot be cleared.
         const WIDTH: usize = 79;
         let mut progress = self.progress();

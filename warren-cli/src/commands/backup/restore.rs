@@ -72,7 +72,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     }
 
     let find = |list: v1::ListBackupsResponse| list.restores.into_iter().find(|restore| restore.id == id);
-    let ended = await_end(client, find, v1::BackupRestore::state).await?;
+    let ended = await_end(client, "the restore", find, v1::BackupRestore::state).await?;
     if !ended.error.is_empty() {
         return Err(Error::Backup(format!("the restore has failed: {}", ended.error)));
     }

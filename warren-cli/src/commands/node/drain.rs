@@ -13,6 +13,7 @@ use crate::{
     objects::{container, follower::retry_while_unavailable},
     options::complete,
     output::{self, say},
+    waiting::display::Display,
 };
 
 #[derive(Args, Debug)]
@@ -75,6 +76,7 @@ async fn until_empty(
             && (it.desired_state() != v1::ContainerState::Running || unmovable.iter().any(|other| other.id == it.id))
     };
     let end = Instant::now() + timeout;
+    let display = Display::new();
     loop {
         let list = async || container::list(client, String::new(), node.id.clone()).await;
         let (mut left, _) = retry_while_unavailable(Some(end), list).await?;
@@ -82,8 +84,10 @@ async fn until_empty(
         if left.is_empty() {
             return Ok(());
         }
+
+        let names: Vec<_> = left.iter().map(|it| qualified(&it.stack, &container::name(it))).collect();
         if left.iter().all(is_left_behind) {
-            let names: Vec<_> = left.iter().map(|it| qualified(&it.stack, &container::name(it))).collect();
+            drop(display);
             output::warn(&format!("{hostname} is down, and may still run {}", names.join(", ")));
             return Ok(());
         }
@@ -91,6 +95,7 @@ async fn until_empty(
             let containers = u32::try_from(left.len()).unwrap_or(u32::MAX);
             return Err(Error::NotEmpty { node: hostname, containers, timeout });
         }
+        display.show(&hostname, format!("still runs {}", names.join(", ")));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
