@@ -9,8 +9,8 @@ use std::{
 use rustix::process::Signal;
 use serde_json::Value;
 use warren_tests::{
-    Cli as _, EXIT_ON_SIGTERM, ExternalHost, Process, World, run, start_second_agent, start_two_nodes, until,
-    until_within, wait_both_ready,
+    Cli as _, EXIT_ON_SIGTERM, ExternalHost, Process, World, image_name, run, start_second_agent, start_two_nodes,
+    until, until_within, wait_both_ready,
 };
 
 /// Nodes by hostname.
@@ -278,4 +278,16 @@ fn an_exclusive_volume_has_one_user_despite_partitions() {
     until_within(Duration::from_secs(50), "it has ended", || (runs_here(&world) == 0).then_some(()));
     world.start_manager();
     until_within(Duration::from_secs(120), "it runs again", || (runs_here(&world) == 1).then_some(()));
+}
+
+#[test]
+fn a_node_is_draining_while_a_job_runs_and_the_wait_names_it() {
+    let world = World::with_warren("draining");
+    let _ = world.warren(&["job", "run", "--name", "long", "--detach", image_name(), "--", "sleep", "600"]).succeeded();
+    until("the job runs", || world.warren(&["job", "ls"]).succeeded().contains("running").then_some(()));
+
+    let mut command = world.warren_command();
+    let drain = Process::start("drain", command.args(["node", "drain", "node-1", "--wait"]), world.directory.path());
+    until("the wait names the job", || drain.log().contains("node-1 still runs long-1").then_some(()));
+    assert!(world.warren(&["node", "ls"]).succeeded().contains("ready, draining"));
 }

@@ -57,6 +57,7 @@ test("a container is ready over either address family", () => {
 test("a node's availability does not hide its problems", () => {
   const availability = Availability.DRAINED;
   assert.equal(node({ status: NodeStatus.READY, availability }), "idle: ready, drained");
-  assert.equal(node({ status: NodeStatus.DOWN, availability }), "bad: down, drained");
+  assert.equal(node({ status: NodeStatus.READY, availability, containers: 1 }), "busy: ready, draining");
+  assert.equal(node({ status: NodeStatus.DOWN, availability, containers: 1 }), "bad: down, drained");
   assert.equal(node({ status: NodeStatus.READY, availability, conditions: [{}] }), "warn: ready, drained");
 });

@@ -131,12 +131,15 @@ const NODE_TONES: Partial<Record<NodeStatus, Tone>> = {
   [NodeStatus.NOT_READY]: "bad",
 };
 
-export function nodeState({ status, statusMessage, availability, conditions }: Node): State {
+export function nodeState({ status, statusMessage, availability, conditions, containers }: Node): State {
   const label = status === NodeStatus.UNSPECIFIED ? "unknown" : word(NodeStatus, status);
   // A ready node has a message if it has gone down too often to get new containers.
   const isImpaired = status === NodeStatus.READY && (conditions.length > 0 || statusMessage !== "");
   const tone = isImpaired ? "warn" : (NODE_TONES[status] ?? "busy");
   if (availability <= Availability.ACTIVE) return { label, tone };
+  if (availability === Availability.DRAINED && containers > 0 && status !== NodeStatus.DOWN) {
+    return { label: `${label}, draining`, tone: tone === "ok" ? "busy" : tone };
+  }
   return { label: `${label}, ${word(Availability, availability)}`, tone: tone === "ok" ? "idle" : tone };
 }
 

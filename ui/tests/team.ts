@@ -168,8 +168,8 @@ scenario("a team", () => {
     const dialog = await open(admin, "Drain");
     await shows(dialog, "stops team/db-1, which cannot move: its volume data is on this node");
     await answer(dialog, "Drain");
-    await shows(main(admin), "ready, drained");
     await eventually(async () => assert.deepEqual(await running("team", "db"), []));
+    await shows(main(admin), "ready, drained");
 
     await answer(await open(admin, "Activate"), "Activate");
     await eventually(async () => assert.equal((await running("team", "db")).length, 1));

@@ -163,6 +163,9 @@ fn status_name(node: &v1::Node) -> String {
     match node.availability() {
         v1::Availability::Active | v1::Availability::Unspecified => status.to_owned(),
         v1::Availability::Cordoned => format!("{status}, cordoned"),
+        v1::Availability::Drained if node.containers > 0 && node.status() != v1::NodeStatus::Down => {
+            format!("{status}, draining")
+        }
         v1::Availability::Drained => format!("{status}, drained"),
     }
 }

@@ -36,7 +36,8 @@ export function DrainConfirmation({ node, ...handlers }: NodeDialogProps): VNode
       perform={(_, options) => setAvailability(node, Availability.DRAINED, options)}
     >
       <p class="muted">
-        It receives no new containers, and those that it has move to other nodes, one per service at a time.
+        It receives no new containers, and those that it has move to other nodes, one per service at a time. Running
+        jobs finish here. The node is “draining” until it is empty.
       </p>
       <Loaded query={preview}>{(warnings) => warnings.map((warning) => <Notice tone="warn">{warning}</Notice>)}</Loaded>
     </Confirmation>
