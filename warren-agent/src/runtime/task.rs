@@ -112,7 +112,7 @@ impl Containerd {
         RootFs::new(self, image, key, spec).await
     }
 
-    /// Creates a container's record. The next step is [`Self::create_task`]. After a failure that is not transient, the
+    /// Creates a container's record. The next step is `create_task`. After a failure that is not transient, the
     /// record and the container's files are removed.
     ///
     /// # Errors
