@@ -233,7 +233,8 @@ fn look_up(network: &Path) -> io::Result<IpAddr> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.connect("169.254.1.1:53")?;
     socket.set_read_timeout(Some(TIMEOUT))?;
-    socket.send(&query(1, "web.warren", 1))?;
+    // With its stack: the network may be that of the database, which is in another.
+    socket.send(&query(1, "web.default.warren", 1))?;
     let mut response = [0; 512];
     let length = socket.recv(&mut response)?;
     match response[..length] {
