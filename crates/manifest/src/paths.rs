@@ -72,10 +72,11 @@ pub fn named_changes(old: &Object, new: &Object) -> Vec<v1::FieldChange> {
         _ => Vec::new(),
     };
     let is_other_image = changes.iter().any(|change| change.field == IMAGE);
+    let [old, new] = [old, new].map(|object| (object, tmpfs_flags(object)));
     for change in &mut changes {
         let field = change.field.as_str();
-        let owner = if change.after.is_some() { new } else { old };
-        change.display_name = path_in_manifest(field, owner, &tmpfs_flags(owner));
+        let (owner, is_tmpfs) = if change.after.is_some() { &new } else { &old };
+        change.display_name = path_in_manifest(field, owner, is_tmpfs);
         change.display_name.extend(name_suffix(field, owner));
         change.redundant = match field {
             IMAGE_DIGEST | IMAGE_PUSHED => is_other_image,
@@ -119,6 +120,11 @@ pub fn changes_in_manifest(changes: &[v1::FieldChange], object: &Object) -> Vec<
             Some((i, ".type")) => {
                 was_tmpfs.resize(was_tmpfs.len().max(i + 1), false);
                 was_tmpfs[i] = change.before() == "tmpfs";
+                // With the same target, nothing else shows that a volume has become a tmpfs.
+                let target = format!("{MOUNTS}[{i}].target");
+                if changes.iter().all(|other| other.field != target) {
+                    rest.push(change.clone());
+                }
             }
             _ => rest.push(change.clone()),
         }

@@ -73,6 +73,23 @@ fn a_removed_mount_is_shown_in_the_list_that_had_it() {
     );
 }
 
+#[test]
+fn a_mount_that_becomes_a_tmpfs_or_a_volume_says_so() {
+    let [volume, tmpfs] = ["volumes: ['a:/a']", "tmpfs: [/a]"].map(|spec| document("Service", spec).0);
+    let changes = |old, new| {
+        let changes = changes_in_manifest(&named_changes(old, new), new);
+        Vec::from_iter(changes.iter().map(|it| format!("{} {}>{}", it.field, it.before(), it.after())))
+    };
+    assert_eq!(
+        changes(&volume, &tmpfs),
+        ["spec.volumes[0].type volume>", "spec.tmpfs[0].type >tmpfs", "spec.volumes[0].source a>"]
+    );
+    assert_eq!(
+        changes(&tmpfs, &volume),
+        ["spec.tmpfs[0].type tmpfs>", "spec.volumes[0].type >volume", "spec.volumes[0].source >a"]
+    );
+}
+
 fn shown_names(old: &Object, new: &Object) -> Vec<String> {
     named_changes(old, new).into_iter().filter(|change| !change.redundant).map(|change| change.display_name).collect()
 }
