@@ -207,7 +207,9 @@ impl State {
 
     /// Returns the deployment of a revision of a service, if it was judged worse or was undone before its end.
     pub(crate) fn failed_deployment(&self, service: &ServiceId, revision: u64) -> Option<&Arc<Deployment>> {
-        let deployment = self.deployment_to(service, revision)?;
+        self.kept_revision(service, revision)?;
+        // A change in place moves an active deployment on to the next revision.
+        let deployment = self.deployments_of(service).find(|it| it.from < revision && revision <= it.to)?;
         (deployment.failure().is_some() || deployment.phase == DeploymentPhase::RolledBack).then_some(deployment)
     }
 

@@ -234,6 +234,29 @@ async fn the_history_shows_a_deployment_that_was_undone_and_a_return_to_it_warns
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deployment_that_was_changed_in_place_has_failed_for_each_of_its_revisions() {
+    let manager = Manager::current().await;
+    tokio::spawn(agent(manager.direct(), "nodea"));
+    let web = |mode: &str, port: u16| {
+        let ports = json!([{"containerPort": 80, "hostPort": port}]);
+        service_with(
+            "web",
+            json!({"replicated": {"replicas": 2}, "container": {"env": {"MODE": mode}}, "ports": ports}),
+        )
+    };
+    manager.apply("", &[web("good", 81)]).await;
+    until("it runs", || running(&manager.core) == 2).await;
+    for (mode, port) in [("good", 82), ("bad", 82), ("bad", 83)] {
+        manager.apply("", &[web(mode, port)]).await;
+    }
+    manager.undo("web", 0).await.expect("rolled back");
+
+    let history = manager.history().await;
+    let failed = history.iter().filter(|revision| revision.changes.iter().any(|change| !change.effects.is_empty()));
+    assert_eq!(Vec::from_iter(failed.map(|revision| revision.number)), [3, 4]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_rollback_does_not_take_a_port_back_or_recreate_a_volume() {
     let manager = Manager::current().await;
     manager.apply("", &[service_with("web", port(8080))]).await;
