@@ -56,11 +56,10 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         dry_run,
     };
     let response = client.backups().await?.restore_backup(request).await.map_err(refused)?.into_inner();
-    let v1::BackupRestore { id, volumes, mut services, .. } = response.restore.unwrap_or_default();
+    let v1::BackupRestore { id, volumes, services, .. } = response.restore.unwrap_or_default();
     output::warn_all(&response.warnings);
     output::table(["VOLUME", "NODE", "BACKUP", "TAKEN"], volumes.into_iter().map(row));
     if !services.is_empty() {
-        services.sort();
         say!("restarts {}", services.join(", "));
     }
     if !wait.wait {

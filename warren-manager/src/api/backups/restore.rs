@@ -171,12 +171,14 @@ impl RestoreRun {
         }
 
         let restarted = placement::restarted(&state, &Vec::from_iter(targets.iter().map(|target| &target.volume)));
+        let mut services: Vec<_> = restarted.iter().map(|service| service.qualified_name()).collect();
+        services.sort();
         let record = v1::BackupRestore {
             id: operation.id.clone(),
             state: BackupState::Running.into(),
             started_at: Some(context.store.now().to_proto()),
             volumes: targets.iter().map(RestoreTarget::shown).collect(),
-            services: restarted.iter().map(|service| service.qualified_name()).collect(),
+            services,
             ..Default::default()
         };
         let gone = gone.into_iter().map(|node| node.id.clone()).collect();
