@@ -87,6 +87,14 @@ impl Error {
         }
     }
 
+    /// Makes this the reason why something cannot be done. A denial stays one: clients tell it by its status code.
+    pub(crate) fn prevents(self, what: &str) -> Self {
+        match self {
+            Self::Refused(_) => self,
+            _ => Self::Precondition(format!("{what}: {self}")),
+        }
+    }
+
     /// Returns the invalid fields. An error about no field in particular is one violation with an empty path.
     pub(crate) fn violations(&self) -> Vec<Violation> {
         let (field, why, cause) = match self {

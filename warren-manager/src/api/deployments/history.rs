@@ -74,10 +74,7 @@ pub(super) async fn roll_back(
     };
     let checked =
         before.check_rollback(&rollback).map_err(Error::from).and_then(|()| check(context, &before, &known, to));
-    checked.map_err(|error| match error {
-        Error::Refused(_) => error,
-        _ => Error::Precondition(format!("revision {} cannot be restored: {error}", to.number)),
-    })?;
+    checked.map_err(|error| error.prevents(&format!("revision {} cannot be restored", to.number)))?;
     let changes = vec![Change::RollBack(rollback)];
     images::require_blobs(context, &changes).await?;
     context.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;

@@ -36,10 +36,8 @@ impl Planner<'_> {
             self.prunable().map(name_of).filter(is_added).partition(is_in_the_way);
         let deletion = Deletion { volumes: false, keeps_values: true };
         self.delete(in_the_way, deletion);
-        let refused = |name: &ObjectName, error: Error| match error {
-            Error::Refused(_) => error,
-            _ => Error::Precondition(format!("revision {number} cannot be restored: {name}: {error}")),
-        };
+        let refused =
+            |name: &ObjectName, error: Error| error.prevents(&format!("revision {number} cannot be restored: {name}"));
 
         let mut sorted: Vec<_> = objects.iter().map(|(&(kind, name), &it)| (ObjectName::new(kind, name), it)).collect();
         sorted.sort_by_key(|(name, _)| rank(name));
