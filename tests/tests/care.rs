@@ -454,7 +454,7 @@ fn a_cluster_is_upgraded_one_manager_at_a_time() {
         "is unusable: the log holds a transaction of schema {SCHEMA}, this manager reads 3 to 5: another version wrote it"
     );
     assert!(refused.stderr.contains(&why), "{}", refused.stderr);
-    let events = managers[new].warren(&["events", "--type", "manager"]).succeeded();
+    let events = managers[other].warren(&["events", "--type", "manager"]).succeeded();
     assert!(["1 (", "2 (", "3 ("].iter().all(|number| events.contains(number)), "{events}");
     managers[back].set_arguments(&[]);
     managers[back].start();
