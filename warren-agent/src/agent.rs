@@ -14,6 +14,8 @@ use std::{
     time::Duration,
 };
 
+use futures::{TryFutureExt as _, future::BoxFuture};
+use tokio::sync::oneshot;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_telemetry::{
     Checks, Identity,
@@ -171,6 +173,21 @@ pub fn identity(data_dir: &Path) -> Identity {
 ///
 /// When it cannot start. Later failures are logged and shown by `/ready`.
 pub async fn run(options: Options, shutdown: CancellationToken, started: impl FnOnce()) -> Result<(), Error> {
+    let (serving, is_serving) = oneshot::channel();
+    let (outcome, _) = tokio::join!(serve_boxed(options, shutdown, serving), is_serving.map_ok(|()| started()));
+    outcome
+}
+
+/// Boxed so that it is compiled here, and not again in each program that awaits it.
+fn serve_boxed(
+    options: Options,
+    shutdown: CancellationToken,
+    serving: oneshot::Sender<()>,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(serve(options, shutdown, serving))
+}
+
+async fn serve(options: Options, shutdown: CancellationToken, serving: oneshot::Sender<()>) -> Result<(), Error> {
     prepare_process(&options)?;
     let listener = endpoint::bind(options.metrics_addr, &options.telemetry.access).await?;
     let data_dir_error = |source| options.data_dir_error(source);
@@ -205,7 +222,7 @@ pub async fn run(options: Options, shutdown: CancellationToken, started: impl Fn
     let actions = supervisor.actions();
     tasks.spawn(vital(session::run(session, supervisor, components.board.clone(), link, shutdown.clone())));
     tracing::info!(metrics = %options.metrics_addr, hostname = options.hostname.get(), "the agent has started");
-    started();
+    let _ = serving.send(());
 
     endpoint.serve(listener, shutdown.clone().cancelled_owned()).await;
     tasks.close();

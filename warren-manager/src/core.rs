@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::service::Routes;
@@ -121,7 +122,16 @@ impl Core {
     /// # Errors
     ///
     /// If the storage cannot be used, or a new cluster cannot be created. This does not wait for other managers.
-    pub async fn start(
+    pub fn start(
+        settings: Settings,
+        seams: Seams,
+        meters: &Meters,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'_, Result<Self, Error>> {
+        Box::pin(Self::assemble(settings, seams, meters, shutdown))
+    }
+
+    async fn assemble(
         settings: Settings,
         seams: Seams,
         meters: &Meters,

@@ -12,9 +12,10 @@ use std::{
     time::Duration,
 };
 
+use futures::{TryFutureExt as _, future::BoxFuture};
 use tokio::{
     net::{TcpListener, UnixListener},
-    sync::watch,
+    sync::{oneshot, watch},
 };
 use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -224,6 +225,21 @@ pub fn identity(data_dir: &Path) -> Identity {
 ///
 /// When it cannot start, or [must restart](Error::MustRestart). Other failures are logged and shown by `/ready`.
 pub async fn run(options: Options, asked_to_stop: CancellationToken, started: impl FnOnce()) -> Result<(), Error> {
+    let (serving, is_serving) = oneshot::channel();
+    let (outcome, _) = tokio::join!(serve_boxed(options, asked_to_stop, serving), is_serving.map_ok(|()| started()));
+    outcome
+}
+
+/// Boxed so that it is compiled here, and not again in each program that awaits it.
+fn serve_boxed(
+    options: Options,
+    asked_to_stop: CancellationToken,
+    serving: oneshot::Sender<()>,
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(serve(options, asked_to_stop, serving))
+}
+
+async fn serve(options: Options, asked_to_stop: CancellationToken, serving: oneshot::Sender<()>) -> Result<(), Error> {
     warren_connections::raise_open_files();
     warren_telemetry::keep_memory_private();
     let advertised = Advertised::of(&options)?;
@@ -351,7 +367,7 @@ pub async fn run(options: Options, asked_to_stop: CancellationToken, started: im
     let renewing = renew(own, options.data_dir.join(data_dir::IDENTITY), wanted, core.watch(), vault);
     tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(renewing)));
     tracing::info!(api = %options.listen_addr, reached_at = address, metrics = %options.metrics_addr, "the manager has started");
-    started();
+    let _ = serving.send(());
 
     let failure = asked_to_stop.run_until_cancelled(recovery::restart_due(core.raft(), &options.data_dir)).await;
     if failure.is_some() && core.raft().is_alone() {

@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use openraft::{
     BasicNode, ChangeMembers, Instant as _, LogIdOptionExt as _, Precondition, RaftMetrics, RaftState, ReadPolicy,
     ServerState,
@@ -172,7 +172,18 @@ impl Node {
     /// # Errors
     ///
     /// When the storage cannot be used.
-    pub async fn join(
+    pub fn join(
+        options: &Options,
+        storage: Arc<dyn Storage>,
+        machine: Box<dyn StateMachine>,
+        transport: Arc<dyn Transport>,
+        observer: Arc<dyn Observer>,
+    ) -> BoxFuture<'_, Result<Self, Error>> {
+        // Boxed so that openraft is instantiated here, and not in each crate that awaits this.
+        Box::pin(Self::open(options, storage, machine, transport, observer))
+    }
+
+    async fn open(
         options: &Options,
         storage: Arc<dyn Storage>,
         machine: Box<dyn StateMachine>,

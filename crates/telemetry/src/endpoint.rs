@@ -20,6 +20,7 @@ use axum::{
     routing::get,
 };
 use flate2::{Compression, write::GzEncoder};
+use futures::future::BoxFuture;
 use hyper::{
     server::conn::http1,
     service::{Service as _, service_fn},
@@ -160,6 +161,15 @@ pub async fn bind(address: SocketAddr, access: &Access) -> Result<Listener, Bind
 impl Endpoint {
     /// Serves requests until `shutdown` completes. Limits per client keep any client from blocking the others.
     pub async fn serve(self, listener: Listener, shutdown: impl Future<Output = ()> + Send + 'static) {
+        self.serve_boxed(listener, Box::pin(shutdown)).await;
+    }
+
+    /// Boxed so that the HTTP server is compiled here, and not for each caller.
+    fn serve_boxed(self, listener: Listener, shutdown: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
+        Box::pin(self.accept(listener, shutdown))
+    }
+
+    async fn accept(self, listener: Listener, mut shutdown: BoxFuture<'static, ()>) {
         let Listener { tcp, tls, access, documents } = listener;
         let router = documents
             .route("/metrics", get(metrics))
@@ -169,7 +179,6 @@ impl Endpoint {
             .with_state(Served { endpoint: self, access, scrapes: Scrapes::default() });
         let connections = Connections::new(warren_connections::at_most(CONNECTIONS), CONNECTIONS_PER_CLIENT);
         let (tasks, end) = (TaskTracker::new(), CancellationToken::new());
-        let mut shutdown = pin!(shutdown);
         loop {
             let (stream, _, permit) = tokio::select! {
                 accepted = connections.accept(&tcp) => accepted,

@@ -13,6 +13,7 @@ mod tests;
 
 use std::{future::Future, time::Duration};
 
+use futures::future::BoxFuture;
 use opentelemetry_proto::tonic::collector::metrics::v1::{ExportMetricsServiceRequest, ExportMetricsServiceResponse};
 
 use self::{
@@ -50,17 +51,25 @@ pub fn exporter(
     meters: Meters,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> Result<impl Future<Output = ()> + Send + 'static, InvalidEndpoint> {
+    boxed_exporter(options, meters, Box::pin(shutdown))
+}
+
+/// Boxed so that it is compiled here, and not for each caller.
+fn boxed_exporter(
+    options: &Options,
+    meters: Meters,
+    mut shutdown: BoxFuture<'static, ()>,
+) -> Result<BoxFuture<'static, ()>, InvalidEndpoint> {
     let metrics = MetricSettings::of(|variable| std::env::var(variable).ok())?;
     let client = Client::new(Signal::Metrics, &options.settings)?;
     let interval = metrics.interval.unwrap_or(options.interval);
     let is_delta = metrics.temporality == Temporality::Delta;
     let deltas = is_delta.then(|| Deltas::new(meters.has(Emitter::Manager)));
     let conventions = options.semantic_conventions;
-    Ok(async move {
+    Ok(Box::pin(async move {
         let mut exporter = MetricsExporter { client, meters, conventions, metrics, deltas };
         let mut tick = tokio::time::interval(interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut shutdown = std::pin::pin!(shutdown);
         let initial_backoff = backoff_up_to(interval.max(MAX_DELAY));
         let mut backoff = initial_backoff;
         loop {
@@ -82,7 +91,7 @@ pub fn exporter(
                 Ok(()) | Err(Retry::Never) => backoff = initial_backoff,
             }
         }
-    })
+    }))
 }
 
 struct MetricsExporter {

@@ -1,5 +1,6 @@
 //! Handles the messages of other managers.
 
+use futures::future::BoxFuture;
 use openraft::{
     async_runtime::WatchReceiver as _,
     raft::{AppendEntriesRequest, AppendEntriesResponse},
@@ -24,7 +25,11 @@ impl Node {
     /// # Errors
     ///
     /// When the message cannot be decoded.
-    pub async fn handle(&self, message: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
+    pub fn handle<'a>(&'a self, message: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, serde_json::Error>> {
+        Box::pin(self.reassemble(message))
+    }
+
+    async fn reassemble(&self, message: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
         if let Some(cause) = self.failure.get() {
             return answer::<(), _>(Err(format!("{STOPPED}{cause}")));
         }
