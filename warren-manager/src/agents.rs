@@ -409,7 +409,7 @@ fn wrap(message: manager_message::Message) -> v1::ManagerMessage {
     v1::ManagerMessage { message: Some(message) }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl dispatcher_server::Dispatcher for Dispatcher {
     type SessionStream = ReceiverStream<Result<v1::ManagerMessage, Status>>;
     type ServeExecStream = ReceiverStream<Result<v1::ExecRequest, Status>>;

@@ -225,7 +225,7 @@ async fn as_manager<T: Send + 'static>(
     tokio::spawn(work).await.map_err(|error| Status::internal(error.to_string()))?
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl backups_server::Backups for Backups {
     async fn enable_backups(
         &self,

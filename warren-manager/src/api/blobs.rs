@@ -82,7 +82,7 @@ impl Blobs {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl blobs_server::Blobs for Blobs {
     type ReadBlobStream = BlobStream;
 

@@ -278,7 +278,7 @@ impl Certificates {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl certificates_server::Certificates for Certificates {
     async fn create_tls_certificate(
         &self,

@@ -88,7 +88,7 @@ fn log_disclosure(what: &str) {
     tracing::info!(by, address, "{what}");
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl cluster_server::Cluster for ClusterApi {
     async fn get_cluster_info(
         &self,

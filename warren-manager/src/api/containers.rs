@@ -174,7 +174,7 @@ fn updates(
     Ok(updates.collect())
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl containers_server::Containers for Containers {
     async fn list_containers(
         &self,

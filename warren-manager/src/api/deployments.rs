@@ -88,7 +88,7 @@ impl Deployments {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl deployments_server::Deployments for Deployments {
     async fn get_rollout(&self, request: Request<v1::GetRolloutRequest>) -> Result<Response<v1::Rollout>, Status> {
         Ok(Response::new(rollout::get(&self.0, request.into_inner()).await?))

@@ -52,7 +52,7 @@ async fn send(to: &mpsc::Sender<Sent>, event: Arc<v1::Event>) -> Result<(), ()> 
     to.send(Ok(v1::StreamEventsResponse { event })).await.map_err(drop)
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl events_server::Events for Events {
     type StreamEventsStream = Pin<Box<dyn Stream<Item = Sent> + Send>>;
 

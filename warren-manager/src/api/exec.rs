@@ -82,7 +82,7 @@ impl Exec {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl exec_server::Exec for Exec {
     type ExecStream = Pin<Box<dyn Stream<Item = Result<v1::ExecResponse, Status>> + Send>>;
 

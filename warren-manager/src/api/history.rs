@@ -19,7 +19,7 @@ const USAGE_WINDOW: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub(super) struct HistoryApi(pub(super) Context);
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl history_server::History for HistoryApi {
     async fn get_history(
         &self,

@@ -89,7 +89,7 @@ impl Images {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl images_server::Images for Images {
     async fn put_image(&self, request: Request<v1::PutImageRequest>) -> Result<Response<v1::PutImageResponse>, Status> {
         Ok(Response::new(v1::PutImageResponse { image: Some(self.put(request.into_inner()).await?) }))

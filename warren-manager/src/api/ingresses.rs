@@ -321,7 +321,7 @@ impl Ingresses {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl ingresses_server::Ingresses for Ingresses {
     async fn create_ingress(
         &self,

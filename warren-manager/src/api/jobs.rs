@@ -127,7 +127,7 @@ impl Jobs {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl jobs_server::Jobs for Jobs {
     async fn create_job(
         &self,

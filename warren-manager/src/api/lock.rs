@@ -7,7 +7,7 @@ use warren_proto::v1::{self, lock_server};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Open;
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl lock_server::Lock for Open {
     async fn unlock(&self, _request: Request<v1::UnlockRequest>) -> Result<Response<v1::UnlockResponse>, Status> {
         Err(Status::failed_precondition("this manager is not locked"))

@@ -349,7 +349,7 @@ impl Logs {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl logs_server::Logs for Logs {
     type StreamLogsStream = Pin<Box<dyn Stream<Item = Result<v1::StreamLogsResponse, Status>> + Send>>;
 

@@ -256,7 +256,7 @@ fn named_awaited<'a>(state: &'a State, name: &str) -> Option<(&'a NodeId, &'a st
     named.next().filter(|_| named.next().is_none())
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl nodes_server::Nodes for Nodes {
     async fn register_node(
         &self,

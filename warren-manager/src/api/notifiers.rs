@@ -109,7 +109,7 @@ impl NotifiersApi {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl notifiers_server::Notifiers for NotifiersApi {
     async fn create_notifier(
         &self,

@@ -176,7 +176,7 @@ impl Operators {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl operators_server::Operators for Operators {
     async fn create_operator(
         &self,

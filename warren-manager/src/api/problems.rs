@@ -28,7 +28,7 @@ use crate::{control::liveness::Health, ids::NodeId, state::State};
 #[derive(Clone, Debug)]
 pub(super) struct ProblemsApi(pub(super) Context);
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl problems_server::Problems for ProblemsApi {
     async fn list_problems(
         &self,

@@ -8,7 +8,7 @@ use warren_raft::Node;
 #[derive(Clone, Debug)]
 pub(super) struct Raft(pub(super) Node);
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl raft_server::Raft for Raft {
     async fn exchange(&self, request: Request<v1::RaftMessage>) -> Result<Response<v1::RaftMessage>, Status> {
         let v1::RaftMessage { payload, recipient } = request.into_inner();

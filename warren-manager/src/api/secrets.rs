@@ -227,7 +227,7 @@ impl Secrets {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl secrets_server::Secrets for Secrets {
     async fn create_secret(
         &self,

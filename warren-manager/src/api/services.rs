@@ -105,7 +105,7 @@ impl Services {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl services_server::Services for Services {
     async fn create_service(
         &self,

@@ -98,7 +98,7 @@ impl Stacks {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl stacks_server::Stacks for Stacks {
     async fn apply(&self, request: Request<v1::ApplyRequest>) -> Result<Response<v1::Plan>, Status> {
         let request = request.into_inner();

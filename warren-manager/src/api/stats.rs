@@ -177,7 +177,7 @@ impl Stats {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl stats_server::Stats for Stats {
     type StreamStatsStream = Pin<Box<dyn Stream<Item = Result<v1::StreamStatsResponse, Status>> + Send>>;
 

@@ -176,7 +176,7 @@ impl Volumes {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl volumes_server::Volumes for Volumes {
     async fn create_volume(
         &self,

@@ -31,7 +31,7 @@ struct Locked {
     unlocked: mpsc::Sender<Vault>,
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl Lock for Locked {
     async fn unlock(
         &self,

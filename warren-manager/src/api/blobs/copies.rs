@@ -25,7 +25,7 @@ impl BlobCopies {
     }
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl blob_copies_server::BlobCopies for BlobCopies {
     type ReadCopyStream = BlobStream;
 

@@ -295,7 +295,7 @@ where
     Ok(tokio::spawn(caller.during(handle(request.into_inner()))))
 }
 
-#[tonic::async_trait]
+#[warren_handlers::handlers]
 impl volume_transfers_server::VolumeTransfers for Transfers {
     type BackupVolumeStream = ReceiverStream<Result<v1::BackupVolumeResponse, Status>>;
     type MoveVolumeStream = ReceiverStream<Result<v1::MoveVolumeResponse, Status>>;
