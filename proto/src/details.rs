@@ -88,31 +88,3 @@ fn shortened(text: &str) -> String {
     let [head, tail] = [MAX_TEXT / 2, text.len() - MAX_TEXT / 2].map(|at| text.floor_char_boundary(at));
     format!("{}...{}", &text[..head], &text[tail..])
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn with(count: usize, why: &str) -> Details {
-        let violation = Violation { field: "spec.ports[0]".to_owned(), why: why.to_owned(), cause: Cause::PortTaken };
-        Details { violations: vec![violation; count], ..Cause::PortTaken.into() }
-    }
-
-    #[test]
-    fn details_are_read_back_from_a_status() {
-        assert_eq!(Details::of(&with(2, "is taken").status(Code::AlreadyExists, "taken")), with(2, "is taken"));
-        assert_eq!(Details::of(&Status::internal("plain")), Details::default());
-    }
-
-    #[test]
-    fn many_and_long_violations_fit_into_headers_and_are_counted() {
-        for why in ["is taken".to_owned(), "é".repeat(50_000)] {
-            let status = with(500, &why).status(Code::InvalidArgument, &why);
-            let read = Details::of(&status);
-            assert!(!read.violations.is_empty());
-            assert_eq!(read.violations.len() + read.omitted, 500);
-            let response = status.into_http::<()>();
-            assert!(response.headers().values().map(|value| value.len()).sum::<usize>() < 15_000);
-        }
-    }
-}

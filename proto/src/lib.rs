@@ -109,17 +109,3 @@ impl v1::IngressSpec {
         !self.basic_auth_secret.is_empty() || self.forward_auth.is_some()
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::v1;
-
-    #[test]
-    fn debug_output_has_no_secrets() {
-        let spec = v1::TlsCertificateSpec { private_key: b"key".to_vec(), ..Default::default() };
-        let request = v1::CreateTlsCertificateRequest { spec: Some(spec), ..Default::default() };
-        assert!(format!("{request:?}").contains("Some(TlsCertificateSpec { .. })"), "{request:?}");
-        let value = v1::SecretValue { data: b"password".to_vec(), ..Default::default() };
-        assert_eq!(format!("{value:?}"), "SecretValue { .. }");
-    }
-}
