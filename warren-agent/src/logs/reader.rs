@@ -121,6 +121,8 @@ struct Reader {
     is_last_read: bool,
     /// Lines to return before anything else is read.
     kept: VecDeque<LogLine>,
+    /// Whether nothing is read after those: they are a tail that is not followed.
+    ends_with_kept: bool,
 }
 
 impl Reader {
@@ -133,6 +135,7 @@ impl Reader {
             assembler: Assembler::default(),
             is_last_read: false,
             kept: VecDeque::new(),
+            ends_with_kept: false,
         }
     }
 
@@ -236,12 +239,13 @@ impl Reader {
     fn batch(&mut self) -> io::Result<Batch> {
         if let Some(tail) = self.query.tail.take() {
             self.kept = self.last(tail)?;
+            self.ends_with_kept = !self.query.follow;
         }
         let mut batch = Batch::default();
         let mut bytes = 0;
         while batch.lines.len() < BATCH_LINES && bytes < BATCH_BYTES {
             let next = match self.kept.pop_front() {
-                None => self.next()?,
+                None if !self.ends_with_kept => self.next()?,
                 kept => kept,
             };
             let Some(line) = next else {
@@ -316,6 +320,20 @@ mod tests {
     use std::fs::File;
 
     use super::*;
+
+    #[test]
+    fn only_a_follower_gets_the_lines_that_are_written_after_its_tail() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let write = |lines| fs::write(directory.path().join(FILE), "2026-11-22T10:00:00Z stdout F a\n".repeat(lines));
+        for (follow, rest) in [(false, 1), (true, 4)] {
+            write(2 * BATCH_LINES).expect("writable");
+            let query = Query { follow, tail: Some(BATCH_LINES + 1), since: None };
+            let mut reader = Reader::new(directory.path().to_owned(), query);
+            assert_eq!(reader.batch().expect("readable").lines.len(), BATCH_LINES);
+            write(2 * BATCH_LINES + 3).expect("writable");
+            assert_eq!(reader.batch().expect("readable").lines.len(), rest);
+        }
+    }
 
     #[tokio::test]
     async fn reading_logs_waits_for_the_final_output() {
