@@ -261,7 +261,7 @@ impl Default for Schema {
 
 /// Newest schema of states and transactions.
 pub const SCHEMA: u32 = SCHEMA_18;
-/// The unreleased schema, which all new state shares until the next release.
+/// Schema of the release a7b61abe: backups, notifiers and unclaimed volumes. New state needs the next one.
 pub(crate) const SCHEMA_18: u32 = 18;
 /// Schema of the release 7c1a21c4: stacks, deployments, jobs, pushed content and roles.
 pub(crate) const SCHEMA_17: u32 = 17;

@@ -8,7 +8,7 @@ use crate::{
     clock::Timestamp,
     messages::validate,
     state::{
-        Certification, Change, Expected, Ingress, SCHEMA, SCHEMA_17, Service,
+        Certification, Change, Expected, Ingress, SCHEMA, SCHEMA_18, Service,
         services::differences,
         tests::{apply, founded, service},
     },
@@ -68,7 +68,7 @@ fn no_field_is_added_to_a_released_schema() {
     let files = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/warren/v1")).expect("a directory");
     let text: String = files.map(|file| std::fs::read_to_string(file.expect("a file").path()).expect("text")).collect();
     let schemas = text.split("since) = ").filter_map(|rest| rest.split([']', ',']).next()?.parse::<u32>().ok());
-    assert_eq!(schemas.filter(|schema| *schema <= SCHEMA_17).count(), 292, "a new field needs an unreleased schema");
+    assert_eq!(schemas.filter(|schema| *schema <= SCHEMA_18).count(), 313, "a new field needs an unreleased schema");
 }
 
 #[test]
