@@ -16,7 +16,7 @@ import { openShop } from "./shop/shop";
 const ROUNDS = 5;
 const WATCH_S = 10;
 
-/** A `Table` of tests/src/bin/warren-bench/report.rs. */
+/** A `Table` of tests/bench/src/report.rs. */
 interface Table {
   key: string;
   header: string[];

@@ -5,9 +5,10 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::{
+    build::{self, PACKAGED},
     build_ebpf, build_ui, node,
-    run::{PACKAGED, build, cargo, step, target},
-    setup,
+    run::{cargo, step, target},
+    setup::{self, Purpose},
 };
 
 /// The benchmark, and the programs that it starts.
@@ -31,10 +32,10 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         return step("writing the saved figures", bench.arg("--write-saved"));
     }
 
-    setup::run(setup::Arguments { tests: true, bench: true })?;
+    setup::with_toolchains(Purpose::Features)?;
+    setup::bench()?;
     build_ebpf::run()?;
     build_ui::run()?;
-    // Not --quiet: the first optimised build takes many minutes.
-    step("building the programs as they are packaged", &mut build(cargo(), PACKAGED, PROGRAMS))?;
+    step("building the programs as they are packaged", &mut build::select(cargo(), PACKAGED, PROGRAMS))?;
     step("measuring", bench.args(&arguments.sections).env("PATH", node::path()?))
 }

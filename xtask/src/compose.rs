@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use anyhow::{Context as _, Result};
 
 use crate::{
-    build_ebpf,
-    run::{build_tests, nextest, step},
-    setup,
+    build,
+    run::{END_TO_END, nextest, step},
+    setup::Purpose,
 };
+
+pub(crate) const TESTS: &str = "compose::corpus::";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -18,10 +20,8 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(Arguments { folder }: Arguments) -> Result<()> {
     let folder = folder.canonicalize().with_context(|| format!("cannot open {}", folder.display()))?;
-    setup::run(setup::Arguments { tests: true, bench: false })?;
-    build_ebpf::run()?;
-    build_tests()?;
+    build::tests(Purpose::Features, &END_TO_END)?;
     let mut test = nextest("soak");
-    test.args(["--no-capture", "--run-ignored", "only", "compose_corpus::"]).env("WARREN_COMPOSE_CORPUS", folder);
+    test.args(END_TO_END).args(["--no-capture", "--run-ignored", "only", TESTS]).env("WARREN_COMPOSE_CORPUS", folder);
     step("Compose projects", &mut test)
 }

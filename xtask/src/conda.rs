@@ -1,8 +1,12 @@
 //! Fetches pinned packages from conda-forge, without a conda client.
 
-use std::{env, fs, path::Path, process::Command};
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use crate::{
     architecture::Architecture,
@@ -17,42 +21,52 @@ pub(crate) struct CondaPackage {
 }
 
 /// What `warren compose config` is compared with. Debian 12 has version 1.
-const COMPOSE: CondaPackage = CondaPackage {
+pub(crate) const COMPOSE: CondaPackage = CondaPackage {
     build: "docker-compose-5.5.1-hfc2019e_0",
     sha256: "3e0d851dd1a79de75ae7b07d4821179dac2724d870a76b207a6832670bec1bc0",
 };
 
 /// The S3 and SFTP server for backups. Debian 12's cannot serve S3.
-const RCLONE: CondaPackage = CondaPackage {
+pub(crate) const RCLONE: CondaPackage = CondaPackage {
     build: "rclone-1.73.3-h519d9b9_0",
     sha256: "62d4238a154f04d6c925a80912dc4c7622e7366c8395f6ed819466c99c778dd1",
 };
 
 /// Its output and exit codes differ from those of Debian 12's.
-const RESTIC: CondaPackage = CondaPackage {
+pub(crate) const RESTIC: CondaPackage = CondaPackage {
     build: "restic-0.18.1-ha8f183a_0",
     sha256: "1e2d4fe6361205cc1e40282284fe616f504999368f5bed1a5791b670a63f451c",
 };
 
-/// Unpacks programs among the tools, where tests expect them, unless they are there.
-pub(crate) fn unpack_test_programs() -> Result<()> {
-    for (package, directory, name) in [
-        (COMPOSE, "compose-5.5.1", "docker-compose"),
-        (RCLONE, "rclone-1.73.3", "rclone"),
-        (RESTIC, "restic-0.18.1", "restic"),
-    ] {
-        let program = tool_directory(directory).join(name);
-        if Architecture::HOST == Architecture::Amd64 && !program.exists() {
-            let unpacked = program.with_file_name("package");
-            package.unpack(&unpacked)?;
-            fs::rename(unpacked.join("bin").join(name), program)?;
-            fs::remove_dir_all(unpacked)?;
-        }
-    }
-    Ok(())
-}
+pub(crate) const ACTIONLINT: CondaPackage = CondaPackage {
+    build: "actionlint-1.7.12-h8bc977c_0",
+    sha256: "1fff5ee0d83045ef90104ca83f52b4c44feb4ab2036fc7903fe9733f50721209",
+};
+
+pub(crate) const CARGO_DENY: CondaPackage = CondaPackage {
+    build: "cargo-deny-0.19.0-hb17b654_0",
+    sha256: "2fde7b941f0dbffabd1bbf73bd28bc7f68b122b3aa096fb8da26feca76000ce8",
+};
 
 impl CondaPackage {
+    /// Returns the program that is named like it, which is fetched if it is missing. Tests expect it among the tools, as
+    /// `NAME-VERSION/NAME`. On other architectures it is the machine's own.
+    pub(crate) fn program(&self) -> Result<PathBuf> {
+        let (directory, _) = self.build.rsplit_once('-').context("a package has a build")?;
+        let (name, _) = directory.rsplit_once('-').context("a package has a version")?;
+        if Architecture::HOST != Architecture::Amd64 {
+            return Ok(name.into());
+        }
+        let program = tool_directory(directory).join(name);
+        if !program.exists() {
+            let unpacked = program.with_file_name("package");
+            self.unpack(&unpacked)?;
+            fs::rename(unpacked.join("bin").join(name), &program)?;
+            fs::remove_dir_all(unpacked)?;
+        }
+        Ok(program)
+    }
+
     /// Adds its files to a directory. `CONDA_CHANNEL_ALIAS` names a mirror, as for conda.
     pub(crate) fn unpack(&self, directory: &Path) -> Result<()> {
         let Self { build, sha256 } = self;

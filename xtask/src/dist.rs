@@ -12,9 +12,10 @@ use anyhow::{Result, bail};
 use self::dependencies::Dependencies;
 use crate::{
     architecture::Architecture,
+    build::{self, PACKAGED},
     build_ebpf, build_ui,
-    run::{PACKAGED, build, capture, find, step, target, took, workspace},
-    setup,
+    run::{capture, find, step, target, took, workspace},
+    setup::{self, Purpose},
     system::System,
 };
 
@@ -29,6 +30,9 @@ pub(crate) struct Arguments {
     /// Target to build for; by default this machine's. A cross compiler is installed if it is missing.
     #[arg(long, value_enum, default_value_t = Architecture::HOST)]
     pub(crate) target: Architecture,
+    /// Git tag that is released; fail unless it is `v` and the packages' version.
+    #[arg(long)]
+    pub(crate) tag: Option<String>,
 }
 
 /// The programs, each with the package that builds it.
@@ -41,13 +45,16 @@ const PROGRAMS: [(&str, &str); 4] = [
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    if let Some(tag) = arguments.tag.filter(|tag| tag.strip_prefix('v') != Some(VERSION)) {
+        bail!("the tag {tag} must be v{VERSION}, after the version in Cargo.toml");
+    }
     let architecture = arguments.target;
     if !arguments.no_build {
-        setup::run(setup::Arguments { tests: false, bench: false })?;
+        setup::with_toolchains(Purpose::Build)?;
         build_ebpf::run()?;
         build_ui::run()?;
         let programs = PROGRAMS.map(|(program, _)| program);
-        step("building Warren", &mut build(architecture.cargo()?, &arguments.profile, programs))?;
+        step("building Warren", &mut build::select(architecture.cargo()?, &arguments.profile, programs))?;
     }
     let (built, system) = (architecture.programs(&arguments.profile), System::with(architecture, "libc", &[])?);
     let dist = architecture.directory().join("dist");

@@ -24,7 +24,7 @@ use crate::{
     architecture::Architecture,
     build_ebpf,
     run::{install_missing, step, target, took},
-    setup,
+    setup::{self, Purpose},
 };
 
 #[derive(Debug, clap::Args)]
@@ -82,11 +82,11 @@ const SHORT: Boot = Boot {
         ANSWERS,
         ISOLATION,
         Suite {
-            name: "machines",
+            name: "install::machines",
             tests: Tests::Only(&["a_container_and_its_dns_query", "chosen_oci_runtime", "a_small_board"]),
         },
         Suite {
-            name: "probes",
+            name: "probes::lifecycle",
             tests: Tests::Only(&[
                 "runc_operations",
                 "oom_kills",
@@ -101,23 +101,23 @@ const SHORT: Boot = Boot {
 /// Disables IPv6 at boot, which has other effects than disabling it with sysctl.
 const WITHOUT_IPV6: Boot = Boot {
     parameter: "ipv6.disable=1",
-    suites: &[Suite { name: "drift", tests: Tests::Only(&["a_node_without_ipv6"]) }],
+    suites: &[Suite { name: "networking::drift", tests: Tests::Only(&["a_node_without_ipv6"]) }],
     disk: Disk::None,
 };
 /// Disables the memory controller, as Raspberry Pi OS does.
 const WITHOUT_MEMORY: Boot = Boot {
     parameter: "cgroup_disable=memory",
-    suites: &[Suite { name: "machines", tests: Tests::Only(&["a_small_board"]) }],
+    suites: &[Suite { name: "install::machines", tests: Tests::Only(&["a_small_board"]) }],
     disk: Disk::None,
 };
 const POWER_FAILURE: Boot = Boot {
     parameter: "warren.power=cut",
-    suites: &[Suite { name: "reboot", tests: Tests::Only(&["until_the_power_is_cut"]) }],
+    suites: &[Suite { name: "clusters::reboot", tests: Tests::Only(&["until_the_power_is_cut"]) }],
     disk: Disk::New,
 };
 const POWER_RESTORED: Boot = Boot {
     parameter: "warren.power=back",
-    suites: &[Suite { name: "reboot", tests: Tests::Only(&["after_power_loss"]) }],
+    suites: &[Suite { name: "clusters::reboot", tests: Tests::Only(&["after_power_loss"]) }],
     disk: Disk::Kept,
 };
 /// All boots. The default one is last, because its empty parameter matches every kernel command line.
@@ -153,16 +153,17 @@ enum Tests {
     Only(&'static [&'static str]),
 }
 
-const PACKETS: Suite = Suite { name: "packets", tests: Tests::Except(&["embedded_ebpf_object"]) };
-const RESOLVER: Suite = Suite { name: "dns", tests: Tests::Only(&["to_a_real_resolver"]) };
-const APPARMOR: Suite = Suite { name: "registries", tests: Tests::Only(&["apparmor_confines"]) };
-const FAILING_NAMES: Suite = Suite { name: "failing_names", tests: Tests::Only(&["unanswered_names"]) };
-const CONNECTIONS: Suite = Suite { name: "connections", tests: Tests::Only(&["bytes_are_exact", "peers_from_dns"]) };
-const REQUESTS: Suite = Suite { name: "requests", tests: Tests::Only(&["however_they_end"]) };
+const PACKETS: Suite = Suite { name: "probes::packets", tests: Tests::Except(&["embedded_ebpf_object"]) };
+const RESOLVER: Suite = Suite { name: "probes::dns", tests: Tests::Only(&["to_a_real_resolver"]) };
+const APPARMOR: Suite = Suite { name: "images::registries", tests: Tests::Only(&["apparmor_confines"]) };
+const FAILING_NAMES: Suite = Suite { name: "probes::failing_names", tests: Tests::Only(&["unanswered_names"]) };
+const CONNECTIONS: Suite =
+    Suite { name: "probes::connections", tests: Tests::Only(&["bytes_are_exact", "peers_from_dns"]) };
+const REQUESTS: Suite = Suite { name: "probes::requests", tests: Tests::Only(&["however_they_end"]) };
 const CONTENTION: Suite =
-    Suite { name: "contention", tests: Tests::Only(&["observed_workload_that_run_out", "a_busy_observed"]) };
-const ANSWERS: Suite = Suite { name: "answers", tests: Tests::Only(&["names_resolve_while"]) };
-const ISOLATION: Suite = Suite { name: "isolation", tests: Tests::Only(&["before_it_is_listed"]) };
+    Suite { name: "probes::contention", tests: Tests::Only(&["observed_workload_that_run_out", "a_busy_observed"]) };
+const ANSWERS: Suite = Suite { name: "networking::answers", tests: Tests::Only(&["names_resolve_while"]) };
+const ISOLATION: Suite = Suite { name: "security::isolation", tests: Tests::Only(&["before_it_is_listed"]) };
 const SUITES: [Suite; 14] = [
     REQUESTS,
     ISOLATION,
@@ -174,7 +175,7 @@ const SUITES: [Suite; 14] = [
     RESOLVER,
     APPARMOR,
     Suite {
-        name: "probes",
+        name: "probes::lifecycle",
         tests: Tests::Except(&[
             "older_than_the_probes",
             "from_the_configured_signal",
@@ -183,21 +184,27 @@ const SUITES: [Suite; 14] = [
         ]),
     },
     // Limits and usage are read from cgroup v2 files here.
-    Suite { name: "spec", tests: Tests::Only(&["limits_and_reservations"]) },
-    Suite { name: "stats", tests: Tests::Only(&["container_stats"]) },
+    Suite { name: "containers::spec", tests: Tests::Only(&["limits_and_reservations"]) },
+    Suite { name: "monitoring::stats", tests: Tests::Only(&["container_stats"]) },
     // Uses the kernel's WireGuard.
-    Suite { name: "network", tests: Tests::Only(&["can_be_encrypted"]) },
+    Suite { name: "networking::connectivity", tests: Tests::Only(&["can_be_encrypted"]) },
     // Uses the kernel's NFS server.
-    Suite { name: "volumes", tests: Tests::Only(&["nfs_export"]) },
+    Suite { name: "containers::volumes", tests: Tests::Only(&["nfs_export"]) },
 ];
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let is_foreign = arguments.arch != Architecture::HOST;
     let kernels =
         if is_foreign && arguments.versions.is_empty() { select(&["6.1"]) } else { select(&arguments.versions) }?;
-    setup::run(setup::Arguments { tests: false, bench: false })?;
+    setup::with_toolchains(Purpose::Build)?;
     build_ebpf::run()?;
     test(kernels, arguments.arch, arguments.short)
+}
+
+/// Whether some boot runs this ignored test.
+pub(crate) fn runs_ignored(test: &str) -> bool {
+    let mut suites = BOOTS.into_iter().flat_map(|boot| boot.suites);
+    suites.any(|suite| matches!(suite.tests, Tests::Only(names) if names.iter().any(|name| test.contains(name))))
 }
 
 /// Returns the kernels with these versions; all if there are none.
@@ -367,7 +374,7 @@ mod tests {
     #[test]
     fn each_selected_test_exists() {
         for suite in BOOTS.into_iter().flat_map(|boot| boot.suites) {
-            let file = workspace().join("tests/tests").join(suite.name);
+            let file = workspace().join("tests/tests").join(suite.name.replace("::", "/"));
             let submodules = fs::read_dir(&file).into_iter().flatten().flatten().map(|entry| entry.path());
             let files = submodules.chain([file.with_extension("rs")]);
             let code: String = files.map(|file| fs::read_to_string(file).expect("readable")).collect();

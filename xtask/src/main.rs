@@ -1,8 +1,9 @@
-//! Development tasks. `cargo xtask up` runs Warren, `cargo xtask test` runs all tests; both install what the machine
+//! Development tasks. `cargo xtask up` runs Warren, `cargo xtask test` tests it; both install what the machine
 //! needs.
 
 mod architecture;
 mod bench;
+mod build;
 mod build_ebpf;
 mod build_ui;
 mod collector;
@@ -10,6 +11,7 @@ mod compose;
 mod conda;
 mod containerd;
 mod debian;
+mod deny;
 mod dist;
 mod fuzz;
 mod kernels;
@@ -42,7 +44,7 @@ enum Command {
     BuildUi,
     /// Run a manager, an agent and a demo on this machine until Ctrl-C.
     Up(up::Arguments),
-    /// Run all checks as CI does: formatting, lints, unit tests, simulation, end-to-end tests.
+    /// Run the checks of CI: lints, unit tests, a short simulation, and the core of the end-to-end tests.
     Test(test::Arguments),
     /// Simulate managers, agents and operators with random faults. A seed determines each run.
     Sim(sim::Arguments),
@@ -58,6 +60,8 @@ enum Command {
     Upgrade(upgrade::Arguments),
     /// Read and plan a folder of Compose projects, without running them.
     Compose(compose::Arguments),
+    /// Check the dependencies for advisories, licences and bans.
+    Deny,
     /// Render dashboards and alerts from deploy/mixin.
     Mixin,
     /// Build packages: an archive, a .deb, an .rpm, the agent's container image and its Helm chart.
@@ -84,6 +88,7 @@ fn main() -> ExitCode {
         Command::Platforms => platforms::run(),
         Command::Upgrade(arguments) => upgrade::run(arguments),
         Command::Compose(arguments) => compose::run(arguments),
+        Command::Deny => deny::run(),
         Command::Mixin => mixin::run(),
         Command::Dist(arguments) => dist::run(arguments),
         Command::Install(arguments) => dist::install(arguments),

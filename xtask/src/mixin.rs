@@ -10,6 +10,6 @@ use crate::{
 };
 
 pub(crate) fn run() -> Result<()> {
-    setup::run(setup::Arguments { tests: true, bench: false })?;
+    setup::program(&setup::JSONNET)?;
     step("rendering deploy/mixin", Command::new("python3").arg(workspace().join("deploy/mixin/render.py")))
 }

@@ -4,19 +4,18 @@ use anyhow::Result;
 
 use crate::{
     architecture::Architecture,
-    build_ebpf, build_ui, dist,
-    run::{build_tests, nextest, step},
-    setup,
+    build, dist,
+    run::{END_TO_END, nextest, step},
+    setup::{self, Purpose},
 };
 
+pub(crate) const TESTS: &str = "install::platforms::";
+
 pub(crate) fn run() -> Result<()> {
-    setup::run(setup::Arguments { tests: true, bench: false })?;
+    build::tests(Purpose::Features, &END_TO_END)?;
     setup::platforms()?;
-    build_ebpf::run()?;
-    build_ui::run()?;
-    build_tests()?;
-    dist::run(dist::Arguments { profile: "dev".to_owned(), no_build: true, target: Architecture::HOST })?;
+    dist::run(dist::Arguments { profile: "dev".to_owned(), no_build: true, target: Architecture::HOST, tag: None })?;
     // One after the other: each agent sees all containers of the machine.
-    let tests = ["--test-threads", "1", "--run-ignored", "only", "platforms::"];
-    step("systemd and Kubernetes", nextest("e2e").args(tests))
+    let tests = ["--test-threads", "1", "--run-ignored", "only", TESTS];
+    step("systemd and Kubernetes", nextest("e2e").args(END_TO_END).args(tests))
 }

@@ -1,5 +1,7 @@
 //! Runs commands and reports progress.
 
+pub(crate) mod toolchain;
+
 use std::{
     env,
     ffi::OsStr,
@@ -41,16 +43,12 @@ pub(crate) fn cargo() -> Command {
             command.env_remove(name);
         }
     }
-    // These commands mostly compile a crate once, and data for incremental builds makes that slower.
-    if env::var_os("CARGO_INCREMENTAL").is_none() {
-        command.env("CARGO_INCREMENTAL", "0");
-    }
     command
 }
 
 /// Variables that control builds and tests. All others that begin with `WARREN_` are settings of the programs.
-const TEST_VARIABLES: [&str; 5] =
-    ["WARREN_BLESS", "WARREN_EBPF_OBJECT", "WARREN_FUZZ_INPUTS", "WARREN_GUIDE", "WARREN_SIM_LOG"];
+const TEST_VARIABLES: [&str; 6] =
+    ["WARREN_BLESS", "WARREN_EBPF_OBJECT", "WARREN_FUZZ_INPUTS", "WARREN_GUIDE", "WARREN_RELEASE", "WARREN_SIM_LOG"];
 
 /// Returns the cargo that builds and runs tests, without the caller's settings for Warren.
 ///
@@ -58,7 +56,9 @@ const TEST_VARIABLES: [&str; 5] =
 /// all their dependencies a second time.
 pub(crate) fn cargo_for_tests() -> Command {
     let mut command = cargo();
-    command.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
+    if toolchain::lints() && toolchain::has_clippy() {
+        command.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
+    }
     for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()).filter(|name| is_setting(name)) {
         command.env_remove(name);
     }
@@ -69,30 +69,16 @@ fn is_setting(variable: &str) -> bool {
     (variable.starts_with("WARREN_") || variable.starts_with("OTEL_")) && !TEST_VARIABLES.contains(&variable)
 }
 
-/// The profile of the programs that users get.
-pub(crate) const PACKAGED: &str = "packaged";
-
-/// Makes a cargo command build these programs. Only they are linked: each takes minutes with [`PACKAGED`]. Their
-/// dependencies have the same features as in a build of the whole workspace.
-pub(crate) fn build(mut command: Command, profile: &str, programs: impl IntoIterator<Item = &'static str>) -> Command {
-    command.args(["build", "--locked", "--workspace", "--profile", profile]);
-    command.args(programs.into_iter().flat_map(|program| ["--bin", program]));
-    command
-}
-
-/// Arguments that build all programs and tests. Always the whole workspace: a selection of packages enables fewer
-/// features, and would compile everything again.
-pub(crate) const BUILD_TESTS: [&str; 6] = ["build", "--quiet", "--workspace", "--bins", "--tests", "--locked"];
-
-/// Builds all programs and tests, and prints clippy's warnings.
-pub(crate) fn build_tests() -> Result<()> {
-    step("building", cargo_for_tests().args(BUILD_TESTS))
-}
+/// cargo's arguments for the end-to-end tests. Without `--package`, which would enable fewer features of the
+/// dependencies, and compile them again.
+pub(crate) const END_TO_END: [&str; 2] = ["--features=warren-tests/e2e", "--test=e2e"];
+/// cargo's arguments for the unit tests and the end-to-end tests.
+pub(crate) const ALL_TESTS: [&str; 2] = [END_TO_END[0], "--tests"];
 
 /// Returns the command that runs tests, each in its own process, with a profile of .config/nextest.toml.
 pub(crate) fn nextest(profile: &str) -> Command {
     let mut command = cargo_for_tests();
-    command.args(["nextest", "run", "--workspace", "--locked", "--cargo-quiet", "--profile", profile]);
+    command.args(["nextest", "run", "--locked", "--profile", profile]);
     command
 }
 

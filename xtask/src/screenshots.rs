@@ -8,9 +8,9 @@ use std::{
 use anyhow::{Context as _, Result, ensure};
 
 use crate::{
-    build_ebpf, build_ui, node,
-    run::{build_tests, install_missing, step, target, workspace},
-    setup,
+    build, node,
+    run::{END_TO_END, install_missing, step, target, workspace},
+    setup::Purpose,
 };
 
 #[derive(Debug, clap::Args)]
@@ -22,10 +22,7 @@ pub(crate) struct Arguments {
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "this must run as root: it runs containers and loads BPF programs");
-    setup::run(setup::Arguments { tests: true, bench: false })?;
-    build_ebpf::run()?;
-    build_ui::run()?;
-    build_tests()?;
+    build::tests(Purpose::Features, &END_TO_END)?;
     let mut demo = Command::new(target().join("debug/warren-scenario"));
     if let Some(directory) = arguments.serve {
         demo.args(["3", "serve.ts"]).env("UI_ASSETS", absolute(directory)?);

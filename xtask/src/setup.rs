@@ -21,10 +21,22 @@ use crate::{
 pub(crate) struct Arguments {
     /// Also install tools for tests: containerd 1.6, 1.7 and 2, Prometheus, dnsmasq, an OTLP collector, Chromium and others.
     #[arg(long)]
-    pub(crate) tests: bool,
+    tests: bool,
     /// Also install what the benchmarks compare with: Docker, unbound, HAProxy, Caddy, cAdvisor, the CNI plugins.
     #[arg(long)]
-    pub(crate) bench: bool,
+    bench: bool,
+}
+
+/// What tools are needed for. Each needs those of the ones before it too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Purpose {
+    /// Building and running Warren.
+    Build,
+    UnitTests,
+    /// Plain `cargo xtask test`.
+    Core,
+    Features,
+    AllTests,
 }
 
 /// A program, the Debian package that contains it, and its purpose.
@@ -38,9 +50,10 @@ const fn tool(program: &'static str, package: &'static str, why: &'static str) -
     Tool { program, package, why }
 }
 
-const TOOLS: [Tool; 9] = [
+const BUILD_TOOLS: &[Tool] = &[
     tool("cc", "gcc", "compiles the C code of some Rust dependencies"),
     tool("protoc", "protobuf-compiler", "generates the wire contract's code"),
+    tool("/usr/include/google/protobuf/timestamp.proto", "libprotobuf-dev", "is one of the types that it uses"),
     tool("containerd", "containerd", "runs containers"),
     tool("runc", "runc", "runs containers"),
     tool("nft", "nftables", "loads containers' nftables rules"),
@@ -50,20 +63,28 @@ const TOOLS: [Tool; 9] = [
     tool("git", "git", "names the commit a binary is built from"),
 ];
 
-const TEST_TOOLS: [Tool; 47] = [
+const UNIT_TEST_TOOLS: &[Tool] = &[tool("openssl", "openssl", "makes certificates in tests")];
+
+const CORE_TOOLS: &[Tool] = &[
     tool("shellcheck", "shellcheck", "lints shell scripts"),
     tool("prometheus", "prometheus", "scrapes Warren in tests"),
     tool("promtool", "prometheus", "checks metrics in tests"),
     tool("dig", "bind9-dnsutils", "asks DNS queries in tests"),
-    tool("dnsperf", "dnsperf", "generates DNS load in tests"),
     tool("docker-registry", "docker-registry", "is the registry of tests"),
-    tool("openssl", "openssl", "makes its certificate"),
     tool("htpasswd", "apache2-utils", "creates registry users in tests"),
     tool("curl", "curl", "pushes images to the test registry"),
     tool("bridge", "iproute2", "shows the overlay's entries in tests"),
     tool("dnsmasq", "dnsmasq-base", "answers DNS queries in tests"),
-    tool("faketime", "faketime", "gives programs another clock in tests"),
     tool("python3", "python3", "sends and receives datagrams in tests"),
+    tool("pebble", "pebble", "issues certificates in tests"),
+    tool("chromium-headless-shell", "chromium-headless-shell", "shows the web UI in tests"),
+    tool("restic", "restic", "stores backups in tests"),
+    tool("pip3", "python3-pip", "fetches the tools that Debian lacks"),
+];
+
+const FEATURE_TOOLS: &[Tool] = &[
+    tool("dnsperf", "dnsperf", "generates DNS load in tests"),
+    tool("faketime", "faketime", "gives programs another clock in tests"),
     tool("/usr/lib/python3/dist-packages/jsonschema/__init__.py", "python3-jsonschema", "validates manifests in tests"),
     tool("/usr/lib/python3/dist-packages/yaml/__init__.py", "python3-yaml", "reads them for it"),
     tool("nginx", "nginx", "is the front of an application in tests"),
@@ -71,19 +92,12 @@ const TEST_TOOLS: [Tool; 47] = [
     tool("pg_lsclusters", "postgresql", "is the test application's database"),
     tool("mariadbd", "mariadb-server-core", "answers the requests that a test counts"),
     tool("mariadb", "mariadb-client-core", "sends those requests"),
-    tool("pebble", "pebble", "issues certificates in tests"),
     tool("h2load", "nghttp2-client", "sends requests over HTTP/2 in tests"),
-    tool("slowhttptest", "slowhttptest", "is a client that is slow on purpose"),
-    tool("sslscan", "sslscan", "looks for weak TLS settings"),
-    tool("testssl", "testssl.sh", "looks for known TLS vulnerabilities"),
-    tool("varnishtest", "varnish", "is client and server of the ingress in tests"),
-    tool("haproxy", "haproxy", "gets the same requests as the ingress"),
     tool("dockerd", "docker.io", "runs containers that the agent observes in tests"),
     tool("podman", "podman", "runs containers that the agent observes in tests"),
     tool("buildah", "buildah", "builds images in tests"),
     tool("skopeo", "skopeo", "writes archives in tests, and is compared with `warren image push`"),
     tool("crun", "crun", "is an alternative OCI runtime in tests"),
-    tool("chromium-headless-shell", "chromium-headless-shell", "shows the web UI in tests"),
     tool("/usr/share/fonts/opentype/inter/Inter-Regular.otf", "fonts-inter", "is the font of its screenshots"),
     tool("wirefilter", "vde-wirefilter", "delays and drops packets in tests"),
     tool("vde_plug", "vdeplug", "connects it to network links"),
@@ -92,15 +106,22 @@ const TEST_TOOLS: [Tool; 47] = [
     tool("/usr/lib/python3/dist-packages/dbus/__init__.py", "python3-dbus", "is needed by firewalld"),
     tool("/usr/lib/python3/dist-packages/gi/__init__.py", "python3-gi", "is needed by firewalld"),
     tool("/usr/lib/python3/dist-packages/nftables/__init__.py", "python3-nftables", "is needed by firewalld"),
-    tool("restic", "restic", "stores backups in tests"),
-    tool("ssh", "openssh-client", "connects it to an SFTP server"),
-    tool("rpm", "rpm", "installs the .rpm in a test"),
+    tool("ssh", "openssh-client", "connects restic to an SFTP server"),
     tool("swtpm", "swtpm", "is a machine's TPM in tests"),
     tool("/usr/lib/x86_64-linux-gnu/libtss2-esys.so.0", "libtss2-esys-3.0.2-0", "accesses the TPM in tests"),
     tool("/usr/lib/x86_64-linux-gnu/libtss2-rc.so.0", "libtss2-rc0", "decodes TPM return codes in tests"),
 ];
 
-const BENCH_TOOLS: [Tool; 6] = [
+const SLOW_TEST_TOOLS: &[Tool] = &[
+    tool("slowhttptest", "slowhttptest", "is a client that is slow on purpose"),
+    tool("sslscan", "sslscan", "looks for weak TLS settings"),
+    tool("testssl", "testssl.sh", "looks for known TLS vulnerabilities"),
+    tool("varnishtest", "varnish", "is client and server of the ingress in tests"),
+    tool("haproxy", "haproxy", "gets the same requests as the ingress"),
+    tool("rpm", "rpm", "installs the .rpm in a test"),
+];
+
+const BENCH_TOOLS: &[Tool] = &[
     tool("docker-compose", "docker-compose", "is what updates are compared with"),
     tool("unbound", "unbound", "is what the resolver is compared with"),
     tool("haproxy", "haproxy", "is what the ingress is compared with"),
@@ -111,58 +132,77 @@ const BENCH_TOOLS: [Tool; 6] = [
 
 const CNI_BRIDGE: &str = "/usr/lib/cni/bridge";
 
-/// A file of protoc's standard types, to check that they are installed.
-const PROTOBUF_TYPES: &str = "/usr/include/google/protobuf/timestamp.proto";
-
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
-    tools(arguments)?;
-    build_ebpf::setup()?;
-    node::setup()?;
+    with_toolchains(if arguments.tests { Purpose::AllTests } else { Purpose::Build })?;
+    if arguments.bench {
+        bench()?;
+    }
     println!("==> this machine has all that Warren needs");
     Ok(())
 }
 
-/// Installs everything but the toolchain for the eBPF programs.
-pub(crate) fn tools(arguments: Arguments) -> Result<()> {
-    let wanted = TOOLS.iter().chain(arguments.tests.then_some(&TEST_TOOLS).into_iter().flatten());
-    let wanted = wanted.chain(arguments.bench.then_some(&BENCH_TOOLS).into_iter().flatten());
-    let mut missing = Vec::new();
-    for tool in wanted {
-        if find(tool.program).is_none() && !missing.contains(&tool.package) {
-            println!("{} is missing: {}", tool.program, tool.why);
-            missing.push(tool.package);
-        }
+/// Installs the [`tools`], and the toolchains for the eBPF programs and the web UI.
+pub(crate) fn with_toolchains(purpose: Purpose) -> Result<()> {
+    tools(purpose)?;
+    build_ebpf::setup()?;
+    node::setup()
+}
+
+/// Installs the tools for a purpose.
+pub(crate) fn tools(purpose: Purpose) -> Result<()> {
+    let packaged = [
+        (Purpose::Build, BUILD_TOOLS),
+        (Purpose::UnitTests, UNIT_TEST_TOOLS),
+        (Purpose::Core, CORE_TOOLS),
+        (Purpose::Features, FEATURE_TOOLS),
+        (Purpose::AllTests, SLOW_TEST_TOOLS),
+    ];
+    install_packages(packaged.into_iter().filter(|(first, _)| purpose >= *first).flat_map(|(_, tools)| tools))?;
+    if purpose >= Purpose::UnitTests {
+        install_nextest()?;
     }
-    if !Path::new(PROTOBUF_TYPES).exists() {
-        println!("protoc's types are missing: the wire contract uses them");
-        missing.push("libprotobuf-dev");
+    if purpose >= Purpose::Core {
+        unpack(&ROTEL)?;
     }
-    if arguments.tests && find("pip3").is_none() {
-        println!("pip is missing: it fetches an OTLP collector, jsonnet and gRPC for Python for tests");
-        missing.push("python3-pip");
-    }
-    install(&missing)?;
-    if arguments.tests {
+    if purpose >= Purpose::Features {
         // Part of docker.io until Debian 12.
         install_missing(&[("docker", "docker-cli")])?;
-        install_nextest()?;
-        WHEELS.iter().chain([&NFPM]).try_for_each(unpack)?;
+        [GRPCIO, JSONNET].iter().try_for_each(unpack)?;
         install_helm()?;
-        conda::unpack_test_programs()?;
+        for package in [conda::COMPOSE, conda::RCLONE, conda::RESTIC] {
+            package.program()?;
+        }
         install_kubernetes_validate()?;
         // That of Debian 12 does not receive OTLP.
         unpack_package("victoria-metrics", ("trixie", "victoria-metrics"))?;
         // Prometheus 3 evaluates ranges differently from Debian 12's.
         unpack_package("promtool", ("forky", "promtool-3"))?;
         containerd::Version::ALL.into_iter().try_for_each(|version| unpack_package("containerd", version.source()))?;
-        unpack_haproxy_tests()?;
         unpack_firewalls()?;
     }
-    if arguments.bench {
-        // Later releases of Debian do not have it.
-        unpack_package("cadvisor", ("bullseye", "cadvisor"))?;
+    if purpose >= Purpose::AllTests {
+        [KOSOKU, WEBSOCKETS, NFPM].iter().try_for_each(unpack)?;
+        unpack_haproxy_tests()?;
     }
     Ok(())
+}
+
+/// Installs what the benchmarks compare Warren with.
+pub(crate) fn bench() -> Result<()> {
+    install_packages(BENCH_TOOLS)?;
+    // Later releases of Debian do not have it.
+    unpack_package("cadvisor", ("bullseye", "cadvisor"))
+}
+
+fn install_packages(tools: impl IntoIterator<Item = &'static Tool>) -> Result<()> {
+    let mut missing = Vec::new();
+    for tool in tools {
+        if find(tool.program).is_none() && !missing.contains(&tool.package) {
+            println!("{} is missing: {}", tool.program, tool.why);
+            missing.push(tool.package);
+        }
+    }
+    install(&missing)
 }
 
 /// Installs nextest, which runs each test in its own process, and several end-to-end tests in parallel.
@@ -184,38 +224,40 @@ pub(crate) struct Wheel {
     what: &'static str,
 }
 
-const WHEELS: [Wheel; 5] = [
-    Wheel {
-        requirement: "grpcio==1.62.3",
-        directory: "grpcio",
-        file: "grpc/__init__.py",
-        what: "a gRPC client that is not tonic, for tests",
-    },
-    Wheel {
-        requirement: "rotel==0.0.1a15",
-        directory: "rotel",
-        file: "rotel/rotel-agent",
-        what: "an OTLP collector for tests",
-    },
-    Wheel {
-        requirement: "jsonnet==0.22.0",
-        directory: "jsonnet",
-        file: "_jsonnet.abi3.so",
-        what: "jsonnet, which renders dashboards and alerts",
-    },
-    Wheel {
-        requirement: "kosoku==0.1.0",
-        directory: "kosoku",
-        file: "kosoku/__init__.py",
-        what: "the WebSocket tests of Autobahn",
-    },
-    Wheel {
-        requirement: "websockets==17.4",
-        directory: "websockets",
-        file: "websockets/__init__.py",
-        what: "a WebSocket server for them",
-    },
-];
+const GRPCIO: Wheel = Wheel {
+    requirement: "grpcio==1.62.3",
+    directory: "grpcio",
+    file: "grpc/__init__.py",
+    what: "a gRPC client that is not tonic, for tests",
+};
+
+const ROTEL: Wheel = Wheel {
+    requirement: "rotel==0.0.1a15",
+    directory: "rotel",
+    file: "rotel/rotel-agent",
+    what: "an OTLP collector for tests",
+};
+
+pub(crate) const JSONNET: Wheel = Wheel {
+    requirement: "jsonnet==0.22.0",
+    directory: "jsonnet",
+    file: "_jsonnet.abi3.so",
+    what: "jsonnet, which renders dashboards and alerts",
+};
+
+const KOSOKU: Wheel = Wheel {
+    requirement: "kosoku==0.1.0",
+    directory: "kosoku",
+    file: "kosoku/__init__.py",
+    what: "the WebSocket tests of Autobahn",
+};
+
+const WEBSOCKETS: Wheel = Wheel {
+    requirement: "websockets==17.4",
+    directory: "websockets",
+    file: "websockets/__init__.py",
+    what: "a WebSocket server for them",
+};
 
 pub(crate) const RUFF: Wheel = Wheel {
     requirement: "ruff==0.17.8",

@@ -1,6 +1,6 @@
 //! Runs the simulation of the control plane.
 
-use std::{process::Command, thread};
+use std::{ops::RangeInclusive, process::Command, thread};
 
 use anyhow::Result;
 
@@ -43,13 +43,14 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     step("simulating the control plane", &mut sim)
 }
 
-/// Runs the first seeds of a scenario in the processor time that other tests leave. The simulation has a clock of its own,
+/// Runs seeds of a scenario in the processor time that other tests leave. The simulation has a clock of its own,
 /// so no delay changes its result. It must have been built.
-pub(crate) fn run_when_idle(scenario: &str, seeds: u64) -> Result<()> {
+pub(crate) fn run_when_idle(scenario: &str, seeds: RangeInclusive<u64>) -> Result<()> {
     // Half of the processors: idle processes count towards the load average, by which the soak test relaxes its limits.
     let jobs = thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
     let mut sim = Command::new("chrt");
     sim.args(["--idle", "0"]).arg(target().join("debug/warren-sim"));
-    sim.args(["--quiet", "--scenario", scenario, "--seeds", &seeds.to_string(), "--jobs", &jobs.to_string()]);
+    sim.args(["--quiet", "--scenario", scenario, "--jobs", &jobs.to_string()]);
+    sim.args(["--first", &seeds.start().to_string(), "--seeds", &seeds.count().to_string()]);
     step(&format!("simulating {scenario}, in idle time"), &mut sim)
 }

@@ -3,9 +3,9 @@
 use anyhow::Result;
 
 use crate::{
-    build_ebpf,
-    run::{build_tests, nextest, step},
-    setup,
+    build,
+    run::{END_TO_END, nextest, step},
+    setup::Purpose,
 };
 
 #[derive(Debug, clap::Args)]
@@ -19,11 +19,9 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(Arguments { minutes, seed }: Arguments) -> Result<()> {
-    setup::run(setup::Arguments { tests: true, bench: false })?;
-    build_ebpf::run()?;
-    build_tests()?;
+    build::tests(Purpose::Features, &END_TO_END)?;
     let mut test = nextest("soak");
-    test.args(["--no-capture", "soak::the_cluster_loses_no_row"]);
+    test.args(END_TO_END).args(["--no-capture", "soak::the_cluster_loses_no_row"]);
     test.env("WARREN_SOAK_MINUTES", minutes.to_string()).env("WARREN_SOAK_SEED", seed.to_string());
     step(&format!("soak test with seed {seed}"), &mut test)
 }

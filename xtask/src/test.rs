@@ -5,132 +5,168 @@ mod imports;
 mod lint;
 mod part;
 mod report;
+mod runner;
 mod specification;
+mod tiers;
+mod unit;
 
-use std::time::Instant;
+use std::{fs, time::Instant};
 
 use anyhow::{Result, ensure};
-use clap::ValueEnum as _;
+use clap::{ArgGroup, ValueEnum as _, builder::PossibleValuesParser};
 
 use crate::{
-    build_ebpf, build_ui, collector, containerd, node,
-    run::{both, build_tests, print_step_times, step},
-    setup, sim, upgrade,
+    build, containerd,
+    run::{ALL_TESTS, END_TO_END, print_step_times, toolchain, workspace},
+    setup::{self, Purpose},
 };
 use part::Part;
 use report::Report;
-
-/// Number of seeds of each scenario; docs/simulation.md says which injected bugs they find. `cargo xtask sim` runs more.
-const SEEDS: [(&str, u64); 3] = [("faults", 6), ("deployments", 2), ("data", 2)];
+use runner::Runner;
+use tiers::Tiers;
 
 #[derive(Debug, clap::Args)]
+#[command(group(ArgGroup::new("selection").conflicts_with_all(["all", "containerd"])))]
 pub(crate) struct Arguments {
     /// Run only the tests, without formatting and lints.
     #[arg(long)]
     tests_only: bool,
-    /// Also run the slow checks of every --part, and retry no test.
+    /// Also run every --part, and retry no test.
     #[arg(long)]
     all: bool,
-    /// Run only this part of the slow checks; may be repeated.
-    #[arg(long = "part", value_name = "PART", conflicts_with_all = ["all", "containerd"])]
+    /// Run only this part of --all; may be repeated.
+    #[arg(long = "part", value_name = "PART", group = "selection")]
     parts: Vec<Part>,
+    /// Run only this area's end-to-end tests, of the core and of the part `features`.
+    #[arg(long, value_name = "NAME", group = "selection", value_parser = PossibleValuesParser::new(areas()))]
+    area: Option<String>,
+    /// Run only the unit tests of this crate, like `manager`.
+    #[arg(long, value_name = "CRATE", group = "selection")]
+    unit: Option<String>,
     /// Run only the end-to-end tests, with this version of containerd instead of the machine's.
     #[arg(long, value_name = "VERSION")]
     containerd: Option<containerd::Version>,
+    /// Arguments for `cargo nextest run`, like a word of a test's name, or `--stress-count 20`.
+    #[arg(last = true, requires = "selection")]
+    nextest: Vec<String>,
+}
+
+impl Arguments {
+    fn is_default(&self) -> bool {
+        self.parts().is_empty() && self.area.is_none() && self.containerd.is_none()
+    }
+
+    fn with_lints(&self) -> bool {
+        !self.tests_only && self.area.is_none() && self.containerd.is_none() && self.nextest.is_empty()
+    }
+
+    fn parts(&self) -> &[Part] {
+        if self.all { Part::value_variants() } else { &self.parts }
+    }
+
+    fn purpose(&self) -> Purpose {
+        let without_parts = if self.is_default() { Purpose::Core } else { Purpose::Features };
+        self.parts().iter().map(|part| part.purpose()).max().unwrap_or(without_parts)
+    }
+}
+
+/// Returns the folders of the end-to-end tests.
+fn areas() -> Vec<String> {
+    let entries = fs::read_dir(workspace().join("tests/tests")).into_iter().flatten().flatten();
+    let mut areas: Vec<_> = entries
+        .filter(|entry| entry.path().is_dir())
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        .collect();
+    areas.sort();
+    areas
 }
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
     let began = Instant::now();
     let mut report = Report::default();
-    let result = everything(&arguments, &mut report);
+    if let Some(name) = &arguments.unit {
+        let selection = unit::select(name)?;
+        setup::tools(Purpose::UnitTests)?;
+        build::probes()?;
+        return report.unit_tests(&format!("unit tests of {name}"), &[selection, arguments.nextest].concat());
+    }
+
+    build(&arguments)?;
+    let tiers = Tiers::read()?;
+    let with_lints = arguments.with_lints();
+    let outcome = run_tests(&arguments, Runner { tiers: &tiers, report: &mut report, with_lints });
     report.print();
     print_step_times(began);
-    result
+    if with_lints && !toolchain::lints() {
+        println!("==> the Rust code was not linted: that needs Rust {}", toolchain::LINTING_RELEASE);
+    }
+    if arguments.is_default() {
+        tiers.print_rest();
+    }
+    outcome
 }
 
-fn everything(arguments: &Arguments, report: &mut Report) -> Result<()> {
-    let with_lints = !arguments.tests_only && arguments.containerd.is_none();
-    if with_lints {
+fn build(arguments: &Arguments) -> Result<()> {
+    ensure!(rustix::process::geteuid().is_root(), "the end-to-end tests need root; `cargo test` and --unit do not");
+    if arguments.with_lints() {
         lint::formatting()?;
     }
-    setup::run(setup::Arguments { tests: false, bench: false })?;
-    let build = || both(build_ebpf::run, build_ui::run).and_then(|_| build_tests());
-    both(build, || setup::tools(setup::Arguments { tests: true, bench: false }))?;
+    let has_unit_tests = arguments.parts.is_empty() && arguments.area.is_none() && arguments.containerd.is_none();
+    build::tests(arguments.purpose(), if has_unit_tests { &ALL_TESTS } else { &END_TO_END })
+}
+
+fn run_tests(arguments: &Arguments, mut runner: Runner<'_>) -> Result<()> {
     if let Some(version) = arguments.containerd {
-        return with_containerd(version, arguments.all, report);
+        return runner.with_containerd(version, arguments.all);
+    }
+    if let Some(area) = &arguments.area {
+        return runner.area(area, &arguments.nextest);
     }
     let mut outcomes = Vec::new();
     if arguments.parts.is_empty() {
-        unit_tests(with_lints, report)?;
-        outcomes.push(end_to_end_and_simulation(!arguments.all, report));
+        runner.unit_tests()?;
+        outcomes.push(runner.core(!arguments.all));
     }
     // A failure does not hide those of later parts.
-    let parts = if arguments.all { Part::value_variants() } else { &arguments.parts };
-    outcomes.extend(parts.iter().map(|part| part.run(with_lints, report)));
+    outcomes.extend(arguments.parts().iter().map(|part| match arguments.nextest.as_slice() {
+        [] => runner.part(*part),
+        nextest => runner.tests_of(*part, nextest),
+    }));
     let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\nerror: "));
     Ok(())
 }
 
-/// Runs the unit tests of Rust and of the web UI, beside the lints.
-fn unit_tests(with_lints: bool, report: &mut Report) -> Result<()> {
-    let rust = || {
-        report.run("unit and property tests", "default", |tests| {
-            tests.args(["--filterset", "not package(warren-tests)"]);
-        })
-    };
-    let others = || {
-        if with_lints {
-            lint::all()?;
-        }
-        step("unit tests of the web UI", node::command("npm")?.args(["test", "--silent"]))
-    };
-    both(rust, others).map(drop)
-}
-
-/// Runs the end-to-end tests of the default set. .config/nextest.toml says which run in parallel.
-fn end_to_end_and_simulation(may_retry: bool, report: &mut Report) -> Result<()> {
-    let path = node::path()?;
-    let retries = may_retry.then(specification::retry_uncited).transpose()?;
-    let mut end_to_end = |what: &str, filter: &str| {
-        report.run(what, "e2e", |tests| {
-            tests.args(["--filterset", &format!("package(warren-tests) & {filter}")]).args(&retries).env("PATH", &path);
-        })
-    };
-    // Even at idle priority, the simulation would delay the tests that measure time.
-    let alone = end_to_end("end-to-end tests that need the machine to themselves", "group(alone)");
-    let simulate = || SEEDS.into_iter().try_for_each(|(scenario, seeds)| sim::run_when_idle(scenario, seeds));
-    let others = both(|| end_to_end("end-to-end tests", "not group(alone)"), simulate);
-    alone.and(others.map(drop))
-}
-
-fn with_containerd(version: containerd::Version, with_slow: bool, report: &mut Report) -> Result<()> {
-    let previous =
-        with_slow.then(|| collector::build().and_then(|()| upgrade::build(upgrade::LATEST_RELEASE))).transpose()?;
-    let path = version.path()?;
-    report.run("end-to-end tests", "e2e", |tests| {
-        tests.args(["--filterset", "package(warren-tests)"]).env("PATH", path);
-        if let Some(previous) = previous {
-            tests.arg("--ignore-default-filter").env(upgrade::VARIABLE, previous);
-        }
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, fs};
+    use std::collections::BTreeSet;
 
-    use crate::run::workspace;
+    use super::*;
 
     #[test]
     fn all_end_to_end_tests_are_compiled() {
-        let directory = workspace().join("tests/tests");
-        let main = fs::read_to_string(directory.join("main.rs")).expect("readable");
-        for file in fs::read_dir(directory).expect("readable").flatten() {
-            let name = file.file_name().to_string_lossy().into_owned();
-            let module = name.strip_suffix(".rs").filter(|module| *module != "main");
-            assert!(module.is_none_or(|module| main.contains(&format!("\nmod {module};\n"))), "main.rs lacks {name}");
+        let mut directories = vec![workspace().join("tests/tests")];
+        while let Some(directory) = directories.pop() {
+            let parents = [directory.join("main.rs"), directory.join("mod.rs"), directory.with_extension("rs")];
+            let parent = parents.iter().find_map(|file| fs::read_to_string(file).ok()).unwrap_or_default();
+            for path in fs::read_dir(&directory).expect("readable").map(|entry| entry.expect("readable").path()) {
+                let is_module =
+                    path.extension().is_some_and(|extension| extension == "rs") || path.join("mod.rs").exists();
+                if is_module && !parents.contains(&path) {
+                    let declaration = format!("mod {};", path.file_stem().expect("a name").display());
+                    let is_declared = parent.lines().any(|line| line.trim_start_matches("pub(crate) ") == declaration);
+                    assert!(is_declared, "no module declares {}", path.display());
+                }
+                directories.extend(path.is_dir().then_some(path));
+            }
         }
+    }
+
+    #[test]
+    fn each_part_runs_nightly() {
+        let workflow = fs::read_to_string(workspace().join(".github/workflows/nightly.yml")).expect("readable");
+        let parts: Vec<_> = Part::value_variants().iter().map(Part::to_string).collect();
+        assert!(workflow.contains(&format!("part: [{}]", parts.join(", "))), "{parts:?}");
     }
 
     #[test]

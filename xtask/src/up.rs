@@ -29,10 +29,9 @@ use rustix::{
 use serde_json::Value;
 
 use crate::{
-    build_ebpf, build_ui,
+    build,
     network::Before,
-    run::{both, build, cargo, find, step, target},
-    setup,
+    run::{find, target},
 };
 
 #[derive(Debug, clap::Args)]
@@ -98,7 +97,7 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<()> {
         bail!("this must run as root: it runs containers and loads BPF programs");
     }
     if !arguments.no_build {
-        build_programs(if arguments.release { "release" } else { "dev" })?;
+        build::demo(arguments.release)?;
     }
     arguments.check()?;
     arguments.ingress_addr = available(arguments.ingress_addr)?;
@@ -128,24 +127,6 @@ pub(crate) fn run(mut arguments: Arguments) -> Result<()> {
         return outcome.and(Err(error));
     }
     outcome
-}
-
-/// Installs what is missing, and builds the eBPF programs, the web UI and Warren.
-fn build_programs(profile: &str) -> Result<()> {
-    setup::tools(setup::Arguments { tests: false, bench: false })?;
-    // Only the agent needs the eBPF programs, and their toolchain often keeps just one processor busy.
-    // Not --quiet: the first build takes minutes.
-    let ingress = || step("building the ingress", &mut build(cargo(), profile, ["warren-ingress"]));
-    let probes = || build_ebpf::setup().and_then(|()| build_ebpf::run());
-    // Fetching its packages takes time, but hardly a processor.
-    let pages = || {
-        if let Err(error) = build_ui::run() {
-            say!("warning: continuing without building the web UI: {error:#}");
-        }
-        Ok(())
-    };
-    both(ingress, || both(probes, pages))?;
-    step("building Warren", &mut build(cargo(), profile, ["warren"]))
 }
 
 /// Returns `wanted`, or another port of its IP address if it is taken.

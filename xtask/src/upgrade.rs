@@ -10,16 +10,18 @@ use std::{
 use anyhow::{Context as _, Result};
 
 use crate::{
-    build_ebpf,
-    run::{build_tests, capture, cargo, nextest, step, target, workspace},
-    setup,
+    build, build_ebpf,
+    run::{END_TO_END, capture, cargo, nextest, step, target, workspace},
+    setup::Purpose,
 };
 
 /// The commit of the latest release.
-pub(crate) const LATEST_RELEASE: &str = "7c1a21c4";
-/// The releases from which `cargo xtask test --all` upgrades. Only the earlier one has the leader that the CLI's
-/// module `compat` is for.
-pub(crate) const TESTED_RELEASES: [&str; 2] = [LATEST_RELEASE, "7d7bbf7"];
+pub(crate) const LATEST_RELEASE: &str = "a7b61abe";
+/// The releases from which `cargo xtask test --all` upgrades. The earlier ones have the leaders that the CLI's module
+/// `compat` is for.
+pub(crate) const TESTED_RELEASES: [&str; 3] = [LATEST_RELEASE, "7c1a21c4", "7d7bbf7"];
+/// In the name of each test that starts the earlier programs. Some are also in `features`, with the current ones.
+pub(crate) const TESTS: &str = "upgrade::";
 /// Environment variable that tells the tests where the earlier programs are.
 pub(crate) const VARIABLE: &str = "WARREN_PREVIOUS";
 
@@ -31,18 +33,11 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) fn run(Arguments { from }: Arguments) -> Result<()> {
-    setup::run(setup::Arguments { tests: true, bench: false })?;
+    build::tests(Purpose::Core, &END_TO_END)?;
     let programs = build(&from)?;
-    build_ebpf::run()?;
-    build_tests()?;
     let mut tests = nextest("e2e");
-    select(&mut tests, &programs);
+    tests.args(END_TO_END).arg(TESTS).env(VARIABLE, programs);
     step(&format!("upgrading from {from}"), &mut tests)
-}
-
-/// Makes nextest run the tests that start an earlier release's programs, which are in this directory.
-pub(crate) fn select(tests: &mut Command, programs: &Path) {
-    tests.args(["--ignore-default-filter", "upgrade::"]).env(VARIABLE, programs);
 }
 
 fn git(directory: &Path) -> Command {
@@ -79,6 +74,7 @@ pub(crate) fn build(revision: &str) -> Result<PathBuf> {
         // file names than theirs.
         .env("CARGO_BUILD_BUILD_DIR", target())
         .env("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false")
+        .env("CARGO_INCREMENTAL", "0")
         .env("CARGO_TARGET_DIR", sources.join("target"))
         .env_remove("WARREN_EBPF_OBJECT");
     step(&format!("building {revision}"), &mut build)?;

@@ -1,4 +1,4 @@
-//! What the comparison with Compose in `tests/tests/compose_config.rs` cannot show: places, messages and limits.
+//! What the comparison with Compose in `tests/tests/compose/config.rs` cannot show: places, messages and limits.
 
 use std::{fs, path::Path, time::Duration};
 

@@ -167,7 +167,7 @@ services:
 #[cfg(target_arch = "x86_64")]
 #[test]
 fn each_command_and_option_of_docker_is_known() {
-    let docker = warren_tests::tool("compose-5.5.1/docker-compose");
+    let docker = warren_tests::tool("docker-compose-5.5.1/docker-compose");
     let help = |command: &[&str]| World::run(Command::new(&docker).args(command).arg("--help")).succeeded();
     let warren = |words: &[&str]| World::run(World::binary("warren").arg("compose").args(words));
     let commands = regex::Regex::new(r"(?m)^  ([a-z]+)  ").expect("a pattern");

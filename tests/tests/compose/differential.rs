@@ -109,7 +109,7 @@ fn docker_gives_the_recorded_reports() {
     let _ = project
         .shell("docker load -i probe.tar; docker volume create outside; docker network create outside")
         .succeeded();
-    let compose = tool("compose-5.5.1/docker-compose");
+    let compose = tool("docker-compose-5.5.1/docker-compose");
     let reports = observe(|arguments| project.shell(&format!("'{}' {arguments}", compose.display())));
     let lines = reports.iter().map(|(topic, value)| format!("{topic}: {value}").trim_end().to_owned() + "\n");
     assert_recorded(&fixture("docker.txt"), &lines.collect::<String>());

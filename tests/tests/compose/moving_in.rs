@@ -23,7 +23,7 @@ fn a_project_moves_in_from_docker_with_its_data() {
     let docker =
         Docker::start(&world, &["--bridge", "none", "--iptables=false", "--cgroup-parent", &world.cgroup_parent()]);
     let mut project = Project::new(&world, COMPOSE);
-    let program = warren_tests::tool("compose-5.5.1/docker-compose").display().to_string();
+    let program = warren_tests::tool("docker-compose-5.5.1/docker-compose").display().to_string();
     project.environment.extend([("DOCKER_HOST", docker.socket.clone()), ("THEIRS", program)]);
     let shell = |line: &str| project.shell(line).succeeded();
     let written = shell(&format!("\"$THEIRS\" up -d; \"$THEIRS\" exec db sh -c '{WRITE}'; \"$THEIRS\" exec db {LIST}"));

@@ -6,11 +6,11 @@ use warren_tests::{
     Cli as _, Daemon, Hosts, Process, Registry, RegistryOptions, Requests, Site, Target, World, find, run, until,
 };
 
-use super::{
-    Project,
-    backups::{S3_KEY, serve},
+use super::Project;
+use crate::{
+    backups::scheduled::{S3_KEY, serve},
+    stacks::application::{Layer, postgres, push_images},
 };
-use crate::application::{Layer, postgres, push_images};
 
 const COMPOSE: &str = r#"
 x-database: &database {PGHOST: db, PGUSER: app, PGDATABASE: postgres, PGPASSWORD: "${PASSWORD}"}

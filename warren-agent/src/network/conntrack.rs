@@ -299,8 +299,9 @@ mod tests {
 
     use super::{super::namespace::in_thread, *};
 
-    /// Requires root. Compare <https://github.com/kubernetes/kubernetes/issues/135323>.
+    /// Compare <https://github.com/kubernetes/kubernetes/issues/135323>.
     #[test]
+    #[ignore = "needs root"]
     fn the_kernel_does_not_list_tcp_connections() {
         let listed = in_thread(|| {
             // SAFETY: the thread is new and ends with this closure.

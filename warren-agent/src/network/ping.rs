@@ -179,8 +179,8 @@ mod tests {
 
     use super::*;
 
-    /// Requires root.
     #[test]
+    #[ignore = "needs root"]
     fn only_replies_to_own_pings_are_received() {
         let [own, other] = [u32::MAX, 7].map(|token| Pinger::open(token).expect("a socket"));
         let target = BTreeSet::from([Ipv4Addr::new(127, 0, 0, 2)]);

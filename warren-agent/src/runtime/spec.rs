@@ -469,6 +469,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_nodes_policy_restricts_container_options() {
         let refused = |spec, policy: &Policy| {
             let options = ContainerOptions { policy: policy.clone(), ..options(spec) };

@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, bail};
 use super::{BOOTS, Tests, package::Package};
 use crate::{
     architecture::Architecture,
-    run::{cargo_for_tests, output, step},
+    run::{END_TO_END, cargo_for_tests, output, step},
     system::System,
 };
 
@@ -241,7 +241,8 @@ fn build_tests(architecture: Architecture) -> Result<PathBuf> {
     println!("==> building the end-to-end tests");
     let mut cargo = if architecture == Architecture::HOST { cargo_for_tests() } else { architecture.cargo()? };
     let built = cargo
-        .args(["build", "--quiet", "--locked", "--workspace", "--bins", "--test", TESTS])
+        .args(["build", "--quiet", "--locked", "--bins"])
+        .args(END_TO_END)
         .args(["--message-format", "json-render-diagnostics"])
         .stderr(Stdio::inherit())
         .output()?;

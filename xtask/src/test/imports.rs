@@ -6,9 +6,8 @@ use std::{
     path::Path,
 };
 
-use serde_json::Value;
-
-use crate::run::{cargo, workspace};
+use super::unit;
+use crate::run::workspace;
 
 /// A path in code, like `super::Node`.
 struct Name {
@@ -22,10 +21,8 @@ type Names = BTreeMap<String, Vec<Name>>;
 
 /// Returns the first source file of each library and program.
 fn crate_roots() -> Vec<String> {
-    let output = cargo().args(["metadata", "--no-deps", "--format-version", "1"]).output().expect("cargo runs");
-    let metadata: Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let packages = metadata["packages"].as_array().expect("a list").iter();
-    let targets = packages.flat_map(|package| package["targets"].as_array().expect("a list"));
+    let packages = unit::packages().expect("cargo runs");
+    let targets = packages.iter().flat_map(|package| package["targets"].as_array().expect("a list"));
     let targets = targets.filter(|target| target["kind"][0] == "lib" || target["kind"][0] == "bin");
     targets.map(|target| target["src_path"].as_str().expect("a path").to_owned()).collect()
 }

@@ -11,8 +11,8 @@ use serde_json::Value;
 use warren_ebpf_build::Compiler;
 
 use crate::{
-    node,
-    run::{BUILD_TESTS, capture, cargo, cargo_for_tests, step, workspace},
+    conda, node,
+    run::{ALL_TESTS, capture, cargo, cargo_for_tests, step, toolchain, workspace},
     setup,
 };
 
@@ -22,23 +22,38 @@ const UNLINTED: [&str; 12] = [
     "deploy/packages/scripts/postinstall.sh",
     "deploy/packages/scripts/postremove.sh",
     "deploy/packages/scripts/preremove.sh",
-    "tests/tests/acme.py",
-    "tests/tests/dns_hook.py",
-    "tests/tests/packages.sh",
-    "tests/tests/packages_deb.sh",
-    "tests/tests/packages_rpm.sh",
-    "tests/tests/platforms_kubernetes.sh",
-    "tests/tests/platforms_systemd.sh",
-    "tests/tests/upstream.py",
+    "tests/tests/ingress/acme.py",
+    "tests/tests/ingress/dns_hook.py",
+    "tests/tests/install/packages.sh",
+    "tests/tests/install/packages_deb.sh",
+    "tests/tests/install/packages_rpm.sh",
+    "tests/tests/install/platforms_kubernetes.sh",
+    "tests/tests/install/platforms_systemd.sh",
+    "tests/tests/ingress/upstream.py",
 ];
 
 pub(super) fn formatting() -> Result<()> {
+    if !toolchain::lints() {
+        return Ok(());
+    }
+    toolchain::install_linters()?;
     step("formatting", cargo().args(["fmt", "--all", "--check"]))
 }
 
-/// Lints Rust, TypeScript, Python and shell code. The tests and the web UI must have been built.
+/// Lints Rust, TypeScript, Python, shell and the workflows. The tests and the web UI must have been built.
 pub(super) fn all() -> Result<()> {
-    rust()?;
+    warnings(["build", "--bins"].into_iter().chain(ALL_TESTS))?;
+    if toolchain::lints() {
+        kernel_programs()?;
+    }
+    for (what, script) in [("types of the web UI", "check"), ("lints of the web UI", "lint")] {
+        step(what, node::command("npm")?.args(["run", "--silent", script]))?;
+    }
+    step("lints of the workflows", Command::new(conda::ACTIONLINT.program()?).current_dir(workspace()))?;
+    scripts()
+}
+
+fn kernel_programs() -> Result<()> {
     step(
         "lints of the kernel programs",
         cargo()
@@ -48,17 +63,17 @@ pub(super) fn all() -> Result<()> {
             // sufficient.
             .env("RUSTC_BOOTSTRAP", "1")
             .env("CARGO_TARGET_DIR", workspace().join("target/ebpf-lints")),
-    )?;
-    for (what, script) in [("types of the web UI", "check"), ("lints of the web UI", "lint")] {
-        step(what, node::command("npm")?.args(["run", "--silent", script]))?;
-    }
-    scripts()
+    )
 }
 
-/// Fails if clippy warned during the build. cargo repeats the warnings of crates that it does not compile again.
-fn rust() -> Result<()> {
+/// Fails if clippy warned during this command of cargo, which repeats the warnings of crates that it does not compile
+/// again.
+pub(super) fn warnings<'a>(build: impl IntoIterator<Item = &'a str>) -> Result<()> {
+    if !toolchain::lints() {
+        return Ok(());
+    }
     println!("==> lints");
-    let messages = capture(cargo_for_tests().args(BUILD_TESTS).arg("--message-format=json"))?;
+    let messages = capture(cargo_for_tests().args(build).args(["--locked", "--message-format=json"]))?;
     let messages = messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
     match messages.filter(|message| message["message"]["level"] == "warning").count() {
         0 => Ok(()),
@@ -131,7 +146,7 @@ pub(super) fn documentation() -> Result<()> {
         "documentation",
         cargo()
             .args(["doc", "--quiet", "--workspace", "--no-deps", "--locked", "--document-private-items"])
-            .env("RUSTDOCFLAGS", "--deny warnings"),
+            .envs(toolchain::lints().then_some(("RUSTDOCFLAGS", "--deny warnings"))),
     )
 }
 
@@ -143,8 +158,8 @@ mod tests {
     fn scripts_are_recognised_by_extension_or_first_line() {
         let of = |file: &str| language(&workspace().join(file));
         assert_eq!(of(".ci/run"), Some(Language::Shell));
-        assert_eq!(of("tests/tests/packages.sh"), Some(Language::Shell));
-        assert_eq!(of("tests/tests/acme.py"), Some(Language::Python));
+        assert_eq!(of("tests/tests/install/packages.sh"), Some(Language::Shell));
+        assert_eq!(of("tests/tests/ingress/acme.py"), Some(Language::Python));
         assert_eq!(of("warren-agent-ebpf/src/main.rs"), None);
     }
 }

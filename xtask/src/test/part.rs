@@ -1,22 +1,15 @@
-//! The slow checks that `cargo xtask test --all` adds. No part repeats the default set or another part.
+//! The checks that `cargo xtask test --all` adds. No part repeats the default run or another part.
 
-use anyhow::Result;
+use std::fmt;
 
-use super::{lint, report::Report};
-use crate::{architecture::Architecture, collector, fuzz, kernels, node, upgrade};
+use clap::ValueEnum;
 
-/// The kernels to boot. 6.12 is omitted because it has problems in the emulation; see CONTRIBUTING.md.
-const KERNELS: [&str; 2] = ["5.10", "6.1"];
+use crate::setup::Purpose;
 
-// Filters among the end-to-end tests that .config/nextest.toml leaves out by default. All others are in `Part::Load`.
-const UPGRADE: &str = "test(/^upgrade::/)";
-const PACKAGES: &str = "test(/^packages::/)";
-const GUIDES: &str = "test(/^manual::/)";
-const SUITES: &str =
-    "test(/^collector::/) | test(/^compose::differential::/) | test(/^framing::/) | test(/^suites::/) | test(/^ui::/)";
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(super) enum Part {
+    /// The other end-to-end tests of each area, more seeds of the simulation, and the benchmark's unit tests.
+    Features,
     /// Upgrades from earlier releases, which are built for that.
     Upgrade,
     /// The .deb and the .rpm, `cargo install`, the documentation, and a type check of the client for macOS.
@@ -32,41 +25,18 @@ pub(super) enum Part {
 }
 
 impl Part {
-    /// Runs it. The tests must have been built.
-    pub(super) fn run(self, with_lints: bool, report: &mut Report) -> Result<()> {
+    /// Returns which tools it needs.
+    pub(super) fn purpose(self) -> Purpose {
         match self {
-            Self::Upgrade => upgrade::TESTED_RELEASES.into_iter().try_for_each(|release| {
-                let programs = upgrade::build(release)?;
-                report.run(&format!("upgrading from {release}"), "e2e", |tests| upgrade::select(tests, &programs))
-            }),
-            Self::Packages => {
-                slow_tests("packages", PACKAGES, report)?;
-                if with_lints {
-                    lint::documentation()?;
-                    lint::client()?;
-                }
-                Ok(())
-            }
-            Self::Suites => {
-                collector::build()?;
-                slow_tests("outside test suites", SUITES, report)?;
-                fuzz::ingress()
-            }
-            Self::Guides => slow_tests("transcripts of the guides", GUIDES, report),
-            Self::Kernels => kernels::test(kernels::select(&KERNELS)?, Architecture::HOST, true),
-            Self::Load => slow_tests(
-                "long runs under load",
-                &format!("not ({UPGRADE} | {PACKAGES} | {SUITES} | {GUIDES})"),
-                report,
-            ),
+            Self::Upgrade | Self::Kernels => Purpose::Core,
+            Self::Features | Self::Guides | Self::Load => Purpose::Features,
+            Self::Packages | Self::Suites => Purpose::AllTests,
         }
     }
 }
 
-fn slow_tests(what: &str, filter: &str, report: &mut Report) -> Result<()> {
-    let filter = format!("package(warren-tests) & not default() & ({filter})");
-    let path = node::path()?;
-    report.run(what, "e2e", |tests| {
-        tests.args(["--ignore-default-filter", "--filterset", &filter]).env("PATH", path);
-    })
+impl fmt::Display for Part {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.to_possible_value().ok_or(fmt::Error)?.get_name())
+    }
 }

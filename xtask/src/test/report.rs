@@ -1,6 +1,6 @@
 //! Which tests were slowest, and which passed only at a retry, from the reports that nextest writes.
 
-use std::{cmp::Reverse, fs, process::Command, time::Duration};
+use std::{cmp::Reverse, ffi::OsStr, fs, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result};
 
@@ -33,6 +33,13 @@ impl Report {
         let results = fs::read_to_string(&junit).map_err(anyhow::Error::from).and_then(|xml| parse(&xml));
         let recorded = results.map(|results| self.0.extend(results));
         outcome.and(recorded.with_context(|| format!("reading {}", junit.display())))
+    }
+
+    /// Runs unit tests, with further `arguments` for nextest. Those that need root are marked as ignored.
+    pub(super) fn unit_tests(&mut self, what: &str, arguments: &[impl AsRef<OsStr>]) -> Result<()> {
+        self.run(what, "default", |tests| {
+            tests.args(rustix::process::geteuid().is_root().then_some("--run-ignored=all")).args(arguments);
+        })
     }
 
     pub(super) fn print(mut self) {

@@ -34,7 +34,7 @@ fn citations(specification: &str) -> impl Iterator<Item = Citation<'_>> {
 /// Returns nextest's filter for the end-to-end tests that are cited.
 fn cited_filter(specification: &str) -> String {
     let filters = citations(specification).filter_map(|Citation { file, test, includes_file }| {
-        let module = file.strip_prefix("tests/tests/")?.replace('/', "::");
+        let module = file.strip_prefix("tests/tests/")?.trim_end_matches("/mod").replace('/', "::");
         Some(if includes_file { format!("test(/^{module}::/)") } else { format!("test(/^{module}::(.*::)?{test}$/)") })
     });
     Vec::from_iter(filters.collect::<BTreeSet<_>>()).join(" | ")

@@ -357,6 +357,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn capabilities_depend_on_the_containers_user() {
         let spec = v1::ContainerSpec { env: [("A".to_owned(), "2".to_owned())].into(), ..Default::default() };
         let identity = Identity { uid: 7, gid: 8, groups: vec![9], home: "/home/seven".to_owned() };
@@ -391,6 +392,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn capabilities_are_dropped_and_then_added() {
         let set = |add: &[&str], drop: &[&str]| {
             let own = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();

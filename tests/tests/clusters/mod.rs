@@ -1,0 +1,15 @@
+//! Managers and nodes: membership, failover, restarts and faults.
+
+mod addresses;
+mod alone;
+pub(crate) mod conditions;
+mod faults;
+mod maintenance;
+mod managers;
+mod nodes;
+mod placement;
+mod reboot;
+mod recovery;
+mod restarts;
+mod slow_links;
+mod soak;

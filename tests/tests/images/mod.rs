@@ -1,0 +1,6 @@
+//! Pulling, importing and pushing images.
+
+mod inspections;
+mod pulls;
+mod pushes;
+mod registries;

@@ -1,0 +1,10 @@
+//! Trying, installing and upgrading Warren, and following its manual.
+
+mod machines;
+pub(crate) mod manual;
+mod packages;
+mod platforms;
+mod readme;
+mod schemas;
+mod up;
+mod upgrade;

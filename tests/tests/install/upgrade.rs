@@ -1,0 +1,104 @@
+//! An upgrade from the programs of the previous release, which `cargo xtask upgrade` builds. Without them, this tests
+//! the same steps with the current programs.
+
+use std::{net::SocketAddr, time::Duration};
+
+use warren_manager::state::SCHEMA;
+use warren_tests::{
+    Answer, Cli as _, DnsServer, EXIT_ON_SIGTERM, Process, Requests, Server, Target, Transport, World, ask,
+    cluster::{self, Manager},
+    is_first_release, of_previous_release, until,
+};
+
+use crate::{backups::state_recovery::assert_all_in_default, ingress::serving::curl};
+
+#[test]
+fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
+    let mut world = World::with_containerd("release");
+    let policy = ["--allow-host-path", "/"];
+    let earlier_policy: &[&str] = if is_first_release() { &[] } else { &policy };
+    let mut managers = ["m1", "m2", "m3"].map(|name| Manager::new(&world, name).with(earlier_policy));
+    managers.iter_mut().for_each(|manager| manager.is_previous = true);
+    let token = cluster::found(&mut managers);
+    world.join(&token, &managers[0].address());
+    world.agent =
+        Some(Process::start("agent", &mut of_previous_release(world.agent_command()), world.directory.path()));
+    world.wait_ready();
+    world.use_manager(managers[0].socket());
+    let mut server = Server { delay_ms: 0, ..Server::new(2) };
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
+    let create_ingress = |world: &World| {
+        let _ = world.warren(&["ingress", "create", "api", "--service", "api", "--port", "8000"]).succeeded();
+        until("the ingress answers", || (curl(&["http://a.example/"]).stdout == "version=1\n").then_some(()));
+    };
+    let client = |port: u16| {
+        Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], port))), false, 1, Duration::from_millis(20))
+    };
+    let direct = format!("http://127.0.0.1:{}/", server.port);
+    // The first release does not wait until containers listen.
+    until("both containers listen", || (0..10).all(|_| curl(&[&direct]).code == 0).then_some(()));
+    let mut clients = vec![client(server.port)];
+    if !is_first_release() {
+        create_ingress(&world);
+        clients.push(client(80));
+    }
+    let starts = |world: &World| world.agent_metrics().sum("warren_container_start_duration_seconds_count", &[]);
+    let before = (world.tasks(), starts(&world));
+    assert_eq!((before.0.len(), before.1), (2, 2.0));
+
+    if managers[0].info().expect("it answers")["schema"].as_u64() < Some(17) {
+        assert!(world.warren(&["ui"]).failed(2).contains("until all managers run this version"));
+    }
+
+    // Managers first, one at a time. Both releases write and read the log meanwhile.
+    for one in 0..managers.len() {
+        managers[one].stop();
+        managers[one].is_previous = false;
+        managers[one].set_arguments(&policy);
+        managers[one].start();
+        cluster::wait_caught_up(&managers, one);
+        let _ = managers[one].warren(&["volume", "create", &format!("after-{one}")]).succeeded();
+    }
+    until("the schema is raised", || (managers[0].info()?["schema"] == SCHEMA).then_some(()));
+    assert!(world.agent.take().expect("it runs").terminate().success());
+    world.start_agent(&[]);
+    world.wait_ready();
+    assert_all_in_default(&managers[0]);
+    assert_eq!((world.tasks(), starts(&world)), before, "containers and counts stay");
+
+    if is_first_release() {
+        create_ingress(&world);
+    }
+    server.version = 2;
+    let _ = world.apply(&server.manifest(), &["--wait"]).succeeded();
+    assert_eq!((curl(&["http://a.example/"]).stdout.as_str(), starts(&world)), ("version=2\n", 4.0));
+    assert_eq!(world.warren(&["volume", "ls"]).succeeded().matches("after-").count(), 3);
+    world.create("api", 1, &["--stack", "staging", "--wait"], EXIT_ON_SIGTERM);
+    for requests in clients {
+        assert!(requests.answered() > 0);
+        let outcome = requests.stop();
+        assert!(outcome.failed.is_empty(), "{outcome:?}");
+    }
+}
+
+#[test]
+fn counts_of_the_previous_release_survive_an_upgrade_and_a_downgrade() {
+    let mut world = World::empty("release-counts");
+    let _server = DnsServer::start(world.dns_port);
+    for (round, is_previous) in (1..).zip([true, false, true, false]) {
+        // The first release cannot take over the counts of another one.
+        let is_previous = is_previous && (round == 1 || !is_first_release());
+        let observer = world.observer_command();
+        world.start_observer_as(if is_previous { of_previous_release(observer) } else { observer });
+        assert_eq!(ask(Transport::Udp4, world.dns_port, round, "nx.test", 1, 1), Answer::Code(3));
+        assert_eq!(ask(Transport::Udp4, world.dns_port, round, "drop.test", 1, 1), Answer::Nothing);
+        until("all rounds are counted", || {
+            let metrics = world.agent_metrics();
+            let counted = ["\"nxdomain\"", "\"timeout\""]
+                .map(|it| metrics.sum("warren_dns_queries_total", &[&format!("rcode={it}")]));
+            (counted == [f64::from(round); 2]).then_some(())
+        });
+        assert_eq!(world.agent_metrics().sum("warren_dns_sent_total", &[]), f64::from(2 * round));
+        assert!(world.agent.take().expect("it runs").terminate().success());
+    }
+}

@@ -1,0 +1,10 @@
+//! Addresses, service names, the overlay and firewalls.
+
+mod answers;
+mod connectivity;
+mod drift;
+mod firewalls;
+mod names;
+mod neighbours;
+mod peers;
+mod shared_network;

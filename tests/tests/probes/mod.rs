@@ -1,0 +1,11 @@
+//! What the eBPF programs count and time, in a cluster and in `warren-agent observe`.
+
+mod attribution;
+mod connections;
+mod contention;
+mod dns;
+mod failing_names;
+mod lifecycle;
+mod packets;
+mod reload;
+mod requests;
