@@ -32,11 +32,9 @@ jobs:
     env:
       CARGO_INCREMENTAL: 0
       RUSTUP_TOOLCHAIN: 1.95.0
-      # The checkout belongs to the runner's user.
-      GIT_CONFIG_COUNT: 1
-      GIT_CONFIG_KEY_0: safe.directory
-      GIT_CONFIG_VALUE_0: "*"
     steps:
+      # The checkout belongs to the runner's user.
+      - run: git config --system --add safe.directory '*'
       - uses: actions/checkout@v5
         with:
           # The part `upgrade` builds earlier releases.

@@ -83,6 +83,8 @@ const CORE_TOOLS: &[Tool] = &[
 ];
 
 const FEATURE_TOOLS: &[Tool] = &[
+    tool("pgrep", "procps", "finds processes in tests"),
+    tool("systemd-creds", "systemd", "binds secrets to the TPM in a test"),
     tool("dnsperf", "dnsperf", "generates DNS load in tests"),
     tool("faketime", "faketime", "gives programs another clock in tests"),
     tool("/usr/lib/python3/dist-packages/jsonschema/__init__.py", "python3-jsonschema", "validates manifests in tests"),
@@ -316,11 +318,7 @@ fn conda(directory: &Path, packages: &[&str]) -> Result<()> {
 
 /// Installs what `cargo xtask platforms` needs besides the tools for tests.
 pub(crate) fn platforms() -> Result<()> {
-    install_missing(&[
-        ("/lib/systemd/systemd", "systemd"),
-        (CNI_BRIDGE, "containernetworking-plugins"),
-        ("pgrep", "procps"),
-    ])?;
+    install_missing(&[(CNI_BRIDGE, "containernetworking-plugins")])?;
     let directory = tool_directory("kubernetes");
     if directory.join("bin/kubelet").exists() {
         return Ok(());

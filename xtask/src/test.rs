@@ -91,6 +91,10 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         return report.unit_tests(&format!("unit tests of {name}"), &[selection, arguments.nextest].concat());
     }
 
+    ensure!(
+        arguments.nextest.is_empty() || !arguments.parts.contains(&Part::Kernels),
+        "the part kernels does not use nextest"
+    );
     build(&arguments)?;
     let tiers = Tiers::read()?;
     let with_lints = arguments.with_lints();
@@ -107,7 +111,7 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
 }
 
 fn build(arguments: &Arguments) -> Result<()> {
-    ensure!(rustix::process::geteuid().is_root(), "the end-to-end tests need root; `cargo test` and --unit do not");
+    ensure!(rustix::process::geteuid().is_root(), "the end-to-end tests need root; plain `cargo test` does not");
     if arguments.with_lints() {
         lint::formatting()?;
     }

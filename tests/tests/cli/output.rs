@@ -565,6 +565,6 @@ fn command_output_matches_the_reviewed_snapshots() {
     }
     assert!(
         changed.is_empty(),
-        "commands say something else: run `WARREN_BLESS=1 cargo test -p warren-tests --test e2e output::` and read what changed{changed}"
+        "commands say something else: run `WARREN_BLESS=1 cargo xtask test --area cli -- output::` and read what changed{changed}"
     );
 }

@@ -1,6 +1,6 @@
 //! Decides whether Rust code is linted. Each release of Rust adds lints, so only one release can be the judge.
 
-use std::{process::Command, sync::LazyLock};
+use std::{env, process::Command, sync::LazyLock};
 
 use anyhow::Result;
 
@@ -9,11 +9,11 @@ use super::{output, step};
 /// The release whose warnings are errors: the workspace's `rust-version`.
 pub(crate) const LINTING_RELEASE: &str = env!("CARGO_PKG_RUST_VERSION");
 
-/// Whether this machine's compiler is of [`LINTING_RELEASE`].
+/// Whether this machine's compiler is of [`LINTING_RELEASE`], or `XTASK_ALWAYS_LINT` is set.
 pub(crate) fn lints() -> bool {
     static LINTS: LazyLock<bool> =
         LazyLock::new(|| output("rustc", &["--version"]).is_some_and(|version| is_of(&version, LINTING_RELEASE)));
-    *LINTS
+    *LINTS || env::var_os("XTASK_ALWAYS_LINT").is_some()
 }
 
 fn is_of(version: &str, release: &str) -> bool {

@@ -1,4 +1,4 @@
-//! The checks that `cargo xtask test --all` adds. No part repeats the default run or another part.
+//! The checks that `cargo xtask test --all` adds.
 
 use std::fmt;
 
