@@ -189,6 +189,34 @@ fn exec_commands_end_when_their_client_disconnects() {
     assert!(left.wait().expect("a child").success());
 }
 
+/// The shim opens a command's pipes after it has started. Without their reader it gives up, and never learns the pid.
+#[test]
+fn a_command_whose_agent_dies_during_its_start_is_killed_by_the_next() {
+    const RUNTIME: &str = r#"#!/bin/sh
+runc "$@" || exit
+case "$*" in *" exec "*) until [ -e "$0.go" ]; do sleep 0.1; done; esac
+"#;
+    let mut world = World::with_containerd("exec-start");
+    let runtime = world.path("slow");
+    fs::write(&runtime, RUNTIME).expect("writable");
+    fs::set_permissions(&runtime, fs::Permissions::from_mode(0o755)).expect("its own file");
+    world.start_manager();
+    world.start_agent(&["--oci-runtime", &runtime.to_string_lossy()]);
+    world.wait_ready();
+    let web = Inside::of(&world, "web", &[]);
+
+    let mut client = spawn(&world, &["web-1", "sleep", "1001"]);
+    until("it runs", || runs(&world, &web, "sleep 1001").then_some(()));
+    world.agent.take().expect("it runs").kill();
+    let _ = client.wait();
+    fs::write(world.path("slow.go"), "").expect("writable");
+
+    world.start_agent(&[]);
+    until("it is gone", || (!runs(&world, &web, "sleep 1001")).then_some(()));
+    world.wait_ready();
+    assert_eq!(Inside::only(&world, "web").pid, web.pid, "the container goes on");
+}
+
 #[test]
 fn a_slow_exec_client_loses_no_output() {
     let world = World::with_warren("exec-slow");

@@ -116,9 +116,9 @@ impl Execution {
     pub(crate) async fn running(&self) -> Option<RunningCommand> {
         let request = api::GetRequest { container_id: self.container.clone(), exec_id: self.id.clone() };
         let answer = self.containerd.client().tasks().get(self.containerd.request(request)).await.ok()?;
-        let command = answer.into_inner().process.map(|process| process.pid).filter(|pid| *pid != 0)?;
+        let command = answer.into_inner().process.map(|process| process.pid).filter(|pid| *pid != 0);
         let (_, first) = self.containerd.task(&self.container).await.ok()??;
-        Some(RunningCommand { command, first })
+        (first != 0).then_some(RunningCommand { command, first })
     }
 
     /// Kills the processes that this one started and left running.
@@ -135,7 +135,12 @@ impl Execution {
     pub(crate) async fn kill(&self) -> Result<(), Error> {
         let running = self.running().await;
         self.kill_left(running).await;
-        self.signal(SIGKILL).await?;
+        if let Err(error) = self.signal(SIGKILL).await {
+            // If an agent died during the start, the shim has waited until now for a reader of the pipes, and answered
+            // nothing above. It takes the start as failed, but the process runs, and has its mark.
+            self.kill_left(self.running().await).await;
+            return Err(error);
+        }
         let _ = tokio::time::timeout(KILL_TIMEOUT, self.wait()).await;
         Ok(())
     }
@@ -259,7 +264,8 @@ impl Containerd {
 /// Process ids of a running command and of its container's first process, in the host's namespace.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunningCommand {
-    command: u32,
+    /// `None` if the shim has not learnt it.
+    command: Option<u32>,
     first: u32,
 }
 
@@ -274,12 +280,13 @@ impl RunningCommand {
             let all: Vec<_> = all.filter_map(|id| Some((id, Lineage::of(id)?))).collect();
             let mut doomed: BTreeSet<u32> = all
                 .iter()
-                .filter(|(id, lineage)| lineage.session == self.command || has(*id, mark))
+                .filter(|(id, lineage)| Some(lineage.session) == self.command || has(*id, mark))
                 .map(|(id, _)| *id)
                 .collect();
             loop {
                 let before = doomed.len();
-                let is_child = |lineage: &Lineage| lineage.parent == self.command || doomed.contains(&lineage.parent);
+                let is_child =
+                    |lineage: &Lineage| Some(lineage.parent) == self.command || doomed.contains(&lineage.parent);
                 let children: Vec<_> = all.iter().filter(|(_, lineage)| is_child(lineage)).map(|(id, _)| *id).collect();
                 doomed.extend(children);
                 if doomed.len() == before {
