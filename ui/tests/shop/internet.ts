@@ -1,5 +1,6 @@
 /** The world around the demo shop: a DNS server, a bank and customers. None of them keeps the process alive. */
 
+import { execFileSync } from "node:child_process";
 import { createSocket } from "node:dgram";
 import { readFileSync } from "node:fs";
 import http from "node:http";
@@ -42,12 +43,13 @@ export function serveDns(): void {
   socket.bind(53, cluster.router).unref();
 }
 
-/** Serves api.bank.example, which refuses connections for a fifth of the time. */
+/** Serves api.bank.example, which refuses every fifth connection. */
 export function serveBank(): void {
   const server = http.createServer((_, response) => response.end("approved"));
   server.listen(8443, cluster.router).unref();
-  setTimeout(() => server.close(), 1600).unref();
-  setTimeout(serveBank, 2000).unref();
+  // Closing the listener for a while would also reset the connections that wait in its queue.
+  const rule = "tcp dport 8443 tcp flags == syn numgen inc mod 5 == 0 reject with tcp reset";
+  execFileSync("nft", [`table inet bank { chain input { type filter hook input priority 0; ${rule}; }; }`]);
 }
 
 /** Sends about eight requests a second to the ingresses, in waves. */
