@@ -118,6 +118,44 @@ fn assert_has_stacks_of_the_release(manager: &Manager) {
     });
 }
 
+/// The fixture has a Compose project that ran, with a volume and a written mount. Its first revision, a backup and a
+/// notifier are in the snapshot, and a second of each in the log. `printed` has the release's output of some commands.
+#[test]
+fn backups_notifiers_and_projects_of_schema_18_are_readable() {
+    let world = World::empty("schema-18");
+    let mut manager = Manager::new(&world, "m1");
+    let directory = manager.directory.clone();
+    let fixture = format!("{FIXTURES}/manager-schema-18.tar.gz");
+    let _ = run("tar", &["-xzf", &fixture, "-C", &directory.display().to_string()]).succeeded();
+    let released = |file: &str| fs::read_to_string(directory.join(file)).expect("readable");
+    let json = |text: String| serde_json::from_str::<Value>(&text).expect("JSON");
+
+    // The second start also reads what this version has written.
+    for service in ["first", "second"] {
+        manager.start();
+        until("the schema is current", || (schema(&manager) == Some(SCHEMA.into())).then_some(()));
+        assert_eq!(manager.warren_line("--stack shop export").succeeded(), released("shop.yaml"));
+        for command in ["backup ls", "notifier ls", "secret ls", "stack history shop", "volume ls"] {
+            let before = json(released(&format!("printed/{}.json", command.replace(' ', "-"))));
+            let now = json(manager.warren_line(&format!("--stack shop {command} --format json")).succeeded());
+            assert!(extends(&now, &before), "{command} prints {now:#}\ninstead of {before:#}");
+        }
+        create_without_waiting(&manager, service, 0, &[]);
+        manager.kill();
+    }
+}
+
+/// Whether two values are equal but for fields that `later` adds.
+fn extends(later: &Value, earlier: &Value) -> bool {
+    match (later, earlier) {
+        (Value::Object(_), Value::Object(fields)) => fields.iter().all(|(name, value)| extends(&later[name], value)),
+        (Value::Array(later), Value::Array(earlier)) => {
+            later.len() == earlier.len() && later.iter().zip(earlier).all(|(later, earlier)| extends(later, earlier))
+        }
+        _ => later == earlier,
+    }
+}
+
 fn schema(manager: &Manager) -> Option<u64> {
     manager.info()?["schema"].as_u64()
 }
