@@ -1,10 +1,10 @@
 //! Runs the simulation of the control plane.
 
-use std::{ops::RangeInclusive, process::Command, thread};
+use std::{ops::RangeInclusive, process::Command};
 
 use anyhow::Result;
 
-use crate::run::{cargo_for_tests, step, target};
+use crate::run::{both, cargo_for_tests, step, target};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -43,14 +43,11 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     step("simulating the control plane", &mut sim)
 }
 
-/// Runs seeds of a scenario in the processor time that other tests leave. The simulation has a clock of its own,
-/// so no delay changes its result. It must have been built.
-pub(crate) fn run_when_idle(scenario: &str, seeds: RangeInclusive<u64>) -> Result<()> {
-    // Half of the processors: idle processes count towards the load average, by which the soak test relaxes its limits.
-    let jobs = thread::available_parallelism().map_or(1, |processors| processors.get().div_ceil(2));
-    let mut sim = Command::new("chrt");
-    sim.args(["--idle", "0"]).arg(target().join("debug/warren-sim"));
-    sim.args(["--quiet", "--scenario", scenario, "--jobs", &jobs.to_string()]);
-    sim.args(["--first", &seeds.start().to_string(), "--seeds", &seeds.count().to_string()]);
-    step(&format!("simulating {scenario}, in idle time"), &mut sim)
+/// Runs these scenarios side by side, each with its seeds. The simulation must have been built.
+pub(crate) fn run_seeds(scenarios: &[(&str, RangeInclusive<u64>)]) -> Result<()> {
+    let Some(((scenario, seeds), others)) = scenarios.split_first() else { return Ok(()) };
+    let first = seeds.start().to_string();
+    let mut sim = Command::new(target().join("debug/warren-sim"));
+    sim.args(["--quiet", "--scenario", scenario, "--first", &first, "--seeds", &seeds.clone().count().to_string()]);
+    both(|| step(&format!("simulating {scenario} from seed {first}"), &mut sim), || run_seeds(others)).map(drop)
 }

@@ -52,7 +52,8 @@ impl Runner<'_> {
 
     pub(super) fn core(&mut self, may_retry: bool) -> Result<()> {
         let retries = may_retry.then(specification::retry_uncited).transpose()?;
-        self.beside_simulation(Tier::Core, CORE_SEEDS, retries.as_slice())
+        let filter = self.tiers.filter(&[Tier::Core]);
+        sim::run_seeds(&CORE_SEEDS).and(self.end_to_end("end-to-end tests of the core", &filter, retries.as_slice()))
     }
 
     /// Runs an area's tests of both tiers, with further `arguments` for nextest.
@@ -85,7 +86,7 @@ impl Runner<'_> {
 
     pub(super) fn part(&mut self, part: Part) -> Result<()> {
         match part {
-            Part::Features => self.benchmark().and(self.beside_simulation(Tier::Part(part), FEATURE_SEEDS, &[])),
+            Part::Features => self.benchmark().and(sim::run_seeds(&FEATURE_SEEDS)).and(self.tests_of(part, &[])),
             Part::Kernels => kernels::test(kernels::select(&KERNELS)?, Architecture::HOST, true),
             Part::Suites => self.tests_of(part, &[]).and(fuzz::ingress()),
             Part::Packages if self.with_lints => {
@@ -116,18 +117,6 @@ impl Runner<'_> {
             lint::warnings(["test", "--no-run"].into_iter().chain(selection.iter().map(String::as_str)))?;
         }
         Ok(())
-    }
-
-    fn beside_simulation(&mut self, tier: Tier, seeds: Seeds, arguments: &[String]) -> Result<()> {
-        let filter = self.tiers.filter(&[tier]);
-        // Even at idle priority, the simulation would delay the tests that measure time.
-        let alone = format!("{filter} & group(alone)");
-        let alone = self.end_to_end("end-to-end tests that need the machine to themselves", &alone, arguments);
-        let others = both(
-            || self.end_to_end("end-to-end tests", &format!("{filter} - group(alone)"), arguments),
-            || seeds.into_iter().try_for_each(|(scenario, seeds)| sim::run_when_idle(scenario, seeds)),
-        );
-        alone.and(others.map(drop))
     }
 
     /// .config/nextest.toml says which tests run in parallel.
