@@ -60,20 +60,7 @@ impl Execs {
     pub(crate) fn start(containerd: Containerd, consoles: Consoles, directory: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&directory)?;
         for entry in fs::read_dir(&directory)? {
-            let entry = entry?;
-            if let Some((container, id)) = entry.file_name().to_str().and_then(|name| name.split_once('.')) {
-                let is_first = id.starts_with(ATTACH);
-                let left = Execution::new(containerd.clone(), container, if is_first { "" } else { id });
-                tokio::spawn(async move {
-                    if is_first {
-                        // Its worker deletes it.
-                        let _ = left.signal(SIGKILL).await;
-                    } else if left.kill().await.is_ok() {
-                        left.delete().await;
-                    }
-                });
-            }
-            fs::remove_dir_all(entry.path())?;
+            tokio::spawn(end_abandoned(containerd.clone(), entry?.path()));
         }
         Ok(Self { containerd, consoles, directory, running: Arc::default() })
     }
@@ -329,4 +316,23 @@ async fn hang_up(execution: &Execution) {
     }
     execution.kill_left(running).await;
     execution.delete().await;
+}
+
+/// Kills the command of an earlier agent that had its pipes in `directory`.
+async fn end_abandoned(containerd: Containerd, directory: PathBuf) {
+    match directory.file_name().and_then(|name| name.to_str()?.split_once('.')) {
+        // Its worker deletes it.
+        Some((container, id)) if id.starts_with(ATTACH) => {
+            let _ = Execution::new(containerd, container, "").signal(SIGKILL).await;
+        }
+        Some((container, id)) => {
+            let execution = Execution::new(containerd, container, id);
+            // Fails if the shim has given up the start, but the shim's record is there even then.
+            let _ = execution.kill().await;
+            execution.delete().await;
+        }
+        None => {}
+    }
+    // Last: the shim may take 30 s to answer, and if this agent dies too, the next one must find the command.
+    let _ = tokio::fs::remove_dir_all(&directory).await;
 }

@@ -211,6 +211,11 @@ case "$*" in *" exec "*) until [ -e "$0.go" ]; do sleep 0.1; done; esac
     let _ = client.wait();
     fs::write(world.path("slow.go"), "").expect("writable");
 
+    // This one dies while the shim still waits.
+    world.start_agent(&[]);
+    world.wait_ready();
+    world.agent.take().expect("it runs").kill();
+
     world.start_agent(&[]);
     until("it is gone", || (!runs(&world, &web, "sleep 1001")).then_some(()));
     world.wait_ready();
