@@ -22,7 +22,7 @@ use crate::{
 };
 use part::Part;
 use report::Report;
-use runner::Runner;
+use runner::{Retries, Runner};
 use tiers::Tiers;
 
 #[derive(Debug, clap::Args)]
@@ -51,23 +51,63 @@ pub(crate) struct Arguments {
     nextest: Vec<String>,
 }
 
+/// What a run consists of, unless it has only one crate's unit tests.
+#[derive(Clone, Copy, Debug)]
+enum Selection<'a> {
+    Default,
+    All,
+    Parts(&'a [Part]),
+    Area(&'a str),
+    Containerd { version: containerd::Version, with_slow: bool },
+}
+
 impl Arguments {
-    fn is_default(&self) -> bool {
-        self.parts().is_empty() && self.area.is_none() && self.containerd.is_none()
+    fn selection(&self) -> Selection<'_> {
+        match self {
+            Self { containerd: Some(version), all, .. } => Selection::Containerd { version: *version, with_slow: *all },
+            Self { area: Some(area), .. } => Selection::Area(area),
+            Self { all: true, .. } => Selection::All,
+            Self { parts, .. } if !parts.is_empty() => Selection::Parts(parts),
+            _ => Selection::Default,
+        }
+    }
+}
+
+impl Selection<'_> {
+    fn has_lints(self) -> bool {
+        matches!(self, Self::Default | Self::All | Self::Parts(_))
     }
 
-    fn with_lints(&self) -> bool {
-        !self.tests_only && self.area.is_none() && self.containerd.is_none() && self.nextest.is_empty()
+    fn build(self) -> Result<()> {
+        let (purpose, tests) = match self {
+            Self::Default => (Purpose::Core, ALL_TESTS),
+            Self::All => (Purpose::AllTests, ALL_TESTS),
+            Self::Parts(parts) => (parts.iter().map(|part| part.purpose()).fold(Purpose::Core, Ord::max), END_TO_END),
+            Self::Area(_) | Self::Containerd { with_slow: false, .. } => (Purpose::Features, END_TO_END),
+            Self::Containerd { with_slow: true, .. } => (Purpose::AllTests, END_TO_END),
+        };
+        build::tests(purpose, &tests)
     }
 
-    fn parts(&self) -> &[Part] {
-        if self.all { Part::value_variants() } else { &self.parts }
+    fn run(self, mut runner: Runner<'_>) -> Result<()> {
+        match self {
+            Self::Default => runner.unit_tests().and_then(|()| runner.core(Retries::Uncited)),
+            Self::All => {
+                runner.unit_tests()?;
+                all_of([runner.core(Retries::None), Self::Parts(Part::value_variants()).run(runner)])
+            }
+            Self::Parts(parts) => all_of(parts.iter().map(|part| runner.part(*part))),
+            Self::Area(area) => runner.area(area),
+            Self::Containerd { version, with_slow } => runner.with_containerd(version, with_slow),
+        }
     }
+}
 
-    fn purpose(&self) -> Purpose {
-        let without_parts = if self.is_default() { Purpose::Core } else { Purpose::Features };
-        self.parts().iter().map(|part| part.purpose()).max().unwrap_or(without_parts)
-    }
+/// Fails with all errors, so that one does not hide the later ones.
+fn all_of(outcomes: impl IntoIterator<Item = Result<()>>) -> Result<()> {
+    let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
+    ensure!(failures.is_empty(), "{}", failures.join("\nerror: "));
+    Ok(())
 }
 
 /// Returns the folders of the end-to-end tests.
@@ -95,50 +135,26 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
         arguments.nextest.is_empty() || !arguments.parts.contains(&Part::Kernels),
         "the part kernels does not use nextest"
     );
-    build(&arguments)?;
+    ensure!(rustix::process::geteuid().is_root(), "the end-to-end tests need root; plain `cargo test` does not");
+
+    let (selection, nextest) = (arguments.selection(), &arguments.nextest);
+    let with_lints = selection.has_lints() && !arguments.tests_only && nextest.is_empty();
+    if with_lints {
+        lint::formatting()?;
+    }
+    selection.build()?;
     let tiers = Tiers::read()?;
-    let with_lints = arguments.with_lints();
-    let outcome = run_tests(&arguments, Runner { tiers: &tiers, report: &mut report, with_lints });
+    let outcome = selection.run(Runner { tiers: &tiers, report: &mut report, with_lints, nextest });
+
     report.print();
     print_step_times(began);
     if with_lints && !toolchain::lints() {
         println!("==> the Rust code was not linted: that needs Rust {}", toolchain::LINTING_RELEASE);
     }
-    if arguments.is_default() {
+    if matches!(selection, Selection::Default) {
         tiers.print_rest();
     }
     outcome
-}
-
-fn build(arguments: &Arguments) -> Result<()> {
-    ensure!(rustix::process::geteuid().is_root(), "the end-to-end tests need root; plain `cargo test` does not");
-    if arguments.with_lints() {
-        lint::formatting()?;
-    }
-    let has_unit_tests = arguments.parts.is_empty() && arguments.area.is_none() && arguments.containerd.is_none();
-    build::tests(arguments.purpose(), if has_unit_tests { &ALL_TESTS } else { &END_TO_END })
-}
-
-fn run_tests(arguments: &Arguments, mut runner: Runner<'_>) -> Result<()> {
-    if let Some(version) = arguments.containerd {
-        return runner.with_containerd(version, arguments.all);
-    }
-    if let Some(area) = &arguments.area {
-        return runner.area(area, &arguments.nextest);
-    }
-    let mut outcomes = Vec::new();
-    if arguments.parts.is_empty() {
-        runner.unit_tests()?;
-        outcomes.push(runner.core(!arguments.all));
-    }
-    // A failure does not hide those of later parts.
-    outcomes.extend(arguments.parts().iter().map(|part| match arguments.nextest.as_slice() {
-        [] => runner.part(*part),
-        nextest => runner.tests_of(*part, nextest),
-    }));
-    let failures: Vec<_> = outcomes.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
-    ensure!(failures.is_empty(), "{}", failures.join("\nerror: "));
-    Ok(())
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
 //! Runs the tiers, once their tests are built.
 
-use std::ops::RangeInclusive;
+use std::{ffi::OsString, fs, ops::RangeInclusive};
 
 use anyhow::Result;
 use clap::ValueEnum as _;
 
 use super::{
-    lint,
+    all_of, lint,
     part::Part,
     report::Report,
     specification,
@@ -31,10 +31,29 @@ const BOTH_TIERS: [Tier; 2] = [Tier::Core, Tier::Part(Part::Features)];
 /// The kernels to boot. 6.12 is omitted because it has problems in the emulation; see CONTRIBUTING.md.
 const KERNELS: [&str; 2] = ["5.10", "6.1"];
 
+/// Which end-to-end tests get a second try.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Retries {
+    #[default]
+    None,
+    /// Those that the [`specification`] does not cite.
+    Uncited,
+}
+
+/// One run of end-to-end tests.
+#[derive(Debug, Default)]
+struct Run {
+    filter: String,
+    retries: Retries,
+    environment: Vec<(&'static str, OsString)>,
+}
+
 pub(super) struct Runner<'a> {
     pub(super) tiers: &'a Tiers,
     pub(super) report: &'a mut Report,
     pub(super) with_lints: bool,
+    /// Further arguments for nextest. With any, a part runs only its end-to-end tests.
+    pub(super) nextest: &'a [String],
 }
 
 impl Runner<'_> {
@@ -50,50 +69,41 @@ impl Runner<'_> {
         both(|| self.report.unit_tests("unit and property tests", &selection), others).map(drop)
     }
 
-    pub(super) fn core(&mut self, may_retry: bool) -> Result<()> {
-        let retries = may_retry.then(specification::retry_uncited).transpose()?;
-        let filter = self.tiers.filter(&[Tier::Core]);
-        sim::run_seeds(&CORE_SEEDS).and(self.end_to_end("end-to-end tests of the core", &filter, retries.as_slice()))
+    pub(super) fn core(&mut self, retries: Retries) -> Result<()> {
+        let run = Run { filter: self.tiers.filter(&[Tier::Core]), retries, ..Run::default() };
+        sim::run_seeds(&CORE_SEEDS).and(self.end_to_end("end-to-end tests of the core", run))
     }
 
-    /// Runs an area's tests of both tiers, with further `arguments` for nextest.
-    pub(super) fn area(&mut self, area: &str, arguments: &[String]) -> Result<()> {
+    /// Runs an area's tests of both tiers.
+    pub(super) fn area(&mut self, area: &str) -> Result<()> {
         let filter = format!("{} & test(/^{area}::/)", self.tiers.filter(&BOTH_TIERS));
-        self.end_to_end(&format!("end-to-end tests of {area}"), &filter, arguments)
-    }
-
-    /// Runs only the end-to-end tests of a part, with further `arguments` for nextest.
-    pub(super) fn tests_of(&mut self, part: Part, arguments: &[String]) -> Result<()> {
-        let filter = self.tiers.filter(&[Tier::Part(part)]);
-        if part == Part::Suites {
-            collector::build()?;
-        }
-        if part == Part::Upgrade {
-            let filter = format!("{filter} | test({})", upgrade::TESTS);
-            return upgrade::TESTED_RELEASES.into_iter().try_for_each(|release| {
-                let programs = upgrade::build(release)?;
-                self.report.run(&format!("upgrading from {release}"), "e2e", |tests| {
-                    tests
-                        .args(END_TO_END)
-                        .args(["--filterset", &filter])
-                        .args(arguments)
-                        .env(upgrade::VARIABLE, programs);
-                })
-            });
-        }
-        self.end_to_end(&format!("end-to-end tests of the part {part}"), &filter, arguments)
+        self.end_to_end(&format!("end-to-end tests of {area}"), Run { filter, ..Run::default() })
     }
 
     pub(super) fn part(&mut self, part: Part) -> Result<()> {
         match part {
-            Part::Features => self.benchmark().and(sim::run_seeds(&FEATURE_SEEDS)).and(self.tests_of(part, &[])),
+            Part::Upgrade => all_of(upgrade::TESTED_RELEASES.map(|release| self.upgrade(release))),
             Part::Kernels => kernels::test(kernels::select(&KERNELS)?, Architecture::HOST, true),
-            Part::Suites => self.tests_of(part, &[]).and(fuzz::ingress()),
-            Part::Packages if self.with_lints => {
-                self.tests_of(part, &[]).and(lint::documentation()).and(lint::client())
-            }
-            Part::Packages | Part::Upgrade | Part::Guides | Part::Load => self.tests_of(part, &[]),
+            _ if !self.nextest.is_empty() => self.tests_of(part),
+            Part::Features => self.benchmark().and(sim::run_seeds(&FEATURE_SEEDS)).and(self.tests_of(part)),
+            Part::Suites => self.tests_of(part).and(fuzz::ingress()),
+            Part::Packages if self.with_lints => self.tests_of(part).and(lint::documentation()).and(lint::client()),
+            Part::Packages | Part::Guides | Part::Load => self.tests_of(part),
         }
+    }
+
+    fn tests_of(&mut self, part: Part) -> Result<()> {
+        if part == Part::Suites {
+            collector::build()?;
+        }
+        let filter = self.tiers.filter(&[Tier::Part(part)]);
+        self.end_to_end(&format!("end-to-end tests of the part {part}"), Run { filter, ..Run::default() })
+    }
+
+    fn upgrade(&mut self, release: &str) -> Result<()> {
+        let filter = format!("{} | test({})", self.tiers.filter(&[Tier::Part(Part::Upgrade)]), upgrade::TESTS);
+        let environment = vec![(upgrade::VARIABLE, upgrade::build(release)?.into())];
+        self.end_to_end(&format!("upgrading from {release}"), Run { filter, environment, ..Run::default() })
     }
 
     pub(super) fn with_containerd(&mut self, version: containerd::Version, with_slow: bool) -> Result<()> {
@@ -104,9 +114,7 @@ impl Runner<'_> {
             tiers = Part::value_variants().iter().copied().map(Tier::Part).chain([Tier::Core]).collect();
             environment.push((upgrade::VARIABLE, upgrade::build(upgrade::LATEST_RELEASE)?.into()));
         }
-        self.report.run("end-to-end tests", "e2e", |tests| {
-            tests.args(END_TO_END).args(["--filterset", &self.tiers.filter(&tiers)]).envs(environment);
-        })
+        self.end_to_end("end-to-end tests", Run { filter: self.tiers.filter(&tiers), environment, ..Run::default() })
     }
 
     /// Tests and lints the benchmark, which the default run does not build.
@@ -120,10 +128,19 @@ impl Runner<'_> {
     }
 
     /// .config/nextest.toml says which tests run in parallel.
-    fn end_to_end(&mut self, what: &str, filter: &str, arguments: &[String]) -> Result<()> {
+    fn end_to_end(&mut self, what: &str, run: Run) -> Result<()> {
+        // The caller's `--filterset` narrows a default filter, but would widen another `--filterset`.
+        let mut settings = format!("[profile.e2e]\ndefault-filter = '{}'\n", run.filter);
+        if run.retries == Retries::Uncited {
+            settings += &specification::retry_uncited()?;
+        }
+        let file = tempfile::NamedTempFile::new()?;
+        fs::write(&file, settings)?;
+
         let path = node::path()?;
         self.report.run(what, "e2e", |tests| {
-            tests.args(END_TO_END).args(["--filterset", filter]).args(arguments).env("PATH", path);
+            tests.args(END_TO_END).arg(format!("--tool-config-file=xtask:{}", file.path().display()));
+            tests.args(self.nextest).env("PATH", path).envs(run.environment);
         })
     }
 }

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, fs};
 
 use anyhow::{Context as _, Result};
 
-use crate::run::{target, workspace};
+use crate::run::workspace;
 
 /// A test that enforces a promise.
 #[derive(Debug)]
@@ -40,12 +40,9 @@ fn cited_filter(specification: &str) -> String {
     Vec::from_iter(filters.collect::<BTreeSet<_>>()).join(" | ")
 }
 
-/// Returns the option that makes nextest retry the end-to-end tests that are not cited.
+/// Returns the settings that make nextest retry the end-to-end tests that are not cited.
 pub(super) fn retry_uncited() -> Result<String> {
-    let file = workspace().join(target()).join("nextest-retries.toml");
-    let cited = cited_filter(&read()?);
-    fs::write(&file, format!("[[profile.e2e.overrides]]\nfilter = 'not ({cited})'\nretries = 1\n"))?;
-    Ok(format!("--tool-config-file=xtask:{}", file.display()))
+    Ok(format!("[[profile.e2e.overrides]]\nfilter = 'not ({})'\nretries = 1\n", cited_filter(&read()?)))
 }
 
 #[cfg(test)]
