@@ -4,7 +4,10 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::run::{nextest, step};
+use crate::{
+    run::{nextest, step},
+    setup::{self, Purpose},
+};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -16,6 +19,7 @@ pub(crate) struct Arguments {
 const INPUTS: u64 = 1_000_000;
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    setup::tools(Purpose::UnitTests)?;
     step(&format!("giving each parser {} inputs", arguments.inputs), &mut tests("arbitrary_input", arguments.inputs))
 }
 

@@ -4,7 +4,10 @@ use std::{ops::RangeInclusive, process::Command};
 
 use anyhow::Result;
 
-use crate::run::{both, cargo_for_tests, step, target};
+use crate::{
+    run::{both, cargo_for_tests, step, target},
+    setup::{self, Purpose},
+};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
@@ -26,6 +29,7 @@ pub(crate) struct Arguments {
 const MANY: u64 = 30;
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
+    setup::tools(Purpose::Build)?;
     let mut build = cargo_for_tests();
     build.args(["build", "--quiet", "--workspace", "--bin", "warren-sim", "--locked"]);
     if arguments.seed.is_none() && arguments.seeds >= MANY {

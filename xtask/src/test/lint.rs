@@ -12,7 +12,7 @@ use warren_ebpf_build::Compiler;
 
 use crate::{
     conda, node,
-    run::{ALL_TESTS, capture, cargo, cargo_for_tests, step, toolchain, workspace},
+    run::{ALL_TESTS, capture, cargo, cargo_for_tests, find, step, toolchain, workspace},
     setup,
 };
 
@@ -49,8 +49,17 @@ pub(super) fn all() -> Result<()> {
     for (what, script) in [("types of the web UI", "check"), ("lints of the web UI", "lint")] {
         step(what, node::command("npm")?.args(["run", "--silent", script]))?;
     }
-    step("lints of the workflows", Command::new(conda::ACTIONLINT.program()?).current_dir(workspace()))?;
+    workflows()?;
     scripts()
+}
+
+/// Skipped on an architecture for which actionlint is not fetched, unless the machine has it.
+fn workflows() -> Result<()> {
+    let Some(actionlint) = find(&conda::ACTIONLINT.program()?.to_string_lossy()) else {
+        println!("==> the workflows were not linted: that needs actionlint");
+        return Ok(());
+    };
+    step("lints of the workflows", Command::new(actionlint).current_dir(workspace()))
 }
 
 fn kernel_programs() -> Result<()> {
