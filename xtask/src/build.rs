@@ -54,6 +54,9 @@ pub(crate) fn tests(purpose: Purpose, selection: &[&str]) -> Result<()> {
 /// Builds what the agent and the CLI embed. That waits for downloads and often keeps just one processor busy, so the
 /// ingress, which embeds nothing, is built beside it.
 fn embedded(mut ingress: Command, pages: impl FnOnce() -> Result<()> + Send) -> Result<()> {
-    setup::tools(Purpose::Build)?;
-    both(|| step("building the ingress", &mut ingress), || both(probes, pages)).map(drop)
+    let with_protoc = || {
+        setup::tools(Purpose::Build)?;
+        both(|| step("building the ingress", &mut ingress), pages)
+    };
+    both(with_protoc, probes).map(drop)
 }
