@@ -372,7 +372,7 @@ which runs a manager and an agent in one process: the services `warren-manager` 
 `warren-agent` do not read `warren.toml`. `token` is the login token for `warren login`, or the join token for `warren cluster join`
 (`WARREN_JOIN_TOKEN`).
 
-This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p warren-cli` updates it.
+This page is generated from the commands' options: `WARREN_BLESS=1 cargo xtask test --unit cli` updates it.
 
 ";
 
@@ -391,7 +391,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
         let documented = std::fs::read_to_string(path).expect("docs/reference/configuration.md exists");
         assert!(
             documented == text,
-            "docs/reference/configuration.md is out of date: run `WARREN_BLESS=1 cargo test -p warren-cli`"
+            "docs/reference/configuration.md is out of date: run `WARREN_BLESS=1 cargo xtask test --unit cli`"
         );
     }
 
@@ -472,7 +472,7 @@ This page is generated from the commands' options: `WARREN_BLESS=1 cargo test -p
             let reviewed = std::fs::read_to_string(directory.join(&file)).expect("readable");
             assert!(
                 reviewed == help,
-                "warren-cli/help/{file} is out of date: run `WARREN_BLESS=1 cargo test -p warren-cli` and read what changed"
+                "warren-cli/help/{file} is out of date: run `WARREN_BLESS=1 cargo xtask test --unit cli` and read what changed"
             );
         }
     }

@@ -287,7 +287,7 @@ pub fn markdown() -> String {
 
     let mut out = String::from(
         "# Metrics\n\n\
-         This page is generated from `crates/telemetry/src/table.rs` by `WARREN_BLESS=1 cargo test -p warren-telemetry`.\n\n\
+         This page is generated from `crates/telemetry/src/table.rs` by `WARREN_BLESS=1 cargo xtask test --unit telemetry`.\n\n\
          The column *endpoint* says who serves a metric: managers on port 9464 or agents on port 9465, unless configured \
          otherwise. `agent, manager`: each agent serves it for its own node, and the leader for all nodes. `both`: each \
          manager and agent serves it about itself.\n\n\
@@ -349,7 +349,7 @@ mod tests {
         let documented = std::fs::read_to_string(path).expect("docs/reference/metrics.md exists");
         assert!(
             documented == markdown(),
-            "docs/reference/metrics.md is out of date: run `WARREN_BLESS=1 cargo test -p warren-telemetry`"
+            "docs/reference/metrics.md is out of date: run `WARREN_BLESS=1 cargo xtask test --unit telemetry`"
         );
     }
 }

@@ -49,6 +49,6 @@ fn the_reference_is_up_to_date() {
     }
     assert!(
         std::fs::read_to_string(path).unwrap() == page,
-        "docs/reference/compose-keys.md is out of date: run `WARREN_BLESS=1 cargo test -p warren-compose`"
+        "docs/reference/compose-keys.md is out of date: run `WARREN_BLESS=1 cargo xtask test --unit compose`"
     );
 }
