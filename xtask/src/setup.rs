@@ -27,9 +27,10 @@ pub(crate) struct Arguments {
     bench: bool,
 }
 
-/// What tools are needed for. Each needs those of the ones before it too.
+/// What tools are needed for. From `Core` on, each needs those of all before it too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
+    Compile,
     /// Building and running Warren.
     Build,
     UnitTests,
@@ -50,17 +51,20 @@ const fn tool(program: &'static str, package: &'static str, why: &'static str) -
     Tool { program, package, why }
 }
 
-const BUILD_TOOLS: &[Tool] = &[
+const COMPILE_TOOLS: &[Tool] = &[
     tool("cc", "gcc", "compiles the C code of some Rust dependencies"),
     tool("protoc", "protobuf-compiler", "generates the wire contract's code"),
     tool("/usr/include/google/protobuf/timestamp.proto", "libprotobuf-dev", "is one of the types that it uses"),
+    tool("git", "git", "names the commit a binary is built from"),
+];
+
+const RUN_TOOLS: &[Tool] = &[
     tool("containerd", "containerd", "runs containers"),
     tool("runc", "runc", "runs containers"),
     tool("nft", "nftables", "loads containers' nftables rules"),
     tool("ip", "iproute2", "cleans up after `cargo xtask up`"),
     tool("tini-static", "tini", "is the init of containers that want one"),
     tool("busybox", "busybox-static", "is the demo image"),
-    tool("git", "git", "names the commit a binary is built from"),
 ];
 
 const UNIT_TEST_TOOLS: &[Tool] = &[tool("openssl", "openssl", "makes certificates in tests")];
@@ -153,13 +157,14 @@ pub(crate) fn with_toolchains(purpose: Purpose) -> Result<()> {
 /// Installs the tools for a purpose.
 pub(crate) fn tools(purpose: Purpose) -> Result<()> {
     let packaged = [
-        (Purpose::Build, BUILD_TOOLS),
-        (Purpose::UnitTests, UNIT_TEST_TOOLS),
-        (Purpose::Core, CORE_TOOLS),
-        (Purpose::Features, FEATURE_TOOLS),
-        (Purpose::AllTests, SLOW_TEST_TOOLS),
+        (true, COMPILE_TOOLS),
+        (purpose == Purpose::Build || purpose >= Purpose::Core, RUN_TOOLS),
+        (purpose >= Purpose::UnitTests, UNIT_TEST_TOOLS),
+        (purpose >= Purpose::Core, CORE_TOOLS),
+        (purpose >= Purpose::Features, FEATURE_TOOLS),
+        (purpose >= Purpose::AllTests, SLOW_TEST_TOOLS),
     ];
-    install_packages(packaged.into_iter().filter(|(first, _)| purpose >= *first).flat_map(|(_, tools)| tools))?;
+    install_packages(packaged.into_iter().filter(|(is_needed, _)| *is_needed).flat_map(|(_, tools)| tools))?;
     if purpose >= Purpose::UnitTests {
         install_nextest()?;
     }

@@ -29,7 +29,7 @@ pub(crate) struct Arguments {
 const MANY: u64 = 30;
 
 pub(crate) fn run(arguments: Arguments) -> Result<()> {
-    setup::tools(Purpose::Build)?;
+    setup::tools(Purpose::Compile)?;
     let mut build = cargo_for_tests();
     build.args(["build", "--quiet", "--workspace", "--bin", "warren-sim", "--locked"]);
     if arguments.seed.is_none() && arguments.seeds >= MANY {
