@@ -86,7 +86,7 @@ fn main() -> ExitCode {
         Command::Fuzz(arguments) => fuzz::run(arguments),
         Command::Kernels(arguments) => kernels::run(arguments),
         Command::Platforms => platforms::run(),
-        Command::Upgrade(arguments) => upgrade::run(arguments),
+        Command::Upgrade(arguments) => test::upgrade(&arguments.from),
         Command::Compose(arguments) => compose::run(arguments),
         Command::Deny => deny::run(),
         Command::Mixin => mixin::run(),

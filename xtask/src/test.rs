@@ -157,6 +157,12 @@ pub(crate) fn run(arguments: Arguments) -> Result<()> {
     outcome
 }
 
+/// Tests an upgrade from a tag or commit.
+pub(crate) fn upgrade(from: &str) -> Result<()> {
+    Selection::Parts(&[Part::Upgrade]).build()?;
+    Runner { tiers: &Tiers::read()?, report: &mut Report::default(), with_lints: false, nextest: &[] }.upgrade(from)
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! Tests an upgrade from the programs of an earlier release or commit.
+//! Builds the programs of an earlier release or commit, to test an upgrade from them.
 
 use std::{
     fs,
@@ -10,9 +10,8 @@ use std::{
 use anyhow::{Context as _, Result};
 
 use crate::{
-    build, build_ebpf,
-    run::{END_TO_END, capture, cargo, nextest, step, target, workspace},
-    setup::Purpose,
+    build_ebpf,
+    run::{capture, cargo, step, target, workspace},
 };
 
 /// The commit of the latest release.
@@ -29,15 +28,7 @@ pub(crate) const VARIABLE: &str = "WARREN_PREVIOUS";
 pub(crate) struct Arguments {
     /// Git tag or commit to upgrade from; by default the latest release.
     #[arg(default_value = LATEST_RELEASE)]
-    from: String,
-}
-
-pub(crate) fn run(Arguments { from }: Arguments) -> Result<()> {
-    build::tests(Purpose::Core, &END_TO_END)?;
-    let programs = build(&from)?;
-    let mut tests = nextest("e2e");
-    tests.args(END_TO_END).arg(TESTS).env(VARIABLE, programs);
-    step(&format!("upgrading from {from}"), &mut tests)
+    pub(crate) from: String,
 }
 
 fn git(directory: &Path) -> Command {

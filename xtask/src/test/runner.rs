@@ -71,7 +71,7 @@ impl Runner<'_> {
 
     pub(super) fn core(&mut self, retries: Retries) -> Result<()> {
         let run = Run { filter: self.tiers.filter(&[Tier::Core]), retries, ..Run::default() };
-        sim::run_seeds(&CORE_SEEDS).and(self.end_to_end("end-to-end tests of the core", run))
+        all_of([sim::run_seeds(&CORE_SEEDS), self.end_to_end("end-to-end tests of the core", run)])
     }
 
     /// Runs an area's tests of both tiers.
@@ -85,9 +85,9 @@ impl Runner<'_> {
             Part::Upgrade => all_of(upgrade::TESTED_RELEASES.map(|release| self.upgrade(release))),
             Part::Kernels => kernels::test(kernels::select(&KERNELS)?, Architecture::HOST, true),
             _ if !self.nextest.is_empty() => self.tests_of(part),
-            Part::Features => self.benchmark().and(sim::run_seeds(&FEATURE_SEEDS)).and(self.tests_of(part)),
-            Part::Suites => self.tests_of(part).and(fuzz::ingress()),
-            Part::Packages if self.with_lints => self.tests_of(part).and(lint::documentation()).and(lint::client()),
+            Part::Features => all_of([self.benchmark(), sim::run_seeds(&FEATURE_SEEDS), self.tests_of(part)]),
+            Part::Suites => all_of([self.tests_of(part), fuzz::ingress()]),
+            Part::Packages if self.with_lints => all_of([self.tests_of(part), lint::documentation(), lint::client()]),
             Part::Packages | Part::Guides | Part::Load => self.tests_of(part),
         }
     }
@@ -100,7 +100,7 @@ impl Runner<'_> {
         self.end_to_end(&format!("end-to-end tests of the part {part}"), Run { filter, ..Run::default() })
     }
 
-    fn upgrade(&mut self, release: &str) -> Result<()> {
+    pub(super) fn upgrade(&mut self, release: &str) -> Result<()> {
         let filter = format!("{} | test({})", self.tiers.filter(&[Tier::Part(Part::Upgrade)]), upgrade::TESTS);
         let environment = vec![(upgrade::VARIABLE, upgrade::build(release)?.into())];
         self.end_to_end(&format!("upgrading from {release}"), Run { filter, environment, ..Run::default() })
