@@ -699,7 +699,8 @@ fn each_reason_for_missing_probes_has_a_name() {
         ("mount -t bpf bpf /sys/fs/bpf && umount -l /sys/fs/cgroup", "-sys_admin", "no_cgroup2"),
         (BPFFS, "-sys_admin", "exclusive_program"),
     ] {
-        let script = format!("{prepare} && exec setpriv --bounding-set={dropped} \"$@\"");
+        // The shell of busybox prefers its own `setpriv`, which lacks this option.
+        let script = format!("{prepare} && exec {} --bounding-set={dropped} \"$@\"", find("setpriv").display());
         let mut observer = world.observer_command();
         observer.args(["--dns-cgroup", &exclusive, "--exit-delay-s", "600"]);
         let process = Process::start(reason, &mut unshared(&["--mount"], &script, &observer), world.directory.path());
