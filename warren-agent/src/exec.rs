@@ -323,16 +323,18 @@ async fn end_abandoned(containerd: Containerd, directory: PathBuf) {
     match directory.file_name().and_then(|name| name.to_str()?.split_once('.')) {
         // Its worker deletes it.
         Some((container, id)) if id.starts_with(ATTACH) => {
-            let _ = Execution::new(containerd, container, "").signal(SIGKILL).await;
+            let _ = Execution::new(containerd.clone(), container, "").signal(SIGKILL).await;
         }
         Some((container, id)) => {
-            let execution = Execution::new(containerd, container, id);
+            let execution = Execution::new(containerd.clone(), container, id);
             // Fails if the shim has given up the start, but the shim's record is there even then.
             let _ = execution.kill().await;
             execution.delete().await;
         }
         None => {}
     }
-    // Last: the shim may take 30 s to answer, and if this agent dies too, the next one must find the command.
-    let _ = tokio::fs::remove_dir_all(&directory).await;
+    // Last: the shim may take 30 s to answer, and if this agent or containerd dies, the next agent must try again.
+    if containerd.version().await.is_ok() {
+        let _ = tokio::fs::remove_dir_all(&directory).await;
+    }
 }
