@@ -188,7 +188,7 @@ pub(crate) fn router(
         .add_service(ExecServer::new(exec::Exec(context.clone(), relay.clone())))
         .add_service(StatsServer::new(stats::Stats(context.clone(), relay)))
         .add_service(HistoryServer::new(history::HistoryApi(context.clone())))
-        .add_service(VolumesServer::new(volumes::Volumes(context.clone())))
+        .add_service(VolumesServer::new(volumes::Volumes(context.clone(), transfers.clone())))
         .add_service(VolumeTransfersServer::new(transfers))
         .add_service(BackupsServer::new(backups))
         .add_service(IngressesServer::new(ingresses::Ingresses(context.clone())))

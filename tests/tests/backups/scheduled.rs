@@ -3,6 +3,7 @@
 mod machines;
 mod pauses;
 mod repositories;
+mod turns;
 
 use std::{fs, net::TcpStream, path::Path, process::Command};
 

@@ -60,7 +60,7 @@ pub(crate) struct Backups {
     /// Ids of the backups and restores that this manager runs. Any other running one is abandoned.
     running: Arc<Mutex<BTreeSet<String>>>,
     /// Admits one backup, check or change of the repository at a time.
-    turn: Arc<Semaphore>,
+    writer: Arc<Semaphore>,
     /// Restores share it, and pruning takes it for itself.
     readers: Arc<RwLock<()>>,
 }
@@ -84,8 +84,8 @@ impl Backups {
         });
         let total = meters.counter("warren_backups_total");
         RESULTS.iter().for_each(|(_, result)| total.add(0, &[KeyValue::new("result", *result)]));
-        let turn = Arc::new(Semaphore::new(1));
-        Self { context, transfers, leads, total, running: Arc::default(), turn, readers: Arc::default() }
+        let writer = Arc::new(Semaphore::new(1));
+        Self { context, transfers, leads, total, running: Arc::default(), writer, readers: Arc::default() }
     }
 
     /// Starts the backups that are due, and closes abandoned records, whenever this manager leads. Never returns.
@@ -122,7 +122,7 @@ impl Backups {
     }
 
     fn is_due(&self, state: &State) -> bool {
-        let Some(setup) = state.catalogue().setup.as_ref().filter(|_| self.turn.available_permits() > 0) else {
+        let Some(setup) = state.catalogue().setup.as_ref().filter(|_| self.writer.available_permits() > 0) else {
             return false;
         };
         let now = self.context.store.now();

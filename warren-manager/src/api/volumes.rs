@@ -2,6 +2,7 @@
 
 mod adoption;
 pub(super) mod transfers;
+pub(super) mod turns;
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ use crate::{
 };
 
 #[derive(Clone, Debug)]
-pub(super) struct Volumes(pub(super) Context);
+pub(super) struct Volumes(pub(super) Context, pub(super) transfers::Transfers);
 
 /// Maximum size of labels and options together, in bytes.
 const MAX_TEXT: usize = 64 << 10;
@@ -118,41 +119,41 @@ fn shown(volume: &Volume, state: &State) -> v1::Volume {
     convert::volume(volume, &users)
 }
 
-impl Volumes {
-    /// Validates a request and returns the new volume, which is not stored yet.
-    pub(super) fn first(&self, state: &State, request: v1::CreateVolumeRequest) -> Result<Volume, Error> {
-        let stack = support::writable_stack(state, &request.stack)?;
-        let label = format!("volume {:?}", stack.qualify(&request.name));
-        checked(&request, &self.0.policy.containers).map_err(|invalid| Error::invalid_or_denied(invalid, &label))?;
-        if state.schema() < DRAINING && request.driver_options.contains_key(LEASE) {
-            return Err(Invalid::unsupported("driver_options.lease").into());
-        }
-        let node = match request.node.as_str() {
-            "" => None,
-            name => Some(lookup::node(state, name)?.id.clone()),
-        };
-        let volume = Volume {
-            id: VolumeId::generate(&*self.0.environment),
-            stack,
-            version: 0,
-            name: request.name,
-            options: request.driver_options,
-            labels: request.labels,
-            created_at: self.0.environment.now(),
-            node,
-            exclusive: request.exclusive,
-            transfers: TransferState::default(),
-            attached: None,
-        };
-        check_exclusive(state, &volume)?;
-        Ok(volume)
+/// Validates a request and returns the new volume, which is not stored yet.
+pub(super) fn new_volume(context: &Context, state: &State, request: v1::CreateVolumeRequest) -> Result<Volume, Error> {
+    let stack = support::writable_stack(state, &request.stack)?;
+    let label = format!("volume {:?}", stack.qualify(&request.name));
+    checked(&request, &context.policy.containers).map_err(|invalid| Error::invalid_or_denied(invalid, &label))?;
+    if state.schema() < DRAINING && request.driver_options.contains_key(LEASE) {
+        return Err(Invalid::unsupported("driver_options.lease").into());
     }
+    let node = match request.node.as_str() {
+        "" => None,
+        name => Some(lookup::node(state, name)?.id.clone()),
+    };
+    let volume = Volume {
+        id: VolumeId::generate(&*context.environment),
+        stack,
+        version: 0,
+        name: request.name,
+        options: request.driver_options,
+        labels: request.labels,
+        created_at: context.environment.now(),
+        node,
+        exclusive: request.exclusive,
+        transfers: TransferState::default(),
+        attached: None,
+    };
+    check_exclusive(state, &volume)?;
+    Ok(volume)
+}
 
+impl Volumes {
     async fn create(&self, mut request: v1::CreateVolumeRequest) -> Result<v1::Volume, Error> {
         validate::request_id(&request.request_id)?;
         let state = self.0.store.read().await?;
         let request_id = std::mem::take(&mut request.request_id);
-        let volume = self.first(&state, request)?;
+        let volume = new_volume(&self.0, &state, request)?;
         let name = volume.qualified_name();
         let changes = vec![Change::CreateVolume(Box::new(volume))];
         self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;

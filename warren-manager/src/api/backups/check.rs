@@ -21,7 +21,7 @@ pub(super) async fn run(backups: &Backups, percent: u32) -> Result<v1::BackupChe
         1..=100 => percent,
         _ => return Err(Error::from(Invalid::new("percent", "must be between 1 and 100")).into()),
     };
-    let _turn = backups.turn.acquire().await;
+    let _writing = backups.writer.acquire().await;
     let store = &backups.context.store;
     let state = store.read().await.map_err(status)?;
     let access = backups.keys(&state)?.repository;

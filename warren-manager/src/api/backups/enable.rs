@@ -28,7 +28,7 @@ pub(super) async fn run(backups: &Backups, request: v1::EnableBackupsRequest) ->
     let is_busy = |_| {
         Error::Precondition("a backup or check is running: wait for its end, or run `warren backup disable`".to_owned())
     };
-    let _turn = request.repository.as_ref().map(|_| backups.turn.try_acquire()).transpose().map_err(is_busy)?;
+    let _writing = request.repository.as_ref().map(|_| backups.writer.try_acquire()).transpose().map_err(is_busy)?;
     let state = context.store.read().await?;
     if state.schema() < SCHEMA_18 {
         return Err(Invalid::unsupported("backup").into());

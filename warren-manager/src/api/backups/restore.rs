@@ -22,8 +22,9 @@ use crate::{
     api::{
         Error, lookup,
         volumes::{
-            Volumes,
+            new_volume,
             transfers::{VolumeLock, link::AgentLink, rules::holders},
+            turns::{Turn, VolumeOperation},
         },
     },
     confinement,
@@ -69,10 +70,11 @@ pub(super) async fn start(
     if request.dry_run {
         return Ok(response);
     }
+    let turn = run.take_turn().await?;
     as_manager(async move {
         run.prepare().await?;
         tokio::spawn(async move {
-            run.complete().await;
+            run.complete(turn).await;
             drop(reading);
         });
         Ok(response)
@@ -126,7 +128,7 @@ impl RestoreRun {
                         stack: stack.to_proto(),
                         ..Default::default()
                     };
-                    let volume = Volumes(context.clone()).first(&state, request)?;
+                    let volume = new_volume(context, &state, request)?;
                     creations.push(Change::CreateVolume(Box::new(volume.clone())));
                     volume
                 }
@@ -185,6 +187,14 @@ impl RestoreRun {
         Ok((Self { operation, record, force: request.force, targets, creations, gone }, warnings))
     }
 
+    async fn take_turn(&mut self) -> Result<Turn, Error> {
+        // A restore that the nodes are likely to refuse must not cost a backup.
+        let needs_force = self.targets.iter().any(|target| target.leaves_data || target.stays());
+        let operation = if needs_force && !self.force { VolumeOperation::Change } else { VolumeOperation::Restore };
+        let volumes = self.targets.iter().map(|target| target.volume.qualified_name()).collect();
+        self.operation.backups.transfers.turns.take(operation, volumes).await
+    }
+
     /// Has the nodes reserve the volumes, and records the start.
     async fn prepare(&mut self) -> Result<(), Status> {
         let backups = &self.operation.backups;
@@ -204,7 +214,7 @@ impl RestoreRun {
         Ok(())
     }
 
-    async fn complete(mut self) {
+    async fn complete(mut self, turn: Turn) {
         let backups = self.operation.backups.clone();
         let readying = async {
             self.download().await?;
@@ -217,6 +227,8 @@ impl RestoreRun {
 
         // These release the nodes' reservations, and abandon the remaining locks.
         self.targets.clear();
+        // Before the end is recorded, so that a client which has seen it can start the next one.
+        drop(turn);
         self.record.ended_at = Some(backups.context.store.now().to_proto());
         self.record.set_state(if outcome.is_ok() { BackupState::Succeeded } else { BackupState::Failed });
         self.record.error = outcome.err().map(|failure| failure.message().to_owned()).unwrap_or_default();
@@ -310,6 +322,11 @@ impl RestoreRun {
 // === impl RestoreTarget ===
 
 impl RestoreTarget {
+    /// Whether it is restored on the node that it is on.
+    fn stays(&self) -> bool {
+        self.volume.node.as_ref() == Some(&self.node.id)
+    }
+
     fn shown(&self) -> v1::VolumeRestore {
         let backup = self.source.as_ref().map(|source| &source.backup);
         v1::VolumeRestore {

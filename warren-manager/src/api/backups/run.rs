@@ -1,6 +1,11 @@
 //! One backup: the volumes on all nodes, then the state with the record of them, and then the cleanup.
 
-use std::{collections::BTreeMap, fs, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{StreamExt as _, stream};
 use tonic::Status;
@@ -15,7 +20,13 @@ use super::{
     retention, setup,
 };
 use crate::{
-    api::{Error, status, volumes::transfers::link::AgentLink},
+    api::{
+        Error, status,
+        volumes::{
+            transfers::link::AgentLink,
+            turns::{POLL, Turn, VolumeOperation},
+        },
+    },
     data::{
         backup,
         repository::{BLOBS, CACHE, STATE, STATE_TAG, VOLUMES_TAG, tags},
@@ -39,14 +50,17 @@ struct BackupRun {
     drafts: Vec<String>,
 }
 
+/// The groups that a node has yet to back up. Those of a stack share a turn, so that no restore comes between them.
+type GroupQueue = Vec<(VolumeGroup, Arc<Turn>)>;
+
 /// Starts a backup of all stacks or of one, and returns its id.
 pub(super) async fn start(operation: RunningOperation, stack: Option<Stack>) -> Result<String, Status> {
     let backups = operation.backups.clone();
     let state = backups.context.store.read().await.map_err(status)?;
     let keys = backups.keys(&state)?;
-    let volumes = included(&state, stack.as_ref())?;
+    let stacks = included_stacks(&state, stack.as_ref())?;
     let is_busy = |_| Status::failed_precondition("another backup, or a check, is running: see `warren backup ls`");
-    let turn = Arc::clone(&backups.turn).try_acquire_owned().map_err(is_busy)?;
+    let writing = Arc::clone(&backups.writer).try_acquire_owned().map_err(is_busy)?;
 
     let id = operation.id.clone();
     let record = v1::Backup {
@@ -62,13 +76,13 @@ pub(super) async fn start(operation: RunningOperation, stack: Option<Stack>) -> 
     run.commit().await?;
 
     tokio::spawn(async move {
-        if let Err(status) = backups.unless_cancelled(run.perform(volumes)).await.flatten() {
+        if let Err(status) = backups.unless_cancelled(run.perform(stacks)).await.flatten() {
             run.record.error = status.message().to_owned();
         }
         run.repository.settle().await;
         run.record = run.concluded();
         // Before the end is recorded, so that a client which has seen it can start the next one.
-        drop(turn);
+        drop(writing);
         // Otherwise the next leader records its end.
         if run.commit().await.is_ok() {
             backups.count(run.record.state());
@@ -77,30 +91,33 @@ pub(super) async fn start(operation: RunningOperation, stack: Option<Stack>) -> 
     Ok(id)
 }
 
-/// Returns the volumes to back up, by node.
-fn included(state: &State, stack: Option<&Stack>) -> Result<BTreeMap<NodeId, Vec<Arc<Volume>>>, Error> {
-    let setup = setup(state)?;
-    let mut by_node = BTreeMap::<_, Vec<_>>::new();
-    for volume in state.volumes().filter(|volume| stack.is_none_or(|stack| volume.stack == *stack)) {
-        if let Some(node) = volume.node.clone().filter(|_| volume.is_directory() && !setup.excludes(volume)) {
-            by_node.entry(node).or_default().push(Arc::clone(volume));
-        }
-    }
-    match stack {
-        Some(stack) if by_node.is_empty() => {
-            Err(Error::Precondition(format!("stack {stack} has no volume to back up")))
-        }
-        _ => Ok(by_node),
+/// Returns the volumes that backups include, with those that have no node yet.
+fn included(state: &State) -> impl Iterator<Item = &Arc<Volume>> {
+    state.volumes().filter(|volume| volume.is_directory() && setup(state).is_ok_and(|setup| !setup.excludes(volume)))
+}
+
+fn included_stacks(state: &State, only: Option<&Stack>) -> Result<BTreeSet<Stack>, Error> {
+    let with_data = included(state).filter(|volume| volume.node.is_some() || volume.is_locked());
+    let all: BTreeSet<_> = with_data.map(|volume| volume.stack.clone()).collect();
+    match only {
+        None => Ok(all),
+        Some(stack) if all.contains(stack) => Ok([stack.clone()].into()),
+        Some(stack) => Err(Error::Precondition(format!("stack {stack} has no volume to back up"))),
     }
 }
 
 impl BackupRun {
-    async fn perform(&mut self, volumes: BTreeMap<NodeId, Vec<Arc<Volume>>>) -> Result<(), Status> {
-        let before = self.state();
-        let saving: Vec<_> = volumes.iter().map(|(node, volumes)| self.save_node(node, volumes)).collect();
-        let saved: Vec<_> = stream::iter(saving).buffer_unordered(AT_ONCE).concat().await;
-        saved.into_iter().for_each(|(group, report)| self.add(&before, &group, report));
-        self.record.volumes.sort_by(|one, other| one.name.cmp(&other.name));
+    async fn perform(&mut self, mut stacks: BTreeSet<Stack>) -> Result<(), Status> {
+        // A stack that is being restored must not delay the others.
+        while !stacks.is_empty() {
+            let turns = self.take_free(&stacks)?;
+            stacks.retain(|stack| !turns.contains_key(stack));
+            if turns.is_empty() {
+                tokio::time::sleep(POLL).await;
+            } else {
+                self.save_stacks(turns).await;
+            }
+        }
 
         if let Err(error) = self.save_state().await {
             self.record.error = error.to_string();
@@ -113,6 +130,28 @@ impl BackupRun {
             self.record.cleanup_error = status.message().to_owned();
         }
         Ok(())
+    }
+
+    /// Returns turns for those stacks whose volumes no other operation has.
+    fn take_free(&self, stacks: &BTreeSet<Stack>) -> Result<BTreeMap<Stack, Arc<Turn>>, Error> {
+        let state = self.state();
+        let mut turns = BTreeMap::new();
+        for stack in stacks {
+            let own = included(&state).filter(|volume| volume.stack == *stack);
+            let names = own.map(|volume| volume.qualified_name()).collect();
+            let turn =
+                self.operation.backups.transfers.turns.try_take(VolumeOperation::Backup, &names, Duration::ZERO)?;
+            turns.extend(turn.map(|turn| (stack.clone(), Arc::new(turn))));
+        }
+        Ok(turns)
+    }
+
+    async fn save_stacks(&mut self, turns: BTreeMap<Stack, Arc<Turn>>) {
+        let before = self.state();
+        let saving: Vec<_> = queues(&before, turns).map(|(node, queue)| self.save_node(node, queue)).collect();
+        let saved: Vec<_> = stream::iter(saving).buffer_unordered(AT_ONCE).concat().await;
+        saved.into_iter().for_each(|(group, report)| self.add(&before, &group, report));
+        self.record.volumes.sort_by(|one, other| one.name.cmp(&other.name));
     }
 
     async fn commit(&self) -> Result<(), Status> {
@@ -137,18 +176,18 @@ impl BackupRun {
     }
 
     /// Backs up one group after another, so that one service at most is paused for a node's disk and link.
-    async fn save_node(&self, node: &NodeId, volumes: &[Arc<Volume>]) -> Vec<(VolumeGroup, v1::SaveReport)> {
+    async fn save_node(&self, node: &NodeId, queue: GroupQueue) -> Vec<(VolumeGroup, v1::SaveReport)> {
         let state = self.state();
         let mut lasting_failure = None;
         let mut saved = Vec::new();
-        let mut groups = groups::of(&state, volumes);
-        // A command that hangs must not delay the others.
-        groups.sort_by_key(VolumeGroup::has_command);
-        for group in groups {
+        for (group, turn) in queue {
             let outcome = match (lasting_failure.clone(), state.node(node)) {
                 (Some(error), _) => Err(error),
                 (None, None) => Err("its node was removed".to_owned()),
-                (None, Some(node)) => self.save_group(node, &group).await.map_err(|status| status.message().to_owned()),
+                (None, Some(node)) => match turn.unless_interrupted(self.save_group(node, &group)).await {
+                    Some(outcome) => outcome.map_err(|status| status.message().to_owned()),
+                    None => Err("a restore of its stack went first".to_owned()),
+                },
             };
             let report = outcome.unwrap_or_else(|error| v1::SaveReport { error, ..Default::default() });
             if report.repository_failed {
@@ -284,9 +323,9 @@ impl BackupRun {
     async fn clean_up(&self) -> Result<(), Status> {
         let mut state = self.state();
         state.put_backup(&self.concluded());
-        // While a restore reads, the next backup will do it.
-        let alone = self.operation.backups.readers.try_write().ok();
         let mut expired = retention::expired(&state, &setup(&state)?.settings);
+        // While a restore reads, the next backup will do it.
+        let alone = self.operation.backups.readers.try_write().ok().filter(|_| !expired.is_empty());
         expired.retain(|_| alone.is_some());
         let mut unwanted = Vec::from_iter(self.drafts.iter().map(String::as_str));
         if expired.is_empty() {
@@ -308,6 +347,26 @@ impl BackupRun {
         self.operation.commit(vec![Change::Backup(BackupChange::Forget(expired))]).await?;
         Ok(self.repository.prune().await.map_err(Error::from)?)
     }
+}
+
+/// Divides the volumes of some stacks among their nodes.
+fn queues(state: &State, turns: BTreeMap<Stack, Arc<Turn>>) -> impl Iterator<Item = (&NodeId, GroupQueue)> {
+    let mut by_node = BTreeMap::<_, Vec<_>>::new();
+    for volume in included(state).filter(|volume| turns.contains_key(&volume.stack)) {
+        if let Some(node) = &volume.node {
+            by_node.entry(node).or_default().push(volume);
+        }
+    }
+    by_node.into_iter().map(move |(node, volumes)| {
+        let mut queue = GroupQueue::new();
+        for group in groups::of(state, volumes) {
+            let turn = Arc::clone(&turns[&group.volumes[0].stack]);
+            queue.push((group, turn));
+        }
+        // A command that hangs must not delay the others.
+        queue.sort_by_key(|(group, _)| group.has_command());
+        (node, queue)
+    })
 }
 
 /// Returns a node's report, or `None` if it asks for a pause.

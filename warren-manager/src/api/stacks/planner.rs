@@ -24,7 +24,7 @@ use crate::{
             changes, checks,
             images::{self, Digests},
         },
-        volumes::Volumes,
+        volumes::new_volume,
     },
     messages::validate::Invalid,
     state::{
@@ -259,7 +259,7 @@ impl<'a> Planner<'a> {
             Spec::Secret(request) => self.secret(request)?,
             Spec::Volume(request) => {
                 let request = v1::CreateVolumeRequest { stack: stack.to_proto(), ..request };
-                let volume = Volumes(context.clone()).first(&self.after, request)?;
+                let volume = new_volume(context, &self.after, request)?;
                 (!exists).then(|| Change::CreateVolume(Box::new(volume)))
             }
             Spec::Ingress(spec) => Ingresses(context.clone()).planned(self.before, stack, spec)?,

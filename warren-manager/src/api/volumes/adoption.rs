@@ -3,7 +3,7 @@
 use warren_proto::v1;
 use warren_spec::{Stack, short_id};
 
-use super::{Volumes, shown};
+use super::{Volumes, new_volume, shown, turns::VolumeOperation};
 use crate::{
     api::{Error, lookup},
     state::{Change, InventoryChange, Record as _, State, Unclaimed, Volume},
@@ -24,12 +24,13 @@ pub(super) fn list(state: &State) -> Vec<v1::UnclaimedVolume> {
 
 impl Volumes {
     pub(super) async fn adopt(&self, request: v1::AdoptVolumeRequest) -> Result<v1::AdoptVolumeResponse, Error> {
-        let before = self.0.store.read().await?;
         let (stack, name) = Stack::split(&request.volume);
+        let _turn = self.1.turns.take(VolumeOperation::Change, [stack.qualify(name)].into()).await?;
+        let before = self.0.store.read().await?;
         let known = before.volume_named(&stack, name);
         if !before.is_applied(&request.request_id) {
             let new = v1::CreateVolumeRequest { stack: stack.to_proto(), name: name.to_owned(), ..Default::default() };
-            let volume = known.map_or_else(|| self.first(&before, new), |known| Ok(Volume::clone(known)))?;
+            let volume = known.map_or_else(|| new_volume(&self.0, &before, new), |known| Ok(Volume::clone(known)))?;
             let found = select(&before, &request, &volume.qualified_name())?;
             check(&before, &request, &volume, found)?;
             let adopted = Volume { id: found.id.clone(), node: Some(found.node.id.clone()), ..volume };

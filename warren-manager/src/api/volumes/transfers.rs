@@ -23,6 +23,7 @@ use warren_proto::v1::{
     restore_volume_request as restore, volume_transfers_server,
 };
 
+use super::turns::{Turn, Turns, VolumeOperation};
 use crate::{
     agents::Relay,
     api::{Context, Error, lookup, status},
@@ -48,6 +49,7 @@ pub(crate) struct Transfers {
     leads: watch::Receiver<bool>,
     /// Ids of the restores and moves that this manager runs. Any other lock is abandoned.
     running: Arc<Mutex<BTreeSet<String>>>,
+    pub(in crate::api) turns: Turns,
 }
 
 /// The lock of a volume. Dropping it abandons it.
@@ -60,7 +62,7 @@ pub(in crate::api) struct VolumeLock {
 
 impl Transfers {
     pub(crate) fn new(context: Context, relay: Relay, leads: watch::Receiver<bool>) -> Self {
-        Self { context, relay, leads, running: Arc::default() }
+        Self { context, relay, leads, running: Arc::default(), turns: Turns::default() }
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeSet<String>> {
@@ -75,22 +77,21 @@ impl Transfers {
         format!("{:032x}", self.context.environment.random())
     }
 
-    /// Returns a volume whose data can be transferred now.
+    /// Waits for an operation's turn, and returns its volume as it is then.
+    async fn begin(&self, operation: VolumeOperation, reference: &str) -> Result<(Turn, State, Arc<Volume>), Error> {
+        let name = self.find(reference).await?.1.qualified_name();
+        let turn = self.turns.take(operation, [name.clone()].into()).await?;
+        let (state, volume) = self.find(&name).await?;
+        Ok((turn, state, volume))
+    }
+
+    /// Returns a volume whose data the caller can transfer.
     async fn find(&self, reference: &str) -> Result<(State, Arc<Volume>), Error> {
         let state = self.context.store.read().await?;
         let volume = lookup::find::<Volume>(&state, reference)?;
         confinement::protected(&state, &volume.stack).check_volume(&volume)?;
         rules::check_type(&volume)?;
-        self.check_idle(&volume)?;
         Ok((state, volume))
-    }
-
-    fn check_idle(&self, volume: &Volume) -> Result<(), Error> {
-        if self.is_running(volume) {
-            let why = format!("{} is being restored or moved: wait until that has ended", volume.label());
-            return Err(Error::Precondition(why));
-        }
-        Ok(())
     }
 
     /// Commits a step, and returns the volume's new version.
@@ -112,9 +113,8 @@ impl Transfers {
         self.lock_with(volume, TransferStep::Lock).await
     }
 
-    /// Keeps new containers from a volume.
+    /// Keeps new containers from a volume, during the turn of an operation.
     pub(in crate::api) async fn hold(&self, volume: &Volume) -> Result<VolumeLock, Status> {
-        self.check_idle(volume)?;
         self.lock_with(volume, TransferStep::Hold).await
     }
 
@@ -130,7 +130,7 @@ impl Transfers {
             let sent = to.send(Ok(v1::BackupVolumeResponse { message: Some(message) }));
             unless_stalled("the client", sent).await?.map_err(|_| disconnected())
         };
-        let (state, volume) = self.find(reference).await?;
+        let (_turn, state, volume) = self.begin(VolumeOperation::Export, reference).await?;
         let node = volume.node.as_ref().ok_or_else(|| rules::no_data(&volume, &v1::VolumeCopy::default()))?;
         let mut source = AgentLink::open(self, &volume, node, TransferOperation::Backup).await?;
         if !source.copy.exists {
@@ -158,7 +158,7 @@ impl Transfers {
         let restore::Message::Start(start) = next_request(&mut from).await? else {
             return Err(Error::from(Invalid::new("start", "is missing: the first message names the volume")).into());
         };
-        let (state, volume) = self.find(&start.volume).await?;
+        let (_turn, state, volume) = self.begin(VolumeOperation::Change, &start.volume).await?;
         let node = rules::restore_node(&state, &volume, &start.node)?;
         let lock = self.lock(&state, &volume).await?;
         let outcome = self.upload(&volume, &node, start.force, from).await;
@@ -193,7 +193,7 @@ impl Transfers {
         request: &v1::MoveVolumeRequest,
         to: &Responses<v1::MoveVolumeResponse>,
     ) -> Result<v1::TransferSummary, Status> {
-        let (state, volume) = self.find(&request.volume).await?;
+        let (_turn, state, volume) = self.begin(VolumeOperation::Change, &request.volume).await?;
         let node = lookup::node(&state, &request.node)?.id.clone();
         if volume.node.as_ref() == Some(&node) {
             return Ok(v1::TransferSummary::default());

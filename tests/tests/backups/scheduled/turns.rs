@@ -1,0 +1,68 @@
+//! Operations that meet on a volume, or are interrupted.
+
+use std::fs;
+
+use warren_tests::{Cli as _, World, run, until};
+
+use super::{Project, restic_of};
+
+/// Each service has a snapshot of its own, and notes what it finds when it starts.
+const TWO_SERVICES: &str = r"
+x-service: &service {image: $IMAGE, init: true, command: sh -c 'cat /data/note >>/seen/log; exec sleep 6000'}
+services:
+  db: {<<: *service, volumes: [one:/data, seen:/seen]}
+  web: {<<: *service, volumes: [two:/data, seen:/seen]}
+volumes: {one: , two: , seen: {labels: {warren.io/backup: 'false'}}}
+";
+
+/// Returns a project whose notes say `first` in its backup, and `second` now.
+fn backed_up(world: &World) -> Project<'_> {
+    let project = Project::new(world, TWO_SERVICES);
+    let _ = project.compose("up --wait").succeeded();
+    let _ = project.enable_backups(&project.directory_repository()).succeeded();
+    write_notes(world, "first");
+    let _ = project.backup("run --wait").succeeded();
+    write_notes(world, "second");
+    project
+}
+
+fn write_notes(world: &World, note: &str) {
+    for volume in ["shop/one", "shop/two"] {
+        fs::write(world.volume_directory(volume).join("note"), note).expect("writable");
+    }
+}
+
+fn notes(world: &World, stack: &str) -> [String; 2] {
+    let read = |name| fs::read_to_string(world.volume_directory(&format!("{stack}/{name}")).join("note"));
+    ["one", "two"].map(|name| read(name).expect("readable"))
+}
+
+/// Stops the agent's restic with this command, and returns its process id.
+fn hang(world: &World, command: &str) -> String {
+    until("restic is stopped", || {
+        let restic = restic_of(world.agent.as_ref()?, command);
+        (run("kill", &["-STOP", &restic]).code == 0).then_some(restic)
+    })
+}
+
+#[test]
+fn a_backup_waits_for_a_restore_which_goes_before_a_backup_that_hangs() {
+    let world = World::with_warren("backup-turns");
+    let project = backed_up(&world);
+    let _ = project.backup("restore --stack shop --force").succeeded();
+    let restic = hang(&world, "restore");
+    let _ = project.backup("run").succeeded();
+    let refusal = project.warren_line("volume backup shop/one one.tar").failed(1);
+    assert!(refusal.contains("is being restored"), "{refusal}");
+    let _ = run("kill", &["-CONT", &restic]).succeeded();
+    assert_eq!(project.last_backup()["state"], "BACKUP_STATE_SUCCEEDED");
+    let _ = project.backup("restore --stack copy --from shop --wait").succeeded();
+    assert_eq!([notes(&world, "shop"), notes(&world, "copy")], [["first"; 2]; 2]);
+
+    write_notes(&world, "third");
+    let _ = project.backup("run --stack shop").succeeded();
+    hang(&world, "backup");
+    let _ = project.backup("restore --stack shop --force --wait").succeeded();
+    assert_eq!(notes(&world, "shop"), ["first"; 2]);
+    assert!(project.last_backup().to_string().contains("a restore of its stack went first"));
+}
