@@ -149,6 +149,9 @@ impl Backups {
         if !task.force && volumes::inspect(&path)?.has_files {
             return Err(Error::NotEmpty);
         }
+        if task.confirms {
+            await_consent(pipe, v1::VolumeCopy::default()).await?;
+        }
         Ok(staging.replace(|content| fs::rename(&restored, content))?)
     }
 }

@@ -50,8 +50,8 @@ use requests::Requests;
 use schedule::SnapshotSchedule;
 use sent::{MAX_PART, SentTelemetry};
 
-/// The latest schema whose fields of containers this agent knows.
-const SCHEMA: u32 = 18;
+/// The latest schema whose fields of containers, and steps of transfers, this agent knows.
+const SCHEMA: u32 = 19;
 
 /// Settings and components of the session.
 pub struct Options {

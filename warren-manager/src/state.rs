@@ -54,7 +54,7 @@ mod volumes;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use backups::{BackupChange, BackupSetup};
+pub use backups::{BackupChange, BackupSetup, UnfinishedRestore};
 pub(crate) use backups::{names_volume, time_of};
 pub(crate) use certificate_owner::CertificateOwner;
 pub(crate) use certificates::is_in_wildcard;
@@ -260,8 +260,10 @@ impl Default for Schema {
 }
 
 /// Newest schema of states and transactions.
-pub const SCHEMA: u32 = SCHEMA_18;
-/// Schema of the release a7b61abe: backups, notifiers and unclaimed volumes. New state needs the next one.
+pub const SCHEMA: u32 = SCHEMA_19;
+/// Schema of all state that no release has yet.
+pub(crate) const SCHEMA_19: u32 = 19;
+/// Schema of the release a7b61abe: backups, notifiers and unclaimed volumes.
 pub(crate) const SCHEMA_18: u32 = 18;
 /// Schema of the release 7c1a21c4: stacks, deployments, jobs, pushed content and roles.
 pub(crate) const SCHEMA_17: u32 = 17;

@@ -88,9 +88,14 @@ impl Backups {
         Self { context, transfers, leads, total, running: Arc::default(), writer, readers: Arc::default() }
     }
 
-    /// Starts the backups that are due, and closes abandoned records, whenever this manager leads. Never returns.
-    pub(crate) async fn keep_schedule(self) {
+    /// Does the leader's work whenever this manager leads. Never returns.
+    pub(crate) async fn run(self) {
         warren_restic::remove_abandoned_credentials();
+        tokio::join!(self.keep_schedule(), restore::keep_resuming(&self));
+    }
+
+    /// Starts the backups that are due, and closes abandoned records.
+    async fn keep_schedule(&self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let state = self.context.store.view();
@@ -144,7 +149,8 @@ impl Backups {
             closures.push((known.id.clone(), BackupChange::Record(Box::new(backup))));
         }
         for known in state.catalogue().restores.iter().filter(|known| is_abandoned(&known.id, known.state())) {
-            let error = format!("{LEADER_LOST}: repeat it");
+            let is_decided = state.catalogue().unfinished.values().any(|restore| restore.restore_id == known.id);
+            let error = format!("{LEADER_LOST}: {}", if is_decided { restore::RESUMED } else { "repeat it" });
             let restore = v1::BackupRestore { state: failed, ended_at, error, ..v1::BackupRestore::clone(known) };
             closures.push((known.id.clone(), BackupChange::RecordRestore(Box::new(restore))));
         }

@@ -9,7 +9,10 @@ use warren_proto::v1::{self, BackupState};
 use warren_spec::Stack;
 
 use super::{Rejection, Sealed, State, Volume, events::EventDraft};
-use crate::{clock::Timestamp, ids::ServiceId};
+use crate::{
+    clock::Timestamp,
+    ids::{ServiceId, VolumeId},
+};
 
 /// A volume that has this label with the value `false` is not backed up.
 const LABEL: &str = "warren.io/backup";
@@ -42,6 +45,18 @@ pub(crate) struct Catalogue {
     pub(crate) last_check: Option<Arc<v1::BackupCheck>>,
     /// The services that a restore has stopped and that have no new container yet, with what each waits for.
     pub(crate) start_order: OrdMap<ServiceId, Vec<v1::Dependency>>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub(crate) unfinished: OrdMap<VolumeId, UnfinishedRestore>,
+}
+
+/// What a volume must get before a container may mount it again: others may have their part of the restore already.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnfinishedRestore {
+    /// Of the first attempt.
+    pub(crate) restore_id: String,
+    pub(crate) backup_id: String,
+    /// Qualified name of the volume in that backup.
+    pub(crate) source: String,
 }
 
 /// A change of the settings or the catalogue.
@@ -134,6 +149,19 @@ impl State {
     pub(crate) fn last_backup_of(&self, volume: &Volume) -> Option<&v1::Backup> {
         let name = volume.qualified_name();
         self.own_backups().find(|backup| backup.copy_of(&name).is_some())
+    }
+
+    pub(crate) fn unfinished_restore(&self, volume: &Volume) -> Option<&UnfinishedRestore> {
+        self.catalogue.unfinished.get(&volume.id)
+    }
+
+    /// Returns the volumes whose restore has failed after its decision.
+    pub(crate) fn half_restored(&self) -> impl Iterator<Item = &Arc<Volume>> {
+        let running = self.catalogue.restores.iter().filter(|restore| restore.state() == BackupState::Running);
+        let running: BTreeSet<_> = running.map(|restore| &restore.id).collect();
+        let failed =
+            self.catalogue.unfinished.iter().filter(move |(_, restore)| !running.contains(&restore.restore_id));
+        failed.filter_map(|(id, _)| self.volumes.get(id))
     }
 
     /// Whether a volume's node was removed, or is recorded as down.

@@ -9,8 +9,8 @@ use super::{
     ADMITTED_HOSTNAMES, Availability, BackupChange, CERTIFICATES, Certification, Cluster, Container, DRAINING,
     Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, Ingress, InventoryChange, JobChange,
     JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object, Operator,
-    Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, Sealed, SealedAuthority, Secret, Service, StackChange, Status,
-    TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
+    Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, Sealed, SealedAuthority, Secret, Service, StackChange,
+    Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -389,6 +389,7 @@ impl Change {
                 let of_trace = if service.trace.is_empty() { OLDEST_WRITTEN_SCHEMA } else { TRACES };
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
+            Self::TransferVolume { step: TransferStep::Decide(..), .. } => SCHEMA_19,
             Self::Job(_, JobChange::SucceedLate { run: _, at: _ })
             | Self::Inventory(_)
             | Self::DiscardCopies(..)

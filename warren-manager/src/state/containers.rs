@@ -616,9 +616,12 @@ impl State {
         let volumes: Vec<_> = self.mounted_volumes(&container).cloned().collect();
         let elsewhere = |volume: &Arc<Volume>| volume.node.as_ref().is_some_and(|at| at != node);
         if container.node.is_none()
-            && volumes
-                .iter()
-                .any(|volume| elsewhere(volume) || volume.is_locked() || (volume.exclusive && self.is_held(volume)))
+            && volumes.iter().any(|volume| {
+                elsewhere(volume)
+                    || volume.is_locked()
+                    || self.unfinished_restore(volume).is_some()
+                    || (volume.exclusive && self.is_held(volume))
+            })
         {
             return;
         }

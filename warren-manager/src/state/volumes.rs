@@ -194,6 +194,7 @@ impl State {
         self.shared_revision = self.revision;
         self.deleted_volumes.insert((self.revision, id.clone()));
         self.inventory.remove_volume(id);
+        self.catalogue.unfinished.remove(id);
         // No node has heard of this transaction's deletions yet, however many there are.
         while self.deleted_volumes.len() > DELETED_VOLUMES
             && let Some(oldest) = self.deleted_volumes.get_min().cloned()

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use warren_tests::{Cli as _, World, run, until};
+use warren_tests::{Cli as _, Disk, World, run, until};
 
-use super::{Project, restic_of};
+use super::{Project, error, restic_of};
 
 /// Each service has a snapshot of its own, and notes what it finds when it starts.
 const TWO_SERVICES: &str = r"
@@ -65,4 +65,34 @@ fn a_backup_waits_for_a_restore_which_goes_before_a_backup_that_hangs() {
     let _ = project.backup("restore --stack shop --force --wait").succeeded();
     assert_eq!(notes(&world, "shop"), ["first"; 2]);
     assert!(project.last_backup().to_string().contains("a restore of its stack went first"));
+}
+
+/// Lets a restore fail for one of two volumes, for as long as the result exists: a mount point cannot be exchanged.
+fn half_restore(project: &Project<'_>) -> Disk {
+    let obstacle = Disk::new(&project.world.volume_directory("shop/two"), 1);
+    let failure = error(project.backup("restore --stack shop --force --wait"), 1);
+    assert!(failure.contains("its services wait"), "{failure}");
+    obstacle
+}
+
+/// Waits until both services have started again, and returns the notes that they have found.
+fn seen_notes(world: &World) -> String {
+    let log = world.volume_directory("shop/seen").join("log");
+    until("both have started", || fs::read_to_string(&log).ok().filter(|seen| seen.len() >= "firstfirst".len()))
+}
+
+#[test]
+fn the_next_leader_finishes_a_restore_before_any_service_starts() {
+    let mut world = World::with_warren("backup-resumed");
+    let project = backed_up(&world);
+    let obstacle = half_restore(&project);
+    assert!(project.warren_line("problems --format json").stdout.contains("restore_unfinished"));
+    assert!(error(project.backup("run --wait"), 1).contains("has not finished"));
+    assert!(world.tasks().is_empty());
+
+    world.manager.take().expect("it runs").kill();
+    drop(obstacle);
+    world.start_manager();
+    assert_eq!(seen_notes(&world), "firstfirst");
+    assert!(!world.warren_line("problems --format json").succeeded().contains("restore_"));
 }

@@ -1,5 +1,7 @@
 //! Restores volumes. The nodes download all of them first, so a failure until then changes nothing, and the services are
-//! stopped only for the exchange of directories.
+//! stopped only for the exchange of directories. That is decided in one transaction, and repeated until it is done (ADR 62).
+
+mod target;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,11 +11,13 @@ use std::{
 
 use futures::future::{join_all, try_join_all};
 use tonic::Status;
-use warren_proto::v1::{self, BackupState, backup_task::Work};
+use warren_backoff::Backoff;
+use warren_proto::v1::{self, BackupState};
 use warren_spec::{PROJECT_LABEL, Stack};
 
+use self::target::RestoreTarget;
 use super::{
-    Backups, RunningOperation, as_manager,
+    Backups, INTERVAL, RunningOperation, as_manager,
     placement::{self, VolumePlacer},
     quiesce::await_end,
     selection::{self, VolumeSource},
@@ -23,39 +27,36 @@ use crate::{
         Error, lookup,
         volumes::{
             new_volume,
-            transfers::{VolumeLock, link::AgentLink, rules::holders},
+            transfers::{
+                link::AgentLink,
+                rules::{has_schema_19, holders},
+            },
             turns::{Turn, VolumeOperation},
         },
     },
     confinement,
     control::liveness::Health,
-    data::repository::volume_path,
     ids::NodeId,
     messages::convert,
-    state::{BackupChange, Change, ContainerState, Node, Record as _, State, TransferStep, Volume},
+    state::{BackupChange, Change, ContainerState, Node, Record as _, State, Volume},
 };
 
 const POLL: Duration = Duration::from_millis(100);
+/// Between the attempts to finish an interrupted restore, each of which downloads its volumes.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
+pub(super) const RESUMED: &str = "it is retried, and its services wait until all volumes are restored";
 
 struct RestoreRun {
     operation: RunningOperation,
     record: v1::BackupRestore,
     force: bool,
+    /// Whether the managers and its nodes are new enough to finish it after an interruption.
+    is_resumable: bool,
     targets: Vec<RestoreTarget>,
     /// Of the volumes that do not exist.
     creations: Vec<Change>,
     /// Nodes of a lost cluster, which are removed at the end.
     gone: Vec<NodeId>,
-}
-
-struct RestoreTarget {
-    volume: Volume,
-    node: Arc<Node>,
-    source: Option<VolumeSource>,
-    /// Whether its data is on another node that is up.
-    leaves_data: bool,
-    link: Option<AgentLink>,
-    lock: Option<VolumeLock>,
 }
 
 /// Returns once the nodes have accepted the restore.
@@ -74,12 +75,55 @@ pub(super) async fn start(
     as_manager(async move {
         run.prepare().await?;
         tokio::spawn(async move {
-            run.complete(turn).await;
+            // Clients find a failure in its record.
+            let _ = run.complete(turn).await;
             drop(reading);
         });
         Ok(response)
     })
     .await
+}
+
+/// Finishes interrupted restores whenever this manager leads. Never returns.
+pub(super) async fn keep_resuming(backups: &Backups) {
+    let mut backoff = BACKOFF;
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let state = backups.context.store.view();
+        if !*backups.leads.borrow() || state.catalogue().unfinished.is_empty() {
+            backoff = BACKOFF;
+            continue;
+        }
+        let stacks: BTreeSet<_> = state.half_restored().map(|volume| volume.stack.clone()).collect();
+        for stack in stacks {
+            if let Err(status) = resume(backups, &stack).await {
+                tracing::warn!(%stack, why = status.message(), "cannot finish an interrupted restore; retrying");
+                let mut states = backups.context.store.watch();
+                let finished = async { states.wait_for(|state| state.catalogue().unfinished.is_empty()).await.is_ok() };
+                let _ = tokio::time::timeout(backoff.next_delay(), finished).await;
+            }
+        }
+    }
+}
+
+async fn resume(backups: &Backups, stack: &Stack) -> Result<(), Status> {
+    let _reading = backups.readers.read().await;
+    let state = settled_state(backups).await?;
+    let volumes: Vec<_> = state.half_restored().filter(|volume| volume.stack == *stack).collect();
+    // Only a user gives up a node.
+    if volumes.is_empty() || volumes.iter().any(|volume| volume.is_locked() || !is_reachable(backups, &state, volume)) {
+        return Ok(());
+    }
+    let volumes = volumes.iter().map(|volume| volume.name.clone()).collect();
+    let request = v1::RestoreBackupRequest { stack: stack.to_string(), volumes, force: true, ..Default::default() };
+    let (mut run, _) = RestoreRun::plan(backups.begin(), state, &request)?;
+    let turn = run.take_turn().await?;
+    run.prepare().await?;
+    run.complete(turn).await
+}
+
+fn is_reachable(backups: &Backups, state: &State, volume: &Volume) -> bool {
+    state.is_placed(volume) && volume.node.iter().all(|node| backups.context.liveness.health(node).is_reachable())
 }
 
 /// Returns the state once it is known of each node whether it is down. That takes a while after an election.
@@ -94,8 +138,6 @@ async fn settled_state(backups: &Backups) -> Result<State, Error> {
         tokio::time::sleep(POLL).await;
     }
 }
-
-// === impl RestoreRun ===
 
 impl RestoreRun {
     /// Returns it with warnings, on behalf of the caller.
@@ -154,7 +196,8 @@ impl RestoreRun {
         let target = |(volume, source): (Volume, _)| {
             let node = nodes.remove(&volume.id)?;
             let leaves_data = volume.node.as_ref().is_some_and(|own| *own != node.id && up.contains(own));
-            Some(RestoreTarget { volume, node, source, leaves_data, link: None, lock: None })
+            let unfinished = state.unfinished_restore(&volume).cloned();
+            Some(RestoreTarget { volume, node, source, leaves_data, unfinished, link: None, lock: None })
         };
         let targets: Vec<_> = chosen.into_iter().filter_map(target).collect();
 
@@ -184,7 +227,8 @@ impl RestoreRun {
             ..Default::default()
         };
         let gone = gone.into_iter().map(|node| node.id.clone()).collect();
-        Ok((Self { operation, record, force: request.force, targets, creations, gone }, warnings))
+        let is_resumable = targets.iter().all(|target| has_schema_19(&state, &target.node));
+        Ok((Self { operation, record, force: request.force, is_resumable, targets, creations, gone }, warnings))
     }
 
     async fn take_turn(&mut self) -> Result<Turn, Error> {
@@ -200,7 +244,7 @@ impl RestoreRun {
         let backups = &self.operation.backups;
         let repository = backups.keys(&backups.context.store.view())?.for_nodes(&backups.context.vault);
         for target in &mut self.targets {
-            target.reserve(backups, &repository, self.force).await?;
+            target.reserve(backups, &repository, self.force, self.is_resumable).await?;
         }
         let mut changes = std::mem::take(&mut self.creations);
         changes.push(Change::Backup(BackupChange::RecordRestore(Box::new(self.record.clone()))));
@@ -214,14 +258,15 @@ impl RestoreRun {
         Ok(())
     }
 
-    async fn complete(mut self, turn: Turn) {
+    async fn complete(mut self, turn: Turn) -> Result<(), Status> {
         let backups = self.operation.backups.clone();
         let readying = async {
             self.download().await?;
-            self.stop_services().await
+            self.stop_services().await?;
+            self.confirm().await
         };
         let outcome = match backups.unless_cancelled(readying).await.flatten() {
-            Ok(()) => self.exchange().await,
+            Ok(()) => self.finish().await,
             Err(failure) => Err(Status::new(failure.code(), format!("{}; no volume was changed", failure.message()))),
         };
 
@@ -231,9 +276,10 @@ impl RestoreRun {
         drop(turn);
         self.record.ended_at = Some(backups.context.store.now().to_proto());
         self.record.set_state(if outcome.is_ok() { BackupState::Succeeded } else { BackupState::Failed });
-        self.record.error = outcome.err().map(|failure| failure.message().to_owned()).unwrap_or_default();
+        self.record.error = outcome.as_ref().err().map(|failure| failure.message().to_owned()).unwrap_or_default();
         // Otherwise the next leader records its end.
         let _ = self.operation.commit(vec![Change::Backup(BackupChange::RecordRestore(Box::new(self.record)))]).await;
+        outcome
     }
 
     /// Lets each node download its volumes, one after another.
@@ -293,21 +339,50 @@ impl RestoreRun {
         }
         self.operation.commit(changes).await?;
         await_end(backups, &containers).await;
+        Ok(())
+    }
 
-        // A node that has lost its download meanwhile must be noticed before another one exchanges anything.
+    /// Makes sure that each node can exchange its directories, before any does.
+    async fn confirm(&mut self) -> Result<(), Status> {
         for link in self.targets.iter_mut().filter_map(|target| target.link.as_mut()) {
-            link.unless_failed(async {}).await?;
+            if self.is_resumable {
+                link.proceed().await;
+                link.ready().await?;
+            } else {
+                link.unless_failed(async {}).await?;
+            }
         }
         Ok(())
     }
 
+    async fn decide(&mut self) -> Result<(), Status> {
+        let backups = &self.operation.backups;
+        // Those on a lost node have the old directory at most, so nothing need wait for their end.
+        let state = backups.context.store.view();
+        let lost = self.targets.iter().flat_map(|target| holders(&state, &target.volume));
+        let lost: BTreeSet<_> = lost.map(|holder| holder.id.clone()).collect();
+        if !lost.is_empty() {
+            self.operation.commit(lost.into_iter().map(|id| Change::DeleteContainer { id }).collect()).await?;
+        }
+        if !self.is_resumable {
+            return Ok(());
+        }
+        let decisions = self.targets.iter_mut().filter_map(|target| target.decision(&self.record.id)).collect();
+        backups.transfers.advance_all(decisions).await
+    }
+
     async fn exchange(&mut self) -> Result<(), Status> {
-        let exchanges: Vec<_> = self.targets.iter_mut().map(|target| target.exchange(&self.operation)).collect();
-        let outcomes = join_all(exchanges).await;
-        let done = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
-        if let Some(Err(failure)) = outcomes.iter().find(|outcome| outcome.is_err()) {
-            let why = format!("{}; {done} of {} volumes were restored: repeat it", failure.message(), outcomes.len());
-            return Err(Status::new(failure.code(), why));
+        let exchanges: Vec<_> = self.targets.iter_mut().map(RestoreTarget::exchange).collect();
+        join_all(exchanges).await.into_iter().collect::<Result<(), _>>()?;
+        let completions = self.targets.iter_mut().filter_map(RestoreTarget::completion).collect();
+        self.operation.backups.transfers.advance_all(completions).await
+    }
+
+    async fn finish(&mut self) -> Result<(), Status> {
+        self.decide().await?;
+        if let Err(failure) = self.exchange().await {
+            let next = if self.is_resumable { RESUMED } else { "some volumes may be restored: repeat it with --force" };
+            return Err(Status::new(failure.code(), format!("{}; {next}", failure.message())));
         }
         if self.gone.is_empty() {
             return Ok(());
@@ -316,78 +391,5 @@ impl RestoreRun {
         let removals =
             self.gone.iter().filter(|id| state.is_unreported(id)).map(|id| Change::DeleteNode { id: id.clone() });
         self.operation.commit(removals.collect()).await
-    }
-}
-
-// === impl RestoreTarget ===
-
-impl RestoreTarget {
-    /// Whether it is restored on the node that it is on.
-    fn stays(&self) -> bool {
-        self.volume.node.as_ref() == Some(&self.node.id)
-    }
-
-    fn shown(&self) -> v1::VolumeRestore {
-        let backup = self.source.as_ref().map(|source| &source.backup);
-        v1::VolumeRestore {
-            name: self.volume.qualified_name(),
-            hostname: self.node.description.hostname.clone(),
-            backup_id: backup.map(|backup| backup.id.clone()).unwrap_or_default(),
-            taken_at: backup.and_then(|backup| backup.ended_at),
-        }
-    }
-
-    async fn reserve(
-        &mut self,
-        backups: &Backups,
-        repository: &v1::BackupRepository,
-        force: bool,
-    ) -> Result<(), Status> {
-        let Some(VolumeSource { copy, .. }) = &self.source else { return Ok(()) };
-        let fetch = v1::FetchTask { snapshot: copy.snapshot.clone(), path: volume_path(&copy.name), force };
-        let task = v1::BackupTask { repository: Some(repository.clone()), work: Some(Work::Fetch(fetch)) };
-        let link = self.link.insert(AgentLink::assign(&backups.transfers, &self.node, Some(&self.volume), task).await?);
-        if (link.ready().await?.has_files || self.leaves_data) && !force {
-            let why = format!("{} is not empty: use --force to replace its content", self.volume.label());
-            return Err(Status::failed_precondition(why));
-        }
-        Ok(())
-    }
-
-    /// Keeps new containers from the volume, if it is still where it was.
-    async fn hold(&mut self, backups: &Backups) -> Result<(), Status> {
-        let state = backups.context.store.view();
-        let current = Volume::table(&state).get(&self.volume.id).filter(|current| current.node == self.volume.node);
-        let current = current
-            .ok_or_else(|| Status::aborted(format!("{} was moved or deleted meanwhile", self.volume.label())))?;
-        if !self.leaves_data
-            && let Some(former) = current.node.as_ref().filter(|former| **former != self.node.id)
-            && backups.context.liveness.health(former).is_reachable()
-            && state.is_placed(current)
-        {
-            return Err(Status::aborted(format!("the node of {} is back", self.volume.label())));
-        }
-        self.lock = Some(backups.transfers.hold(current).await?);
-        Ok(())
-    }
-
-    async fn exchange(&mut self, operation: &RunningOperation) -> Result<(), Status> {
-        if let Some(mut link) = self.link.take() {
-            link.proceed().await;
-            link.done().await?;
-        }
-        // Those on a lost node have the old directory at most, so nothing need wait for their end.
-        let state = operation.backups.context.store.view();
-        let lost: Vec<_> =
-            holders(&state, &self.volume).map(|holder| Change::DeleteContainer { id: holder.id.clone() }).collect();
-        if !lost.is_empty() {
-            operation.commit(lost).await?;
-        }
-        // Only a move has the former directory deleted. That of a lost node may be newer, and can be adopted.
-        let step = if self.leaves_data { TransferStep::Moved } else { TransferStep::Restored };
-        match self.lock.take() {
-            Some(lock) => lock.release(Ok(()), step(self.node.id.clone())).await,
-            None => Ok(()),
-        }
     }
 }

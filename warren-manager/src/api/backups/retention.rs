@@ -45,7 +45,8 @@ pub(super) fn expired(state: &State, settings: &v1::BackupSettings) -> BTreeSet<
     kept.extend(state.own_backups().take(1));
     kept.extend(state.own_backups().take(KEPT_FAILURES).filter(|backup| backup.state() == v1::BackupState::Failed));
 
-    let kept: BTreeSet<_> = kept.into_iter().map(|backup| &backup.id).collect();
+    let mut kept: BTreeSet<_> = kept.into_iter().map(|backup| &backup.id).collect();
+    kept.extend(state.catalogue().unfinished.values().map(|restore| &restore.backup_id));
     // This cluster may be the rehearsal of a restore, and the other one still need what it has made.
     let lineage = state.lineage();
     state

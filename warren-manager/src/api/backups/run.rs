@@ -23,7 +23,7 @@ use crate::{
     api::{
         Error, status,
         volumes::{
-            transfers::link::AgentLink,
+            transfers::{link::AgentLink, rules},
             turns::{POLL, Turn, VolumeOperation},
         },
     },
@@ -199,6 +199,7 @@ impl BackupRun {
     }
 
     async fn save_group(&self, node: &Node, group: &VolumeGroup) -> Result<v1::SaveReport, Status> {
+        group.volumes.iter().try_for_each(|volume| rules::check_whole(&self.state(), volume))?;
         let backups = &self.operation.backups;
         let hostname = &node.description.hostname;
         let task = v1::BackupTask {

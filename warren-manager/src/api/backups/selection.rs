@@ -112,6 +112,12 @@ pub(super) fn choose(
     Ok(chooser.finish())
 }
 
+impl VolumeSource {
+    fn find(backup: &Arc<v1::Backup>, name: &str) -> Option<Self> {
+        Some(Self { copy: backup.copy_of(name)?.clone(), backup: Arc::clone(backup) })
+    }
+}
+
 impl<'a> Chooser<'a> {
     fn new(state: &'a State, request: &'a v1::RestoreBackupRequest) -> Result<Self, Error> {
         let fits = |backup: &&Arc<v1::Backup>| {
@@ -146,10 +152,20 @@ impl<'a> Chooser<'a> {
 
     fn source(&self, stack: &Stack, name: &str) -> Option<VolumeSource> {
         let name = stack.qualify(name);
-        let of = |backup: &&Arc<v1::Backup>| {
-            Some(VolumeSource { copy: backup.copy_of(&name)?.clone(), backup: Arc::clone(backup) })
+        self.backups.iter().find_map(|backup| VolumeSource::find(backup, &name))
+    }
+
+    /// By default, an interrupted restore goes on with its backup: other volumes may have their part of that.
+    fn source_for(&self, stack: &Stack, name: &str, from: &Stack) -> Result<VolumeSource, Error> {
+        let is_default = self.request.at.is_none() && self.request.backup_id.is_empty() && from == stack;
+        let unfinished = self.state.volume_named(stack, name).and_then(|volume| self.state.unfinished_restore(volume));
+        let Some(unfinished) = unfinished.filter(|_| is_default) else {
+            return self.source(from, name).ok_or_else(|| self.no_backup(&format!("volume {}", from.qualify(name))));
         };
-        self.backups.iter().find_map(of)
+        let backup = self.backups.iter().find(|backup| backup.id == unfinished.backup_id);
+        backup
+            .and_then(|backup| VolumeSource::find(backup, &unfinished.source))
+            .ok_or_else(|| Error::NotFound { kind: "backup", name: unfinished.backup_id.clone() })
     }
 
     fn add(&mut self, stack: &Stack, name: &str, from: &Stack) -> Result<(), Error> {
@@ -157,8 +173,7 @@ impl<'a> Chooser<'a> {
             confinement::protected(self.state, &volume.stack).check_volume(volume)?;
         }
         self.state.volume_named(stack, name).map_or(Ok(()), |volume| rules::check_type(volume))?;
-        let source =
-            self.source(from, name).ok_or_else(|| self.no_backup(&format!("volume {}", from.qualify(name))))?;
+        let source = self.source_for(stack, name, from)?;
 
         let qualified = stack.qualify(name);
         if let Some(found) = self.state.unclaimed_volumes().find(|found| found.name == qualified && !self.request.force)
@@ -200,7 +215,7 @@ impl<'a> Chooser<'a> {
             if is_disposable {
                 confinement::protected(self.state, stack).check_volume(volume)?;
                 self.choice.volumes.push(ChosenVolume { stack: stack.clone(), name: name.clone(), source: None });
-            } else if volume.is_directory() && self.source(stack, name).is_some() {
+            } else if volume.is_directory() && self.source_for(stack, name, stack).is_ok() {
                 self.add(stack, name, stack)?;
             } else {
                 let lack = self.no_backup(&format!("the lost volume {}", volume.qualified_name()));

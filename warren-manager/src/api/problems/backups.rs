@@ -20,8 +20,20 @@ const MAX_GRACE: Duration = Duration::from_secs(6 * 3600);
 const FAILED_RESTORE: Duration = Duration::from_secs(3600);
 
 pub(super) fn problems(state: &State, scope: &Scope, now: Timestamp) -> Vec<Problem> {
-    let Some(setup) = &state.catalogue().setup else { return Vec::new() };
-    let mut problems = if scope.is_everything() { of_cluster(state, setup, now) } else { Vec::new() };
+    let mut problems = Vec::new();
+    for volume in state.half_restored().filter(|volume| scope.includes(&volume.stack)) {
+        let command = if state.is_lost(volume) { "restore" } else { "ls" };
+        let next_step = format!("run `warren backup {command} --stack {}`", volume.stack);
+        let subject = ProblemSubject::new("volume", &volume.stack, &volume.name).advise(next_step);
+        let message =
+            format!("the restore of volume {} has not finished, so its services wait", volume.qualified_name());
+        problems.push(subject.has("restore_unfinished", Severity::Critical, message));
+    }
+
+    let Some(setup) = &state.catalogue().setup else { return problems };
+    if scope.is_everything() {
+        problems.extend(of_cluster(state, setup, now));
+    }
     problems.extend(of_volumes(state, setup, scope, now));
     problems
 }
@@ -102,6 +114,7 @@ fn of_volumes(state: &State, setup: &BackupSetup, scope: &Scope, now: Timestamp)
         }
         if let Some(restore) = last_restores.get(&name).filter(|restore| restore.state() == BackupState::Failed)
             && now.since(time_of(restore.ended_at)) < FAILED_RESTORE
+            && state.unfinished_restore(volume).is_none()
         {
             report("restore_failed", format!("the restore of volume {name} has failed"), "ls");
         }

@@ -96,9 +96,20 @@ impl Transfers {
 
     /// Commits a step, and returns the volume's new version.
     async fn commit(&self, volume: &Volume, step: TransferStep) -> Result<u64, Status> {
+        self.commit_all(vec![step.of(volume)]).await
+    }
+
+    /// Commits the steps of several volumes, or none.
+    pub(in crate::api) async fn advance_all(&self, steps: Vec<(&mut VolumeLock, TransferStep)>) -> Result<(), Status> {
+        let changes = steps.iter().map(|(lock, step)| step.clone().of(&lock.volume)).collect();
+        let version = self.commit_all(changes).await?;
+        steps.into_iter().for_each(|(lock, _)| lock.volume.version = version);
+        Ok(())
+    }
+
+    async fn commit_all(&self, changes: Vec<Change>) -> Result<u64, Status> {
         let store = &self.context.store;
         let actor = Caller::current().map(|caller| caller.actor()).unwrap_or_default();
-        let changes = vec![Change::TransferVolume { id: volume.id.clone(), version: volume.version, step }];
         let origin = Some(Origin { actor, at: store.now() });
         store.transact(&Transaction { changes, origin, ..Transaction::default() }).await.map_err(status)
     }
@@ -198,6 +209,7 @@ impl Transfers {
         if volume.node.as_ref() == Some(&node) {
             return Ok(v1::TransferSummary::default());
         }
+        rules::check_whole(&state, &volume)?;
         let mut lock = self.lock(&state, &volume).await?;
         let outcome = tokio::select! {
             outcome = self.copy(&mut lock, &node, request.force, to) => outcome,

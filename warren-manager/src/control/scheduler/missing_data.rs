@@ -13,6 +13,9 @@ pub(super) fn obstacle(state: &State, waiting: &Container) -> Option<String> {
 
 fn of_volume(state: &State, waiting: &Container, volume: &Volume) -> Option<String> {
     let name = volume.qualified_name();
+    if state.unfinished_restore(volume).is_some() {
+        return Some(format!("the restore of volume {name} has not finished: see `warren backup ls`"));
+    }
     let is_present = state.is_present(volume);
     let mut namesakes = state.unclaimed_volumes().filter(|found| found.name == name);
     // A manifest can place a volume before it has data. But a machine that returns with old data must not stop a

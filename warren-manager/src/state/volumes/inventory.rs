@@ -253,6 +253,7 @@ impl State {
             return Err(Rejection::Conflict(old.label()));
         }
         self.volumes.remove(&old.id)?;
+        self.catalogue.unfinished.remove(&old.id);
         if self.applied.remove(old.id.as_str()).is_some() {
             self.applied.insert(adopted.to_string());
         }

@@ -1,4 +1,5 @@
-//! The steps of restoring and moving a volume. After each of them, the volume's node has all of its data.
+//! The steps of restoring and moving a volume. After each of them, the volume's node has all of its data, or the
+//! volume has an [`UnfinishedRestore`].
 
 use std::collections::BTreeSet;
 
@@ -7,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Volume;
 use crate::{
     ids::{NodeId, VolumeId},
-    state::{Record as _, Rejection, State, events::EventDraft},
+    state::{Change, Record as _, Rejection, State, UnfinishedRestore, events::EventDraft},
 };
 
 /// What a leader must know to clean up after the transfers of a volume.
@@ -30,6 +31,8 @@ pub enum TransferStep {
     Release,
     /// Announces that this node is about to get a copy, which is a leftover unless the move completes.
     Copy(NodeId),
+    /// Binds the volume to this node, and keeps containers from it until a restore completes.
+    Decide(NodeId, UnfinishedRestore),
     /// Completes a move to this node.
     Moved(NodeId),
     /// Completes a restore on this node.
@@ -40,6 +43,13 @@ pub enum TransferStep {
     Discarded(NodeId),
     /// Only records an event.
     BackedUp,
+}
+
+impl TransferStep {
+    /// Returns the change that takes this step, unless the volume has changed.
+    pub(crate) fn of(self, volume: &Volume) -> Change {
+        Change::TransferVolume { id: volume.id.clone(), version: volume.version, step: self }
+    }
 }
 
 impl TransferState {
@@ -82,13 +92,22 @@ impl State {
                 leftovers.insert(node.clone());
                 None
             }
+            TransferStep::Decide(node, restore) => {
+                self.nodes.find(node)?;
+                volume.node = Some(node.clone());
+                leftovers.remove(node);
+                self.catalogue.unfinished.insert(id.clone(), restore.clone());
+                None
+            }
             TransferStep::Moved(node) => {
+                self.catalogue.unfinished.remove(id);
                 *lock = None;
                 leftovers.extend(volume.node.replace(node.clone()));
                 leftovers.remove(node);
                 Some(event("volume.moved", &format!("to node {}", hostname(node)?)))
             }
             TransferStep::Restored(node) => {
+                self.catalogue.unfinished.remove(id);
                 (*lock, volume.node) = (None, Some(node.clone()));
                 leftovers.remove(node);
                 Some(event("volume.restored", &format!("on node {}", hostname(node)?)))
@@ -113,8 +132,9 @@ impl State {
     }
 
     /// Forgets all transfers, for a state that may be out of date: what it takes for a leftover may be the only copy by
-    /// now.
+    /// now, and a volume with an unfinished restore may have newer data.
     pub(crate) fn forget_transfers(&mut self) {
+        self.catalogue.unfinished.clear();
         let busy: Vec<_> = self.volumes().filter(|volume| !volume.transfers.is_idle()).cloned().collect();
         for volume in busy {
             self.volumes.put(Volume { transfers: TransferState::default(), ..Volume::clone(&volume) }, self.revision);
@@ -133,7 +153,7 @@ mod tests {
     use crate::{
         clock::Timestamp,
         state::{
-            Change, Reply,
+            Reply,
             tests::{apply, container, founded, node, put, service},
         },
     };
@@ -189,6 +209,20 @@ mod tests {
         assert!(matches!(take(&mut state, lock()), Err(Rejection::InUse { .. })));
         let late = Change::TransferVolume { id: "v".into(), version, step: TransferStep::Moved("b".into()) };
         assert!(matches!(apply(&mut state, [late])[..], [Err(Rejection::Conflict(_))]));
+    }
+
+    #[test]
+    fn only_the_end_of_a_decided_restore_admits_containers() {
+        let mut state = cluster();
+        let [restore_id, backup_id, source] = ["r", "b", "data"].map(str::to_owned);
+        let decision = TransferStep::Decide("b".into(), UnfinishedRestore { restore_id, backup_id, source });
+        for step in [lock(), decision, TransferStep::Abort(String::new()), TransferStep::Restored("b".into())] {
+            assert!(!state.is_held(volume(&state)), "before {step:?}");
+            take(&mut state, step).expect("applied");
+            state = State::from_bytes(&state.to_bytes().expect("bytes")).expect("a state");
+            apply(&mut state, [Change::Assign { id: "c".into(), node: "b".into(), at: Timestamp(2) }]);
+        }
+        assert!(state.is_held(volume(&state)));
     }
 
     #[test]

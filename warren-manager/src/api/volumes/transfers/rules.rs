@@ -7,7 +7,7 @@ use warren_proto::v1;
 use crate::{
     api::{Error, lookup},
     ids::NodeId,
-    state::{Container, Mode, Record as _, State, Volume},
+    state::{Container, Mode, Node, Record as _, SCHEMA_19, State, Volume},
 };
 
 /// What a move does, given what the two nodes have. They differ from the record after the cluster's state was restored
@@ -47,6 +47,19 @@ pub(in crate::api) fn check_type(volume: &Volume) -> Result<(), Error> {
     };
     let why = format!("{} has type {kind}, so it cannot be backed up, restored or moved: {advice}", volume.label());
     Err(Error::Precondition(why))
+}
+
+/// Checks that a volume's content is not about to be replaced by an interrupted restore.
+pub(in crate::api) fn check_whole(state: &State, volume: &Volume) -> Result<(), Error> {
+    match state.unfinished_restore(volume) {
+        Some(_) => Err(Error::Precondition(format!("the restore of {} has not finished", volume.label()))),
+        None => Ok(()),
+    }
+}
+
+/// Whether the managers and a node's agent know the steps of schema 19.
+pub(in crate::api) fn has_schema_19(state: &State, node: &Node) -> bool {
+    state.schema() >= SCHEMA_19 && node.agent_schema.is_some_and(|schema| schema.get() >= SCHEMA_19)
 }
 
 /// Returns the containers that mount a volume, or are about to.
