@@ -68,6 +68,7 @@ warren notifier rm team
 warren backup ls
 warren backup inspect
 warren backup run
+warren backup cancel
 warren backup restore
 warren backup check
 warren backup disable

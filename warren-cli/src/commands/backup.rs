@@ -1,5 +1,6 @@
 //! `warren backup ...`
 
+mod cancel;
 mod enable;
 mod list;
 mod restore;
@@ -37,6 +38,8 @@ pub(crate) enum Command {
         #[arg(long)]
         wait: bool,
     },
+    /// Cancel the running backup, or restores.
+    Cancel(cancel::Arguments),
     /// List backups.
     #[command(alias = "list")]
     Ls(ListArguments),
@@ -69,6 +72,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             Ok(())
         }
         Command::Run { wait } => start(client, wait).await,
+        Command::Cancel(arguments) => cancel::run(arguments, client).await,
         Command::Ls(arguments) => list::ls(fetch(client, given_stack(client)).await?, &arguments),
         Command::Inspect { backup, format } => {
             list::inspect(&fetch(client, given_stack(client)).await?, backup.as_deref(), format.format)
@@ -96,8 +100,7 @@ async fn start(client: &ClientArguments, waits: bool) -> Result<(), Error> {
         return Ok(());
     }
 
-    let find = |list: v1::ListBackupsResponse| list.backups.into_iter().find(|backup| backup.id == id);
-    let backup = await_end(client, &subject, find, v1::Backup::state).await?;
+    let backup = await_backup(client, &subject, &id).await?;
     if let Some(failure) = backup.failure() {
         let outcome = if backup.state() == BackupState::Partial { "is partial" } else { "has failed" };
         return Err(Error::Backup(format!("{subject} {outcome}: {failure}")));
@@ -108,6 +111,15 @@ async fn start(client: &ClientArguments, waits: bool) -> Result<(), Error> {
     warn_of_uncovered(&fetch(client, given_stack(client)).await?);
     say!("{subject} succeeded: {}", list::summary(&backup));
     Ok(())
+}
+
+async fn await_backup(client: &ClientArguments, subject: &str, id: &str) -> Result<v1::Backup, Error> {
+    await_end(client, subject, |list| list.backups.into_iter().find(|backup| backup.id == id), v1::Backup::state).await
+}
+
+async fn await_restore(client: &ClientArguments, id: &str) -> Result<v1::BackupRestore, Error> {
+    let find = |list: v1::ListBackupsResponse| list.restores.into_iter().find(|restore| restore.id == id);
+    await_end(client, "the restore", find, v1::BackupRestore::state).await
 }
 
 /// Waits until the backup or restore that `find` returns has ended.

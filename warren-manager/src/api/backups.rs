@@ -3,6 +3,7 @@
 //! [`groups`], [`retention`], [`selection`], [`placement`] and [`listing`] decide, without I/O. The others drive restic and
 //! the agents. Their work ends with this manager's leadership, and the next leader records it as failed.
 
+mod cancel;
 mod check;
 mod enable;
 mod groups;
@@ -17,7 +18,7 @@ mod selection;
 mod tests;
 
 use std::{
-    collections::BTreeSet,
+    collections::BTreeMap,
     path::Path,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -25,6 +26,7 @@ use std::{
 
 use opentelemetry::{KeyValue, metrics::Counter};
 use tokio::sync::{RwLock, Semaphore, watch};
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, BackupState, backups_server};
 use warren_restic::Repository;
@@ -57,8 +59,8 @@ pub(crate) struct Backups {
     transfers: Transfers,
     leads: watch::Receiver<bool>,
     total: Counter<u64>,
-    /// Ids of the backups and restores that this manager runs. Any other running one is abandoned.
-    running: Arc<Mutex<BTreeSet<String>>>,
+    /// The backups and restores that this manager runs, by id. Any other running one is abandoned.
+    running: Arc<Mutex<BTreeMap<String, CancellationToken>>>,
     /// Admits one backup, check or change of the repository at a time.
     writer: Arc<Semaphore>,
     /// Restores share it, and pruning takes it for itself.
@@ -70,6 +72,7 @@ struct RunningOperation {
     backups: Backups,
     id: String,
     actor: Actor,
+    cancelled: CancellationToken,
 }
 
 // === impl Backups ===
@@ -113,7 +116,7 @@ impl Backups {
         // The ids first: an operation records its end before it leaves them.
         let running = self.running().clone();
         let state = self.context.store.view();
-        for (_, closure) in self.closures(&state).into_iter().filter(|(id, _)| !running.contains(id)) {
+        for (_, closure) in self.closures(&state).into_iter().filter(|(id, _)| !running.contains_key(id)) {
             let is_backup = matches!(closure, BackupChange::Record(_));
             self.commit(&Actor::default(), vec![Change::Backup(closure)]).await?;
             if is_backup {
@@ -139,7 +142,7 @@ impl Backups {
 
     /// Returns the ids of abandoned backups and restores, with the changes that record their failure.
     fn closures(&self, state: &State) -> Vec<(String, BackupChange)> {
-        let is_abandoned = |id, state| state == BackupState::Running && !self.running().contains(id);
+        let is_abandoned = |id, state| state == BackupState::Running && !self.running().contains_key(id);
         let failed = BackupState::Failed.into();
         let ended_at = Some(self.context.store.now().to_proto());
         let mut closures = Vec::new();
@@ -157,15 +160,16 @@ impl Backups {
         closures
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeSet<String>> {
+    fn running(&self) -> MutexGuard<'_, BTreeMap<String, CancellationToken>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn begin(&self) -> RunningOperation {
         let id = format!("{:010x}", self.context.environment.random() & 0xff_ffff_ffff);
-        self.running().insert(id.clone());
+        let cancelled = CancellationToken::new();
+        self.running().insert(id.clone(), cancelled.clone());
         let actor = Caller::current().map(|caller| caller.actor()).unwrap_or_default();
-        RunningOperation { backups: self.clone(), id, actor }
+        RunningOperation { backups: self.clone(), id, actor, cancelled }
     }
 
     fn count(&self, state: BackupState) {
@@ -193,12 +197,17 @@ impl Backups {
         Ok(Repository::new(repository.clone(), Some(&self.data_dir()?.join(CACHE)))?)
     }
 
-    /// Runs `work`, unless this manager stops leading or backups are turned off.
-    async fn unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Result<T, Status> {
+    /// Runs `work`, unless it is cancelled, this manager stops leading, or backups are turned off.
+    async fn unless_cancelled<T>(
+        &self,
+        cancelled: CancellationToken,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Status> {
         let mut leads = self.leads.clone();
         let mut states = self.context.store.watch();
         tokio::select! {
             output = work => Ok(output),
+            () = cancelled.cancelled() => Err(Status::cancelled("it was cancelled")),
             _ = leads.wait_for(|leads| !leads) => Err(Status::unavailable(LEADER_LOST)),
             _ = states.wait_for(|state| state.catalogue().setup.is_none()) => Err(Status::cancelled("backups were turned off")),
         }
@@ -276,6 +285,13 @@ impl backups_server::Backups for Backups {
         request: Request<v1::RestoreBackupRequest>,
     ) -> Result<Response<v1::RestoreBackupResponse>, Status> {
         Ok(Response::new(restore::start(self, request.get_ref()).await?))
+    }
+
+    async fn cancel_backup(
+        &self,
+        request: Request<v1::CancelBackupRequest>,
+    ) -> Result<Response<v1::CancelBackupResponse>, Status> {
+        Ok(Response::new(cancel::run(self, request.get_ref()).await?))
     }
 
     async fn check_backups(

@@ -18,7 +18,7 @@ const DEPLOYER: &str = "
     CreateService UpdateService DeleteService RebalanceService ScaleService RestartService RestartContainers
     UpdateServiceImage SteerDeployment RollbackService CreateJob StartJob StopJob DeleteJob
     CreateSecret UpdateSecret DeleteSecret CreateIngress UpdateIngress DeleteIngress
-    CreateVolume DeleteVolume BackupVolume RestoreVolume MoveVolume StartBackup RestoreBackup
+    CreateVolume DeleteVolume BackupVolume RestoreVolume MoveVolume StartBackup RestoreBackup CancelBackup
     CreateTLSCertificate UpdateTLSCertificate RenewTLSCertificate DeleteTLSCertificate";
 const ADMIN: &str = "
     CreateOperator UpdateOperator ListOperators DeleteOperator GenerateJoinToken ListJoinTokens RevokeJoinTokens

@@ -35,6 +35,7 @@ impl Client {
             ApplyRequest => Plan,
             BackupVolumeRequest => BackupVolumeResponse,
             CompareRevisionsRequest => CompareRevisionsResponse,
+            CancelBackupRequest => CancelBackupResponse,
             CreateIngressRequest => CreateIngressResponse,
             CreateJobRequest => CreateJobResponse,
             CreateSecretRequest => CreateSecretResponse,

@@ -79,7 +79,7 @@ fn cases(stack: &str, to: impl Fn(&str) -> Value) -> Vec<(&'static str, Value)> 
         (&["UpdateTLSCertificate"], json!({"certificate": certificate, "spec": {"name": "tls", "hosts": [host("b")]}})),
         (&["Apply"], json!({"stack": stack, "objects": [service("api", json!({}))], "start_ended": true})),
         (&["RollbackStack"], json!({"stack": stack, "revision": 1})),
-        (&["ListBackups", "StartBackup", "RestoreBackup"], json!({"stack": stack})),
+        (&["ListBackups", "StartBackup", "RestoreBackup", "CancelBackup"], json!({"stack": stack})),
         (&["RestoreBackup"], json!({"stack": "shop", "from_stack": stack})),
         (&["RestoreBackup"], json!({"stack": "shop", "volumes": [format!("{stack}/data")]})),
         (&["RestoreVolume"], json!({"start": {"volume": volume}})),

@@ -96,3 +96,24 @@ fn the_next_leader_finishes_a_restore_before_any_service_starts() {
     assert_eq!(seen_notes(&world), "firstfirst");
     assert!(!world.warren_line("problems --format json").succeeded().contains("restore_"));
 }
+
+#[test]
+fn backups_and_restores_can_be_cancelled() {
+    let world = World::with_warren("backup-cancel");
+    let project = backed_up(&world);
+    let _ = project.backup("run").succeeded();
+    hang(&world, "backup");
+    assert!(error(project.backup("cancel --stack shop"), 1).contains("for other stacks too"));
+    assert!(project.backup("cancel").succeeded().contains("it was cancelled"));
+
+    let _ = project.backup("restore --stack shop --force").succeeded();
+    hang(&world, "restore");
+    assert_eq!(project.backup("cancel").succeeded(), "no backup is running\n");
+    assert!(project.backup("cancel --restore").succeeded().contains("no volume was changed"));
+    assert_eq!(notes(&world, "shop"), ["second"; 2]);
+
+    let _obstacle = half_restore(&project);
+    assert!(error(project.backup("cancel --restore"), 1).contains("use --force"));
+    assert!(project.backup("cancel --restore --force").succeeded().contains("shop/two was given up"));
+    until("both services run", || (world.tasks().len() == 2).then_some(()));
+}

@@ -4,7 +4,7 @@ use clap::Args;
 use warren_proto::v1;
 use warren_spec::Stack;
 
-use super::{await_end, given_stack, list, refused};
+use super::{await_restore, given_stack, list, refused};
 use crate::{
     client::{ClientArguments, stack_name},
     error::Error,
@@ -70,8 +70,7 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         return Ok(());
     }
 
-    let find = |list: v1::ListBackupsResponse| list.restores.into_iter().find(|restore| restore.id == id);
-    let ended = await_end(client, "the restore", find, v1::BackupRestore::state).await?;
+    let ended = await_restore(client, &id).await?;
     if !ended.error.is_empty() {
         return Err(Error::Backup(format!("the restore has failed: {}", ended.error)));
     }

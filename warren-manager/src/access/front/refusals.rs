@@ -25,6 +25,7 @@ pub(super) fn needs_role(own: OperatorRole, needed: OperatorRole, path: &str) ->
 fn action(path: &str) -> Option<&'static str> {
     Some(match path.strip_prefix("/warren.v1.")?.split_once('/')? {
         ("Backups", "StartBackup" | "RestoreBackup") => "start or restore backups",
+        ("Backups", "CancelBackup") => "cancel backups or restores",
         ("Backups", _) => "enable, disable or check backups",
         ("Blobs", "ReadBlob") => "download pushed images or project files",
         ("Blobs", _) | ("Images", "PutImage") => "push images or project files",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use warren_proto::v1;
 use warren_restic::{Error as ResticError, Repository, Snapshot};
@@ -37,7 +38,7 @@ pub(super) async fn run(backups: &Backups, percent: u32) -> Result<v1::BackupChe
             None => find_damage(&repository, percent).await,
         }
     };
-    let damage = backups.unless_cancelled(checking).await;
+    let damage = backups.unless_cancelled(CancellationToken::new(), checking).await;
     // An interrupted restic still has its lock, which would make the next backup fail.
     repository.settle().await;
     let check =

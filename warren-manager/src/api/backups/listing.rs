@@ -28,7 +28,7 @@ pub(super) fn list(state: &State, scope: &Scope) -> v1::ListBackupsResponse {
     }
 }
 
-fn sees(scope: &Scope, qualified: &str) -> bool {
+pub(super) fn sees(scope: &Scope, qualified: &str) -> bool {
     scope.includes(&Stack::split(qualified).0)
 }
 

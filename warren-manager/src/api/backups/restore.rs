@@ -260,12 +260,13 @@ impl RestoreRun {
 
     async fn complete(mut self, turn: Turn) -> Result<(), Status> {
         let backups = self.operation.backups.clone();
+        let cancelled = self.operation.cancelled.clone();
         let readying = async {
             self.download().await?;
             self.stop_services().await?;
             self.confirm().await
         };
-        let outcome = match backups.unless_cancelled(readying).await.flatten() {
+        let outcome = match backups.unless_cancelled(cancelled, readying).await.flatten() {
             Ok(()) => self.finish().await,
             Err(failure) => Err(Status::new(failure.code(), format!("{}; no volume was changed", failure.message()))),
         };

@@ -76,8 +76,11 @@ pub(super) async fn start(operation: RunningOperation, stack: Option<Stack>) -> 
     run.commit().await?;
 
     tokio::spawn(async move {
-        if let Err(status) = backups.unless_cancelled(run.perform(stacks)).await.flatten() {
-            run.record.error = status.message().to_owned();
+        let cancelled = run.operation.cancelled.clone();
+        if let Err(status) = backups.unless_cancelled(cancelled, run.perform(stacks)).await.flatten() {
+            let record = &mut run.record;
+            let error = if record.state_snapshot.is_empty() { &mut record.error } else { &mut record.cleanup_error };
+            status.message().clone_into(error);
         }
         run.repository.settle().await;
         run.record = run.concluded();

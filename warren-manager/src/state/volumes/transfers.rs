@@ -33,6 +33,8 @@ pub enum TransferStep {
     Copy(NodeId),
     /// Binds the volume to this node, and keeps containers from it until a restore completes.
     Decide(NodeId, UnfinishedRestore),
+    /// Gives up a decided restore, whatever attempt to finish it is under way. That one can take no further step.
+    Abandon,
     /// Completes a move to this node.
     Moved(NodeId),
     /// Completes a restore on this node.
@@ -68,7 +70,7 @@ impl State {
         step: &TransferStep,
     ) -> Result<Option<EventDraft>, Rejection> {
         let known = self.volumes.find(id)?.clone();
-        if known.version != version && *step != TransferStep::BackedUp {
+        if known.version != version && !matches!(step, TransferStep::BackedUp | TransferStep::Abandon) {
             return Err(Rejection::Conflict(known.label()));
         }
         let event = |kind, message: &str| EventDraft::new(kind, id, &known.name, message).in_stack(&known.stack);
@@ -98,6 +100,10 @@ impl State {
                 leftovers.remove(node);
                 self.catalogue.unfinished.insert(id.clone(), restore.clone());
                 None
+            }
+            TransferStep::Abandon => {
+                self.catalogue.unfinished.remove(id).ok_or_else(|| Rejection::Conflict(known.label()))?;
+                Some(event("volume.transfer_failed", "its restore was given up"))
             }
             TransferStep::Moved(node) => {
                 self.catalogue.unfinished.remove(id);
