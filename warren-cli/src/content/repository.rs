@@ -84,9 +84,35 @@ fn variables(path: &Path, text: &str) -> Result<BTreeMap<String, String>, Error>
             .trim_start_matches("export ")
             .split_once('=')
             .ok_or_else(|| Error::Usage(format!("{}:{number}: expected NAME=VALUE", path.display())))?;
-        let value = value.trim();
-        let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-        found.insert(name.trim().to_owned(), unquoted.unwrap_or(value).to_owned());
+        found.insert(name.trim().to_owned(), value_of(value).to_owned());
+    }
+    // Other tools prefer this name, which restic does not know.
+    if let Some(region) = found.remove("AWS_REGION") {
+        found.entry("AWS_DEFAULT_REGION".to_owned()).or_insert(region);
     }
     Ok(found)
+}
+
+/// Returns a value without its quotes, and without a comment after a blank. Nothing is expanded: keys may contain `$`.
+fn value_of(text: &str) -> &str {
+    let comments = text.match_indices('#').map(|(at, _)| at).filter(|at| text[..*at].ends_with([' ', '\t']));
+    let mut candidates = comments.chain([text.len()]).map(|end| text[..end].trim());
+    candidates.clone().find_map(unquoted).or(candidates.next()).unwrap_or_default()
+}
+
+fn unquoted(text: &str) -> Option<&str> {
+    ['"', '\''].into_iter().find_map(|quote| text.strip_prefix(quote)?.strip_suffix(quote))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn comments_are_no_part_of_a_key() {
+        for (line, value) in [("K=a#b$c # note", "a#b$c"), ("export K=\"a #b\"\t# \"old\"", "a #b"), ("K= # none", "")]
+        {
+            assert_eq!(variables(Path::new(""), line).expect("valid")["K"], value);
+        }
+    }
 }
