@@ -22,7 +22,7 @@ use tokio::{
 
 use crate::{
     access::Access,
-    error::{Error, is_hopeless},
+    error::{Error, Retries},
 };
 
 pub(crate) const POLL: Duration = Duration::from_millis(5);
@@ -45,6 +45,7 @@ pub(crate) struct Process {
     stdout: ChildStdout,
     stderr: Split<BufReader<ChildStderr>>,
     status: oneshot::Receiver<io::Result<ExitStatus>>,
+    retries: Retries,
     pub(crate) output: Vec<u8>,
     pub(crate) complaints: Vec<String>,
 }
@@ -87,6 +88,7 @@ impl Process {
             stdout: ChildStdout::from_std(stdout.into())?,
             stderr: BufReader::new(ChildStderr::from_std(stderr.into())?).split(b'\n'),
             status,
+            retries: Retries::default(),
             output: Vec::new(),
             complaints: Vec::new(),
         })
@@ -121,13 +123,11 @@ impl Process {
         let complaints = async {
             while let Some(line) = self.stderr.next_segment().await? {
                 let line = self.access.redact(&String::from_utf8_lossy(&line));
-                if is_hopeless(&line) {
-                    return Err(Error::of_output(&[line]));
-                }
+                self.retries.check(&line, Instant::now())?;
                 self.complaints.truncate(MAX_LINES - 1);
                 self.complaints.push(line);
             }
-            Ok(())
+            Ok::<_, Error>(())
         };
         tokio::try_join!(output, complaints)?;
         Ok((&mut self.status).await.map_err(io::Error::other)??)

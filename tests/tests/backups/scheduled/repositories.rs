@@ -12,6 +12,12 @@ fn count(directory: &Path) -> usize {
     fs::read_dir(directory).expect("readable").count()
 }
 
+fn use_later_restic() {
+    let path = format!("{}:{}", tool("restic-0.18.1").display(), std::env::var("PATH").expect("set"));
+    // SAFETY: each test has its own process, and this one has started no thread yet.
+    unsafe { std::env::set_var("PATH", path) };
+}
+
 #[test]
 fn failures_of_debians_restic_are_explained() {
     failures_are_explained(World::with_warren("backup-faults"));
@@ -19,9 +25,7 @@ fn failures_of_debians_restic_are_explained() {
 
 #[test]
 fn failures_of_a_later_restic_are_explained() {
-    let path = format!("{}:{}", tool("restic-0.18.1").display(), std::env::var("PATH").expect("set"));
-    // SAFETY: each test has its own process, and this one has started no thread yet.
-    unsafe { std::env::set_var("PATH", path) };
+    use_later_restic();
     failures_are_explained(World::with_warren("backup-later"));
 }
 
@@ -170,4 +174,32 @@ fn a_new_cluster_finds_the_backups_on_an_sftp_server() {
             assert_eq!(project.in_db("cat /b/note"), "first\n");
         }
     }
+}
+
+#[test]
+fn a_missing_bucket_is_created_and_a_full_one_is_a_problem() {
+    use_later_restic();
+    let world = World::with_warren("backup-bucket");
+    let _disk = Disk::new(&world.path("s3"), 2);
+    let _server =
+        serve(&world, "s3", "127.0.0.1:9000", &world.path("s3"), &["--auth-key", &format!("warren,{S3_KEY}")]);
+    let project = Project::new(&world, COMPOSE);
+    let _ = project.compose("up --wait").succeeded();
+    project.in_db("echo first >/b/note");
+    let options = project.repository_options("s3:http://127.0.0.1:9000/bucket");
+    let enable = |key: &str, more: &str| {
+        project.write("s3.env", format!("AWS_ACCESS_KEY_ID=warren\nAWS_SECRET_ACCESS_KEY={key} # new\n{more}"));
+        project.backup(&format!("enable --schedule @yearly {options}"))
+    };
+    // restic retries these only while it looks up the region.
+    assert!(error(enable("another-key", ""), 1).contains("check its credentials"));
+    let _ = enable(S3_KEY, "").succeeded();
+    let _ = enable(S3_KEY, "AWS_REGION=eu-west-1").succeeded();
+    let _ = project.backup("run --wait").succeeded();
+
+    project.in_db("head -c 4000000 /dev/urandom >/b/note");
+    let _ = project.backup("run").succeeded();
+    until("it is a problem", || project.warren_line("problems").stdout.contains("free space").then_some(()));
+    let _ = project.backup("restore --stack shop --force --wait").succeeded();
+    assert_eq!(project.in_db("cat /b/note"), "first\n");
 }

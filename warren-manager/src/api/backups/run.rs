@@ -119,6 +119,10 @@ impl BackupRun {
                 tokio::time::sleep(POLL).await;
             } else {
                 self.save_stacks(turns).await;
+                if self.record.failure().is_some() {
+                    // It is a problem from now on, however long the rest takes to fail.
+                    self.commit().await?;
+                }
             }
         }
 

@@ -79,7 +79,8 @@ fn deadline(state: &State, setup: &BackupSetup) -> Option<Timestamp> {
 
 fn of_volumes(state: &State, setup: &BackupSetup, scope: &Scope, now: Timestamp) -> Vec<Problem> {
     let mut last_attempts = BTreeMap::new();
-    for backup in state.own_backups() {
+    // Also the one that is running.
+    for backup in state.catalogue().backups.iter().rev().filter(|backup| !backup.foreign) {
         for copy in &backup.volumes {
             last_attempts.entry(&copy.name).or_insert((backup, copy));
         }
