@@ -1,5 +1,6 @@
 //! Scheduled backups, with the real restic.
 
+mod advice;
 mod machines;
 mod pauses;
 mod repositories;

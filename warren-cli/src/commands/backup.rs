@@ -23,6 +23,8 @@ use crate::{
     },
 };
 
+const KEEP_ALL_SCHEMA: u32 = 19;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Turn scheduled backups on, or change their settings.
@@ -37,6 +39,9 @@ pub(crate) enum Command {
         /// Wait for its end; exits 1 unless all of it has succeeded.
         #[arg(long)]
         wait: bool,
+        /// Delete no expired backup afterwards, as before a restore.
+        #[arg(long)]
+        keep_all: bool,
     },
     /// Cancel the running backup, or restores.
     Cancel(cancel::Arguments),
@@ -71,7 +76,7 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
             say!("backups are off; the repository keeps its data");
             Ok(())
         }
-        Command::Run { wait } => start(client, wait).await,
+        Command::Run { wait, keep_all } => start(client, wait, keep_all).await,
         Command::Cancel(arguments) => cancel::run(arguments, client).await,
         Command::Ls(arguments) => list::ls(fetch(client, given_stack(client)).await?, &arguments),
         Command::Inspect { backup, format } => {
@@ -90,8 +95,11 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     }
 }
 
-async fn start(client: &ClientArguments, waits: bool) -> Result<(), Error> {
-    let request = v1::StartBackupRequest { stack: given_stack(client) };
+async fn start(client: &ClientArguments, waits: bool, keep_all: bool) -> Result<(), Error> {
+    if keep_all && client.schema().await? < KEEP_ALL_SCHEMA {
+        return Err(Error::Usage("cannot use --keep-all until all managers run this version".to_owned()));
+    }
+    let request = v1::StartBackupRequest { stack: given_stack(client), keep_all };
     let id = client.backups().await?.start_backup(request).await.map_err(refused)?.into_inner().id;
     let subject =
         client.given_stack().map_or_else(|| format!("backup {id}"), |stack| format!("backup {id} of stack {stack}"));

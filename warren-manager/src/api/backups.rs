@@ -124,7 +124,7 @@ impl Backups {
             }
         }
         if self.is_due(&state) {
-            run::start(self.begin(), None).await?;
+            run::start(self.begin(), None, run::Spared::Nothing).await?;
         }
         Ok(())
     }
@@ -277,7 +277,9 @@ impl backups_server::Backups for Backups {
             "" if Scope::visible().is_everything() => None,
             name => Some(lookup::stack(name)?),
         };
-        Ok(Response::new(v1::StartBackupResponse { id: as_manager(run::start(self.begin(), stack)).await? }))
+        let spared = if request.get_ref().keep_all { run::Spared::All } else { run::Spared::Displaced };
+        let id = as_manager(run::start(self.begin(), stack, spared)).await?;
+        Ok(Response::new(v1::StartBackupResponse { id }))
     }
 
     async fn restore_backup(

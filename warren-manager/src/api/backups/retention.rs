@@ -56,11 +56,25 @@ pub(super) fn expired(state: &State, settings: &v1::BackupSettings) -> BTreeSet<
         .collect()
 }
 
+/// Returns the ids of the backups whose place a new one takes, as the last of the shortest period that the rules have.
+pub(super) fn displaced(state: &State, settings: &v1::BackupSettings, new: &v1::Backup) -> BTreeSet<String> {
+    let zone = time_zone(&settings.time_zone).unwrap_or(TimeZone::UTC);
+    let shortest = counts(settings.retention.unwrap_or_default()).iter().position(|count| *count > 0);
+    let is_displaced =
+        |backup: &&v1::Backup| shortest.is_some_and(|kind| periods(backup, &zone)[kind] == periods(new, &zone)[kind]);
+    state.own_backups().filter(is_displaced).map(|backup| backup.id.clone()).collect()
+}
+
+/// Returns how many of each kind of [`periods`] the rules keep.
+fn counts(rules: v1::BackupRetention) -> [u32; 4] {
+    [rules.hourly, rules.daily, rules.weekly, rules.monthly]
+}
+
 /// Applies the rules to backups, which are given newest first.
 fn select<'a>(series: &[&'a v1::Backup], rules: v1::BackupRetention, zone: &TimeZone) -> Vec<&'a v1::Backup> {
     let mut kept = Vec::from_iter(series.iter().copied().take(rules.last as usize));
     let dated: Vec<_> = series.iter().map(|backup| (periods(backup, zone), *backup)).collect();
-    for (kind, count) in [rules.hourly, rules.daily, rules.weekly, rules.monthly].into_iter().enumerate() {
+    for (kind, count) in counts(rules).into_iter().enumerate() {
         let by_period = dated.chunk_by(|(one, _), (other, _)| one[kind] == other[kind]);
         kept.extend(by_period.take(count as usize).map(|period| period[0].1));
     }

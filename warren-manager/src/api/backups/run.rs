@@ -41,11 +41,21 @@ const AT_ONCE: usize = 16;
 /// Most characters of a node's error that are stored.
 const MAX_ERROR: usize = 600;
 
+/// Which of the expired backups a new one leaves to a later one.
+#[derive(Clone, Copy)]
+pub(super) enum Spared {
+    Nothing,
+    /// People back up before they restore, and then want the backup before that one.
+    Displaced,
+    All,
+}
+
 struct BackupRun {
     operation: RunningOperation,
     keys: BackupKeys,
     repository: Repository,
     record: v1::Backup,
+    spared: Spared,
     /// Its snapshots that are of no further use.
     drafts: Vec<String>,
 }
@@ -54,7 +64,7 @@ struct BackupRun {
 type GroupQueue = Vec<(VolumeGroup, Arc<Turn>)>;
 
 /// Starts a backup of all stacks or of one, and returns its id.
-pub(super) async fn start(operation: RunningOperation, stack: Option<Stack>) -> Result<String, Status> {
+pub(super) async fn start(operation: RunningOperation, stack: Option<Stack>, spared: Spared) -> Result<String, Status> {
     let backups = operation.backups.clone();
     let state = backups.context.store.read().await.map_err(status)?;
     let keys = backups.keys(&state)?;
@@ -72,7 +82,7 @@ pub(super) async fn start(operation: RunningOperation, stack: Option<Stack>) -> 
         ..Default::default()
     };
     let mut run =
-        BackupRun { operation, repository: backups.open(&keys.repository)?, keys, record, drafts: Vec::new() };
+        BackupRun { operation, repository: backups.open(&keys.repository)?, keys, record, spared, drafts: Vec::new() };
     run.commit().await?;
 
     tokio::spawn(async move {
@@ -327,11 +337,21 @@ impl BackupRun {
         }
     }
 
+    fn expired(&self, state: &State) -> Result<BTreeSet<String>, Error> {
+        let settings = &setup(state)?.settings;
+        let expired = retention::expired(state, settings);
+        Ok(match self.spared {
+            Spared::Nothing => expired,
+            Spared::Displaced => &expired - &retention::displaced(state, settings, &self.record),
+            Spared::All => BTreeSet::new(),
+        })
+    }
+
     /// Removes its drafts, and the expired backups. It never removes what the catalogue does not know.
     async fn clean_up(&self) -> Result<(), Status> {
         let mut state = self.state();
         state.put_backup(&self.concluded());
-        let mut expired = retention::expired(&state, &setup(&state)?.settings);
+        let mut expired = self.expired(&state)?;
         // While a restore reads, the next backup will do it.
         let alone = self.operation.backups.readers.try_write().ok().filter(|_| !expired.is_empty());
         expired.retain(|_| alone.is_some());
