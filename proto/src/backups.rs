@@ -21,6 +21,16 @@ impl v1::BackupState {
     }
 }
 
+impl v1::VolumeBackup {
+    /// Says that it has no dump of its own time, if its services should have written one.
+    #[must_use]
+    pub fn dump_warning(&self) -> Option<String> {
+        let services = self.not_dumped.join(", ");
+        (!services.is_empty())
+            .then(|| format!("any dump in volume {} is older than the backup: {services} did not run", self.name))
+    }
+}
+
 impl v1::Backup {
     /// Says what has failed first, and how many other volumes have; `None` if nothing has.
     #[must_use]

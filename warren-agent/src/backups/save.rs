@@ -103,11 +103,14 @@ impl VolumeSaver<'_> {
         Ok(())
     }
 
-    async fn run_commands(&self, ended: &CancellationToken) -> Result<(), Error> {
+    async fn run_commands(&mut self, ended: &CancellationToken) -> Result<(), Error> {
         let Backups { checks, containerd, .. } = self.backups;
         for (service, config) in self.task.services.iter().filter(|(_, config)| !config.command.is_empty()) {
             let own = self.running_users().into_iter().filter(|container| container.service == *service);
-            let Some(container) = own.min_by_key(|container| container.slot) else { continue };
+            let Some(container) = own.min_by_key(|container| container.slot) else {
+                self.report.not_dumped.push(service.clone());
+                continue;
+            };
             let ran = checks.run_command(containerd, &container.id, &config.command, span(config.timeout), ended).await;
             ran.map_err(|why| Error::Command { service: service.clone(), why })?;
         }

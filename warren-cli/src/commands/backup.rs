@@ -113,6 +113,9 @@ async fn start(client: &ClientArguments, waits: bool, keep_all: bool) -> Result<
         let outcome = if backup.state() == BackupState::Partial { "is partial" } else { "has failed" };
         return Err(Error::Backup(format!("{subject} {outcome}: {failure}")));
     }
+    for warning in backup.volumes.iter().filter_map(v1::VolumeBackup::dump_warning) {
+        output::warn(&format!("{warning}; for a new dump, start it and back up again"));
+    }
     if !backup.cleanup_error.is_empty() {
         output::warn(&format!("expired backups could not be deleted: {}", backup.cleanup_error));
     }

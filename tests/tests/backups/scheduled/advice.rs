@@ -1,6 +1,6 @@
 //! What Warren says about backups is true, and following it loses nothing.
 
-use warren_tests::{Cli as _, World};
+use warren_tests::{Cli as _, World, until};
 
 use super::{COMPOSE, Project};
 
@@ -21,4 +21,40 @@ fn a_backup_before_a_restore_keeps_the_one_to_restore() {
         let _ = project.backup(&format!("run {options}")).succeeded();
         assert_eq!(project.warren_line("backup ls").succeeded().contains(&wanted), is_kept, "{rules}");
     }
+}
+
+#[test]
+fn a_restore_names_what_it_does_not_bring_back() {
+    const COMPOSE: &str = r#"
+services:
+  db:
+    image: $IMAGE
+    init: true
+    command: sleep 6000
+    volumes: [data:/data]
+    x-warren: {backup: {command: [touch, /data/dump]}}
+  migrate: {image: $IMAGE, command: echo 1, depends_on: [db]}
+  web:
+    image: $IMAGE
+    init: true
+    command: sh -c 'date >/uploads/new; sleep 6000'
+    volumes: [./uploads:/uploads]
+    depends_on: {migrate: {condition: service_completed_successfully}}
+volumes: {data: }
+"#;
+    let world = World::with_warren("backup-caveats");
+    let project = Project::new(&world, COMPOSE);
+    project.write("uploads/logo.svg", "<svg/>");
+    let _ = project.shell("compose up --wait; compose stop db").succeeded();
+    let _ = project.enable_backups(&project.directory_repository()).succeeded();
+    assert!(project.backup("run --wait").stderr.contains("shop/db did not run"));
+    assert!(!project.backup("restore --stack shop --dry-run").stderr.contains("job start"));
+
+    let _ = Project::new(&world, &COMPOSE.replace("echo 1", "echo 2")).compose("up --wait").succeeded();
+    until("the write is known", || project.backup("inspect").stderr.contains("./uploads").then_some(()));
+    let restore = project.backup("restore --stack shop --force --wait");
+    for warning in ["shop/db did not run", "`warren job start shop/migrate`", "./uploads"] {
+        assert!(restore.stderr.contains(warning), "{restore:?}");
+    }
+    assert!(restore.succeeded().contains("restored, but not what shop/web has written to its copy of ./uploads"));
 }

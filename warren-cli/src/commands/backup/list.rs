@@ -63,6 +63,8 @@ pub(super) fn inspect(list: &v1::ListBackupsResponse, id: Option<&str>, format: 
         ]
     };
     output::table(["VOLUME", "NODE", "SNAPSHOT", "SIZE", "PAUSE", "MESSAGE"], backup.volumes.iter().map(row));
+    backup.volumes.iter().filter_map(v1::VolumeBackup::dump_warning).for_each(|warning| output::warn(&warning));
+    warn_of_uncovered(list);
     Ok(())
 }
 
@@ -104,7 +106,8 @@ pub(super) fn summary(backup: &v1::Backup) -> String {
 
 fn row(backup: &v1::Backup) -> [String; 9] {
     let scope = (!backup.only_stack.is_empty()).then(|| format!("only stack {}", backup.only_stack));
-    let mut message = backup.failure().or(scope).unwrap_or_else(|| backup.cleanup_error.clone());
+    let stale_dump = backup.volumes.iter().find_map(v1::VolumeBackup::dump_warning);
+    let mut message = backup.failure().or(stale_dump).or(scope).unwrap_or_else(|| backup.cleanup_error.clone());
     if backup.foreign {
         message.insert_str(0, if message.is_empty() { "of another cluster" } else { "of another cluster; " });
     }

@@ -74,7 +74,11 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     if !ended.error.is_empty() {
         return Err(Error::Backup(format!("the restore has failed: {}", ended.error)));
     }
-    say!("the data is restored");
+    if response.uncovered.is_empty() {
+        say!("the data is restored");
+    } else {
+        say!("the volumes are restored, but not {}", response.uncovered.join(", nor "));
+    }
     // Their names are qualified.
     let client = &client.in_stack(Stack::DEFAULT);
     let mut restarted = Vec::new();

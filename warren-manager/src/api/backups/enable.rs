@@ -12,7 +12,7 @@ use crate::{
     api::{Error, volumes::transfers::link::AgentLink},
     data::repository::{STATE_TAG, last_states, read_state},
     messages::validate::{Invalid, backup_settings},
-    state::{BackupChange, BackupSetup, Change, SCHEMA_18, State, names_volume},
+    state::{BackupChange, BackupSetup, Change, SCHEMA_18, SCHEMA_19, State, names_volume},
     trust::backup_keys::BackupKeys,
 };
 
@@ -140,6 +140,9 @@ async fn align_catalogue(
         }
     }
     found.retain(|backup| stored.contains(backup.id.as_str()) && !known.contains(backup.id.as_str()));
+    if state.schema() < SCHEMA_19 {
+        found.iter_mut().flat_map(|backup| &mut backup.volumes).for_each(|copy| copy.not_dumped.clear());
+    }
     Ok(vec![
         BackupChange::Forget(known.difference(&stored).map(ToString::to_string).collect()),
         BackupChange::Import(found),

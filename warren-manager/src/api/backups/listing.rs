@@ -56,7 +56,7 @@ fn shown_restore(restore: &v1::BackupRestore, scope: &Scope) -> Option<v1::Backu
 }
 
 /// Describes what services write to, and backups do not include although it has not opted out.
-fn uncovered(state: &State, setup: &BackupSetup, scope: &Scope) -> Vec<String> {
+pub(super) fn uncovered(state: &State, setup: &BackupSetup, scope: &Scope) -> Vec<String> {
     let mut found = BTreeSet::new();
     for service in state.services().filter(|service| scope.includes(&service.stack)) {
         let name = service.qualified_name();

@@ -99,6 +99,11 @@ impl<'a> VolumePlacer<'a> {
 /// Returns the services that mount one of the volumes, and all that depend on these: they have connections and caches for
 /// the old data. Those that run once are never among them.
 pub(super) fn restarted<'a>(state: &'a State, volumes: &[&Volume]) -> Vec<&'a Arc<Service>> {
+    users(state, volumes).into_iter().filter(|service| !service.spec.runs_once() && !service.spec.is_idle()).collect()
+}
+
+/// Returns the services and jobs that mount one of the volumes, and all that depend on these.
+pub(super) fn users<'a>(state: &'a State, volumes: &[&Volume]) -> Vec<&'a Arc<Service>> {
     let mounts = |service: &Service, volume: &Volume| {
         service.stack == volume.stack && needed_volumes(&service.spec.container).any(|name| name == volume.name)
     };
@@ -110,8 +115,7 @@ pub(super) fn restarted<'a>(state: &'a State, volumes: &[&Volume]) -> Vec<&'a Ar
             pending.extend(state.dependants_of(service));
         }
     }
-    let services = found.into_iter().filter_map(|id| state.service(id));
-    services.filter(|service| !service.spec.runs_once() && !service.spec.is_idle()).collect()
+    found.into_iter().filter_map(|id| state.service(id)).collect()
 }
 
 /// Returns what a restarted service waits for: the other restarted ones that it depends on, also through a migration. It

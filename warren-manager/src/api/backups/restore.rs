@@ -1,6 +1,7 @@
 //! Restores volumes. The nodes download all of them first, so a failure until then changes nothing, and the services are
 //! stopped only for the exchange of directories. That is decided in one transaction, and repeated until it is done (ADR 62).
 
+mod caveats;
 mod target;
 
 use std::{
@@ -66,8 +67,7 @@ pub(super) async fn start(
 ) -> Result<v1::RestoreBackupResponse, Status> {
     let reading = Arc::clone(&backups.readers).read_owned().await;
     let state = settled_state(backups).await?;
-    let (mut run, warnings) = RestoreRun::plan(backups.begin(), state, request)?;
-    let response = v1::RestoreBackupResponse { restore: Some(run.record.clone()), warnings };
+    let (mut run, response) = RestoreRun::plan(backups.begin(), state, request)?;
     if request.dry_run {
         return Ok(response);
     }
@@ -140,12 +140,12 @@ async fn settled_state(backups: &Backups) -> Result<State, Error> {
 }
 
 impl RestoreRun {
-    /// Returns it with warnings, on behalf of the caller.
+    /// Returns it with its response, on behalf of the caller.
     fn plan(
         operation: RunningOperation,
         mut state: State,
         request: &v1::RestoreBackupRequest,
-    ) -> Result<(Self, Vec<String>), Error> {
+    ) -> Result<(Self, v1::RestoreBackupResponse), Error> {
         let context = &operation.backups.context;
         let up: BTreeSet<_> =
             state.nodes().map(|node| node.id.clone()).filter(|id| context.liveness.health(id).is_reachable()).collect();
@@ -226,9 +226,14 @@ impl RestoreRun {
             services,
             ..Default::default()
         };
+        let uncovered = caveats::uncovered(&state, &targets, choice.is_recovery);
+        warnings.extend(uncovered.iter().map(|data| format!("the backup does not include {data}")));
+        warnings.extend(caveats::undone_jobs(&state, &targets));
+        let response = v1::RestoreBackupResponse { restore: Some(record.clone()), warnings, uncovered };
+
         let gone = gone.into_iter().map(|node| node.id.clone()).collect();
         let is_resumable = targets.iter().all(|target| has_schema_19(&state, &target.node));
-        Ok((Self { operation, record, force: request.force, is_resumable, targets, creations, gone }, warnings))
+        Ok((Self { operation, record, force: request.force, is_resumable, targets, creations, gone }, response))
     }
 
     async fn take_turn(&mut self) -> Result<Turn, Error> {

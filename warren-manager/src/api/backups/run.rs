@@ -32,7 +32,7 @@ use crate::{
         repository::{BLOBS, CACHE, STATE, STATE_TAG, VOLUMES_TAG, tags},
     },
     ids::NodeId,
-    state::{BackupChange, Change, Node, State, Volume, duration, time_of},
+    state::{BackupChange, Change, Node, SCHEMA_19, State, Volume, duration, time_of},
     trust::backup_keys::BackupKeys,
 };
 
@@ -259,6 +259,8 @@ impl BackupRun {
     /// `before` is the state at the start of the backup.
     fn add(&mut self, before: &State, group: &VolumeGroup, report: v1::SaveReport) {
         let state = self.state();
+        let mut not_dumped: Vec<_> = group.services.iter().map(|service| service.qualified_name()).collect();
+        not_dumped.retain(|service| state.schema() >= SCHEMA_19 && report.not_dumped.contains(service));
         for volume in &group.volumes {
             let node = volume.node.as_ref().and_then(|node| state.node(node));
             let mut copy = v1::VolumeBackup {
@@ -267,6 +269,7 @@ impl BackupRun {
                 error: report.error.clone(),
                 labels: volume.labels.clone(),
                 exclusive: volume.exclusive,
+                not_dumped: not_dumped.clone(),
                 pause: report.pause.map(|pause| duration(&pause).into()),
                 ..Default::default()
             };

@@ -186,6 +186,7 @@ impl<'a> Chooser<'a> {
         if source.copy.live {
             self.warn(format!("volume {qualified} was copied without a pause: a dump in it is consistent, the files of a database are not"));
         }
+        self.choice.warnings.extend(source.copy.dump_warning());
         if source.backup.foreign {
             self.warn(format!("the backup of volume {qualified} is of another cluster, {}", source.backup.cluster_id));
         }
