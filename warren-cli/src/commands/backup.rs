@@ -90,6 +90,9 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
                 return Err(Error::Backup(format!("the check has failed: {}", check.error)));
             }
             say!("no errors: all backups are in the repository, and {percent} % of the data was read back");
+            if fetch(client, String::new()).await?.last_check.is_some_and(|last| !last.error.is_empty()) {
+                output::warn("an earlier check has failed, which stays a problem until one of all the data passes");
+            }
             Ok(())
         }
     }

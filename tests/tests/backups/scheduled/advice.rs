@@ -58,3 +58,18 @@ volumes: {data: }
     }
     assert!(restore.succeeded().contains("restored, but not what shop/web has written to its copy of ./uploads"));
 }
+
+#[test]
+fn a_sample_does_not_prove_that_damage_is_gone() {
+    let world = World::with_warren("backup-sample");
+    let project = Project::new(&world, COMPOSE);
+    let _ = project.enable_backups(&project.directory_repository()).succeeded();
+    let _ = project.backup("run --wait").succeeded();
+    let _ = project
+        .shell(r#"cd ../repository; mv snapshots away; mkdir snapshots; ! "$0" backup check; mv -T away snapshots"#)
+        .succeeded();
+    for (percent, is_problem) in [(1, true), (100, false)] {
+        let _ = project.backup(&format!("check --percent {percent}")).succeeded();
+        assert_eq!(project.warren_line("problems --format json").stdout.contains("backup_damaged"), is_problem);
+    }
+}

@@ -45,6 +45,9 @@ pub(super) async fn run(backups: &Backups, percent: u32) -> Result<v1::BackupChe
         v1::BackupCheck { ended_at: Some(store.now().to_proto()), percent, error: damage??.unwrap_or_default() };
     if !check.error.is_empty() {
         expired.clear();
+    } else if percent < 100 && state.catalogue().last_check.as_ref().is_some_and(|last| !last.error.is_empty()) {
+        // A sample may just have missed the damage.
+        return Ok(check);
     }
     let changes = [BackupChange::Forget(expired), BackupChange::RecordCheck(check.clone())];
     backups.context.commit_once(String::new(), changes.map(Change::Backup).into()).await?;
