@@ -34,6 +34,11 @@ impl Volumes {
         }
     }
 
+    pub(super) fn copy_name(&self, from: &str, to: &str) {
+        // It may have none. Data without a name can still be adopted.
+        let _ = fs::hard_link(self.name_file(from), self.name_file(to));
+    }
+
     pub(super) fn forget_name(&self, id: &str) -> io::Result<()> {
         disk::removed(fs::remove_file(self.name_file(id)))
     }

@@ -67,9 +67,14 @@ pub(super) fn discard(volume: &Path, moved_to: &str) -> io::Result<PathBuf> {
     let trash = volume.with_file_name(format!("{PREFIX}{:016x}", rand::random::<u64>()));
     disk::removed(fs::remove_file(tombstone(volume)))?;
     std::os::unix::fs::symlink(moved_to, tombstone(volume))?;
-    fs::rename(volume, &trash)?;
-    File::open(volume.parent().unwrap_or(volume))?.sync_all()?;
+    rename(volume, &trash)?;
     Ok(trash)
+}
+
+/// Gives a volume's directory another name beside it, durably.
+pub(super) fn rename(volume: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(volume, to)?;
+    File::open(volume.parent().unwrap_or(volume))?.sync_all()
 }
 
 /// Returns the path of the link that says where a volume went. Without it, a cluster that is restored from an older

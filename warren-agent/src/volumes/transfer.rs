@@ -134,6 +134,11 @@ impl Volumes {
                 }
                 Ok(Vec::new())
             }
+            TransferOperation::Detach => {
+                let renamed = self.reserve(&request.new_id, true)?;
+                self.copy_name(id, &request.new_id);
+                staging::rename(&path, &renamed.path()).map(|()| Vec::new())
+            }
             TransferOperation::Unspecified => Err(io::Error::other("the agent is too old for this operation")),
         }
     }

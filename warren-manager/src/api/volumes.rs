@@ -216,7 +216,9 @@ impl volumes_server::Volumes for Volumes {
         &self,
         request: Request<v1::AdoptVolumeRequest>,
     ) -> Result<Response<v1::AdoptVolumeResponse>, Status> {
-        Ok(Response::new(self.adopt(request.into_inner()).await?))
+        let mut request = request.into_inner();
+        self.detach_copy(&mut request).await?;
+        Ok(Response::new(self.adopt(request).await?))
     }
 
     async fn delete_volume(

@@ -389,7 +389,8 @@ impl Change {
                 let of_trace = if service.trace.is_empty() { OLDEST_WRITTEN_SCHEMA } else { TRACES };
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
-            Self::TransferVolume { step: TransferStep::Decide(..) | TransferStep::Abandon, .. } => SCHEMA_19,
+            Self::TransferVolume { step: TransferStep::Decide(..) | TransferStep::Abandon, .. }
+            | Self::Inventory(InventoryChange::Detach(..)) => SCHEMA_19,
             Self::Job(_, JobChange::SucceedLate { run: _, at: _ })
             | Self::Inventory(_)
             | Self::DiscardCopies(..)

@@ -1,6 +1,8 @@
 //! What Warren says about backups is true, and following it loses nothing.
 
-use warren_tests::{Cli as _, World, until};
+use std::fs;
+
+use warren_tests::{Cli as _, Site, World, until};
 
 use super::{COMPOSE, Project};
 
@@ -72,4 +74,46 @@ fn a_sample_does_not_prove_that_damage_is_gone() {
         let _ = project.backup(&format!("check --percent {percent}")).succeeded();
         assert_eq!(project.warren_line("problems --format json").stdout.contains("backup_damaged"), is_problem);
     }
+}
+
+#[test]
+fn the_copy_of_a_machine_that_returned_is_neither_advised_nor_overwritten() {
+    const COMPOSE: &str = "{services: {db: {image: $IMAGE, init: true, command: sleep 6000, volumes: ['data:/data']}}, volumes: {data: }}";
+    let mut site = Site::new("backup-twice", 1, 2).and_cluster();
+    let project = Project::new(&site.world, COMPOSE);
+    let _ = project.shell(r#"for n in 0 2; do "$0" node cordon node-$n; done; compose up --wait"#).succeeded();
+    let _ = project.warren_line("node uncordon node-2").succeeded();
+    let _ = project.enable_backups(&project.directory_repository()).succeeded();
+
+    for lost in [1, 2] {
+        let project = Project::new(&site.world, COMPOSE);
+        project.in_db(&format!("echo saved {lost} >/data/note"));
+        let _ = project.backup("run --wait").succeeded();
+        project.in_db(&format!("echo unsaved {lost} >/data/note"));
+        site.power_off(lost);
+        site.wait_for_nodes(0, "DOWN", 1);
+
+        let project = Project::new(&site.world, COMPOSE);
+        let _ = project.backup("restore --wait").succeeded();
+        assert_eq!(project.in_db("cat /data/note"), format!("saved {lost}\n"));
+        site.power_on(lost);
+        until("its copy is found", || {
+            (site.world.warren_line("volume ls").stderr.lines().count() == lost).then_some(())
+        });
+        until("it runs nothing", || site.machines[lost].tasks().is_empty().then_some(()));
+    }
+
+    for returned in [1, 2] {
+        let warnings = site.world.warren_line("volume ls").stderr;
+        let dated = format!("node-{returned} has a copy of volume shop/data that was replaced");
+        let advice = warnings.lines().find(|line| line.contains(&dated)).and_then(|line| line.split('`').nth(1));
+        let _ = site.world.warren_line(advice.expect(&warnings).trim_start_matches("warren ")).succeeded();
+
+        let directory = site.world.volume_directory("shop/data-old");
+        let copy = site.machines[returned].path("agent/volumes/data").join(directory.file_name().expect("an id"));
+        assert_eq!(fs::read_to_string(copy.join("note")).expect("kept"), format!("unsaved {returned}\n"));
+        let _ = site.world.warren_line("volume rm shop/data-old").succeeded();
+        until("it is deleted", || (!copy.exists()).then_some(()));
+    }
+    assert_eq!(Project::new(&site.world, COMPOSE).in_db("cat /data/note"), "saved 2\n");
 }

@@ -42,12 +42,21 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
 /// Names the data that can be adopted. That of all stacks: a restored cluster may not know that a stack existed.
 pub(super) async fn warn_of_unclaimed(client: &ClientArguments) -> Result<(), Error> {
     let request = v1::ListVolumesRequest { page_size: 1, all_stacks: true, ..Default::default() };
-    for v1::UnclaimedVolume { id, name, hostname } in
+    for v1::UnclaimedVolume { id, name, hostname, replaced_at } in
         client.volumes().await?.list_volumes(request).await?.into_inner().unclaimed
     {
         let name = if name.is_empty() { "NAME" } else { &name };
-        let command = format!("warren volume adopt {name} --from {}", output::short(&id));
-        output::warn(&format!("node {hostname} has data that no volume leads to: to use it, run `{command}`"));
+        let id = output::short(&id);
+        output::warn(&match replaced_at {
+            Some(at) => format!(
+                "node {hostname} has a copy of volume {name} that was replaced {}: to read or remove it, run \
+                 `warren volume adopt {name}-old --from {id} --node {hostname}`",
+                output::ago(Some(&at))
+            ),
+            None => format!(
+                "node {hostname} has data that no volume leads to: to use it, run `warren volume adopt {name} --from {id}`"
+            ),
+        });
     }
     Ok(())
 }

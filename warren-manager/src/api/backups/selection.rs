@@ -176,10 +176,10 @@ impl<'a> Chooser<'a> {
         let source = self.source_for(stack, name, from)?;
 
         let qualified = stack.qualify(name);
-        if let Some(found) = self.state.unclaimed_volumes().find(|found| found.name == qualified && !self.request.force)
-        {
+        let mut namesakes = self.state.unclaimed_volumes().filter(|found| found.name == qualified);
+        if let Some(found) = namesakes.find(|found| self.state.replaced_at(found).is_none() && !self.request.force) {
             return Err(Error::Precondition(format!(
-                "node {} has data of volume {qualified}: keep it with `warren volume adopt {qualified}`, or use --force",
+                "node {} has data of volume {qualified}: if that is newer than the backup, run `warren volume adopt {qualified}`, or else use --force",
                 found.node.description.hostname
             )));
         }

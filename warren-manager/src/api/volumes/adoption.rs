@@ -1,11 +1,13 @@
 //! Lists and adopts the data on nodes that no volume leads to.
 
+use tonic::Status;
 use warren_proto::v1;
 use warren_spec::{Stack, short_id};
 
 use super::{Volumes, new_volume, shown, turns::VolumeOperation};
 use crate::{
-    api::{Error, lookup},
+    api::{Error, lookup, status},
+    clock::Timestamp,
     state::{Change, InventoryChange, Record as _, State, Unclaimed, Volume},
 };
 
@@ -18,11 +20,30 @@ pub(super) fn list(state: &State) -> Vec<v1::UnclaimedVolume> {
         id: found.id.to_string(),
         name: found.name.to_owned(),
         hostname: found.node.description.hostname.clone(),
+        replaced_at: state.replaced_at(&found).map(Timestamp::to_proto),
     };
     state.unclaimed_volumes().filter(is_visible).map(wire).collect()
 }
 
 impl Volumes {
+    /// If a request is for a spare copy of another volume, gives that copy an id of its own, and the request that id.
+    pub(super) async fn detach_copy(&self, request: &mut v1::AdoptVolumeRequest) -> Result<(), Status> {
+        let state = self.0.store.read().await.map_err(status)?;
+        let (stack, name) = Stack::split(&request.volume);
+        let name = stack.qualify(name);
+        // The adoption explains what is wrong with the request.
+        let Ok(found) = select(&state, request, &name) else { return Ok(()) };
+        let Some(original) = Volume::table(&state).get(found.id) else { return Ok(()) };
+        let is_spare = state.is_present(original) || state.replaced_at(&found).is_some();
+        if is_spare && original.qualified_name() != name {
+            let _turn = self.1.turns.take(VolumeOperation::Change, [original.qualified_name()].into()).await?;
+            if let Some(id) = self.1.detach_copy(found.id, &found.node.id).await? {
+                request.from = id.to_string();
+            }
+        }
+        Ok(())
+    }
+
     pub(super) async fn adopt(&self, request: v1::AdoptVolumeRequest) -> Result<v1::AdoptVolumeResponse, Error> {
         let (stack, name) = Stack::split(&request.volume);
         let _turn = self.1.turns.take(VolumeOperation::Change, [stack.qualify(name)].into()).await?;

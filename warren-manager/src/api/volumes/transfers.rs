@@ -4,6 +4,7 @@
 //! unlocks the volume. What that task cannot clean up, `cleanup` does.
 
 mod cleanup;
+mod detach;
 pub(in crate::api) mod link;
 pub(in crate::api) mod rules;
 

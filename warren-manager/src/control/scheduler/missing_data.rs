@@ -17,7 +17,8 @@ fn of_volume(state: &State, waiting: &Container, volume: &Volume) -> Option<Stri
         return Some(format!("the restore of volume {name} has not finished: see `warren backup ls`"));
     }
     let is_present = state.is_present(volume);
-    let mut namesakes = state.unclaimed_volumes().filter(|found| found.name == name);
+    let mut namesakes =
+        state.unclaimed_volumes().filter(|found| found.name == name && state.replaced_at(found).is_none());
     // A manifest can place a volume before it has data. But a machine that returns with old data must not stop a
     // service that has moved on.
     let has_run = || state.containers_of(&waiting.service).any(|container| container.status.started_at.is_some());

@@ -1,6 +1,7 @@
 //! Data on nodes that no record leads to: a restored state lacks the volumes that were created after its backup, and a
 //! machine that joins again is another node. See ADR 49.
 
+mod replaced;
 #[cfg(test)]
 mod tests;
 
@@ -12,6 +13,7 @@ use warren_proto::v1;
 
 use super::Volume;
 use crate::{
+    clock::Timestamp,
     ids::{NodeId, VolumeId},
     state::{Node, Record as _, Rejection, SCHEMA_18, State, events::EventDraft},
 };
@@ -29,6 +31,10 @@ pub(in crate::state) struct Inventory {
     superseded: OrdSet<VolumeId>,
     /// Volumes that their node turned out to lack after a restore. They may have been moved, or deleted and created again.
     absent: OrdSet<VolumeId>,
+    /// When a volume went on with other data than a machine's. By hostname, which outlasts a new join. The times of the
+    /// files would mislead: a machine that returns starts its old containers before it hears of that.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub(super) replaced: OrdMap<VolumeId, BTreeMap<String, Timestamp>>,
 }
 
 /// A change of what is known about the nodes' disks.
@@ -43,6 +49,8 @@ pub enum InventoryChange {
     /// Stores a volume that has the id and the node of an unclaimed one. If another volume has its name and has data,
     /// that one is renamed.
     Adopt(Box<Volume>),
+    /// Records that a node's unclaimed copy of the first volume now has the second id.
+    Detach(NodeId, VolumeId, VolumeId),
 }
 
 /// A volume's directory on a node that no record leads to.
@@ -56,7 +64,7 @@ pub(crate) struct Unclaimed<'a> {
 
 impl Inventory {
     pub(in crate::state) fn is_empty(&self) -> bool {
-        self.unclaimed.is_empty() && self.awaited.is_empty() && self.absent.is_empty()
+        self.unclaimed.is_empty() && self.awaited.is_empty() && self.absent.is_empty() && self.replaced.is_empty()
     }
 
     pub(in crate::state) fn remove_node(&mut self, node: &NodeId) {
@@ -77,6 +85,7 @@ impl Inventory {
             }
         }
         self.superseded.remove(id);
+        self.replaced.remove(id);
         self.absent.remove(id);
     }
 
@@ -182,6 +191,7 @@ impl State {
                 Ok(None)
             }
             InventoryChange::Adopt(volume) => self.adopt_volume(volume).map(Some),
+            InventoryChange::Detach(node, from, to) => self.detach_copy(node, from, to).map(|()| None),
         }
     }
 
@@ -236,9 +246,13 @@ impl State {
         let is_it = |found: &Unclaimed<'_>| *found.id == volume.id && Some(&found.node.id) == volume.node.as_ref();
         let found = self.unclaimed_volumes().find(is_it).ok_or_else(|| Rejection::Conflict(volume.label()))?;
         let message = format!("on node {}", found.node.description.hostname);
-        if let Some(namesake) = self.volume_named(&volume.stack, &volume.name).cloned() {
-            self.make_way(&namesake, &volume.id)?;
+        let namesake = self.volume_named(&volume.stack, &volume.name).cloned();
+        let replaced =
+            namesake.as_deref().filter(|old| old.id == volume.id && !self.inventory.absent.contains(&old.id));
+        if let Some(namesake) = &namesake {
+            self.make_way(namesake, &volume.id)?;
         }
+        self.date_replaced_copies(replaced, volume);
         self.create_volume(volume)?;
         self.prune_inventory();
         Ok(EventDraft::new("volume.adopted", &volume.id, &volume.name, message).in_stack(&volume.stack))

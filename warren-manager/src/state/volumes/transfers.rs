@@ -131,6 +131,13 @@ impl State {
         if matches!(step, TransferStep::Restored(_)) || matches!(step, TransferStep::Moved(node) if has_data(node)) {
             self.inventory.mark_present(id);
         }
+        match step {
+            TransferStep::Decide(..) | TransferStep::Restored(_) => self.date_replaced_copies(Some(&known), &volume),
+            TransferStep::Moved(_) => self.undate_own_copy(&volume),
+            // Its former node may have the only data.
+            TransferStep::Abandon => drop(self.inventory.replaced.remove(id)),
+            _ => {}
+        }
         self.volumes.put(volume, self.revision);
         self.shared_revision = self.revision;
         self.prune_inventory();
@@ -138,9 +145,10 @@ impl State {
     }
 
     /// Forgets all transfers, for a state that may be out of date: what it takes for a leftover may be the only copy by
-    /// now, and a volume with an unfinished restore may have newer data.
+    /// now, and a replaced copy, or a volume with an unfinished restore, may have newer data.
     pub(crate) fn forget_transfers(&mut self) {
         self.catalogue.unfinished.clear();
+        self.inventory.replaced.clear();
         let busy: Vec<_> = self.volumes().filter(|volume| !volume.transfers.is_idle()).cloned().collect();
         for volume in busy {
             self.volumes.put(Volume { transfers: TransferState::default(), ..Volume::clone(&volume) }, self.revision);
@@ -159,7 +167,7 @@ mod tests {
     use crate::{
         clock::Timestamp,
         state::{
-            Reply,
+            InventoryChange, Reply, SCHEMA,
             tests::{apply, container, founded, node, put, service},
         },
     };
@@ -201,6 +209,11 @@ mod tests {
         TransferStep::Lock("t".to_owned())
     }
 
+    fn decision() -> TransferStep {
+        let [restore_id, backup_id, source] = ["r", "b", "data"].map(str::to_owned);
+        TransferStep::Decide("b".into(), UnfinishedRestore { restore_id, backup_id, source })
+    }
+
     #[test]
     fn a_lock_and_a_container_exclude_each_other() {
         let mut state = cluster();
@@ -220,15 +233,31 @@ mod tests {
     #[test]
     fn only_the_end_of_a_decided_restore_admits_containers() {
         let mut state = cluster();
-        let [restore_id, backup_id, source] = ["r", "b", "data"].map(str::to_owned);
-        let decision = TransferStep::Decide("b".into(), UnfinishedRestore { restore_id, backup_id, source });
-        for step in [lock(), decision, TransferStep::Abort(String::new()), TransferStep::Restored("b".into())] {
+        for step in [lock(), decision(), TransferStep::Abort(String::new()), TransferStep::Restored("b".into())] {
             assert!(!state.is_held(volume(&state)), "before {step:?}");
             take(&mut state, step).expect("applied");
             state = State::from_bytes(&state.to_bytes().expect("bytes")).expect("a state");
             apply(&mut state, [Change::Assign { id: "c".into(), node: "b".into(), at: Timestamp(2) }]);
         }
         assert!(state.is_held(volume(&state)));
+    }
+
+    #[test]
+    fn a_copy_counts_as_replaced_only_while_that_is_certain() {
+        let mut state = cluster();
+        apply(&mut state, [Change::RaiseSchema(SCHEMA)]);
+        take(&mut state, decision()).expect("applied");
+        apply(
+            &mut state,
+            [Change::Inventory(InventoryChange::Report("a".into(), [("v".into(), String::new())].into()))],
+        );
+        let mut restored = state.clone();
+        restored.forget_transfers();
+        let mut abandoned = state.clone();
+        take(&mut abandoned, TransferStep::Abandon).expect("applied");
+
+        let is_dated = |state: &State| state.unclaimed_volumes().any(|found| state.replaced_at(&found).is_some());
+        assert_eq!([&state, &restored, &abandoned].map(is_dated), [true, false, false]);
     }
 
     #[test]

@@ -49,6 +49,8 @@ impl RestoreTarget {
         force: bool,
         confirms: bool,
     ) -> Result<(), Status> {
+        // The node may have had the volume before it was lost, and so writes that no backup has.
+        backups.transfers.detach_copy(&self.volume.id, &self.node.id).await?;
         let Some(VolumeSource { copy, .. }) = &self.source else { return Ok(()) };
         let fetch = v1::FetchTask { snapshot: copy.snapshot.clone(), path: volume_path(&copy.name), force, confirms };
         let task = v1::BackupTask { repository: Some(repository.clone()), work: Some(Work::Fetch(fetch)) };

@@ -64,7 +64,7 @@ impl AgentLink {
             volume_id: volume.id.to_string(),
             operation: operation.into(),
             moved_to: volume.node.as_ref().and_then(hostname_of).unwrap_or_default(),
-            backup: None,
+            ..Default::default()
         };
         let subject = format!("{} on node {hostname}", volume.label());
         let mut link = Self::connect(transfers, node, hostname, request, subject).await?;
@@ -103,7 +103,7 @@ impl AgentLink {
         Self::connect(transfers, &node.id, hostname, request, subject).await
     }
 
-    async fn connect(
+    pub(super) async fn connect(
         transfers: &Transfers,
         node: &NodeId,
         hostname: String,
