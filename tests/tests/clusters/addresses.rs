@@ -173,3 +173,24 @@ fn a_renamed_machine_keeps_its_name_while_a_service_depends_on_it() {
     assert_eq!(until("the running agent follows", || id("cellar")), before);
     until("the manager follows", || (site.managers[0].info()?["managers"][0]["hostname"] == "cellar").then_some(()));
 }
+
+#[test]
+fn a_wiped_machine_replaces_its_former_manager() {
+    let mut site = Site::new("wiped", 3, 0).and_cluster();
+    site.power_off(2);
+    for directory in ["manager", "agent"] {
+        fs::remove_dir_all(site.machines[2].path(directory)).expect("it is there");
+    }
+    site.wait_for_nodes(0, "DOWN", 1);
+    let removed = site.world.warren_line("node rm node-2");
+
+    site.power_on(2);
+    let token = site.world.warren_line("cluster token create --role manager").succeeded();
+    let _ = site.cluster(2, &["join", "--token", token.trim(), &site.managers[0].address()]).succeeded();
+    until("it votes in place of the third", || {
+        let info = site.managers[2].info()?;
+        let ids: String = info["managers"].as_array()?.iter().filter_map(|manager| manager["id"].as_str()).collect();
+        (ids == "124" && site.managers[2].voters() == 3).then_some(())
+    });
+    assert!(removed.stderr.contains("`warren cluster rm 3`"), "{removed:?}");
+}

@@ -130,6 +130,7 @@ async fn update(client: &ClientArguments, request: v1::UpdateNodeRequest) -> Res
 }
 
 async fn remove(client: &ClientArguments, node: String, force: bool) -> Result<(), Error> {
+    let managers = managers_beside(client, &node).await.unwrap_or_default();
     let request = v1::RemoveNodeRequest { node: node.clone(), force, request_id: request_id() };
     let removed = client.nodes().await?.remove_node(request).await?.into_inner();
     say!("{node} removed");
@@ -138,7 +139,21 @@ async fn remove(client: &ClientArguments, node: String, force: bool) -> Result<(
             "the data of volume {volume} stays on that machine: if it joins again, run `warren volume adopt {volume}`"
         ));
     }
+    for id in managers {
+        output::warn(&format!(
+            "manager {id} of that machine is still a member: if it is gone too, run `warren cluster rm {id}`"
+        ));
+    }
     Ok(())
+}
+
+/// Returns the managers with a node's hostname, other than the leader.
+async fn managers_beside(client: &ClientArguments, node: &str) -> Result<Vec<u64>, Error> {
+    let node = client.nodes().await?.get_node(v1::GetNodeRequest { node: node.to_owned() }).await?.into_inner().node;
+    let hostname = node.and_then(|node| node.description).unwrap_or_default().hostname;
+    let info = client.cluster().await?.get_cluster_info(v1::GetClusterInfoRequest {}).await?.into_inner();
+    let beside = info.managers.iter().filter(|manager| manager.hostname == hostname && manager.id != info.leader_id);
+    Ok(beside.map(|manager| manager.id).collect())
 }
 
 /// Makes a manager, given by its number or hostname, a voter or a learner.

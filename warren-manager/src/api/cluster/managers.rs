@@ -36,6 +36,8 @@ impl ClusterApi {
             return Err(Error::Refused(format!("manager {id} is not in this cluster")));
         };
         warren_pki::check_address(address).map_err(|error| Invalid::new("address", error.to_string()))?;
+        // First, because the caller retries only until it votes.
+        self.remove_predecessors(&state, manager, address).await?;
         let raft = self.0.store.raft();
         let entered =
             if manager.voter { raft.add_voter(id, address).await } else { raft.add_learner(id, address).await };
@@ -55,6 +57,22 @@ impl ClusterApi {
         } else if hostname != manager.hostname && state.schema() >= SCHEMA_17 {
             check_hostname(&hostname)?;
             self.change(vec![Change::RenameManager { id, hostname }]).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes what a machine was before it was wiped and joined again. The address alone proves nothing: machines swap
+    /// theirs.
+    async fn remove_predecessors(&self, state: &State, manager: &Manager, address: &str) -> Result<(), Error> {
+        let status = self.0.store.raft().status();
+        let earlier = status.members.iter().filter(|member| member.id < manager.id && member.address == address);
+        for other in
+            earlier.filter_map(|member| state.manager(member.id)).filter(|other| other.hostname == manager.hostname)
+        {
+            if status.answers(other.id) {
+                return Err(Error::Precondition(format!("manager {} still answers at {address}", other.id)));
+            }
+            self.remove(v1::RemoveManagerRequest { id: other.id, ..Default::default() }).await?;
         }
         Ok(())
     }
