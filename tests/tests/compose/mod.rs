@@ -123,7 +123,7 @@ fn the_habits_of_docker_users_work() {
 services:
   my_app:
     image: $IMAGE
-    command: sh -c 'echo >> /data/starts; echo start $$(wc -l < /data/starts); exec httpd -f'
+    command: sh -c 'echo >> /data/starts; echo start $$(wc -l < /data/starts) >&2; exec httpd -f'
     stop_grace_period: 1s
     volumes: ["./data:/data"]
 "#;

@@ -135,6 +135,7 @@ async fn show_logs(
     let services = deployed.names(&arguments.services)?;
     let mut options = arguments.logs.clone();
     options.omits_prefix = arguments.no_log_prefix;
+    options.merges_streams = true;
     let sources = if services.is_empty() { vec![Of::Stack] } else { services.into_iter().map(Of::Service).collect() };
     try_join_all(sources.into_iter().map(|of| logs::show(&client, of, options.clone()))).await.map(drop)
 }

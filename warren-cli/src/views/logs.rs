@@ -34,6 +34,9 @@ pub(crate) struct LogArguments {
     /// Whether the lines of several containers do not name theirs.
     #[arg(skip)]
     pub(crate) omits_prefix: bool,
+    /// Whether what containers wrote to stderr goes to stdout.
+    #[arg(skip)]
+    pub(crate) merges_streams: bool,
 }
 
 /// A number of lines, or all.
@@ -51,7 +54,7 @@ pub(crate) enum Of {
     Stack,
 }
 
-/// Writes the lines of containers. What a container wrote to stderr goes to stderr.
+/// Writes the lines of containers.
 pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArguments) -> Result<(), Error> {
     let of_several = !matches!(of, Of::Container(_));
     let LogArguments { follow, tail, since, .. } = arguments;
@@ -69,6 +72,7 @@ pub(crate) async fn show(client: &ClientArguments, of: Of, arguments: LogArgumen
     let mut written = Written {
         of_several,
         omits_prefix: arguments.omits_prefix,
+        merges_streams: arguments.merges_streams,
         timestamps: arguments.timestamps,
         unfinished: [None, None],
     };
@@ -144,17 +148,19 @@ pub(crate) async fn last_lines(client: &ClientArguments, container: &v1::Contain
 struct Written {
     of_several: bool,
     omits_prefix: bool,
+    merges_streams: bool,
     timestamps: bool,
-    /// The containers whose last lines on stdout and stderr are incomplete.
-    unfinished: [Option<String>; 2],
+    /// Whose last lines on stdout and stderr are incomplete, by container and stream.
+    unfinished: [Option<(String, LogStream)>; 2],
 }
 
 impl Written {
     fn write(&mut self, response: &v1::StreamLogsResponse) {
         let line = response.line.clone().unwrap_or_default();
-        let to_stderr = line.stream() == LogStream::Stderr;
+        let to_stderr = line.stream() == LogStream::Stderr && !self.merges_streams;
         let unfinished = self.unfinished[usize::from(to_stderr)].take();
-        let goes_on = unfinished.as_ref() == Some(&response.container_id);
+        let writer = (response.container_id.clone(), line.stream());
+        let goes_on = unfinished.as_ref() == Some(&writer);
         let mut text = Vec::new();
         if unfinished.is_some() && !goes_on {
             text.push(b'\n');
@@ -175,7 +181,7 @@ impl Written {
         }
         text.extend_from_slice(&line.text);
         if line.partial {
-            self.unfinished[usize::from(to_stderr)] = Some(response.container_id.clone());
+            self.unfinished[usize::from(to_stderr)] = Some(writer);
         } else {
             text.push(b'\n');
         }
