@@ -29,6 +29,12 @@ pub fn search_domain(stack: &Stack, domain: &str) -> String {
     if stack.is_default() { domain.to_owned() } else { format!("{stack}.{domain}") }
 }
 
+/// Parses addresses of a service, and returns those that names lead to.
+fn named_addresses(entry: &v1::ServiceEntry, addresses: &[String]) -> impl Iterator<Item = IpAddr> {
+    let all = addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
+    all.filter(|address| address.is_ipv4() || !entry.ipv6_for_ports())
+}
+
 /// The names within one stack.
 #[derive(Clone, Debug, Default)]
 struct StackNames {
@@ -185,7 +191,7 @@ impl Zone {
     }
 
     fn insert(&mut self, entry: &v1::ServiceEntry) {
-        let parse = |list: &[String]| list.iter().filter_map(|address| address.parse().ok()).collect::<Vec<IpAddr>>();
+        let parse = |list: &[String]| Vec::from_iter(named_addresses(entry, list));
         let endpoint = |e: &v1::Endpoint| Endpoint {
             slot: e.slot,
             hostname: warren_spec::short_id(&e.container_id).to_owned(),
@@ -459,7 +465,7 @@ impl Service {
             return self.answered_virtuals().collect();
         }
         let addresses = self.entry.serving().flat_map(|endpoint| {
-            let all = endpoint.addresses.iter().filter_map(|address| address.parse::<IpAddr>().ok());
+            let all = named_addresses(&self.entry, &endpoint.addresses);
             all.filter(|address| endpoint.healthy || address.is_ipv4())
         });
         addresses.collect()

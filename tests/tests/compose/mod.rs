@@ -9,6 +9,7 @@ mod docker_defaults;
 mod failures;
 mod moving_in;
 mod ownership;
+mod ports;
 mod project_files;
 mod shop;
 mod writers;

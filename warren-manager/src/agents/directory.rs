@@ -24,7 +24,7 @@ use self::split::Split;
 use crate::{
     control::liveness::Liveness,
     ids::{ContainerId, IngressId, NodeId, ServiceId},
-    messages::convert::text,
+    messages::convert::{ipv6_for_ports, text},
     state::{Container, ContainerChange, ContainerState, Desired, Ingress, Mode, Node, Service, State},
     store::Store,
 };
@@ -332,6 +332,7 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         aliases: service.spec.aliases.clone(),
         serve_unready: service.spec.serve_unready,
         prefer_local: service.spec.prefer_local,
+        ipv6_for_ports: ipv6_for_ports(state, &service.spec.container, &service.spec.ports),
         ..isolation
     }
 }

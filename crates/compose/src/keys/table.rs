@@ -311,7 +311,7 @@ const NETWORK: &[Row] = &[
         Translated,
         "a service that has only such networks cannot connect to the outside, and publishes no ports",
     ),
-    ("enable_ipv6", Translated, "default: containers have only IPv4 addresses"),
+    ("enable_ipv6", Translated, "default: containers reach each other over IPv4"),
     (
         "driver_opts enable_ipv4 ipam labels",
         Warned,

@@ -21,7 +21,7 @@
   reason: other replicas can serve
 - topic: ports
   warren: >-
-    published on every node, at most 1,024 a service; over IPv6 only with `enable_ipv6`, and not on loopback; a port without a host
+    published on every node, at most 1,024 a service; over IPv6 if the program listens on it, and not on loopback; a port without a host
     port is not published
   reason: the kernel forwards them, without a proxy
 - topic: names

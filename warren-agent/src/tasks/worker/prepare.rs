@@ -250,14 +250,16 @@ impl Worker {
             v1::NetworkMode::None => (NetworkNamespace::Empty, Vec::new()),
             v1::NetworkMode::Cluster | v1::NetworkMode::Unspecified => {
                 let failed = |error| Ending::Failed(format!("network: {error}"));
+                let ipv4_only = spec.ipv4_only && !self.assignment.as_ref().is_some_and(v1::Assignment::ipv6_for_ports);
                 let attachment =
-                    self.shared.network.attach_with(&self.id, self.service(), spec.ipv4_only).await.map_err(failed)?;
+                    self.shared.network.attach_with(&self.id, self.service(), ipv4_only).await.map_err(failed)?;
                 let own_hosts = self.shared.network.prepare_names(self.service(), &attachment, spec).await;
                 with_own_hosts.extra_hosts.extend(own_hosts.map_err(failed)?);
                 (NetworkNamespace::Path(attachment.namespace), attachment.addresses)
             }
         };
-        let written = block_in_place(|| files.write(&self.id, &self.stack(), &hostname, &addresses, &with_own_hosts));
+        let named = Vec::from_iter(addresses.iter().copied().filter(|address| address.is_ipv4() || !spec.ipv4_only));
+        let written = block_in_place(|| files.write(&self.id, &self.stack(), &hostname, &named, &with_own_hosts));
         let files = written.map_err(unwritten)?;
         self.note_in_memory(|status| status.addresses = addresses.iter().map(ToString::to_string).collect());
         self.took(RuntimePhase::Network, began.elapsed());
