@@ -62,7 +62,8 @@ fn a_backup_waits_for_a_restore_which_goes_before_a_backup_that_hangs() {
     write_notes(&world, "third");
     let _ = project.backup("run --stack shop").succeeded();
     hang(&world, "backup");
-    let _ = project.backup("restore --stack shop --force --wait").succeeded();
+    let restore = project.backup("restore --stack shop --force --wait");
+    assert!(restore.code == 0 && restore.stderr.contains("backup was cut short"), "{restore:?}");
     assert_eq!(notes(&world, "shop"), ["first"; 2]);
     assert!(project.last_backup().to_string().contains("a restore of its stack went first"));
 }

@@ -67,11 +67,14 @@ pub(super) async fn start(
 ) -> Result<v1::RestoreBackupResponse, Status> {
     let reading = Arc::clone(&backups.readers).read_owned().await;
     let state = settled_state(backups).await?;
-    let (mut run, response) = RestoreRun::plan(backups.begin(), state, request)?;
+    let (mut run, mut response) = RestoreRun::plan(backups.begin(), state, request)?;
     if request.dry_run {
         return Ok(response);
     }
     let turn = run.take_turn().await?;
+    if turn.has_interrupted {
+        response.warnings.push("a running backup was cut short, and may lack what this restore replaces".to_owned());
+    }
     as_manager(async move {
         run.prepare().await?;
         tokio::spawn(async move {

@@ -24,7 +24,7 @@ use warren_proto::v1::{
     restore_volume_request as restore, volume_transfers_server,
 };
 
-use super::turns::{Turn, Turns, VolumeOperation};
+use super::turns::{Turn, TurnTable, VolumeOperation};
 use crate::{
     agents::Relay,
     api::{Context, Error, lookup, status},
@@ -50,7 +50,7 @@ pub(crate) struct Transfers {
     leads: watch::Receiver<bool>,
     /// Ids of the restores and moves that this manager runs. Any other lock is abandoned.
     running: Arc<Mutex<BTreeSet<String>>>,
-    pub(in crate::api) turns: Turns,
+    pub(in crate::api) turns: TurnTable,
 }
 
 /// The lock of a volume. Dropping it abandons it.
@@ -63,7 +63,7 @@ pub(in crate::api) struct VolumeLock {
 
 impl Transfers {
     pub(crate) fn new(context: Context, relay: Relay, leads: watch::Receiver<bool>) -> Self {
-        Self { context, relay, leads, running: Arc::default(), turns: Turns::default() }
+        Self { context, relay, leads, running: Arc::default(), turns: TurnTable::default() }
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeSet<String>> {

@@ -41,7 +41,7 @@ enum Reaction {
 
 /// Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(in crate::api) struct Turns(Arc<Mutex<Vec<TurnRecord>>>);
+pub(in crate::api) struct TurnTable(Arc<Mutex<Vec<TurnRecord>>>);
 
 #[derive(Debug)]
 struct TurnRecord {
@@ -51,7 +51,11 @@ struct TurnRecord {
 }
 
 /// Keeps other operations from some volumes, until it is dropped or interrupted.
-pub(in crate::api) struct Turn(CancellationToken);
+pub(in crate::api) struct Turn {
+    ended: CancellationToken,
+    /// Whether it has taken volumes from a backup.
+    pub(in crate::api) has_interrupted: bool,
+}
 
 // === impl VolumeOperation ===
 
@@ -69,9 +73,9 @@ impl VolumeOperation {
     }
 }
 
-// === impl Turns ===
+// === impl TurnTable ===
 
-impl Turns {
+impl TurnTable {
     /// Waits until all the volumes are free at once, so that no two operations wait for each other.
     pub(in crate::api) async fn take(
         &self,
@@ -109,11 +113,12 @@ impl Turns {
                 }
             }
         }
+        let has_interrupted = !interrupted.is_empty();
         interrupted.into_iter().for_each(CancellationToken::cancel);
 
         let ended = CancellationToken::new();
         records.push(TurnRecord { operation, volumes: volumes.clone(), ended: ended.clone() });
-        Ok(Some(Turn(ended)))
+        Ok(Some(Turn { ended, has_interrupted }))
     }
 }
 
@@ -122,13 +127,13 @@ impl Turns {
 impl Turn {
     /// Runs `work`, unless a restore takes the volumes.
     pub(in crate::api) async fn unless_interrupted<T>(&self, work: impl Future<Output = T>) -> Option<T> {
-        self.0.run_until_cancelled(work).await
+        self.ended.run_until_cancelled(work).await
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        self.0.cancel();
+        self.ended.cancel();
     }
 }
 
@@ -142,11 +147,11 @@ mod tests {
 
     /// Returns what becomes of the second operation, at once and after an hour.
     fn meeting(first: VolumeOperation, second: VolumeOperation) -> String {
-        let turns = Turns::default();
+        let turns = TurnTable::default();
         let running = turns.try_take(first, &volumes("ab"), Duration::ZERO).expect("allowed").expect("free");
         assert!(matches!(turns.try_take(second, &volumes("c"), Duration::ZERO), Ok(Some(_))));
         let outcome = |waited| match turns.try_take(second, &volumes("bc"), Duration::from_secs(waited)) {
-            Ok(Some(_)) if running.0.is_cancelled() => "interrupts",
+            Ok(Some(_)) if running.ended.is_cancelled() => "interrupts",
             Ok(Some(_)) => "overlaps",
             Ok(None) => "waits",
             Err(_) => "fails",
