@@ -56,7 +56,7 @@ struct RestoreRun {
     targets: Vec<RestoreTarget>,
     /// Of the volumes that do not exist.
     creations: Vec<Change>,
-    /// Nodes of a lost cluster, which are removed at the end.
+    /// Nodes of a lost cluster, which are removed once the data is downloaded.
     gone: Vec<NodeId>,
 }
 
@@ -98,13 +98,17 @@ pub(super) async fn keep_resuming(backups: &Backups) {
             continue;
         }
         let stacks: BTreeSet<_> = state.half_restored().map(|volume| volume.stack.clone()).collect();
+        let mut has_failed = false;
         for stack in stacks {
             if let Err(status) = resume(backups, &stack).await {
                 tracing::warn!(%stack, why = status.message(), "cannot finish an interrupted restore; retrying");
-                let mut states = backups.context.store.watch();
-                let finished = async { states.wait_for(|state| state.catalogue().unfinished.is_empty()).await.is_ok() };
-                let _ = tokio::time::timeout(backoff.next_delay(), finished).await;
+                has_failed = true;
             }
+        }
+        if has_failed {
+            let mut states = backups.context.store.watch();
+            let has_news = |now: &State| now.catalogue().unfinished != state.catalogue().unfinished;
+            let _ = tokio::time::timeout(backoff.next_delay(), states.wait_for(has_news)).await;
         }
     }
 }
@@ -364,20 +368,30 @@ impl RestoreRun {
         Ok(())
     }
 
-    async fn decide(&mut self) -> Result<(), Status> {
-        let backups = &self.operation.backups;
-        // Those on a lost node have the old directory at most, so nothing need wait for their end.
-        let state = backups.context.store.view();
+    /// Does what a later attempt would not know of.
+    async fn leave_lost_nodes(&mut self) -> Result<(), Status> {
+        // Their containers have the old directory at most, so nothing need wait for their end.
+        let state = self.operation.backups.context.store.view();
         let lost = self.targets.iter().flat_map(|target| holders(&state, &target.volume));
         let lost: BTreeSet<_> = lost.map(|holder| holder.id.clone()).collect();
-        if !lost.is_empty() {
-            self.operation.commit(lost.into_iter().map(|id| Change::DeleteContainer { id }).collect()).await?;
+        let mut changes: Vec<_> = lost.into_iter().map(|id| Change::DeleteContainer { id }).collect();
+        let gone = self.gone.iter().filter(|id| state.is_unreported(id));
+        changes.extend(gone.map(|id| Change::DeleteNode { id: id.clone() }));
+        if !changes.is_empty() {
+            self.operation.commit(changes).await?;
         }
+
+        let mut empty: Vec<_> = self.targets.extract_if(.., |target| target.source.is_none()).collect();
+        let completions = empty.iter_mut().filter_map(RestoreTarget::completion).collect();
+        self.operation.backups.transfers.advance_all(completions).await
+    }
+
+    async fn decide(&mut self) -> Result<(), Status> {
         if !self.is_resumable {
             return Ok(());
         }
         let decisions = self.targets.iter_mut().filter_map(|target| target.decision(&self.record.id)).collect();
-        backups.transfers.advance_all(decisions).await
+        self.operation.backups.transfers.advance_all(decisions).await
     }
 
     async fn exchange(&mut self) -> Result<(), Status> {
@@ -388,17 +402,12 @@ impl RestoreRun {
     }
 
     async fn finish(&mut self) -> Result<(), Status> {
+        self.leave_lost_nodes().await?;
         self.decide().await?;
         if let Err(failure) = self.exchange().await {
             let next = if self.is_resumable { RESUMED } else { "some volumes may be restored: repeat it with --force" };
             return Err(Status::new(failure.code(), format!("{}; {next}", failure.message())));
         }
-        if self.gone.is_empty() {
-            return Ok(());
-        }
-        let state = self.operation.backups.context.store.view();
-        let removals =
-            self.gone.iter().filter(|id| state.is_unreported(id)).map(|id| Change::DeleteNode { id: id.clone() });
-        self.operation.commit(removals.collect()).await
+        Ok(())
     }
 }

@@ -22,8 +22,13 @@ const FAILED_RESTORE: Duration = Duration::from_secs(3600);
 pub(super) fn problems(state: &State, scope: &Scope, now: Timestamp) -> Vec<Problem> {
     let mut problems = Vec::new();
     for volume in state.half_restored().filter(|volume| scope.includes(&volume.stack)) {
-        let command = if state.is_lost(volume) { "restore" } else { "ls" };
-        let next_step = format!("run `warren backup {command} --stack {}`", volume.stack);
+        let next_step = match &state.catalogue().setup {
+            None => "turn backups on again, or see `warren backup cancel --help`".to_owned(),
+            Some(_) if state.is_lost(volume) => format!("run `warren backup restore --stack {}`", volume.stack),
+            Some(_) => {
+                "remove the cause that `warren backup ls` shows, or see `warren backup cancel --help`".to_owned()
+            }
+        };
         let subject = ProblemSubject::new("volume", &volume.stack, &volume.name).advise(next_step);
         let message =
             format!("the restore of volume {} has not finished, so its services wait", volume.qualified_name());

@@ -102,6 +102,9 @@ impl Transfers {
 
     /// Commits the steps of several volumes, or none.
     pub(in crate::api) async fn advance_all(&self, steps: Vec<(&mut VolumeLock, TransferStep)>) -> Result<(), Status> {
+        if steps.is_empty() {
+            return Ok(());
+        }
         let changes = steps.iter().map(|(lock, step)| step.clone().of(&lock.volume)).collect();
         let version = self.commit_all(changes).await?;
         steps.into_iter().for_each(|(lock, _)| lock.volume.version = version);
