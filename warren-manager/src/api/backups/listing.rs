@@ -8,7 +8,7 @@ use warren_spec::Stack;
 use crate::{
     api::lookup::Scope,
     control::schedule::Schedule,
-    state::{BackupSetup, State},
+    state::{BackupSetup, State, writable_copies},
 };
 
 pub(super) fn list(state: &State, scope: &Scope) -> v1::ListBackupsResponse {
@@ -57,6 +57,10 @@ fn shown_restore(restore: &v1::BackupRestore, scope: &Scope) -> Option<v1::Backu
 
 /// Describes what services write to, and backups do not include although it has not opted out.
 pub(super) fn uncovered(state: &State, setup: &BackupSetup, scope: &Scope) -> Vec<String> {
+    // The removal of a node takes the records of its copies with it.
+    let stranded = state.volumes().filter(|volume| volume.node.is_some() && !state.is_placed(volume));
+    let on_removed_nodes: BTreeSet<_> = stranded.map(|volume| &volume.stack).collect();
+
     let mut found = BTreeSet::new();
     for service in state.services().filter(|service| scope.includes(&service.stack)) {
         let name = service.qualified_name();
@@ -66,6 +70,12 @@ pub(super) fn uncovered(state: &State, setup: &BackupSetup, scope: &Scope) -> Ve
         found.extend(
             state.copies_of(service).map(|copy| format!("what {name} has written to its copy of {}", copy.source)),
         );
+        if on_removed_nodes.contains(&service.stack) {
+            let mounts = writable_copies(&service.spec.container);
+            found.extend(
+                mounts.map(|mount| format!("what {name} may have written to {} on a removed node", mount.source)),
+            );
+        }
     }
     for volume in state.volumes().filter(|volume| scope.includes(&volume.stack) && !setup.excludes(volume)) {
         if let Some(kind) = volume.options.get("type").filter(|kind| !matches!(kind.as_str(), "" | "tmpfs")) {

@@ -219,3 +219,18 @@ fn volumes_of_services_that_share_a_network_namespace_are_restored_on_one_node()
     guest.spec.depends_on = vec![v1::Dependency { name: "vpn".to_owned(), ..Default::default() }];
     assert_eq!(placed([mounting("vpn", &["a"], false), guest].map(put)), ["two", "two"]);
 }
+
+#[test]
+fn project_files_are_named_after_the_removal_of_their_node() {
+    let mut state = cluster(&[]);
+    let mut web = mounting("web", &["./uploads"], false);
+    Arc::make_mut(&mut web.spec.container).mounts[0].set_type(v1::MountType::Files);
+    let data = Volume { node: Some("one".into()), ..volume("data", &[]) };
+    for change in [Change::PutNode(Box::new(node("one", 1, 1))), Change::CreateVolume(Box::new(data)), put(web)] {
+        state.preview(&change).expect("valid");
+    }
+    assert!(listing::list(&state, &Scope::Everything).uncovered.is_empty());
+
+    apply(&mut state, [Change::DeleteNode { id: "one".into() }]);
+    assert!(listing::list(&state, &Scope::Everything).uncovered.concat().contains("./uploads"));
+}
