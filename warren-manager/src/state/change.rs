@@ -342,6 +342,11 @@ pub enum Change {
 }
 
 impl Change {
+    /// Takes a step of a transfer, unless the volume has changed.
+    pub(crate) fn transfer(volume: &Volume, step: TransferStep) -> Self {
+        Self::TransferVolume { id: volume.id.clone(), version: volume.version, step }
+    }
+
     /// Returns the first schema whose log may contain the change: managers that read only earlier ones do not support
     /// it, or would apply it differently. New features get a match arm of their own here.
     pub(super) fn since(&self) -> u32 {

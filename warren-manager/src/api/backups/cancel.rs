@@ -7,7 +7,7 @@ use super::{Backups, as_manager, listing::sees};
 use crate::{
     api::{Error, lookup::Scope, status},
     confinement,
-    state::{Record as _, State, TransferStep},
+    state::{Change, Record as _, State, TransferStep},
 };
 
 pub(super) async fn run(
@@ -67,7 +67,7 @@ async fn abandon(backups: &Backups, state: &State, scope: &Scope, force: bool) -
         confinement::protected(state, &volume.stack).check_volume(volume).map_err(Error::from)?;
     }
 
-    let changes = volumes.iter().map(|volume| TransferStep::Abandon.of(volume)).collect();
+    let changes = volumes.iter().map(|volume| Change::transfer(volume, TransferStep::Abandon)).collect();
     let operation = backups.begin();
     as_manager(async move { operation.commit(changes).await }).await?;
     Ok(volumes.iter().map(|volume| volume.qualified_name()).collect())

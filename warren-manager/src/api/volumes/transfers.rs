@@ -97,7 +97,7 @@ impl Transfers {
 
     /// Commits a step, and returns the volume's new version.
     async fn commit(&self, volume: &Volume, step: TransferStep) -> Result<u64, Status> {
-        self.commit_all(vec![step.of(volume)]).await
+        self.commit_all(vec![Change::transfer(volume, step)]).await
     }
 
     /// Commits the steps of several volumes, or none.
@@ -105,7 +105,7 @@ impl Transfers {
         if steps.is_empty() {
             return Ok(());
         }
-        let changes = steps.iter().map(|(lock, step)| step.clone().of(&lock.volume)).collect();
+        let changes = steps.iter().map(|(lock, step)| Change::transfer(&lock.volume, step.clone())).collect();
         let version = self.commit_all(changes).await?;
         steps.into_iter().for_each(|(lock, _)| lock.volume.version = version);
         Ok(())

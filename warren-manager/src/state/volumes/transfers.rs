@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Volume;
 use crate::{
     ids::{NodeId, VolumeId},
-    state::{Change, Record as _, Rejection, State, UnfinishedRestore, events::EventDraft},
+    state::{Record as _, Rejection, State, UnfinishedRestore, events::EventDraft},
 };
 
 /// What a leader must know to clean up after the transfers of a volume.
@@ -45,13 +45,6 @@ pub enum TransferStep {
     Discarded(NodeId),
     /// Only records an event.
     BackedUp,
-}
-
-impl TransferStep {
-    /// Returns the change that takes this step, unless the volume has changed.
-    pub(crate) fn of(self, volume: &Volume) -> Change {
-        Change::TransferVolume { id: volume.id.clone(), version: volume.version, step: self }
-    }
 }
 
 impl TransferState {
@@ -167,7 +160,7 @@ mod tests {
     use crate::{
         clock::Timestamp,
         state::{
-            InventoryChange, Reply, SCHEMA,
+            Change, InventoryChange, Reply, SCHEMA,
             tests::{apply, container, founded, node, put, service},
         },
     };
