@@ -23,7 +23,9 @@
   warren: >-
     published on every node, at most 1,024 a service; over IPv6 if the program listens on it, and not on loopback; a port without a host
     port is not published
-  reason: the kernel forwards them, without a proxy
+  reason: the kernel forwards them without a proxy, so their containers have an IPv6 address
+  lines:
+    - 'networks/guest IPv6 addresses: - -> 2'
 - topic: names
   warren: >-
     names and [aliases](../reference/networking.md#aliases) resolve in the whole stack, to a virtual address; a service's own are in /etc/hosts.
