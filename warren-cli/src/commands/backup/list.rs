@@ -107,10 +107,10 @@ pub(super) fn summary(backup: &v1::Backup) -> String {
 fn row(backup: &v1::Backup) -> [String; 9] {
     let scope = (!backup.only_stack.is_empty()).then(|| format!("only stack {}", backup.only_stack));
     let stale_dump = backup.volumes.iter().find_map(v1::VolumeBackup::dump_warning);
-    let mut message = backup.failure().or(stale_dump).or(scope).unwrap_or_else(|| backup.cleanup_error.clone());
-    if backup.foreign {
-        message.insert_str(0, if message.is_empty() { "of another cluster" } else { "of another cluster; " });
-    }
+    let origin = backup.foreign.then(|| "of another cluster".to_owned());
+    let cleanup_error = Some(backup.cleanup_error.clone()).filter(|error| !error.is_empty());
+    let notes = [origin, scope, backup.failure().or(cleanup_error), stale_dump];
+    let message = Vec::from_iter(notes.into_iter().flatten()).join("; ");
     [
         backup.id.clone(),
         time(backup.ended_at),
