@@ -8,6 +8,7 @@ use super::{Volumes, new_volume, shown, turns::VolumeOperation};
 use crate::{
     api::{Error, lookup, status},
     clock::Timestamp,
+    messages::validate::object_name,
     state::{Change, InventoryChange, Record as _, State, Unclaimed, Volume},
 };
 
@@ -30,6 +31,7 @@ impl Volumes {
     pub(super) async fn detach_copy(&self, request: &mut v1::AdoptVolumeRequest) -> Result<(), Status> {
         let state = self.0.store.read().await.map_err(status)?;
         let (stack, name) = Stack::split(&request.volume);
+        object_name(name).map_err(Error::from)?;
         let name = stack.qualify(name);
         // The adoption explains what is wrong with the request.
         let Ok(found) = select(&state, request, &name) else { return Ok(()) };

@@ -5,7 +5,6 @@ use warren_proto::v1::{self, TransferOperation};
 
 use super::{Transfers, link::AgentLink, rules};
 use crate::{
-    api::status,
     ids::{NodeId, VolumeId},
     state::{Change, InventoryChange},
 };
@@ -14,7 +13,7 @@ impl Transfers {
     /// Gives a node's unclaimed copy of a volume an id of its own, during a turn with that volume. Returns `None` if
     /// there is no such copy, or if the agent or a manager is too old.
     pub(in crate::api) async fn detach_copy(&self, id: &VolumeId, node: &NodeId) -> Result<Option<VolumeId>, Status> {
-        let state = self.context.store.read().await.map_err(status)?;
+        let state = self.context.store.view();
         let found = state.unclaimed_volumes().find(|found| found.id == id && found.node.id == *node);
         let Some(found) = found.filter(|found| rules::has_schema_19(&state, found.node)) else { return Ok(None) };
 
