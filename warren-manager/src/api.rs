@@ -70,7 +70,7 @@ use crate::{
     metrics::ManagerMetrics,
     notifications::Notifications,
     peers::MAX_MESSAGE,
-    state::{Change, Service, State, Transaction},
+    state::{Actor, Change, Origin, Service, State, Transaction},
     store::Store,
     telemetry::feed::Feed,
     trust::vault::Vault,
@@ -140,6 +140,12 @@ impl Context {
         validate::request_id(&request_id)?;
         self.store.transact(&Transaction { request_id, changes, origin: None }).await?;
         Ok(())
+    }
+
+    /// Commits changes in the name of an actor whose call may have ended, and returns the new revision.
+    async fn commit_as(&self, actor: Actor, changes: Vec<Change>) -> Result<u64, tonic::Status> {
+        let origin = Some(Origin { actor, at: self.store.now() });
+        self.store.transact(&Transaction { changes, origin, ..Transaction::default() }).await.map_err(status)
     }
 }
 

@@ -42,7 +42,7 @@ use crate::{
     caller::Caller,
     control::schedule::Schedule,
     data::repository::CACHE,
-    state::{Actor, BackupChange, BackupSetup, Change, Origin, State, Transaction},
+    state::{Actor, BackupChange, BackupSetup, Change, State},
     trust::backup_keys::BackupKeys,
 };
 
@@ -118,7 +118,7 @@ impl Backups {
         let state = self.context.store.view();
         for (_, closure) in self.closures(&state).into_iter().filter(|(id, _)| !running.contains_key(id)) {
             let is_backup = matches!(closure, BackupChange::Record(_));
-            self.commit(&Actor::default(), vec![Change::Backup(closure)]).await?;
+            self.context.commit_as(Actor::default(), vec![Change::Backup(closure)]).await?;
             if is_backup {
                 self.count(BackupState::Failed);
             }
@@ -178,12 +178,6 @@ impl Backups {
         }
     }
 
-    async fn commit(&self, actor: &Actor, changes: Vec<Change>) -> Result<(), Status> {
-        let store = &self.context.store;
-        let origin = Some(Origin { actor: actor.clone(), at: store.now() });
-        store.transact(&Transaction { changes, origin, ..Transaction::default() }).await.map(drop).map_err(status)
-    }
-
     fn keys(&self, state: &State) -> Result<BackupKeys, Error> {
         Ok(BackupKeys::open(&setup(state)?.keys, &self.context.vault)?)
     }
@@ -218,7 +212,7 @@ impl Backups {
 
 impl RunningOperation {
     async fn commit(&self, changes: Vec<Change>) -> Result<(), Status> {
-        self.backups.commit(&self.actor, changes).await
+        self.backups.context.commit_as(self.actor.clone(), changes).await.map(drop)
     }
 }
 

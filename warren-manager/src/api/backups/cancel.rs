@@ -3,7 +3,7 @@
 use tonic::Status;
 use warren_proto::v1::{self, BackupState};
 
-use super::{Backups, as_manager, listing::sees};
+use super::{Backups, listing::sees};
 use crate::{
     api::{Error, lookup::Scope, status},
     confinement,
@@ -68,7 +68,6 @@ async fn abandon(backups: &Backups, state: &State, scope: &Scope, force: bool) -
     }
 
     let changes = volumes.iter().map(|volume| Change::transfer(volume, TransferStep::Abandon)).collect();
-    let operation = backups.begin();
-    as_manager(async move { operation.commit(changes).await }).await?;
+    backups.context.commit_once(String::new(), changes).await?;
     Ok(volumes.iter().map(|volume| volume.qualified_name()).collect())
 }

@@ -27,12 +27,12 @@ use warren_proto::v1::{
 use super::turns::{Turn, TurnTable, VolumeOperation};
 use crate::{
     agents::Relay,
-    api::{Context, Error, lookup, status},
+    api::{Context, Error, lookup},
     caller::Caller,
     confinement,
     ids::NodeId,
     messages::validate::Invalid,
-    state::{Change, Origin, Record as _, SCHEMA_17, State, Transaction, TransferStep, Volume},
+    state::{Change, Record as _, SCHEMA_17, State, TransferStep, Volume},
 };
 use link::{AgentLink, ArchivePart, unless_stalled};
 use rules::MovePlan;
@@ -112,10 +112,7 @@ impl Transfers {
     }
 
     async fn commit_all(&self, changes: Vec<Change>) -> Result<u64, Status> {
-        let store = &self.context.store;
-        let actor = Caller::current().map(|caller| caller.actor()).unwrap_or_default();
-        let origin = Some(Origin { actor, at: store.now() });
-        store.transact(&Transaction { changes, origin, ..Transaction::default() }).await.map_err(status)
+        self.context.commit_as(Caller::current().map(|caller| caller.actor()).unwrap_or_default(), changes).await
     }
 
     async fn lock(&self, state: &State, volume: &Volume) -> Result<VolumeLock, Status> {
