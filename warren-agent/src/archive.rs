@@ -16,11 +16,13 @@ mod unpack;
 mod writer;
 
 use std::{
+    fs::File,
     io,
     os::fd::{AsFd, AsRawFd as _},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
+use entry::TarKind;
 pub(crate) use pack::pack;
 pub(crate) use project::unpack_project_files;
 pub(crate) use unpack::unpack;
@@ -78,4 +80,12 @@ fn too_deep() -> io::Error {
 /// the link itself.
 pub(crate) fn pinned(file: impl AsFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_fd().as_raw_fd()).into()
+}
+
+/// Gives a file, directory or link the owner, mode, times and extended attributes of another one of its kind.
+pub(crate) fn copy_attributes(from: &File, to: &Path) -> io::Result<()> {
+    let found = from.metadata()?;
+    // Only links are treated differently.
+    let kind = if found.is_symlink() { TarKind::Symlink(Vec::new()) } else { TarKind::Directory };
+    unpack::set_attributes(to, &pack::describe(from, &found, kind, &mut vec![0; pack::MAX_XATTR])?)
 }

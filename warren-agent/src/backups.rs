@@ -3,6 +3,7 @@
 //! Each task has a thread and a runtime of its own, so it may block. It is cancelled when the manager ends its call.
 
 mod changes;
+mod overlay;
 mod pause;
 mod save;
 mod view;

@@ -1,12 +1,14 @@
 //! Checks whether file systems respond and have free space. Unmounts and removes paths that may not exist.
 
 use std::{
+    fs::File,
     io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use rustix::{
+    fs::{CWD, Mode, OFlags, ResolveFlags, openat2},
     io::Errno,
     mount::{UnmountFlags, unmount},
 };
@@ -24,6 +26,11 @@ pub(crate) fn unmounted(path: &Path) -> io::Result<bool> {
         Err(Errno::INVAL | Errno::NOENT) => Ok(false),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Opens a path without following a link in any part of it: a container may have made one since it was checked.
+pub(crate) fn open_plainly(path: &Path, flags: OFlags) -> io::Result<File> {
+    Ok(openat2(CWD, path, flags | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS)?.into())
 }
 
 /// Treats the removal of something that does not exist as successful.

@@ -29,7 +29,7 @@ use crate::{
     runtime::{self, VolumePath, unfinished},
 };
 pub(crate) use bind_sources::create_bind_source;
-pub(crate) use staging::Staging;
+pub(crate) use staging::{Staging, delete_abandoned};
 pub(crate) use transfer::{TransferPipe, VolumeReservation, inspect, serve};
 
 /// Why a volume cannot be provided.

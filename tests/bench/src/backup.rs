@@ -56,7 +56,32 @@ fn measure() -> Report {
     let mut memory = Table::new("backup", "peak resident memory, without restic", &["manager", "agent"]);
     memory.row("after 100 MB", small.map(mib));
     memory.row("after 1 GB", peaks().map(mib));
-    Report::new([times, memory])
+    drop(world);
+    Report::new([times, memory, many_files()])
+}
+
+fn many_files() -> Table {
+    const JOURNALED: &str = "while :; do touch /data/journal; echo >>/data/db; rm /data/journal; usleep 100000; done";
+    let world = World::with_warren("bench-files");
+    fs::write(world.path("password"), "bench").expect("writable");
+    let _ = world.warren_line("volume create data").succeeded();
+    world.create("db", 1, &["--mount", "data:/data"], JOURNALED);
+    let mut table =
+        Table::new("backup", &format!("one busy file with a journal, median of {ROUNDS}"), &["pause", "whole backup"]);
+
+    let volume = world.volume_directory("data");
+    for (what, files) in [("alone", 0), ("with 150,000 unchanged files in 150 directories", 150_000)] {
+        for number in 0..files {
+            let directory = volume.join((number / 1000).to_string());
+            fs::create_dir_all(&directory).expect("writable");
+            fs::write(directory.join(number.to_string()), number.to_string()).expect("writable");
+        }
+        let _repository = use_empty_repository(&world);
+        back_up(&world);
+        let (mut times, mut pauses): (Vec<_>, Vec<_>) = (0..ROUNDS).map(|_| (back_up(&world), pause(&world))).unzip();
+        table.row(what, [median(&mut pauses), median(&mut times)].map(millis));
+    }
+    table
 }
 
 fn fill(directory: &Path, names: Range<u32>) {

@@ -25,7 +25,7 @@ use super::{
 };
 
 /// Linux's limit for the value of an extended attribute, and for the list of a file's names of them.
-const MAX_XATTR: usize = 64 << 10;
+pub(super) const MAX_XATTR: usize = 64 << 10;
 
 /// Device, inode and change time: a new file may get the inode of a deleted one.
 type InodeKey = (u64, u64, (i64, i64));
@@ -128,33 +128,38 @@ impl<W: Write> Packer<W> {
     }
 
     fn begin(&mut self, file: &File, found: &Metadata, kind: TarKind) -> io::Result<()> {
-        let entry = TarEntry {
-            path: self.path.clone(),
-            kind,
-            mode: found.mode() & 0o7777,
-            uid: found.uid(),
-            gid: found.gid(),
-            modified: Timespec { tv_sec: found.mtime(), tv_nsec: found.mtime_nsec() },
-            accessed: Timespec { tv_sec: found.atime(), tv_nsec: found.atime_nsec() },
-            xattrs: self.xattrs(&pinned(file))?,
-        };
+        let entry = TarEntry { path: self.path.clone(), ..describe(file, found, kind, &mut self.buffer)? };
         writer::begin(&mut self.to, &entry)
     }
+}
 
-    fn xattrs(&mut self, file: &Path) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
-        let names = match listxattr(file, &mut self.buffer[..]) {
-            Err(Errno::NOTSUP) => Vec::new(),
-            length => self.buffer[..length?].to_vec(),
-        };
-        let mut xattrs = Vec::new();
-        for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != SELINUX_LABEL) {
-            match getxattr(file, name, &mut self.buffer[..]) {
-                Err(Errno::NODATA) => {}
-                length => xattrs.push((name.to_vec(), self.buffer[..length?].to_vec())),
-            }
+/// Returns the entry of a file, without a path. `buffer` has room for an extended attribute.
+pub(super) fn describe(file: &File, found: &Metadata, kind: TarKind, buffer: &mut [u8]) -> io::Result<TarEntry> {
+    Ok(TarEntry {
+        path: Vec::new(),
+        kind,
+        mode: found.mode() & 0o7777,
+        uid: found.uid(),
+        gid: found.gid(),
+        modified: Timespec { tv_sec: found.mtime(), tv_nsec: found.mtime_nsec() },
+        accessed: Timespec { tv_sec: found.atime(), tv_nsec: found.atime_nsec() },
+        xattrs: xattrs(&pinned(file), buffer)?,
+    })
+}
+
+fn xattrs(file: &Path, buffer: &mut [u8]) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let names = match listxattr(file, &mut buffer[..]) {
+        Err(Errno::NOTSUP) => Vec::new(),
+        length => buffer[..length?].to_vec(),
+    };
+    let mut xattrs = Vec::new();
+    for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && *name != SELINUX_LABEL) {
+        match getxattr(file, name, &mut buffer[..]) {
+            Err(Errno::NODATA) => {}
+            length => xattrs.push((name.to_vec(), buffer[..length?].to_vec())),
         }
-        Ok(xattrs)
     }
+    Ok(xattrs)
 }
 
 /// Pins a directory's child without opening it: it may be a link, a pipe or a device by now.

@@ -131,7 +131,7 @@ fn create(root: &File, path: &Path, kind: &TarKind, content: &mut impl Read) -> 
 }
 
 /// Sets the owner first, because that clears set-ID bits and capabilities.
-fn set_attributes(path: &Path, entry: &TarEntry) -> io::Result<()> {
+pub(super) fn set_attributes(path: &Path, entry: &TarEntry) -> io::Result<()> {
     lchown(path, Some(entry.uid), Some(entry.gid))?;
     if !matches!(entry.kind, TarKind::Symlink(_)) {
         // The file may have inherited these from its directory.

@@ -5,26 +5,34 @@
 //! since then gets a new one after it.
 
 use std::{
-    ffi::CStr,
-    fs::File,
+    collections::BTreeSet,
+    ffi::OsStr,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     io,
-    os::unix::fs::MetadataExt as _,
-    path::Path,
+    os::{
+        fd::{AsFd as _, BorrowedFd},
+        unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+    },
+    path::{Path, PathBuf},
     time::{Duration, Instant, SystemTime},
 };
 
 use rustix::{
     fs::{
-        AtFlags, Dir, FileType, Mode, OFlags, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, openat, statat, syncfs,
-        utimensat,
+        AtFlags, Dir, FileType, Mode, OFlags, Stat, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, openat, statat,
+        syncfs, utimensat,
     },
     io::Errno,
 };
 
-use crate::archive::MAX_DEPTH;
+use crate::{archive::MAX_DEPTH, disk::open_plainly};
 
 /// A write sets the times before it copies its data, and by a coarse clock.
 const MARGIN: Duration = Duration::from_secs(1);
+/// After this time, the marks of one pass do not count as changes in the next.
+pub(super) const MARKS_FADE: Duration = Duration::from_secs(2);
+/// Most changes of a volume that are listed.
+pub(super) const MAX_LISTED: usize = 10_000;
 
 /// The start of a pass.
 #[derive(Clone, Copy)]
@@ -36,9 +44,20 @@ pub(super) struct Baseline {
 /// What a walk through a volume has found.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct VolumeChanges {
-    pub(super) has_changed: bool,
+    /// Of the changed files and directories, from the top of the volume.
+    pub(super) paths: BTreeSet<PathBuf>,
+    pub(super) changed_bytes: u64,
+    pub(super) unchanged: UnchangedFiles,
     /// Size of all its files.
     pub(super) bytes: u64,
+}
+
+/// Stands for a set of files and directories. If two walks from one baseline agree on it, none of them has changed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct UnchangedFiles {
+    pub(super) count: usize,
+    /// Of the hashes of their inode numbers.
+    sum: u64,
 }
 
 impl Baseline {
@@ -46,10 +65,12 @@ impl Baseline {
         Self { time: SystemTime::now(), instant: Instant::now() }
     }
 
-    /// Begins a pass over volumes on the file system of this one.
-    pub(super) fn take(volume: &Path) -> io::Result<Self> {
+    /// Begins a pass over volumes.
+    pub(super) fn take<'a>(volumes: impl Iterator<Item = &'a Path>) -> io::Result<Self> {
         let baseline = Self::now();
-        syncfs(File::open(volume)?)?;
+        for volume in volumes {
+            syncfs(open_plainly(volume, OFlags::NONBLOCK)?)?;
+        }
         Ok(baseline)
     }
 
@@ -77,20 +98,29 @@ impl Baseline {
     pub(super) fn mark_changes(self, volume: &Path) -> io::Result<VolumeChanges> {
         let threshold = self.threshold();
         let mut found = VolumeChanges::default();
-        let mut open = vec![Dir::new(File::open(volume)?)?];
+        let mut path = PathBuf::new();
+        let parent = open_plainly(volume.parent().unwrap_or(volume), OFlags::PATH)?;
+        let top = volume.file_name().unwrap_or_default();
+        let mut open = Vec::from_iter(found.visit(parent.as_fd(), top, threshold, PathBuf::new)?);
         while let Some(directory) = open.last_mut() {
             let Some(entry) = directory.read().transpose()? else {
                 // Only now, so that it shows an entry that was moved away during the walk.
-                found.has_changed |= directory.stat()?.st_ctime >= threshold;
+                found.count(&directory.stat()?, threshold, || path.clone());
                 open.pop();
+                path.pop();
                 continue;
             };
-            match found.visit(directory, entry.file_name(), threshold) {
+            let name = OsStr::from_bytes(entry.file_name().to_bytes());
+            match found.visit(directory.fd()?, name, threshold, || path.join(name)) {
                 Ok(Some(_)) if open.len() > MAX_DEPTH => {
                     return Err(io::Error::other(format!("it is more than {MAX_DEPTH} directories deep")));
                 }
-                Ok(child) => open.extend(child),
-                Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => found.has_changed = true,
+                Ok(Some(child)) => {
+                    open.push(child);
+                    path.push(name);
+                }
+                // What has replaced or deleted it has changed its directory too.
+                Ok(None) | Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {}
                 Err(error) => return Err(error.into()),
             }
         }
@@ -99,25 +129,42 @@ impl Baseline {
 }
 
 impl VolumeChanges {
-    /// Counts an entry. Returns its listing if it is a directory.
-    fn visit(&mut self, directory: &Dir, name: &CStr, threshold: i64) -> Result<Option<Dir>, Errno> {
+    fn count(&mut self, file: &Stat, threshold: i64, path: impl FnOnce() -> PathBuf) {
+        if file.st_ctime < threshold {
+            let mut hasher = DefaultHasher::new();
+            file.st_ino.hash(&mut hasher);
+            self.unchanged.sum = self.unchanged.sum.wrapping_add(hasher.finish());
+            self.unchanged.count += 1;
+        } else if self.paths.len() < MAX_LISTED {
+            self.paths.insert(path());
+        }
+    }
+
+    /// Counts a file, or returns the listing of a directory.
+    fn visit(
+        &mut self,
+        parent: BorrowedFd<'_>,
+        name: &OsStr,
+        threshold: i64,
+        path: impl FnOnce() -> PathBuf,
+    ) -> Result<Option<Dir>, Errno> {
         /// Setting the access time renews the change time, and leaves the one that applications look at.
         const TOUCH: Timestamps = Timestamps {
             last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_NOW },
             last_modification: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         };
-        if name == c"." || name == c".." {
+        if name == "." || name == ".." {
             return Ok(None);
         }
-        let parent = directory.fd()?;
         let file = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
         if FileType::from_raw_mode(file.st_mode) == FileType::Directory {
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             return Dir::new(openat(parent, name, flags, Mode::empty())?).map(Some);
         }
         self.bytes = self.bytes.saturating_add_signed(file.st_size);
+        self.count(&file, threshold, path);
         if file.st_ctime >= threshold {
-            self.has_changed = true;
+            self.changed_bytes = self.changed_bytes.saturating_add_signed(file.st_size);
             match utimensat(parent, name, &TOUCH, AtFlags::SYMLINK_NOFOLLOW) {
                 // It is immutable or append-only, and so not mapped for writing.
                 Err(Errno::PERM) => {}
@@ -150,7 +197,7 @@ mod tests {
         // Longer than a tick of the kernel's clock.
         thread::sleep(Duration::from_millis(20));
 
-        assert!(baseline.mark_changes(volume.path()).expect("readable").has_changed);
+        assert!(baseline.mark_changes(volume.path()).expect("readable").paths.contains(Path::new("file")));
         assert_ne!(times()[0].0, changed);
         assert_eq!((times()[0].1, times()[1]), (modified, beyond));
     }

@@ -17,6 +17,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
+use crate::volumes::delete_abandoned;
+
 /// First argument that makes this program run as the guard.
 pub(crate) const GUARD_COMMAND: &str = "pause-guard";
 /// How the names of the files begin that hold a [`PauseOrder`] for the next agent.
@@ -132,8 +134,9 @@ pub(crate) fn guard(_: &str) -> ExitCode {
     if is_in_time { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Thaws the containers that an earlier agent and its guard have left frozen.
+/// Thaws the containers that an earlier agent and its guard have left frozen, and deletes the copies of that pause.
 pub(crate) fn resume_abandoned(directory: &Path) {
+    delete_abandoned(directory);
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     for record in entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(RECORD)) {
         if let Ok(order) = serde_json::from_slice::<PauseOrder>(&fs::read(record.path()).unwrap_or_default()) {

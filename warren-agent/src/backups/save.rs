@@ -1,7 +1,13 @@
 //! Backs up volumes in one snapshot: a pass while their containers run, and then, if files have changed meanwhile, one
-//! for these changes while the containers are paused.
+//! for these changes as they are while the containers are paused.
 
-use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use tokio_util::sync::CancellationToken;
 use warren_proto::v1::{self, BackupMode, ContainerState};
@@ -10,19 +16,20 @@ use warren_rollout::time::span;
 
 use super::{
     Backups, Error, await_consent, below,
-    changes::Baseline,
+    changes::{Baseline, MARKS_FADE, VolumeChanges},
+    overlay::{self, Overlay},
     pause::Pause,
     view::{self, ViewedVolume},
 };
 use crate::{
     cgroup,
     tasks::RunningContainer,
-    volumes::{TransferPipe, VolumeReservation},
+    volumes::{Staging, TransferPipe, VolumeReservation},
 };
 
 /// After a longer pass, many changes are left, so another one comes before the pause.
 const SHORT_PASS: Duration = Duration::from_secs(30);
-/// Most passes of either kind.
+/// Most passes of each kind.
 const MAX_PASSES: usize = 3;
 
 struct VolumeSaver<'a> {
@@ -32,8 +39,16 @@ struct VolumeSaver<'a> {
     reservations: Vec<VolumeReservation<'a>>,
     /// Those that have a directory.
     volumes: Vec<ViewedVolume>,
+    /// In each of them, since the start of the last live pass.
+    changes: Vec<VolumeChanges>,
     root: PathBuf,
     report: v1::SaveReport,
+}
+
+struct PausedWork<T> {
+    output: T,
+    /// Whether no container has started beside the paused ones.
+    is_undisturbed: bool,
 }
 
 pub(super) async fn run(
@@ -42,8 +57,8 @@ pub(super) async fn run(
     task: &v1::SaveTask,
     pipe: &mut TransferPipe,
 ) -> v1::SaveReport {
-    let (reservations, volumes, root, report) = Default::default();
-    let mut saver = VolumeSaver { backups, repository, task, reservations, volumes, root, report };
+    let (reservations, volumes, changes, root, report) = Default::default();
+    let mut saver = VolumeSaver { backups, repository, task, reservations, volumes, changes, root, report };
     let outcome = saver.save(pipe).await;
 
     let mut report = saver.report;
@@ -78,8 +93,12 @@ impl VolumeSaver<'_> {
             BackupMode::Pause if !self.report.changed => return Ok(()),
             _ => {}
         }
-        while baseline.elapsed() > SHORT_PASS && self.report.drafts.len() < MAX_PASSES {
+        while self.needs_live_pass(baseline) && self.report.drafts.len() < MAX_PASSES {
+            tokio::time::sleep(MARKS_FADE).await;
             baseline = self.live_pass().await?;
+        }
+        if self.try_overlays(baseline, pipe).await? {
+            return Ok(());
         }
         for _ in 0..MAX_PASSES {
             if self.paused_pass(baseline, pipe).await? {
@@ -89,6 +108,31 @@ impl VolumeSaver<'_> {
         Err(Error::Restless)
     }
 
+    fn needs_live_pass(&self, last: Baseline) -> bool {
+        let is_slow = last.elapsed() > SHORT_PASS || overlay::are_too_many(&self.changes);
+        is_slow && !overlay::is_worthwhile(&self.changes, &self.root)
+    }
+
+    /// Returns whether a pass over copies has made the backup. Each one also copies what has spoilt the one before.
+    async fn try_overlays(&mut self, baseline: Baseline, pipe: &mut TransferPipe) -> Result<bool, Error> {
+        // A further stop is worse than a longer one.
+        let attempts = if self.task.mode() == BackupMode::Stop { 1 } else { MAX_PASSES };
+        for _ in 0..attempts {
+            if !overlay::is_worthwhile(&self.changes, &self.root) {
+                break;
+            }
+            match self.overlaid_pass(baseline, pipe).await {
+                Ok(false) => {}
+                Err(Error::Io(error) | Error::Restic(warren_restic::Error::Io(error))) => {
+                    tracing::info!(%error, "cannot copy the changes of a volume; pausing until restic has read them");
+                    break;
+                }
+                outcome => return outcome,
+            }
+        }
+        Ok(false)
+    }
+
     fn reserve(&mut self) -> io::Result<()> {
         warren_durable::private_directory(&self.backups.directory)?;
         self.root = self.backups.directory.canonicalize()?;
@@ -96,10 +140,21 @@ impl VolumeSaver<'_> {
             let reservation = self.backups.volumes.reserve(id, false)?;
             let source = reservation.path();
             if source.try_exists()? {
-                self.volumes.push(ViewedVolume { id: id.clone(), source, target: below(&self.root, path)? });
+                self.add(id, &source, path)?;
             }
             self.reservations.push(reservation);
         }
+        Ok(())
+    }
+
+    fn add(&mut self, id: &str, source: &Path, path: &str) -> io::Result<()> {
+        let target = below(&self.root, path)?;
+        self.volumes.push(ViewedVolume {
+            id: id.to_owned(),
+            source: source.canonicalize()?,
+            path: path.to_owned(),
+            target,
+        });
         Ok(())
     }
 
@@ -118,45 +173,74 @@ impl VolumeSaver<'_> {
     }
 
     async fn live_pass(&mut self) -> Result<Baseline, Error> {
-        let pending = self.repository.prepare_backup(&self.options()).await?;
-        let baseline = Baseline::take(&self.volumes[0].source)?;
+        let pending = self.repository.prepare_backup(&self.options(Vec::new())).await?;
+        let baseline = Baseline::take(self.volumes.iter().map(|volume| volume.source.as_path()))?;
         let summary = pending.run().await?;
         self.conclude_pass(&summary, baseline)?;
         self.check_unread(&summary, Some(baseline).filter(|_| self.report.changed))?;
         Ok(baseline)
     }
 
-    /// Returns whether its snapshot is of one moment: no container has started beside the paused ones.
+    /// Lets restic read the volumes during a pause. Returns whether its snapshot is of one moment.
     async fn paused_pass(&mut self, baseline: Baseline, pipe: &mut TransferPipe) -> Result<bool, Error> {
-        let pending = self.repository.prepare_backup(&self.options()).await?;
+        let pending = self.repository.prepare_backup(&self.options(Vec::new())).await?;
+        let began = Baseline::now();
+        let paused = self.paused(pipe, pending.run()).await?;
+
+        let summary = paused.output?;
+        self.conclude_pass(&summary, baseline)?;
+        let has_live_users = self.task.services.values().any(|config| config.mode() == BackupMode::Live);
+        self.check_unread(&summary, has_live_users.then_some(began))?;
+        Ok(paused.is_undisturbed)
+    }
+
+    /// Copies the changes during a pause, and lets restic read afterwards. Returns whether its snapshot is of one moment.
+    async fn overlaid_pass(&mut self, baseline: Baseline, pipe: &mut TransferPipe) -> Result<bool, Error> {
+        let staging = Staging::new(&self.root.join("copies"))?;
+        fs::create_dir(staging.scratch())?;
+        let volumes = self.volumes.clone();
+        let paused = self.paused(pipe, async { copy_changes(&volumes, baseline, &staging.scratch()) }).await?;
+        let (then, overlays) = paused.output?;
+        if !paused.is_undisturbed {
+            return Ok(false);
+        }
+
+        let summary = self.repository.prepare_backup(&self.options(overlays)).await?.run().await?;
+        self.conclude_pass(&summary, baseline)?;
+        let is_rest_unchanged = then.iter().zip(&self.changes).all(|(then, now)| then.unchanged == now.unchanged);
+        Ok(is_rest_unchanged && summary.unread.is_empty())
+    }
+
+    /// Does `work` while the containers are paused or stopped.
+    async fn paused<F: Future>(&mut self, pipe: &mut TransferPipe, work: F) -> Result<PausedWork<F::Output>, Error> {
+        // The successors of stopped containers wait here, and so need no leader to start.
+        let writers = self.task.services.iter().filter(|(_, config)| config.mode() != BackupMode::Live);
+        let _hold = self.backups.board.hold_starts(writers.map(|(service, _)| service.clone()).collect());
         await_consent(pipe, v1::VolumeCopy::default()).await?;
 
         let exclusions = Vec::from_iter(self.reservations.iter().map(VolumeReservation::exclude_new_containers));
         let before = self.user_states();
-        let cgroups = self.freezers()?;
         let limit = span(self.task.max_pause);
-        let began = Baseline::now();
-        let pause = Pause::begin(cgroups, limit, &self.root)?;
-        let outcome = tokio::time::timeout(limit, pending.run()).await;
+        let began = Instant::now();
+        let pause = Pause::begin(self.freezers()?, limit, &self.root)?;
+        let outcome = tokio::time::timeout(limit, work).await;
         let after = self.user_states();
         drop(exclusions);
         let was_frozen = pause.end();
         self.report.pause = Some((span(self.report.pause) + began.elapsed()).into());
 
-        let summary = outcome.map_err(|_| Error::PauseTooLong(limit))??;
-        self.conclude_pass(&summary, baseline)?;
-        let has_live_users = self.task.services.values().any(|config| config.mode() == BackupMode::Live);
-        self.check_unread(&summary, has_live_users.then_some(began))?;
-        let is_undisturbed = before == after && before.values().all(|(state, _)| *state != ContainerState::Starting);
-        if was_frozen { Ok(is_undisturbed) } else { Err(Error::PauseTooLong(limit)) }
+        Ok(PausedWork {
+            output: outcome.ok().filter(|_| was_frozen).ok_or(Error::PauseTooLong(limit))?,
+            is_undisturbed: before == after && before.values().all(|(state, _)| *state != ContainerState::Starting),
+        })
     }
 
     fn conclude_pass(&mut self, summary: &Summary, baseline: Baseline) -> Result<(), Error> {
         self.report.drafts.push(summary.snapshot_id.clone());
         self.report.added_bytes += summary.data_added;
-        for volume in &self.volumes {
-            let changes = baseline.mark_changes(&volume.source)?;
-            self.report.changed |= changes.has_changed;
+        self.changes = mark_changes(&self.volumes, baseline)?;
+        for (volume, changes) in self.volumes.iter().zip(&self.changes) {
+            self.report.changed |= !changes.paths.is_empty();
             self.report.bytes.insert(volume.id.clone(), changes.bytes);
         }
         Ok(())
@@ -174,14 +258,14 @@ impl VolumeSaver<'_> {
         Ok(())
     }
 
-    fn options(&self) -> BackupOptions<'_> {
+    fn options(&self, overlays: Vec<Overlay>) -> BackupOptions<'_> {
         let volumes = self.volumes.clone();
         BackupOptions {
             root: &self.root,
-            paths: self.volumes.iter().map(|volume| self.task.volumes[&volume.id].as_str()).collect(),
+            paths: self.volumes.iter().map(|volume| volume.path.as_str()).collect(),
             hostname: &self.task.hostname,
             tags: &self.task.tags,
-            setup: Some(Arc::new(move || view::enter(&volumes))),
+            setup: Some(Arc::new(move || view::enter(&volumes, &overlays))),
         }
     }
 
@@ -193,7 +277,10 @@ impl VolumeSaver<'_> {
     /// Returns the state and the process of the containers that mount a volume, or are about to.
     fn user_states(&self) -> BTreeMap<String, (ContainerState, u32)> {
         let users = self.reservations.iter().flat_map(VolumeReservation::users);
-        users.filter_map(|id| self.backups.board.get(&id).map(|status| (id, (status.state(), status.pid)))).collect()
+        let states =
+            users.filter_map(|id| self.backups.board.get(&id).map(|status| (id, (status.state(), status.pid))));
+        // One that was stopped for the pause may be cleaned up during it.
+        states.filter(|(_, (state, _))| *state <= ContainerState::Running).collect()
     }
 
     /// Returns the cgroups of the containers to pause.
@@ -213,4 +300,24 @@ impl VolumeSaver<'_> {
         }
         Ok(cgroups)
     }
+}
+
+fn mark_changes(volumes: &[ViewedVolume], baseline: Baseline) -> io::Result<Vec<VolumeChanges>> {
+    volumes.iter().map(|volume| baseline.mark_changes(&volume.source)).collect()
+}
+
+fn copy_changes(
+    volumes: &[ViewedVolume],
+    baseline: Baseline,
+    directory: &Path,
+) -> io::Result<(Vec<VolumeChanges>, Vec<Overlay>)> {
+    let changes = mark_changes(volumes, baseline)?;
+    if !overlay::is_worthwhile(&changes, directory) {
+        return Err(io::Error::other("too much has changed"));
+    }
+    let mut overlays = Vec::new();
+    for (volume, changes) in volumes.iter().zip(&changes) {
+        overlays.push(Overlay::take(&volume.source, &changes.paths, directory.join(overlays.len().to_string()))?);
+    }
+    Ok((changes, overlays))
 }

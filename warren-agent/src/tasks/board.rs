@@ -6,6 +6,7 @@ use std::{
 };
 
 use tokio::sync::Notify;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use warren_proto::v1;
 
 #[derive(Debug, Default)]
@@ -22,6 +23,8 @@ struct Entries {
     failing: BTreeMap<String, String>,
     /// Traces of containers' starts, as `traceparent`.
     traces: BTreeMap<String, String>,
+    /// The services whose new containers wait until a token is cancelled.
+    held: BTreeMap<String, CancellationToken>,
 }
 
 /// A running container.
@@ -52,6 +55,23 @@ impl Board {
     /// Records the service and slot of a container.
     pub(crate) fn set_owner(&self, id: &str, service: &str, slot: u32) {
         self.entries().owners.insert(id.to_owned(), (service.to_owned(), slot));
+    }
+
+    /// Lets the new containers of these services wait until the result is dropped.
+    pub(crate) fn hold_starts(&self, services: Vec<String>) -> DropGuard {
+        let released = CancellationToken::new();
+        let mut entries = self.entries();
+        entries.held.retain(|_, token| !token.is_cancelled());
+        entries.held.extend(services.into_iter().map(|service| (service, released.clone())));
+        released.drop_guard()
+    }
+
+    /// Waits for the end of a service's [hold](Self::hold_starts).
+    pub(super) async fn released(&self, service: &str) {
+        let hold = self.entries().held.get(service).cloned();
+        if let Some(hold) = hold {
+            hold.cancelled().await;
+        }
     }
 
     /// Changes a container's status and returns it. A container without a status starts with an empty one.

@@ -95,8 +95,8 @@ pub(super) fn delete(trash: &Path) {
     }
 }
 
-/// Deletes, in the background, what the transfers of an earlier run have left in the volumes' directory.
-pub(super) fn delete_abandoned(directory: &Path) {
+/// Deletes, in the background, what the transfers of an earlier run have left in a directory.
+pub(crate) fn delete_abandoned(directory: &Path) {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let abandoned: Vec<_> = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX)).collect();
     if !abandoned.is_empty() {

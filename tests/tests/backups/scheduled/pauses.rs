@@ -3,7 +3,7 @@
 use std::{fs, path::PathBuf, process::Command};
 
 use rustix::process::Signal;
-use warren_tests::{Cli as _, Process, World, run, until};
+use warren_tests::{Cli as _, Process, World, find, run, until};
 
 use super::{Project, error, restic_of};
 
@@ -145,4 +145,90 @@ volumes: {dumped: , closed: }
     let _ = project.backup("restore --stack copy --from shop --wait").succeeded();
     let read = |volume, file| fs::read_to_string(world.volume_directory(volume).join(file)).expect("restored");
     assert_eq!([read("copy/dumped", "dump"), read("copy/closed", "state")], ["rows\n", "clean\n"]);
+}
+
+/// Starts Warren, and returns a directory. With a file `armed` there, restic's second pass waits while `gate` exists.
+fn gate_restic(world: &mut World) -> PathBuf {
+    let programs = world.path("programs");
+    fs::create_dir(&programs).expect("writable");
+    let script = format!(
+        r#"#!/bin/sh
+d=$(dirname "$0")
+case " $* " in *" backup "*)
+    if [ -e $d/armed ] && ! mkdir $d/first 2>/dev/null; then mv $d/armed $d/gate; while [ -e $d/gate ]; do sleep 0.1; done; fi
+esac
+exec {} "$@""#,
+        find("restic").display()
+    );
+    fs::write(programs.join("restic"), script).expect("writable");
+    let _ = World::run(Command::new("chmod").arg("+x").arg(programs.join("restic"))).succeeded();
+    let path = format!("{}:{}", programs.display(), std::env::var("PATH").expect("a path"));
+    world.start_manager();
+    world.agent = Some(Process::start("agent", world.agent_command().env("PATH", path), world.directory.path()));
+    world.wait_ready();
+    programs
+}
+
+#[test]
+fn restic_reads_many_unchanged_files_after_the_pause() {
+    /// Like SQLite, it writes to a file and has a journal beside it.
+    const COMPOSE: &str = r"
+services:
+  db:
+    image: $IMAGE
+    init: true
+    command: sh -c 'cd /data; mkdir -p a/b; while :; do touch journal note; echo >>a/b/log; echo >>z; rm journal; usleep 5000; done'
+    volumes: [data:/data]
+volumes: {data: }
+";
+    let mut world = World::with_containerd("backup-overlay");
+    let programs = gate_restic(&mut world);
+    let project = deploy(&world, COMPOSE);
+    project.in_db("cd /data; mkdir many; (cd many; seq 3000 | xargs touch); ln -s z link; echo old >still; chown 7:8 . note; chmod 640 note");
+    // After this, those files are old.
+    let _ = project.backup("run --wait").succeeded();
+
+    for (meanwhile, expected) in [
+        ("touch later", "before 3000 old"),
+        // These spoil the copies, so there is another pause.
+        ("echo new >still", "after 3000 new"),
+        ("rm many/1", "after 2999 new"),
+    ] {
+        project.in_db("echo before >/data/note; rm -f /data/later");
+        let _ = fs::remove_dir(programs.join("first"));
+        fs::write(programs.join("armed"), "").expect("writable");
+        let _ = project.backup("run").succeeded();
+        until("restic waits", || programs.join("gate").exists().then_some(()));
+        project.in_db(&format!("cd /data; echo after >note; {meanwhile}"));
+        fs::remove_file(programs.join("gate")).expect("removable");
+        assert_eq!(project.last_backup()["state"], "BACKUP_STATE_SUCCEEDED");
+
+        let _ = project.backup("restore --stack copy --from shop --force --wait").succeeded();
+        let copy = world.volume_directory("copy/data");
+        let look = "test ! -e later; echo $(cat note; ls many | wc -l; cat still; readlink link; stat -c %u:%g .; stat -c %u:%a note)";
+        let found = World::run(Command::new("sh").args(["-ec", look]).current_dir(&copy)).succeeded();
+        assert_eq!(found, format!("{expected} z 7:8 7:640\n"));
+        let [first, second] = ["a/b/log", "z"].map(|name| copy.join(name).metadata().expect("restored").len());
+        assert!(first == second || first == second + 1, "{first} and {second} lines");
+    }
+}
+
+#[test]
+fn a_stop_ends_at_its_limit_without_a_leader() {
+    let mut world = World::with_warren("backup-stop");
+    let compose =
+        BUSY.replace("max_pause: 15s", "max_pause: 10s, mode: stop").replace("httpd", "echo >>/data/starts; httpd");
+    let first = cgroup(&deploy(&world, &compose));
+    let starts = world.volume_directory("shop/data").join("starts");
+
+    let _ = world.warren_line("backup run").succeeded();
+    until("it is stopped", || (!first.exists()).then_some(()));
+    let _ = run("kill", &["-STOP", &restic_of(world.agent.as_ref().expect("it runs"), "backup")]).succeeded();
+    until("its successor waits on the node", || {
+        world.warren_line("service ps shop/db").stdout.contains("waits for a backup").then_some(())
+    });
+    let manager = world.manager.take().expect("it runs");
+    manager.signal(Signal::STOP);
+    until("it runs again", || (fs::read(&starts).expect("readable").len() == 2).then_some(()));
+    manager.kill();
 }

@@ -11,7 +11,11 @@ use warren_spec::Stack;
 
 use super::{Backups, RunningOperation, groups::VolumeGroup};
 use crate::{
-    api::volumes::transfers::{VolumeLock, link::AgentLink, rules::holders},
+    api::volumes::transfers::{
+        VolumeLock,
+        link::AgentLink,
+        rules::{has_schema_19, holders},
+    },
     control::liveness::Health,
     ids::ContainerId,
     state::{Change, Container, Node, TransferStep},
@@ -36,14 +40,20 @@ pub(super) struct Quiescence<'a> {
 }
 
 impl<'a> Quiescence<'a> {
-    pub(super) async fn begin(operation: &'a RunningOperation, group: &'a VolumeGroup) -> Result<Self, Status> {
+    pub(super) async fn begin(
+        operation: &'a RunningOperation,
+        group: &'a VolumeGroup,
+        node: &Node,
+    ) -> Result<Self, Status> {
         let backups = &operation.backups;
         let _excuses = excuse_checks(backups, &group.volumes[0].stack, group.max_pause() + RESTART).await;
         let mut quiescence = Self { backups, group, locks: Vec::new(), stopped: None, _excuses };
         if quiescence.to_stop().is_empty() {
             return Ok(quiescence);
         }
-        for volume in &group.volumes {
+        // Later agents hold the successors back themselves.
+        let needs_locks = !has_schema_19(&backups.context.store.view(), node);
+        for volume in group.volumes.iter().filter(|_| needs_locks) {
             let state = backups.context.store.view();
             let current = state.volume_named(&volume.stack, &volume.name).unwrap_or(volume);
             quiescence.locks.push(backups.transfers.hold(current).await?);
@@ -56,14 +66,29 @@ impl<'a> Quiescence<'a> {
         Ok(quiescence)
     }
 
-    /// Lets stopped services start again. Returns how long they were out of service, if there are any.
-    pub(super) async fn end(mut self) -> Option<Duration> {
+    /// Waits for the node's `work`. Returns its output, and how long stopped services were out of service.
+    pub(super) async fn during<T>(
+        self,
+        work: impl Future<Output = Result<T, Status>>,
+    ) -> Result<(T, Option<Duration>), Status> {
+        if self.locks.is_empty() {
+            tokio::try_join!(work, async { Ok(self.outage().await) })
+        } else {
+            Ok((work.await?, self.unlock().await.outage().await))
+        }
+    }
+
+    async fn unlock(mut self) -> Self {
         for lock in std::mem::take(&mut self.locks) {
             // After a failure the lock is abandoned, which releases it too.
             let _ = lock.release(Ok(()), TransferStep::Release).await;
         }
+        self
+    }
+
+    async fn outage(&self) -> Option<Duration> {
         let (since, served) = self.stopped?;
-        let deadline = Instant::now() + RESTART;
+        let deadline = Instant::now() + self.group.max_pause() + RESTART;
         while self.serving() < served && Instant::now() < deadline {
             sleep(POLL).await;
         }

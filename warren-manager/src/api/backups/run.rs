@@ -229,7 +229,7 @@ impl BackupRun {
             None => tokio::select! {
                 biased;
                 never = suspend_verdicts(backups, &group.volumes[0].stack) => match never {},
-                report = self.pause(&mut link, group) => report?,
+                report = self.pause(&mut link, group, node) => report?,
             },
         };
 
@@ -244,16 +244,18 @@ impl BackupRun {
         Ok(report)
     }
 
-    async fn pause(&self, link: &mut AgentLink, group: &VolumeGroup) -> Result<v1::SaveReport, Status> {
-        let quiescence = Quiescence::begin(&self.operation, group).await?;
-        let mut report = loop {
+    async fn pause(&self, link: &mut AgentLink, group: &VolumeGroup, node: &Node) -> Result<v1::SaveReport, Status> {
+        let mut outages = Vec::new();
+        loop {
+            let quiescence = Quiescence::begin(&self.operation, group, node).await?;
             link.proceed().await;
-            if let Some(report) = next_report(link).await? {
-                break report;
+            let (report, outage) = quiescence.during(next_report(link)).await?;
+            outages.extend(outage);
+            if let Some(report) = report {
+                let outage = outages.into_iter().reduce(Duration::saturating_add);
+                return Ok(v1::SaveReport { pause: outage.map(Into::into).or(report.pause), ..report });
             }
-        };
-        report.pause = quiescence.end().await.map(Into::into).or(report.pause);
-        Ok(report)
+        }
     }
 
     /// `before` is the state at the start of the backup.

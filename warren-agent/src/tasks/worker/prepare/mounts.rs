@@ -36,6 +36,7 @@ impl Worker {
     pub(super) async fn wait_for_writers(&self) {
         let message = "waits for an earlier container to end, which writes to the same files".to_owned();
         self.report_if_slow(message, self.shared.writers.turn_of(&self.id)).await;
+        self.report_if_slow("waits for a backup".to_owned(), self.shared.board.released(self.service())).await;
     }
 
     /// Only slow work is reported, because each report is an entry of the managers' Raft log.
