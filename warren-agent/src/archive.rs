@@ -19,7 +19,7 @@ use std::{
     fs::File,
     io,
     os::fd::{AsFd, AsRawFd as _},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use entry::TarKind;
@@ -83,7 +83,7 @@ pub(crate) fn pinned(file: impl AsFd) -> PathBuf {
 }
 
 /// Gives a file, directory or link the owner, mode, times and extended attributes of another one of its kind.
-pub(crate) fn copy_attributes(from: &File, to: &Path) -> io::Result<()> {
+pub(crate) fn copy_attributes(from: &File, to: &File) -> io::Result<()> {
     let found = from.metadata()?;
     // Only links are treated differently.
     let kind = if found.is_symlink() { TarKind::Symlink(Vec::new()) } else { TarKind::Directory };

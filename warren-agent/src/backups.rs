@@ -3,13 +3,15 @@
 //! Each task has a thread and a runtime of its own, so it may block. It is cancelled when the manager ends its call.
 
 mod changes;
+mod fetch;
+mod host_path;
 mod overlay;
 mod pause;
 mod save;
 mod view;
 
 use std::{
-    fs, io,
+    io,
     path::{Component, Path, PathBuf},
     time::Duration,
 };
@@ -20,12 +22,14 @@ use warren_proto::v1::{
 use warren_restic::Repository;
 use warren_rollout::time::span;
 
+use self::fetch::{Downloads, Fetcher};
 pub(crate) use self::pause::{GUARD_COMMAND, guard, resume_abandoned};
 use crate::{
+    files::KeptCopies,
     health::Checks,
     runtime::Containerd,
     tasks::Board,
-    volumes::{self, Staging, TransferPipe, Volumes},
+    volumes::{TransferPipe, Volumes},
 };
 
 /// Below the agent's data directory.
@@ -37,6 +41,7 @@ pub(crate) struct Backups {
     /// For restic's cache, its mount points, and the list of paused containers.
     pub(crate) directory: PathBuf,
     pub(crate) volumes: Volumes,
+    pub(crate) copies: KeptCopies,
     pub(crate) board: Board,
     pub(crate) containerd: Containerd,
     pub(crate) checks: Checks,
@@ -59,7 +64,7 @@ enum Error {
     Restless,
     #[error("cannot read {}", .0.display())]
     Unreadable(PathBuf),
-    #[error("the snapshot has no directory {0}")]
+    #[error("the snapshot lacks {0}")]
     NotInSnapshot(String),
     #[error("it is no longer empty: use --force to replace its content")]
     NotEmpty,
@@ -71,7 +76,7 @@ enum Error {
 #[derive(Default)]
 struct TaskRemains {
     repository: Option<Repository>,
-    staging: Option<Staging>,
+    downloads: Downloads,
 }
 
 impl Backups {
@@ -93,6 +98,12 @@ impl Backups {
         });
     }
 
+    /// Creates its directory, and returns that without links.
+    fn root(&self) -> io::Result<PathBuf> {
+        warren_durable::private_directory(&self.directory)?;
+        self.directory.canonicalize()
+    }
+
     async fn work(
         &self,
         task: v1::BackupTask,
@@ -108,9 +119,10 @@ impl Backups {
             }
             Some(Work::Fetch(task)) => {
                 let ended = pipe.ended.clone();
+                let repository = remains.repository.insert(open()?);
                 let fetching =
-                    self.fetch(remains.repository.insert(open()?), &task, volume, pipe, &mut remains.staging);
-                ended.run_until_cancelled(fetching).await.ok_or(Error::Cancelled)??;
+                    Fetcher { backups: self, repository, task: &task, pipe }.run(volume, &mut remains.downloads);
+                return ended.run_until_cancelled(fetching).await.ok_or(Error::Cancelled)?.map(Answer::Done);
             }
             Some(Work::Excuse(task)) => {
                 let _notice = self.checks.pauses.begin(task.stack.parse().unwrap_or_default());
@@ -118,42 +130,6 @@ impl Backups {
             }
         }
         Ok(Answer::Done(v1::TransferSummary::default()))
-    }
-
-    /// Downloads a volume's content while containers go on with the old one, and then exchanges the two.
-    async fn fetch(
-        &self,
-        repository: &Repository,
-        task: &v1::FetchTask,
-        volume: &str,
-        pipe: &mut TransferPipe,
-        staging: &mut Option<Staging>,
-    ) -> Result<(), Error> {
-        let shared = self.volumes.reserve(volume, false)?;
-        let path = shared.path();
-        await_consent(pipe, volumes::inspect(&path)?).await?;
-
-        let staging = staging.insert(Staging::new(&path)?);
-        fs::create_dir(staging.scratch())?;
-        let target = staging.scratch().canonicalize()?;
-        let restored = below(&target, &task.path)?;
-        repository.restore(&task.snapshot, &task.path, &target).await?;
-        // Any node can write a snapshot, and a link in it must not lead to this node's own files.
-        if !restored.is_dir() || restored.canonicalize()? != restored {
-            return Err(Error::NotInSnapshot(task.path.clone()));
-        }
-        staging.sync()?;
-        await_consent(pipe, v1::VolumeCopy::default()).await?;
-
-        drop(shared);
-        let _exclusive = self.volumes.reserve(volume, true)?;
-        if !task.force && volumes::inspect(&path)?.has_files {
-            return Err(Error::NotEmpty);
-        }
-        if task.confirms {
-            await_consent(pipe, v1::VolumeCopy::default()).await?;
-        }
-        Ok(staging.replace(|content| fs::rename(&restored, content))?)
     }
 }
 

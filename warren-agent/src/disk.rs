@@ -1,7 +1,7 @@
 //! Checks whether file systems respond and have free space. Unmounts and removes paths that may not exist.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io,
     path::{Path, PathBuf},
     time::Duration,
@@ -31,6 +31,18 @@ pub(crate) fn unmounted(path: &Path) -> io::Result<bool> {
 /// Opens a path without following a link in any part of it: a container may have made one since it was checked.
 pub(crate) fn open_plainly(path: &Path, flags: OFlags) -> io::Result<File> {
     Ok(openat2(CWD, path, flags | OFlags::CLOEXEC, Mode::empty(), ResolveFlags::NO_SYMLINKS)?.into())
+}
+
+/// Returns the mount points of this process.
+pub(crate) fn mount_points() -> io::Result<Vec<PathBuf>> {
+    let table = String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned();
+    let escaped = table.lines().filter_map(|line| line.split(' ').nth(4));
+    Ok(escaped.map(|path| path.replace(r"\040", " ").replace(r"\134", r"\").into()).collect())
+}
+
+/// Returns a mount point inside a directory, whose path has no link in it.
+pub(crate) fn mounted_in(directory: &Path) -> io::Result<Option<PathBuf>> {
+    Ok(mount_points()?.into_iter().find(|point| point != directory && point.starts_with(directory)))
 }
 
 /// Treats the removal of something that does not exist as successful.

@@ -36,7 +36,7 @@ use crate::{
     runtime::Keyed,
 };
 use delete::delete;
-pub(crate) use kept::{CopyKey, CopyRequest, KeptCopies};
+pub(crate) use kept::{CopyKey, CopyRequest, KeptCopies, restore::RestoredCopy};
 pub(crate) use mount_points::{create_mount_points, mount_points_in};
 
 /// Maximum size of a blob, in bytes. An entry's headers, path and link target take at most 10 KiB.

@@ -28,8 +28,8 @@ use crate::{
     disk,
     runtime::{self, VolumePath, unfinished},
 };
-pub(crate) use bind_sources::create_bind_source;
-pub(crate) use staging::{Staging, delete_abandoned};
+pub(crate) use bind_sources::{create_bind_source, create_directories, permitted};
+pub(crate) use staging::{PREFIX as STAGING_PREFIX, Staging, delete_abandoned};
 pub(crate) use transfer::{TransferPipe, VolumeReservation, inspect, serve};
 
 /// Why a volume cannot be provided.
@@ -236,7 +236,7 @@ pub struct Volumes {
     /// volumes.
     turns: Arc<Mutex<BTreeMap<String, Arc<Mutex<()>>>>>,
     size_cache: Arc<sizes::SizeCache>,
-    policy: Policy,
+    pub(crate) policy: Policy,
     metrics: Operations,
 }
 

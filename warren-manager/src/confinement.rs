@@ -12,7 +12,7 @@ mod protected;
 
 use std::collections::BTreeMap;
 
-use warren_proto::v1::SecretKind;
+use warren_proto::v1::{BackupMount, SecretKind};
 use warren_spec::Stack;
 
 pub(crate) use self::{
@@ -23,8 +23,8 @@ use crate::{
     caller::Caller,
     ids::{SecretId, ServiceId},
     state::{
-        ACME_ACCOUNT, Change, Grant, Ingress, Mode, OperatorRole, Record, Secret, Service, ServiceSpec, StackChange,
-        State, TlsCertificate, TransferStep, Volume, needed_secrets,
+        ACME_ACCOUNT, BackupChange, Change, Grant, Ingress, Mode, MountChange, OperatorRole, Record, Secret, Service,
+        ServiceSpec, StackChange, State, TlsCertificate, TransferStep, Volume, needed_secrets, stack_of,
     },
 };
 
@@ -43,6 +43,16 @@ pub(crate) fn check(state: &State, changes: &[Change]) -> Result<(), Denial> {
 /// Returns what is protected from the current task's caller in a stack: nothing, for an admin.
 pub(crate) fn protected<'a>(state: &'a State, stack: &Stack) -> Protected<'a> {
     current().map(|_| Protected::of(state, stack)).unwrap_or_default()
+}
+
+/// Checks that the current task's caller may read or replace a mount, in a stack that it has access to.
+pub(crate) fn check_mount(state: &State, mount: &BackupMount) -> Result<(), Denial> {
+    if mount.host_path && current().is_some() {
+        return Err(Denial::needs_admin("restore a host path".to_owned()));
+    }
+    let stack = mount.stack.parse().unwrap_or_default();
+    let mut services = mount.replicas.iter().filter_map(|replica| state.service_named(&stack, &replica.service));
+    services.try_for_each(|service| protected(state, &stack).check_service(&service.id, "restore its project files"))
 }
 
 /// Returns the denial of a field that gives access to a node; `None` if the current task's caller may set such fields.
@@ -102,6 +112,7 @@ impl<'a> Review<'a> {
             Change::Stack(stack, StackChange::Record(_) | StackChange::Forget) => check_stack(self.grant, stack),
             Change::MarkApplied(ids) => ids.iter().try_for_each(|id| self.owns_object(id)),
 
+            Change::Backup(BackupChange::Mounts(MountChange::Abandon(key))) => check_stack(self.grant, &stack_of(key)),
             Change::DiscardCopies(stack, _) => check_stack(self.grant, stack),
             Change::CreateVolume(volume) => self.create_volume(volume),
             Change::DeleteVolume { id, force } => {

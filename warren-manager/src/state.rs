@@ -54,8 +54,8 @@ mod volumes;
 #[cfg(test)]
 pub(crate) mod tests;
 
-pub use backups::{BackupChange, BackupSetup, UnfinishedRestore};
-pub(crate) use backups::{names_volume, time_of};
+pub use backups::{BackupChange, BackupSetup, MountChange, MountRestore, UnfinishedRestore};
+pub(crate) use backups::{MountStage, SavedMount, VolumeSource, names_mount, names_volume, stack_of, time_of};
 pub(crate) use certificate_owner::CertificateOwner;
 pub(crate) use certificates::is_in_wildcard;
 pub use certificates::{Certification, TlsCertificate};

@@ -37,7 +37,7 @@ const PREFIX: &str = "warren-restic-";
 /// The credentials of a repository, as private files in memory.
 #[derive(Debug)]
 pub(crate) struct Access {
-    repository: v1::BackupRepository,
+    pub(crate) repository: v1::BackupRepository,
     files: TempDir,
     /// Tells other processes that the files are in use.
     _lock: File,

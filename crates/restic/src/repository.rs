@@ -1,6 +1,11 @@
 //! The commands of restic, other than `backup`.
 
-use std::{path::Path, process::Stdio, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::Arc,
+    time::Duration,
+};
 
 use serde::{Deserialize, de::DeserializeOwned};
 use warren_proto::v1;
@@ -8,7 +13,7 @@ use warren_proto::v1;
 use crate::{
     access::Access,
     error::Error,
-    process::{POLL, Process},
+    process::{POLL, Process, ThreadSetup},
 };
 
 /// How long restic may make no progress: while it opens a repository, and while it transfers data.
@@ -50,6 +55,16 @@ impl Repository {
     /// Checks the form of the credentials. restic keeps copies of metadata in `cache`.
     pub fn new(repository: v1::BackupRepository, cache: Option<&Path>) -> Result<Self, Error> {
         Ok(Self { access: Arc::new(Access::new(repository, cache)?) })
+    }
+
+    /// Returns its directory without links, if it is one of this machine.
+    #[must_use]
+    pub fn directory(&self) -> Option<PathBuf> {
+        let url = &self.access.repository.url;
+        Some(Path::new(url.strip_prefix("local:").unwrap_or(url)))
+            .filter(|path| path.is_absolute())?
+            .canonicalize()
+            .ok()
     }
 
     /// Waits until its interrupted processes have ended.
@@ -100,6 +115,17 @@ impl Repository {
     /// Restores a path of a snapshot to that path below `target`. It takes no lock, so that it also works with a
     /// repository that is full, read-only or locked.
     pub async fn restore(&self, snapshot: &str, path: &str, target: &Path) -> Result<(), Error> {
+        self.restore_after(None, snapshot, path, target).await
+    }
+
+    /// Like [`Self::restore`], with a `setup` that runs before restic starts.
+    pub async fn restore_after(
+        &self,
+        setup: Option<ThreadSetup>,
+        snapshot: &str,
+        path: &str,
+        target: &Path,
+    ) -> Result<(), Error> {
         let path = format!("/{path}");
         let target = target.to_string_lossy();
         let mut arguments = vec!["restore", "--quiet", "--no-lock", "--include", &path, "--target", &target];
@@ -107,7 +133,7 @@ impl Repository {
             arguments.push("--sparse");
         }
         arguments.extend(["--", snapshot]);
-        self.run(&arguments, TRANSFERRING).await.map(drop)
+        self.run_once(&arguments, TRANSFERRING, setup).await.map(drop)
     }
 
     /// Removes snapshots. Their data stays until [`Self::prune`].
@@ -133,28 +159,33 @@ impl Repository {
 
     /// Removes the locks that are 30 minutes old, or whose process on this machine has ended.
     pub(crate) async fn remove_stale_locks(&self) -> Result<(), Error> {
-        self.run_once(&["unlock"], OPENING).await.map(drop)
+        self.run_once(&["unlock"], OPENING, None).await.map(drop)
     }
 
     /// Returns restic's major and minor version.
     async fn version(&self) -> Result<[u32; 2], Error> {
-        let text = String::from_utf8_lossy(&self.run_once(&["version"], OPENING).await?).into_owned();
+        let text = String::from_utf8_lossy(&self.run_once(&["version"], OPENING, None).await?).into_owned();
         let mut numbers = text.split([' ', '.']).skip(1).map_while(|number| number.parse().ok());
         numbers.next().zip(numbers.next()).map(Into::into).ok_or(Error::NotInstalled)
     }
 
     async fn run(&self, arguments: &[&str], patience: Duration) -> Result<Vec<u8>, Error> {
-        match self.run_once(arguments, patience).await {
+        match self.run_once(arguments, patience, None).await {
             Err(Error::Locked(_)) => self.remove_stale_locks().await?,
             outcome => return outcome,
         }
-        self.run_once(arguments, patience).await
+        self.run_once(arguments, patience, None).await
     }
 
-    async fn run_once(&self, arguments: &[&str], patience: Duration) -> Result<Vec<u8>, Error> {
+    async fn run_once(
+        &self,
+        arguments: &[&str],
+        patience: Duration,
+        setup: Option<ThreadSetup>,
+    ) -> Result<Vec<u8>, Error> {
         let mut command = self.access.command()?;
         command.args(arguments).stdin(Stdio::null());
-        let mut process = Process::start(&self.access, command, None).await?;
+        let mut process = Process::start(&self.access, command, setup).await?;
         process.wait(&[0], patience).await?;
         // In version 0.18, that is no reason for `forget` to fail.
         if process.complaints.iter().any(|line| line.contains("unable to remove")) {

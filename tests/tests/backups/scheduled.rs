@@ -2,6 +2,7 @@
 
 mod advice;
 mod machines;
+mod mounts;
 mod pauses;
 mod repositories;
 mod turns;

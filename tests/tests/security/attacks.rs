@@ -235,7 +235,7 @@ fn unpacking_stops_when_the_service_is_removed() {
 }
 
 /// Removes the options that grant containers access to the node from a world's command.
-fn closed(command: &Command) -> Command {
+pub(crate) fn closed(command: &Command) -> Command {
     let allowed =
         ["--allow-host-network", "--allow-host-path", "/", "--allow-capability", "ALL", "--allow-device", "/dev"];
     let mut closed = Command::new(command.get_program());

@@ -25,8 +25,8 @@ function stateOf({ state }: Backup): State {
   return { label: word(BackupState, state), tone: TONES[state] ?? "idle" };
 }
 
-function notesOn({ error, cleanupError, foreign, onlyStack, volumes }: Backup): string[] {
-  const missing = volumes.filter((volume) => volume.error).map((volume) => volume.name);
+function notesOn({ error, cleanupError, foreign, onlyStack, volumes, mounts }: Backup): string[] {
+  const missing = [...volumes, ...mounts].filter((volume) => volume.error).map((volume) => volume.name);
   const lack = missing.length > 0 ? `lacks ${missing.join(", ")}` : "";
   return [foreign ? "of another cluster" : "", onlyStack && `only stack ${onlyStack}`, error || lack || cleanupError];
 }
@@ -46,7 +46,7 @@ const COLUMNS: Column<Backup>[] = [
     ({ startedAt, endedAt }) => startedAt && endedAt && seconds(endedAt) - seconds(startedAt),
     duration,
   ),
-  figureColumn("Pause", (backup) => longestPause(backup.volumes), duration),
+  figureColumn("Pause", (backup) => longestPause([...backup.volumes, ...backup.mounts]), duration),
   { ...timeColumn<Backup>("Started", (backup) => backup.startedAt), minor: false },
 ];
 
@@ -82,8 +82,8 @@ export function BackupsPage(): VNode {
           <Table
             label="Volumes"
             columns={VOLUME_COLUMNS}
-            rows={selected.volumes}
-            rowKey={(volume) => volume.name}
+            rows={[...selected.volumes, ...selected.mounts.filter((mount) => mount.snapshot || mount.error)]}
+            rowKey={(volume) => volume.name + volume.snapshot}
             empty={<Empty title={selected.state === BackupState.RUNNING ? "It is still running" : "No volumes"} />}
           />
         </Card>
@@ -107,7 +107,7 @@ function Settings({ settings, nextAt, lastCheck, restores, uncovered }: ListBack
   ];
   if (lastCheck) facts.push(["Last check", <Ago at={lastCheck.endedAt} />]);
   const restore = restores.at(-1);
-  const restored = restore?.volumes.map((volume) => volume.name).join(", ");
+  const restored = restore && [...restore.volumes, ...restore.mounts].map((volume) => volume.name).join(", ");
   return (
     <>
       {restore?.state === BackupState.RUNNING && <Notice tone="busy">Restoring {restored}.</Notice>}

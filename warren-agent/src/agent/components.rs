@@ -182,6 +182,7 @@ impl Components {
             backups: Backups {
                 directory: options.data_dir.join(backups::DIRECTORY),
                 volumes: self.volumes.clone(),
+                copies: self.files.kept.clone(),
                 board: self.board.clone(),
                 containerd: self.containerd.clone(),
                 checks: self.health_checks.clone(),

@@ -6,15 +6,15 @@ use std::{
     io::{self, BufReader, Read, Seek as _},
     os::unix::{
         ffi::OsStrExt as _,
-        fs::{PermissionsExt as _, lchown, symlink},
+        fs::{PermissionsExt as _, chown, symlink},
     },
     path::Path,
 };
 
 use rustix::{
     fs::{
-        AtFlags, CWD, FileType, Mode, OFlags, Timestamps, XattrFlags, fchmod, linkat, lremovexattr, lsetxattr, mkdirat,
-        mknodat, openat, utimensat,
+        AtFlags, CWD, FileType, Mode, OFlags, Timestamps, XattrFlags, fchmod, linkat, mkdirat, mknodat, openat,
+        removexattr, setxattr, utimensat,
     },
     io::Errno,
 };
@@ -72,7 +72,13 @@ pub(super) fn extract(root: &File, entry: &TarEntry, content: &mut impl Read) ->
     }
     parent.set_modified(modified)?;
     // A hard link has its attributes already, and may be a name of a symbolic link.
-    if matches!(entry.kind, TarKind::HardLink(_)) { Ok(()) } else { set_attributes(&path, entry) }
+    if matches!(entry.kind, TarKind::HardLink(_)) {
+        return Ok(());
+    }
+    set_attributes(
+        &openat(&parent, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?.into(),
+        entry,
+    )
 }
 
 pub(super) fn components(path: &[u8]) -> impl Iterator<Item = &OsStr> {
@@ -131,12 +137,13 @@ fn create(root: &File, path: &Path, kind: &TarKind, content: &mut impl Read) -> 
 }
 
 /// Sets the owner first, because that clears set-ID bits and capabilities.
-pub(super) fn set_attributes(path: &Path, entry: &TarEntry) -> io::Result<()> {
-    lchown(path, Some(entry.uid), Some(entry.gid))?;
+pub(super) fn set_attributes(file: &File, entry: &TarEntry) -> io::Result<()> {
+    let path = &pinned(file);
+    chown(path, Some(entry.uid), Some(entry.gid))?;
     if !matches!(entry.kind, TarKind::Symlink(_)) {
         // The file may have inherited these from its directory.
         for name in [c"system.posix_acl_access", c"system.posix_acl_default"] {
-            match lremovexattr(path, name) {
+            match removexattr(path, name) {
                 Err(Errno::NODATA | Errno::NOTSUP) => {}
                 removed => removed?,
             }
@@ -145,9 +152,9 @@ pub(super) fn set_attributes(path: &Path, entry: &TarEntry) -> io::Result<()> {
     }
     // The tar of macOS adds attributes for which Linux has no namespace.
     for (name, value) in entry.xattrs.iter().filter(|(name, _)| name != SELINUX_LABEL && !name.starts_with(b"com.")) {
-        lsetxattr(path, &name[..], value, XattrFlags::empty())
+        setxattr(path, &name[..], value, XattrFlags::empty())
             .map_err(|error| io::Error::other(format!("extended attribute {}: {error}", shown(name))))?;
     }
     let times = Timestamps { last_access: entry.accessed, last_modification: entry.modified };
-    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    Ok(utimensat(CWD, path, &times, AtFlags::empty())?)
 }

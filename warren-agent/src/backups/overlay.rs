@@ -27,7 +27,7 @@ const MAX_BYTES: u64 = 1 << 30;
 
 /// The copies for one volume. All paths in it are from the top of that.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Overlay {
+pub(super) struct ChangeOverlay {
     pub(super) copies: PathBuf,
     /// Each directory comes before its content.
     pub(super) mounts: BTreeMap<PathBuf, OverlaySide>,
@@ -64,15 +64,15 @@ pub(super) fn at(top: &Path, path: &Path) -> PathBuf {
     top.iter().chain(path).collect()
 }
 
-impl Overlay {
+impl ChangeOverlay {
     /// Copies the `changed` paths of a volume to `copies`, which must not exist. Fails where mounts cannot stand in.
     pub(super) fn take(volume: &Path, changed: &BTreeSet<PathBuf>, copies: PathBuf) -> io::Result<Self> {
-        let open = |path: &Path| open_plainly(&at(volume, path), OFlags::PATH | OFlags::NOFOLLOW);
+        let open = |top: &Path, path: &Path| open_plainly(&at(top, path), OFlags::PATH | OFlags::NOFOLLOW);
         let mut overlay = Self { copies, mounts: BTreeMap::new() };
         let mut copied = Vec::new();
         let mut links = Vec::new();
         for path in changed {
-            let original = open(path)?;
+            let original = open(volume, path)?;
             let found = original.metadata()?;
             // restic leaves them out.
             if found.file_type().is_socket() {
@@ -104,7 +104,7 @@ impl Overlay {
             symlink(fs::read_link(at(volume, link))?, at(&overlay.copies, link))?;
         }
         for path in links.iter().chain(copied) {
-            copy_attributes(&open(path)?, &at(&overlay.copies, path))?;
+            copy_attributes(&open(volume, path)?, &open(&overlay.copies, path)?)?;
         }
         Ok(overlay)
     }

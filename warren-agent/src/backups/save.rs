@@ -17,12 +17,14 @@ use warren_rollout::time::span;
 use super::{
     Backups, Error, await_consent, below,
     changes::{Baseline, MARKS_FADE, VolumeChanges},
-    overlay::{self, Overlay},
+    host_path::HostPath,
+    overlay::{self, ChangeOverlay},
     pause::Pause,
     view::{self, ViewedVolume},
 };
 use crate::{
     cgroup,
+    files::{CopyKey, blocking},
     tasks::RunningContainer,
     volumes::{Staging, TransferPipe, VolumeReservation},
 };
@@ -76,12 +78,18 @@ impl VolumeSaver<'_> {
     /// On success, the last of the report's drafts is the backup.
     async fn save(&mut self, pipe: &mut TransferPipe) -> Result<(), Error> {
         self.reserve()?;
-        if self.volumes.is_empty() {
+        if self.volumes.is_empty() && self.task.mounts.is_empty() {
             return Ok(());
         }
         let ended = pipe.ended.clone();
         // Not dropped, but killed: it would go on writing the file that the next backup's command writes.
-        self.run_commands(&ended).await?;
+        let dumped = self.run_commands(&ended).await;
+        // A dump may be the first write to project files.
+        self.add_mounts()?;
+        dumped?;
+        if self.volumes.is_empty() {
+            return Ok(());
+        }
         ended.run_until_cancelled(self.run_passes(pipe)).await.ok_or(Error::Cancelled)?
     }
 
@@ -134,27 +142,58 @@ impl VolumeSaver<'_> {
     }
 
     fn reserve(&mut self) -> io::Result<()> {
-        warren_durable::private_directory(&self.backups.directory)?;
-        self.root = self.backups.directory.canonicalize()?;
+        self.root = self.backups.root()?;
         for (id, path) in &self.task.volumes {
             let reservation = self.backups.volumes.reserve(id, false)?;
             let source = reservation.path();
             if source.try_exists()? {
-                self.add(id, &source, path)?;
+                self.add(id, source.canonicalize()?, path)?;
             }
             self.reservations.push(reservation);
         }
         Ok(())
     }
 
-    fn add(&mut self, id: &str, source: &Path, path: &str) -> io::Result<()> {
+    /// Adds the copies that have been written to, and the host paths that hold data.
+    fn add_mounts(&mut self) -> io::Result<()> {
+        for (path, mount) in &self.task.mounts {
+            let source = if mount.host_path {
+                let checked = HostPath::check(&mount.source, &self.backups.volumes.policy, &self.root, self.repository);
+                checked.and_then(|HostPath(source)| {
+                    self.check_nesting(mount, &source)?;
+                    let found = source.metadata()?;
+                    Ok((found.is_dir() || found.is_file()).then_some(source))
+                })
+            } else {
+                self.backups.copies.written_directory(&CopyKey::of(mount)).map(fs::canonicalize).transpose()
+            };
+            match source {
+                Ok(Some(source)) => self.add(path, source, path)?,
+                Ok(None) => {}
+                Err(error) => drop(self.report.refused.insert(path.clone(), error.to_string())),
+            }
+        }
+        Ok(())
+    }
+
+    /// A restore takes a host path within another one from that.
+    fn check_nesting(&self, mount: &v1::BackupMount, real: &Path) -> io::Result<()> {
+        for outer in self.task.mounts.values().filter(|outer| outer.contains(mount)) {
+            if !real.starts_with(fs::canonicalize(&outer.source)?) {
+                return Err(io::Error::other(format!(
+                    "a link leads out of {}: mount {} instead",
+                    outer.source,
+                    real.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, id: &str, source: PathBuf, path: &str) -> io::Result<()> {
+        self.report.bytes.insert(id.to_owned(), 0);
         let target = below(&self.root, path)?;
-        self.volumes.push(ViewedVolume {
-            id: id.to_owned(),
-            source: source.canonicalize()?,
-            path: path.to_owned(),
-            target,
-        });
+        self.volumes.push(ViewedVolume { id: id.to_owned(), source, path: path.to_owned(), target });
         Ok(())
     }
 
@@ -190,7 +229,8 @@ impl VolumeSaver<'_> {
         let summary = paused.output?;
         self.conclude_pass(&summary, baseline)?;
         let has_live_users = self.task.services.values().any(|config| config.mode() == BackupMode::Live);
-        self.check_unread(&summary, has_live_users.then_some(began))?;
+        // The node's own programs write to mounts too.
+        self.check_unread(&summary, (has_live_users || !self.task.mounts.is_empty()).then_some(began))?;
         Ok(paused.is_undisturbed)
     }
 
@@ -199,8 +239,11 @@ impl VolumeSaver<'_> {
         let staging = Staging::new(&self.root.join("copies"))?;
         fs::create_dir(staging.scratch())?;
         let volumes = self.volumes.clone();
-        let paused = self.paused(pipe, async { copy_changes(&volumes, baseline, &staging.scratch()) }).await?;
-        let (then, overlays) = paused.output?;
+        // In another thread, so that the pause can end at its limit.
+        let copying = blocking(move || (copy_changes(&volumes, baseline, &staging.scratch()), staging));
+        let paused = self.paused(pipe, copying).await?;
+        let (copied, _staging) = paused.output;
+        let (then, overlays) = copied?;
         if !paused.is_undisturbed {
             return Ok(false);
         }
@@ -258,7 +301,7 @@ impl VolumeSaver<'_> {
         Ok(())
     }
 
-    fn options(&self, overlays: Vec<Overlay>) -> BackupOptions<'_> {
+    fn options(&self, overlays: Vec<ChangeOverlay>) -> BackupOptions<'_> {
         let volumes = self.volumes.clone();
         BackupOptions {
             root: &self.root,
@@ -276,7 +319,9 @@ impl VolumeSaver<'_> {
 
     /// Returns the state and the process of the containers that mount a volume, or are about to.
     fn user_states(&self) -> BTreeMap<String, (ContainerState, u32)> {
-        let users = self.reservations.iter().flat_map(VolumeReservation::users);
+        let of_mounts = self.task.services.keys().filter(|_| !self.task.mounts.is_empty());
+        let of_mounts = of_mounts.flat_map(|service| self.backups.board.started(service));
+        let users = self.reservations.iter().flat_map(VolumeReservation::users).chain(of_mounts);
         let states =
             users.filter_map(|id| self.backups.board.get(&id).map(|status| (id, (status.state(), status.pid))));
         // One that was stopped for the pause may be cleaned up during it.
@@ -310,14 +355,14 @@ fn copy_changes(
     volumes: &[ViewedVolume],
     baseline: Baseline,
     directory: &Path,
-) -> io::Result<(Vec<VolumeChanges>, Vec<Overlay>)> {
+) -> io::Result<(Vec<VolumeChanges>, Vec<ChangeOverlay>)> {
     let changes = mark_changes(volumes, baseline)?;
     if !overlay::is_worthwhile(&changes, directory) {
         return Err(io::Error::other("too much has changed"));
     }
     let mut overlays = Vec::new();
     for (volume, changes) in volumes.iter().zip(&changes) {
-        overlays.push(Overlay::take(&volume.source, &changes.paths, directory.join(overlays.len().to_string()))?);
+        overlays.push(ChangeOverlay::take(&volume.source, &changes.paths, directory.join(overlays.len().to_string()))?);
     }
     Ok((changes, overlays))
 }

@@ -1,7 +1,7 @@
 //! The mounts through which restic reads volumes. They give the volumes their names in a snapshot.
 
 use std::{
-    io,
+    fs, io,
     path::{Path, PathBuf},
 };
 
@@ -11,7 +11,7 @@ use rustix::{
     thread::{UnshareFlags, unshare_unsafe},
 };
 
-use super::overlay::{Overlay, OverlaySide, at, create_mount_point};
+use super::overlay::{ChangeOverlay, OverlaySide, at, create_mount_point};
 use crate::{archive::pinned, disk::open_plainly};
 
 /// A volume's directory, and where restic sees it.
@@ -26,9 +26,11 @@ pub(super) struct ViewedVolume {
 }
 
 /// Gives this thread a mount namespace with the volumes, and with an overlay for each if there are any.
-pub(super) fn enter(volumes: &[ViewedVolume], overlays: &[Overlay]) -> io::Result<()> {
+pub(super) fn enter(volumes: &[ViewedVolume], overlays: &[ChangeOverlay]) -> io::Result<()> {
     unshare()?;
     for ViewedVolume { source, target, .. } in volumes {
+        // A host path may have been of the other kind. Otherwise there is nothing to remove.
+        let _ = if source.is_dir() { fs::remove_file(target) } else { fs::remove_dir(target) };
         create_mount_point(target, source.is_dir())?;
         bind(source, target, MountFlags::RDONLY)?;
     }
@@ -42,6 +44,13 @@ pub(super) fn enter(volumes: &[ViewedVolume], overlays: &[Overlay]) -> io::Resul
         }
     }
     Ok(())
+}
+
+/// Gives this thread a mount namespace in which restic can write to `source`, as `target`.
+pub(super) fn enter_writable(source: &Path, target: &Path) -> io::Result<()> {
+    unshare()?;
+    create_mount_point(target, true)?;
+    bind(source, target, MountFlags::empty())
 }
 
 /// Gives this thread a mount namespace, which ends with the thread and its children.

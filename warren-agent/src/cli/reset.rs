@@ -126,10 +126,8 @@ fn data(directory: &Path) -> anyhow::Result<()> {
     }
     // It may be a link to another disk, or the mount point of one.
     let real = directory.canonicalize()?;
-    let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-    let within = format!("{}/", real.display());
-    if let Some(mount) = mounts.lines().filter_map(|line| line.split(' ').nth(4)).find(|at| at.starts_with(&within)) {
-        bail!("something is mounted on {mount}: unmount it first");
+    if let Some(mount) = disk::mounted_in(&real)? {
+        bail!("something is mounted on {}: unmount it first", mount.display());
     }
     for entry in fs::read_dir(&real)? {
         let entry = entry?;

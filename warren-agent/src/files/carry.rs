@@ -10,6 +10,7 @@ use std::{
     io,
     os::unix::fs::MetadataExt as _,
     path::Path,
+    time::SystemTime,
 };
 
 use super::{
@@ -109,6 +110,28 @@ pub(super) fn merge(ended: &Checkout, heir: &Checkout, displaced: &Path) -> io::
         }
     }
     heir.tree.sync()
+}
+
+/// Keeps what was written to a checkout that a restored one replaces. Files that are new `since` the backup are added
+/// to that. The others would undo a deletion, or mix two databases, and are put at `displaced`.
+pub(super) fn rescue(former: &Checkout, restored: &Checkout, since: SystemTime, displaced: &Path) -> io::Result<()> {
+    let listing = former.tree.list()?;
+    let present = restored.tree.list()?;
+    let markers = listing.keys().filter(|path| kinds::marks_a_database(path));
+    let databases: Vec<_> = markers.filter_map(|marker| marker.parent()).collect();
+    for (path, found) in listing.iter().filter(|(path, found)| former.is_written(path, found)) {
+        if present.get(path).is_some_and(|rival| stamp(rival) == stamp(found)) {
+            continue;
+        }
+        let is_database =
+            kinds::is_of_a_database(path) || databases.iter().any(|directory| path.starts_with(directory));
+        let may_stay = found.modified()? >= since && !is_database;
+        if !may_stay || unless_conflict(put(&former.tree, &listing, &restored.tree, path, Existing::Keep))?.is_none() {
+            displaced.parent().map(fs::create_dir_all).transpose()?;
+            put(&former.tree, &listing, &Tree::at(displaced)?, path, Existing::Keep)?;
+        }
+    }
+    Ok(())
 }
 
 /// Adds the files of a checkout to a volume's directory, which need not exist. What the volume has stays as it is.

@@ -9,6 +9,7 @@ use std::{
     time::UNIX_EPOCH,
 };
 
+use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use warren_spec::files::ROOT;
@@ -17,7 +18,10 @@ use super::{
     kinds, names,
     tree::{Listing, Tree},
 };
-use crate::{archive::unpack_project_files, disk};
+use crate::{
+    archive::unpack_project_files,
+    disk::{self, open_plainly},
+};
 
 /// Written last: a checkout without it is unfinished, or is being deleted.
 const RECORD: &str = "record.json";
@@ -116,6 +120,18 @@ impl Checkout {
             bytes => serde_json::from_slice(&bytes?)?,
         };
         Ok(Some(Self { tree: Tree::at(&directory.join(ROOT))?, directory, record }))
+    }
+
+    /// Moves a checkout out of a snapshot, without its containers. Leaves an unfinished one, and any link in its place.
+    pub(super) fn extract(saved: &Path, directory: &Path) -> io::Result<()> {
+        let found = |name| open_plainly(&saved.join(name), OFlags::PATH).and_then(|file| file.metadata());
+        if found(RECORD).is_ok_and(|record| record.is_file())
+            && found(ROOT).is_ok_and(|root| root.is_dir() || root.is_file())
+        {
+            fs::create_dir_all(directory.join(USERS))?;
+            [ROOT, RECORD].iter().try_for_each(|name| fs::rename(saved.join(name), directory.join(name)))?;
+        }
+        Ok(())
     }
 
     pub(super) fn save(&self) -> io::Result<()> {

@@ -3,6 +3,7 @@
 //! A copy has one checkout, which the slot's containers share, and more only while different versions of the files are
 //! in use. See ADR 50. All functions block.
 
+pub(super) mod restore;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ use super::{
     checkout::{Checkout, Fingerprint},
     delete, kinds, names,
 };
+use crate::volumes::{STAGING_PREFIX, delete_abandoned};
 
 // In a copy's directory.
 const KEY: &str = "key.json";
@@ -107,7 +109,8 @@ impl KeptCopies {
     /// Opens the copies below a directory, and releases those of containers that do not exist.
     pub(super) fn open(directory: PathBuf, exists: impl Fn(&str) -> bool) -> Self {
         let copies = Self { directory, index: Arc::default() };
-        for id in names(&copies.directory) {
+        delete_abandoned(&copies.directory);
+        for id in names(&copies.directory).filter(|name| !name.starts_with(STAGING_PREFIX)) {
             match IndexedCopy::load(copies.directory.join(&id)) {
                 Ok(copy) => drop(lock(&copies.index).insert(id, copy)),
                 Err(error) => {

@@ -13,12 +13,15 @@ pub(super) fn is_of_a_process(path: &Path, found: &Metadata) -> bool {
     }
 }
 
-/// Whether a file is part of a database. `LOCK` is that of `LevelDB` and its relatives.
+/// Whether a file is part of a database.
 pub(super) fn is_of_a_database(path: &Path) -> bool {
+    is_database_file(journaled(path).unwrap_or(path)) || marks_a_database(path)
+}
+
+/// Whether a file's whole directory is a database. `LOCK` is that of `LevelDB` and its relatives.
+pub(super) fn marks_a_database(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default();
-    is_database_file(journaled(path).unwrap_or(path))
-        || name == "LOCK"
-        || DATABASE_MARKERS.iter().any(|marker| name == *marker)
+    name == "LOCK" || DATABASE_MARKERS.iter().any(|marker| name == *marker)
 }
 
 /// Returns the SQLite database that a file is a journal of.

@@ -187,6 +187,14 @@ impl Board {
         running.collect()
     }
 
+    /// Returns the ids of those of a service's containers that have got as far as their start.
+    pub(crate) fn started(&self, service: &str) -> Vec<String> {
+        let entries = self.entries();
+        let started = entries.statuses.iter().filter(|(_, status)| status.state() >= v1::ContainerState::Starting);
+        let own = started.filter(|(id, _)| entries.owners.get(*id).is_some_and(|(owner, _)| owner == service));
+        own.map(|(id, _)| id.clone()).collect()
+    }
+
     /// Marks all statuses as unsent, because a new session begins.
     pub fn resend(&self) {
         let mut entries = self.entries();

@@ -18,12 +18,17 @@ pub(crate) fn create_bind_source(source: &Path, policy: &Policy) -> Result<(), S
     if source.try_exists().map_err(failed)? {
         return Ok(());
     }
+    create_directories(&permitted(source, policy)?).map_err(failed)
+}
+
+/// Returns where a path leads, or would once it is created, if containers may use that.
+pub(crate) fn permitted(source: &Path, policy: &Policy) -> Result<PathBuf, String> {
     let path = resolved(source);
     // An allowed path may contain links, or be missing too.
     let allowed = policy.allow_host_path.iter().map(|allowed| resolved(Path::new(allowed)).display().to_string());
     let policy = Policy { allow_host_path: allowed.collect(), ..policy.clone() };
     policy.host_path(&path.to_string_lossy()).map_err(|not| format!("{} of this node {not}", path.display()))?;
-    create(&path).map_err(failed)
+    Ok(path)
 }
 
 /// Resolves the links in the part of a path that exists.
@@ -33,7 +38,7 @@ fn resolved(path: &Path) -> PathBuf {
 }
 
 /// Follows no link, because a container may have made one since the path was checked.
-fn create(path: &Path) -> io::Result<()> {
+pub(crate) fn create_directories(path: &Path) -> io::Result<()> {
     let mut directory = File::open("/")?;
     for name in path.iter().skip(1) {
         if name == ".." {

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::disk;
 
-const PREFIX: &str = ".transfer-";
+pub(crate) const PREFIX: &str = ".transfer-";
 
 /// A private directory beside a volume, for content on its way in or out. Dropping it deletes what it holds.
 pub(crate) struct Staging {

@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-const KEEP_ALL_SCHEMA: u32 = 19;
+const SCHEMA_19: u32 = 19;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -48,17 +48,17 @@ pub(crate) enum Command {
     /// List backups.
     #[command(alias = "list")]
     Ls(ListArguments),
-    /// Show the volumes of a backup, with their restic snapshots.
+    /// Show the volumes and mounts of a backup, with their restic snapshots.
     Inspect {
         /// ID or unique ID prefix [default: the last backup]
         backup: Option<String>,
         #[command(flatten)]
         format: FormatArguments,
     },
-    /// Restore volumes, and restart their services.
+    /// Restore volumes and mounts, and restart their services.
     ///
-    /// By default, it restores the volumes whose node is down or removed, on other nodes. If there are none, or with
-    /// --from, it restores all volumes of the stack.
+    /// By default, it restores those whose node is down or removed, on other nodes. If there are none, or with
+    /// --from, it restores all of the stack.
     Restore(restore::Arguments),
     /// Read the repository back, and verify it.
     Check {
@@ -98,9 +98,17 @@ pub(crate) async fn run(command: Command, client: &ClientArguments) -> Result<()
     }
 }
 
+/// Fails if a manager would ignore an option.
+async fn check_support(client: &ClientArguments, option: &str) -> Result<(), Error> {
+    if client.schema().await? < SCHEMA_19 {
+        return Err(Error::Usage(format!("cannot use {option} until all managers run this version")));
+    }
+    Ok(())
+}
+
 async fn start(client: &ClientArguments, waits: bool, keep_all: bool) -> Result<(), Error> {
-    if keep_all && client.schema().await? < KEEP_ALL_SCHEMA {
-        return Err(Error::Usage("cannot use --keep-all until all managers run this version".to_owned()));
+    if keep_all {
+        check_support(client, "--keep-all").await?;
     }
     let request = v1::StartBackupRequest { stack: given_stack(client), keep_all };
     let id = client.backups().await?.start_backup(request).await.map_err(refused)?.into_inner().id;
@@ -116,7 +124,7 @@ async fn start(client: &ClientArguments, waits: bool, keep_all: bool) -> Result<
         let outcome = if backup.state() == BackupState::Partial { "is partial" } else { "has failed" };
         return Err(Error::Backup(format!("{subject} {outcome}: {failure}")));
     }
-    for warning in backup.volumes.iter().filter_map(v1::VolumeBackup::dump_warning) {
+    for warning in backup.parts().filter_map(v1::VolumeBackup::dump_warning) {
         output::warn(&format!("{warning}; for a new dump, start it and back up again"));
     }
     if !backup.cleanup_error.is_empty() {
@@ -163,6 +171,9 @@ async fn fetch(client: &ClientArguments, stack: String) -> Result<v1::ListBackup
 
 fn warn_of_uncovered(list: &v1::ListBackupsResponse) {
     list.uncovered.iter().for_each(|data| output::warn(&format!("backups do not include {data}")));
+    if list.lacks_host_paths {
+        output::warn("to add host paths, run `warren backup enable --host-paths`");
+    }
 }
 
 /// Returns the stack that the user has selected, or nothing.

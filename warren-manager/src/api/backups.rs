@@ -1,13 +1,15 @@
 //! gRPC service `Backups`, and the leader's loop that starts backups on their schedule (ADR 58).
 //!
-//! [`groups`], [`retention`], [`selection`], [`placement`] and [`listing`] decide, without I/O. The others drive restic and
-//! the agents. Their work ends with this manager's leadership, and the next leader records it as failed.
+//! [`groups`], [`mounts`], [`retention`], [`selection`], [`placement`] and [`listing`] decide, without I/O. The others drive
+//! restic and the agents. Their work ends with this manager's leadership, and the next leader records it as failed.
 
 mod cancel;
 mod check;
 mod enable;
 mod groups;
-mod listing;
+pub(super) mod listing;
+mod mounts;
+mod outcome;
 mod placement;
 mod quiesce;
 mod restore;
@@ -42,7 +44,7 @@ use crate::{
     caller::Caller,
     control::schedule::Schedule,
     data::repository::CACHE,
-    state::{Actor, BackupChange, BackupSetup, Change, State},
+    state::{Actor, BackupChange, BackupSetup, Change, MountStage, State},
     trust::backup_keys::BackupKeys,
 };
 
@@ -152,7 +154,12 @@ impl Backups {
             closures.push((known.id.clone(), BackupChange::Record(Box::new(backup))));
         }
         for known in state.catalogue().restores.iter().filter(|known| is_abandoned(&known.id, known.state())) {
-            let is_decided = state.catalogue().unfinished.values().any(|restore| restore.restore_id == known.id);
+            let is_decided = state.catalogue().unfinished.values().any(|restore| restore.restore_id == known.id)
+                || state
+                    .catalogue()
+                    .mount_restores
+                    .iter()
+                    .any(|mount| mount.restore_id == known.id && mount.stage == MountStage::Decided);
             let error = format!("{LEADER_LOST}: {}", if is_decided { restore::RESUMED } else { "repeat it" });
             let restore = v1::BackupRestore { state: failed, ended_at, error, ..v1::BackupRestore::clone(known) };
             closures.push((known.id.clone(), BackupChange::RecordRestore(Box::new(restore))));

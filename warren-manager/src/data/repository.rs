@@ -3,7 +3,7 @@
 //! | snapshot | tags, besides `cluster=ID` and `backup=ID` | paths |
 //! |---|---|---|
 //! | of the leader | `warren=state` | `/backup/state`, `/blobs/sha256` |
-//! | of a node | `warren=volumes` | `/volumes/STACK/NAME` |
+//! | of a node | `warren=volumes` | `/volumes/STACK/NAME`, `/mounts/STACK/NAME-HASH` |
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,6 +11,8 @@ use std::{
     path::Path,
 };
 
+use data_encoding::HEXLOWER;
+use ring::digest::{SHA256, digest};
 use warren_proto::v1;
 use warren_restic::{Repository, Snapshot};
 use warren_spec::Stack;
@@ -53,6 +55,14 @@ pub(crate) fn tags(kind: &str, backup: &v1::Backup) -> Vec<String> {
 pub(crate) fn volume_path(volume: &str) -> String {
     let (stack, name) = Stack::split(volume);
     format!("volumes/{stack}/{name}")
+}
+
+/// Returns the path of a mount in its snapshots. restic takes paths for patterns, so it has no special characters.
+pub(crate) fn mount_path(name: &str) -> String {
+    let (stack, rest) = name.split_once(':').unwrap_or_default();
+    let words = rest.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
+    let hash = HEXLOWER.encode(digest(&SHA256, name.as_bytes()).as_ref());
+    format!("mounts/{stack}/{:.100}-{hash:.8}", Vec::from_iter(words).join("-"))
 }
 
 /// Returns the last snapshot of each cluster's state.

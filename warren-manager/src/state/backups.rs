@@ -1,6 +1,9 @@
 //! The settings of scheduled backups, and the catalogue of what they have stored. Only the snapshots in the catalogue are
 //! known to be complete and consistent.
 
+mod mount_restores;
+mod mounts;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use imbl::{OrdMap, Vector};
@@ -8,10 +11,15 @@ use serde::{Deserialize, Serialize};
 use warren_proto::v1::{self, BackupState};
 use warren_spec::Stack;
 
+pub use self::mount_restores::{MountChange, MountRestore};
+pub(crate) use self::{
+    mount_restores::MountStage,
+    mounts::{SavedMount, names_mount},
+};
 use super::{Rejection, Sealed, State, Volume, events::EventDraft};
 use crate::{
     clock::Timestamp,
-    ids::{ServiceId, VolumeId},
+    ids::{NodeId, ServiceId, VolumeId},
 };
 
 /// A volume that has this label with the value `false` is not backed up.
@@ -47,6 +55,16 @@ pub(crate) struct Catalogue {
     pub(crate) start_order: OrdMap<ServiceId, Vec<v1::Dependency>>,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub(crate) unfinished: OrdMap<VolumeId, UnfinishedRestore>,
+    /// Oldest first. Those that are done stay for as long as their backups.
+    #[serde(default, skip_serializing_if = "Vector::is_empty")]
+    pub(crate) mount_restores: Vector<MountRestore>,
+}
+
+/// A volume or mount in a backup.
+#[derive(Clone, Debug)]
+pub(crate) struct VolumeSource {
+    pub(crate) backup: Arc<v1::Backup>,
+    pub(crate) copy: v1::VolumeBackup,
 }
 
 /// What a volume must get before a container may mount it again: others may have their part of the restore already.
@@ -78,11 +96,18 @@ pub enum BackupChange {
     RecordCheck(v1::BackupCheck),
     /// Lets the next containers of a service wait for others.
     StartAfter(ServiceId, Vec<v1::Dependency>),
+    /// Takes a step in a restore of mounts.
+    Mounts(MountChange),
 }
 
 /// Converts a time of the catalogue; one that is not set is the epoch.
 pub(crate) fn time_of(wire: Option<pbjson_types::Timestamp>) -> Timestamp {
     Timestamp::from_proto(&wire.unwrap_or_default())
+}
+
+/// Returns the stack in the qualified name of a volume or service, or in the name of a mount.
+pub(crate) fn stack_of(name: &str) -> Stack {
+    name.split_once(':').map_or_else(|| Stack::split(name).0, |(stack, _)| stack.parse().unwrap_or_default())
 }
 
 /// Whether `STACK/NAME` or `STACK/*` stands for a volume.
@@ -102,6 +127,10 @@ impl BackupSetup {
 impl Catalogue {
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+
+    fn is_restoring(&self, id: &str) -> bool {
+        self.restores.iter().any(|restore| restore.id == id && restore.state() == BackupState::Running)
     }
 
     fn fork(&mut self, now: Timestamp) {
@@ -157,16 +186,19 @@ impl State {
 
     /// Returns the volumes whose restore has failed after its decision.
     pub(crate) fn half_restored(&self) -> impl Iterator<Item = &Arc<Volume>> {
-        let running = self.catalogue.restores.iter().filter(|restore| restore.state() == BackupState::Running);
-        let running: BTreeSet<_> = running.map(|restore| &restore.id).collect();
         let failed =
-            self.catalogue.unfinished.iter().filter(move |(_, restore)| !running.contains(&restore.restore_id));
+            self.catalogue.unfinished.iter().filter(|(_, restore)| !self.catalogue.is_restoring(&restore.restore_id));
         failed.filter_map(|(id, _)| self.volumes.get(id))
     }
 
     /// Whether a volume's node was removed, or is recorded as down.
     pub(crate) fn is_lost(&self, volume: &Volume) -> bool {
-        volume.node.as_ref().is_some_and(|node| self.is_down(node) || !self.nodes.contains(node))
+        volume.node.as_ref().is_some_and(|node| self.is_absent(node))
+    }
+
+    /// Whether a node was removed, or is recorded as down.
+    pub(crate) fn is_absent(&self, node: &NodeId) -> bool {
+        self.is_down(node) || !self.nodes.contains(node)
     }
 
     /// Stores a backup in a copy of the state that is part of it, or was read from it.
@@ -222,9 +254,20 @@ impl State {
                 all.sort_by_key(|backup| time_of(backup.started_at));
                 catalogue.backups = all.into();
             }
-            BackupChange::Forget(ids) => catalogue.backups.retain(|backup| !ids.contains(&backup.id)),
+            BackupChange::Forget(ids) => {
+                catalogue.backups.retain(|backup| !ids.contains(&backup.id));
+                catalogue
+                    .mount_restores
+                    .retain(|restore| restore.stage != MountStage::Done || !ids.contains(&restore.backup_id));
+            }
+            BackupChange::Mounts(change) => self.change_mounts(change)?,
             BackupChange::Record(backup) => return Ok(self.record_backup(backup)),
             BackupChange::RecordRestore(restore) => {
+                if restore.state() != BackupState::Running {
+                    catalogue
+                        .mount_restores
+                        .retain(|mount| mount.stage != MountStage::Held || mount.restore_id != restore.id);
+                }
                 let restores = &mut catalogue.restores;
                 restores.retain(|known| known.id != restore.id);
                 restores.push_back(Arc::new(v1::BackupRestore::clone(restore)));

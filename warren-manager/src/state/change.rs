@@ -395,6 +395,7 @@ impl Change {
                 of_spec.max(of_trace).max(schema_of(&service.stack))
             }
             Self::TransferVolume { step: TransferStep::Decide(..) | TransferStep::Abandon, .. }
+            | Self::Backup(BackupChange::Mounts(_))
             | Self::Inventory(InventoryChange::Detach(..)) => SCHEMA_19,
             Self::Job(_, JobChange::SucceedLate { run: _, at: _ })
             | Self::Inventory(_)

@@ -626,7 +626,11 @@ impl State {
             return;
         }
         let waits = container.status.state < ContainerState::Assigned && container.desired == Desired::Running;
+        if waits && self.restore_before(&container).is_some() {
+            return;
+        }
         if waits {
+            self.note_arrival(&container);
             self.note_left_behind(&container, node, at);
             volumes.iter().for_each(|volume| self.inventory.mark_present(&volume.id));
         }

@@ -24,7 +24,7 @@ pub(crate) struct WrittenCopy {
     /// That service's Compose project. Unknown if the service was gone before its first write was reported.
     pub(crate) project: Option<String>,
     /// 0 for a job, whose runs share it.
-    slot: u32,
+    pub(crate) slot: u32,
     /// Path in the project.
     pub(crate) source: String,
     /// Path in the container.
@@ -63,6 +63,10 @@ fn is_made_for(volume: &Volume, source: &str) -> bool {
 impl State {
     pub(crate) fn written_copies<'a>(&'a self, stack: &Stack) -> impl Iterator<Item = &'a WrittenCopy> + use<'a> {
         self.copies.get(stack).into_iter().flat_map(|copies| copies.values())
+    }
+
+    pub(crate) fn stacks_with_copies(&self) -> impl Iterator<Item = &Stack> {
+        self.copies.keys()
     }
 
     /// Returns the copies, on any node, whose files a container should have, each with the mount that gets them.

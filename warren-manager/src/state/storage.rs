@@ -75,6 +75,11 @@ impl Volume {
         Some((Some(server), Path::new(device.split_once(":/")?.1)))
     }
 
+    /// Returns its directory, if it is a bind volume of one node.
+    pub(crate) fn host_path(&self) -> Option<&Path> {
+        self.location().filter(|_| self.is_local()).map(|(_, path)| path)
+    }
+
     fn backing(&self) -> Backing<'_> {
         match self.location() {
             None => Backing::Managed(&self.id),
@@ -104,6 +109,25 @@ impl State {
                 _ => return None,
             };
             Some(Storage { mount, backing })
+        })
+    }
+
+    /// Returns the host paths that a spec mounts, also as local volumes, unless they hold devices, sockets or the like.
+    pub(crate) fn data_paths<'a>(
+        &'a self,
+        stack: &'a Stack,
+        spec: &'a v1::ContainerSpec,
+    ) -> impl Iterator<Item = (&'a v1::Mount, &'a Path)> {
+        spec.mounts.iter().filter_map(move |mount| {
+            let path = match mount.r#type() {
+                MountType::Bind => Path::new(&mount.source),
+                MountType::Volume => self.volume_named(stack, &mount.source)?.host_path()?,
+                _ => return None,
+            };
+            let is_volatile =
+                ["/dev", "/run", "/var/run"].iter().any(|top| path.starts_with(top)) && !path.starts_with("/run/media");
+            let is_socket = path.extension().is_some_and(|extension| extension == "sock");
+            (!is_of_the_system(path) && !is_volatile && !is_socket).then_some((mount, path))
         })
     }
 

@@ -40,25 +40,28 @@ services:
     image: $IMAGE
     init: true
     command: sh -c 'date >/uploads/new; sleep 6000'
-    volumes: [./uploads:/uploads]
+    volumes: ['$MEDIA:/uploads']
     depends_on: {migrate: {condition: service_completed_successfully}}
 volumes: {data: }
 "#;
     let world = World::with_warren("backup-caveats");
     let project = Project::new(&world, COMPOSE);
-    project.write("uploads/logo.svg", "<svg/>");
+    project.write(".env", format!("MEDIA={}", world.path("media").display()));
     let _ = project.shell("compose up --wait; compose stop db").succeeded();
     let _ = project.enable_backups(&project.directory_repository()).succeeded();
     assert!(project.backup("run --wait").stderr.contains("shop/db did not run"));
     assert!(!project.backup("restore --stack shop --dry-run").stderr.contains("job start"));
 
-    let _ = Project::new(&world, &COMPOSE.replace("echo 1", "echo 2")).compose("up --wait").succeeded();
-    until("the write is known", || project.backup("inspect").stderr.contains("./uploads").then_some(()));
+    let up = Project::new(&world, &COMPOSE.replace("echo 1", "echo 2")).compose("up --wait");
+    assert!(
+        up.code == 0 && up.stderr.contains("--host-paths") && project.backup("enable").stderr.contains("--host-paths"),
+        "{up:?}"
+    );
     let restore = project.backup("restore --stack shop --force --wait");
-    for warning in ["shop/db did not run", "`warren job start shop/migrate`", "./uploads"] {
+    for warning in ["shop/db did not run", "`warren job start shop/migrate`", "/media of shop/web"] {
         assert!(restore.stderr.contains(warning), "{restore:?}");
     }
-    assert!(restore.succeeded().contains("restored, but not what shop/web has written to its copy of ./uploads"));
+    assert!(restore.succeeded().contains("restored, but not host path"));
 }
 
 #[test]

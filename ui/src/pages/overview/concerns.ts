@@ -37,7 +37,7 @@ function concernOf(problem: Problem, nodes: Node[]): Concern {
     label: kind.replaceAll("_", " ").replace(/\b(cpu|dns|oom)\b/, (acronym) => acronym.toUpperCase()),
     tone: TONES[severity] ?? "idle",
     subject: href ? qualified(stack, name) : `${objectKind} ${qualified(stack, name)}`.trim(),
-    href: href ?? (objectKind === "volume" || kind.startsWith("backup_") ? "/backups" : "/nodes"),
+    href: href ?? (["volume", "mount"].includes(objectKind) || kind.startsWith("backup_") ? "/backups" : "/nodes"),
     lines: [message, ...why, ...advice],
   };
 }

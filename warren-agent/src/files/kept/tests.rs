@@ -232,3 +232,34 @@ fn a_volume_gets_the_files_that_were_written_while_it_was_rolled_back() {
     }
     assert_eq!(sh(&volume, "ls"), "one two");
 }
+
+#[test]
+fn a_restore_keeps_what_was_written_since_unless_it_is_forced() {
+    let key = CopyKey { service: "web".to_owned(), slot: 1, source: ".".to_owned() };
+    let hour_ago = std::time::SystemTime::now() - std::time::Duration::from_secs(3600);
+    for (keeps_since, kept, expected) in
+        [(Some(hour_ago), " new:later", "a.db-wal:later a.db:later stale:later"), (None, "", "")]
+    {
+        let (lost, bench) = (SlotBench::new(), SlotBench::new());
+        sh(&lost.start("c", "echo 1 > code"), "echo old > a.db");
+        sh(&bench.start("c", "echo 2 > code"), "echo later | tee a.db a.db-wal new stale; touch -d 2020-01-01 stale");
+        bench.copies.release("c");
+
+        let saved = lost.copies.written_directory(&key).expect("written");
+        let restored = restore::RestoredCopy::extract(&saved, bench.directory.path().join("new"), key.clone());
+        let id = format!("{COPY_ID_PREFIX}1");
+        let displaced = bench.copies.install(&id, restored.expect("a copy"), keeps_since).expect("installed");
+        assert_eq!(content(&bench.start("d", "echo 2 > code")), format!("a.db:old code:2{kept}"));
+        assert_eq!(displaced.map(|at| sh(&at, "cd *; grep -r '' | LC_ALL=C sort")).unwrap_or_default(), expected);
+        assert_eq!(bench.count(), 1);
+    }
+}
+
+#[test]
+fn a_link_in_a_snapshot_is_not_taken_for_project_files() {
+    let key = CopyKey { service: "web".to_owned(), slot: 1, source: ".".to_owned() };
+    let bench = SlotBench::new();
+    sh(&bench.start("c", "true"), "touch written; cd ..; mv content other; ln -s other content");
+    let saved = bench.copies.written_directory(&key).expect("written");
+    assert!(restore::RestoredCopy::extract(&saved, bench.directory.path().join("new"), key).is_err());
+}

@@ -34,7 +34,7 @@ pub(super) async fn run(Arguments { restore, force }: Arguments, client: &Client
         say!("{kind} {id} has ended: {}", if error.is_empty() { "it was too late to cancel it" } else { &error });
     }
     for volume in &response.abandoned {
-        say!("the restore of volume {volume} was given up");
+        say!("the restore of {volume} was given up");
     }
     Ok(())
 }

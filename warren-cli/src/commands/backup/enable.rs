@@ -3,7 +3,7 @@
 use clap::Args;
 use warren_proto::v1;
 
-use super::{fetch, list, refused, warn_of_uncovered};
+use super::{check_support, fetch, list, refused, warn_of_uncovered};
 use crate::{
     client::ClientArguments,
     content::repository::RepositoryArguments,
@@ -21,7 +21,10 @@ pub(crate) struct Arguments {
     /// Time zone of the schedule, like Europe/Berlin [default: UTC]
     #[arg(long, value_name = "NAME")]
     time_zone: Option<String>,
-    /// Leave out a volume, as STACK/NAME or STACK/*; may be repeated.
+    /// Also back up the host paths that services can write to [default: false]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    host_paths: Option<bool>,
+    /// Leave out a volume as STACK/NAME, a mount as STACK:SOURCE, or all as STACK/*; may be repeated.
     #[arg(long, value_name = "VOLUME")]
     exclude: Vec<String>,
     /// Undo an --exclude; may be repeated.
@@ -45,6 +48,9 @@ pub(crate) struct Arguments {
 }
 
 pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    if arguments.host_paths == Some(true) {
+        check_support(client, "--host-paths").await?;
+    }
     let known = fetch(client, String::new()).await?;
     let mut settings = known.settings.or(known.former_settings).unwrap_or_default();
     arguments.change(&mut settings, client)?;
@@ -70,6 +76,7 @@ impl Arguments {
     fn change(&self, settings: &mut v1::BackupSettings, client: &ClientArguments) -> Result<(), Error> {
         self.schedule.iter().for_each(|schedule| settings.schedule.clone_from(schedule));
         self.time_zone.iter().for_each(|zone| settings.time_zone.clone_from(zone));
+        settings.host_paths = self.host_paths;
 
         let known = settings.retention.unwrap_or(v1::BackupRetention::USUAL);
         settings.retention = Some(v1::BackupRetention {
@@ -80,11 +87,13 @@ impl Arguments {
             monthly: self.keep_monthly.unwrap_or(known.monthly),
         });
 
-        for name in self.exclude_rm.iter().map(|name| client.qualify(name)) {
+        // A mount always has its stack.
+        let qualify = |name: &String| if name.contains(':') { name.clone() } else { client.qualify(name) };
+        for name in self.exclude_rm.iter().map(qualify) {
             let at = settings.excluded.iter().position(|excluded| *excluded == name);
             settings.excluded.remove(at.ok_or_else(|| Error::Usage(format!("--exclude-rm: {name} is not excluded")))?);
         }
-        settings.excluded.extend(self.exclude.iter().map(|name| client.qualify(name)));
+        settings.excluded.extend(self.exclude.iter().map(qualify));
         settings.excluded.sort();
         settings.excluded.dedup();
         Ok(())

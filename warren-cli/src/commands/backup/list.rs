@@ -51,7 +51,7 @@ pub(super) fn inspect(list: &v1::ListBackupsResponse, id: Option<&str>, format: 
     ]);
     say!("");
     let row = |volume: &v1::VolumeBackup| {
-        let message = if volume.live { "copied while it changed".to_owned() } else { volume.error.clone() };
+        let message = remark(volume).to_owned();
         let pause = volume.pause.map_or_else(|| "-".to_owned(), |pause| seconds(span(Some(pause))));
         [
             volume.name.clone(),
@@ -62,10 +62,19 @@ pub(super) fn inspect(list: &v1::ListBackupsResponse, id: Option<&str>, format: 
             message,
         ]
     };
-    output::table(["VOLUME", "NODE", "SNAPSHOT", "SIZE", "PAUSE", "MESSAGE"], backup.volumes.iter().map(row));
-    backup.volumes.iter().filter_map(v1::VolumeBackup::dump_warning).for_each(|warning| output::warn(&warning));
+    output::table(["VOLUME", "NODE", "SNAPSHOT", "SIZE", "PAUSE", "MESSAGE"], backup.parts().map(row));
+    backup.parts().filter_map(v1::VolumeBackup::dump_warning).for_each(|warning| output::warn(&warning));
     warn_of_uncovered(list);
     Ok(())
+}
+
+fn remark(part: &v1::VolumeBackup) -> &str {
+    match part.error.as_str() {
+        "" if part.snapshot.is_empty() => "its node was removed: an earlier backup has it",
+        "" if part.live => "copied while it changed",
+        "" if part.left_behind => "left behind: restored only by its name",
+        error => error,
+    }
 }
 
 pub(super) fn settings(list: &v1::ListBackupsResponse) -> Vec<(&'static str, String)> {
@@ -81,6 +90,7 @@ pub(super) fn settings(list: &v1::ListBackupsResponse) -> Vec<(&'static str, Str
         ("schedule", format!("{} ({zone}), next at {}", settings.schedule, time(list.next_at))),
         ("keeps", Vec::from_iter(rules).join(", ")),
     ];
+    fields.extend(settings.host_paths().then(|| ("host paths", "included".to_owned())));
     fields.extend((!settings.excluded.is_empty()).then(|| ("excluded", settings.excluded.join(", "))));
     fields
 }
@@ -98,15 +108,20 @@ fn last_operations(list: &v1::ListBackupsResponse) -> Vec<(&'static str, String)
 }
 
 pub(super) fn summary(backup: &v1::Backup) -> String {
-    let count = stored_volumes(backup);
+    let count = stored(&backup.volumes);
     let volumes = if count == 1 { "volume" } else { "volumes" };
     let pause = longest_pause(backup).map_or_else(|| "no pause".to_owned(), |pause| format!("longest pause {pause}"));
-    format!("{count} {volumes}, {} in {}, {pause}", size::bytes(backup.bytes), duration(backup))
+    let mounts = match stored(&backup.mounts) {
+        0 => String::new(),
+        1 => "1 mount, ".to_owned(),
+        several => format!("{several} mounts, "),
+    };
+    format!("{count} {volumes}, {mounts}{} in {}, {pause}", size::bytes(backup.bytes), duration(backup))
 }
 
 fn row(backup: &v1::Backup) -> [String; 9] {
     let scope = (!backup.only_stack.is_empty()).then(|| format!("only stack {}", backup.only_stack));
-    let stale_dump = backup.volumes.iter().find_map(v1::VolumeBackup::dump_warning);
+    let stale_dump = backup.parts().find_map(v1::VolumeBackup::dump_warning);
     let origin = backup.foreign.then(|| "of another cluster".to_owned());
     let cleanup_error = Some(backup.cleanup_error.clone()).filter(|error| !error.is_empty());
     let notes = [origin, scope, backup.failure().or(cleanup_error), stale_dump];
@@ -115,7 +130,7 @@ fn row(backup: &v1::Backup) -> [String; 9] {
         backup.id.clone(),
         time(backup.ended_at),
         backup.state().word().to_owned(),
-        stored_volumes(backup).to_string(),
+        stored(&backup.volumes).to_string(),
         size::bytes(backup.bytes),
         if backup.added_bytes > 0 { size::bytes(backup.added_bytes) } else { "-".to_owned() },
         duration(backup),
@@ -124,12 +139,12 @@ fn row(backup: &v1::Backup) -> [String; 9] {
     ]
 }
 
-fn stored_volumes(backup: &v1::Backup) -> usize {
-    backup.volumes.iter().filter(|volume| !volume.snapshot.is_empty()).count()
+fn stored(parts: &[v1::VolumeBackup]) -> usize {
+    parts.iter().filter(|part| !part.snapshot.is_empty()).count()
 }
 
 fn longest_pause(backup: &v1::Backup) -> Option<String> {
-    backup.volumes.iter().filter(|volume| volume.pause.is_some()).map(|volume| span(volume.pause)).max().map(seconds)
+    backup.parts().filter(|volume| volume.pause.is_some()).map(|volume| span(volume.pause)).max().map(seconds)
 }
 
 fn duration(backup: &v1::Backup) -> String {

@@ -18,7 +18,7 @@ use crate::{
 #[command(mut_arg("wait", |wait| wait.help("Wait until the data is restored and the services are ready; exits 1 with the reason on failure")))]
 #[command(mut_arg("timeout", |timeout| timeout.help("How long --wait waits for the services, once the data is restored [default: 60s after the last progress]")))]
 pub(crate) struct Arguments {
-    /// Restore only this volume, which is created if necessary; may be repeated.
+    /// Restore only this volume, which is created if necessary, or a mount as STACK:SOURCE; may be repeated.
     #[arg(long = "volume", value_name = "NAME")]
     volumes: Vec<String>,
     /// Take the data from the backups of another stack.
@@ -33,7 +33,7 @@ pub(crate) struct Arguments {
     /// Node for the data [default: each volume's own, or one that suits its services]
     #[arg(long)]
     node: Option<String>,
-    /// Replace the content of volumes that are not empty.
+    /// Replace the content of volumes and mounts that are not empty.
     #[arg(long)]
     force: bool,
     /// Only print what would be restored.
@@ -56,9 +56,9 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         dry_run,
     };
     let response = client.backups().await?.restore_backup(request).await.map_err(refused)?.into_inner();
-    let v1::BackupRestore { id, volumes, services, .. } = response.restore.unwrap_or_default();
+    let v1::BackupRestore { id, volumes, mounts, services, .. } = response.restore.unwrap_or_default();
     output::warn_all(&response.warnings);
-    output::table(["VOLUME", "NODE", "BACKUP", "TAKEN"], volumes.into_iter().map(row));
+    output::table(["VOLUME", "NODE", "BACKUP", "TAKEN"], volumes.into_iter().chain(mounts).map(row));
     if !services.is_empty() {
         say!("restarts {}", services.join(", "));
     }
@@ -73,6 +73,9 @@ pub(super) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     let ended = await_restore(client, &id).await?;
     if !ended.error.is_empty() {
         return Err(Error::Backup(format!("the restore has failed: {}", ended.error)));
+    }
+    for v1::VolumeRestore { name, displaced, .. } in ended.mounts.iter().filter(|mount| !mount.displaced.is_empty()) {
+        output::warn(&format!("files that were in {name} have made way: that node keeps them in {displaced}"));
     }
     if response.uncovered.is_empty() {
         say!("the data is restored");

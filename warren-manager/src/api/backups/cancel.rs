@@ -7,7 +7,7 @@ use super::{Backups, listing::sees};
 use crate::{
     api::{Error, lookup::Scope, status},
     confinement,
-    state::{Change, Record as _, State, TransferStep},
+    state::{BackupChange, Change, MountChange, State, TransferStep},
 };
 
 pub(super) async fn run(
@@ -40,9 +40,9 @@ fn running_backups(state: &State, scope: &Scope) -> Result<Vec<String>, Error> {
 fn running_restores(state: &State, scope: &Scope) -> Result<Vec<String>, Error> {
     let mut ids = Vec::new();
     for restore in state.catalogue().restores.iter().filter(|restore| restore.state() == BackupState::Running) {
-        match restore.volumes.iter().filter(|volume| sees(scope, &volume.name)).count() {
+        match restore.parts().filter(|volume| sees(scope, &volume.name)).count() {
             0 => {}
-            seen if seen == restore.volumes.len() => ids.push(restore.id.clone()),
+            seen if seen == restore.parts().count() => ids.push(restore.id.clone()),
             _ => return Err(beyond_scope("restore", &restore.id)),
         }
     }
@@ -53,21 +53,27 @@ fn beyond_scope(kind: &str, id: &str) -> Error {
     Error::Precondition(format!("{kind} {id} is for other stacks too: cancel it as an admin, without --stack"))
 }
 
-/// Gives up the interrupted restores, and returns the names of their volumes.
+/// Gives up the interrupted restores, and returns the names of their volumes and mounts.
 async fn abandon(backups: &Backups, state: &State, scope: &Scope, force: bool) -> Result<Vec<String>, Status> {
     let volumes: Vec<_> = state.half_restored().filter(|volume| scope.includes(&volume.stack)).collect();
-    let Some(first) = volumes.first() else { return Ok(Vec::new()) };
+    let mounts: Vec<_> = state.half_restored_mounts().filter(|mount| scope.includes(&mount.stack())).collect();
+    let names = volumes.iter().map(|volume| volume.qualified_name());
+    let names: Vec<_> = names.chain(mounts.iter().map(|mount| mount.name())).collect();
+    let Some(first) = names.first() else { return Ok(Vec::new()) };
     if !force {
         return Err(Status::failed_precondition(format!(
-            "the restore of {} will be retried: use --force to start services on volumes of different times",
-            first.label()
+            "the restore of {first} will be retried: use --force to start services on volumes of different times"
         )));
     }
     for volume in &volumes {
         confinement::protected(state, &volume.stack).check_volume(volume).map_err(Error::from)?;
     }
+    mounts.iter().try_for_each(|restore| confinement::check_mount(state, &restore.mount)).map_err(Error::from)?;
 
-    let changes = volumes.iter().map(|volume| Change::transfer(volume, TransferStep::Abandon)).collect();
+    let mut changes: Vec<_> = volumes.iter().map(|volume| Change::transfer(volume, TransferStep::Abandon)).collect();
+    changes.extend(
+        mounts.iter().map(|restore| Change::Backup(BackupChange::Mounts(MountChange::Abandon(restore.mount.key())))),
+    );
     backups.context.commit_once(String::new(), changes).await?;
-    Ok(volumes.iter().map(|volume| volume.qualified_name()).collect())
+    Ok(names)
 }

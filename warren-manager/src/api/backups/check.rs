@@ -83,7 +83,7 @@ async fn find_missing(
     let mut last_state = None;
     for backup in expected {
         let own: Vec<_> = snapshots.iter().filter(|snapshot| snapshot.tag("backup") == backup.id).collect();
-        let ids = backup.volumes.iter().map(|volume| &volume.snapshot).chain([&backup.state_snapshot]);
+        let ids = backup.parts().map(|volume| &volume.snapshot).chain([&backup.state_snapshot]);
         for id in ids.filter(|id| !id.is_empty()) {
             let Some(snapshot) = own.iter().find(|snapshot| snapshot.id.starts_with(id)) else {
                 return Some(format!("snapshot {id:.8} of backup {} is missing from the repository", backup.id));

@@ -7,12 +7,12 @@ use tonic::{Code, Status};
 use warren_proto::v1;
 use warren_restic::{Error as ResticError, Repository};
 
-use super::Backups;
+use super::{Backups, mounts};
 use crate::{
     api::{Error, volumes::transfers::link::AgentLink},
     data::repository::{STATE_TAG, last_states, read_state},
     messages::validate::{Invalid, backup_settings},
-    state::{BackupChange, BackupSetup, Change, SCHEMA_18, SCHEMA_19, State, names_volume},
+    state::{BackupChange, BackupSetup, Change, SCHEMA_18, SCHEMA_19, State, names_mount, names_volume, stack_of},
     trust::backup_keys::BackupKeys,
 };
 
@@ -34,6 +34,14 @@ pub(super) async fn run(backups: &Backups, request: v1::EnableBackupsRequest) ->
         return Err(Invalid::unsupported("backup").into());
     }
 
+    let catalogue = state.catalogue();
+    let former = catalogue.setup.as_ref().map(|setup| &setup.settings).or(catalogue.former_settings.as_deref());
+    // An earlier client does not know the setting, and must not turn it off.
+    settings.host_paths = settings.host_paths.or(former.and_then(|former| former.host_paths)).filter(|is_on| *is_on);
+    if settings.host_paths() && state.schema() < SCHEMA_19 {
+        return Err(Invalid::unsupported("host_paths").into());
+    }
+
     let mut warnings = Vec::new();
     let mut changes = Vec::new();
     let keys = match request.repository {
@@ -52,10 +60,15 @@ pub(super) async fn run(backups: &Backups, request: v1::EnableBackupsRequest) ->
     let unchanged = state.catalogue().setup.as_ref().filter(|known| known.settings.schedule == settings.schedule);
     let since = unchanged.map_or(now, |known| known.since);
     let setup = BackupSetup { settings, keys: keys.seal(&context.vault)?, scheduled_until: now, since };
-    for entry in
-        setup.settings.excluded.iter().filter(|entry| !state.volumes().any(|volume| names_volume(entry, volume)))
-    {
-        warnings.push(format!("{entry} is excluded, but there is no such volume; its form is STACK/NAME"));
+    for entry in &setup.settings.excluded {
+        let mounts = mounts::written(&state, &stack_of(entry));
+        if !state.volumes().any(|volume| names_volume(entry, volume))
+            && !mounts.iter().any(|mount| names_mount(entry, &mount.name()))
+        {
+            warnings.push(format!(
+                "{entry} is excluded, but there is no such volume or mount; its form is STACK/NAME or STACK:SOURCE"
+            ));
+        }
     }
     changes.push(BackupChange::Enable(Box::new(setup)));
     context.commit_once(String::new(), changes.into_iter().map(Change::Backup).collect()).await?;
@@ -141,6 +154,11 @@ async fn align_catalogue(
     }
     found.retain(|backup| stored.contains(backup.id.as_str()) && !known.contains(backup.id.as_str()));
     if state.schema() < SCHEMA_19 {
+        if found.iter().any(|backup| !backup.mounts.is_empty()) {
+            return Err(Error::Precondition(
+                "the repository has backups of a later version: upgrade all managers".to_owned(),
+            ));
+        }
         found.iter_mut().flat_map(|backup| &mut backup.volumes).for_each(|copy| copy.not_dumped.clear());
     }
     Ok(vec![

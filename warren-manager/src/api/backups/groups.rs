@@ -7,10 +7,12 @@ use std::{
 };
 
 use warren_proto::v1::{self, BackupMode};
+use warren_spec::Stack;
 
+use super::mounts::WrittenMount;
 use crate::{
     control::scheduler::linked,
-    data::repository::volume_path,
+    data::repository::{mount_path, volume_path},
     state::{Service, State, Volume, duration},
 };
 
@@ -20,7 +22,9 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Volumes that services mount together. They are backed up at one moment, and restored on one node.
 #[derive(Debug, Default)]
 pub(super) struct VolumeGroup {
+    pub(super) stack: Stack,
     pub(super) volumes: Vec<Arc<Volume>>,
+    pub(super) mounts: Vec<WrittenMount>,
     pub(super) services: Vec<Arc<Service>>,
 }
 
@@ -29,6 +33,20 @@ pub(super) fn of<'a>(state: &State, volumes: impl IntoIterator<Item = &'a Arc<Vo
     divide(state, volumes, |service| {
         state.volumes_of(&service.stack, &service.spec.container).map(|volume| volume.qualified_name()).collect()
     })
+}
+
+/// Adds a mount to the groups of its node, and joins those whose services write to it.
+pub(super) fn add_mount(groups: &mut Vec<VolumeGroup>, stack: &Stack, mount: WrittenMount) {
+    let mut joined = VolumeGroup { stack: stack.clone(), services: mount.services.clone(), ..Default::default() };
+    for group in groups.extract_if(.., |group| group.services.iter().any(|service| mount.has_writer(service))) {
+        joined.volumes.extend(group.volumes);
+        joined.mounts.extend(group.mounts);
+        joined.services.extend(group.services);
+    }
+    joined.services.sort_by(|one, other| one.id.cmp(&other.id));
+    joined.services.dedup_by(|one, other| one.id == other.id);
+    joined.mounts.push(mount);
+    groups.push(joined);
 }
 
 /// Divides the local volumes into those that must be on one node, also for a shared network namespace.
@@ -53,7 +71,7 @@ fn divide<'a>(
 
     let mut groups = Vec::new();
     while let Some(first) = left.pop_first() {
-        let mut group = VolumeGroup::default();
+        let mut group = VolumeGroup { stack: first.1.stack.clone(), ..Default::default() };
         let mut pending = vec![first];
         while let Some((name, volume)) = pending.pop() {
             group.volumes.push(Arc::clone(volume));
@@ -77,8 +95,11 @@ fn writes(service: &Service, volume: &Volume) -> bool {
 impl VolumeGroup {
     pub(super) fn mode_of(&self, service: &Service) -> BackupMode {
         let config = service.spec.backup.clone().unwrap_or_default();
+        // Most copies are of a configuration file, and no reason to pause what only reads a volume.
+        let writes_mount =
+            self.mounts.iter().any(|mount| mount.has_writer(service) && (mount.is_certain || self.volumes.is_empty()));
         match config.mode() {
-            _ if !self.volumes.iter().any(|volume| writes(service, volume)) => BackupMode::Live,
+            _ if !writes_mount && !self.volumes.iter().any(|volume| writes(service, volume)) => BackupMode::Live,
             BackupMode::Unspecified if config.command.is_empty() => BackupMode::Pause,
             BackupMode::Unspecified => BackupMode::Live,
             // It would do its work a second time.
@@ -90,6 +111,10 @@ impl VolumeGroup {
     /// Whether a service goes on writing to a volume while it is read.
     pub(super) fn is_live(&self, volume: &Volume) -> bool {
         self.services.iter().any(|service| writes(service, volume) && self.mode_of(service) == BackupMode::Live)
+    }
+
+    pub(super) fn is_live_mount(&self, mount: &WrittenMount) -> bool {
+        mount.services.iter().any(|service| self.mode_of(service) == BackupMode::Live)
     }
 
     pub(super) fn has_command(&self) -> bool {
@@ -111,7 +136,8 @@ impl VolumeGroup {
         };
         let strictest = self.services.iter().map(|service| self.mode_of(service)).max();
         // A container of an earlier revision, or of a removed service, may write where no service does.
-        let is_live = self.volumes.iter().any(|volume| self.is_live(volume));
+        let is_live = self.volumes.iter().any(|volume| self.is_live(volume))
+            || self.mounts.iter().any(|mount| mount.is_certain && self.is_live_mount(mount));
         let mode = strictest.filter(|mode| *mode != BackupMode::Live || is_live).unwrap_or(BackupMode::Pause);
         v1::SaveTask {
             volumes: self
@@ -119,6 +145,7 @@ impl VolumeGroup {
                 .iter()
                 .map(|volume| (volume.id.to_string(), volume_path(&volume.qualified_name())))
                 .collect(),
+            mounts: self.mounts.iter().map(|written| (mount_path(&written.name()), written.mount.clone())).collect(),
             tags,
             hostname: hostname.to_owned(),
             mode: mode.into(),

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use warren_proto::v1::{self, BackupState};
-use warren_spec::Stack;
 
+use super::mounts;
 use crate::{
     api::lookup::Scope,
     control::schedule::Schedule,
-    state::{BackupSetup, State, writable_copies},
+    state::{BackupSetup, Service, State, Volume, stack_of, writable_copies},
 };
 
 pub(super) fn list(state: &State, scope: &Scope) -> v1::ListBackupsResponse {
@@ -24,19 +24,23 @@ pub(super) fn list(state: &State, scope: &Scope) -> v1::ListBackupsResponse {
         backups: catalogue.backups.iter().filter_map(|backup| shown_backup(backup, scope)).collect(),
         restores: catalogue.restores.iter().filter_map(|restore| shown_restore(restore, scope)).collect(),
         last_check: catalogue.last_check.as_deref().filter(|_| scope.is_everything()).cloned(),
+        lacks_host_paths: state
+            .services()
+            .any(|service| scope.includes(&service.stack) && !uncovered_paths(state, service).is_empty()),
         uncovered: setup.map(|setup| uncovered(state, setup, scope)).unwrap_or_default(),
     }
 }
 
 pub(super) fn sees(scope: &Scope, qualified: &str) -> bool {
-    scope.includes(&Stack::split(qualified).0)
+    scope.includes(&stack_of(qualified))
 }
 
 fn shown_backup(backup: &v1::Backup, scope: &Scope) -> Option<v1::Backup> {
     let mut shown = backup.clone();
     if !scope.is_everything() {
         shown.volumes.retain(|volume| sees(scope, &volume.name));
-        shown.bytes = shown.volumes.iter().map(|volume| volume.bytes).fold(0, u64::saturating_add);
+        shown.mounts.retain(|mount| sees(scope, &mount.name));
+        shown.bytes = shown.parts().map(|volume| volume.bytes).fold(0, u64::saturating_add);
         shown.added_bytes = 0;
         if shown.state() == BackupState::Partial && shown.failure().is_none() {
             shown.set_state(BackupState::Succeeded);
@@ -48,11 +52,12 @@ fn shown_backup(backup: &v1::Backup, scope: &Scope) -> Option<v1::Backup> {
 fn shown_restore(restore: &v1::BackupRestore, scope: &Scope) -> Option<v1::BackupRestore> {
     let mut shown = restore.clone();
     shown.volumes.retain(|volume| sees(scope, &volume.name));
+    shown.mounts.retain(|mount| sees(scope, &mount.name));
     shown.services.retain(|service| sees(scope, service));
-    if shown.volumes.len() < restore.volumes.len() && !shown.error.is_empty() {
+    if shown.parts().count() < restore.parts().count() && !shown.error.is_empty() {
         "it was for several stacks, and only the list of all has the cause".clone_into(&mut shown.error);
     }
-    (scope.is_everything() || !shown.volumes.is_empty()).then_some(shown)
+    (scope.is_everything() || shown.parts().count() > 0).then_some(shown)
 }
 
 /// Describes what services write to, and backups do not include although it has not opted out.
@@ -60,27 +65,56 @@ pub(super) fn uncovered(state: &State, setup: &BackupSetup, scope: &Scope) -> Ve
     // The removal of a node takes the records of its copies with it.
     let stranded = state.volumes().filter(|volume| volume.node.is_some() && !state.is_placed(volume));
     let on_removed_nodes: BTreeSet<_> = stranded.map(|volume| &volume.stack).collect();
+    let saved = state.stacks_with_saved_mounts();
 
     let mut found = BTreeSet::new();
     for service in state.services().filter(|service| scope.includes(&service.stack)) {
         let name = service.qualified_name();
-        let paths =
-            state.written_storage(&service.stack, &service.spec.container).filter(|storage| storage.is_per_node());
-        found.extend(paths.map(|storage| format!("{storage} of {name}")));
-        found.extend(
-            state.copies_of(service).map(|copy| format!("what {name} has written to its copy of {}", copy.source)),
-        );
-        if on_removed_nodes.contains(&service.stack) {
+        found.extend(uncovered_paths(state, service).iter().map(|path| format!("host path {path} of {name}")));
+        if !saved.contains(&service.stack) && on_removed_nodes.contains(&service.stack) {
             let mounts = writable_copies(&service.spec.container);
             found.extend(
                 mounts.map(|mount| format!("what {name} may have written to {} on a removed node", mount.source)),
             );
         }
     }
+    for stack in mounts::stacks(state).iter().filter(|stack| scope.includes(stack)) {
+        let mut unsupported = mounts::written(state, stack);
+        unsupported.retain(|written| {
+            written.is_certain && !written.is_supported(state) && setup.covers(state, &written.mount, &written.hostname)
+        });
+        found.extend(
+            unsupported
+                .iter()
+                .map(|written| format!("mount {}, until that node and the managers are upgraded", written.name())),
+        );
+    }
     for volume in state.volumes().filter(|volume| scope.includes(&volume.stack) && !setup.excludes(volume)) {
-        if let Some(kind) = volume.options.get("type").filter(|kind| !matches!(kind.as_str(), "" | "tmpfs")) {
+        if let Some(kind) = volume.options.get("type").filter(|kind| !matches!(kind.as_str(), "" | "tmpfs"))
+            && !is_written_path(state, volume)
+        {
             found.insert(format!("the {kind} volume {}", volume.qualified_name()));
         }
     }
     found.into_iter().collect()
+}
+
+/// Returns the host paths that a service can write to, and that only `--host-paths` would add to the backups.
+pub(in crate::api) fn uncovered_paths(state: &State, service: &Service) -> Vec<String> {
+    let Some(setup) = state.catalogue().setup.as_ref().filter(|setup| !setup.settings.host_paths()) else {
+        return Vec::new();
+    };
+    let mounts = state.writable_mounts(&service.stack, &service.spec.container).into_iter();
+    mounts
+        .filter(|mount| mount.host_path && !setup.excludes_mount(state, mount, ""))
+        .map(|mount| mount.source)
+        .collect()
+}
+
+/// Whether a volume counts as a service's host path.
+fn is_written_path(state: &State, volume: &Volume) -> bool {
+    let services = state.services().filter(|service| service.stack == volume.stack);
+    let mut paths = services.flat_map(|service| state.data_paths(&service.stack, &service.spec.container));
+    paths.any(|(mount, _)| !mount.read_only && mount.source == volume.name)
+        || state.saved_mounts(&volume.stack).iter().any(|saved| volume.host_path() == Some(saved.mount.source.as_ref()))
 }

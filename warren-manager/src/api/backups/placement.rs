@@ -1,5 +1,7 @@
 //! On which nodes volumes are restored, and which services restart with them.
 
+mod mounts;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -98,17 +100,27 @@ impl<'a> VolumePlacer<'a> {
 
 /// Returns the services that mount one of the volumes, and all that depend on these: they have connections and caches for
 /// the old data. Those that run once are never among them.
-pub(super) fn restarted<'a>(state: &'a State, volumes: &[&Volume]) -> Vec<&'a Arc<Service>> {
-    users(state, volumes).into_iter().filter(|service| !service.spec.runs_once() && !service.spec.is_idle()).collect()
+pub(super) fn restarted<'a>(
+    state: &'a State,
+    volumes: &[&Volume],
+    mounts: &[&v1::BackupMount],
+) -> Vec<&'a Arc<Service>> {
+    users(state, volumes, mounts)
+        .into_iter()
+        .filter(|service| !service.spec.runs_once() && !service.spec.is_idle())
+        .collect()
 }
 
 /// Returns the services and jobs that mount one of the volumes, and all that depend on these.
-pub(super) fn users<'a>(state: &'a State, volumes: &[&Volume]) -> Vec<&'a Arc<Service>> {
-    let mounts = |service: &Service, volume: &Volume| {
+pub(super) fn users<'a>(state: &'a State, volumes: &[&Volume], mounts: &[&v1::BackupMount]) -> Vec<&'a Arc<Service>> {
+    let has = |service: &Service, volume: &Volume| {
         service.stack == volume.stack && needed_volumes(&service.spec.container).any(|name| name == volume.name)
     };
     let mut pending: Vec<_> =
-        state.services().filter(|service| volumes.iter().any(|volume| mounts(service, volume))).collect();
+        state.services().filter(|service| volumes.iter().any(|volume| has(service, volume))).collect();
+    // Other replicas have other data, and go on.
+    pending
+        .extend(mounts.iter().flat_map(|mount| state.services_with(mount)).filter(|service| service.spec.is_single()));
     let mut found = BTreeSet::<&ServiceId>::new();
     while let Some(service) = pending.pop() {
         if found.insert(&service.id) {

@@ -11,11 +11,7 @@ use warren_spec::Stack;
 
 use super::{Backups, RunningOperation, groups::VolumeGroup};
 use crate::{
-    api::volumes::transfers::{
-        VolumeLock,
-        link::AgentLink,
-        rules::{has_schema_19, holders},
-    },
+    api::volumes::transfers::{VolumeLock, link::AgentLink, rules::has_schema_19},
     control::liveness::Health,
     ids::ContainerId,
     state::{Change, Container, Node, TransferStep},
@@ -33,6 +29,7 @@ const POLL: Duration = Duration::from_millis(50);
 pub(super) struct Quiescence<'a> {
     backups: &'a Backups,
     group: &'a VolumeGroup,
+    node: &'a Node,
     locks: Vec<VolumeLock>,
     /// When containers were stopped, and how many of them had served.
     stopped: Option<(Instant, usize)>,
@@ -43,11 +40,11 @@ impl<'a> Quiescence<'a> {
     pub(super) async fn begin(
         operation: &'a RunningOperation,
         group: &'a VolumeGroup,
-        node: &Node,
+        node: &'a Node,
     ) -> Result<Self, Status> {
         let backups = &operation.backups;
-        let _excuses = excuse_checks(backups, &group.volumes[0].stack, group.max_pause() + RESTART).await;
-        let mut quiescence = Self { backups, group, locks: Vec::new(), stopped: None, _excuses };
+        let _excuses = excuse_checks(backups, &group.stack, group.max_pause() + RESTART).await;
+        let mut quiescence = Self { backups, group, node, locks: Vec::new(), stopped: None, _excuses };
         if quiescence.to_stop().is_empty() {
             return Ok(quiescence);
         }
@@ -97,10 +94,11 @@ impl<'a> Quiescence<'a> {
 
     fn to_stop(&self) -> BTreeSet<ContainerId> {
         let state = self.backups.context.store.view();
-        let is_to_stop = |container: &&Container| {
-            state.service(&container.service).is_some_and(|service| self.group.mode_of(service) == BackupMode::Stop)
+        let is_to_stop = |container: &&Arc<Container>| {
+            let service = self.group.services.iter().find(|service| service.id == container.service);
+            service.is_some_and(|service| self.group.mode_of(service) == BackupMode::Stop)
         };
-        let all = self.group.volumes.iter().flat_map(|volume| holders(&state, volume));
+        let all = state.containers_on(&self.node.id).filter(|container| container.holds_resources());
         all.filter(is_to_stop).map(|container| container.id.clone()).collect()
     }
 

@@ -1,7 +1,10 @@
-//! Restores volumes. The nodes download all of them first, so a failure until then changes nothing, and the services are
+//! Restores volumes and mounts. The nodes download all first, so a failure until then changes nothing, and the services are
 //! stopped only for the exchange of directories. That is decided in one transaction, and repeated until it is done (ADR 62).
 
 mod caveats;
+mod mount_target;
+mod plan;
+mod resume;
 mod target;
 
 use std::{
@@ -12,39 +15,28 @@ use std::{
 
 use futures::future::{join_all, try_join_all};
 use tonic::Status;
-use warren_backoff::Backoff;
 use warren_proto::v1::{self, BackupState};
-use warren_spec::{PROJECT_LABEL, Stack};
 
-use self::target::RestoreTarget;
-use super::{
-    Backups, INTERVAL, RunningOperation, as_manager,
-    placement::{self, VolumePlacer},
-    quiesce::await_end,
-    selection::{self, VolumeSource},
-};
+pub(super) use self::resume::keep_resuming;
+use self::{mount_target::MountTarget, target::RestoreTarget};
+use super::{Backups, RunningOperation, as_manager, mounts, placement, quiesce::await_end};
 use crate::{
     api::{
-        Error, lookup,
+        Error,
         volumes::{
-            new_volume,
-            transfers::{
-                link::AgentLink,
-                rules::{has_schema_19, holders},
-            },
+            transfers::{link::AgentLink, rules::holders},
             turns::{Turn, VolumeOperation},
         },
     },
-    confinement,
     control::liveness::Health,
     ids::NodeId,
     messages::convert,
-    state::{BackupChange, Change, ContainerState, Node, Record as _, State, Volume},
+    state::{
+        BackupChange, Change, Container, ContainerState, MountChange, MountRestore, Node, Record as _, Service, State,
+    },
 };
 
 const POLL: Duration = Duration::from_millis(100);
-/// Between the attempts to finish an interrupted restore, each of which downloads its volumes.
-const BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
 pub(super) const RESUMED: &str = "it is retried, and its services wait until all volumes are restored";
 
 struct RestoreRun {
@@ -54,6 +46,7 @@ struct RestoreRun {
     /// Whether the managers and its nodes are new enough to finish it after an interruption.
     is_resumable: bool,
     targets: Vec<RestoreTarget>,
+    mounts: Vec<MountTarget>,
     /// Of the volumes that do not exist.
     creations: Vec<Change>,
     /// Nodes of a lost cluster, which are removed once the data is downloaded.
@@ -71,7 +64,12 @@ pub(super) async fn start(
     if request.dry_run {
         return Ok(response);
     }
-    let turn = run.take_turn().await?;
+    // A restore that the nodes are likely to refuse must not cost a backup.
+    let needs_force = run.targets.iter().any(|target| target.leaves_data || target.stays())
+        || run.mounts.iter().any(|target| target.is_intact);
+    let turn = run
+        .take_turn(if needs_force && !run.force { VolumeOperation::Change } else { VolumeOperation::Restore })
+        .await?;
     if turn.has_interrupted {
         response.warnings.push("a running backup was cut short, and may lack what this restore replaces".to_owned());
     }
@@ -85,52 +83,6 @@ pub(super) async fn start(
         Ok(response)
     })
     .await
-}
-
-/// Finishes interrupted restores whenever this manager leads. Never returns.
-pub(super) async fn keep_resuming(backups: &Backups) {
-    let mut backoff = BACKOFF;
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        let state = backups.context.store.view();
-        if !*backups.leads.borrow() || state.catalogue().unfinished.is_empty() {
-            backoff = BACKOFF;
-            continue;
-        }
-        let stacks: BTreeSet<_> = state.half_restored().map(|volume| volume.stack.clone()).collect();
-        let mut has_failed = false;
-        for stack in stacks {
-            if let Err(status) = resume(backups, &stack).await {
-                tracing::warn!(%stack, why = status.message(), "cannot finish an interrupted restore; retrying");
-                has_failed = true;
-            }
-        }
-        if has_failed {
-            let mut states = backups.context.store.watch();
-            let has_news = |now: &State| now.catalogue().unfinished != state.catalogue().unfinished;
-            let _ = tokio::time::timeout(backoff.next_delay(), states.wait_for(has_news)).await;
-        }
-    }
-}
-
-async fn resume(backups: &Backups, stack: &Stack) -> Result<(), Status> {
-    let _reading = backups.readers.read().await;
-    let state = settled_state(backups).await?;
-    let volumes: Vec<_> = state.half_restored().filter(|volume| volume.stack == *stack).collect();
-    // Only a user gives up a node.
-    if volumes.is_empty() || volumes.iter().any(|volume| volume.is_locked() || !is_reachable(backups, &state, volume)) {
-        return Ok(());
-    }
-    let volumes = volumes.iter().map(|volume| volume.name.clone()).collect();
-    let request = v1::RestoreBackupRequest { stack: stack.to_string(), volumes, force: true, ..Default::default() };
-    let (mut run, _) = RestoreRun::plan(backups.begin(), state, &request)?;
-    let turn = run.take_turn().await?;
-    run.prepare().await?;
-    run.complete(turn).await
-}
-
-fn is_reachable(backups: &Backups, state: &State, volume: &Volume) -> bool {
-    state.is_placed(volume) && volume.node.iter().all(|node| backups.context.liveness.health(node).is_reachable())
 }
 
 /// Returns the state once it is known of each node whether it is down. That takes a while after an election.
@@ -147,108 +99,37 @@ async fn settled_state(backups: &Backups) -> Result<State, Error> {
 }
 
 impl RestoreRun {
-    /// Returns it with its response, on behalf of the caller.
-    fn plan(
-        operation: RunningOperation,
-        mut state: State,
-        request: &v1::RestoreBackupRequest,
-    ) -> Result<(Self, v1::RestoreBackupResponse), Error> {
-        let context = &operation.backups.context;
-        let up: BTreeSet<_> =
-            state.nodes().map(|node| node.id.clone()).filter(|id| context.liveness.health(id).is_reachable()).collect();
-        let choice =
-            selection::choose(&state, request, |volume| volume.node.as_ref().is_some_and(|node| !up.contains(node)))?;
-        let mut warnings = choice.warnings;
-
-        let mut creations = Vec::new();
-        let mut chosen = Vec::new();
-        for selection::ChosenVolume { stack, name, source } in choice.volumes {
-            let volume = match state.volume_named(&stack, &name) {
-                Some(known) => Volume::clone(known),
-                None => {
-                    let copy = source.as_ref().map(|source| source.copy.clone()).unwrap_or_default();
-                    let mut labels = copy.labels;
-                    // Another stack belongs to another project.
-                    labels.retain(|label, _| label != PROJECT_LABEL || Stack::split(&copy.name).0 == stack);
-                    let request = v1::CreateVolumeRequest {
-                        name,
-                        labels,
-                        exclusive: copy.exclusive,
-                        stack: stack.to_proto(),
-                        ..Default::default()
-                    };
-                    let volume = new_volume(context, &state, request)?;
-                    creations.push(Change::CreateVolume(Box::new(volume.clone())));
-                    volume
-                }
-            };
-            chosen.push((volume, source));
-        }
-        confinement::check(&state, &creations)?;
-        creations.iter().try_for_each(|creation| state.preview(creation))?;
-
-        let wanted = Some(&request.node)
-            .filter(|name| !name.is_empty())
-            .map(|name| lookup::current_node(&state, name))
-            .transpose()?;
-        let former =
-            |source: &Option<VolumeSource>| source.iter().map(|source| source.copy.hostname.as_str()).collect();
-        let placer = VolumePlacer {
-            state: &state,
-            restored: chosen.iter().map(|(volume, source)| (volume.id.clone(), former(source))).collect(),
-            nodes: state.nodes().filter(|node| up.contains(&node.id)).collect(),
-            wanted: wanted.as_ref(),
-        };
-        let mut nodes = placer.place()?;
-        let target = |(volume, source): (Volume, _)| {
-            let node = nodes.remove(&volume.id)?;
-            let leaves_data = volume.node.as_ref().is_some_and(|own| *own != node.id && up.contains(own));
-            let unfinished = state.unfinished_restore(&volume).cloned();
-            Some(RestoreTarget { volume, node, source, leaves_data, unfinished, link: None, lock: None })
-        };
-        let targets: Vec<_> = chosen.into_iter().filter_map(target).collect();
-
-        // They keep containers from all new volumes, because they might have their data.
-        let may_remove = choice.is_recovery && confinement::current().is_none();
-        let gone: Vec<_> = state
-            .nodes()
-            .filter(|node| may_remove && state.is_unreported(&node.id) && !up.contains(&node.id))
-            .collect();
-        if !gone.is_empty() {
-            let names = Vec::from_iter(gone.iter().map(|node| node.description.hostname.as_str())).join(", ");
-            warnings
-                .push(format!("the nodes that have not connected since the cluster was restored are removed: {names}"));
-        } else if targets.is_empty() {
-            return Err(Error::Precondition(warnings.pop().unwrap_or_else(|| "no volume is lost".to_owned())));
-        }
-
-        let restarted = placement::restarted(&state, &Vec::from_iter(targets.iter().map(|target| &target.volume)));
-        let mut services: Vec<_> = restarted.iter().map(|service| service.qualified_name()).collect();
-        services.sort();
-        let record = v1::BackupRestore {
-            id: operation.id.clone(),
-            state: BackupState::Running.into(),
-            started_at: Some(context.store.now().to_proto()),
-            volumes: targets.iter().map(RestoreTarget::shown).collect(),
-            services,
-            ..Default::default()
-        };
-        let uncovered = caveats::uncovered(&state, &targets, choice.is_recovery);
-        warnings.extend(uncovered.iter().map(|data| format!("the backup does not include {data}")));
-        warnings.extend(caveats::undone_jobs(&state, &targets));
-        let response = v1::RestoreBackupResponse { restore: Some(record.clone()), warnings, uncovered };
-
-        let gone = gone.into_iter().map(|node| node.id.clone()).collect();
-        let is_resumable = targets.iter().all(|target| has_schema_19(&state, &target.node));
-        Ok((Self { operation, record, force: request.force, is_resumable, targets, creations, gone }, response))
+    async fn take_turn(&mut self, operation: VolumeOperation) -> Result<Turn, Error> {
+        let mut names = mounts::turn_names(self.mounts.iter().map(|target| &target.record.mount));
+        names.extend(self.targets.iter().map(|target| target.volume.qualified_name()));
+        self.operation.backups.transfers.turns.take(operation, names).await
     }
 
-    async fn take_turn(&mut self) -> Result<Turn, Error> {
-        // A restore that the nodes are likely to refuse must not cost a backup.
-        let needs_force = self.targets.iter().any(|target| target.leaves_data || target.stays());
-        let operation = if needs_force && !self.force { VolumeOperation::Change } else { VolumeOperation::Restore };
-        let volumes = self.targets.iter().map(|target| target.volume.qualified_name()).collect();
-        self.operation.backups.transfers.turns.take(operation, volumes).await
+    fn restarted<'a>(&self, state: &'a State) -> Vec<&'a Arc<Service>> {
+        let volumes = Vec::from_iter(self.targets.iter().map(|target| &target.volume));
+        placement::restarted(state, &volumes, &Vec::from_iter(self.mounts.iter().map(|target| &target.record.mount)))
+    }
+
+    /// Returns the containers that have the old data.
+    fn holders<'a>(&'a self, state: &'a State) -> Vec<&'a Container> {
+        let of_volumes = self.targets.iter().flat_map(|target| holders(state, &target.volume));
+        of_volumes.chain(self.mounts.iter().flat_map(|target| target.holders(state))).collect()
+    }
+
+    fn links(&mut self) -> BTreeMap<&NodeId, Vec<&mut AgentLink>> {
+        let mut by_node = BTreeMap::<_, Vec<_>>::new();
+        for target in &mut self.targets {
+            by_node.entry(&target.node.id).or_default().extend(&mut target.link);
+        }
+        for target in &mut self.mounts {
+            by_node.entry(&target.node.id).or_default().extend(&mut target.link);
+        }
+        by_node
+    }
+
+    /// Returns a step of its mounts, if it has any: the managers may be too old for one.
+    fn of_mounts(&self, step: MountChange) -> Vec<Change> {
+        if self.mounts.is_empty() { Vec::new() } else { vec![Change::Backup(BackupChange::Mounts(step))] }
     }
 
     /// Has the nodes reserve the volumes, and records the start.
@@ -257,6 +138,15 @@ impl RestoreRun {
         let repository = backups.keys(&backups.context.store.view())?.for_nodes(&backups.context.vault);
         for target in &mut self.targets {
             target.reserve(backups, &repository, self.force, self.is_resumable).await?;
+        }
+        // A host path comes before those within it, which it brings along.
+        self.mounts.sort_by(|one, other| one.record.mount.source.cmp(&other.record.mount.source));
+        let mut fetched = Vec::<v1::BackupMount>::new();
+        for target in &mut self.mounts {
+            if !fetched.iter().any(|outer| outer.contains(&target.record.mount)) {
+                target.reserve(backups, &repository, self.force).await?;
+                fetched.push(target.record.mount.clone());
+            }
         }
         let mut changes = std::mem::take(&mut self.creations);
         changes.push(Change::Backup(BackupChange::RecordRestore(Box::new(self.record.clone()))));
@@ -285,6 +175,7 @@ impl RestoreRun {
 
         // These release the nodes' reservations, and abandon the remaining locks.
         self.targets.clear();
+        self.record.mounts = self.mounts.drain(..).map(|target| target.shown()).collect();
         // Before the end is recorded, so that a client which has seen it can start the next one.
         drop(turn);
         self.record.ended_at = Some(backups.context.store.now().to_proto());
@@ -304,11 +195,7 @@ impl RestoreRun {
             }
             Ok(())
         }
-        let mut by_node = BTreeMap::<_, Vec<_>>::new();
-        for target in &mut self.targets {
-            by_node.entry(&target.node.id).or_default().extend(&mut target.link);
-        }
-        try_join_all(Vec::from_iter(by_node.into_values().map(in_turn))).await.map(drop)
+        try_join_all(Vec::from_iter(self.links().into_values().map(in_turn))).await.map(drop)
     }
 
     /// Ends the containers. Their successors wait for the volumes, and then for one another.
@@ -317,10 +204,15 @@ impl RestoreRun {
         for target in self.targets.iter_mut().filter(|target| target.lock.is_none()) {
             target.hold(backups).await?;
         }
+        // With the time of its turn, which orders it among the backups.
+        let at = backups.context.store.now();
+        let held = self.mounts.iter().map(|target| MountRestore { at, ..target.record.clone() }).collect();
+        let hold = self.of_mounts(MountChange::Hold(held));
+        backups.transfers.advance_all(Vec::new(), hold).await?;
+
         let state = backups.context.store.view();
-        let volumes = Vec::from_iter(self.targets.iter().map(|target| &target.volume));
         let mut containers = BTreeSet::new();
-        for holder in volumes.iter().flat_map(|volume| holders(&state, volume)) {
+        for holder in self.holders(&state) {
             let is_up = holder.node.iter().all(|node| backups.context.liveness.health(node) != Health::Down);
             match state.service(&holder.service).filter(|service| service.spec.runs_once() && holder.is_live()) {
                 Some(job) if is_up => {
@@ -334,7 +226,7 @@ impl RestoreRun {
             }
         }
 
-        let services = placement::restarted(&state, &volumes);
+        let services = self.restarted(&state);
         for service in &services {
             // One that has failed for lack of its data gets another start, whatever its restart policy.
             let failed = convert::newest(service, &state)
@@ -357,8 +249,20 @@ impl RestoreRun {
 
     /// Makes sure that each node can exchange its directories, before any does.
     async fn confirm(&mut self) -> Result<(), Status> {
-        for link in self.targets.iter_mut().filter_map(|target| target.link.as_mut()) {
-            if self.is_resumable {
+        // Its node has counted as down for a moment. Agents look for the users of volumes, but not of host paths.
+        let state = self.operation.backups.context.store.view();
+        for target in &self.mounts {
+            if target.holders(&state).any(|holder| holder.node.as_ref() == Some(&target.node.id)) {
+                return Err(Status::aborted(format!("a container still has mount {}", target.record.name())));
+            }
+        }
+
+        let volumes = self.targets.iter_mut().map(|target| (&mut target.link, self.is_resumable));
+        let mounts = self.mounts.iter_mut().map(|target| (&mut target.link, true));
+        let links = Vec::from_iter(volumes.chain(mounts));
+        for (link, confirms) in links {
+            let Some(link) = link else { continue };
+            if confirms {
                 link.proceed().await;
                 link.ready().await?;
             } else {
@@ -368,12 +272,11 @@ impl RestoreRun {
         Ok(())
     }
 
-    /// Does what a later attempt would not know of.
-    async fn leave_lost_nodes(&mut self) -> Result<(), Status> {
-        // Their containers have the old directory at most, so nothing need wait for their end.
+    /// Also does what a later attempt would not know of.
+    async fn decide(&mut self) -> Result<(), Status> {
+        // They are on lost nodes, and have the old directory at most, so nothing need wait for their end.
         let state = self.operation.backups.context.store.view();
-        let lost = self.targets.iter().flat_map(|target| holders(&state, &target.volume));
-        let lost: BTreeSet<_> = lost.map(|holder| holder.id.clone()).collect();
+        let lost: BTreeSet<_> = self.holders(&state).iter().map(|holder| holder.id.clone()).collect();
         let mut changes: Vec<_> = lost.into_iter().map(|id| Change::DeleteContainer { id }).collect();
         let gone = self.gone.iter().filter(|id| state.is_unreported(id));
         changes.extend(gone.map(|id| Change::DeleteNode { id: id.clone() }));
@@ -381,28 +284,26 @@ impl RestoreRun {
             self.operation.commit(changes).await?;
         }
 
-        let mut empty: Vec<_> = self.targets.extract_if(.., |target| target.source.is_none()).collect();
-        let completions = empty.iter_mut().filter_map(RestoreTarget::completion).collect();
-        self.operation.backups.transfers.advance_all(completions).await
-    }
-
-    async fn decide(&mut self) -> Result<(), Status> {
-        if !self.is_resumable {
-            return Ok(());
-        }
-        let decisions = self.targets.iter_mut().filter_map(|target| target.decision(&self.record.id)).collect();
-        self.operation.backups.transfers.advance_all(decisions).await
+        let of_mounts = self.of_mounts(MountChange::Decide(self.record.id.clone()));
+        let decided = self.targets.iter_mut().filter(|target| self.is_resumable || target.source.is_none());
+        let decisions = decided.filter_map(|target| target.decision(&self.record.id)).collect();
+        self.operation.backups.transfers.advance_all(decisions, of_mounts).await?;
+        self.targets.retain(|target| target.source.is_some());
+        Ok(())
     }
 
     async fn exchange(&mut self) -> Result<(), Status> {
-        let exchanges: Vec<_> = self.targets.iter_mut().map(RestoreTarget::exchange).collect();
-        join_all(exchanges).await.into_iter().collect::<Result<(), _>>()?;
+        let volumes: Vec<_> = self.targets.iter_mut().map(RestoreTarget::exchange).collect();
+        let mounts: Vec<_> = self.mounts.iter_mut().map(MountTarget::exchange).collect();
+        let (volumes, mounts) = tokio::join!(join_all(volumes), join_all(mounts));
+        volumes.into_iter().chain(mounts).collect::<Result<(), _>>()?;
+
+        let of_mounts = self.of_mounts(MountChange::Complete(self.record.id.clone()));
         let completions = self.targets.iter_mut().filter_map(RestoreTarget::completion).collect();
-        self.operation.backups.transfers.advance_all(completions).await
+        self.operation.backups.transfers.advance_all(completions, of_mounts).await
     }
 
     async fn finish(&mut self) -> Result<(), Status> {
-        self.leave_lost_nodes().await?;
         self.decide().await?;
         if let Err(failure) = self.exchange().await {
             let next = if self.is_resumable { RESUMED } else { "some volumes may be restored: repeat it with --force" };

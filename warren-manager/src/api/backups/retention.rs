@@ -11,7 +11,7 @@ use warren_spec::Stack;
 
 use crate::{
     control::schedule::time_zone,
-    state::{State, time_of},
+    state::{SavedMount, State, time_of},
 };
 
 /// The record of a backup that has stored nothing stays while it is one of so many last ones.
@@ -31,13 +31,15 @@ pub(super) fn expired(state: &State, settings: &v1::BackupSettings) -> BTreeSet<
 
     let mut by_volume = BTreeMap::<_, Vec<_>>::new();
     for backup in state.own_backups() {
-        for copy in backup.volumes.iter().filter(|copy| !copy.snapshot.is_empty()) {
+        for copy in backup.parts().filter(|copy| !copy.snapshot.is_empty()) {
             by_volume.entry(&copy.name).or_default().push(backup);
         }
     }
-    for (name, series) in by_volume {
-        let (stack, name) = Stack::split(name);
-        let exists = state.volume_named(&stack, name).is_some();
+    let mounts: Vec<_> = state.stacks_with_saved_mounts().iter().flat_map(|stack| state.saved_mounts(stack)).collect();
+    let mount_names: BTreeSet<_> = mounts.iter().map(SavedMount::name).collect();
+    for (qualified, series) in by_volume {
+        let (stack, name) = Stack::split(qualified);
+        let exists = state.volume_named(&stack, name).is_some() || mount_names.contains(qualified);
         // Those of a deleted volume stay for as far back as there are others.
         let selected = select(&series, rules, &zone).into_iter();
         kept.extend(selected.filter(|backup| exists || Some(time_of(backup.started_at)) >= horizon));
@@ -47,6 +49,7 @@ pub(super) fn expired(state: &State, settings: &v1::BackupSettings) -> BTreeSet<
 
     let mut kept: BTreeSet<_> = kept.into_iter().map(|backup| &backup.id).collect();
     kept.extend(state.catalogue().unfinished.values().map(|restore| &restore.backup_id));
+    kept.extend(mounts.iter().flat_map(|mount| &mount.source).map(|source| &source.backup.id));
     // This cluster may be the rehearsal of a restore, and the other one still need what it has made.
     let lineage = state.lineage();
     state

@@ -16,6 +16,8 @@ use warren_spec::Stack;
 use super::{
     RunningOperation,
     groups::{self, VolumeGroup},
+    mounts,
+    outcome::{GroupOutcome, mark_predecessors},
     quiesce::{Quiescence, suspend_verdicts},
     retention, setup,
 };
@@ -32,7 +34,7 @@ use crate::{
         repository::{BLOBS, CACHE, STATE, STATE_TAG, VOLUMES_TAG, tags},
     },
     ids::NodeId,
-    state::{BackupChange, Change, Node, SCHEMA_19, State, Volume, duration, time_of},
+    state::{BackupChange, Change, MountRestore, Node, State, Volume},
     trust::backup_keys::BackupKeys,
 };
 
@@ -111,7 +113,8 @@ fn included(state: &State) -> impl Iterator<Item = &Arc<Volume>> {
 
 fn included_stacks(state: &State, only: Option<&Stack>) -> Result<BTreeSet<Stack>, Error> {
     let with_data = included(state).filter(|volume| volume.node.is_some() || volume.is_locked());
-    let all: BTreeSet<_> = with_data.map(|volume| volume.stack.clone()).collect();
+    let mut all: BTreeSet<_> = with_data.map(|volume| volume.stack.clone()).collect();
+    all.extend(mounts::stacks(state).into_iter().filter(|stack| !mounts::included(state, stack).is_empty()));
     match only {
         None => Ok(all),
         Some(stack) if all.contains(stack) => Ok([stack.clone()].into()),
@@ -155,7 +158,8 @@ impl BackupRun {
         let mut turns = BTreeMap::new();
         for stack in stacks {
             let own = included(&state).filter(|volume| volume.stack == *stack);
-            let names = own.map(|volume| volume.qualified_name()).collect();
+            let mut names = mounts::turn_names(mounts::included(&state, stack).iter().map(|written| &written.mount));
+            names.extend(own.map(|volume| volume.qualified_name()));
             let turn =
                 self.operation.backups.transfers.turns.try_take(VolumeOperation::Backup, &names, Duration::ZERO)?;
             turns.extend(turn.map(|turn| (stack.clone(), Arc::new(turn))));
@@ -165,10 +169,19 @@ impl BackupRun {
 
     async fn save_stacks(&mut self, turns: BTreeMap<Stack, Arc<Turn>>) {
         let before = self.state();
+        let read_at = self.operation.backups.context.store.now();
         let saving: Vec<_> = queues(&before, turns).map(|(node, queue)| self.save_node(node, queue)).collect();
         let saved: Vec<_> = stream::iter(saving).buffer_unordered(AT_ONCE).concat().await;
-        saved.into_iter().for_each(|(group, report)| self.add(&before, &group, report));
-        self.record.volumes.sort_by(|one, other| one.name.cmp(&other.name));
+        let after = self.state();
+        for (group, report) in saved {
+            GroupOutcome { before: &before, after: &after, read_at, group: &group, report: &report }
+                .add_to(&mut self.record);
+            self.drafts.extend(report.drafts);
+        }
+        mark_predecessors(&mut self.record.mounts);
+        for parts in [&mut self.record.volumes, &mut self.record.mounts] {
+            parts.sort_by(|one, other| one.name.cmp(&other.name));
+        }
     }
 
     async fn commit(&self) -> Result<(), Status> {
@@ -182,7 +195,7 @@ impl BackupRun {
     /// Returns its record as it is if nothing more happens.
     fn concluded(&self) -> v1::Backup {
         let record = &self.record;
-        let has_volumes = record.volumes.iter().any(|volume| !volume.snapshot.is_empty());
+        let has_volumes = record.parts().any(|volume| !volume.snapshot.is_empty());
         let state = match record.failure() {
             None => BackupState::Succeeded,
             Some(_) if has_volumes || record.error.is_empty() => BackupState::Partial,
@@ -193,12 +206,12 @@ impl BackupRun {
     }
 
     /// Backs up one group after another, so that one service at most is paused for a node's disk and link.
-    async fn save_node(&self, node: &NodeId, queue: GroupQueue) -> Vec<(VolumeGroup, v1::SaveReport)> {
+    async fn save_node(&self, node: NodeId, queue: GroupQueue) -> Vec<(VolumeGroup, v1::SaveReport)> {
         let state = self.state();
         let mut lasting_failure = None;
         let mut saved = Vec::new();
         for (group, turn) in queue {
-            let outcome = match (lasting_failure.clone(), state.node(node)) {
+            let outcome = match (lasting_failure.clone(), state.node(&node)) {
                 (Some(error), _) => Err(error),
                 (None, None) => Err("its node was removed".to_owned()),
                 (None, Some(node)) => match turn.unless_interrupted(self.save_group(node, &group)).await {
@@ -217,6 +230,10 @@ impl BackupRun {
 
     async fn save_group(&self, node: &Node, group: &VolumeGroup) -> Result<v1::SaveReport, Status> {
         group.volumes.iter().try_for_each(|volume| rules::check_whole(&self.state(), volume))?;
+        let is_own = |restore: &&MountRestore| group.mounts.iter().any(|own| own.mount.key() == restore.mount.key());
+        if let Some(restore) = self.state().half_restored_mounts().find(is_own) {
+            return Err(Status::failed_precondition(format!("the restore of {} has not finished", restore.name())));
+        }
         let backups = &self.operation.backups;
         let hostname = &node.description.hostname;
         let task = v1::BackupTask {
@@ -228,7 +245,7 @@ impl BackupRun {
             Some(report) => report,
             None => tokio::select! {
                 biased;
-                never = suspend_verdicts(backups, &group.volumes[0].stack) => match never {},
+                never = suspend_verdicts(backups, &group.stack) => match never {},
                 report = self.pause(&mut link, group, node) => report?,
             },
         };
@@ -238,8 +255,8 @@ impl BackupRun {
         if !report.drafts.iter().all(is_id) || !(report.snapshot.is_empty() || is_id(&report.snapshot)) {
             return Err(link.unexpected());
         }
-        if !report.error.is_empty() {
-            report.error = format!("node {hostname}: {:.MAX_ERROR$}", report.error);
+        for error in report.refused.values_mut().chain([&mut report.error]).filter(|error| !error.is_empty()) {
+            *error = format!("node {hostname}: {error:.MAX_ERROR$}");
         }
         Ok(report)
     }
@@ -256,45 +273,6 @@ impl BackupRun {
                 return Ok(v1::SaveReport { pause: outage.map(Into::into).or(report.pause), ..report });
             }
         }
-    }
-
-    /// `before` is the state at the start of the backup.
-    fn add(&mut self, before: &State, group: &VolumeGroup, report: v1::SaveReport) {
-        let state = self.state();
-        let mut not_dumped: Vec<_> = group.services.iter().map(|service| service.qualified_name()).collect();
-        not_dumped.retain(|service| state.schema() >= SCHEMA_19 && report.not_dumped.contains(service));
-        for volume in &group.volumes {
-            let node = volume.node.as_ref().and_then(|node| state.node(node));
-            let mut copy = v1::VolumeBackup {
-                name: volume.qualified_name(),
-                hostname: node.map(|node| node.description.hostname.clone()).unwrap_or_default(),
-                error: report.error.clone(),
-                labels: volume.labels.clone(),
-                exclusive: volume.exclusive,
-                not_dumped: not_dumped.clone(),
-                pause: report.pause.map(|pause| duration(&pause).into()),
-                ..Default::default()
-            };
-            let had_data = || {
-                let exists = state.volume_named(&volume.stack, &volume.name).is_some_and(|now| now.id == volume.id);
-                exists && state.last_backup_of(volume).is_some_and(|last| time_of(last.started_at) > volume.created_at)
-            };
-            match report.bytes.get(volume.id.as_str()) {
-                _ if !report.error.is_empty() => {}
-                Some(&bytes) => {
-                    let live =
-                        report.changed && group.is_live(volume) && (before.is_held(volume) || state.is_held(volume));
-                    copy = v1::VolumeBackup { snapshot: report.snapshot.clone(), bytes, live, ..copy };
-                }
-                None if had_data() => copy.error = format!("node {} no longer has its data", copy.hostname),
-                // No container has mounted it yet.
-                None => continue,
-            }
-            self.record.bytes = self.record.bytes.saturating_add(copy.bytes);
-            self.record.volumes.push(copy);
-        }
-        self.record.added_bytes = self.record.added_bytes.saturating_add(report.added_bytes);
-        self.drafts.extend(report.drafts);
     }
 
     async fn save_state(&mut self) -> Result<(), Error> {
@@ -382,18 +360,26 @@ impl BackupRun {
     }
 }
 
-/// Divides the volumes of some stacks among their nodes.
-fn queues(state: &State, turns: BTreeMap<Stack, Arc<Turn>>) -> impl Iterator<Item = (&NodeId, GroupQueue)> {
+/// Divides the volumes and mounts of some stacks among their nodes.
+fn queues(state: &State, turns: BTreeMap<Stack, Arc<Turn>>) -> impl Iterator<Item = (NodeId, GroupQueue)> {
     let mut by_node = BTreeMap::<_, Vec<_>>::new();
     for volume in included(state).filter(|volume| turns.contains_key(&volume.stack)) {
         if let Some(node) = &volume.node {
             by_node.entry(node).or_default().push(volume);
         }
     }
-    by_node.into_iter().map(move |(node, volumes)| {
+    let mut by_node: BTreeMap<_, _> =
+        by_node.into_iter().map(|(node, volumes)| (node.clone(), groups::of(state, volumes))).collect();
+    for stack in turns.keys() {
+        for mount in mounts::included(state, stack) {
+            groups::add_mount(by_node.entry(mount.node()).or_default(), stack, mount);
+        }
+    }
+
+    by_node.into_iter().map(move |(node, groups)| {
         let mut queue = GroupQueue::new();
-        for group in groups::of(state, volumes) {
-            let turn = Arc::clone(&turns[&group.volumes[0].stack]);
+        for group in groups {
+            let turn = Arc::clone(&turns[&group.stack]);
             queue.push((group, turn));
         }
         // A command that hangs must not delay the others.

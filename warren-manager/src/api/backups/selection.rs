@@ -1,10 +1,13 @@
 //! Which volumes a request restores, and from which backups. It also checks that the caller may do so.
 
+mod mounts;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use warren_proto::v1;
 use warren_spec::Stack;
 
+pub(super) use self::mounts::ChosenMount;
 use super::setup;
 use crate::{
     api::{
@@ -13,14 +16,18 @@ use crate::{
         volumes::transfers::rules,
     },
     confinement,
+    ids::NodeId,
     messages::validate::Invalid,
-    state::{State, Volume, time_of},
+    state::{State, Volume, VolumeSource, stack_of, time_of},
 };
 
 /// What to restore.
 #[derive(Debug, Default)]
 pub(super) struct RestoreChoice {
     pub(super) volumes: Vec<ChosenVolume>,
+    pub(super) mounts: Vec<ChosenMount>,
+    /// The mounts that it leaves out, each with the reason.
+    pub(super) omitted: Vec<String>,
     /// Whether they are the lost volumes of all stacks.
     pub(super) is_recovery: bool,
     pub(super) warnings: Vec<String>,
@@ -31,14 +38,8 @@ pub(super) struct RestoreChoice {
 pub(super) struct ChosenVolume {
     pub(super) stack: Stack,
     pub(super) name: String,
-    /// `None` for a lost volume that never has backups. It only gets another node.
+    /// `None` for a lost volume that never has backups, or has them as a host path. It only gets another node.
     pub(super) source: Option<VolumeSource>,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct VolumeSource {
-    pub(super) backup: Arc<v1::Backup>,
-    pub(super) copy: v1::VolumeBackup,
 }
 
 struct Chooser<'a> {
@@ -46,18 +47,29 @@ struct Chooser<'a> {
     request: &'a v1::RestoreBackupRequest,
     /// Those that the request allows: this cluster's before those of others, and each newest first.
     backups: Vec<&'a Arc<v1::Backup>>,
+    /// The nodes that are up.
+    up: &'a BTreeSet<NodeId>,
     choice: RestoreChoice,
 }
 
 pub(super) fn choose(
     state: &State,
     request: &v1::RestoreBackupRequest,
-    is_lost: impl Fn(&Volume) -> bool,
+    up: &BTreeSet<NodeId>,
 ) -> Result<RestoreChoice, Error> {
+    let is_lost = |volume: &Volume| volume.node.as_ref().is_some_and(|node| !up.contains(node));
     let scope = Scope::new(&request.stack, request.stack.is_empty())?;
     let stack = if let Scope::One(stack) = &scope { stack.clone() } else { Stack::DEFAULT };
     let from = Some(&request.from_stack).filter(|name| !name.is_empty()).map(|name| lookup::stack(name)).transpose()?;
-    let named: BTreeSet<_> = request.volumes.iter().map(|reference| stack.resolve(reference)).collect();
+    let named: BTreeSet<_> = request
+        .volumes
+        .iter()
+        .map(
+            |reference| {
+                if is_mount(reference) { (stack_of(reference), reference.as_str()) } else { stack.resolve(reference) }
+            },
+        )
+        .collect();
     named.iter().try_for_each(|(stack, _)| lookup::stack(stack.as_str()).map(drop))?;
     // With `from_stack`, it is easily meant as the source, which would then be replaced.
     let is_misplaced = |own: &Stack| *own != stack && (!request.stack.is_empty() || from.as_ref() == Some(own));
@@ -66,29 +78,45 @@ pub(super) fn choose(
         return Err(Invalid::new("volumes", why).into());
     }
     setup(state)?;
-    let mut chooser = Chooser::new(state, request)?;
+    let mut chooser = Chooser::new(state, request, up)?;
 
     let lost: Vec<_> = state.volumes().filter(|volume| scope.includes(&volume.stack) && is_lost(volume)).collect();
+    let lost_mounts = chooser.lost_mounts(&scope);
+    // Lost project files never need `force`, and may be a mere cache.
+    let has_lost_paths = lost_mounts.iter().any(|lost| lost.mount.host_path && chooser.is_recoverable(lost));
     let of_stack = chooser.volumes_in(from.as_ref().unwrap_or(&stack));
     // `force` must never turn the restore of a lost volume into that of healthy ones.
-    let has_losses = !lost.is_empty() || (scope.is_everything() && state.unreported_node().is_some());
-    let replaces_stack =
-        request.force && !request.stack.is_empty() && !lost.iter().any(|volume| has_backup(state, volume));
+    let has_losses =
+        !lost.is_empty() || !lost_mounts.is_empty() || (scope.is_everything() && state.unreported_node().is_some());
+    let replaces_stack = request.force
+        && !request.stack.is_empty()
+        && !has_lost_paths
+        && !lost.iter().any(|volume| has_backup(state, volume));
     let wants_lost = from.is_none() && has_losses && !replaces_stack;
     if !named.is_empty() {
         for (stack, name) in named {
-            chooser.add(&stack, name, from.as_ref().unwrap_or(&stack))?;
+            let from = from.as_ref().unwrap_or(&stack);
+            if is_mount(name) {
+                chooser.add_named_mounts(&stack, name, from)?;
+            } else {
+                chooser.add(&stack, name, from)?;
+            }
         }
     } else if wants_lost {
+        chooser.add_lost_mounts(lost_mounts);
         chooser.add_lost(&lost)?;
         chooser.choice.is_recovery = scope.is_everything();
-        if request.force && !chooser.choice.volumes.is_empty() {
-            chooser.warn("only the lost volumes are restored: for the others, run it again with --stack".to_owned());
+        if request.force && (!chooser.choice.mounts.is_empty() || !chooser.choice.volumes.is_empty()) {
+            chooser.warn(
+                "only the lost volumes are restored; run again with --stack, it replaces all data of that stack"
+                    .to_owned(),
+            );
         }
     } else {
         lookup::stack(stack.as_str())?;
         let from = from.as_ref().unwrap_or(&stack);
-        if of_stack.is_empty() {
+        chooser.add_mounts_of(&stack, from);
+        if of_stack.is_empty() && chooser.choice.mounts.is_empty() && chooser.choice.omitted.is_empty() {
             let losses = if request.stack.is_empty() && lost.is_empty() {
                 "no node with volumes counts as down, and "
             } else {
@@ -112,6 +140,10 @@ pub(super) fn choose(
     Ok(chooser.finish())
 }
 
+fn is_mount(reference: &str) -> bool {
+    reference.contains(':')
+}
+
 impl VolumeSource {
     fn find(backup: &Arc<v1::Backup>, name: &str) -> Option<Self> {
         Some(Self { copy: backup.copy_of(name)?.clone(), backup: Arc::clone(backup) })
@@ -119,7 +151,7 @@ impl VolumeSource {
 }
 
 impl<'a> Chooser<'a> {
-    fn new(state: &'a State, request: &'a v1::RestoreBackupRequest) -> Result<Self, Error> {
+    fn new(state: &'a State, request: &'a v1::RestoreBackupRequest, up: &'a BTreeSet<NodeId>) -> Result<Self, Error> {
         let fits = |backup: &&Arc<v1::Backup>| {
             backup.ended_at.is_some_and(|ended| request.at.is_none_or(|at| ended.seconds <= at.seconds))
                 && backup.id.starts_with(&request.backup_id)
@@ -130,7 +162,7 @@ impl<'a> Chooser<'a> {
         match backups.len() {
             0 if !name.is_empty() => Err(Error::NotFound { kind, name }),
             2.. if !name.is_empty() => Err(Error::Ambiguous { kind, name }),
-            _ => Ok(Self { state, request, backups, choice: RestoreChoice::default() }),
+            _ => Ok(Self { state, request, backups, up, choice: RestoreChoice::default() }),
         }
     }
 
@@ -146,8 +178,8 @@ impl<'a> Chooser<'a> {
 
     /// Whether the backups have volumes outside of the stack `default`.
     fn has_other_stacks(&self) -> bool {
-        let mut volumes = self.state.catalogue().backups.iter().flat_map(|backup| &backup.volumes);
-        volumes.any(|volume| !Stack::split(&volume.name).0.is_default())
+        let mut volumes = self.state.catalogue().backups.iter().flat_map(|backup| backup.parts());
+        volumes.any(|volume| !stack_of(&volume.name).is_default())
     }
 
     fn source(&self, stack: &Stack, name: &str) -> Option<VolumeSource> {
@@ -183,13 +215,7 @@ impl<'a> Chooser<'a> {
                 found.node.description.hostname
             )));
         }
-        if source.copy.live {
-            self.warn(format!("volume {qualified} was copied without a pause: a dump in it is consistent, the files of a database are not"));
-        }
-        self.choice.warnings.extend(source.copy.dump_warning());
-        if source.backup.foreign {
-            self.warn(format!("the backup of volume {qualified} is of another cluster, {}", source.backup.cluster_id));
-        }
+        self.warn_of(&format!("volume {qualified}"), &source);
         // After a restore from an old file, the lost cluster's last backups count as another's.
         let is_later = |backup: &&&Arc<v1::Backup>| time_of(backup.ended_at) > time_of(source.backup.ended_at);
         if let Some(later) = self
@@ -207,13 +233,25 @@ impl<'a> Chooser<'a> {
         Ok(())
     }
 
+    fn warn_of(&mut self, label: &str, source: &VolumeSource) {
+        if source.copy.live {
+            self.warn(format!(
+                "{label} was copied without a pause: a dump in it is consistent, the files of a database are not"
+            ));
+        }
+        self.choice.warnings.extend(source.copy.dump_warning());
+        if source.backup.foreign {
+            self.warn(format!("the backup of {label} is of another cluster, {}", source.backup.cluster_id));
+        }
+    }
+
     fn add_lost(&mut self, volumes: &[&Arc<Volume>]) -> Result<(), Error> {
         for volume in volumes {
             let Volume { stack, name, .. } = volume.as_ref();
             let last = self.state.last_backup_of(volume);
             let is_disposable = volume.options.get("type").is_some_and(|kind| kind == "tmpfs")
                 || (volume.is_directory() && setup(self.state)?.excludes(volume) && last.is_none());
-            if is_disposable {
+            if is_disposable || self.choice.mounts.iter().any(|chosen| chosen.is_path_of(volume)) {
                 confinement::protected(self.state, stack).check_volume(volume)?;
                 self.choice.volumes.push(ChosenVolume { stack: stack.clone(), name: name.clone(), source: None });
             } else if volume.is_directory() && self.source_for(stack, name, stack).is_ok() {
@@ -232,7 +270,8 @@ impl<'a> Chooser<'a> {
     fn finish(mut self) -> RestoreChoice {
         let sources =
             self.choice.volumes.iter().filter_map(|volume| Some((&volume.stack, &volume.source.as_ref()?.backup.id)));
-        let used = Vec::from_iter(BTreeSet::from_iter(sources));
+        let of_mounts = self.choice.mounts.iter().map(|chosen| (&chosen.stack, &chosen.source.backup.id));
+        let used = Vec::from_iter(BTreeSet::from_iter(sources.chain(of_mounts)));
         let mixed = used.chunk_by(|one, other| one.0 == other.0).filter(|backups| backups.len() > 1);
         self.choice
             .warnings

@@ -1,3 +1,5 @@
+mod mounts;
+
 use std::collections::BTreeSet;
 
 use warren_proto::v1::BackupMode;
@@ -7,7 +9,7 @@ use crate::{
     clock::Timestamp,
     data::backup::revive,
     state::{
-        ImageChange, ImageContent, Service, Volume,
+        ImageChange, ImageContent, Service, TransferStep, Volume,
         tests::{apply, enable_backups, founded, nightly_backup, node, put, service, volume},
     },
 };
@@ -74,7 +76,7 @@ fn what_the_former_cluster_stores_later_is_neither_deleted_nor_preferred() {
         apply(&mut rehearsal, [Change::Backup(BackupChange::Import(found.clone()))]);
         assert_eq!(retention::expired(&rehearsal, &v1::BackupSettings::default()), BTreeSet::new());
         assert_eq!(restored(&rehearsal, &v1::RestoreBackupRequest::default(), "").expect("a choice"), [preferred]);
-        let choice = selection::choose(&rehearsal, &v1::RestoreBackupRequest::default(), |_| false).expect("a choice");
+        let choice = choose(&rehearsal, &v1::RestoreBackupRequest::default(), "").expect("a choice");
         assert_eq!(choice.warnings.concat().contains("use --backup 2"), preferred == "a0");
     }
 }
@@ -122,7 +124,7 @@ fn a_restore_takes_each_volumes_last_good_backup_and_by_default_only_lost_ones()
     let mut state = cluster(&["a", "b"]);
     apply(&mut state, [nightly_backup(0, &["a", "b"]), nightly_backup(1, &["a", "!b"])]);
     let chosen = |request: v1::RestoreBackupRequest, lost: &str| {
-        let choice = selection::choose(&state, &request, |volume: &Volume| volume.name == lost).expect("a choice");
+        let choice = choose(&state, &request, lost).expect("a choice");
         let volumes =
             choice.volumes.into_iter().map(|volume| volume.name + &volume.source.expect("a backup").backup.id);
         Vec::from_iter(volumes.chain(choice.warnings))
@@ -146,9 +148,18 @@ fn a_list_has_nothing_of_other_stacks() {
     assert!(!format!("{list:?}").contains("rival"));
 }
 
+fn choose(state: &State, request: &v1::RestoreBackupRequest, lost: &str) -> Result<selection::RestoreChoice, Error> {
+    let mut state = state.clone();
+    if let Some(volume) = state.volume_named(&Default::default(), lost).cloned() {
+        let placed = Change::transfer(&volume, TransferStep::Restored("lost".into()));
+        apply(&mut state, [Change::PutNode(Box::new(node("lost", 1, 1))), placed]);
+    }
+    selection::choose(&state, request, &BTreeSet::new())
+}
+
 /// Returns the volumes of a restore with their backups, while one is lost.
 fn restored(state: &State, request: &v1::RestoreBackupRequest, lost: &str) -> Result<Vec<String>, String> {
-    let choice = selection::choose(state, request, |volume| volume.name == lost).map_err(|error| error.to_string())?;
+    let choice = choose(state, request, lost).map_err(|error| error.to_string())?;
     let shown = |volume: selection::ChosenVolume| {
         volume.name + volume.source.as_ref().map_or(" empty", |source| &source.backup.id)
     };

@@ -3,14 +3,15 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use warren_proto::v1::{self, BackupState, Problem, Severity};
-use warren_spec::coarse;
+use warren_spec::{Stack, coarse};
 
 use super::problem::ProblemSubject;
 use crate::{
     api::lookup::Scope,
     clock::Timestamp,
     control::schedule::Schedule,
-    state::{BackupSetup, State, time_of},
+    ids::NodeId,
+    state::{BackupSetup, SavedMount, State, Volume, stack_of, time_of},
 };
 
 /// A backup may take as long as the last one, and the schedule's interval within these bounds.
@@ -19,20 +20,52 @@ const MAX_GRACE: Duration = Duration::from_secs(6 * 3600);
 /// How long a failed restore is a problem, unless it is repeated.
 const FAILED_RESTORE: Duration = Duration::from_secs(3600);
 
+/// A volume or a mount.
+struct StoredData {
+    kind: &'static str,
+    /// As in the catalogue.
+    name: String,
+    is_lost: bool,
+    /// Earlier attempts to back up a mount of its name were for another one.
+    since: Timestamp,
+}
+
+impl StoredData {
+    fn volume(state: &State, volume: &Volume) -> Self {
+        Self {
+            kind: "volume",
+            name: volume.qualified_name(),
+            is_lost: state.is_lost(volume),
+            since: Timestamp::default(),
+        }
+    }
+
+    fn mount(state: &State, name: String, node: &NodeId) -> Self {
+        Self { kind: "mount", name, is_lost: state.is_absent(node), since: Timestamp::default() }
+    }
+
+    fn subject(&self) -> ProblemSubject {
+        let name = self.name.split_once(':').map_or_else(|| Stack::split(&self.name).1, |(_, name)| name);
+        ProblemSubject::new(self.kind, &stack_of(&self.name), name)
+    }
+
+    fn advice(&self, command: &str) -> String {
+        format!("run `warren backup {command} --stack {}`", stack_of(&self.name))
+    }
+}
+
 pub(super) fn problems(state: &State, scope: &Scope, now: Timestamp) -> Vec<Problem> {
     let mut problems = Vec::new();
-    for volume in state.half_restored().filter(|volume| scope.includes(&volume.stack)) {
+    for data in half_restored(state).filter(|data| scope.includes(&stack_of(&data.name))) {
         let next_step = match &state.catalogue().setup {
             None => "turn backups on again, or see `warren backup cancel --help`".to_owned(),
-            Some(_) if state.is_lost(volume) => format!("run `warren backup restore --stack {}`", volume.stack),
+            Some(_) if data.is_lost => data.advice("restore"),
             Some(_) => {
                 "remove the cause that `warren backup ls` shows, or see `warren backup cancel --help`".to_owned()
             }
         };
-        let subject = ProblemSubject::new("volume", &volume.stack, &volume.name).advise(next_step);
-        let message =
-            format!("the restore of volume {} has not finished, so its services wait", volume.qualified_name());
-        problems.push(subject.has("restore_unfinished", Severity::Critical, message));
+        let message = format!("the restore of {} {} has not finished, so its services wait", data.kind, data.name);
+        problems.push(data.subject().advise(next_step).has("restore_unfinished", Severity::Critical, message));
     }
 
     let Some(setup) = &state.catalogue().setup else { return problems };
@@ -40,7 +73,45 @@ pub(super) fn problems(state: &State, scope: &Scope, now: Timestamp) -> Vec<Prob
         problems.extend(of_cluster(state, setup, now));
     }
     problems.extend(of_volumes(state, setup, scope, now));
+    problems.extend(missed_mounts(state, scope).iter().filter_map(|saved| left_behind(state, saved)));
     problems
+}
+
+fn half_restored(state: &State) -> impl Iterator<Item = StoredData> {
+    let mounts = state.half_restored_mounts().map(|restore| StoredData::mount(state, restore.name(), &restore.node()));
+    state.half_restored().map(|volume| StoredData::volume(state, volume)).chain(mounts)
+}
+
+/// Returns what backups should include, with the id and the end of each one's last backup.
+fn included(state: &State, setup: &BackupSetup, scope: &Scope) -> Vec<(StoredData, Option<(String, Timestamp)>)> {
+    let dated = |backup: &v1::Backup| (backup.id.clone(), time_of(backup.ended_at));
+    let volumes = state.volumes().filter(|volume| scope.includes(&volume.stack) && !setup.excludes(volume));
+    let mut found: Vec<_> =
+        volumes.map(|volume| (StoredData::volume(state, volume), state.last_backup_of(volume).map(dated))).collect();
+    for saved in missed_mounts(state, scope) {
+        let last = saved.source.as_ref().map(|source| dated(&source.backup));
+        found.push((StoredData { since: saved.since, ..StoredData::mount(state, saved.name(), &saved.node()) }, last));
+    }
+    found
+}
+
+/// Returns the mounts that would be missed.
+fn missed_mounts(state: &State, scope: &Scope) -> Vec<SavedMount> {
+    let stacks = state.stacks_with_saved_mounts().into_iter().filter(|stack| scope.includes(stack));
+    stacks.flat_map(|stack| state.saved_mounts(&stack)).filter(|saved| state.is_missed(saved)).collect()
+}
+
+/// The return of a node does not bring back the replicas that have left it.
+fn left_behind(state: &State, saved: &SavedMount) -> Option<Problem> {
+    let name = saved.name();
+    let data = StoredData::mount(state, name.clone(), &saved.node());
+    let stray = state.stray_replica(saved).filter(|_| !data.is_lost && saved.source.is_some())?;
+    let next_step = format!(
+        "to return to it, run `warren backup run --keep-all --wait` and `warren backup restore --force --volume {name}`; \
+         to give it up, `warren backup enable --exclude {name}`"
+    );
+    let message = format!("{} runs on another node than its mount {name}", stray.qualified_service_name());
+    Some(data.subject().advise(next_step).has("mount_left_behind", Severity::Warning, message))
 }
 
 fn of_cluster(state: &State, setup: &BackupSetup, now: Timestamp) -> Vec<Problem> {
@@ -86,43 +157,34 @@ fn of_volumes(state: &State, setup: &BackupSetup, scope: &Scope, now: Timestamp)
     let mut last_attempts = BTreeMap::new();
     // Also the one that is running.
     for backup in state.catalogue().backups.iter().rev().filter(|backup| !backup.foreign) {
-        for copy in &backup.volumes {
+        for copy in backup.parts() {
             last_attempts.entry(&copy.name).or_insert((backup, copy));
         }
     }
     let restores = state.catalogue().restores.iter();
-    let last_restores = BTreeMap::from_iter(
-        restores.flat_map(|restore| restore.volumes.iter().map(move |volume| (&volume.name, restore))),
-    );
+    let last_restores =
+        BTreeMap::from_iter(restores.flat_map(|restore| restore.parts().map(move |volume| (&volume.name, restore))));
 
     let mut problems = Vec::new();
-    for volume in state.volumes().filter(|volume| scope.includes(&volume.stack) && !setup.excludes(volume)) {
-        let name = volume.qualified_name();
-        let mut report = |kind, message, command| {
-            let next_step = format!("run `warren backup {command} --stack {}`", volume.stack);
-            let subject = ProblemSubject::new("volume", &volume.stack, &volume.name).advise(next_step);
-            problems.push(subject.has(kind, Severity::Warning, message));
+    for (data, last_backup) in included(state, setup, scope) {
+        let StoredData { kind: noun, name, .. } = &data;
+        let mut report = |kind: &str, message, command| {
+            problems.push(data.subject().advise(data.advice(command)).has(kind, Severity::Warning, message));
         };
-        if state.is_lost(volume)
-            && let Some(backup) = state.last_backup_of(volume)
+        if let Some((id, ended)) = last_backup.filter(|_| data.is_lost) {
+            let age = coarse(now.since(ended));
+            let message = format!("the node of {noun} {name} is down or removed; its backup {id} is {age} old");
+            report(&format!("{noun}_lost"), message, "restore --dry-run");
+        } else if let Some((backup, copy)) =
+            last_attempts.get(name).filter(|(_, copy)| !copy.error.is_empty() && time_of(copy.read_at) >= data.since)
         {
-            let age = coarse(now.since(time_of(backup.ended_at)));
-            let message =
-                format!("the node of volume {name} is down or removed; its backup {} is {age} old", backup.id);
-            report("volume_lost", message, "restore --dry-run");
-        } else if let Some((backup, copy)) = last_attempts.get(&name).filter(|(_, copy)| !copy.error.is_empty()) {
-            // One problem of the cluster stands for all its volumes.
-            let is_told =
-                backup.state() == BackupState::Failed && backup.only_stack.is_empty() && scope.is_everything();
-            if !is_told {
-                report("backup_partial", format!("backup {} lacks volume {name}: {}", backup.id, copy.error), "run");
-            }
+            report("backup_partial", format!("backup {} lacks {noun} {name}: {}", backup.id, copy.error), "run");
         }
-        if let Some(restore) = last_restores.get(&name).filter(|restore| restore.state() == BackupState::Failed)
+        if let Some(restore) = last_restores.get(name).filter(|restore| restore.state() == BackupState::Failed)
             && now.since(time_of(restore.ended_at)) < FAILED_RESTORE
-            && state.unfinished_restore(volume).is_none()
+            && half_restored(state).all(|unfinished| unfinished.name != *name)
         {
-            report("restore_failed", format!("the restore of volume {name} has failed"), "ls");
+            report("restore_failed", format!("the restore of {noun} {name} has failed"), "ls");
         }
     }
     problems

@@ -7,6 +7,7 @@ use warren_proto::v1::{self, DeploymentStrategy, PlanAction, object::Spec};
 use warren_spec::Stack;
 
 use crate::{
+    api::backups::listing::uncovered_paths,
     api::{
         certificates::public_spec,
         secrets::restarted_and_signalled,
@@ -55,6 +56,9 @@ impl Outcome<'_> {
             let is_declared = |other: &Service| self.declared.contains(&other.spec.name);
             step.warnings.extend(second_writers::warnings(self.before, self.after, service, is_declared));
             step.warnings.extend(written_files::warnings(self.after, service));
+            step.warnings.extend(uncovered_paths(self.after, service).iter().map(|path| {
+                format!("backups do not include host path {path} of {}: to add host paths, run `warren backup enable --host-paths`", service.spec.name)
+            }));
         }
         step
     }

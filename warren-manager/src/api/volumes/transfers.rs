@@ -100,12 +100,16 @@ impl Transfers {
         self.commit_all(vec![Change::transfer(volume, step)]).await
     }
 
-    /// Commits the steps of several volumes, or none.
-    pub(in crate::api) async fn advance_all(&self, steps: Vec<(&mut VolumeLock, TransferStep)>) -> Result<(), Status> {
-        if steps.is_empty() {
+    /// Commits the steps of several volumes and other `changes`, or none.
+    pub(in crate::api) async fn advance_all(
+        &self,
+        steps: Vec<(&mut VolumeLock, TransferStep)>,
+        mut changes: Vec<Change>,
+    ) -> Result<(), Status> {
+        changes.extend(steps.iter().map(|(lock, step)| Change::transfer(&lock.volume, step.clone())));
+        if changes.is_empty() {
             return Ok(());
         }
-        let changes = steps.iter().map(|(lock, step)| Change::transfer(&lock.volume, step.clone())).collect();
         let version = self.commit_all(changes).await?;
         steps.into_iter().for_each(|(lock, _)| lock.volume.version = version);
         Ok(())
@@ -305,7 +309,9 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     let caller = Caller::of(&request)?.clone();
-    Ok(tokio::spawn(caller.during(handle(request.into_inner()))))
+    // It holds several states, and unoptimised code copies it on the stack at each step.
+    let work = Box::pin(handle(request.into_inner()));
+    Ok(tokio::spawn(caller.during(work)))
 }
 
 #[warren_handlers::handlers]

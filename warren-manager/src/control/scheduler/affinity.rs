@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::{Refusal, Round, Wanted, by_slot, host_ports};
 use crate::{
     ids::NodeId,
-    state::{Container, State, WrittenCopy, writable_copies},
+    state::{Container, MountRestore, State, WrittenCopy, writable_copies},
 };
 
 /// After this many failures in a row, a slot leaves its files on a node where its last container could not start.
@@ -29,14 +29,20 @@ impl Round {
     }
 
     fn decide(&mut self, state: &State, container: &Container, wanted: &Wanted) -> bool {
+        if state.restore_for(container).is_some_and(|restore| self.follow(restore, container, wanted)) {
+            return true;
+        }
         let mut copies = written_for(state, container, wanted);
         copies.retain(|copy| !cannot_start_on(state, container, &copy.node));
         if copies.is_empty() {
-            let home = has_root(state, container).or_else(|| may_have_files(state, container));
+            let home = has_root(state, container)
+                .or_else(|| has_saved_path(state, container))
+                .or_else(|| may_have_files(state, container));
             return home.is_some_and(|node| self.try_node(container, wanted, node));
         }
         // After a failover, both nodes have a copy. The slot stays with the one that it has now.
-        let last_node = predecessor(state, container).and_then(|last| last.node.as_ref());
+        let last_node =
+            predecessor(state, container).and_then(|last| last.node.as_ref()).or_else(|| saved_node(state, container));
         copies.sort_by_key(|copy| Some(&copy.node) != last_node);
         copies.into_iter().any(|copy| match self.reason_to_wait(state, container, wanted, copy) {
             Some(why) => {
@@ -45,6 +51,20 @@ impl Round {
             }
             None => self.try_node(container, wanted, &copy.node),
         })
+    }
+
+    /// Places a container with its restored mount, or lets it wait for that node, unless that can never take it.
+    fn follow(&mut self, restore: &MountRestore, container: &Container, wanted: &Wanted) -> bool {
+        let Some(candidate) = self.by_id.get(&restore.node()).map(|at| &self.candidates[*at]) else { return false };
+        let awaited = match candidate.refuses(wanted, &self.claims) {
+            _ if candidate.is_unheard => "to connect",
+            Some(Refusal::Cpu | Refusal::Memory | Refusal::Port) => "to have room",
+            Some(Refusal::Cordoned | Refusal::Unsteady | Refusal::NotReady) => "to take containers",
+            _ => return self.try_node(container, wanted, &restore.node()),
+        };
+        let why = format!("waits for node {} {awaited}: {} is restored there", restore.hostname, restore.mount.source);
+        self.plan.refusals.push((container.id.clone(), why, Some(Refusal::Volume)));
+        true
     }
 
     /// Says why the node of a copy cannot take a container now, if it soon can.
@@ -139,6 +159,29 @@ fn has_root<'a>(state: &'a State, container: &'a Container) -> Option<&'a NodeId
     let earlier =
         state.containers_of(&container.service).filter(|other| other.root == container.root && other.node.is_some());
     earlier.max_by_key(|other| other.created_at).filter(|last| last.status.started_at.is_some())?.node.as_ref()
+}
+
+/// Returns the node of a container's predecessor, if it writes to a host path that counts as data, since it is backed up.
+fn has_saved_path<'a>(state: &'a State, container: &'a Container) -> Option<&'a NodeId> {
+    let setup = state.catalogue().setup.as_ref().filter(|setup| setup.settings.host_paths())?;
+    let mounts = state.writable_mounts(container.stack(), &container.revision.spec);
+    mounts.iter().find(|mount| mount.host_path && setup.covers(state, mount, ""))?;
+    // The runs of a job are one replica.
+    let replica = state.replica_of(container);
+    let saved = saved_node(state, container);
+    // A start that fails beside the data is no reason to leave that.
+    let started = state
+        .containers_of(&container.service)
+        .filter(|other| other.status.started_at.is_some() || (saved.is_some() && other.node.as_ref() == saved));
+    let last = started.filter(|other| state.replica_of(other) == replica).max_by_key(|other| other.creation_order());
+    last.and_then(|last| last.node.as_ref()).or(saved)
+}
+
+/// Returns the node on which the backups have last seen a container's replica. That outlasts its service.
+fn saved_node<'a>(state: &'a State, container: &Container) -> Option<&'a NodeId> {
+    let own =
+        state.saved_mounts(container.stack()).into_iter().filter(|saved| state.is_replica_of(container, &saved.mount));
+    Some(&state.node(&own.max_by_key(|saved| (!saved.is_left_behind, saved.since))?.node())?.id)
 }
 
 /// Returns the node of a container's predecessor, if that may write to project files before it ends.

@@ -5,6 +5,9 @@ use crate::state::{Container, State, Unclaimed, Volume, time_of};
 
 /// Says what keeps a container from the data of one of its volumes, and what to do.
 pub(super) fn obstacle(state: &State, waiting: &Container) -> Option<String> {
+    if let Some(restore) = state.restore_before(waiting) {
+        return Some(format!("the restore of {} has not finished: see `warren backup ls`", restore.mount.source));
+    }
     state
         .mounted_volumes(waiting)
         .filter(|volume| volume.is_directory())

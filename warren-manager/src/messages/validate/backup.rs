@@ -49,7 +49,9 @@ pub(crate) fn backup_settings(mut settings: v1::BackupSettings) -> Result<v1::Ba
     }
     entries("excluded", &settings.excluded, |entry| {
         let (_, name) = Stack::split(entry);
-        (name != "*" && object_name(name).is_err()).then_some("use STACK/VOLUME or STACK/*")
+        let is_mount = entry.split_once(':').is_some_and(|(stack, _)| stack.parse::<Stack>().is_ok());
+        (!is_mount && name != "*" && object_name(name).is_err())
+            .then_some("use STACK/VOLUME or STACK/*, or STACK:SOURCE for a mount")
     })?;
     Ok(settings)
 }

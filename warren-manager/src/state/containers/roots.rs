@@ -18,6 +18,10 @@ impl State {
         if self.schema() < SCHEMA_18 || spec.mode == Mode::Job || !spec.labels.contains_key(PROJECT_LABEL) {
             return None;
         }
+        // In the root of a substitute, the mount point of a missing file is a directory.
+        if self.restore_for(new).is_some_and(|restore| restore.replaces != restore.mount.key()) {
+            return Some(new.id.clone());
+        }
         let alike = self.containers_of(&new.service).filter(|other| {
             (other.slot, &other.pinned, other.revision.number) == (new.slot, &new.pinned, new.revision.number)
         });

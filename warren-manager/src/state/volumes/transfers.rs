@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Volume;
 use crate::{
     ids::{NodeId, VolumeId},
-    state::{Record as _, Rejection, State, UnfinishedRestore, events::EventDraft},
+    state::{MountStage, Record as _, Rejection, State, UnfinishedRestore, events::EventDraft},
 };
 
 /// What a leader must know to clean up after the transfers of a volume.
@@ -141,6 +141,7 @@ impl State {
     /// now, and a replaced copy, or a volume with an unfinished restore, may have newer data.
     pub(crate) fn forget_transfers(&mut self) {
         self.catalogue.unfinished.clear();
+        self.catalogue.mount_restores.retain(|restore| restore.stage == MountStage::Done);
         self.inventory.replaced.clear();
         let busy: Vec<_> = self.volumes().filter(|volume| !volume.transfers.is_idle()).cloned().collect();
         for volume in busy {

@@ -7,11 +7,11 @@ use warren_proto::v1::{self, backup_task::Work};
 
 use crate::{
     api::{
-        backups::{Backups, selection::VolumeSource},
+        backups::Backups,
         volumes::transfers::{VolumeLock, link::AgentLink},
     },
     data::repository::volume_path,
-    state::{Node, Record as _, TransferStep, UnfinishedRestore, Volume},
+    state::{Node, Record as _, TransferStep, UnfinishedRestore, Volume, VolumeSource},
 };
 
 pub(super) struct RestoreTarget {
@@ -39,6 +39,7 @@ impl RestoreTarget {
             hostname: self.node.description.hostname.clone(),
             backup_id: backup.map(|backup| backup.id.clone()).unwrap_or_default(),
             taken_at: backup.and_then(|backup| backup.ended_at),
+            ..Default::default()
         }
     }
 
@@ -52,7 +53,13 @@ impl RestoreTarget {
         // The node may have had the volume before it was lost, and so writes that no backup has.
         backups.transfers.detach_copy(&self.volume.id, &self.node.id).await?;
         let Some(VolumeSource { copy, .. }) = &self.source else { return Ok(()) };
-        let fetch = v1::FetchTask { snapshot: copy.snapshot.clone(), path: volume_path(&copy.name), force, confirms };
+        let fetch = v1::FetchTask {
+            snapshot: copy.snapshot.clone(),
+            path: volume_path(&copy.name),
+            force,
+            confirms,
+            ..Default::default()
+        };
         let task = v1::BackupTask { repository: Some(repository.clone()), work: Some(Work::Fetch(fetch)) };
         let link = self.link.insert(AgentLink::assign(&backups.transfers, &self.node, Some(&self.volume), task).await?);
         if (link.ready().await?.has_files || self.leaves_data) && !force {
@@ -82,9 +89,9 @@ impl RestoreTarget {
         Ok(())
     }
 
-    /// Returns the step after which it gets its new content, whatever fails.
+    /// Returns the step after which it gets its new content, whatever fails. Without content, that is its last.
     pub(super) fn decision(&mut self, restore_id: &str) -> Option<(&mut VolumeLock, TransferStep)> {
-        let VolumeSource { backup, copy } = self.source.as_ref()?;
+        let Some(VolumeSource { backup, copy }) = &self.source else { return self.completion() };
         let restore = UnfinishedRestore {
             restore_id: self.unfinished.as_ref().map_or(restore_id, |first| &first.restore_id).to_owned(),
             backup_id: backup.id.clone(),

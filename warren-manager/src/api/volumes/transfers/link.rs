@@ -27,7 +27,7 @@ pub(in crate::api) struct AgentLink {
     /// What the node had of the volume at first.
     pub(super) copy: v1::VolumeCopy,
     /// Names volume and node in errors.
-    subject: String,
+    pub(in crate::api) subject: String,
 }
 
 /// What an agent sends of an archive.
