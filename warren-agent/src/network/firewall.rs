@@ -112,8 +112,8 @@ impl FirewallWatch {
             for iptables in self.iptables.iter_mut().filter(|iptables| self.foreign.has_table(iptables.table())) {
                 iptables.reconcile(&overlay).await;
             }
-            if let Some(rules) = self.foreign.of_firewalld() {
-                firewalld::reconcile(rules, &overlay).await;
+            if let Some(links) = self.foreign.of_firewalld() {
+                firewalld::reconcile(&links, &overlay).await;
             }
         }
     }

@@ -7,10 +7,10 @@ use crate::network::{CONTAINER_LINKS, overlay::VXLAN_LINK};
 const PROGRAM: &str = "firewall-cmd";
 const ZONE: &str = "--zone=trusted";
 
-/// Adds the links that firewalld's `rules` do not name. An admin may have put them into another zone.
-pub(super) async fn reconcile(rules: &str, overlay: &str) {
+/// Adds the links that are not `named` in firewalld's rules. An admin may have put them into another zone.
+pub(super) async fn reconcile(named: &[&str], overlay: &str) {
     let links = [format!("{CONTAINER_LINKS}+"), overlay.to_owned()];
-    let missing = links.iter().filter(|link| !rules.contains(link.trim_end_matches('+')));
+    let missing = links.iter().filter(|link| !named.iter().any(|name| name.replace('*', "+") == **link));
     change(missing.map(|link| format!("--add-interface={link}")).collect()).await;
 }
 

@@ -1,16 +1,18 @@
 //! Reads the rules of other programs, to notice their changes and to name the chains that may drop a packet.
 
 mod ports;
+mod rules;
 
 use std::collections::BTreeMap;
 
 pub(super) use self::ports::PortRule;
+use self::rules::{RuleTable, RuleVerdict};
 use super::{iptables::Iptables, proof::OpenPort, tool};
 use crate::network::{resets, table};
 
-/// The listing of each table that is not Warren's, by its name. Those of iptables are in its syntax.
+/// The tables that are not Warren's, by name.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct ForeignRules(pub(super) BTreeMap<String, String>);
+pub(super) struct ForeignRules(BTreeMap<String, RuleTable>);
 
 /// The program with which the admin changes a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +32,7 @@ pub(super) struct Suspect<'a> {
 }
 
 impl ForeignRules {
-    /// Reads them. A table that cannot be listed is left out: it may just have been deleted.
+    /// Reads them. A table that cannot be listed counts as one that may drop anything.
     pub(super) async fn read(iptables: &[Iptables]) -> Self {
         let names = tool::run("nft", &["list", "tables"], "").await.unwrap_or_default();
         let is_foreign = |name: &&str| ![table::TABLE, resets::TABLE].map(Some).contains(&name.strip_prefix("inet "));
@@ -41,15 +43,16 @@ impl ForeignRules {
             if let Ok(listed) = iptables.list().await
                 && listed.starts_with("-P ")
             {
-                tables.insert(iptables.table().to_owned(), listed);
+                tables.insert(iptables.table().to_owned(), RuleTable::of_iptables(&listed));
             }
         }
         for name in names {
             // Without counters and the elements of named sets, which change all the time.
-            if !tables.contains_key(name)
-                && let Ok(listed) = tool::run("nft", &["--stateless", "--terse", "list", "table", name], "").await
-            {
-                tables.insert(name.to_owned(), listed);
+            if !tables.contains_key(name) {
+                let listed = tool::run("nft", &["--json", "--stateless", "--terse", "list", "table", name], "")
+                    .await
+                    .unwrap_or_default();
+                tables.insert(name.to_owned(), RuleTable::of_nftables(&listed));
             }
         }
         Self(tables)
@@ -59,18 +62,21 @@ impl ForeignRules {
         self.0.contains_key(name)
     }
 
-    pub(super) fn of_firewalld(&self) -> Option<&str> {
-        let mut tables = self.0.iter();
-        tables.find(|(name, rules)| frontend(name, rules) == Frontend::Firewalld).map(|(_, rules)| rules.as_str())
+    /// Returns the links that firewalld's rules name, if it has any.
+    pub(super) fn of_firewalld(&self) -> Option<Vec<&str>> {
+        let (_, table) = self.0.iter().find(|(name, rules)| frontend(name, rules) == Frontend::Firewalld)?;
+        Some(table.rules.iter().flat_map(|rule| rule.values(ports::LINKS)).collect())
     }
 
     pub(super) fn may_drop(&self) -> bool {
-        self.0.values().any(|rules| drops(rules))
+        self.0.values().any(RuleTable::may_drop)
     }
 
     /// Whether ufw drops the packets to published ports that it has no rule for.
     pub(super) fn ufw_denies_by_default(&self) -> bool {
-        let denies = |rules: &str| rules.contains("-P INPUT DROP") && rules.contains("-P FORWARD DROP");
+        let denies = |rules: &RuleTable| {
+            ["INPUT", "FORWARD"].iter().all(|name| rules.chain(name).is_some_and(|chain| chain.drops_by_default))
+        };
         self.0.iter().any(|(name, rules)| frontend(name, rules) == Frontend::Ufw && denies(rules))
     }
 
@@ -84,7 +90,7 @@ impl ForeignRules {
         self.of_ipv4().any(|(_, rules)| ports::is_closed_on(rules, link, port))
     }
 
-    fn of_ipv4(&self) -> impl Iterator<Item = (&String, &String)> {
+    fn of_ipv4(&self) -> impl Iterator<Item = (&String, &RuleTable)> {
         self.0.iter().filter(|(name, _)| !name.starts_with("ip6"))
     }
 
@@ -92,14 +98,8 @@ impl ForeignRules {
     /// cannot change come first.
     pub(super) fn suspects(&self, hook: &str) -> Vec<Suspect<'_>> {
         let mut suspects = Vec::new();
-        for (table, rules) in self.of_ipv4().filter(|(_, rules)| drops(rules)) {
-            let chain = if rules.starts_with("-P ") {
-                let chain = hook.to_uppercase();
-                (rules.contains(&format!("-P {chain} DROP")) || rules.contains(&format!("-A {chain} ")))
-                    .then_some(chain)
-            } else {
-                [hook, "prerouting"].into_iter().find_map(|hook| dropping_chain(rules, hook))
-            };
+        for (table, rules) in self.of_ipv4().filter(|(_, rules)| rules.may_drop()) {
+            let chain = [hook, "prerouting"].into_iter().find_map(|hook| dropping_chain(rules, hook));
             suspects.extend(chain.map(|chain| Suspect { table, chain, frontend: frontend(table, rules) }));
         }
         suspects.sort_by_key(|suspect| suspect.frontend != Frontend::Nftables);
@@ -107,26 +107,24 @@ impl ForeignRules {
     }
 }
 
-fn frontend(table: &str, rules: &str) -> Frontend {
-    if table == "inet firewalld" || rules.contains("\n-N FORWARD_ZONES") {
+fn frontend(table: &str, rules: &RuleTable) -> Frontend {
+    if table == "inet firewalld" || rules.chain("FORWARD_ZONES").is_some() {
         Frontend::Firewalld
-    } else if rules.contains("\n-A ufw-before-input ") {
+    } else if rules.rules.iter().any(|rule| rule.chain == "ufw-before-input") {
         Frontend::Ufw
-    } else if rules.starts_with("-P ") {
+    } else if rules.is_iptables {
         Frontend::Iptables
     } else {
         Frontend::Nftables
     }
 }
 
-fn drops(rules: &str) -> bool {
-    [" drop", "\tdrop", "reject", " DROP", " REJECT"].iter().any(|verdict| rules.contains(verdict))
-}
-
-/// Returns the name of a base chain in the listing of `nft` that drops packets, or passes them to other chains.
-fn dropping_chain(rules: &str, hook: &str) -> Option<String> {
-    let declaration = format!("type filter hook {hook} ");
-    let may_drop = |chain: &str| drops(chain) || chain.contains("jump ") || chain.contains("goto ");
-    let chain = rules.split("\tchain ").find(|chain| chain.contains(&declaration) && may_drop(chain))?;
-    chain.split(' ').next().map(str::to_owned)
+/// Returns the name of a base chain that drops packets, or passes them to other chains.
+fn dropping_chain(table: &RuleTable, hook: &str) -> Option<String> {
+    let mut chains = table.chains.iter().filter(|chain| chain.filters && chain.hook.as_deref() == Some(hook));
+    let found = chains.find(|chain| {
+        let mut verdicts = table.rules.iter().filter(|rule| rule.chain == chain.name).flat_map(|rule| &rule.verdict);
+        chain.drops_by_default || verdicts.any(|verdict| *verdict != RuleVerdict::Accept)
+    });
+    found.map(|chain| chain.name.clone())
 }

@@ -4,7 +4,7 @@ mod plan;
 
 use std::{fs, io};
 
-pub(super) use self::plan::PORTS as PUBLISHED_PORTS;
+pub(super) use self::plan::{PORTS as PUBLISHED_PORTS, words};
 use super::tool;
 
 /// One of the four tables `filter` that a kernel can have.

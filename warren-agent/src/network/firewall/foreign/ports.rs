@@ -1,7 +1,13 @@
-//! Reads what a listing of iptables or nftables says of one port. Pure functions.
+//! Reads what a table says of one port. Pure functions.
 
-use super::{Frontend, OpenPort, drops};
+use super::{
+    Frontend, OpenPort,
+    rules::{FilterRule, PacketField, RuleTable, RuleVerdict},
+};
 use crate::network::{CONTAINER_LINKS, firewall::iptables::PUBLISHED_PORTS};
+
+pub(super) const LINKS: &[PacketField] = &[PacketField::InputLink, PacketField::OutputLink];
+const PORTS: &[PacketField] = &[PacketField::Port, PacketField::OriginalPort];
 
 /// What the admin's rules say of a port, from the least to the most specific.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -14,128 +20,144 @@ pub(in crate::network::firewall) enum PortRule {
     Restricts,
 }
 
-/// Returns the most specific rule of a listing for a port.
-pub(super) fn read_table(listing: &str, frontend: Frontend, port: OpenPort) -> Option<PortRule> {
-    let of_links = chains_of_links(listing);
-    let rules = at_hooks(listing, port).into_iter();
-    rules.filter_map(|(chain, rule)| read_rule(rule, of_links.contains(&chain), frontend, port)).max()
+/// Returns the most specific rule of a table for a port.
+pub(super) fn read_table(table: &RuleTable, frontend: Frontend, port: OpenPort) -> Option<PortRule> {
+    // Only the packets of certain links enter these chains, and those of the proof do not.
+    let of_links = table.rules.iter().filter(|rule| rule.looks_at(&[PacketField::InputLink]));
+    let of_links: Vec<_> = of_links
+        .filter_map(|rule| if let Some(RuleVerdict::Jump(chain)) = &rule.verdict { Some(chain) } else { None })
+        .collect();
+    at_hooks(table, port).filter_map(|rule| read_rule(rule, of_links.contains(&&rule.chain), frontend, port)).max()
 }
 
-/// Whether a listing drops all that comes in on a link, and no rule may open a port before that.
-pub(super) fn is_closed_on(listing: &str, link: &str, port: OpenPort) -> bool {
-    let mut rules = at_hooks(listing, port);
+/// Whether a table drops all that comes in on a link, and no rule may open a port before that.
+pub(super) fn is_closed_on(table: &RuleTable, link: &str, port: OpenPort) -> bool {
     // These speak of the ports in Docker's containers, and of those of other hosts.
-    rules.retain(|(chain, _)| !chain.starts_with("DOCKER") && *chain != "OUTPUT");
-    let drops_all = |rule: &str| {
-        let words = rule.split_whitespace().map(|word| word.trim_matches('"')).filter(|word| *word != "counter");
-        matches!(
-            words.collect::<Vec<_>>()[..],
-            ["-A", _, "-i", name, "-j", "DROP" | "REJECT", ..] | ["iif" | "iifname", name, "drop" | "reject", ..]
-                if name == link
-        )
+    let rules: Vec<_> =
+        at_hooks(table, port).filter(|rule| !rule.chain.starts_with("DOCKER") && rule.chain != "OUTPUT").collect();
+    let drops_all = |rule: &FilterRule| {
+        rule.drops() && rule.matches.len() == 1 && rule.values(&[PacketField::InputLink]).any(|name| name == link)
     };
     // Any other chain may be for other packets.
-    let is_base_chain =
-        |name: &str| rules.iter().any(|(chain, rule)| *chain == name && rule.trim_start().starts_with("type "));
-    let decides = |chain: &str| match port.is_forwarded {
-        true => chain == PUBLISHED_PORTS,
-        false => chain == "INPUT" || is_base_chain(chain),
+    let decides = |chain: &str| match (port.is_forwarded, table.is_iptables) {
+        (true, _) => chain == PUBLISHED_PORTS,
+        (false, true) => chain == "INPUT",
+        (false, false) => table.chain(chain).is_some_and(|chain| chain.hook.is_some()),
     };
-    // Sets, maps and concatenations are not read.
-    let may_open = |rule: &str| {
-        names_port(rule, port.number)
-            || ["@", "--match-set", "dport vmap", " . "].iter().any(|part| rule.contains(part))
-    };
-    rules.iter().any(|(chain, rule)| drops_all(rule) && decides(chain)) && !rules.iter().any(|(_, rule)| may_open(rule))
+    let may_open =
+        |rule: &&FilterRule| !rule.drops() && (names_port(rule, port) || rule.looks_at(&[PacketField::Lookup]));
+    rules.iter().any(|rule| drops_all(rule) && decides(&rule.chain)) && !rules.iter().any(may_open)
 }
 
-/// Returns the lines of a listing with their chains, except for base chains of nftables that a port's packets do not pass.
-fn at_hooks(listing: &str, port: OpenPort) -> Vec<(&str, &str)> {
+/// Returns the rules of a table, except for base chains of nftables that a port's packets do not pass.
+fn at_hooks(table: &RuleTable, port: OpenPort) -> impl Iterator<Item = &FilterRule> {
     let hooks = ["prerouting", if port.is_forwarded { "forward" } else { "input" }];
-    let mut chain = "";
-    let mut is_passed = true;
-    let mut rules = Vec::new();
-    for line in listing.lines() {
-        match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["chain", name, ..] => (chain, is_passed) = (name, true),
-            ["type", _, "hook", hook, ..] => is_passed = hooks.contains(&hook),
-            ["-A", name, ..] => chain = name,
-            _ => {}
-        }
-        if is_passed {
-            rules.push((chain, line));
-        }
-    }
-    rules
-}
-
-/// Returns the chains that only the packets of certain links enter, as by `iifname vmap { eth0 : jump public }`. Those
-/// of the proof do not.
-fn chains_of_links(listing: &str) -> Vec<&str> {
-    let mut chains = Vec::new();
-    for rule in listing.lines().filter(|rule| rule.contains("iif") || rule.contains(" -i ")) {
-        let words: Vec<_> = rule.split([' ', ',', '\t']).collect();
-        let jumps = words.windows(2).filter(|pair| matches!(pair[0], "jump" | "goto" | "-j" | "-g"));
-        chains.extend(jumps.map(|pair| pair[1]));
-    }
-    chains
-}
-
-/// Returns what one line of a listing says of a port. `is_of_link` if only some links lead to its chain.
-fn read_rule(rule: &str, is_of_link: bool, frontend: Frontend, port: OpenPort) -> Option<PortRule> {
-    let has = |parts: &[&str]| parts.iter().any(|part| rule.contains(part));
-    let is_on_its_way = match frontend {
-        Frontend::Ufw => has(&["-A ufw-user-input "]),
-        Frontend::Iptables => has(&["-A INPUT "]) || (is_of_link && has(&["dport"])),
-        Frontend::Firewalld => true,
-        Frontend::Nftables => port.is_forwarded == has(&["proto-dst ", "status dnat"]),
+    let is_passed = move |rule: &FilterRule| {
+        table.chain(&rule.chain).and_then(|chain| chain.hook.as_deref()).is_none_or(|hook| hooks.contains(&hook))
     };
-    let is_for_others =
-        has(&["-i lo ", "\"lo\"", CONTAINER_LINKS, "warren-", "icmp", "ip6 ", "established", "ESTABLISHED"]);
-    if !is_on_its_way || is_for_others {
+    table.rules.iter().filter(move |rule| table.is_iptables || is_passed(rule))
+}
+
+/// Returns what one rule says of a port. `is_of_link` if only some links lead to its chain.
+fn read_rule(rule: &FilterRule, is_of_link: bool, frontend: Frontend, port: OpenPort) -> Option<PortRule> {
+    let is_for_translated = rule.looks_at(&[PacketField::OriginalPort])
+        || rule.values(&[PacketField::State]).any(|status| status == "dnat");
+    let is_on_its_way = match frontend {
+        Frontend::Ufw => rule.chain == "ufw-user-input",
+        Frontend::Iptables => rule.chain == "INPUT" || (is_of_link && rule.looks_at(&[PacketField::Port])),
+        Frontend::Firewalld => true,
+        Frontend::Nftables => port.is_forwarded == is_for_translated,
+    };
+    if !is_on_its_way || !is_for_clients(rule, port) {
         return None;
     }
 
-    let accepts = has(&["accept", "ACCEPT"]);
+    // The second is how `ufw limit` opens a port.
+    let accepts =
+        [RuleVerdict::Accept, RuleVerdict::Jump("ufw-user-limit-accept".to_owned())].map(Some).contains(&rule.verdict);
     // A rule of firewalld is for the clients of its zone.
-    let is_for_some = has(&[" -s ", " -d ", " -i ", "saddr ", "daddr ", "iif"]) || frontend == Frontend::Firewalld;
-    if !has(&["dport", "proto-dst "]) {
+    let is_for_some = rule.looks_at(&[PacketField::Source, PacketField::Destination, PacketField::InputLink])
+        || frontend == Frontend::Firewalld;
+    if !rule.looks_at(PORTS) {
         return (accepts && is_for_some && frontend != Frontend::Firewalld).then_some(PortRule::TrustsSome);
     }
     let found = match accepts {
         true if is_for_some || is_of_link => PortRule::Restricts,
         true => PortRule::Opens,
         // To ban one client does not mean that the port is to be closed for all.
-        false if frontend == Frontend::Ufw && drops(rule) && !has(&[" -s "]) => PortRule::Restricts,
+        false if frontend == Frontend::Ufw && rule.drops() && !rule.looks_at(&[PacketField::Source]) => {
+            PortRule::Restricts
+        }
         false => return None,
     };
-    (rule.contains(port.protocol()) && names_port(rule, port.number)).then_some(found)
+    names_port(rule, port).then_some(found)
 }
 
-/// Whether a port is among the destination ports of a rule, in either syntax.
-fn names_port(rule: &str, port: u16) -> bool {
-    let Some((_, ports)) = ["dport ", "dports ", "proto-dst "].iter().find_map(|option| rule.split_once(option)) else {
-        return false;
-    };
-    let mut ranges = ports.split([' ', ',', '{']).filter(|word| !word.is_empty()).map_while(|word| {
-        let (first, last) = word.split_once([':', '-']).unwrap_or((word, word));
-        Some(first.parse::<u16>().ok()?..=last.parse().ok()?)
-    });
-    ranges.any(|range| range.contains(&port))
+/// Whether a rule can apply to a new IPv4 connection from another machine.
+fn is_for_clients(rule: &FilterRule, port: OpenPort) -> bool {
+    let is_own = |link: &str| link == "lo" || link.starts_with(CONTAINER_LINKS) || link.starts_with("warren-");
+    !rule.values(LINKS).any(is_own)
+        && rule.admits(&[PacketField::Family], |family| matches!(family, "ip" | "ipv4"))
+        && rule.admits(&[PacketField::Protocol], |protocol| protocol == port.protocol())
+        && rule.admits(&[PacketField::State], |state| ["new", "dnat"].contains(&state.to_lowercase().as_str()))
+}
+
+fn names_port(rule: &FilterRule, port: OpenPort) -> bool {
+    rule.looks_at(PORTS)
+        && rule.admits(PORTS, |range| {
+            let (first, last) = range.split_once(':').unwrap_or((range, range));
+            first.parse().is_ok_and(|first: u16| first <= port.number)
+                && last.parse().is_ok_and(|last: u16| port.number <= last)
+        })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use super::*;
 
+    /// Reads rules of iptables, or has nft list chains, or the lines of one, in a network namespace of its own.
+    fn table(rules: &str) -> RuleTable {
+        if rules.starts_with('-') {
+            return RuleTable::of_iptables(rules);
+        }
+        let chains = if rules.contains("chain ") { rules.to_owned() } else { format!("chain only {{\n{rules}\n}}") };
+        let script = r#"echo "$0" | nft --file - && nft --json --stateless --terse list table inet test"#;
+        let table = format!("table inet test {{\nset open {{ type inet_service; }}\n{chains}\n}}");
+        let mut nft = Command::new("unshare");
+        nft.args(["--net", "sh", "-c", script, &table]);
+        let output = nft.output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        RuleTable::of_nftables(&String::from_utf8_lossy(&output.stdout))
+    }
+
     #[test]
+    #[ignore = "needs root"]
+    fn comments_and_log_prefixes_are_only_text() {
+        for (rule, expected) in [
+            (r#"tcp dport 80 drop comment "never accept""#, None),
+            (r#"tcp dport 80 log prefix "accept " drop"#, None),
+            (r#"tcp dport 80 accept comment "no icmp, no saddr ""#, Some(PortRule::Opens)),
+            ("meta protocol ip tcp dport != 22 accept", Some(PortRule::Opens)),
+            (r#"-A INPUT -p tcp -m tcp --dport 80 -m comment --comment "was -j ACCEPT" -j DROP"#, None),
+            ("-A INPUT -p tcp -m tcp ! --dport 80 -j ACCEPT", None),
+        ] {
+            let frontend = if rule.starts_with('-') { Frontend::Iptables } else { Frontend::Nftables };
+            let http = OpenPort { number: 80, is_udp: false, is_forwarded: false };
+            assert_eq!(read_table(&table(rule), frontend, http), expected, "{rule}");
+        }
+    }
+
+    #[test]
+    #[ignore = "needs root"]
     fn only_rules_on_a_ports_way_speak_of_it() {
         use Frontend::{Iptables, Nftables, Ufw};
         use PortRule::{Opens, Restricts, TrustsSome};
         for (frontend, rule, expected) in [
-            (Nftables, "iif eth0 meta l4proto tcp ct original proto-dst { 22, 8000-8100 } accept", Some(Restricts)),
+            (Nftables, "iifname eth0 meta l4proto tcp ct original proto-dst { 22, 8000-8100 } accept", Some(Restricts)),
             (Nftables, "tcp dport 8080 accept", None),
-            (Nftables, "iif eth0 ct status dnat accept", Some(TrustsSome)),
+            (Nftables, "iifname eth0 ct status dnat accept", Some(TrustsSome)),
             (Ufw, "-A ufw-user-input -p tcp -m multiport --dports 80,8080 -j DROP", Some(Restricts)),
             (Ufw, "-A ufw-user-input -p tcp -m tcp --dport 8080 -j ACCEPT", Some(Opens)),
             (Ufw, "-A ufw-user-input -s 203.0.113.5/32 -p tcp -m tcp --dport 8080 -j DROP", None),
@@ -146,11 +168,12 @@ mod tests {
             (Iptables, "-A INPUT -i lo -j ACCEPT", None),
         ] {
             let published = OpenPort { number: 8080, is_udp: false, is_forwarded: true };
-            assert_eq!(read_table(rule, frontend, published), expected, "{rule}");
+            assert_eq!(read_table(&table(rule), frontend, published), expected, "{rule}");
         }
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_rule_counts_by_the_chain_that_it_is_in() {
         use Frontend::{Iptables, Nftables};
         let chain = |name: &str, hook: &str, rule: &str| {
@@ -168,25 +191,26 @@ mod tests {
             (Iptables, jump.to_owned(), Some(PortRule::Restricts)),
         ] {
             let https = OpenPort { number: 443, is_udp: false, is_forwarded: false };
-            assert_eq!(read_table(&listing, frontend, https), expected, "{listing}");
+            assert_eq!(read_table(&table(&listing), frontend, https), expected, "{listing}");
         }
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn a_link_that_is_dropped_closes_the_ports_that_no_rule_names() {
         for (listing, is_closed) in [
             ("-A INPUT -p tcp -m tcp --dport 22 -j ACCEPT\n-A INPUT -i eth0 -j DROP", true),
             ("-A INPUT -j web\n-A INPUT -i eth0 -j DROP\n-A web -p tcp -m tcp --dport 443 -j ACCEPT", false),
             ("-A INPUT -i eth0 -j DROP\n-A DOCKER -d 172.17.0.2/32 -p tcp -m tcp --dport 443 -j ACCEPT", true),
             ("-A INPUT -i eth1 -j DROP", false),
-            ("type filter hook input priority 0;\niifname \"eth0\" counter reject with icmp port-unreachable", true),
-            ("type filter hook input priority 0;\ntcp dport @open accept\niif eth0 drop", false),
-            ("type filter hook input priority 0;\ntcp dport vmap { 443 : accept }\niif eth0 drop", false),
-            ("chain from_wan {\niif eth0 drop", false),
+            ("type filter hook input priority 0;\niifname \"eth0\" counter reject", true),
+            ("type filter hook input priority 0;\ntcp dport @open accept\niifname eth0 drop", false),
+            ("type filter hook input priority 0;\ntcp dport vmap { 443 : accept }\niifname eth0 drop", false),
+            ("chain from_wan {\niifname eth0 drop\n}", false),
             ("type filter hook forward priority 0;\niifname \"eth0\" drop", false),
         ] {
             let https = OpenPort { number: 443, is_udp: false, is_forwarded: false };
-            assert_eq!(is_closed_on(listing, "eth0", https), is_closed, "{listing}");
+            assert_eq!(is_closed_on(&table(listing), "eth0", https), is_closed, "{listing}");
         }
     }
 }

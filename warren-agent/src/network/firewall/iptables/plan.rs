@@ -172,7 +172,7 @@ fn for_forwarded(rule: &str) -> (Vec<String>, Vec<&str>) {
 }
 
 /// Splits a rule at the spaces that are not within quotes.
-fn words(rule: &str) -> Vec<&str> {
+pub(in crate::network::firewall) fn words(rule: &str) -> Vec<&str> {
     let mut is_quoted = false;
     let mut is_escaped = false;
     let is_separator = |character| {
