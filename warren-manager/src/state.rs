@@ -183,6 +183,8 @@ pub struct State {
     /// The latest revisions of each stack, oldest first.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     stack_histories: OrdMap<Stack, Vec<Arc<StackRevision>>>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    stack_origins: OrdMap<Stack, warren_proto::v1::StackOrigin>,
     /// Values of secrets and configs that only revisions still need.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     earlier_values: values::EarlierValues,

@@ -79,3 +79,36 @@ fn objects_that_the_project_did_not_create_are_never_changed() {
     project.write("compose.yaml", COMPOSE.replace("data: {}", "data: {external: true}"));
     assert_eq!(project.changes("down -v --stack staging"), ["service db removed"]);
 }
+
+#[test]
+fn an_unrelated_directory_of_the_same_name_is_noticed() {
+    const COMPOSE: &str = "{services: {db: {image: $IMAGE, init: true, command: sleep 6000, volumes: ['data:/data']}}, volumes: {data: }}";
+    let world = warren_tests::World::with_warren("compose-origin");
+    let project = Project::new(&world, COMPOSE);
+    ["one/deploy", "one/blog/deploy", "two/deploy"]
+        .iter()
+        .for_each(|at| project.write(&format!("{at}/compose.yaml"), COMPOSE));
+    let repositories = "cd one; git init -q; git add .
+        for n in 1 2; do git -c user.name=test -c user.email=test@example.com commit -q --allow-empty -m $n; done
+        git clone -q . ../clone; git -C ../clone remote rm origin; git clone -q --depth 1 file://$PWD ../shallow";
+    let _ = project.shell(repositories).succeeded();
+    let warns = |at: &str, command: &str| {
+        let output = project.shell(&format!("cd {at}/deploy; compose {command}"));
+        assert_eq!(output.code, 0, "{output:?}");
+        output.stderr.contains("was deployed from") && output.stderr.contains("/one/deploy")
+    };
+    assert_eq!(
+        ["one", "clone", "shallow", "one/blog", "two"].map(|at| warns(at, "up")),
+        [false, false, false, true, true]
+    );
+    assert!(warns("two", "down"));
+
+    let mut down = project.warren_command();
+    down.args(["compose", "down", "-v"]).current_dir(world.path("shop/two/deploy"));
+    let mut terminal = warren_tests::Terminal::start(&mut down, 24, 200);
+    terminal.until("[y/N]");
+    terminal.type_in("\n");
+    assert_eq!(terminal.ended().code(), Some(1));
+    let _ = world.warren_line("volume inspect deploy/data").succeeded();
+    assert!(warns("two", "up --yes") && !warns("two", "up"));
+}

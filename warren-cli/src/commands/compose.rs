@@ -12,6 +12,7 @@ mod images;
 mod import;
 mod lifecycle;
 mod list;
+mod origin;
 mod pipeline;
 mod policy;
 mod project;

@@ -118,6 +118,7 @@ impl stacks_server::Stacks for Stacks {
             violations::check(state, &stack, &objects, &planner.apply(&objects, prune))?;
             let own = objects.iter().filter(|spec| !matches!(spec, Spec::External(_))).map(Spec::name);
             planner.record(own, RevisionSource::Apply(Caller::current().map(|caller| caller.actor())));
+            request.origin.iter().try_for_each(|origin| planner.set_origin(origin))?;
             planner.start_ended(|index| request.start_ended && !matches!(objects[index], Spec::External(_)))
         };
         let plan = self.1.run(&stack, &request.request_id, request.dry_run, plan).await?;
@@ -172,7 +173,7 @@ impl stacks_server::Stacks for Stacks {
         let state = self.0.store.read().await.map_err(super::status)?;
         let own = objects_of(&state, &stack)?.into_iter().filter(|object| !is_issued(*object));
         let objects = own.map(|object| export::object(object, &self.0.vault)).collect::<Result<_, _>>()?;
-        Ok(Response::new(v1::ExportStackResponse { objects }))
+        Ok(Response::new(v1::ExportStackResponse { objects, origin: state.stack_origin(&stack).cloned() }))
     }
 
     async fn list_stack_revisions(

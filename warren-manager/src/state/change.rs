@@ -396,6 +396,7 @@ impl Change {
             }
             Self::TransferVolume { step: TransferStep::Decide(..) | TransferStep::Abandon, .. }
             | Self::Backup(BackupChange::Mounts(_))
+            | Self::Stack(_, StackChange::SetOrigin(_))
             | Self::Inventory(InventoryChange::Detach(..)) => SCHEMA_19,
             Self::Job(_, JobChange::SucceedLate { run: _, at: _ })
             | Self::Inventory(_)

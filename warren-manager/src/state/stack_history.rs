@@ -7,7 +7,7 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use warren_proto::v1::{JobRunState, ObjectKind, SecretKind};
+use warren_proto::v1::{JobRunState, ObjectKind, SecretKind, StackOrigin};
 use warren_spec::Stack;
 
 use super::{
@@ -34,6 +34,8 @@ pub enum StackChange {
     },
     /// Deletes all revisions.
     Forget,
+    /// Records where its files are.
+    SetOrigin(StackOrigin),
 }
 
 /// What has made a revision of a stack.
@@ -129,6 +131,10 @@ impl RecordedValue {
 }
 
 impl State {
+    pub(crate) fn stack_origin(&self, stack: &Stack) -> Option<&StackOrigin> {
+        self.stack_origins.get(stack)
+    }
+
     /// Returns the kept revisions of a stack, oldest first.
     pub(crate) fn stack_revisions(&self, stack: &Stack) -> &[Arc<StackRevision>] {
         self.stack_histories.get(stack).map_or(&[], Vec::as_slice)
@@ -178,12 +184,21 @@ impl State {
                 return self.restore_value(stack, *kind, name, *sequence).map(Some);
             }
             StackChange::Forget => drop(self.stack_histories.remove(stack)),
+            StackChange::SetOrigin(origin) => drop(self.stack_origins.insert(stack.clone(), origin.clone())),
         }
         Ok(None)
     }
 
-    /// Deletes the histories of which no object is left.
+    /// Deletes the histories and the origins of which no object is left.
     pub(super) fn prune_stack_histories(&mut self) {
+        for stack in self.stack_origins.clone().keys() {
+            if self.written_copies(stack).next().is_none()
+                && self.services().all(|service| service.stack != *stack)
+                && self.volumes().all(|volume| volume.stack != *stack)
+            {
+                self.stack_origins.remove(stack);
+            }
+        }
         for (stack, revisions) in &self.stack_histories.clone() {
             let mut recorded = revisions.iter().flat_map(|revision| &revision.changes);
             if recorded.all(|(kind, name, _)| self.object_named(stack, *kind, name).is_none()) {

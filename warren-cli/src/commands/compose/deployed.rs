@@ -25,6 +25,7 @@ pub(super) struct Deployed {
     pub(super) schema: u32,
     /// The project as its files have it, if the command has read them only to find the stack.
     pub(super) files: Option<Project>,
+    pub(super) origin: Option<v1::StackOrigin>,
     pub(super) objects: Vec<DeployedObject>,
     /// The position of each object.
     by_name: HashMap<ObjectName, usize>,
@@ -49,10 +50,11 @@ impl Deployed {
         let client = client.in_stack(stack.clone());
         let exported =
             match client.stacks().await?.export_stack(v1::ExportStackRequest { stack: stack.to_proto() }).await {
-                Err(status) if status.code() == Code::NotFound => Vec::new(),
-                response => response?.into_inner().objects,
+                Err(status) if status.code() == Code::NotFound => v1::ExportStackResponse::default(),
+                response => response?.into_inner(),
             };
-        let mut objects: Vec<_> = exported.into_iter().filter_map(|it| it.spec).map(DeployedObject::new).collect();
+        let mut objects: Vec<_> =
+            exported.objects.into_iter().filter_map(|it| it.spec).map(DeployedObject::new).collect();
         let by_name: HashMap<_, _> = objects.iter().enumerate().map(|(at, object)| (object.name.clone(), at)).collect();
         // An export has only the names of secrets.
         for secret in secret::list(&client, SecretKind::Secret).await? {
@@ -61,7 +63,7 @@ impl Deployed {
                 objects[at].labels = secret.labels;
             }
         }
-        Ok(Self { project: project.to_owned(), stack, schema, files: None, objects, by_name })
+        Ok(Self { project: project.to_owned(), stack, schema, files: None, origin: exported.origin, objects, by_name })
     }
 
     pub(super) fn owns(&self, object: &DeployedObject) -> bool {

@@ -9,6 +9,7 @@ use warren_proto::v1;
 
 use super::{
     deployed::{Deployed, DeployedObject, ORPHAN, RUN_LABEL, UNSELECTED, references, runs},
+    origin::OriginArguments,
     project::ProjectArguments,
 };
 use crate::{
@@ -30,6 +31,8 @@ pub(super) struct Arguments {
     /// Also remove services that are no longer in the project.
     #[arg(long)]
     remove_orphans: bool,
+    #[command(flatten)]
+    origin: OriginArguments,
     #[command(flatten)]
     plan: PlanArguments,
     /// Accepted as for `stack rm`: the command always waits.
@@ -53,6 +56,9 @@ pub(super) async fn run(
     };
     let deployed = Deployed::fetch(client, &name).await?;
     deployed.check_available(true)?;
+    if let Some(project) = project.as_ref().filter(|_| only_name.is_none()) {
+        arguments.origin.check(project, &deployed, arguments.plan.dry_run)?;
+    }
     let client = &client.in_stack(deployed.stack.clone());
     if deployed.own().next().is_none() {
         output::warn(&format!("project {name} has nothing to remove in the stack {}", deployed.stack));

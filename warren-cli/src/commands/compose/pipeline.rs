@@ -65,6 +65,8 @@ pub(super) struct Pipeline<'a> {
     pub(super) project: Project,
     pub(super) deployed: Deployed,
     pub(super) facts: Facts,
+    /// What its requests record as the stack's origin.
+    pub(super) origin: Option<v1::StackOrigin>,
     options: ImageOptions<'a>,
     packed: BTreeMap<String, Packed>,
     to_build: Builds,
@@ -101,7 +103,8 @@ impl<'a> Pipeline<'a> {
         let volumes = volume::list(&client).await?.into_iter();
         facts.attached = volumes.filter_map(|volume| Some((volume.name, volume.attached?))).collect();
         let (to_build, built_ahead, warned) = Default::default();
-        let mut pipeline = Self { client, project, deployed, facts, options, packed, to_build, built_ahead, warned };
+        let mut pipeline =
+            Self { client, project, deployed, facts, origin: None, options, packed, to_build, built_ahead, warned };
 
         let mut images = needs.images;
         pipeline.choose_builds(needs.builds, scope, &mut images).await?;
@@ -223,7 +226,13 @@ impl<'a> Pipeline<'a> {
 
     /// Sends what a command has made of a request. Its objects must have kept their positions.
     pub(super) async fn apply(&self, request: &ProjectRequest, proto: v1::ApplyRequest) -> Result<v1::Plan, Error> {
-        match self.client.stacks().await?.apply(v1::ApplyRequest { request_id: request_id(), ..proto }).await {
+        match self
+            .client
+            .stacks()
+            .await?
+            .apply(v1::ApplyRequest { request_id: request_id(), origin: self.origin.clone(), ..proto })
+            .await
+        {
             Ok(plan) => Ok(plan.into_inner()),
             Err(status) => {
                 // A service that was renamed conflicts with its former self.

@@ -13,6 +13,7 @@ use warren_proto::v1::{self, ContainerState};
 use super::{
     exec::ProcessArguments,
     import, lifecycle,
+    origin::OriginArguments,
     pipeline::{BuildPolicy, ImageOptions, Pipeline, PullOverride},
     project::ProjectArguments,
     request::{ProjectRequest, Scope},
@@ -88,6 +89,7 @@ pub(super) async fn run(
     let policy = if arguments.build { BuildPolicy::Always } else { BuildPolicy::IfMissing };
     let images = ImageOptions { policy, builder: &arguments.builder, pull: arguments.pull };
     let mut pipeline = Pipeline::start(project, client, images, Scope::default()).await?;
+    pipeline.origin = OriginArguments::default().check(&pipeline.project, &pipeline.deployed, false)?;
     docker_defaults::require(pipeline.deployed.schema, "`compose run`")?;
     let one_off = prepare(&mut pipeline, arguments).await?;
 

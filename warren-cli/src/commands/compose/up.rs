@@ -8,6 +8,7 @@ use warren_proto::v1;
 use super::{
     deployed::{RUN_LABEL, declares},
     import, lifecycle,
+    origin::OriginArguments,
     pipeline::{BuildPolicy, ImageOptions, Pipeline, PullOverride},
     project::ProjectArguments,
     request::{ProjectRequest, Scope},
@@ -70,6 +71,8 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "WHEN")]
     pull: Option<PullOverride>,
     #[command(flatten)]
+    origin: OriginArguments,
+    #[command(flatten)]
     plan: PlanArguments,
     #[command(flatten)]
     wait: WaitArguments,
@@ -91,6 +94,7 @@ pub(super) async fn run(
         return Err(Error::Usage(format!("project {} has no active service: add one, or use --profile", project.name)));
     }
     let mut pipeline = Pipeline::start(project, client, arguments.images(), arguments.scope()).await?;
+    pipeline.origin = arguments.origin.check(&pipeline.project, &pipeline.deployed, arguments.plan.dry_run)?;
     arguments.add_facts(&mut pipeline)?;
     let mut request = arguments.request(&mut pipeline)?;
 

@@ -28,7 +28,8 @@ use crate::{
     },
     messages::validate::Invalid,
     state::{
-        Change, Expected, Object, Record as _, Rejection, RevisionSource, SCHEMA_17, StackChange, State, WrittenCopy,
+        Change, Expected, Object, Record as _, Rejection, RevisionSource, SCHEMA_17, SCHEMA_19, StackChange, State,
+        WrittenCopy,
     },
 };
 
@@ -148,6 +149,18 @@ impl<'a> Planner<'a> {
             self.changes.push(self.of_stack(StackChange::Record(source)));
         }
         self.changes.splice(..0, mark(adopted));
+    }
+
+    /// Records where the stack's files are. After [`Self::record`], since that is no reason for a revision.
+    pub(super) fn set_origin(&mut self, origin: &v1::StackOrigin) -> Result<(), Invalid> {
+        const MAX_BYTES: usize = 8192;
+        if prost::Message::encoded_len(origin) > MAX_BYTES {
+            return Err(Invalid::new("origin", format!("must not be longer than {MAX_BYTES} bytes")));
+        }
+        if self.before.schema() >= SCHEMA_19 && self.before.stack_origin(self.stack) != Some(origin) {
+            self.changes.push(self.of_stack(StackChange::SetOrigin(origin.clone())));
+        }
+        Ok(())
     }
 
     /// Deletes the stack's revisions.

@@ -1,0 +1,110 @@
+//! Tells a project from an unrelated one with the same name, which is often just that of its directory.
+
+use std::{
+    io::{self, IsTerminal as _},
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use clap::Args;
+use tonic::Status;
+use warren_compose_file::Project;
+use warren_proto::v1::StackOrigin;
+
+use super::deployed::Deployed;
+use crate::{error::Error, output};
+
+/// Most root commits and remotes that count, of each.
+const MAX_IDS: usize = 8;
+
+#[derive(Args, Clone, Copy, Debug, Default)]
+pub(super) struct OriginArguments {
+    /// Go on without a question if the project was deployed from an unrelated directory.
+    #[arg(long, short)]
+    yes: bool,
+}
+
+impl OriginArguments {
+    /// Warns if a stack is from elsewhere, and asks at a terminal. Returns the origin to record, if there is a new one.
+    pub(super) fn check(
+        self,
+        project: &Project,
+        deployed: &Deployed,
+        dry_run: bool,
+    ) -> Result<Option<StackOrigin>, Error> {
+        let own = of(&project.directory);
+        let Some(known) = &deployed.origin else { return Ok(Some(own)) };
+        if known.ids.iter().any(|id| own.ids.contains(id)) {
+            // The directory may have become a repository, or got a remote.
+            return Ok(Some(own).filter(|own| known.ids.iter().all(|id| own.ids.contains(id))));
+        }
+
+        output::warn(&format!(
+            "project {} was deployed from {}, and this command acts on those services and volumes: \
+             for a separate project, use `-p NAME`; if it has moved here, run `warren compose up --yes`",
+            project.name, known.description
+        ));
+        if self.yes {
+            return Ok(Some(own));
+        }
+        // A script goes on as it always has, and is warned each time.
+        if dry_run || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return Ok(None);
+        }
+        eprint!("Go on? [y/N] ");
+        let answer = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+        match answer.trim().to_lowercase().as_str() {
+            "y" | "yes" => Ok(Some(own)),
+            _ => Err(Status::failed_precondition("nothing was changed").into()),
+        }
+    }
+}
+
+/// A directory is the same as itself, and as that path in any checkout of its repository.
+fn of(directory: &Path) -> StackOrigin {
+    let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
+    let description = format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), directory.display());
+    let mut ids = vec![description.clone()];
+    if let [top, prefix] = &git(&directory, &["rev-parse", "--show-toplevel", "--show-prefix"])[..] {
+        let mut repositories = git(&directory, &["rev-list", "--max-parents=0", "HEAD"]);
+        // A shallow clone lacks the root commit. Its remote may be this directory.
+        let remotes = git(&directory, &["config", "--get-regexp", r"^remote\..*\.url$"]);
+        let urls = remotes.iter().filter_map(|line| Some(line.split_once(' ')?.1));
+        repositories.extend(urls.chain([top.as_str()]).map(repository_name));
+        ids.extend(repositories.iter().map(|repository| format!("{repository} {prefix}")));
+    }
+    StackOrigin { description, ids: ids.iter().map(|id| warren_image::digest(id.as_bytes())).collect() }
+}
+
+/// Returns the first lines of git's output; none without git, or outside of a repository.
+fn git(directory: &Path, arguments: &[&str]) -> Vec<String> {
+    let output = Command::new("git").args(arguments).current_dir(directory).stdin(Stdio::null()).output();
+    let stdout = output.ok().filter(|output| output.status.success()).map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&stdout).lines().take(MAX_IDS).map(str::to_owned).collect()
+}
+
+/// Returns the host and the path in a remote's URL, which are the same over SSH and HTTPS.
+fn repository_name(url: &str) -> String {
+    let (host, path) = match url.split_once("://") {
+        Some((_, rest)) => rest.split_once('/').unwrap_or((rest, "")),
+        None => url.split_once(':').unwrap_or(("", url)),
+    };
+    let host = host.rsplit('@').next().and_then(|host| host.split(':').next()).unwrap_or_default();
+    format!("{host}/{}", path.trim_matches('/').trim_end_matches(".git")).to_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repository_has_one_name() {
+        for url in [
+            "git@example.com:A/shop.git",
+            "https://ci:token@example.com/a/shop/",
+            "ssh://git@example.com:22/a/shop.git",
+        ] {
+            assert_eq!(repository_name(url), "example.com/a/shop");
+        }
+    }
+}
