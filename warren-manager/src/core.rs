@@ -225,8 +225,8 @@ impl Core {
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(transfers.clean_up())));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(reconcile_members(store.clone(), settings.id))));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(log_manager_changes(store.raft().clone()))));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(backups.run())));
         if let Some(blobs) = context.blobs {
-            tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(backups.run())));
             tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(Upkeep::new(blobs).run())));
         }
         let raising = raise_schema(store.clone(), settings.id, settings.newest_schema);

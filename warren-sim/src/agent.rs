@@ -1,5 +1,6 @@
 //! Simulated agents: containers take time to start and stop, and sessions reconnect automatically.
 
+mod backups;
 mod session;
 
 use std::{
@@ -14,6 +15,7 @@ use tokio::sync::Notify;
 use warren_proto::v1::{self, ContainerState};
 use warren_spec::Stack;
 
+pub(crate) use self::backups::DataEvent;
 use crate::{program::Program, shared::Shared};
 
 /// Qualified names of volumes, by id.
@@ -88,6 +90,7 @@ struct AgentState {
     directories: Directories,
     /// The starts since the last check.
     starts: Vec<ProcessStart>,
+    data_events: Vec<DataEvent>,
     containers: BTreeMap<String, Container>,
     unsent: Vec<String>,
     /// Running containers for which the node got a stop request since the last check.

@@ -45,8 +45,7 @@ pub(crate) fn run(seed: u64, is_verbose: bool) -> Result<String, String> {
     let mut cluster = DataCluster::start(seed, is_verbose)?;
     let ended = cluster.inject_faults().and_then(|()| cluster.converge());
     ended.map_err(|why| format!("after {:.3} s: {why}", cluster.sim.elapsed().as_secs_f64()))?;
-    let counts: Vec<_> = cluster.shared.counts().iter().map(|(what, count)| format!("{count} {what}")).collect();
-    Ok(format!("{}; {}", cluster.shared.digest(), counts.join(", ")))
+    Ok(cluster.shared.summary())
 }
 
 impl DataCluster<'_> {
@@ -93,14 +92,7 @@ impl DataCluster<'_> {
     }
 
     fn inject_faults(&mut self) -> Result<(), String> {
-        loop {
-            let missed = REQUIRED.into_iter().find(|what| !self.shared.counts().contains_key(what));
-            match missed {
-                None if self.sim.elapsed() > FAULTS.start => return Ok(()),
-                Some(what) if self.sim.elapsed() > FAULTS.end => return Err(format!("there were no {what}")),
-                _ => {}
-            }
-
+        while self.shared.needs_faults(&FAULTS, &REQUIRED)? {
             let pause = Duration::from_millis(self.dice.random_range(1000..12_000));
             self.advance_until(pause, |_| false)?;
             match self.dice.random_range(0..8) {
@@ -109,6 +101,7 @@ impl DataCluster<'_> {
                 _ => self.back_up_or_restore().map_err(|error| error.to_string())?,
             }
         }
+        Ok(())
     }
 
     fn migrating_agent(&self) -> Option<&Agent> {

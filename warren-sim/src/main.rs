@@ -14,6 +14,7 @@ mod manager;
 mod network;
 mod operator;
 mod program;
+mod restores;
 mod shared;
 mod simulator;
 mod stacks;
@@ -40,6 +41,8 @@ enum Scenario {
     Deployments,
     /// Volumes and migrations, with renames, rollbacks, lost agents and restored backups.
     Data,
+    /// Backups and restores of a stack's data, which crashes interrupt.
+    Restores,
 }
 
 impl Scenario {
@@ -48,6 +51,7 @@ impl Scenario {
             Self::Faults => "faults",
             Self::Deployments => "deployments",
             Self::Data => "data",
+            Self::Restores => "restores",
         }
     }
 
@@ -56,6 +60,7 @@ impl Scenario {
             Self::Faults => world::run(seed, is_verbose),
             Self::Deployments => deployments::run(seed, is_verbose),
             Self::Data => data::run(seed, is_verbose),
+            Self::Restores => restores::run(seed, is_verbose),
         }
     }
 }

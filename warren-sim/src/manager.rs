@@ -137,7 +137,7 @@ async fn run(hardware: Hardware, seed: u64, shared: Shared) -> turmoil::Result {
             ..liveness::HeartbeatOptions::default()
         },
         newest_schema: shared.newest_schema(id),
-        policy: Policy::default(),
+        policy: Policy { containers: warren_spec::Policy::everything(), ..Policy::default() },
         registries: Arc::new(NoRegistries),
         vault,
         founding: founds.then(Founding::default),

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -183,8 +184,22 @@ impl Shared {
         *self.inner().counts.entry(what).or_default() += 1;
     }
 
-    pub(crate) fn counts(&self) -> BTreeMap<&'static str, u32> {
+    fn counts(&self) -> BTreeMap<&'static str, u32> {
         self.inner().counts.clone()
+    }
+
+    /// Returns the digest of the trace, and what has happened how often.
+    pub(crate) fn summary(&self) -> String {
+        let counts: Vec<_> = self.counts().iter().map(|(what, count)| format!("{count} {what}")).collect();
+        format!("{}; {}", self.digest(), counts.join(", "))
+    }
+
+    /// Whether faults go on: for the shorter `time`, and then until all that is `required` has been counted.
+    pub(crate) fn needs_faults(&self, time: &Range<Duration>, required: &[&str]) -> Result<bool, String> {
+        match required.iter().find(|what| !self.counts().contains_key(**what)) {
+            Some(what) if self.now() > time.end => Err(format!("there were no {what}")),
+            missed => Ok(missed.is_some() || self.now() <= time.start),
+        }
     }
 
     /// Reports a violation, which ends the run.

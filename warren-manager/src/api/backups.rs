@@ -95,7 +95,9 @@ impl Backups {
 
     /// Does the leader's work whenever this manager leads. Never returns.
     pub(crate) async fn run(self) {
-        warren_restic::remove_abandoned_credentials();
+        if self.data_dir().is_ok() {
+            warren_restic::remove_abandoned_credentials();
+        }
         tokio::join!(self.keep_schedule(), restore::keep_resuming(&self));
     }
 
@@ -195,7 +197,7 @@ impl Backups {
     }
 
     fn open(&self, repository: &v1::BackupRepository) -> Result<Repository, Error> {
-        Ok(Repository::new(repository.clone(), Some(&self.data_dir()?.join(CACHE)))?)
+        Ok(Repository::new(repository.clone(), self.data_dir().ok().map(|root| root.join(CACHE)).as_deref())?)
     }
 
     /// Runs `work`, unless it is cancelled, this manager stops leading, or backups are turned off.

@@ -9,7 +9,7 @@ use warren_proto::v1::{
     self, agent_message, dispatcher_client::DispatcherClient, manager_message, nodes_client::NodesClient,
 };
 
-use super::Agent;
+use super::{Agent, backups};
 use crate::{network, shared::manager_name};
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
@@ -94,8 +94,8 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
         ended: agent.ended(),
         conditions: None,
         supports_stacks: agent.supports_stacks,
-        schema: if agent.supports_stacks { 18 } else { 0 },
-        supports_transfers: false,
+        schema: if agent.supports_stacks { 19 } else { 0 },
+        supports_transfers: agent.supports_stacks,
         volumes: agent.directories(),
         lists_volumes: true,
         copies: Vec::new(),
@@ -126,6 +126,9 @@ async fn session(agent: &Agent, manager: &str) -> anyhow::Result<()> {
                     Some(manager_message::Message::Network(part)) => {
                         // Only fails if the task has ended, as the session will.
                         let _ = parts.send(part);
+                    }
+                    Some(manager_message::Message::Transfer(request)) => {
+                        applying.spawn(backups::serve(agent.clone(), dispatcher.clone(), request));
                     }
                     _ => {}
                 }

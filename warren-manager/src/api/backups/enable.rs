@@ -46,6 +46,8 @@ pub(super) async fn run(backups: &Backups, request: v1::EnableBackupsRequest) ->
     let mut changes = Vec::new();
     let keys = match request.repository {
         None => backups.keys(&state)?,
+        // A simulated manager leaves the repository to its nodes.
+        Some(repository) if backups.data_dir().is_err() => BackupKeys::new(repository)?,
         Some(repository) => {
             let keys = prepare(backups, &state, repository).await?;
             check_nodes(backups, &state, &keys, &mut warnings).await?;
