@@ -92,7 +92,7 @@ pub(crate) fn holding_up(state: &State, service: &Service) -> Option<Unmet> {
 /// Whether a service is being restarted after a failure, which may go on for ever.
 fn is_crashing(state: &State, service: &Service) -> bool {
     let current = state.containers_of(&service.id).filter(|it| it.revision.number == service.generation);
-    let newest = current.max_by_key(|container| container.created_at).filter(|it| it.desired == Desired::Running);
+    let newest = current.max_by_key(|container| container.creation_order()).filter(|it| it.desired == Desired::Running);
     service.spec.mode != Mode::Job && newest.is_some_and(|container| container.failures > 0)
 }
 

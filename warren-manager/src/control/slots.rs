@@ -38,8 +38,9 @@ pub(super) fn wanted_and_surplus<'a>(view: &ServiceView<'a>) -> (Vec<Slot<'a>>, 
         containers.entry((container.slot, container.pinned.as_ref())).or_default().push(container);
     }
     let slot = |(number, pinned), mut containers: Vec<&'a Container>| {
-        // If an earlier leader's clock was ahead, its containers would otherwise count as the newest for a long time.
-        containers.sort_by_key(|&it| Reverse((view.moment.past(it.created_at), it.created_at, &it.id)));
+        // Containers from before schema 19 have only a time. If their leader's clock was ahead, they must not count as
+        // the newest for long.
+        containers.sort_by_key(|&it| Reverse((it.created_in, view.moment.past(it.created_at), it.created_at, &it.id)));
         Slot { number, pinned, containers, target: service.generation }
     };
     let keys = match service.spec.mode {

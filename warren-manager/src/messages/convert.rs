@@ -88,7 +88,7 @@ pub(crate) fn newest<'a>(
     let mut slots = BTreeMap::new();
     for container in state.containers_of(&service.id) {
         let newest = slots.entry((container.slot, &container.pinned)).or_insert(container);
-        if (container.created_at, &container.id) > (newest.created_at, &newest.id) {
+        if (container.creation_order(), &container.id) > (newest.creation_order(), &newest.id) {
             *newest = container;
         }
     }

@@ -14,7 +14,7 @@ use warren_spec::Stack;
 
 use super::{
     DRAINING, HISTORY, NODE_FAILURES, OLDEST_WRITTEN_SCHEMA, Record as _, Rejection, Revision, SCHEMA_17, SCHEMA_18,
-    Service, State, Volume,
+    SCHEMA_19, Service, State, Volume,
 };
 use crate::{
     clock::Timestamp,
@@ -41,6 +41,8 @@ pub struct Container {
     pub node: Option<NodeId>,
     /// When it was created.
     pub created_at: Timestamp,
+    /// The state revision of its creation; `None` if that was before schema 19.
+    pub created_in: Option<u64>,
     /// The desired state.
     pub desired: Desired,
     /// The observed status.
@@ -64,6 +66,11 @@ impl Container {
     #[must_use]
     pub fn qualified_service_name(&self) -> String {
         self.stack().qualify(&self.service_name)
+    }
+
+    /// Returns a key that sorts containers from the oldest to the newest, even if the leaders' clocks differed.
+    pub(crate) fn creation_order(&self) -> (Option<u64>, Timestamp) {
+        (self.created_in, self.created_at)
     }
 
     /// Whether it should run and has not ended.
@@ -566,6 +573,7 @@ impl State {
             pinned: pinned.clone(),
             node: None,
             created_at: *at,
+            created_in: None,
             desired: Desired::Running,
             status: Status::new(ContainerState::New, "", *at),
             revision: revision.cloned().ok_or_else(|| Rejection::Conflict(owner.label()))?,
@@ -600,7 +608,9 @@ impl State {
         if self.service(&container.service).is_some_and(|service| service.generation == container.revision.number) {
             self.unstarted.remove(&container.service);
         }
-        self.put_container(Container { version: self.revision, root: self.root_for(&container), ..container });
+        let created_in = (self.schema() >= SCHEMA_19).then_some(self.revision);
+        let root = self.root_for(&container);
+        self.put_container(Container { version: self.revision, created_in, root, ..container });
         Ok(())
     }
 

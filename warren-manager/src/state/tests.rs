@@ -123,6 +123,7 @@ pub(crate) fn container(id: &str, service: &Service, slot: u32, created_at: u64)
         pinned: None,
         node: None,
         created_at: Timestamp(created_at),
+        created_in: None,
         desired: Desired::Running,
         status: Status::new(ContainerState::New, "", Timestamp(created_at)),
         revision: revision(service),

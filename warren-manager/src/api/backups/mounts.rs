@@ -105,7 +105,7 @@ fn in_use(state: &State, stack: &Stack) -> MountTable {
     for service in state.services().filter(|service| service.stack == *stack) {
         let mut started: Vec<_> =
             state.containers_of(&service.id).filter(|own| own.status.started_at.is_some()).collect();
-        started.sort_by_key(|container| container.created_at);
+        started.sort_by_key(|container| container.creation_order());
         let last: BTreeMap<_, _> =
             started.into_iter().map(|own| ((state.replica_of(own).slot, &own.pinned), own)).collect();
         for container in last.into_values() {

@@ -66,7 +66,7 @@ pub(super) fn section(
 fn follows_reboot(container: &Container, state: &State) -> bool {
     let slot =
         state.containers_of(&container.service).filter(|it| it.slot == container.slot && it.pinned == container.pinned);
-    let failed = slot.filter(|it| it.status.state.is_failure()).max_by_key(|it| it.created_at);
+    let failed = slot.filter(|it| it.status.state.is_failure()).max_by_key(|it| it.creation_order());
     failed.is_some_and(|it| it.status.started_at.is_some() && it.status.exit_code.is_none())
 }
 

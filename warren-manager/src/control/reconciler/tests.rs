@@ -466,6 +466,22 @@ fn a_leaders_slow_clock_does_not_delay_restarts() {
 }
 
 #[test]
+fn a_leaders_fast_clock_does_not_reorder_a_slot() {
+    let mut world = World::new(&["a"]);
+    apply(&mut world.state, [put(service("s", "web", 1))]);
+    // The second container is created at an earlier time than the first.
+    for now in [1_000_000, 500_000] {
+        world.now = now;
+        world.settle();
+        let id = world.live()[0].id.clone();
+        world.fail(&id);
+    }
+    world.state = State::from_bytes(&world.state.to_bytes().expect("bytes")).expect("a state");
+    world.now = 2_000_000;
+    assert_eq!(world.plan().create[0].failures, 2);
+}
+
+#[test]
 fn replacement_of_lost_containers_waits_for_lost_after() {
     let mut world = World::new(&["a", "b"]);
     let mut patient = service("s", "web", 2);

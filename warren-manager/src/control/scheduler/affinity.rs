@@ -120,7 +120,7 @@ fn cannot_start_on(state: &State, container: &Container, node: &NodeId) -> bool 
         (&other.service, other.slot, other.revision.number)
             == (&container.service, container.slot, container.revision.number)
     };
-    let last = || state.containers_on(node).filter(is_alike).max_by_key(|other| other.created_at);
+    let last = || state.containers_on(node).filter(is_alike).max_by_key(|other| other.creation_order());
     container.failures >= MAX_FAILURES && last().is_some_and(|last| last.status.started_at.is_none())
 }
 
@@ -158,7 +158,7 @@ fn has_root<'a>(state: &'a State, container: &'a Container) -> Option<&'a NodeId
     container.root.as_ref().filter(|root| **root != container.id)?;
     let earlier =
         state.containers_of(&container.service).filter(|other| other.root == container.root && other.node.is_some());
-    earlier.max_by_key(|other| other.created_at).filter(|last| last.status.started_at.is_some())?.node.as_ref()
+    earlier.max_by_key(|other| other.creation_order()).filter(|last| last.status.started_at.is_some())?.node.as_ref()
 }
 
 /// Returns the node of a container's predecessor, if it writes to a host path that counts as data, since it is backed up.
@@ -199,5 +199,5 @@ fn may_have_files<'a>(state: &'a State, container: &'a Container) -> Option<&'a 
 /// Returns the latest container of a slot that has started.
 fn predecessor<'a>(state: &'a State, container: &'a Container) -> Option<&'a Arc<Container>> {
     let of_slot = state.containers_of(&container.service).filter(|other| other.slot == container.slot);
-    of_slot.filter(|other| other.status.started_at.is_some()).max_by_key(|other| other.created_at)
+    of_slot.filter(|other| other.status.started_at.is_some()).max_by_key(|other| other.creation_order())
 }

@@ -172,7 +172,7 @@ impl<'a> Slot<'a> {
             return SlotProgress::Changing;
         }
         // A successor may have been started and have ended already. Without a surge, such a container only seems newer:
-        // the clock of the leader that created it was ahead.
+        // a leader whose clock was ahead created it before schema 19.
         let mut successors = self.containers.iter().take_while(|container| container.id != serving.id);
         let Some(last) = successors.find(|container| may_surge && self.ended_by_itself(container)) else {
             return SlotProgress::Outdated(serving);

@@ -25,7 +25,7 @@ impl State {
         let alike = self.containers_of(&new.service).filter(|other| {
             (other.slot, &other.pinned, other.revision.number) == (new.slot, &new.pinned, new.revision.number)
         });
-        let restarted = alike.max_by_key(|other| other.created_at).filter(|last| last.status.state.is_terminal());
+        let restarted = alike.max_by_key(|other| other.creation_order()).filter(|last| last.status.state.is_terminal());
         restarted.and_then(|last| last.root.clone()).or_else(|| Some(new.id.clone()))
     }
 
@@ -49,7 +49,7 @@ impl State {
     fn awaits_successor(&self, container: &Container) -> bool {
         let is_successor = |other: &Container| {
             (other.slot, &other.pinned) == (container.slot, &container.pinned)
-                && other.created_at > container.created_at
+                && other.creation_order() > container.creation_order()
                 && other.node.is_some()
         };
         container.status.state == ContainerState::Shutdown

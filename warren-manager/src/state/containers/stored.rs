@@ -25,6 +25,8 @@ pub(in crate::state) struct StoredContainer {
     pinned: Option<NodeId>,
     node: Option<NodeId>,
     created_at: Timestamp,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    created_in: Option<u64>,
     desired: Desired,
     status: Status,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -53,6 +55,7 @@ impl StoredContainer {
             pinned: container.pinned.clone(),
             node: container.node.clone(),
             created_at: container.created_at,
+            created_in: container.created_in,
             desired: container.desired,
             status: container.status.clone(),
             spec: None,
@@ -99,6 +102,7 @@ impl StoredContainer {
             pinned: self.pinned,
             node: self.node,
             created_at: self.created_at,
+            created_in: self.created_in,
             desired: self.desired,
             status: self.status,
             revision,

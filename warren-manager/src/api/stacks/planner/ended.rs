@@ -41,7 +41,7 @@ impl Planner<'_> {
 /// Returns the containers that are the newest of their slots, have ended, and get no successor.
 fn ended_for_good<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Container> {
     let mut own: Vec<&Container> = state.containers_of(&service.id).map(AsRef::as_ref).collect();
-    own.sort_by_key(|it| it.created_at);
+    own.sort_by_key(|it| it.creation_order());
     let newest: BTreeMap<_, _> = own.into_iter().map(|it| ((it.slot, &it.pinned), it)).collect();
     let is_final = |it: &&Container| {
         (it.desired, it.revision.number) == (Desired::Running, service.generation)
