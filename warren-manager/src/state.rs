@@ -63,6 +63,7 @@ pub use change::Change;
 pub use clash::Clash;
 pub use cluster::{Cluster, Rotation, RotationPhase, Sealed, SealedAuthority};
 pub use constraints::{Constraint, NodeAttribute};
+pub(crate) use containers::PROGRAM_QUOTES;
 use containers::SlotKey;
 pub use containers::{Container, ContainerChange, ContainerState, Desired, NewContainer, Readiness, Status, Timing};
 pub(crate) use copies::{WrittenCopy, writable_copies};

@@ -18,8 +18,8 @@ use crate::{
     },
     ids::NodeId,
     state::{
-        Actor, Amounts, Availability, Container, ContainerState, Description, Desired, Mode, Node, Probes, Readiness,
-        SCHEMA_19, Service, State, Status, Timing, Volume, tcp_ports,
+        Actor, Amounts, Availability, Container, ContainerState, Description, Desired, Mode, Node, PROGRAM_QUOTES,
+        Probes, Readiness, SCHEMA_19, Service, State, Status, Timing, Volume, tcp_ports,
     },
 };
 
@@ -233,9 +233,7 @@ fn wire_timing(timing: Timing) -> v1::Timing {
 /// clients.
 const MAX_WORDS: usize = 1024;
 
-/// What precedes and follows the name of a program that cannot be started, in the errors of runc and crun.
-const PROGRAM_QUOTES: [(&str, &str); 2] = [("exec: \"", "\": "), ("executable file `", "` ")];
-/// The causes that such errors state. The text around them may repeat the name.
+/// The causes that the errors with [`PROGRAM_QUOTES`] state. The text around them may repeat the name.
 const EXEC_CAUSES: [&str; 6] = [
     "executable file not found in $PATH",
     "not found in $PATH",

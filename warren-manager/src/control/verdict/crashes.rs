@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{comparison::Cohort, evidence::Subject};
-use crate::state::{Container, ContainerState};
+use crate::state::{Container, ContainerState, PROGRAM_QUOTES, Status};
 
 /// One event may be an accident.
 const MIN_EVENTS: f64 = 2.0;
@@ -41,8 +41,14 @@ pub(super) fn counts_for(subject: Subject, cohort: Cohort, container: &Container
 pub(super) fn failures(container: &Container) -> u64 {
     let status = &container.status;
     let has_failed = match status.state {
-        ContainerState::Failed => status.exit_code.is_some(),
+        ContainerState::Failed => status.exit_code.is_some() || has_invalid_program(status),
         state => state == ContainerState::Rejected,
     };
     u64::from(status.restarts) + u64::from(has_failed)
+}
+
+/// Whether the runtime could not execute a container's program. Only its words tell this from the failures of a node
+/// or a registry, which may pass.
+fn has_invalid_program(status: &Status) -> bool {
+    status.started_at.is_none() && PROGRAM_QUOTES.iter().any(|(opening, _)| status.message.contains(opening))
 }

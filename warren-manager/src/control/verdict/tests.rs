@@ -331,6 +331,21 @@ fn repeated_crashes_decide_unless_the_old_containers_crash_too() {
 }
 
 #[test]
+fn a_program_that_cannot_start_is_worse_at_the_second_failure() {
+    for (message, outcome) in [
+        (r#"unable to start container process: exec: "wbe": executable file not found in $PATH"#, Worse),
+        ("executable file `wbe` not found in $PATH", Worse),
+        ("the registry is unavailable", NoWorse),
+    ] {
+        let mut trial = Trial::new(REQUESTS, GOOD);
+        let mut unstarted = failed(3, None);
+        unstarted.status.message = message.to_owned();
+        trial.containers.extend([unstarted.clone(), unstarted]);
+        assert_eq!(trial.run(1, GOOD, GOOD), outcome, "{message}");
+    }
+}
+
+#[test]
 fn an_accepted_failure_hides_no_other() {
     let (mut trial, crashed) = (Trial::new(REQUESTS, GOOD), failed(3, Some(1)));
     for (new, reason) in [(GOOD, VerdictReason::Restarts), (DOWN, VerdictReason::RequestFailures)] {
