@@ -87,6 +87,19 @@ pub(super) async fn run(
         request_id: request_id(),
         written_copies: None,
     };
+    if request.volumes && !request.dry_run && arguments.origin.can_ask() {
+        // A machine that has returned may have data that the user has not seen yet.
+        let preview = client
+            .stacks()
+            .await?
+            .delete_objects(v1::DeleteObjectsRequest { dry_run: true, ..request.clone() })
+            .await?;
+        let warnings: Vec<_> = preview.into_inner().objects.into_iter().flat_map(|object| object.warnings).collect();
+        if !warnings.is_empty() {
+            output::warn_all(&warnings);
+            arguments.origin.confirm()?;
+        }
+    }
     let mut plan = client.stacks().await?.delete_objects(request).await?.into_inner();
     plan.objects.extend(deployed.kept(&staying));
     arguments.plan.show(&plan)?;

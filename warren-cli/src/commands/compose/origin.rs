@@ -17,9 +17,9 @@ use crate::{error::Error, output};
 /// Most root commits and remotes that count, of each.
 const MAX_IDS: usize = 8;
 
-#[derive(Args, Clone, Copy, Debug, Default)]
+#[derive(Args, Clone, Copy, Debug)]
 pub(super) struct OriginArguments {
-    /// Go on without a question if the project was deployed from an unrelated directory.
+    /// Go on without a question, also if the project was deployed from an unrelated directory.
     #[arg(long, short)]
     yes: bool,
 }
@@ -44,33 +44,39 @@ impl OriginArguments {
              for a separate project, use `-p NAME`; if it has moved here, run `warren compose up --yes`",
             project.name, known.description
         ));
-        if self.yes {
-            return Ok(Some(own));
-        }
-        // A script goes on as it always has, and is warned each time.
-        if dry_run || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-            return Ok(None);
+        Ok((!dry_run && self.confirm()?).then_some(own))
+    }
+
+    /// Returns whether the user agrees, and fails if not. A script goes on as it always has.
+    pub(super) fn confirm(self) -> Result<bool, Error> {
+        if !self.can_ask() {
+            return Ok(self.yes);
         }
         eprint!("Go on? [y/N] ");
         let answer = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
         match answer.trim().to_lowercase().as_str() {
-            "y" | "yes" => Ok(Some(own)),
+            "y" | "yes" => Ok(true),
             _ => Err(Status::failed_precondition("nothing was changed").into()),
         }
+    }
+
+    pub(super) fn can_ask(self) -> bool {
+        !self.yes && io::stdin().is_terminal() && io::stderr().is_terminal()
     }
 }
 
 /// A directory is the same as itself, and as that path in any checkout of its repository.
 fn of(directory: &Path) -> StackOrigin {
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
-    let description = format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), directory.display());
+    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let description = format!("{machine}:{}", directory.display());
     let mut ids = vec![description.clone()];
     if let [top, prefix] = &git(&directory, &["rev-parse", "--show-toplevel", "--show-prefix"])[..] {
         let mut repositories = git(&directory, &["rev-list", "--max-parents=0", "HEAD"]);
         // A shallow clone lacks the root commit. Its remote may be this directory.
         let remotes = git(&directory, &["config", "--get-regexp", r"^remote\..*\.url$"]);
         let urls = remotes.iter().filter_map(|line| Some(line.split_once(' ')?.1));
-        repositories.extend(urls.chain([top.as_str()]).map(repository_name));
+        repositories.extend(urls.chain([top.as_str()]).map(|url| repository_name(url, &machine)));
         ids.extend(repositories.iter().map(|repository| format!("{repository} {prefix}")));
     }
     StackOrigin { description, ids: ids.iter().map(|id| warren_image::digest(id.as_bytes())).collect() }
@@ -84,12 +90,17 @@ fn git(directory: &Path, arguments: &[&str]) -> Vec<String> {
 }
 
 /// Returns the host and the path in a remote's URL, which are the same over SSH and HTTPS.
-fn repository_name(url: &str) -> String {
+fn repository_name(url: &str, machine: &str) -> String {
     let (host, path) = match url.split_once("://") {
         Some((_, rest)) => rest.split_once('/').unwrap_or((rest, "")),
         None => url.split_once(':').unwrap_or(("", url)),
     };
-    let host = host.rsplit('@').next().and_then(|host| host.split(':').next()).unwrap_or_default();
+    let host = host
+        .rsplit('@')
+        .next()
+        .and_then(|host| host.split(':').next())
+        .filter(|host| !host.is_empty())
+        .unwrap_or(machine);
     format!("{host}/{}", path.trim_matches('/').trim_end_matches(".git")).to_lowercase()
 }
 
@@ -104,7 +115,7 @@ mod tests {
             "https://ci:token@example.com/a/shop/",
             "ssh://git@example.com:22/a/shop.git",
         ] {
-            assert_eq!(repository_name(url), "example.com/a/shop");
+            assert_eq!(repository_name(url, "laptop"), "example.com/a/shop");
         }
     }
 }

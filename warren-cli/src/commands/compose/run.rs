@@ -43,6 +43,8 @@ pub(super) struct Arguments {
     /// Remove the container and its anonymous volumes when it has ended.
     #[arg(long)]
     rm: bool,
+    #[command(flatten)]
+    origin: OriginArguments,
     /// Replace the entrypoint; an empty one removes it.
     #[arg(long, value_name = "COMMAND")]
     entrypoint: Option<String>,
@@ -89,7 +91,7 @@ pub(super) async fn run(
     let policy = if arguments.build { BuildPolicy::Always } else { BuildPolicy::IfMissing };
     let images = ImageOptions { policy, builder: &arguments.builder, pull: arguments.pull };
     let mut pipeline = Pipeline::start(project, client, images, Scope::default()).await?;
-    pipeline.origin = OriginArguments::default().check(&pipeline.project, &pipeline.deployed, false)?;
+    pipeline.origin = arguments.origin.check(&pipeline.project, &pipeline.deployed, false)?;
     docker_defaults::require(pipeline.deployed.schema, "`compose run`")?;
     let one_off = prepare(&mut pipeline, arguments).await?;
 

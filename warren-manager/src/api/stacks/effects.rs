@@ -49,7 +49,10 @@ impl Outcome<'_> {
             (_, Some(Object::Secret(new))) => self.value(new, "data", &mut step),
             (_, Some(Object::Certificate(new))) => self.certificate(new, &mut step),
             (_, Some(Object::Ingress(new))) => self.ingress(new, &mut step),
-            (Some(Object::Volume(old)), None) => step.effects.push(self.data_of(old)),
+            (Some(Object::Volume(old)), None) => {
+                step.effects.push(self.data_of(old));
+                step.warnings.extend(self.deleted_copies(old));
+            }
             _ => {}
         }
         if let Some(Object::Service(service)) = new {
@@ -174,6 +177,17 @@ impl Outcome<'_> {
         step.effects.extend(request(&old.map(|old| requested(old)).unwrap_or_default(), &requested(new)));
     }
 
+    /// Warns of a deleted volume's copies on other nodes, which may hold writes that no backup has.
+    fn deleted_copies(&self, volume: &Volume) -> Vec<String> {
+        let copies = self.before.unclaimed_volumes().filter(|found| *found.id == volume.id);
+        copies
+            .map(|copy| {
+                let hostname = &copy.node.description.hostname;
+                format!("removing volume {} also deletes its earlier data on node {hostname}", volume.name)
+            })
+            .collect()
+    }
+
     /// Says what becomes of a deleted volume's data.
     fn data_of(&self, volume: &Volume) -> String {
         let device =
@@ -203,4 +217,30 @@ pub(super) fn containers(verb: &str, count: u32) -> Option<String> {
 fn request(before: &BTreeSet<String>, after: &BTreeSet<String>) -> Option<String> {
     let hosts: Vec<_> = after.difference(before).map(String::as_str).collect();
     (!hosts.is_empty()).then(|| format!("requests a certificate for {}", hosts.join(", ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::{
+        Change, InventoryChange, SCHEMA,
+        tests::{apply, founded, node, volume},
+    };
+
+    #[test]
+    fn deleting_a_volume_warns_of_the_copy_on_a_returned_node() {
+        let mut before = founded();
+        let data = Volume { node: Some("a".into()), ..volume("data", &[]) };
+        apply(&mut before, [Change::RaiseSchema(SCHEMA), Change::CreateVolume(Box::new(data))]);
+        apply(&mut before, ["a", "b"].map(|id| Change::PutNode(Box::new(node(id, 1, 1)))));
+        let report = InventoryChange::Report("b".into(), [("data".into(), "data".to_owned())].into());
+        apply(&mut before, [Change::Inventory(report)]);
+
+        let mut step = v1::PlannedObject { name: "data".to_owned(), ..Default::default() };
+        step.set_kind(v1::ObjectKind::Volume);
+        step.set_action(PlanAction::Delete);
+        let outcome =
+            Outcome { stack: &Stack::DEFAULT, before: &before, after: &founded(), declared: &BTreeSet::new() };
+        assert_eq!(outcome.describe(step).warnings, ["removing volume data also deletes its earlier data on node b"]);
+    }
 }
