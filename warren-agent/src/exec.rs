@@ -41,6 +41,8 @@ const SIGKILL: u32 = 9;
 const ATTACH: &str = "attach";
 /// How long a command may take to end after SIGHUP.
 const HANGUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long after the end of a caller's requests the news that it has disconnected may arrive.
+const CANCELLATION_DELAY: Duration = Duration::from_secs(2);
 /// After a command has ended, how often to check whether its children still write output.
 const OUTPUT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -277,6 +279,11 @@ async fn feed(from: &mut Streaming<v1::ExecRequest>, mut stdin: Option<pipe::Sen
     loop {
         let request = from.message().await.ok().flatten();
         let over = request.is_none();
+        if over {
+            // gRPC shows a cancelled stream as one that has ended. An interrupted command must not take a part of its
+            // input for the whole, so the cancellation, which comes over the session, goes first.
+            tokio::time::sleep(CANCELLATION_DELAY).await;
+        }
         match request.map_or(Some(Request::InputEnd(v1::ExecInputEnd {})), |request| request.message) {
             Some(Request::Input(bytes)) => {
                 if let Some(pipe) = &mut stdin

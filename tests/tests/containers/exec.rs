@@ -189,6 +189,23 @@ fn exec_commands_end_when_their_client_disconnects() {
     assert!(left.wait().expect("a child").success());
 }
 
+#[test]
+fn an_interrupted_command_never_sees_the_end_of_its_input() {
+    let world = World::with_warren("exec-cut");
+    let web = Inside::of(&world, "web", &[]);
+    let script = "trap '' HUP; while read line; do :; done; echo > /tmp/committed";
+    let shell = format!("sh -c {script}");
+    // The end of the stream and the cancellation take different ways.
+    for signal in ["-KILL", "-TERM"].repeat(3) {
+        let mut client = spawn(&world, &["-i", "web-1", "sh", "-c", script]);
+        until("it runs", || runs(&world, &web, &shell).then_some(()));
+        let _ = warren_tests::run("kill", &[signal, &client.id().to_string()]).succeeded();
+        until("it is gone", || (!runs(&world, &web, &shell)).then_some(()));
+        let _ = client.wait();
+    }
+    let _ = exec(&world, &["web-1", "sh", "-c", "test ! -e /tmp/committed"]).succeeded();
+}
+
 /// The shim opens a command's pipes after it has started. Without their reader it gives up, and never learns the pid.
 #[test]
 fn a_command_whose_agent_dies_during_its_start_is_killed_by_the_next() {
