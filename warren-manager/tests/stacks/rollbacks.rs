@@ -353,6 +353,17 @@ async fn a_job_that_never_succeeded_does_not_count_as_done() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_rollback_starts_no_service_whose_migration_never_succeeded() {
+    let manager = Manager::current().await;
+    for image in ["one", "two"] {
+        let web = json!({"name": "web", "container": {"image": image}, "dependsOn": [{"name": "migrate"}]});
+        manager.apply("", &[job("migrate", "one"), object(json!({"service": web}))]).await;
+    }
+    let refusal = manager.undo_stack(0).await.expect_err("refused");
+    assert!(refusal.message().contains("it depends on job migrate, which has not succeeded"), "{refusal}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn nothing_is_kept_while_managers_of_a_release_read_the_snapshots() {
     let manager = Manager::of_schema(16).await;
     manager.apply("", &[secret("key", "one"), user("web", 0, "a")]).await;

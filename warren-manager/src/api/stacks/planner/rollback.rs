@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use warren_proto::v1::{ObjectKind, ObjectName, PlanAction, PlannedObject, SecretKind};
+use warren_proto::v1::{
+    DependencyCondition, JobRunState, ObjectKind, ObjectName, PlanAction, PlannedObject, SecretKind,
+};
 
 use super::{Deletion, Planner, kept, name_of, rank, step};
 use crate::{
@@ -63,6 +65,12 @@ impl Planner<'_> {
         for service in stale.values() {
             if self.after.service(&service.id).is_some() {
                 self.restore_service(service, true)?;
+            }
+        }
+        for (name, _) in sorted.iter().filter(|(name, _)| name.kind() == ObjectKind::Service) {
+            if let Some(job) = revision.and_then(|revision| self.bypassed_job(&name.name, &revision.unfinished)) {
+                let why = format!("it depends on job {job}, which has not succeeded");
+                return Err(refused(name, Error::Precondition(why)));
             }
         }
         if let Some((index, error)) = self.check_all().pop_first() {
@@ -134,6 +142,24 @@ impl Planner<'_> {
         checks::validated(self.context, self.stack, Some(job.spec.to_proto()))?;
         self.push(change)?;
         Ok(step(&name, action))
+    }
+
+    /// Returns the job that a restored service was waiting for, if the plan would start the service without its success.
+    /// `unfinished` is that of the restored revision.
+    fn bypassed_job(&self, name: &str, unfinished: &BTreeMap<String, u64>) -> Option<&str> {
+        let service = self.after.service_named(self.stack, name).filter(|service| !service.spec.is_idle())?;
+        let stops_waiting = self.before.is_unstarted(&service.id) && !self.after.is_unstarted(&service.id);
+        // A version that was deployed needs no job to return.
+        let was_deployed = !unfinished.contains_key(name) && self.before.containers_of(&service.id).next().is_some();
+        if !stops_waiting || was_deployed {
+            return None;
+        }
+        let dependencies = service.spec.depends_on.iter().filter(|on| unfinished.contains_key(&on.name));
+        dependencies
+            .filter(|on| !on.optional && on.condition() != DependencyCondition::Started)
+            .filter_map(|on| self.after.service_named(self.stack, &on.name))
+            .find(|job| job.spec.job.is_some() && self.after.job_state(job) != JobRunState::Succeeded)
+            .map(|job| job.spec.name.as_str())
     }
 
     fn restore_certificate(&mut self, recorded: &TlsCertificate) -> Result<(), Error> {
