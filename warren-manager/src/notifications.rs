@@ -19,7 +19,10 @@ use warren_proto::v1;
 use warren_watchdog::vital;
 
 use self::receiver::Undelivered;
-pub(crate) use self::receiver::{parse_url, trust};
+pub(crate) use self::{
+    planner::stack_of,
+    receiver::{parse_url, trust},
+};
 use crate::{
     clock::Timestamp,
     ids::NotifierId,

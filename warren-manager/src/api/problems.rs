@@ -23,7 +23,7 @@ use warren_proto::v1::{self, problems_server};
 use self::section::Section;
 pub(crate) use self::{memory::ProblemMemory, monitor::Monitor};
 use super::{Context, ingresses, lookup::Scope};
-use crate::{control::liveness::Health, ids::NodeId, state::State};
+use crate::{control::liveness::Health, ids::NodeId, notifications::stack_of, state::State};
 
 #[derive(Clone, Debug)]
 pub(super) struct ProblemsApi(pub(super) Context);
@@ -55,6 +55,10 @@ fn list(context: &Context, state: &State, scope: &Scope) -> v1::ListProblemsResp
     let mut problems: Vec<_> = sections.into_iter().flat_map(|section| section.problems).collect();
     if scope.is_everything() {
         problems.extend(objects::notifiers(state, &context.notifications));
+    } else if let Some(blobs) = context.problems.blobs() {
+        problems.extend(
+            blobs.problems.into_iter().filter(|problem| stack_of(problem).is_some_and(|stack| scope.includes(&stack))),
+        );
     }
     problems.extend(backups::problems(state, scope, context.store.now()));
     problem::sort(&mut problems);

@@ -14,6 +14,7 @@ use warren_spec::Stack;
 
 use crate::{
     clock::Timestamp,
+    confinement::images,
     state::{Event, Ledger, Notification, Selection, State},
 };
 
@@ -228,8 +229,13 @@ pub(super) fn urgency(news: &Notification) -> Severity {
     if news.event == ENDED { Severity::Unspecified } else { news.severity }
 }
 
-fn stack_of(problem: &Problem) -> Option<Stack> {
-    let is_in_stack = matches!(problem.object_kind.as_str(), "service" | "job" | "ingress" | "certificate");
+/// Returns the stack that owns a problem's subject.
+pub(crate) fn stack_of(problem: &Problem) -> Option<Stack> {
+    if problem.object_kind == "image" {
+        return images::owner(&problem.name.parse().ok()?);
+    }
+    let is_in_stack =
+        matches!(problem.object_kind.as_str(), "service" | "job" | "ingress" | "certificate" | "volume" | "mount");
     problem.stack.parse().ok().filter(|_| is_in_stack)
 }
 

@@ -119,3 +119,14 @@ fn a_job_that_keeps_failing_is_told_once_and_so_is_a_rollback() {
     });
     assert_eq!(sent, [["job.failed app"], ["deployment.rolled_back app"], ["job.failed app"]]);
 }
+
+#[test]
+fn a_stack_hears_of_its_data_and_its_images() {
+    for (kind, stack, name) in
+        [("volume", "shop", "db"), ("mount", "shop", "/srv@a"), ("image", "", "localhost/shop/web:1")]
+    {
+        let selection = Selection { stacks: ["shop".parse().expect("a stack")].into(), ..EVERYTHING };
+        let problem = Problem { object_kind: kind.to_owned(), ..problem(stack, name, Severity::Critical) };
+        assert_eq!(messages(selection, &mut Ledger::default(), 60, |_, _| vec![problem.clone()]).len(), 1, "{kind}");
+    }
+}
