@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::archive::Millis;
-use crate::ids::ServiceId;
+use crate::{ids::ServiceId, state::State};
 
 /// The time over which requests are judged. It grows up to [`KEPT`] until it has [`MIN_FAILURES`] requests.
 const WINDOW: Millis = 10_000;
@@ -39,6 +39,8 @@ pub(super) struct RecentRequests {
     steps: BTreeMap<(ServiceId, Vantage), VecDeque<(Millis, RequestCounts)>>,
     /// The last failure of each outage after which no request has succeeded.
     unresolved: BTreeMap<(ServiceId, Vantage), Millis>,
+    /// Those of a former leader, with the time when this one took over.
+    inherited: BTreeMap<ServiceId, Millis>,
 }
 
 impl RequestCounts {
@@ -54,7 +56,18 @@ impl RequestCounts {
 }
 
 impl RecentRequests {
+    /// Takes over the outages whose end no notifier has been told.
+    pub(super) fn inherit(&mut self, state: &State, now: Millis) {
+        let open = state.notifiers().flat_map(|notifier| notifier.ledger.open.values());
+        let outages = open.filter(|told| told.problem.starts_with("requests_failing:"));
+        let services = outages.filter_map(|told| state.service_named(told.stack.as_ref()?, &told.name));
+        self.inherited = services.map(|service| (service.id.clone(), now)).collect();
+    }
+
     pub(super) fn add(&mut self, service: &ServiceId, vantage: Vantage, counts: RequestCounts, now: Millis) {
+        if counts.all > counts.failed {
+            self.inherited.remove(service);
+        }
         let steps = self.steps.entry((service.clone(), vantage)).or_default();
         match steps.back_mut() {
             Some((at, latest)) if now - *at < STEP => latest.add(counts),
@@ -67,6 +80,7 @@ impl RecentRequests {
     pub(super) fn failing(&mut self, now: Millis) -> BTreeMap<ServiceId, (Vantage, RequestCounts)> {
         self.steps.retain(|_, steps| steps.back().is_some_and(|(at, _)| now - at <= KEPT));
         self.unresolved.retain(|_, at| now - *at <= UNRESOLVED);
+        self.inherited.retain(|_, at| now - *at <= UNRESOLVED);
         let mut failing = BTreeMap::new();
         for (key @ (service, vantage), steps) in &self.steps {
             let judged = failures(steps, now);
@@ -89,7 +103,12 @@ impl RecentRequests {
     /// Returns the services that were [failing](Self::failing) when their requests became too few to judge, with the
     /// time since the last one.
     pub(super) fn unresolved(&self, now: Millis) -> BTreeMap<ServiceId, Duration> {
-        self.unresolved.iter().map(|((service, _), at)| (service.clone(), Duration::from_millis(now - at))).collect()
+        let own = self.unresolved.iter().map(|((service, _), at)| (service, at));
+        self.inherited
+            .iter()
+            .chain(own)
+            .map(|(service, at)| (service.clone(), Duration::from_millis(now - at)))
+            .collect()
     }
 }
 
@@ -127,6 +146,15 @@ mod tests {
             );
         }
         recent.failing(second * 1000).into_values().next().map(|(_, counts)| counts.share())
+    }
+
+    #[test]
+    fn a_former_leaders_outage_ends_with_a_request_that_succeeds() {
+        let mut recent = RecentRequests { inherited: [("web".into(), 0)].into(), ..Default::default() };
+        for (failed, outages) in [(1.0, 1), (0.0, 0)] {
+            recent.add(&"web".into(), Vantage::Ingress, RequestCounts { all: 1.0, failed }, 0);
+            assert_eq!(recent.unresolved(0).len(), outages);
+        }
     }
 
     #[test]

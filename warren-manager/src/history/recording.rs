@@ -107,6 +107,7 @@ impl Recording {
         if before.is_none_or(|(known, at)| known != term && now - at > MAX_PAUSE) {
             self.not_leading.push(before.map_or(0, |(_, at)| at)..now);
             self.leads_since = now;
+            self.recent.inherit(state, now);
         }
         if now - self.swept_at >= Tier::Coarse.step() {
             self.swept_at = now;

@@ -92,7 +92,7 @@ impl Planner {
         let has_declined = self.note_declines(ledger, &list.problems, uptime);
         news.extend(self.failures(ledger, state, &list.problems, uptime));
         if !list.incomplete && uptime >= WARM_UP {
-            news.extend(self.ends(ledger, uptime, now));
+            news.extend(self.ends(ledger, &list.problems, uptime, now));
         }
         self.planned_at = uptime;
         self.sightings.retain(|_, sighting| uptime - sighting.last < MEMORY);
@@ -175,9 +175,18 @@ impl Planner {
         has_declined
     }
 
-    fn ends(&mut self, ledger: &mut Ledger, uptime: Duration, now: Timestamp) -> Vec<Notification> {
-        let ended = ledger.open.extract_if(.., |id, _| {
+    fn ends(
+        &mut self,
+        ledger: &mut Ledger,
+        problems: &[Problem],
+        uptime: Duration,
+        now: Timestamp,
+    ) -> Vec<Notification> {
+        let ended = ledger.open.extract_if(.., |id, began| {
             let sighting = self.sightings.entry(id.clone()).or_default();
+            if problems.iter().any(|problem| hides(problem, began)) {
+                sighting.last = uptime;
+            }
             let is_over = uptime - sighting.last >= clearance(sighting.ends);
             sighting.ends += u32::from(is_over);
             is_over
@@ -217,6 +226,19 @@ impl Planner {
         }
         news
     }
+}
+
+/// Whether a problem keeps the leader from seeing another one of its subject.
+fn hides(problem: &Problem, told: &Notification) -> bool {
+    let is_hidden = match problem.kind.as_str() {
+        "node_down" | "manager_down" => true,
+        "service_degraded" => matches!(
+            told.problem.split(':').next(),
+            Some("rollout_failing" | "mixed_images" | "not_listening" | "crash_loop")
+        ),
+        _ => false,
+    };
+    is_hidden && problem.name == told.name && problem.object_kind == told.object_kind && stack_of(problem) == told.stack
 }
 
 /// Doubles twice for each return of a problem: 15 s, 1 min, 4 min.

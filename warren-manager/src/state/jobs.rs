@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use warren_proto::v1::{JobConfig, JobRunState};
 
 use super::{
-    Container, ContainerState, Record as _, Rejection, SCHEMA_18, Service, ServiceSpec, State, events::EventDraft,
+    Container, ContainerState, Record as _, Rejection, SCHEMA_18, SCHEMA_19, Service, ServiceSpec, State,
+    events::EventDraft,
 };
 use crate::{
     clock::Timestamp,
@@ -174,12 +175,14 @@ impl Runs {
     }
 
     /// Forgets the oldest ended runs beyond the job's limit, but not the one that has `just_ended`: a client may be
-    /// waiting for its result.
-    fn prune(&mut self, job: &Service, just_ended: u32) {
+    /// waiting for its result. With `spares_failure`, nor the last result if that is a problem.
+    fn prune(&mut self, job: &Service, just_ended: u32, spares_failure: bool) {
         let keep = job.spec.job.as_ref().map(|config| config.keep as usize).filter(|keep| *keep > 0);
         let ended = self.kept.iter().filter(|run| !run.is_active()).map(|run| run.number).collect::<Vec<_>>();
         let excess = ended.len().saturating_sub(keep.unwrap_or(KEPT_RUNS));
-        let spared = [just_ended, self.last_number()];
+        let result = self.kept.iter().rfind(|run| matches!(run.state, JobRunState::Succeeded | JobRunState::Failed));
+        let failure = result.filter(|run| spares_failure && run.state == JobRunState::Failed);
+        let spared = [just_ended, self.last_number(), failure.map_or(0, |run| run.number)];
         let forgotten: Vec<_> = ended.into_iter().filter(|number| !spared.contains(number)).take(excess).collect();
         self.kept.retain(|run| !forgotten.contains(&run.number));
     }
@@ -351,6 +354,7 @@ impl State {
                 }
             }
             JobChange::End { run: number, ref outcome, at } => {
+                let spares_failure = self.schema() >= SCHEMA_19;
                 let runs = self.runs_mut(id);
                 let Some(run) = runs.active(number) else { return Ok(()) };
                 let kind = run.end(outcome.clone(), at);
@@ -358,7 +362,7 @@ impl State {
                     "" => format!("run {number}"),
                     why => format!("run {number}: {why}"),
                 };
-                runs.prune(&job, number);
+                runs.prune(&job, number, spares_failure);
                 self.emit_of_job(kind, &job, message, at);
             }
             JobChange::SucceedLate { run: number, at } => {

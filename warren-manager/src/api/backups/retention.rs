@@ -44,6 +44,11 @@ pub(super) fn expired(state: &State, settings: &v1::BackupSettings) -> BTreeSet<
         let selected = select(&series, rules, &zone).into_iter();
         kept.extend(selected.filter(|backup| exists || Some(time_of(backup.started_at)) >= horizon));
     }
+    // The last attempt for each scope, whose failure is a problem.
+    let mut scopes = BTreeSet::new();
+    let last_attempts =
+        state.own_backups().filter(|backup| scopes.insert(&backup.only_stack) && backup.failure().is_some());
+    kept.extend(last_attempts.filter(|backup| Some(time_of(backup.started_at)) >= horizon));
     kept.extend(state.own_backups().take(1));
     kept.extend(state.own_backups().take(KEPT_FAILURES).filter(|backup| backup.state() == v1::BackupState::Failed));
 

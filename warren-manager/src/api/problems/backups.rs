@@ -118,14 +118,13 @@ fn of_cluster(state: &State, setup: &BackupSetup, now: Timestamp) -> Vec<Problem
     let subject =
         ProblemSubject::cluster().advise("see `warren backup ls`, remove the cause, and run `warren backup run`");
     let mut problems = Vec::new();
-    if let Some(last) = state.own_backups().find(|backup| backup.only_stack.is_empty()) {
-        let v1::Backup { id, error, cleanup_error, .. } = last;
-        if !error.is_empty() {
-            problems.push(subject.has("backup_failed", Severity::Warning, format!("backup {id} has failed: {error}")));
-        } else if !cleanup_error.is_empty() {
-            let message = format!("expired backups could not be deleted: {cleanup_error}");
-            problems.push(subject.has("backup_cleanup_failed", Severity::Warning, message));
-        }
+    let whole = || state.own_backups().filter(|backup| backup.only_stack.is_empty());
+    if let Some(v1::Backup { id, error, .. }) = whole().next().filter(|last| !last.error.is_empty()) {
+        problems.push(subject.has("backup_failed", Severity::Warning, format!("backup {id} has failed: {error}")));
+    }
+    if let Some(last) = whole().find(|backup| backup.error.is_empty()).filter(|last| !last.cleanup_error.is_empty()) {
+        let message = format!("expired backups could not be deleted: {}", last.cleanup_error);
+        problems.push(subject.has("backup_cleanup_failed", Severity::Warning, message));
     }
     if deadline(state, setup).is_some_and(|deadline| now > deadline) {
         let message = match state.last_complete_backup() {

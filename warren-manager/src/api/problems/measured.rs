@@ -52,14 +52,37 @@ pub(super) fn unresolved_outages(
     let problems = outages.iter().filter_map(|(id, age)| {
         let service = state.service(id).filter(|service| scope.includes(&service.stack))?;
         let serving = state.containers_of(id).filter(|container| container.status.serves());
-        let newest = serving.map(|container| container.status.serves_since()).max()?;
-        (now.since(newest) > *age + REPORT_DELAY).then(|| {
-            let message = format!("the last requests to {} have failed", service.qualified_name());
-            let subject = ProblemSubject::service(service).advise("send it a request; one that succeeds ends this");
-            subject.has(REQUESTS_FAILING, Severity::Warning, message)
-        })
+        let newest = serving.map(|container| container.status.serves_since()).max();
+        newest
+            .map_or(!service.spec.is_idle() && !service.spec.runs_once(), |newest| {
+                now.since(newest) > *age + REPORT_DELAY
+            })
+            .then(|| {
+                let message = format!("the last requests to {} have failed", service.qualified_name());
+                let subject = ProblemSubject::service(service).advise("send it a request; one that succeeds ends this");
+                subject.has(REQUESTS_FAILING, Severity::Warning, message)
+            })
     });
     problems.collect()
+}
+
+/// Adds the `earlier` findings of the services on nodes that have not answered.
+pub(super) fn keep_unanswered(found: &mut v1::GetFindingsResponse, earlier: &[v1::ServiceFindings], state: &State) {
+    let is_silent = |hostname: &str| found.gaps.iter().any(|gap| gap.window.is_none() && gap.hostname == hostname);
+    for old in earlier {
+        let Some(service) = old.stack.parse().ok().and_then(|stack| state.service_named(&stack, &old.name)) else {
+            continue;
+        };
+        let live = state.containers_of(&service.id).filter(|container| container.is_live());
+        if live
+            .filter_map(|container| state.node(container.node.as_ref()?))
+            .any(|node| is_silent(&node.description.hostname))
+            && let Some(new) = found.services.iter_mut().find(|new| new.stack == old.stack && new.name == old.name)
+        {
+            let kinds = Vec::from_iter(new.findings.iter().map(|finding| finding.kind));
+            new.findings.extend(old.findings.iter().filter(|finding| !kinds.contains(&finding.kind)).cloned());
+        }
+    }
 }
 
 /// Explains the problems of each service by its findings. The serious findings become problems too, and so does

@@ -10,7 +10,7 @@ use tokio::{
 use warren_proto::v1::{self, Severity};
 use warren_telemetry::Meters;
 
-use super::{list, managers, problem::REQUESTS_FAILING, survey_blobs};
+use super::{list, managers, measured, problem::REQUESTS_FAILING, survey_blobs};
 use crate::{
     agents::Relay,
     api::{Context, lookup::Scope, stats::Stats},
@@ -136,7 +136,12 @@ impl Monitor {
             state.services().next()?;
             Stats(self.context.clone(), self.relay.clone()).findings(&state, &request).await.ok()
         };
-        self.context.problems.set_findings(findings.await.unwrap_or_default().services);
+        if let Some(mut found) = findings.await {
+            measured::keep_unanswered(&mut found, &self.context.problems.findings(), &state);
+            self.context.problems.set_findings(found.services);
+        } else if state.services().next().is_none() {
+            self.context.problems.set_findings(Vec::new());
+        }
         survey_blobs(&self.context, &state).await;
     }
 }

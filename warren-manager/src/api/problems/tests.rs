@@ -277,3 +277,45 @@ fn a_backup_is_overdue_until_one_is_complete() {
     apply(&mut state, [nightly_backup(2, &["data"])]);
     assert!(kinds(&state, 48 + 10).is_empty());
 }
+
+#[test]
+fn an_outage_lasts_while_no_container_serves() {
+    let state = slot(v1::RestartCondition::Any, &[(ContainerState::Failed, 0)]);
+    let outages = state.services().map(|service| (service.id.clone(), Duration::from_secs(90))).collect();
+    assert_eq!(measured::unresolved_outages(&state, &Scope::Everything, &outages, Timestamp(100_000)).len(), 1);
+}
+
+#[test]
+fn a_finding_lasts_while_its_node_is_silent() {
+    let state = slot(v1::RestartCondition::Any, &[(ContainerState::Running, 0)]);
+    let name = state.services().map(|service| service.spec.name.as_str()).collect();
+    let none = v1::ServiceFindings { name, ..Default::default() };
+    let earlier = [v1::ServiceFindings { findings: vec![Default::default()], ..none.clone() }];
+    for (silent, kept) in [("a", 1), ("another", 0)] {
+        let mut found = v1::GetFindingsResponse {
+            services: vec![none.clone()],
+            gaps: vec![Default::default()],
+            ..Default::default()
+        };
+        silent.clone_into(&mut found.gaps[0].hostname);
+        measured::keep_unanswered(&mut found, &earlier, &state);
+        assert_eq!(found.services[0].findings.len(), kept);
+    }
+}
+
+#[test]
+fn a_failed_backup_ends_no_problem() {
+    let mut state = founded();
+    apply(&mut state, [enable_backups(), Change::CreateVolume(Box::new(volume("data", &[])))]);
+    for (day, error, cleanup_error) in [(0, "", "locked"), (1, "unreachable", "")] {
+        let Change::Backup(BackupChange::Record(backup)) = nightly_backup(day, &["!data"]) else { unreachable!() };
+        state.put_backup(&v1::Backup {
+            error: error.to_owned(),
+            cleanup_error: cleanup_error.to_owned(),
+            state: v1::BackupState::Failed.into(),
+            ..*backup
+        });
+    }
+    let kinds = backups::problems(&state, &Scope::Everything, Timestamp(0)).into_iter().map(|problem| problem.kind);
+    assert_eq!(Vec::from_iter(kinds), ["backup_failed", "backup_cleanup_failed", "backup_partial"]);
+}

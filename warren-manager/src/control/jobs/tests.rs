@@ -171,6 +171,15 @@ fn overlapping_runs_are_skipped_allowed_or_replaced() {
 }
 
 #[test]
+fn a_failure_is_kept_until_another_run_has_a_result() {
+    let mut bench = JobBench::new(v1::JobConfig { keep: 1, ..minutely(OverlapPolicy::Replace) });
+    bench.at(60);
+    bench.report("1.1", Failed, 60);
+    let runs = [61, 120, 180, 181].map(|second| bench.at(second));
+    assert!(runs[3].starts_with("1 Failed 1, 2 "), "{runs:?}");
+}
+
+#[test]
 fn old_runs_are_deleted_with_their_containers() {
     let mut bench = JobBench::new(v1::JobConfig { keep: 2, ..minutely(OverlapPolicy::Skip) });
     for run in 1..=4 {

@@ -130,3 +130,14 @@ fn a_stack_hears_of_its_data_and_its_images() {
         assert_eq!(messages(selection, &mut Ledger::default(), 60, |_, _| vec![problem.clone()]).len(), 1, "{kind}");
     }
 }
+
+#[test]
+fn a_problem_does_not_end_by_getting_worse() {
+    for (first, worse) in [("disk_full", "node_down"), ("crash_loop", "service_degraded")] {
+        let sent = messages(EVERYTHING, &mut Ledger::default(), 300, |second, _| {
+            let kind = if second < 100 { first } else { worse };
+            vec![Problem { id: kind.to_owned(), kind: kind.to_owned(), ..problem("", "a", Severity::Critical) }]
+        });
+        assert_eq!(sent.concat(), ["problem.began a"; 2]);
+    }
+}
