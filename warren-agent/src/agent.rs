@@ -2,6 +2,7 @@
 
 mod checks;
 mod components;
+mod layout;
 mod probing;
 mod sources;
 

@@ -5,7 +5,9 @@ mod standby;
 
 use std::{
     collections::HashSet,
-    fs, io,
+    fs,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    io,
     net::{Ipv4Addr, SocketAddr},
     os::{fd::OwnedFd, unix::process::CommandExt as _},
     path::{Path, PathBuf},
@@ -202,9 +204,12 @@ impl Ingress {
         call(&self.control(), &request).await.map(|report| report.samples).unwrap_or_default()
     }
 
-    /// Path of the socket. Each version has its own: another version's process is replaced.
+    /// Path of the socket. A process of another version, or with other addresses, has another one, and is replaced.
     fn control(&self) -> PathBuf {
-        self.options.directory.join(format!("{}.sock", build::LONG_VERSION.replace([' ', '(', ')', '/'], "")))
+        let settings = (build::LONG_VERSION, self.options.http, self.options.https);
+        self.options
+            .directory
+            .join(format!("{:016x}.sock", BuildHasherDefault::<DefaultHasher>::new().hash_one(settings)))
     }
 
     /// Keeps the process running and its configuration up to date until `shutdown`.

@@ -28,7 +28,7 @@ use crate::{
     disk,
     runtime::{self, VolumePath, unfinished},
 };
-pub(crate) use bind_sources::{create_bind_source, create_directories, permitted};
+pub(crate) use bind_sources::{create_bind_source, create_directories, permitted, resolved};
 pub(crate) use staging::{PREFIX as STAGING_PREFIX, Staging, delete_abandoned};
 pub(crate) use transfer::{TransferPipe, VolumeReservation, inspect, serve};
 

@@ -305,6 +305,7 @@ async fn serve(options: Options, asked_to_stop: CancellationToken, serving: ones
     }
 
     let tasks = TaskTracker::new();
+    tasks.spawn(shutdown.clone().run_until_cancelled_owned(options.networks.warn_if_ignored(core.watch())));
     if let Some(otlp) = &options.telemetry.otlp {
         tasks.spawn(otlp::exporter(otlp, meters.clone(), shutdown.clone().cancelled_owned())?);
     }

@@ -8,9 +8,9 @@ use std::{
 use warren_manager::{Vault, data::backup::read_stopped_manager};
 use warren_pki::{Authority, Credentials, Request};
 use warren_tests::{
-    Cli as _, EXIT_ON_SIGTERM, World,
+    Cli as _, EXIT_ON_SIGTERM, Process, World,
     cluster::{self, Manager},
-    image_name, until,
+    image_name, run, until,
 };
 
 /// One manager, and a node that has joined it with a token.
@@ -267,4 +267,32 @@ fn a_token_renews_an_expired_node_unless_it_was_removed() {
     let join = format!("cluster join --token {} {} --data-dir {directory}", token.trim(), cluster.manager.address());
     let refused = cluster.manager.warren_line(&join);
     assert!(refused.code != 0 && refused.stderr.contains("or was removed from it"), "{refused:?}");
+}
+
+#[test]
+fn a_data_directory_is_moved_only_without_containers() {
+    let mut world = World::with_warren("moved-data");
+    let _ = world.warren_line("volume create data").succeeded();
+    world.create("db", 1, &["--mount", "data:/data"], &format!("echo start >>/data/log; {EXIT_ON_SIGTERM}"));
+    let _ = world.agent.take().expect("it runs").terminate();
+    let [old, new] = ["agent", "moved"].map(|name| world.path(name).display().to_string());
+    let shell = |script: &str| run("sh", &["-ec", script, &old, &new]).succeeded();
+    let is_refused = |arguments: &[&str]| {
+        let mut agent = Process::start("refused", world.agent_command().args(arguments), world.directory.path());
+        until("it exits", || (!agent.is_running()).then_some(()));
+        assert!(agent.log().contains(&format!("db still runs with {}", arguments[0])), "{}", agent.log());
+    };
+
+    shell("cp -a $0 $1");
+    is_refused(&["--data-dir", &new]);
+    shell("mv $0 $0.old; mv $1 $0");
+    is_refused(&["--data-dir", &old]);
+    shell("rm -r $0; mv $0.old $0");
+    is_refused(&["--containerd-namespace", "other"]);
+
+    let mut reset = World::binary("warren-agent");
+    let _ = World::run(reset.arg("reset").args(world.agent_command().get_args().skip(1))).succeeded();
+    shell("cp -a $0 $1");
+    world.start_agent(&["--data-dir", &new]);
+    until("it goes on in the new one", || (shell("cat $1/volumes/data/*/log") == "start\nstart\n").then_some(()));
 }

@@ -108,6 +108,19 @@ fn start_agent(world: &mut World) {
 }
 
 #[test]
+fn a_new_address_applies_at_the_next_start_of_the_agent() {
+    let mut world = World::with_warren("traffic-address");
+    create_certificate(&world);
+    let paths = json!([{"path": "/", "serviceName": "web", "servicePort": 8000}]);
+    apply_objects(&world, &[("Service", "web", upstream()), ("Ingress", "all", json!({"rules": [{"paths": paths}]}))]);
+    let listens = |port| TcpStream::connect(("127.0.0.1", port)).is_ok();
+    until("it listens", || listens(80).then_some(()));
+    let _ = world.agent.take().expect("it runs").terminate();
+    world.start_agent(&["--ingress-http-addr", "127.0.0.1:8081"]);
+    until("it has moved", || (listens(8081) && !listens(80)).then_some(()));
+}
+
+#[test]
 fn connections_outlive_the_agent_and_upgrades() {
     let mut world = World::with_warren("traffic-lasting");
     let trusted = create_certificate(&world);
@@ -156,7 +169,7 @@ fn connections_outlive_the_agent_and_upgrades() {
     let outcome = kept.stop();
     assert!(outcome.failed.is_empty() && outcome.repeated == 0, "its connection is never closed: {outcome:?}");
 
-    // An upgrade that also replaces the ingress: the name of its socket is its version.
+    // An upgrade that also replaces the ingress: the name of its socket stands for its version.
     let kept = Requests::start(&target, true, 1, PAUSE);
     let _ = world.agent.take().expect("it runs").terminate();
     let sockets = world.path("netns-ingress");

@@ -62,6 +62,7 @@ impl Components {
         warren_restic::remove_abandoned_credentials();
         let containerd = runtime::connect(&options.containerd_socket, &options.containerd_namespace).await?;
         let containerd = containerd.with_max_image(options.max_image).with_oci_runtime(options.oci_runtime.clone());
+        super::layout::check(options, cache)?;
         let existing = existing_containers(cache, &containerd).await?;
         let exists = |id: &str| existing.contains_key(id);
 

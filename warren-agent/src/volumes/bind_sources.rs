@@ -32,7 +32,7 @@ pub(crate) fn permitted(source: &Path, policy: &Policy) -> Result<PathBuf, Strin
 }
 
 /// Resolves the links in the part of a path that exists.
-fn resolved(path: &Path) -> PathBuf {
+pub(crate) fn resolved(path: &Path) -> PathBuf {
     let from = |ancestor: &Path| Some(ancestor.canonicalize().ok()?.join(path.strip_prefix(ancestor).ok()?));
     path.ancestors().find_map(from).as_deref().unwrap_or(path).components().collect()
 }

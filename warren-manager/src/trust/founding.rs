@@ -6,7 +6,7 @@ use ipnet::Ipv4Net;
 
 use std::net::IpAddr;
 
-use crate::state::{ClusterNetwork, InvalidNetwork, SealedAuthority, TokenRole};
+use crate::state::{ClusterNetwork, InvalidNetwork, SealedAuthority, State, TokenRole};
 
 /// How long certificates are valid.
 pub(crate) const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 24 * 3600);
@@ -48,6 +48,16 @@ impl Networks {
             v6: usual.v6.filter(|_| !self.no_v6),
         };
         network.check().map(|()| network)
+    }
+
+    /// Says so once the state shows that the cluster was made with other networks.
+    pub(crate) async fn warn_if_ignored(self, mut states: tokio::sync::watch::Receiver<State>) {
+        let Ok(state) = states.wait_for(|state| state.cluster().is_some()).await else { return };
+        if let Some(own) =
+            state.cluster().map(|cluster| cluster.network).filter(|own| self.complete(*own).ok() != Some(*own))
+        {
+            tracing::warn!(containers = %own.containers, services = %own.services, "network options ignored: a cluster keeps its networks");
+        }
     }
 
     /// Checks that this machine's address is in none of the networks, whose nftables rules would cut it off.
