@@ -109,6 +109,15 @@ fn ufw_lets_containers_pass_and_decides_on_ports() {
     let _ = machine.shell(&command).succeeded();
     machine.wait_until_all_is_well();
 
+    let script = format!("httpd -p 8098 -h /etc; {}", WEB.replace("-p 80", "-p 8099"));
+    machine.world.create("host", 1, &["--stack", "shop", "--network", "host", "--publish", "target=8099"], &script);
+    let fetch =
+        |url| machine.world.warren_line(&format!("container exec shop/web-1 -- timeout 2 wget -qO- {url}")).stdout;
+    until("a container reaches a service in the host network", || {
+        (fetch("http://host:8099/") == "hello\n").then_some(())
+    });
+    assert!(!machine.serves(8099) && fetch("http://host:8098/group").is_empty(), "more was opened");
+
     let _ = machine.shell("ufw default deny outgoing; ufw reload").succeeded();
     machine.wait_until_all_is_well();
     let _ = machine.shell(&format!("ufw insert 1 deny from {} to any port 8080", ExternalHost::THERE)).succeeded();

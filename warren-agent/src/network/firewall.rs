@@ -16,7 +16,7 @@ use warren_proto::v1;
 
 use self::{
     foreign::ForeignRules,
-    iptables::Iptables,
+    iptables::{HostServices, Iptables},
     proof::{OpenPort, Proof},
 };
 use super::{Error, Network, host};
@@ -47,6 +47,7 @@ pub(super) struct Blocked {
 struct FirewallWatch {
     network: Network,
     iptables: Vec<Iptables>,
+    host_services: HostServices,
     foreign: ForeignRules,
     /// The generation of nftables that `foreign` was read at, and when.
     read: Option<(Option<u32>, Instant)>,
@@ -62,6 +63,7 @@ pub(super) async fn watch(network: Network) {
     let mut watch = FirewallWatch {
         network,
         iptables: Iptables::all(),
+        host_services: HostServices::default(),
         foreign: ForeignRules::default(),
         read: None,
         ports: BTreeSet::new(),
@@ -96,9 +98,11 @@ impl FirewallWatch {
         let is_stale =
             |(known, at): (_, Instant)| known != generation || (at.elapsed() >= LEGACY_INTERVAL && is_uncounted());
         let is_proof_due = Instant::now() >= self.next_proof;
-        if !is_proof_due && !self.read.is_none_or(is_stale) {
+        let host_services = self.find_host_services();
+        if !is_proof_due && !self.read.is_none_or(is_stale) && host_services == self.host_services {
             return;
         }
+        self.host_services = host_services;
         self.read = Some((generation, Instant::now()));
         let foreign = ForeignRules::read(&self.iptables).await;
         if foreign != self.foreign {
@@ -110,7 +114,7 @@ impl FirewallWatch {
         if self.network.0.options.firewall_rules {
             let overlay = self.overlay_link();
             for iptables in self.iptables.iter_mut().filter(|iptables| self.foreign.has_table(iptables.table())) {
-                iptables.reconcile(&overlay).await;
+                iptables.reconcile(&overlay, &self.host_services).await;
             }
             if let Some(links) = self.foreign.of_firewalld() {
                 firewalld::reconcile(&links, &overlay).await;
@@ -159,6 +163,34 @@ impl FirewallWatch {
             proof.closed = self.ports.iter().copied().filter(is_closed).collect();
         }
         Ok(proof)
+    }
+
+    fn find_host_services(&self) -> HostServices {
+        let tables = self.network.0.directory.tables();
+        let tables = tables.borrow();
+        let Some(own) = tables.own_address() else {
+            return HostServices::default();
+        };
+        let own = own.to_string();
+        let here = tables
+            .services
+            .values()
+            .filter(|service| service.endpoints.iter().any(|endpoint| endpoint.addresses.contains(&own)));
+        let mut ports = here.flat_map(|service| &service.ports).peekable();
+        if ports.peek().is_none() {
+            return HostServices::default();
+        }
+        HostServices {
+            ports: ports
+                .map(|port| (port.container_port, if port.protocol() == v1::Protocol::Udp { "udp" } else { "tcp" }))
+                .collect(),
+            nodes: tables
+                .nodes
+                .values()
+                .filter(|node| node.address != own)
+                .filter_map(|node| node.address.parse().ok())
+                .collect(),
+        }
     }
 
     fn overlay_link(&self) -> String {

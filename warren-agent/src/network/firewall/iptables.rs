@@ -4,7 +4,7 @@ mod plan;
 
 use std::{fs, io};
 
-pub(super) use self::plan::{PORTS as PUBLISHED_PORTS, words};
+pub(super) use self::plan::{HostServices, PORTS as PUBLISHED_PORTS, words};
 use super::tool;
 
 /// One of the four tables `filter` that a kernel can have.
@@ -55,9 +55,9 @@ impl Iptables {
     }
 
     /// Adds, corrects or removes Warren's chains, as the other rules require. Failures are logged.
-    pub(super) async fn reconcile(&mut self, overlay: &str) {
+    pub(super) async fn reconcile(&mut self, overlay: &str, host: &HostServices) {
         let Ok(listed) = self.list().await else { return };
-        let wanted = plan::additions(&listed, overlay, self.is_v6);
+        let wanted = plan::additions(&listed, overlay, self.is_v6, host);
         let own = plan::own_rules(&listed);
         if self.loaded.as_ref().is_some_and(|(loaded, shown)| *loaded == wanted && *shown == own) {
             return;

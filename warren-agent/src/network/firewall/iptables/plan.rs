@@ -2,12 +2,23 @@
 //!
 //! They come after the admin's rules, and just before the default that would drop a packet.
 
+use std::{collections::BTreeSet, net::IpAddr};
+
 use crate::network::{CONTAINER_LINKS, RESOLVER, ruleset::PUBLISHED};
 
 const PREFIX: &str = "WARREN-";
 /// The chain that decides on connections to published ports.
 pub(in crate::network::firewall) const PORTS: &str = "WARREN-PUBLISHED";
 const REPLIES: &str = "-m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT";
+
+/// What containers need to reach the services in this node's own network.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::network::firewall) struct HostServices {
+    /// Those that they declare, with their protocols. The node's other ports stay closed.
+    pub(in crate::network::firewall) ports: BTreeSet<(u32, &'static str)>,
+    /// Containers elsewhere connect from the addresses of their nodes.
+    pub(in crate::network::firewall) nodes: Vec<IpAddr>,
+}
 
 /// Whether a line declares one of Warren's chains, is in one, or jumps to one.
 fn is_own(line: &str) -> bool {
@@ -30,7 +41,7 @@ pub(super) fn removals(listed: &str) -> Vec<String> {
 }
 
 /// Returns the commands that add Warren's chains to a table without them.
-pub(super) fn additions(listed: &str, overlay: &str, is_v6: bool) -> Vec<String> {
+pub(super) fn additions(listed: &str, overlay: &str, is_v6: bool, host: &HostServices) -> Vec<String> {
     let containers = format!("{CONTAINER_LINKS}+");
     let links = [containers.as_str(), overlay];
     let forwarding = before_default_drop(listed, "FORWARD");
@@ -49,6 +60,12 @@ pub(super) fn additions(listed: &str, overlay: &str, is_v6: bool) -> Vec<String>
                     .map(|protocol| format!("-i {containers} -d {RESOLVER} -p {protocol} --dport 53 -j ACCEPT")),
             );
             rules.push(format!("-i {overlay} -p icmp --icmp-type echo-request -j ACCEPT"));
+        }
+        let nodes = host.nodes.iter().filter(|node| node.is_ipv6() == is_v6).map(|node| format!("-s {node}"));
+        for client in nodes.chain([format!("-i {containers}")]) {
+            rules.extend(
+                host.ports.iter().map(|(port, protocol)| format!("{client} -p {protocol} --dport {port} -j ACCEPT")),
+            );
         }
         add_chain("WARREN-INPUT", rules, place);
     }
@@ -190,7 +207,7 @@ mod tests {
     #[test]
     fn chains_are_added_only_before_a_default_that_drops() {
         let jumps = |listed| {
-            let commands = additions(listed, "overlay", false).into_iter();
+            let commands = additions(listed, "overlay", false, &HostServices::default()).into_iter();
             Vec::from_iter(commands.filter(|command| !command[3..].starts_with(PREFIX)))
         };
         assert!(jumps("-P INPUT ACCEPT\n-P FORWARD ACCEPT\n-A FORWARD -s 192.0.2.1/32 -j DROP").is_empty());
