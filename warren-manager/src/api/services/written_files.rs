@@ -14,8 +14,9 @@ pub(in crate::api) fn warnings(state: &State, service: &Service) -> Vec<String> 
     }
 
     let describe = |((source, advice), nodes): ((&String, String), BTreeSet<&str>)| {
+        let caveat = if nodes.len() > 1 { "; a volume gets the files of only one node" } else { "" };
         let (name, nodes) = (&service.spec.name, Vec::from_iter(nodes).join(", "));
-        format!("{name} has written to its copy of {source} on {nodes}, which other nodes lack: {advice}")
+        format!("{name} has written to its copy of {source} on {nodes}, which other nodes lack: {advice}{caveat}")
     };
     nodes.into_iter().map(describe).collect()
 }
