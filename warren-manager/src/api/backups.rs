@@ -98,7 +98,8 @@ impl Backups {
         if self.data_dir().is_ok() {
             warren_restic::remove_abandoned_credentials();
         }
-        tokio::join!(self.keep_schedule(), restore::keep_resuming(&self));
+        // They hold several states, and unoptimised code would copy them on the stack until that overflows.
+        tokio::join!(Box::pin(self.keep_schedule()), Box::pin(restore::keep_resuming(&self)));
     }
 
     /// Starts the backups that are due, and closes abandoned records.

@@ -309,9 +309,7 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     let caller = Caller::of(&request)?.clone();
-    // It holds several states, and unoptimised code copies it on the stack at each step.
-    let work = Box::pin(handle(request.into_inner()));
-    Ok(tokio::spawn(caller.during(work)))
+    Ok(tokio::spawn(caller.during(handle(request.into_inner()))))
 }
 
 #[warren_handlers::handlers]
