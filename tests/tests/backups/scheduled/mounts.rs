@@ -130,6 +130,9 @@ fn a_stack_gets_its_mounts_back_with_the_current_project_files() {
         restored.contains("no replica has it now") && restored.contains("another stack writes there too"),
         "{restored}"
     );
+    assert!(error(shop.backup("restore --volume shop:./uploads --force --wait"), 1).contains("no replica has it now"));
+    let shared = shop.backup(&format!("restore --volume shop:{}/key --force --dry-run", world.path("host").display()));
+    assert!(shared.stderr.contains("stack staging writes to mount"), "{}", shared.stderr);
 }
 
 #[test]

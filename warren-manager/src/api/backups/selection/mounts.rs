@@ -67,9 +67,7 @@ impl Chooser<'_> {
     fn add_unless_superseded(&mut self, stack: &Stack, saved: SavedMount) {
         let name = saved.name();
         let mount = v1::BackupMount { stack: stack.to_string(), ..saved.mount.clone() };
-        if !self.state.is_wanted(&mount) && self.keeps_newer_if_unfinished(&saved).is_none() {
-            self.omit(&name, &format!("no replica has it now; deploy its service as it was, and use --volume {name}"));
-        } else if self.is_outdated(&saved) || self.is_chosen(&mount) {
+        if self.is_outdated(&saved) || self.is_chosen(&mount) {
             self.omit(
                 &name,
                 &format!("its replica has a mount on another node too; for this one, use --volume {name}"),
@@ -124,8 +122,15 @@ impl Chooser<'_> {
         if [&mount, &saved.mount].iter().any(|mount| confinement::check_mount(self.state, mount).is_err()) {
             return self.omit(&name, "only an admin may restore it");
         }
-        if !self.state.is_wanted(&mount) {
-            self.warn(format!("no replica has mount {name} now: it gets the files with that name, slot and source"));
+        if !self.state.is_wanted(&mount) && self.keeps_newer_if_unfinished(&saved).is_none() {
+            return self
+                .omit(&name, &format!("no replica has it now; deploy its service as it was, and use --volume {name}"));
+        }
+        if let Some(other) = self.overlapping(&mount).first() {
+            self.warn(format!(
+                "stack {} writes to mount {name} too: its files there are replaced as well",
+                other.stack
+            ));
         }
         self.warn_of(&format!("mount {name}"), &source);
 
@@ -151,13 +156,20 @@ impl Chooser<'_> {
         self.choice.mounts.iter().any(|chosen| chosen.former.mount.is_like(mount))
     }
 
+    /// A stack with a directory above the mount, like a file manager, does not count: the files are not its own.
     fn is_shared(&self, saved: &SavedMount) -> bool {
-        let others = mounts::stacks(self.state)
+        self.overlapping(&saved.mount).iter().any(|other| saved.mount.contains(other))
+    }
+
+    /// Returns the host paths in or above a mount that other stacks write to.
+    fn overlapping(&self, mount: &v1::BackupMount) -> Vec<v1::BackupMount> {
+        mounts::stacks(self.state)
             .into_iter()
-            .filter(|stack| saved.mount.host_path && stack.as_str() != saved.mount.stack);
-        others
+            .filter(|stack| mount.host_path && stack.as_str() != mount.stack)
             .flat_map(|stack| mounts::written(self.state, &stack))
-            .any(|other| saved.mount.contains(&other.mount) && !other.services.is_empty())
+            .filter(|other| !other.services.is_empty() && (mount.contains(&other.mount) || other.mount.contains(mount)))
+            .map(|other| other.mount)
+            .collect()
     }
 
     fn is_default(&self) -> bool {
@@ -221,7 +233,7 @@ impl Chooser<'_> {
     fn versions(&self, stack: &Stack, with_left_behind: bool) -> Vec<Vec<SavedMount>> {
         let mut current = self.state.saved_mounts(stack);
         // Of those with one replica, the first is taken.
-        current.sort_by_key(|saved| {
+        current.sort_by_cached_key(|saved| {
             (
                 self.keeps_newer_if_unfinished(saved).is_none(),
                 self.is_outdated(saved),
