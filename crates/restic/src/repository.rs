@@ -157,6 +157,15 @@ impl Repository {
         self.run(&["check", "--quiet", &data], TRANSFERRING).await.map(drop)
     }
 
+    /// Verifies that it has the files which its snapshots need, with their sizes. It reads none of the data.
+    pub async fn check_structure(&self) -> Result<(), Error> {
+        // The lock would exclude all other users. Without it, their pruning can look like damage.
+        match self.run(&["check", "--quiet", "--with-cache", "--no-lock"], TRANSFERRING).await {
+            Err(Error::Failed(_)) => self.run(&["check", "--quiet", "--with-cache"], TRANSFERRING).await.map(drop),
+            outcome => outcome.map(drop),
+        }
+    }
+
     /// Removes the locks that are 30 minutes old, or whose process on this machine has ended.
     pub(crate) async fn remove_stale_locks(&self) -> Result<(), Error> {
         self.run_once(&["unlock"], OPENING, None).await.map(drop)

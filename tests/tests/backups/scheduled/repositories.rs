@@ -82,6 +82,34 @@ fn failures_are_explained(world: World) {
 }
 
 #[test]
+fn no_backup_succeeds_on_data_that_the_repository_has_lost() {
+    let world = World::with_warren("backup-pack");
+    let project = Project::new(&world, COMPOSE);
+    let _ = project.compose("up").succeeded();
+    let hash = project.in_db("head -c 2000000 /dev/urandom >/b/note; md5sum /b/note");
+    let _ = project.enable_backups(&project.directory_repository()).succeeded();
+    let _ = project.backup("run --wait").succeeded();
+    let first = project.last_backup();
+    let _ = project.backup("enable --keep-last 1 --keep-daily 0 --keep-weekly 0 --keep-monthly 0").succeeded();
+
+    let pack = project.shell("ls -S ../repository/data/*/* | head -1").succeeded();
+    for damage in ["truncate -s -1000", "rm"] {
+        let _ = project.shell(&format!("{damage} {pack}")).succeeded();
+        let failure = error(project.backup("run --wait"), 1);
+        assert!(failure.contains("the repository is damaged"), "{failure}");
+    }
+    assert!(project.backup("ls").succeeded().contains(first["id"].as_str().expect("an id")), "nothing expires");
+
+    // The guide's advice.
+    let _ = World::run(&mut project.restic("rebuild-index")).succeeded();
+    let _ = project.backup("run --wait");
+    let _ = project.backup("run --wait").succeeded();
+    project.in_db("rm /b/note");
+    let _ = project.backup("restore --stack shop --force --wait").succeeded();
+    assert_eq!(project.in_db("md5sum /b/note"), hash);
+}
+
+#[test]
 fn an_unreachable_bucket_and_a_lost_leader_are_reported_without_credentials() {
     let mut world = World::with_warren("backup-s3");
     let start_server = |world: &World| {

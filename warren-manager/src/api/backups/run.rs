@@ -10,7 +10,7 @@ use std::{
 use futures::{StreamExt as _, stream};
 use tonic::Status;
 use warren_proto::v1::{self, BackupState, backup_task::Work, serve_transfer_request::Message as Answer};
-use warren_restic::{BackupOptions, Repository};
+use warren_restic::{BackupOptions, Error as ResticError, Repository};
 use warren_spec::Stack;
 
 use super::{
@@ -141,6 +141,13 @@ impl BackupRun {
 
         if let Err(error) = self.save_state().await {
             self.record.error = error.to_string();
+        } else if let Err(error) = self.repository.check_structure().await {
+            // restic does not store again what its index lists, even if the storage has lost that.
+            self.record.error = match error {
+                ResticError::Failed(cause) => format!("the repository is damaged, so this backup may be too: {cause}"),
+                other => format!("it could not be verified: {other}"),
+            };
+            self.spared = Spared::All;
         }
         // Before anything is deleted in its favour.
         self.commit().await?;
