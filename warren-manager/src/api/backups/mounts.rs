@@ -76,10 +76,11 @@ pub(super) fn written(state: &State, stack: &Stack) -> Vec<WrittenMount> {
     for (key, mount) in &all {
         let node = NodeId::from(mount.node_id.as_str());
         let is_lost = state.is_absent(&node) && was_in_use(key);
-        let has_successor = all
-            .iter()
-            .any(|(its_key, other)| other.is_like(mount) && is_certain(other) && standing(its_key) > standing(key));
-        let is_left_behind = !in_use.contains_key(key) && ((has_successor && !is_lost) || !state.is_wanted(mount));
+        let has_successor = || {
+            all.iter()
+                .any(|(its_key, other)| other.is_like(mount) && is_certain(other) && standing(its_key) > standing(key))
+        };
+        let is_left_behind = !in_use.contains_key(key) && ((!is_lost && has_successor()) || !state.is_wanted(mount));
         let is_certain = is_lost || is_certain(mount);
         if state.is_absent(&node) && (is_left_behind || !is_certain) {
             continue;

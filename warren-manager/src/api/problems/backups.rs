@@ -72,8 +72,9 @@ pub(super) fn problems(state: &State, scope: &Scope, now: Timestamp) -> Vec<Prob
     if scope.is_everything() {
         problems.extend(of_cluster(state, setup, now));
     }
-    problems.extend(of_volumes(state, setup, scope, now));
-    problems.extend(missed_mounts(state, scope).iter().filter_map(|saved| left_behind(state, saved)));
+    let mounts = missed_mounts(state, scope);
+    problems.extend(of_volumes(state, included(state, setup, scope, &mounts), now));
+    problems.extend(mounts.iter().filter_map(|saved| left_behind(state, saved)));
     problems
 }
 
@@ -82,13 +83,15 @@ fn half_restored(state: &State) -> impl Iterator<Item = StoredData> {
     state.half_restored().map(|volume| StoredData::volume(state, volume)).chain(mounts)
 }
 
-/// Returns what backups should include, with the id and the end of each one's last backup.
-fn included(state: &State, setup: &BackupSetup, scope: &Scope) -> Vec<(StoredData, Option<(String, Timestamp)>)> {
+/// What backups should include, with the id and the end of each one's last backup.
+type IncludedData = Vec<(StoredData, Option<(String, Timestamp)>)>;
+
+fn included(state: &State, setup: &BackupSetup, scope: &Scope, mounts: &[SavedMount]) -> IncludedData {
     let dated = |backup: &v1::Backup| (backup.id.clone(), time_of(backup.ended_at));
     let volumes = state.volumes().filter(|volume| scope.includes(&volume.stack) && !setup.excludes(volume));
     let mut found: Vec<_> =
         volumes.map(|volume| (StoredData::volume(state, volume), state.last_backup_of(volume).map(dated))).collect();
-    for saved in missed_mounts(state, scope) {
+    for saved in mounts {
         let last = saved.source.as_ref().map(|source| dated(&source.backup));
         found.push((StoredData { since: saved.since, ..StoredData::mount(state, saved.name(), &saved.node()) }, last));
     }
@@ -152,7 +155,7 @@ fn deadline(state: &State, setup: &BackupSetup) -> Option<Timestamp> {
     Some(due.max(ended).after(ended.since(started) + grace))
 }
 
-fn of_volumes(state: &State, setup: &BackupSetup, scope: &Scope, now: Timestamp) -> Vec<Problem> {
+fn of_volumes(state: &State, included: IncludedData, now: Timestamp) -> Vec<Problem> {
     let mut last_attempts = BTreeMap::new();
     // Also the one that is running.
     for backup in state.catalogue().backups.iter().rev().filter(|backup| !backup.foreign) {
@@ -165,7 +168,7 @@ fn of_volumes(state: &State, setup: &BackupSetup, scope: &Scope, now: Timestamp)
         BTreeMap::from_iter(restores.flat_map(|restore| restore.parts().map(move |volume| (&volume.name, restore))));
 
     let mut problems = Vec::new();
-    for (data, last_backup) in included(state, setup, scope) {
+    for (data, last_backup) in included {
         let StoredData { kind: noun, name, .. } = &data;
         let mut report = |kind: &str, message, command| {
             problems.push(data.subject().advise(data.advice(command)).has(kind, Severity::Warning, message));
