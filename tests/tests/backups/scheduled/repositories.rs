@@ -96,7 +96,7 @@ fn no_backup_succeeds_on_data_that_the_repository_has_lost() {
     for damage in ["truncate -s -1000", "rm"] {
         let _ = project.shell(&format!("{damage} {pack}")).succeeded();
         let failure = error(project.backup("run --wait"), 1);
-        assert!(failure.contains("the repository is damaged"), "{failure}");
+        assert!(failure.contains("the repository may be damaged"), "{failure}");
     }
     assert!(project.backup("ls").succeeded().contains(first["id"].as_str().expect("an id")), "nothing expires");
 

@@ -10,7 +10,7 @@ use std::{
 use futures::{StreamExt as _, stream};
 use tonic::Status;
 use warren_proto::v1::{self, BackupState, backup_task::Work, serve_transfer_request::Message as Answer};
-use warren_restic::{BackupOptions, Error as ResticError, Repository};
+use warren_restic::{BackupOptions, Repository};
 use warren_spec::Stack;
 
 use super::{
@@ -139,15 +139,9 @@ impl BackupRun {
             }
         }
 
-        if let Err(error) = self.save_state().await {
-            self.record.error = error.to_string();
-        } else if let Err(error) = self.repository.check_structure().await {
-            // restic does not store again what its index lists, even if the storage has lost that.
-            self.record.error = match error {
-                ResticError::Failed(cause) => format!("the repository is damaged, so this backup may be too: {cause}"),
-                other => format!("it could not be verified: {other}"),
-            };
-            self.spared = Spared::All;
+        match self.save_state().await {
+            Ok(()) => self.verify().await,
+            Err(error) => self.record.error = error.to_string(),
         }
         // Before anything is deleted in its favour.
         self.commit().await?;
@@ -327,6 +321,16 @@ impl BackupRun {
         }
     }
 
+    /// restic does not store again what its index lists, even if the storage has lost that.
+    async fn verify(&mut self) {
+        // This stays if it is cancelled meanwhile.
+        let before = std::mem::replace(&mut self.record.error, "it was not verified".to_owned());
+        self.record.error = match self.repository.check_structure().await {
+            Ok(()) => before,
+            Err(error) => format!("the repository may be damaged, and this backup with it: {error}"),
+        };
+    }
+
     fn expired(&self, state: &State) -> Result<BTreeSet<String>, Error> {
         let settings = &setup(state)?.settings;
         let expired = retention::expired(state, settings);
@@ -359,6 +363,10 @@ impl BackupRun {
                 return Err(Error::from(error).into());
             }
         };
+        if !self.record.error.is_empty() {
+            // Sound backups must not make way for damaged ones.
+            self.repository.check_structure().await.map_err(Error::from)?;
+        }
         let of_expired = snapshots.iter().filter(|snapshot| expired.contains(snapshot.tag("backup")));
         unwanted.extend(of_expired.map(|snapshot| snapshot.id.as_str()));
         self.repository.forget(&unwanted).await.map_err(Error::from)?;
