@@ -84,7 +84,7 @@ pub(crate) fn command(program: &str) -> Result<Command> {
     Ok(command)
 }
 
-/// Not among the tools, because crates/ui/build.rs must also find it during `cargo install`.
+/// Not among the tools, because crates/observe/ui/build.rs must also find it during `cargo install`.
 fn directory() -> Result<PathBuf> {
     Ok(warren_ebpf_build::cargo_home().context("cargo has no home directory: set CARGO_HOME")?.join("warren/node"))
 }

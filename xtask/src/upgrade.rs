@@ -56,7 +56,8 @@ pub(crate) fn build(revision: &str) -> Result<PathBuf> {
     let mut build = cargo();
     build.current_dir(&sources).args(["build", "--quiet", "--workspace", "--locked"]);
     // The first release has no ingress.
-    let ingress = sources.join("crates/ingress").exists().then_some("warren-ingress");
+    let ingress =
+        fs::read_to_string(sources.join("Cargo.lock"))?.contains("warren-ingress").then_some("warren-ingress");
     for program in ["warren", "warren-agent", "warren-manager"].into_iter().chain(ingress) {
         build.args(["--bin", program]);
     }

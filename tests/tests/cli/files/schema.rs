@@ -24,7 +24,7 @@ fn errors(world: &World, manifests: &str) -> String {
 #[test]
 fn the_manifests_of_docs_and_tests_are_valid() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let files = ["tests/application.yaml", "crates/manifest/src/write/every-field.yaml"];
+    let files = ["tests/application.yaml", "crates/formats/manifest/src/write/every-field.yaml"];
     let mut manifests = files.map(|file| fs::read_to_string(root.join(file)).expect(file)).to_vec();
     for page in crate::install::manual::pages().into_iter().chain([root.join("README.md")]) {
         let text = fs::read_to_string(page).expect("readable");

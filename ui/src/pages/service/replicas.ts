@@ -5,7 +5,7 @@ import { RestartCondition, type RestartPolicy } from "#proto/service";
 import { duration, seconds } from "../../format";
 import { containerMessage, hasEnded } from "../../status";
 
-/** A failure after this many seconds begins a new series: `HEALTHY_AFTER` in crates/rollout. */
+/** A failure after this many seconds begins a new series: `HEALTHY_AFTER` in crates/cluster/rollout. */
 const HEALTHY_AFTER = 30;
 
 /** A slot of a service, or a node of a global one. */

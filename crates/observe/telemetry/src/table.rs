@@ -287,7 +287,7 @@ pub fn markdown() -> String {
 
     let mut out = String::from(
         "# Metrics\n\n\
-         This page is generated from `crates/telemetry/src/table.rs` by `WARREN_BLESS=1 cargo xtask test --unit telemetry`.\n\n\
+         This page is generated from `crates/observe/telemetry/src/table.rs` by `WARREN_BLESS=1 cargo xtask test --unit telemetry`.\n\n\
          The column *endpoint* says who serves a metric: managers on port 9464 or agents on port 9465, unless configured \
          otherwise. `agent, manager`: each agent serves it for its own node, and the leader for all nodes. `both`: each \
          manager and agent serves it about itself.\n\n\
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn the_metrics_reference_is_up_to_date() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/metrics.md");
         if std::env::var_os("WARREN_BLESS").is_some() {
             std::fs::write(path, markdown()).expect("docs/ is writable");
         }

@@ -43,7 +43,7 @@ fn the_reference_is_up_to_date() {
             page += &format!("| `{}` | {treatment} | {text} |\n", keys.replace(' ', "`, `"));
         }
     }
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/compose-keys.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../docs/reference/compose-keys.md");
     if std::env::var_os("WARREN_BLESS").is_some() {
         std::fs::write(path, &page).unwrap();
     }

@@ -20,7 +20,7 @@ const SOURCES: [&str; 6] =
     ["proto/warren", "ui/build.mjs", "ui/package-lock.json", "ui/package.json", "ui/src", "ui/tsconfig.json"];
 
 fn main() -> Result<()> {
-    let (workspace, out) = (fs::canonicalize("../..")?, PathBuf::from(env::var("OUT_DIR")?));
+    let (workspace, out) = (fs::canonicalize("../../..")?, PathBuf::from(env::var("OUT_DIR")?));
     let mut pages = workspace.join(env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into())).join("ui");
     if !pages.exists() {
         // Cargo takes a path that is missing, or newer than this script's start, as changed, and would link `warren`
