@@ -1,17 +1,7 @@
-//! Decides which containers there should be and on which nodes. The decisions are pure functions; a control loop
-//! applies them.
+//! The loop that applies the planner's decisions, and the liveness of nodes on which they rest.
 
 pub(crate) mod controller;
-pub(crate) mod dependencies;
-pub(crate) mod drain;
-mod fencing;
-pub(crate) mod jobs;
 pub mod liveness;
-mod plan;
-pub mod reconciler;
-pub(crate) mod schedule;
-pub mod scheduler;
-mod slots;
-mod updater;
-pub(crate) mod verdict;
-mod view;
+
+pub(crate) use warren_manager_planner::{dependencies, drain, jobs, schedule, verdict};
+pub use warren_manager_planner::{reconciler, scheduler};

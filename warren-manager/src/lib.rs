@@ -21,14 +21,14 @@
 //! | `peers` | connections to the other managers |
 //! | `telemetry` | metrics of the cluster, and its live events |
 //! | `messages` | validation and conversion of the API's messages |
-//! | [`control`] | liveness of nodes, reconciler and scheduler |
+//! | [`control`] | liveness of nodes, and the loop around [`warren_manager_planner`] |
 //! | `history` | the measurements of the last day |
 //! | `store` | reads and writes of the state |
 //! | `confinement` | what a deployer may change |
 //! | `caller`, `metrics` | the caller of a request; the manager's metrics |
 //! | [`data`] | a manager's data directory: create, join, back up, restore |
 //! | `trust` | encryption of secrets, autolock, parameters of a new cluster |
-//! | [`state`] | the replicated state, and all changes of it |
+//! | [`state`] | the Raft state machine around [`warren_manager_state`] |
 //! | [`ids`], [`clock`] | ids, time and randomness |
 
 mod access;
@@ -45,8 +45,6 @@ pub mod core;
 pub mod data;
 mod error;
 mod history;
-#[macro_use]
-pub mod ids;
 mod messages;
 mod metrics;
 mod notifications;
@@ -63,3 +61,4 @@ pub use caller::as_root;
 pub use messages::validate::Policy;
 pub use process::{Error, Options, hostname, identity, run, socket_of};
 pub use trust::vault::{Error as VaultError, UnlockKey, Vault};
+pub use warren_manager_state::ids;

@@ -209,7 +209,7 @@ mod tests {
     use super::*;
     use crate::state::{
         Actor, Change, ContainerState, Expected, Origin, StackChange, Transaction,
-        tests::{apply, container, founded, node, observe, put, service, stacks},
+        fixtures::{apply, container, founded, node, observe, put, service, stacks},
     };
 
     #[test]

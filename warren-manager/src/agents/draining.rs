@@ -217,7 +217,7 @@ mod tests {
         control::liveness::HeartbeatOptions,
         state::{
             ContainerState, Status,
-            tests::{apply, container, founded, node, put, service},
+            fixtures::{apply, container, founded, node, put, service},
         },
     };
 

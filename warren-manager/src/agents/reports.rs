@@ -192,7 +192,7 @@ fn changes(store: &Store, pending: &Pending) -> Vec<Change> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::tests::{apply, container, founded, node, put, service};
+    use crate::state::fixtures::{apply, container, founded, node, put, service};
 
     fn state() -> State {
         let mut state = founded();

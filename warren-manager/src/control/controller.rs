@@ -10,6 +10,7 @@ use std::{
 
 use opentelemetry::KeyValue;
 use tokio_util::sync::CancellationToken;
+use warren_manager_planner::Insight;
 use warren_spec::Controllers;
 use warren_telemetry::signals;
 
@@ -19,7 +20,6 @@ use crate::{
         liveness::{Health, LastSeen, Liveness},
         reconciler::{self, Creation, Moment, Stale},
         scheduler::{self, Explanations},
-        updater::Insight,
         verdict::Verdicts,
     },
     ids::{ContainerId, NodeId, ServiceId},
@@ -391,7 +391,7 @@ mod tests {
     use super::*;
     use crate::{
         control::liveness::HeartbeatOptions,
-        state::tests::{apply, container, founded, node, observe, put, service},
+        state::fixtures::{apply, container, founded, node, observe, put, service},
     };
 
     #[test]

@@ -347,7 +347,7 @@ impl About {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::tests::{apply, founded, put, service};
+    use crate::state::fixtures::{apply, founded, put, service};
 
     #[test]
     fn a_backup_contains_the_state_and_detects_damage() {

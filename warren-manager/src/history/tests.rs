@@ -14,7 +14,7 @@ use crate::{
     clock::Timestamp,
     state::{
         Change, SCHEMA, Service, State,
-        tests::{apply, container, founded, node, put, service},
+        fixtures::{apply, container, founded, node, put, service},
     },
 };
 

@@ -504,8 +504,11 @@ fn resources(wire: v1::Resources) -> Result<(), Invalid> {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message as _;
+    use warren_proto::fields;
+
     use super::*;
-    use crate::state::Mode;
+    use crate::state::{Mode, fixtures};
 
     fn spec() -> v1::ServiceSpec {
         v1::ServiceSpec {
@@ -626,5 +629,24 @@ mod tests {
         let all = service_spec(Some(several), &Policy::default()).expect_err("much is wrong");
         let all: Vec<_> = all.all().map(|invalid| &*invalid.field).collect();
         assert_eq!(all, ["spec.name", "spec.container.image", "spec.constraints[0]"]);
+    }
+
+    /// In hashicorp/nomad#6459, the change of a nested field left the containers as they were.
+    #[test]
+    fn no_change_is_overlooked_or_lost_in_the_log() {
+        let mut full = fixtures::full_spec();
+        full["name"] = "web".into();
+        full["container"]["image"] = "nginx".into();
+        let full = serde_json::from_str(&full.to_string()).expect("a spec");
+        let old = service_spec(Some(full), &Policy::default()).expect("valid").to_proto();
+        warren_fuzz::fuzz(&[old.encode_to_vec().as_slice()], |bytes| {
+            let Ok(new) = v1::ServiceSpec::decode(bytes) else { return };
+            assert_eq!(fields::changes(&old, &new).is_empty(), old == new);
+            assert!(old.container == new.container || fields::replaces_containers(&old, &new));
+            if let Ok(valid) = service_spec(Some(new), &Policy::default()) {
+                let stored = serde_json::to_string(&valid).expect("JSON");
+                assert_eq!(serde_json::from_str::<ServiceSpec>(&stored).expect("a spec"), valid);
+            }
+        });
     }
 }

@@ -89,7 +89,7 @@ fn modules_use_only_modules_below_them() {
         let mut uses = uses(&root);
         // The CLI's `released` is a test, and may use everything.
         uses.retain(|module, _| module.split("::").nth(1) != Some("released"));
-        assert!(uses.values().flatten().count() > 200, "the files of {program} are not read right");
+        assert!(uses.values().flatten().count() > 100, "the files of {program} are not read right");
         for (module, used) in &uses {
             let own = level(module);
             let above = used.iter().find(|used| level(used) < own);
@@ -124,7 +124,7 @@ fn uses(root: &Path) -> BTreeMap<String, BTreeSet<String>> {
     let mut uses = BTreeMap::new();
     for (module, found) in &names {
         let local = found.iter().filter(|name| ["crate", "super"].contains(&name.segments[0].as_str()));
-        let used = local.map(|name| definition(&names, module, &name.segments));
+        let used = local.filter_map(|name| definition(&names, module, &name.segments));
         // A module's use of its own submodules is not counted, so that they can use what they share in its file without
         // forming a circle.
         let inner = format!("{module}::");
@@ -168,6 +168,8 @@ fn names_in(code: &str) -> Vec<Name> {
             _ => first.len_utf8(),
         };
         let (token, after) = rest.split_at(length);
+        // `use a::b as c` is read as `a::b::c`, which is defined in the same place.
+        let token = if is_import && token == "as" && !after.starts_with(" _") { "::" } else { token };
         match token {
             "::" => {}
             "{" if continues => outer.push(mem::take(&mut segments)),
@@ -194,20 +196,22 @@ fn names_in(code: &str) -> Vec<Name> {
     names
 }
 
-/// Returns the module that defines what a path in the module `at` names, following re-exports.
-fn definition(names: &Names, at: &str, path: &[String]) -> String {
-    let [name, rest @ ..] = path else { return at.to_owned() };
+/// Returns the module that defines what a path in the module `at` names, following re-exports; `None` if that is
+/// another crate of the workspace.
+fn definition(names: &Names, at: &str, path: &[String]) -> Option<String> {
+    let [name, rest @ ..] = path else { return Some(at.to_owned()) };
     let inner = format!("{at}::{name}");
     match name.as_str() {
         "crate" => definition(names, "crate", rest),
         "self" => definition(names, at, rest),
         "super" => definition(names, at.rsplit_once("::").map_or(at, |(parent, _)| parent), rest),
+        _ if name.starts_with("warren_") => None,
         _ if names.contains_key(&inner) => definition(names, &inner, rest),
         _ => {
             let mut imports = names[at].iter().filter(|found| found.is_import).map(|found| &found.segments);
             // A macro may import a name from its own module.
             let import = imports.find(|it| it.last() == Some(name) && it[0] != *name && it.join("::") != inner);
-            import.map_or_else(|| at.to_owned(), |import| definition(names, at, import))
+            import.map_or_else(|| Some(at.to_owned()), |import| definition(names, at, import))
         }
     }
 }

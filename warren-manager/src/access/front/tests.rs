@@ -13,7 +13,7 @@ use crate::{
     clock::Timestamp,
     state::{
         Change, Grant, Machine, Operator,
-        tests::{apply, founded},
+        fixtures::{apply, founded},
     },
 };
 

@@ -3,7 +3,7 @@ use crate::{
     clock::Timestamp,
     state::{
         Certification, Change, Expected, Sealed, Secret, Status, TlsCertificate,
-        tests::{apply, container, founded, node, put, service},
+        fixtures::{apply, container, founded, node, put, service},
     },
 };
 

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
     use crate::{
         clock::Timestamp,
-        state::tests::{apply, enable_backups, founded, nightly_backup},
+        state::fixtures::{apply, enable_backups, founded, nightly_backup},
     };
 
     #[test]

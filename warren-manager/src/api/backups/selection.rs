@@ -144,10 +144,8 @@ fn is_mount(reference: &str) -> bool {
     reference.contains(':')
 }
 
-impl VolumeSource {
-    fn find(backup: &Arc<v1::Backup>, name: &str) -> Option<Self> {
-        Some(Self { copy: backup.copy_of(name)?.clone(), backup: Arc::clone(backup) })
-    }
+fn source_in(backup: &Arc<v1::Backup>, name: &str) -> Option<VolumeSource> {
+    Some(VolumeSource { copy: backup.copy_of(name)?.clone(), backup: Arc::clone(backup) })
 }
 
 impl<'a> Chooser<'a> {
@@ -184,7 +182,7 @@ impl<'a> Chooser<'a> {
 
     fn source(&self, stack: &Stack, name: &str) -> Option<VolumeSource> {
         let name = stack.qualify(name);
-        self.backups.iter().find_map(|backup| VolumeSource::find(backup, &name))
+        self.backups.iter().find_map(|backup| source_in(backup, &name))
     }
 
     /// By default, an interrupted restore goes on with its backup: other volumes may have their part of that.
@@ -196,7 +194,7 @@ impl<'a> Chooser<'a> {
         };
         let backup = self.backups.iter().find(|backup| backup.id == unfinished.backup_id);
         backup
-            .and_then(|backup| VolumeSource::find(backup, &unfinished.source))
+            .and_then(|backup| source_in(backup, &unfinished.source))
             .ok_or_else(|| Error::NotFound { kind: "backup", name: unfinished.backup_id.clone() })
     }
 

@@ -10,7 +10,7 @@ use crate::{
     data::backup::revive,
     state::{
         ImageChange, ImageContent, Service, TransferStep, Volume,
-        tests::{apply, enable_backups, founded, nightly_backup, node, put, service, volume},
+        fixtures::{apply, enable_backups, founded, nightly_backup, node, put, service, volume},
     },
 };
 

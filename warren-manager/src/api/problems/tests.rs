@@ -10,7 +10,7 @@ use crate::{
     history::{RequestCounts, Vantage},
     state::{
         BackupChange, Change, ContainerState, NewContainer,
-        tests::{apply, container, enable_backups, founded, nightly_backup, node, observe, put, service, volume},
+        fixtures::{apply, container, enable_backups, founded, nightly_backup, node, observe, put, service, volume},
     },
 };
 

@@ -224,7 +224,7 @@ mod tests {
     use super::*;
     use crate::state::{
         Change, InventoryChange, SCHEMA,
-        tests::{apply, founded, node, volume},
+        fixtures::{apply, founded, node, volume},
     };
 
     #[test]

@@ -1,0 +1,168 @@
+//! Compares the new containers of a deployment with the old ones; see ADR 40.
+//!
+//! The counts are in the leader's memory; only their [`Baseline`] is stored. Nothing here reads a clock or acts on a
+//! verdict.
+
+mod callers;
+mod comparison;
+mod crashes;
+mod evidence;
+mod figures;
+mod growth;
+mod handover;
+mod judge;
+mod silence;
+#[cfg(test)]
+mod tests;
+mod traffic;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use warren_manager_state::{
+    Baseline, Container, Deployment, State,
+    clock::Timestamp,
+    ids::{ContainerId, NodeId, ServiceId},
+};
+use warren_proto::v1::{self, DeploymentStrategy::Rolling};
+use warren_spec::Stack;
+
+use self::evidence::{Evidence, Subject};
+
+/// The evidence on the deployments that are being judged. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Verdicts(Arc<Mutex<BTreeMap<ServiceId, Evidence>>>);
+
+/// Why a verdict that is not "worse" may be premature.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Doubts {
+    /// The new containers look broken.
+    pub(super) is_suspect: bool,
+    /// Clients have stayed with the old containers until this time.
+    pub(super) handed_over_at: Option<Timestamp>,
+    /// This leader knows nothing about the new containers before this time.
+    pub(super) first_sample_at: Option<Timestamp>,
+}
+
+impl Verdicts {
+    /// Judges a deployment by the state, and by the samples so far.
+    pub fn of(&self, state: &State, deployment: &Deployment) -> v1::Verdict {
+        let Some(service) = state.service(&deployment.service) else { return v1::Verdict::default() };
+        let threshold = service.spec.update_policy().failure_threshold_percent;
+        let judge = |evidence: &Evidence| {
+            judge::judge(evidence, &containers(state, &service.id, evidence), threshold, &deployment.accepted)
+        };
+        self.read(deployment, judge)
+            .unwrap_or_else(|| judge(&Evidence::new(subject(deployment), [], deployment.started_at)))
+    }
+
+    /// Returns the reasons to watch a deployment for longer.
+    pub fn doubts(&self, deployment: &Deployment) -> Doubts {
+        let doubts = self.read(deployment, |evidence| Doubts {
+            is_suspect: evidence.is_suspect(),
+            handed_over_at: evidence.handover.at,
+            first_sample_at: evidence.first_sample_at,
+        });
+        doubts.unwrap_or_default()
+    }
+
+    /// Returns the counts of a deployment's old containers, for the next leader.
+    pub fn baseline(&self, deployment: &Deployment) -> Option<Baseline> {
+        self.read(deployment, Evidence::baseline)
+    }
+
+    /// Returns the counts behind the verdict on a service's deployment, while it is being judged.
+    pub fn figures(&self, state: &State, service: &ServiceId) -> Option<v1::CompareRevisionsResponse> {
+        self.lock().get(service).map(|evidence| figures::figures(evidence, &containers(state, service, evidence)))
+    }
+
+    /// Keeps evidence on exactly these deployments. Returns whether one of them had none yet.
+    pub fn follow(&self, state: &State, deployments: &[&Arc<Deployment>], now: Timestamp) -> bool {
+        let mut all = self.lock();
+        let (mut known, mut has_added) = (std::mem::take(&mut *all), false);
+        for deployment in deployments {
+            let kept = known.remove(&deployment.service).filter(|evidence| evidence.subject == subject(deployment));
+            has_added |= kept.is_none();
+            let begin = || {
+                let baseline = deployment.baseline.as_deref().copied();
+                Evidence::new(subject(deployment), state.containers_of(&deployment.service), now)
+                    .with_baseline(baseline)
+            };
+            all.insert(deployment.service.clone(), kept.unwrap_or_else(begin));
+        }
+        has_added
+    }
+
+    /// Sets the services that call one whose deployment is being judged.
+    pub fn set_callers(&self, service: &ServiceId, callers: BTreeSet<ServiceId>) {
+        if let Some(evidence) = self.lock().get_mut(service) {
+            evidence.callers.services = callers;
+        }
+    }
+
+    /// Ignores the samples of a stack's deployments until a time, because a backup pauses one of its services.
+    pub fn suspend(&self, state: &State, stack: &Stack, until: Timestamp) {
+        for (id, evidence) in self.lock().iter_mut() {
+            if state.service(id).is_some_and(|service| service.stack == *stack) {
+                evidence.suspend(until);
+            }
+        }
+    }
+
+    /// Adds a node's samples to the current period. Ignores those of other containers.
+    pub fn record(&self, state: &State, node: &NodeId, samples: Vec<v1::ContainerSample>, now: Timestamp) {
+        let mut all = self.lock();
+        for sample in samples {
+            let id = ContainerId::from(sample.container_id.as_str());
+            let container = state.container(&id).or_else(|| all.values().find_map(|it| it.originals.get(&id))).cloned();
+            let Some(container) = container else { continue };
+            // The failures of a caller that is being deployed itself may be its own.
+            if let Some(evidence) = all.get_mut(&container.service) {
+                let rolling = state.active_deployment(&container.service).filter(|it| it.strategy == Rolling);
+                evidence.handover.wave_weight = rolling.and_then(|deployment| deployment.weight);
+                evidence.record(node, &container, sample, now);
+            } else if container.node.as_ref() == Some(node)
+                && let Some(served) = sample.served.and_then(|served| served.requests)
+            {
+                let mut callees =
+                    all.iter_mut().filter(|(_, evidence)| evidence.callers.services.contains(&container.service));
+                // Of several that are being deployed, any may be at fault.
+                if let (Some((callee, evidence)), None) = (callees.next(), callees.next())
+                    && !evidence.is_suspended(now)
+                {
+                    let cohort = evidence.called_cohort(state.containers_of(callee).map(Arc::as_ref), now);
+                    evidence.callers.record(&id, served, cohort);
+                }
+            }
+        }
+    }
+
+    /// Ends the current period, in which each node should have reported once.
+    pub fn end_period(&self, state: &State) {
+        for evidence in self.lock().values_mut() {
+            evidence.refresh(state);
+            evidence.end_period();
+        }
+    }
+
+    fn read<T>(&self, deployment: &Deployment, read: impl FnOnce(&Evidence) -> T) -> Option<T> {
+        self.lock().get(&deployment.service).filter(|evidence| evidence.subject == subject(deployment)).map(read)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ServiceId, Evidence>> {
+        // A panic loses counts, and missing counts decide nothing.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns a service's containers, and the original ones that the state has dropped.
+fn containers<'a>(state: &'a State, service: &'a ServiceId, evidence: &'a Evidence) -> Vec<&'a Container> {
+    let dropped = evidence.originals.values().filter(|original| state.container(&original.id).is_none());
+    state.containers_of(service).chain(dropped).map(Arc::as_ref).collect()
+}
+
+fn subject(deployment: &Deployment) -> Subject {
+    Subject { from: deployment.from, to: deployment.to, started_at: deployment.started_at }
+}

@@ -1,0 +1,275 @@
+//! Turns the nodes' cumulative samples into counts of the old and the new containers.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use warren_manager_state::{
+    Baseline, Container, State,
+    clock::Timestamp,
+    ids::{ContainerId, NodeId},
+};
+use warren_measurements::Fall;
+use warren_proto::v1;
+
+use super::{
+    callers::Callers,
+    comparison::{Cohort, Comparison},
+    growth::Growth,
+    handover::Handover,
+    traffic::{Provenance, RequestSample, Traffic},
+};
+
+/// How long after a container has become ready its node may still report connections and DNS queries of its start.
+const CONNECT_LAG: Duration = Duration::from_secs(1);
+const QUERY_LAG: Duration = Duration::from_secs(3);
+/// A request that has waited for this long was not just met by chance.
+const WAIT: Duration = Duration::from_secs(1);
+/// The time that clients get to connect again after the old containers' last response.
+const RECONNECT: Duration = Duration::from_secs(15);
+
+/// What identifies a deployment of a service.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Subject {
+    pub(super) from: u64,
+    pub(super) to: u64,
+    pub(super) started_at: Timestamp,
+}
+
+/// What the nodes have reported about the containers of one deployment.
+#[derive(Debug)]
+pub(super) struct Evidence {
+    pub(super) subject: Subject,
+    /// The containers that existed at the beginning, as last seen. They stay the baseline after the state has dropped them.
+    pub(super) originals: BTreeMap<ContainerId, Arc<Container>>,
+    /// Requests from the ingresses, including those that never reached their container.
+    pub(super) forwarded: Traffic,
+    /// Requests from anywhere, as the containers' kernels have seen them.
+    pub(super) served: Traffic,
+    pub(super) callers: Callers,
+    pub(super) handover: Handover,
+    pub(super) dns_queries: Comparison,
+    pub(super) connects: Comparison,
+    /// When a new container's node has first sent a sample of it.
+    pub(super) first_sample_at: Option<Timestamp>,
+    pub(super) since: Timestamp,
+    /// The responses of each cohort since then, in protocols that do not tell their result.
+    pub(super) unreadable_responses: [u64; 2],
+    /// Whether a new container has kept a request waiting, in any protocol.
+    has_kept_waiting: bool,
+    /// The end of the last pause for a backup.
+    suspended_until: Option<Timestamp>,
+    /// That of the previous leader, until it is needed.
+    stored_baseline: Option<Baseline>,
+    sampled: BTreeMap<ContainerId, Sampled>,
+}
+
+/// The latest counts of a container.
+#[derive(Debug, Default)]
+struct Sampled {
+    /// In any protocol.
+    responses: Option<u64>,
+    unreadable_responses: Option<u64>,
+    dns_queries: Option<v1::Attempts>,
+    connects: Option<v1::Attempts>,
+    oom_kills: u64,
+}
+
+// === impl Subject ===
+
+impl Subject {
+    /// Returns a container's cohort; `None` if it is left from another deployment.
+    pub(super) fn cohort(self, container: &Container) -> Option<Cohort> {
+        let revision = container.revision.number;
+        if revision >= self.to { Some(Cohort::New) } else { (revision == self.from).then_some(Cohort::Old) }
+    }
+}
+
+// === impl Evidence ===
+
+impl Evidence {
+    pub(super) fn new<'a>(
+        subject: Subject,
+        containers: impl IntoIterator<Item = &'a Arc<Container>>,
+        now: Timestamp,
+    ) -> Self {
+        Self {
+            subject,
+            originals: containers.into_iter().map(|container| (container.id.clone(), Arc::clone(container))).collect(),
+            forwarded: Traffic::new(Fall::Reset),
+            served: Traffic::new(Fall::LostPart),
+            callers: Callers::new(),
+            handover: Handover::default(),
+            dns_queries: Comparison::outgoing(),
+            connects: Comparison::outgoing(),
+            first_sample_at: None,
+            since: now,
+            unreadable_responses: [0; 2],
+            has_kept_waiting: false,
+            suspended_until: None,
+            stored_baseline: None,
+            sampled: BTreeMap::new(),
+        }
+    }
+
+    /// Returns what another leader needs to go on without the old containers.
+    pub(super) fn baseline(&self) -> Baseline {
+        let own = Baseline {
+            forwarded: self.forwarded.baseline(),
+            served: self.served.baseline(),
+            unreadable_responses: self.unreadable_responses[Cohort::Old as usize],
+            dns_queries: self.dns_queries.baseline().map(Into::into),
+            connects: self.connects.baseline().map(Into::into),
+        };
+        self.stored_baseline.filter(|_| !own.has_requests()).unwrap_or(own)
+    }
+
+    pub(super) fn with_baseline(self, stored_baseline: Option<Baseline>) -> Self {
+        Self { stored_baseline, ..self }
+    }
+
+    /// Falls back on the stored baseline once no old container serves. Until then, their nodes have newer counts.
+    fn inherit_baseline(&mut self) {
+        let mut old = self.originals.values().filter(|it| self.subject.cohort(it) == Some(Cohort::Old));
+        if let Some(baseline) = self.stored_baseline.take_if(|_| !old.any(|it| it.is_live() && it.status.serves())) {
+            self.forwarded.inherit(baseline.forwarded);
+            self.served.inherit(baseline.served);
+            self.dns_queries.inherit(baseline.dns_queries);
+            self.connects.inherit(baseline.connects);
+            let unreadable = &mut self.unreadable_responses[Cohort::Old as usize];
+            *unreadable = unreadable.saturating_add(baseline.unreadable_responses);
+        }
+    }
+
+    /// Adds what a node has counted of a container since its previous sample.
+    pub(super) fn record(&mut self, node: &NodeId, container: &Container, sample: v1::ContainerSample, now: Timestamp) {
+        let Some(cohort) = self.subject.cohort(container).filter(|_| !self.is_suspended(now)) else { return };
+        let sampled = self.sampled.entry(container.id.clone()).or_default();
+        let status = &container.status;
+
+        let began_at_zero = cohort == Cohort::New && status.serves_since() >= self.since;
+        let provenance = Provenance { node, container: &container.id, cohort, began_at_zero };
+        if let Some(requests) = sample.requests {
+            let durations = sample.latency_buckets.into_iter().collect();
+            self.forwarded.record(provenance, RequestSample { requests, durations, open: sample.open_requests }, now);
+        }
+
+        if container.node.as_ref() != Some(node) {
+            return;
+        }
+        if cohort == Cohort::New {
+            self.first_sample_at.get_or_insert(now);
+        }
+        if let Some(served) = sample.served {
+            let requests = served.requests.unwrap_or_default();
+            let responses = requests.count.saturating_add(served.unreadable_responses);
+            let before = sampled.responses.replace(responses).unwrap_or(responses);
+            self.handover.count(cohort, responses.saturating_sub(before), now);
+            let durations = served.latency_buckets.into_iter().collect();
+            self.served.record(provenance, RequestSample { requests, durations, open: served.open_requests }, now);
+
+            let unreadable = served.unreadable_responses;
+            let at_start = if cohort == Cohort::New { 0 } else { unreadable };
+            let before = sampled.unreadable_responses.replace(unreadable).unwrap_or(at_start);
+            let sum = &mut self.unreadable_responses[cohort as usize];
+            *sum = sum.saturating_add(unreadable.saturating_sub(before));
+            let waited = served.oldest_request_age.and_then(|age| Duration::try_from(age).ok());
+            self.has_kept_waiting |= cohort == Cohort::New && waited >= Some(WAIT);
+        }
+        sampled.oom_kills = sampled.oom_kills.max(sample.oom_kills);
+        for (comparison, last, current, lag) in [
+            (&mut self.dns_queries, &mut sampled.dns_queries, sample.dns_queries, QUERY_LAG),
+            (&mut self.connects, &mut sampled.connects, sample.connects, CONNECT_LAG),
+        ] {
+            let Some(growth) = current.map(|current| Growth::read(last, current, Fall::LostPart)) else { continue };
+            // It is no fault to wait for a dependency while starting.
+            if cohort == Cohort::Old || status.serves() && now.since(status.serves_since()) >= lag {
+                growth.add_to(comparison, cohort);
+            }
+        }
+    }
+
+    /// Leaves out all that happens until a time: the first readings after it are the new start of each count.
+    pub(super) fn suspend(&mut self, until: Timestamp) {
+        self.suspended_until = Some(until);
+        self.since = until;
+        self.forwarded.forget_readings();
+        self.served.forget_readings();
+        self.callers.forget_readings();
+        for sampled in self.sampled.values_mut() {
+            sampled.dns_queries = None;
+            sampled.connects = None;
+        }
+    }
+
+    pub(super) fn is_suspended(&self, now: Timestamp) -> bool {
+        self.suspended_until.is_some_and(|until| now < until)
+    }
+
+    /// Updates the original containers, and forgets the others once they no longer exist.
+    pub(super) fn refresh(&mut self, state: &State) {
+        for (id, original) in &mut self.originals {
+            *original = Arc::clone(state.container(id).unwrap_or(original));
+        }
+        let exists = |id: &ContainerId| state.container(id).is_some() || self.originals.contains_key(id);
+        self.sampled.retain(|id, _| exists(id));
+        self.forwarded.retain(exists);
+        self.served.retain(exists);
+    }
+
+    pub(super) fn end_period(&mut self) {
+        self.inherit_baseline();
+        self.forwarded.end_period();
+        self.served.end_period();
+        self.callers.failures.end_period();
+        self.dns_queries.end_period();
+        self.connects.end_period();
+    }
+
+    /// Whether the new containers look broken, proven or not, or have gone unwatched for a while.
+    pub(super) fn is_suspect(&self) -> bool {
+        let comparisons = [&self.dns_queries, &self.connects, &self.callers.failures];
+        self.forwarded.is_suspect()
+            || self.served.is_suspect()
+            || self.suspended_until.is_some()
+            || self.may_hang_unreadably()
+            || comparisons.iter().any(|comparison| comparison.differs_grossly())
+    }
+
+    /// Whether the new containers have only kept requests waiting, where the old ones gave responses that cannot be read.
+    fn may_hang_unreadably(&self) -> bool {
+        let responses = |cohort: Cohort| self.unreadable_responses[cohort as usize];
+        let has_answered = responses(Cohort::New) > 0 || self.served.times[Cohort::New as usize].count() > 0;
+        self.has_kept_waiting && !has_answered && responses(Cohort::Old) > 0
+    }
+
+    /// Returns the requests from the ingresses, or all if none of those was answered.
+    pub(super) fn main_traffic(&self) -> &Traffic {
+        let is_forwarded =
+            [Cohort::Old, Cohort::New].iter().any(|cohort| self.forwarded.times[*cohort as usize].count() > 0);
+        if is_forwarded { &self.forwarded } else { &self.served }
+    }
+
+    /// Returns the cohort that is to blame for failures of the service's callers; `None` while the new containers are
+    /// ready, but not known to be called.
+    pub(super) fn called_cohort<'a>(
+        &self,
+        containers: impl IntoIterator<Item = &'a Container>,
+        now: Timestamp,
+    ) -> Option<Cohort> {
+        if self.unreadable_responses[Cohort::New as usize] > 0 || self.may_hang_unreadably() {
+            return Some(Cohort::New);
+        }
+        let (new, old): (Vec<_>, Vec<_>) =
+            containers.into_iter().partition(|container| self.subject.cohort(container) == Some(Cohort::New));
+        if !new.iter().any(|container| container.status.serves()) {
+            return Some(Cohort::Old);
+        }
+        // A version that fails its handshakes neither responds nor keeps anybody waiting. But nothing else is left.
+        let have_clients_moved = self.handover.at.is_some_and(|at| now.since(at) >= RECONNECT);
+        (have_clients_moved && old.iter().all(|container| container.status.state.is_terminal())).then_some(Cohort::New)
+    }
+
+    /// Returns how many of a container's processes the kernel has killed for lack of memory.
+    pub(super) fn oom_kills(&self, container: &Container) -> u64 {
+        self.sampled.get(&container.id).map_or(0, |it| it.oom_kills).max(container.status.oom_killed.into())
+    }
+}

@@ -1,0 +1,71 @@
+//! Finds out whether clients stay with the old containers until these stop, as those with open connections do.
+
+use warren_manager_state::clock::Timestamp;
+
+use super::comparison::{Cohort, ENOUGH_SAMPLES};
+
+/// The old containers serve this many times as much as the new ones, if clients stay with them.
+const IMBALANCE: u64 = 4;
+/// A wave with this part of the traffic that its weight allows has had all of it: of a watch's five samples, the first is
+/// incomplete.
+const MIN_UPTAKE: f64 = 0.75;
+
+/// The responses of both cohorts during a deployment, in any protocol.
+#[derive(Debug, Default)]
+pub(super) struct Handover {
+    old: u64,
+    new: u64,
+    /// The percentage of the traffic that a wave of new containers is limited to, while it is watched.
+    pub(super) wave_weight: Option<u32>,
+    /// The responses of that wave, and those that it would have given if all clients followed the weight.
+    wave_served: f64,
+    wave_due: f64,
+    /// When the old containers have last responded, if the new ones had hardly been tried by then.
+    pub(super) at: Option<Timestamp>,
+}
+
+impl Handover {
+    pub(super) fn count(&mut self, cohort: Cohort, responses: u64, now: Timestamp) {
+        if cohort == Cohort::New {
+            self.new = self.new.saturating_add(responses);
+        }
+        // The first sample of a new container counts nothing, so the old ones' must not count before its second.
+        if let Some(weight) = self.wave_weight.filter(|_| self.new > 0) {
+            self.wave_due += responses as f64 * f64::from(weight) / 100.0;
+            self.wave_served += if cohort == Cohort::New { responses as f64 } else { 0.0 };
+        }
+        if cohort == Cohort::Old && responses > 0 {
+            self.old = self.old.saturating_add(responses);
+            self.at = (self.old / IMBALANCE > self.new && !self.is_explained_by_weight()).then_some(now);
+        }
+    }
+
+    /// Whether the old containers have served more because the deployment wanted it so, and not because clients stayed.
+    fn is_explained_by_weight(&self) -> bool {
+        self.wave_served >= ENOUGH_SAMPLES.max(self.wave_due * MIN_UPTAKE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Counts a watch, and then a drain in which the old containers still respond.
+    fn have_clients_stayed(wave_weight: Option<u32>, old: u64, new: u64) -> bool {
+        let mut handover = Handover { wave_weight, ..Default::default() };
+        handover.count(Cohort::New, new, Timestamp(1));
+        handover.count(Cohort::Old, old, Timestamp(1));
+        handover.wave_weight = None;
+        handover.count(Cohort::New, 100, Timestamp(2));
+        handover.count(Cohort::Old, 500, Timestamp(2));
+        handover.at.is_some()
+    }
+
+    #[test]
+    fn the_small_weight_of_a_wave_is_not_taken_for_clients_that_stay() {
+        assert!(have_clients_stayed(None, 900, 100));
+        assert!(!have_clients_stayed(Some(10), 900, 100), "its whole share");
+        assert!(have_clients_stayed(Some(10), 1900, 100), "half of the clients have stayed");
+        assert!(have_clients_stayed(Some(10), 90, 10), "too few to judge");
+    }
+}

@@ -1,0 +1,142 @@
+//! A service as its planners see it: which nodes can run its containers, and which containers serve or are lost.
+
+use std::{cell::OnceCell, collections::BTreeSet, sync::Arc, time::Duration};
+
+use warren_manager_state::{
+    Availability, Change, Constraint, Container, DRAINING, Desired, Node, SCHEMA_18, Service, State, duration,
+    ids::NodeId,
+};
+
+use super::{
+    fencing::{fenced_after, give_up},
+    plan::{Moment, ReconcilePlan},
+};
+use crate::{Health, Standing};
+
+/// Whether a node is eligible for containers with these constraints, regardless of its health and load.
+pub fn is_eligible(node: &Node, constraints: &[Constraint]) -> bool {
+    node.availability != Availability::Drained && constraints.iter().all(|constraint| constraint.allows(node))
+}
+
+/// A service that is being reconciled, with cached information about the nodes.
+pub(super) struct ServiceView<'a> {
+    pub(super) service: &'a Arc<Service>,
+    pub(super) state: &'a State,
+    pub(super) standing: &'a dyn Fn(&NodeId) -> Standing,
+    pub(super) moment: Moment,
+    /// The nodes that its volumes are bound to.
+    volumes_at: BTreeSet<&'a NodeId>,
+    /// Whether any node would accept one of its containers now.
+    taken_somewhere: OnceCell<bool>,
+}
+
+impl<'a> ServiceView<'a> {
+    pub(super) fn new(
+        service: &'a Arc<Service>,
+        state: &'a State,
+        standing: &'a dyn Fn(&NodeId) -> Standing,
+        moment: Moment,
+    ) -> Self {
+        let volumes_at = state
+            .volumes_of(&service.stack, &service.spec.container)
+            .filter_map(|volume| volume.node.as_ref())
+            .collect();
+        Self { service, state, standing, moment, volumes_at, taken_somewhere: OnceCell::new() }
+    }
+
+    /// Whether a node would accept one of the service's containers now, regardless of the node's other containers.
+    pub(super) fn accepts_container(&self, node: &Node) -> bool {
+        node.availability == Availability::Active
+            && (self.standing)(&node.id).health == Health::Ready
+            && is_eligible(node, &self.service.spec.constraints)
+            && self.volumes_at.iter().all(|at| **at == node.id)
+    }
+
+    /// Whether a node would also run it. A global service's container is created for a node that would not, and stays
+    /// pending to show the reason.
+    pub(super) fn can_take_over(&self, node: &Node) -> bool {
+        self.accepts_container(node) && node.can_run(&self.service.stack, &self.service.spec.container)
+    }
+
+    fn is_taken_somewhere(&self) -> bool {
+        *self.taken_somewhere.get_or_init(|| self.state.nodes().any(|node| self.can_take_over(node)))
+    }
+
+    /// Whether a container is known to serve.
+    pub(super) fn serves(&self, container: &Container) -> bool {
+        container.status.serves() && container.node.as_ref().is_none_or(|node| self.is_reachable(node))
+    }
+
+    /// Whether a container probably serves. After a change of leader, nodes that have not been heard from yet
+    /// still receive requests.
+    pub(super) fn may_serve(&self, container: &Container) -> bool {
+        let is_down = |node: &NodeId| (self.standing)(node).health == Health::Down;
+        container.status.serves() && !container.node.as_ref().is_some_and(is_down)
+    }
+
+    pub(super) fn is_reachable(&self, node: &NodeId) -> bool {
+        (self.standing)(node).health.is_reachable()
+    }
+
+    /// Whether a container is lost with its node. `Err` contains the time until it will be, if the node stays down.
+    ///
+    /// A container is only lost if another node could run its replacement. Otherwise it is better left alone, because
+    /// its node may come back first.
+    pub(super) fn lost(&self, container: &Container) -> Result<bool, Duration> {
+        let Some(node) = &container.node else { return Ok(false) };
+        let standing = (self.standing)(node);
+        if standing.health != Health::Down || container.pinned.is_some() || !self.is_taken_somewhere() {
+            return Ok(false);
+        }
+        let Some(fenced_after) = fenced_after(self.state, container) else { return Ok(false) };
+        match duration(&self.service.spec.lost_after.unwrap_or_default())
+            .max(fenced_after)
+            .checked_sub(standing.down_for)
+        {
+            None | Some(Duration::ZERO) => Ok(true),
+            Some(left) => Err(left),
+        }
+    }
+
+    pub(super) fn is_lost(&self, container: &Container) -> bool {
+        self.lost(container) == Ok(true)
+    }
+
+    /// Gives up a container that is lost, or plans to look again when it will be.
+    pub(super) fn give_up_if_lost(&self, plan: &mut ReconcilePlan, container: &Container) {
+        match self.lost(container) {
+            Ok(true) => give_up(plan, self.state, container, self.moment.now),
+            Ok(false) => {}
+            Err(left) => plan.wake(&self.service.id, self.moment.now.after(left)),
+        }
+    }
+
+    /// Whether a container is on a node that is not, or no longer, eligible for it.
+    pub(super) fn must_move(&self, container: &Container) -> bool {
+        let node = container.node.as_ref().and_then(|node| self.state.node(node));
+        node.is_some_and(|node| !is_eligible(node, &container.revision.constraints))
+    }
+
+    /// Whether a container is being drained or stopped on a node that is not down.
+    pub(super) fn is_leaving(&self, container: &Container) -> bool {
+        container.desired != Desired::Running
+            && !container.status.state.is_terminal()
+            && container.node.as_ref().is_some_and(|node| (self.standing)(node).health != Health::Down)
+    }
+
+    /// Stops a container. One that serves is drained first, unless its node is down and receives no connections anyway.
+    pub(super) fn release(&self, plan: &mut ReconcilePlan, container: &Container) {
+        if container.desired != Desired::Running {
+            return;
+        }
+        let id = container.id.clone();
+        let schema = self.state.schema();
+        plan.changes.push(if self.may_serve(container) && schema >= DRAINING {
+            Change::Drain { id }
+        } else if !container.status.serves() && schema >= SCHEMA_18 {
+            Change::RemoveUnready { id }
+        } else {
+            Change::Remove { id }
+        });
+    }
+}

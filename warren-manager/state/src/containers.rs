@@ -1,0 +1,753 @@
+//! Containers: instances of services, with their node, desired state and observed status.
+
+mod roots;
+mod stored;
+
+pub(super) use stored::StoredContainer;
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use serde::{Deserialize, Serialize};
+use warren_proto::v1;
+use warren_rollout::{container::keeps_unhealthy, restart::Exit};
+use warren_spec::Stack;
+
+use super::{
+    DRAINING, HISTORY, NODE_FAILURES, OLDEST_WRITTEN_SCHEMA, Record as _, Rejection, Revision, SCHEMA_17, SCHEMA_18,
+    SCHEMA_19, Service, State, Volume,
+};
+use crate::{
+    clock::Timestamp,
+    ids::{ContainerId, NodeId, ServiceId},
+};
+
+/// What precedes and follows the name of a program that cannot be started, in the errors of runc and crun.
+pub const PROGRAM_QUOTES: [(&str, &str); 2] = [("exec: \"", "\": "), ("executable file `", "` ")];
+
+/// One instance of a service. Its replacement is another container in the same slot.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(from = "StoredContainer", into = "StoredContainer")]
+pub struct Container {
+    /// Its id.
+    pub id: ContainerId,
+    /// The state revision of its last write.
+    pub version: u64,
+    /// Its service.
+    pub service: ServiceId,
+    /// The service's name, kept after the service was deleted.
+    pub service_name: String,
+    /// Replica number, from 1; 0 for a global service.
+    pub slot: u32,
+    /// The only node that may run it, for a global service.
+    pub pinned: Option<NodeId>,
+    /// The node that it is assigned to.
+    pub node: Option<NodeId>,
+    /// When it was created.
+    pub created_at: Timestamp,
+    /// The state revision of its creation; `None` if that was before schema 19.
+    pub created_in: Option<u64>,
+    /// The desired state.
+    pub desired: Desired,
+    /// The observed status.
+    pub status: Status,
+    /// The revision of its service that it runs.
+    pub revision: Arc<Revision>,
+    /// Consecutive failures in its slot before it.
+    pub failures: u32,
+    /// Set if restarts keep its root file system and hostname: the first container that had them.
+    pub root: Option<ContainerId>,
+}
+
+impl Container {
+    /// Returns the stack of its service, also after the service was deleted.
+    #[must_use]
+    pub fn stack(&self) -> &Stack {
+        &self.revision.stack
+    }
+
+    /// Returns the name of its service, qualified with its stack.
+    #[must_use]
+    pub fn qualified_service_name(&self) -> String {
+        self.stack().qualify(&self.service_name)
+    }
+
+    /// Returns a key that sorts containers from the oldest to the newest, even if the leaders' clocks differed.
+    pub fn creation_order(&self) -> (Option<u64>, Timestamp) {
+        (self.created_in, self.created_at)
+    }
+
+    /// Whether it should run and has not ended.
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        self.desired == Desired::Running && !self.status.state.is_terminal()
+    }
+
+    /// Whether it is not ready because it is unhealthy, and is not replaced for that.
+    pub fn stays_unhealthy(&self) -> bool {
+        let is_unhealthy = self.status.health == v1::Health::Unhealthy && !self.status.serves();
+        self.is_live() && is_unhealthy && keeps_unhealthy(&self.revision.spec)
+    }
+
+    /// Returns how it has ended, for the restart rule.
+    pub fn exit(&self) -> Exit {
+        let ran = self.status.started_at.zip(self.status.finished_at);
+        Exit {
+            has_failed: self.status.state.is_failure(),
+            ran_for: ran.map_or(Duration::ZERO, |(from, to)| to.since(from)),
+            earlier_failures: self.status.failures.unwrap_or(self.failures),
+        }
+    }
+
+    /// Whether it holds its resource reservations: it is assigned to a node and has not ended.
+    #[must_use]
+    pub fn holds_resources(&self) -> bool {
+        self.node.is_some() && !self.status.state.is_terminal()
+    }
+}
+
+/// A container to create.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewContainer {
+    /// Its id.
+    pub id: ContainerId,
+    /// Its service.
+    pub service: ServiceId,
+    /// The service's generation that the writer saw. Rejected if it has changed.
+    pub generation: u64,
+    /// Its slot.
+    pub slot: u32,
+    /// The only node that may run it, for a global service.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pinned: Option<NodeId>,
+    /// Consecutive failures in its slot before it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub failures: u32,
+    /// The container of its slot that keeps running until this one is ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub beside: Option<ContainerId>,
+    /// Time of creation.
+    pub at: Timestamp,
+}
+
+/// The desired state of a container.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Desired {
+    /// Run until it ends by itself.
+    Running,
+    /// Run until no node sends new connections to it, then be removed.
+    Draining,
+    /// Be stopped and removed.
+    Removed,
+}
+
+/// The lifecycle state of a container. It only moves forward, in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum ContainerState {
+    /// Created.
+    New,
+    /// Not assigned to a node yet; the message says why.
+    Pending,
+    /// Assigned to a node.
+    Assigned,
+    /// Accepted by the node's agent.
+    Accepted,
+    /// Its image and snapshot are being prepared.
+    Preparing,
+    /// The container runtime creates and starts it.
+    Starting,
+    /// Running.
+    Running,
+    /// Exited with code 0.
+    Complete,
+    /// Stopped on request.
+    Shutdown,
+    /// Exited with another code.
+    Failed,
+    /// Could not be run at all.
+    Rejected,
+}
+
+impl ContainerState {
+    /// All states, in order.
+    pub const ALL: [Self; 11] = [
+        Self::New,
+        Self::Pending,
+        Self::Assigned,
+        Self::Accepted,
+        Self::Preparing,
+        Self::Starting,
+        Self::Running,
+        Self::Complete,
+        Self::Shutdown,
+        Self::Failed,
+        Self::Rejected,
+    ];
+
+    /// Whether it has ended.
+    #[must_use]
+    pub fn is_terminal(self) -> bool {
+        self >= Self::Complete
+    }
+
+    /// Whether it ended with a failure.
+    #[must_use]
+    pub fn is_failure(self) -> bool {
+        matches!(self, Self::Failed | Self::Rejected)
+    }
+
+    /// Returns the state's name for metric labels and tables.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::New => "new",
+            Self::Pending => "pending",
+            Self::Assigned => "assigned",
+            Self::Accepted => "accepted",
+            Self::Preparing => "preparing",
+            Self::Starting => "starting",
+            Self::Running => "running",
+            Self::Complete => "complete",
+            Self::Shutdown => "shutdown",
+            Self::Failed => "failed",
+            Self::Rejected => "rejected",
+        }
+    }
+}
+
+/// Durations of a container's operations, in nanoseconds; 0 is unknown.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Timing {
+    /// Creating the container.
+    pub create_ns: u64,
+    /// Starting it.
+    pub start_ns: u64,
+    /// Stopping it.
+    pub stop_ns: u64,
+    /// From its start until it listened on all declared TCP ports.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub ready_ns: u64,
+    /// Before it is created: finding or pulling the image.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub pull_ns: u64,
+    /// Unpacking the image.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub unpack_ns: u64,
+    /// Preparing the network.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub network_ns: u64,
+    /// Preparing the volumes.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub volumes_ns: u64,
+    /// From its start until its health check first succeeded.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub healthy_ns: u64,
+}
+
+impl Timing {
+    /// Returns only the fields that schemas before [`super::DRAINING`] have.
+    fn without_new_fields(self) -> Self {
+        let Self { create_ns, start_ns, stop_ns, .. } = self;
+        Self { create_ns, start_ns, stop_ns, ..Self::default() }
+    }
+}
+
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
+}
+
+/// Whether a container is ready to receive requests.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Readiness {
+    /// Ready at its IPv4 address.
+    pub ipv4: bool,
+    /// Ready at its IPv6 address.
+    pub ipv6: bool,
+    /// Why it is not ready.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub message: String,
+    /// When it became ready or stopped being ready, by the leader's clock.
+    #[serde(default)]
+    pub since: Timestamp,
+}
+
+/// The observed status of a container. The manager writes it until the container is assigned, then the node's agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    /// The lifecycle state.
+    pub state: ContainerState,
+    /// Reason for the state, as text.
+    pub message: String,
+    /// When it entered the state.
+    pub changed_at: Timestamp,
+    /// Exit code of its process; 128 + signal number if a signal ended it.
+    pub exit_code: Option<i32>,
+    /// When its process started.
+    pub started_at: Option<Timestamp>,
+    /// When it ended.
+    pub finished_at: Option<Timestamp>,
+    /// Process id in the node's initial PID namespace; 0 is unknown.
+    pub pid: u32,
+    /// Durations measured in the kernel.
+    pub kernel: Timing,
+    /// Durations of the calls to the container runtime.
+    pub runtime: Timing,
+    /// Whether the OOM killer ended it.
+    pub oom_killed: bool,
+    /// Whether its first process had no handler for the stop signal.
+    pub signal_ignored: bool,
+    /// Its addresses in the cluster's network.
+    pub addresses: Vec<IpAddr>,
+    /// Result of its health check.
+    pub health: v1::Health,
+    /// Why it is not healthy.
+    pub health_message: String,
+    /// Whether it is ready to receive requests; `None` if its agent does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub readiness: Option<Readiness>,
+    /// How often its node restarted it without a manager.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub restarts: u32,
+    /// Consecutive failures before the latest of these restarts, as its node has counted them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failures: Option<u32>,
+    /// Digest of the image that its node created it from; empty if unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub image_digest: String,
+    /// Its copies of project files that have been written to.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub written_copies: Vec<v1::WrittenCopy>,
+}
+
+impl Status {
+    /// Returns a status with only these fields set.
+    #[must_use]
+    pub fn new(state: ContainerState, message: impl Into<String>, at: Timestamp) -> Self {
+        Self {
+            state,
+            message: message.into(),
+            changed_at: at,
+            exit_code: None,
+            started_at: None,
+            finished_at: None,
+            pid: 0,
+            kernel: Timing::default(),
+            runtime: Timing::default(),
+            oom_killed: false,
+            signal_ignored: false,
+            addresses: Vec::new(),
+            health: v1::Health::Unspecified,
+            health_message: String::new(),
+            readiness: None,
+            restarts: 0,
+            failures: None,
+            image_digest: String::new(),
+            written_copies: Vec::new(),
+        }
+    }
+
+    /// Removes the fields that a state of this schema does not have.
+    pub fn limit_to(&mut self, schema: u32) {
+        if schema < SCHEMA_18 {
+            self.written_copies.clear();
+        }
+        if schema < SCHEMA_17 {
+            self.image_digest.clear();
+        }
+        if schema < NODE_FAILURES {
+            self.failures = None;
+        }
+        if schema < DRAINING {
+            (self.readiness, self.restarts) = (None, 0);
+            (self.kernel, self.runtime) = (self.kernel.without_new_fields(), self.runtime.without_new_fields());
+        }
+    }
+
+    /// Returns the first schema that has all fields that are set.
+    pub(super) fn since(&self) -> u32 {
+        // Lists every field and enum value, so that a new one does not compile until its schema has been decided, here
+        // and in `limit_to`.
+        const _: fn(Readiness) = |Readiness { ipv4: _, ipv6: _, message: _, since: _ }| {};
+        const _: fn(Timing) = |timing| {
+            let Timing {
+                create_ns: _,
+                start_ns: _,
+                stop_ns: _,
+                ready_ns: _,
+                pull_ns: _,
+                unpack_ns: _,
+                network_ns: _,
+                volumes_ns: _,
+                healthy_ns: _,
+            } = timing;
+        };
+        const _: fn(ContainerState) = |state| match state {
+            ContainerState::New
+            | ContainerState::Pending
+            | ContainerState::Assigned
+            | ContainerState::Accepted
+            | ContainerState::Preparing
+            | ContainerState::Starting
+            | ContainerState::Running
+            | ContainerState::Complete
+            | ContainerState::Shutdown
+            | ContainerState::Failed
+            | ContainerState::Rejected => {}
+        };
+        let Self {
+            state: _,
+            message: _,
+            changed_at: _,
+            exit_code: _,
+            started_at: _,
+            finished_at: _,
+            pid: _,
+            kernel: _,
+            runtime: _,
+            oom_killed: _,
+            signal_ignored: _,
+            addresses: _,
+            health: v1::Health::Unspecified | v1::Health::Starting | v1::Health::Healthy | v1::Health::Unhealthy,
+            health_message: _,
+            readiness: _,
+            restarts: _,
+            failures,
+            image_digest,
+            written_copies,
+        } = self;
+        if !written_copies.is_empty() {
+            return SCHEMA_18;
+        }
+        if !image_digest.is_empty() {
+            return SCHEMA_17;
+        }
+        if failures.is_some() {
+            return NODE_FAILURES;
+        }
+        let mut limited = self.clone();
+        limited.limit_to(OLDEST_WRITTEN_SCHEMA);
+        if limited == *self { OLDEST_WRITTEN_SCHEMA } else { DRAINING }
+    }
+
+    /// Whether it is running and ready to receive requests. Its agent decides about readiness; if the agent does not
+    /// report it, the health check does.
+    #[must_use]
+    pub fn serves(&self) -> bool {
+        self.state == ContainerState::Running
+            && match &self.readiness {
+                Some(readiness) => readiness.ipv4 || readiness.ipv6,
+                None => matches!(self.health, v1::Health::Unspecified | v1::Health::Healthy),
+            }
+    }
+
+    /// Sets when readiness last changed: as in the previous status `before` if readiness is the same, else `now`.
+    pub fn date_readiness(&mut self, before: &Self, now: Timestamp) {
+        let serves = self.serves();
+        if let Some(readiness) = &mut self.readiness {
+            let known = before.readiness.as_ref().filter(|_| before.serves() == serves);
+            readiness.since = known.map_or(now, |known| known.since);
+        }
+    }
+
+    /// Returns when a container that is ready became ready.
+    #[must_use]
+    pub fn serves_since(&self) -> Timestamp {
+        self.readiness.as_ref().map_or(self.changed_at, |readiness| readiness.since)
+    }
+
+    /// Returns why a running container is not ready, if known.
+    #[must_use]
+    pub fn why_not_ready(&self) -> Option<&str> {
+        let of_readiness = self.readiness.as_ref().map_or("", |readiness| &readiness.message);
+        let why = if of_readiness.is_empty() { &self.health_message } else { of_readiness };
+        (self.state == ContainerState::Running && !self.serves() && !why.is_empty()).then_some(why)
+    }
+
+    /// Whether it is ready to receive requests at this address.
+    #[must_use]
+    pub fn serves_at(&self, address: IpAddr) -> bool {
+        self.readiness.as_ref().is_none_or(|ready| if address.is_ipv4() { ready.ipv4 } else { ready.ipv6 })
+    }
+}
+
+/// A change of a container's record.
+#[derive(Clone, Debug)]
+pub enum ContainerChange {
+    /// The container was created or changed.
+    Changed(Arc<Container>),
+    /// The record was deleted.
+    Deleted(ContainerId, ServiceId, Stack),
+}
+
+/// Identifies a slot of a service; a global service has one per node.
+pub(super) type SlotKey = (ServiceId, u32, Option<NodeId>);
+
+fn slot_key(container: &Container) -> SlotKey {
+    (container.service.clone(), container.slot, container.pinned.clone())
+}
+
+fn conflict(container: &Container) -> Rejection {
+    Rejection::Conflict(format!("service {:?}", container.qualified_service_name()))
+}
+
+impl State {
+    /// All containers, by id.
+    pub fn containers(&self) -> impl Iterator<Item = &Arc<Container>> {
+        self.containers.values()
+    }
+
+    /// A container by id.
+    #[must_use]
+    pub fn container(&self, id: &ContainerId) -> Option<&Arc<Container>> {
+        self.containers.get(id)
+    }
+
+    /// A service's containers.
+    pub fn containers_of<'a>(&'a self, service: &'a ServiceId) -> impl Iterator<Item = &'a Arc<Container>> {
+        let first = (service.clone(), ContainerId::from(""));
+        let containers = self.by_service.range(first..).map(|(_, container)| container);
+        containers.take_while(move |container| container.service == *service)
+    }
+
+    /// A node's containers.
+    pub fn containers_on<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = &'a Arc<Container>> {
+        let first = (node.clone(), ContainerId::from(""));
+        let ids = self.by_node.range(first..).take_while(move |(owner, _)| owner == node);
+        ids.filter_map(|(_, id)| self.containers.get(id))
+    }
+
+    /// Returns the containers of a slot that should run and have not ended: one, or two while one replaces the other.
+    fn live_in_slot(&self, container: &Container) -> impl Iterator<Item = &ContainerId> {
+        let key = slot_key(container);
+        let first = (key.clone(), ContainerId::from(""));
+        self.live.range(first..).take_while(move |(slot, _)| *slot == key).map(|(_, id)| id)
+    }
+
+    /// Whether a container's slot has a live container of a later revision.
+    pub fn has_successor(&self, container: &Container) -> bool {
+        self.live_in_slot(container).any(|id| self.containers[id].revision.number > container.revision.number)
+    }
+
+    /// Returns the `traceparent` of the call that caused a container's start: the call that created or updated the
+    /// service less than 10 minutes before the container was created. Otherwise empty, and also for a container that
+    /// replaces a failed one.
+    #[must_use]
+    pub fn trace_of(&self, container: &Container) -> &str {
+        const MOMENT: Duration = Duration::from_secs(600);
+        let is_its = |service: &&Arc<Service>| {
+            service.generation == container.revision.number
+                && container.failures == 0
+                && container.created_at.since(service.updated_at) < MOMENT
+        };
+        self.services.get(&container.service).filter(is_its).map_or("", |service| &service.trace)
+    }
+
+    /// Returns the changes of containers after `revision`; `None` if some of them are no longer kept.
+    #[must_use]
+    pub fn changes_since(&self, revision: u64) -> Option<impl Iterator<Item = &(u64, ContainerChange)>> {
+        if revision < self.forgotten {
+            return None;
+        }
+        // Watchers are usually few changes behind: search from the end.
+        let newer = self.history.iter().rev().take_while(|(at, _)| *at > revision).count();
+        Some(self.history.iter().skip(self.history.len() - newer))
+    }
+
+    fn remember(&mut self, change: ContainerChange) {
+        self.history.push_back((self.revision, change));
+        while self.history.len() > HISTORY {
+            if let Some((revision, _)) = self.history.pop_front() {
+                self.forgotten = revision;
+            }
+        }
+    }
+
+    /// Creates a container from a revision of its service. Rejected if the service's generation has changed.
+    pub(super) fn create(&mut self, new: &NewContainer, revision: u64) -> Result<(), Rejection> {
+        let NewContainer { id, service, generation, slot, pinned, failures, beside, at } = new;
+        let gone = || Rejection::Conflict(format!("service {service}"));
+        let owner = self.services.get(service).ok_or_else(gone)?;
+        let revision = self.revisions.get(&(service.clone(), revision)).filter(|_| owner.generation == *generation);
+        let container = Container {
+            id: id.clone(),
+            version: 0,
+            service: owner.id.clone(),
+            service_name: owner.spec.name.clone(),
+            slot: *slot,
+            pinned: pinned.clone(),
+            node: None,
+            created_at: *at,
+            created_in: None,
+            desired: Desired::Running,
+            status: Status::new(ContainerState::New, "", *at),
+            revision: revision.cloned().ok_or_else(|| Rejection::Conflict(owner.label()))?,
+            failures: *failures,
+            root: None,
+        };
+        self.add_to_slot(container, beside.as_ref())
+    }
+
+    /// Creates a container of its service's current revision.
+    pub(super) fn create_container(&mut self, container: Container) -> Result<(), Rejection> {
+        // The service may have changed or been deleted since this was planned; the container is then not needed.
+        let number = container.revision.number;
+        let current = self.services.get(&container.service).filter(|service| service.generation == number);
+        let revision = current.and_then(|service| self.current_revision(service).ok());
+        let revision = revision.ok_or_else(|| conflict(&container))?;
+        self.add_to_slot(Container { revision, ..container }, None)
+    }
+
+    /// Stores a new container. Rejected if its slot has a live container other than `beside`, which another leader may
+    /// have created. While a deployment keeps the old containers, old and new ones do not compete for slots.
+    fn add_to_slot(&mut self, container: Container, beside: Option<&ContainerId>) -> Result<(), Rejection> {
+        let new = self.active_deployment(&container.service).filter(|it| it.keeps_old()).map(|it| it.to);
+        let is_new = |it: &Container| Some(it.revision.number) == new;
+        let competes =
+            |live: &ContainerId| Some(live) != beside && is_new(&self.containers[live]) == is_new(&container);
+        if self.live_in_slot(&container).any(competes) || self.containers.contains_key(&container.id) {
+            return Err(conflict(&container));
+        }
+        self.record_attempt(&container)?;
+        self.catalogue.start_order.remove(&container.service);
+        if self.service(&container.service).is_some_and(|service| service.generation == container.revision.number) {
+            self.unstarted.remove(&container.service);
+        }
+        let created_in = (self.schema() >= SCHEMA_19).then_some(self.revision);
+        let root = self.root_for(&container);
+        self.put_container(Container { version: self.revision, created_in, root, ..container });
+        Ok(())
+    }
+
+    /// Assigns a container to a node. Does nothing if the container is no longer waiting, or the node was removed or
+    /// cannot run it.
+    pub(super) fn assign(&mut self, id: &ContainerId, node: &NodeId, at: Timestamp) {
+        let Some(container) = self.containers.get(id).cloned() else { return };
+        if !self.node(node).is_some_and(|node| node.can_run(container.stack(), &container.revision.spec)) {
+            return;
+        }
+        // If two assignments were planned on the same state, the first determines the node of a volume and the user of
+        // an exclusive one.
+        let volumes: Vec<_> = self.mounted_volumes(&container).cloned().collect();
+        let elsewhere = |volume: &Arc<Volume>| volume.node.as_ref().is_some_and(|at| at != node);
+        if container.node.is_none()
+            && volumes.iter().any(|volume| {
+                elsewhere(volume)
+                    || volume.is_locked()
+                    || self.unfinished_restore(volume).is_some()
+                    || (volume.exclusive && self.is_held(volume))
+            })
+        {
+            return;
+        }
+        let waits = container.status.state < ContainerState::Assigned && container.desired == Desired::Running;
+        if waits && self.restore_before(&container).is_some() {
+            return;
+        }
+        if waits {
+            self.note_arrival(&container);
+            self.note_left_behind(&container, node, at);
+            volumes.iter().for_each(|volume| self.inventory.mark_present(&volume.id));
+        }
+        for volume in volumes.into_iter().filter(|volume| waits && volume.is_local() && volume.node.is_none()) {
+            let mut volume = Volume::clone(&volume);
+            volume.node = Some(node.clone());
+            self.volumes.put(volume, self.revision);
+            self.shared_revision = self.revision;
+        }
+        self.update(id, |container| {
+            if container.status.state < ContainerState::Assigned && container.desired == Desired::Running {
+                container.node = Some(node.clone());
+                container.status = Status::new(ContainerState::Assigned, "", at);
+            }
+        });
+    }
+
+    pub(super) fn refuse(&mut self, id: &ContainerId, message: &str, at: Timestamp) {
+        self.update(id, |container| {
+            if container.node.is_none() && !container.status.state.is_terminal() {
+                container.status = Status::new(ContainerState::Pending, message, at);
+            }
+        });
+    }
+
+    pub(super) fn want_drained(&mut self, id: &ContainerId) {
+        self.update(id, |container| {
+            if container.desired == Desired::Running {
+                container.desired = Desired::Draining;
+            }
+        });
+    }
+
+    pub(super) fn want_removed(&mut self, id: &ContainerId) {
+        self.update(id, |container| container.desired = Desired::Removed);
+    }
+
+    pub(super) fn observe(&mut self, id: &ContainerId, node: &NodeId, status: &Status) {
+        self.update(id, |container| {
+            let newer = status.state >= container.status.state && !container.status.state.is_terminal();
+            // The final state does not change; a later report of it may add measurements from the kernel.
+            let adds = status.state == container.status.state;
+            if container.node.as_ref() == Some(node) && (newer || adds) {
+                container.status = status.clone();
+            }
+        });
+        self.record_copies(id);
+    }
+
+    fn update(&mut self, id: &ContainerId, change: impl FnOnce(&mut Container)) {
+        let Some(known) = self.containers.get(id) else { return };
+        let mut container = (**known).clone();
+        change(&mut container);
+        if container != **known {
+            container.version = self.revision;
+            self.put_container(container);
+        }
+    }
+
+    pub(super) fn put_container(&mut self, container: Container) {
+        let id = container.id.clone();
+        let before = self.containers.get(&id).map(|old| Arc::clone(&old.revision));
+        if before.as_ref() != Some(&container.revision) {
+            self.count_user(&container.revision, true);
+            if let Some(before) = before {
+                self.count_user(&before, false);
+            }
+        }
+        if let Some(old) = self.containers.get(&id)
+            && let Some(node) = &old.node
+            && container.node.as_ref() != Some(node)
+        {
+            self.by_node.remove(&(node.clone(), id.clone()));
+            self.node_revisions.insert(node.clone(), self.revision);
+        }
+        if let Some(node) = &container.node {
+            self.by_node.insert((node.clone(), id.clone()));
+            self.node_revisions.insert(node.clone(), self.revision);
+        }
+        let key = (slot_key(&container), id.clone());
+        if container.is_live() {
+            self.live.insert(key);
+        } else {
+            self.live.remove(&key);
+        }
+        let container = Arc::new(container);
+        self.by_service.insert((container.service.clone(), id.clone()), Arc::clone(&container));
+        if let Some(old) = self.containers.insert(id, Arc::clone(&container)) {
+            self.dequeue(&old);
+        }
+        self.enqueue(&container);
+        self.remember(ContainerChange::Changed(container));
+    }
+
+    pub(super) fn delete_container(&mut self, id: &ContainerId) {
+        let Some(container) = self.containers.remove(id) else { return };
+        if let Some(node) = &container.node {
+            self.by_node.remove(&(node.clone(), id.clone()));
+            self.node_revisions.insert(node.clone(), self.revision);
+        }
+        self.by_service.remove(&(container.service.clone(), id.clone()));
+        self.live.remove(&(slot_key(&container), id.clone()));
+        self.dequeue(&container);
+        self.count_user(&container.revision, false);
+        self.remember(ContainerChange::Deleted(id.clone(), container.service.clone(), container.stack().clone()));
+    }
+}
