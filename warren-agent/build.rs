@@ -1,49 +1,15 @@
-//! Embeds the eBPF programs, and the helper program that containers with secrets in their environment start with.
-//!
-//! The eBPF programs are those in `WARREN_EBPF_OBJECT` or from `cargo xtask build-ebpf`. Without these, as in `cargo
-//! install`, this script builds them; without a toolchain for that, the agent is built without them.
+//! Embeds the helper program that containers with secrets in their environment start with.
 
 use std::{
-    env, fs,
+    env,
     path::{Path, PathBuf},
     process::Command,
 };
 
-use warren_ebpf_build::Compiler;
-
 fn main() {
     let out_dir = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
     let manifest = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR"));
-    let probes = probes(&manifest.join(".."), &out_dir).unwrap_or_else(|why| {
-        println!("cargo:warning=building without kernel timings: {why}");
-        Vec::new()
-    });
-    fs::write(out_dir.join("probes.o"), probes).expect("OUT_DIR is writable");
     build_env_helper(&manifest.join("helper/env.rs"), &out_dir.join("env"));
-}
-
-/// Returns the eBPF programs, or why there are none and what to do.
-fn probes(workspace: &Path, out_dir: &Path) -> Result<Vec<u8>, String> {
-    println!("cargo:rerun-if-env-changed=WARREN_EBPF_OBJECT");
-    let named = env::var_os("WARREN_EBPF_OBJECT").map(PathBuf::from);
-    let is_named = named.is_some();
-    let mut object = named.unwrap_or_else(|| workspace.join("target/ebpf/warren-probes.o"));
-    // While this file is missing, cargo runs the script at every build, which then finds a new toolchain too.
-    println!("cargo:rerun-if-changed={}", object.display());
-    if !is_named && !object.exists() {
-        object = build_probes(workspace, &out_dir.join("ebpf"))?;
-    }
-    fs::read(&object).map_err(|error| format!("{} cannot be read: {error}", object.display()))
-}
-
-fn build_probes(workspace: &Path, directory: &Path) -> Result<PathBuf, String> {
-    const REMEDY: &str = "run `cargo xtask setup` in a clone of Warren, then build again";
-    let compiler = Compiler::find().ok_or(format!("no nightly Rust with rust-src is installed; {REMEDY}"))?;
-    let linker = warren_ebpf_build::linker().ok_or(format!("bpf-linker is not installed; {REMEDY}"))?;
-    if !compiler.build(&linker, workspace, directory).status().is_ok_and(|status| status.success()) {
-        return Err("the eBPF programs cannot be compiled; `cargo xtask build-ebpf` in a clone shows why".to_owned());
-    }
-    Ok(warren_ebpf_build::object(directory))
 }
 
 /// Builds the helper as a static program, because an image may have another C library or none.

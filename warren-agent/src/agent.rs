@@ -3,6 +3,7 @@
 mod checks;
 mod components;
 mod layout;
+mod peers;
 mod probing;
 mod sources;
 

@@ -19,46 +19,19 @@ use warren_backoff::{Backoff, with_jitter};
 use warren_pki::Dialer;
 use warren_proto::v1::{self, blobs_client::BlobsClient};
 
-use crate::membership::Managers;
+pub use crate::runtime::blobs::{BlobError, Blobs};
+use crate::{
+    membership::Managers,
+    runtime::blobs::{BlobSource, MAX_OUTAGE},
+};
 
-/// How long a read goes on without progress. This outlasts a manager's reboot: a container that fails may have a restart
-/// policy that gives it no second attempt.
-const MAX_OUTAGE: Duration = Duration::from_secs(300);
 /// Timeout of each message. A manager may first have to get the blob from the others.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(60);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));
-/// How often a blob is read again after [`BlobError::Damaged`]. The next read begins at another manager.
-pub(crate) const REREADS: u32 = 2;
 
-/// Why a blob could not be read.
-#[derive(Debug, thiserror::Error)]
-pub enum BlobError {
-    /// The cluster does not have it, for example after a restore from a backup.
-    #[error("no manager has {0}: push it again with `warren compose up` or `warren image push`")]
-    Missing(String),
-    /// No manager has delivered it in time.
-    #[error("no manager has sent {digest} for {} s: {why}", MAX_OUTAGE.as_secs())]
-    Unavailable {
-        /// Its digest.
-        digest: String,
-        /// The last failure.
-        why: String,
-    },
-    /// What was received does not match its digest or size.
-    #[error("the copy of {0} that a manager sent is damaged")]
-    Damaged(String),
-}
-
-impl BlobError {
-    /// Whether a retry may succeed.
-    pub(crate) fn is_transient(&self) -> bool {
-        !matches!(self, Self::Missing(_))
-    }
-}
-
-/// The blobs that were pushed to the cluster. Cheap to clone.
+/// Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Blobs {
+struct ManagerBlobs {
     managers: Managers,
     /// When each manager has last failed, by address.
     failures: Arc<Mutex<HashMap<String, Instant>>>,
@@ -66,7 +39,7 @@ pub struct Blobs {
 
 /// A read in progress.
 struct BlobRead {
-    blobs: Blobs,
+    blobs: ManagerBlobs,
     /// Asks for what is still missing.
     request: v1::ReadBlobRequest,
     /// Hash of what was received; `None` if the read did not begin at the first byte.
@@ -74,18 +47,19 @@ struct BlobRead {
     call: Option<(Dialer, Streaming<v1::ReadBlobResponse>)>,
 }
 
-impl Blobs {
-    pub(crate) fn new(managers: Managers) -> Self {
-        Self { managers, failures: Arc::default() }
-    }
+pub(crate) fn from_managers(managers: Managers) -> Blobs {
+    Arc::new(ManagerBlobs { managers, failures: Arc::default() })
+}
 
-    /// Reads a blob from `offset` on. If that is 0, the stream ends with an error unless the content has this digest.
-    pub(crate) fn read(&self, digest: &str, offset: u64) -> BoxStream<'static, Result<Bytes, BlobError>> {
+impl BlobSource for ManagerBlobs {
+    fn read(&self, digest: &str, offset: u64) -> BoxStream<'static, Result<Bytes, BlobError>> {
         let request = v1::ReadBlobRequest { digest: digest.to_owned(), offset };
         let read = BlobRead { blobs: self.clone(), request, hash: (offset == 0).then(Sha256::new), call: None };
         stream::try_unfold(read, |mut read| async move { Ok(read.next().await?.map(|data| (data, read))) }).boxed()
     }
+}
 
+impl ManagerBlobs {
     /// Returns the managers in the order in which to try them: the most recent failure comes last.
     fn candidates(&self) -> Result<Vec<Dialer>, String> {
         let mut managers = self.managers.all().map_err(|error| error.to_string())?;

@@ -31,9 +31,9 @@ use warren_spec::files::{MAX_BYTES, MAX_ENTRIES};
 
 use crate::{
     archive::unpack_project_files,
-    blobs::{BlobError, Blobs, REREADS},
+    blobs::{BlobError, Blobs},
     disk,
-    runtime::Keyed,
+    runtime::{Keyed, blobs::REREADS},
 };
 use delete::delete;
 pub(crate) use kept::{CopyKey, CopyRequest, KeptCopies, restore::RestoredCopy};

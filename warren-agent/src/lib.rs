@@ -18,43 +18,39 @@
 //! | [`logs`], `health`, `readiness`, [`secrets`], `files`, `exec`, [`dns`], [`ingress`] | services for containers |
 //! | `consoles` | clients that are attached to containers |
 //! | `conditions`, [`node`] | conditions and description of the node |
-//! | [`volumes`], [`network`] | volumes, networking |
-//! | [`runtime`] | containerd |
+//! | [`volumes`] | volumes |
 //! | [`blobs`], [`membership`] | pushed blobs, cluster membership |
-//! | [`probes`], `lease`, `cgroup`, `disk` | kernel probes, leases, cgroups, file systems |
-//! | [`directory`] | the node's copy of the cluster's services, nodes and ingresses |
-//! | [`host`], `archive`, `allocator` | paths of the host's file systems; directories as tar streams; glibc's heap |
+//! | `lease` | leases of volumes |
+//!
+//! Below them are the crates [`runtime`], [`network`], [`probes`] and [`warren_agent_host`].
 
 pub mod agent;
-mod allocator;
-mod archive;
 mod attribution;
 mod backups;
 pub mod blobs;
-mod cgroup;
 pub mod cli;
 mod conditions;
 mod consoles;
-pub mod directory;
-mod disk;
 pub mod dns;
 mod exec;
 mod files;
 mod findings;
 mod health;
-pub mod host;
 pub mod ingress;
 mod lease;
 pub mod logs;
 pub mod membership;
-pub mod network;
 pub mod node;
 pub mod observe;
-pub mod probes;
 mod readiness;
-pub mod runtime;
 pub mod secrets;
 pub mod session;
 mod stats;
 pub mod tasks;
 pub mod volumes;
+
+pub use warren_agent_host::paths as host;
+use warren_agent_host::{allocator, archive, cgroup, disk};
+pub use warren_agent_network::{self as network, directory};
+pub use warren_agent_probes as probes;
+pub use warren_agent_runtime as runtime;

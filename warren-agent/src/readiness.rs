@@ -184,19 +184,6 @@ fn open_ports(found: &BTreeSet<Listener>) -> Vec<u16> {
     found.iter().filter(|it| it.answers(true) || it.answers(false)).map(|it| it.port).collect()
 }
 
-impl Listener {
-    /// Whether the listener can be reached from outside its container, over IPv4 or over IPv6.
-    fn answers(&self, is_v4: bool) -> bool {
-        let address = self.address.to_canonical();
-        match address {
-            _ if address.is_loopback() => false,
-            IpAddr::V4(_) => is_v4,
-            IpAddr::V6(v6) if v6.is_unspecified() => !(is_v4 && self.only_v6),
-            IpAddr::V6(v6) => !is_v4 && !v6.is_unicast_link_local(),
-        }
-    }
-}
-
 /// A container whose readiness is watched.
 #[derive(Clone, Debug)]
 pub(crate) struct WatchedContainer {

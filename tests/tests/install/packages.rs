@@ -143,7 +143,7 @@ fn a_package_is_installed_upgraded_and_purged_without_a_trace() {
     assert!(root["name"] == "warren-agent" && root["source"] == "local", "{root}");
     let direct = root["dependencies"].as_array().expect("a list").iter();
     let mut direct = direct.map(|position| &crates[position.as_u64().expect("a position") as usize]);
-    assert!(direct.any(|it| it["name"] == "aya" && it["source"] == "crates.io"), "{root}");
+    assert!(direct.any(|it| it["name"] == "tokio" && it["source"] == "crates.io"), "{root}");
 
     let image = world.path("demo.tar");
     warren_demo_image::write(&find("busybox"), &image).expect("an archive");

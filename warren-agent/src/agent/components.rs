@@ -10,7 +10,7 @@ use warren_watchdog::vital;
 use super::{Error, Options, own_identity, probing::Probing};
 use crate::{
     backups::{self, Backups},
-    blobs::Blobs,
+    blobs::{self, Blobs},
     conditions::Conditions,
     consoles::Consoles,
     directory::Directory,
@@ -70,7 +70,7 @@ impl Components {
         let network = Network::start(options.network.clone(), directory.clone(), &existing).await?;
         let secrets = Secrets::start(&options.secrets_dir, (&options.data_dir, options.cache_secrets), exists)?;
         let managers = Managers::new(options.data_dir.clone(), node_id.clone(), options.socket.clone());
-        let blobs = Blobs::new(managers.clone());
+        let blobs = blobs::from_managers(managers.clone());
         let files = ProjectFiles::open(&options.data_dir.join("files"), blobs.clone(), exists);
         let resolver = Resolver::new(options.dns.clone())?;
         let registries = Registries::new(options.registries.clone()).map_err(runtime::Error::from)?;

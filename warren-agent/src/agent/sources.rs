@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_telemetry::{ProcessSource, Source, build::BuildInfo, otlp};
 
-use super::{Options, components::Components, probing::Probing};
+use super::{Options, components::Components, peers, probing::Probing};
 use crate::{
     findings::Recorder,
     ingress::Ingress,
@@ -40,7 +40,12 @@ impl Sources {
                 let search = probes::SearchList::of([options.dns.domain.as_str()]);
                 start_sweep(maps, groups, search, tasks, shutdown).await;
                 let tables = components.directory.tables();
-                tasks.spawn(probes::peers::follow_directory(Arc::clone(maps), tables, shutdown.clone()));
+                tasks.spawn(probes::peers::follow_directory(
+                    Arc::clone(maps),
+                    tables,
+                    peers::services,
+                    shutdown.clone(),
+                ));
                 used.push(probes::Saturation::start(maps, groups, tasks, shutdown));
                 Arc::new(source)
             }

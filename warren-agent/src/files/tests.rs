@@ -6,7 +6,7 @@ use crate::membership::Managers;
 /// Opens the files of a node that reaches no manager, and on which only the container `kept` exists.
 fn open(directory: &Path) -> ProjectFiles {
     let managers = Managers::new(directory.to_owned(), "node".to_owned(), directory.join("socket"));
-    ProjectFiles::open(directory, Blobs::new(managers), |id| id == "kept")
+    ProjectFiles::open(directory, crate::blobs::from_managers(managers), |id| id == "kept")
 }
 
 /// Stores a blob, and returns its digest.

@@ -1,0 +1,155 @@
+//! Loads and pins the kernel probes, opens them again, and reads what they have counted.
+//!
+//! Programs, their attachments and their maps are pinned, so they outlive the agent: a restarted agent opens the pins
+//! and continues with the counts in the kernel. Programs are replaced only if they or their configuration have changed.
+//! The maps stay, unless their layout has changed: then their counts are copied.
+
+mod answers;
+mod attempts;
+mod bpffs;
+mod btf;
+mod catalog;
+mod dns;
+mod events;
+mod groups;
+mod invoke;
+mod lifecycle;
+mod links;
+mod loader;
+mod maps;
+mod migrate;
+mod names;
+mod object;
+mod offsets;
+mod options;
+pub mod peers;
+mod pinned;
+mod probe;
+mod provisional;
+mod reason;
+mod report;
+mod requests;
+mod runqueue;
+mod saturation;
+mod service;
+mod source;
+mod sweep;
+mod tcp;
+mod unnamed;
+mod usage;
+
+pub use answers::Answers;
+pub use catalog::program_names;
+pub use events::{DnsEvent, LifecycleEvent, LifecycleEventKind, decode_name, drain_dns, drain_lifecycle};
+pub use groups::{GroupLabels, Groups, RETENTION};
+pub use maps::{DnsStatistics, Maps};
+pub use names::SearchList;
+pub use object::OBJECT;
+pub use options::{MAX_DNS_PORTS, MAX_WORKLOADS, Options, Signals};
+pub use reason::{Absence, Reason};
+pub use report::{log_lifecycle, report_dns};
+pub use saturation::Saturation;
+pub use service::{Events, Labelled, read_events, start_sweep};
+pub use source::{ProbeSource, ProbesAbsent};
+pub use sweep::monotonic_now;
+pub use tcp::expire_peers;
+pub use usage::settle_usage;
+pub use warren_telemetry::{describe, exponential};
+
+use std::{io, path::PathBuf};
+
+use aya::{EbpfError, maps::MapError, programs::ProgramError};
+
+/// Why the probes do not work.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The agent was built without the kernel programs.
+    #[error("this agent was built without its eBPF programs: run `cargo xtask build-ebpf` and build it again")]
+    NotBuilt,
+    /// The kernel's BTF is missing.
+    #[error("the running kernel has no type information (/sys/kernel/btf/vmlinux)")]
+    NoBtf(#[source] io::Error),
+    /// The kernel's BTF does not contain what it should.
+    #[error("the running kernel's type information (/sys/kernel/btf/vmlinux) is unusable: {0}")]
+    Btf(String),
+    /// The v2 cgroup hierarchy is not mounted.
+    #[error("no cgroup2 filesystem is mounted on {}: containers cannot be told apart in the kernel", .0.display())]
+    NoCgroup2(PathBuf),
+    /// The cgroup to attach to cannot be used.
+    #[error("{action} the cgroup {path}", path = path.display())]
+    Cgroup {
+        /// What was tried.
+        action: &'static str,
+        /// Its directory.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// An operation on the pins or their directory failed.
+    #[error("{action} {path}", path = path.display())]
+    Io {
+        /// What was tried.
+        action: &'static str,
+        /// Its path.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// The directory for pins is not on a BPF filesystem.
+    #[error("{} is not on a BPF filesystem, where pins must be: use a directory below /sys/fs/bpf", .0.display())]
+    NotBpffs(PathBuf),
+    /// No BPF filesystem is mounted at the usual mount point, and this process cannot mount it.
+    #[error("no BPF filesystem is mounted on {path}: use `mount -t bpf bpf {path}`", path = path.display())]
+    MountBpffs {
+        /// The mount point.
+        path: PathBuf,
+        /// Why it could not be mounted.
+        #[source]
+        source: io::Error,
+    },
+    /// Another agent uses the same pins.
+    #[error("another agent uses the pins in {}", .0.display())]
+    InUse(PathBuf),
+    /// The object with the programs could not be loaded.
+    #[error("loading the eBPF programs")]
+    Load(#[from] Box<EbpfError>),
+    /// A program could not be loaded or attached.
+    #[error("attaching the eBPF program {program}")]
+    Program {
+        /// Its name.
+        program: &'static str,
+        /// The cause.
+        #[source]
+        source: Box<ProgramError>,
+    },
+    /// A program or its attachment could not be pinned.
+    #[error("pinning {}", path.display())]
+    Pin {
+        /// Path of the pin.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    /// Counts are in a format that this version does not support.
+    #[error("the eBPF counters have unsupported format version {0}")]
+    UnsupportedFormat(u64),
+    /// A map could not be read or written.
+    #[error("accessing the BPF map {map}")]
+    Map {
+        /// Its name.
+        map: &'static str,
+        /// The cause.
+        #[source]
+        source: MapError,
+    },
+}
+
+impl Error {
+    /// Returns a function that adds the name of a map to an error.
+    fn map(map: &'static str) -> impl Fn(MapError) -> Self + Copy {
+        move |source| Self::Map { map, source }
+    }
+}

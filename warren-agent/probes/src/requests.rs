@@ -1,0 +1,145 @@
+//! Requests on TCP connections: exports what the programs have counted; see ADR 52.
+
+mod overdue;
+mod served;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    path::Path,
+};
+
+use aya::programs::CgroupSkbAttachType::{Egress, Ingress};
+use warren_agent_ebpf::abi::{
+    counter,
+    requests::{Ending, MAX_SOCKETS, Requests, SERVED, Socket, protocol},
+    tcp::{Connection, Edge},
+};
+use warren_telemetry::{Measurement, Series, exponential};
+
+pub(super) use self::overdue::{count_overdue, remove_closed};
+use super::{
+    Error, GroupLabels, Groups, Maps,
+    pinned::{Hash, open, pinned_maps},
+    probe::{Hook, Probe, Program, with},
+};
+
+/// The program that counts a request as unanswered.
+const EXPIRE: &str = "request_expire";
+
+pub(super) const PROBE: Probe = Probe {
+    programs: &[
+        Program { name: "request_egress", hook: Hook::Skb(Egress) },
+        Program { name: "request_ingress", hook: Hook::Skb(Ingress) },
+        // After those, so that no socket is listed while only one of its directions is seen.
+        Program { name: "request_sockets", hook: Hook::SockOps },
+        Program { name: EXPIRE, hook: Hook::Classifier },
+    ],
+    // The probe of connections names the peers.
+    is_enabled: |options| options.signals.requests && options.signals.tcp_connections,
+    pins: RequestMaps::pins,
+    losses: &[
+        ("map_full", counter::REQUESTS_MAP_FULL),
+        ("reload", counter::REQUESTS_RELOAD),
+        ("close_missed", counter::REQUESTS_CLOSE_MISSED),
+    ],
+    series: served_series,
+    ..Probe::optional("requests")
+};
+
+/// The metrics of one end of connections.
+pub(super) struct RequestMetrics {
+    counts: &'static str,
+    durations: &'static str,
+}
+
+/// These are exported with the connections, whose limit of peers they share.
+pub(super) const OF_CLIENTS: RequestMetrics =
+    RequestMetrics { counts: "warren_tcp_requests_total", durations: "warren_tcp_request_duration_seconds" };
+const OF_SERVERS: RequestMetrics = RequestMetrics {
+    counts: "warren_container_requests_total",
+    durations: "warren_container_request_duration_seconds",
+};
+
+pinned_maps! {
+    /// The maps of sockets and their requests.
+    pub(super) struct RequestMaps {
+        sockets: Hash<u64, Socket> = "REQUEST_SOCKETS".copied_with(copy_sockets),
+        by_edge: Hash<Edge, Requests> = "REQUESTS".copied().merged(|edge| [&mut edge.group]).by_group(|edge| edge.group),
+        by_cgroup: Hash<u64, Requests> = "REQUESTS_SERVED".copied(),
+    }
+}
+
+impl RequestMaps {
+    /// Opens the maps, unless the probe is off or has failed.
+    pub(super) fn if_up(maps: &Maps) -> Result<Option<Self>, Error> {
+        maps.program(EXPIRE).map(|_| Self::open(maps.directory())).transpose()
+    }
+
+    /// Returns the sockets by cookie.
+    fn list_sockets(&self) -> HashMap<u64, Socket> {
+        // A listing begins again whenever its latest key is removed, so it has duplicates and needs a limit.
+        self.sockets.iter().take(2 * MAX_SOCKETS as usize).flatten().collect()
+    }
+}
+
+impl Maps {
+    /// Removes the open sockets of some groups. The programs find each again at its next request, in its current group.
+    pub fn release_sockets(&self, is_wanted: impl Fn(u32) -> bool) -> Result<(), Error> {
+        let Some(mut requests) = RequestMaps::if_up(self)? else { return Ok(()) };
+        let mut connections: Hash<u64, Connection> = open(self.directory(), "TCP_OPEN")?;
+        for (cookie, _) in requests.list_sockets().iter().filter(|(_, socket)| is_wanted(socket.edge.group)) {
+            // Each may have ended meanwhile.
+            let _ = connections.remove(cookie);
+            let _ = requests.sockets.remove(cookie);
+        }
+        Ok(())
+    }
+}
+
+impl RequestMetrics {
+    /// Adds the series of the protocols that have had requests.
+    pub(super) fn export(&self, requests: &Requests, labels: &GroupLabels, series: &mut Vec<Series>) {
+        let protocols = (0..).zip(protocol::NAMES).zip(requests.counts);
+        for ((protocol, name), counts) in protocols.filter(|(_, counts)| *counts != [0; 4]) {
+            for (ending, result) in Ending::NAMED {
+                let count = counts[ending.column()];
+                // Failures begin at zero, so that `rate()` sees the first ones.
+                if count > 0
+                    || ending == Ending::Unanswered
+                    || (ending == Ending::Failed && protocol::is_readable(protocol))
+                {
+                    let labels = with(labels, &[("protocol", name), ("result", result)]);
+                    series.push(Series::new(self.counts, &labels, Measurement::Counter(count as f64)));
+                }
+            }
+        }
+        if requests.durations.count() > 0 {
+            series.push(Series::new(self.durations, &with(labels, &[]), exponential(&requests.durations).into()));
+        }
+    }
+}
+
+fn served_series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), Error> {
+    let by_edge = RequestMaps::open(maps.directory())?.by_edge;
+    let mut sums = BTreeMap::new();
+    for edge in by_edge.keys().flatten().filter(|edge| edge.kind == SERVED) {
+        if let (Some(group), Ok(requests)) = (groups.resolve(edge.group), by_edge.get(&edge, 0)) {
+            sums.entry(group).or_insert(Requests::NONE).merge(&requests);
+        }
+    }
+    for (group, requests) in &sums {
+        OF_SERVERS.export(requests, &groups.labels(*group), series);
+    }
+    Ok(())
+}
+
+/// Takes over the sockets of another layout. Responses pass unseen meanwhile, so no request stays pending.
+fn copy_sockets(from: &Path, to: &Path) -> Result<(), Error> {
+    const NAME: &str = "REQUEST_SOCKETS";
+    let mut copies: Hash<u64, Socket> = open(to, NAME)?;
+    for (cookie, mut socket) in open::<Hash<u64, Socket>>(from, NAME)?.iter().flatten() {
+        socket.conversation.forget_request();
+        copies.insert(cookie, socket, 0).map_err(Error::map(NAME))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! Finds the requests that are not answered although their connections stay open.
+//!
+//! The agent only selects them. A program counts each and marks it in one step, so a killed agent counts none twice.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
+
+use warren_agent_ebpf::abi::{
+    requests::{Requests, SERVED, Socket, protocol},
+    tcp::Edge,
+};
+use warren_measurements::Distribution;
+
+use super::{EXPIRE, RequestMaps};
+use crate::{Error, Maps, describe, invoke::Invoker, monotonic_now, tcp::Overdue};
+
+/// Time after which a request is unanswered, unless such waits are usual on its edge.
+const MIN_TIMEOUT: Duration = Duration::from_secs(10);
+const MIN_INTERVAL: Duration = Duration::from_secs(2);
+/// Reading a socket takes microseconds, so with this pause for each, all take under 1 % of a core.
+const INTERVAL_PER_SOCKET: Duration = Duration::from_millis(1);
+
+/// Counts overdue requests as unanswered, for as long as the probe is up.
+pub(crate) async fn count_overdue(maps: Arc<Maps>) {
+    let mut sockets = 0;
+    while maps.program(EXPIRE).is_some() {
+        tokio::time::sleep(MIN_INTERVAL.max(INTERVAL_PER_SOCKET * sockets)).await;
+        let maps = Arc::clone(&maps);
+        match tokio::task::spawn_blocking(move || expire(&maps, monotonic_now())).await {
+            Ok(Ok(listed)) => sockets = listed as u32,
+            Ok(Err(error)) => tracing::warn!(error = describe(&error), "unanswered requests could not be counted"),
+            Err(_) => return,
+        }
+    }
+}
+
+/// Removes the sockets whose end the programs have missed.
+pub(crate) fn remove_closed(maps: &Maps) -> Result<(), Error> {
+    const NO_REQUEST: u64 = 0;
+    let Some(program) = Invoker::open(maps, EXPIRE)? else { return Ok(()) };
+    let sockets = RequestMaps::open(maps.directory())?.list_sockets();
+    sockets.into_keys().try_for_each(|cookie| program.run([cookie, NO_REQUEST]))
+}
+
+/// Counts the requests that are overdue at `now`, and returns the number of all sockets.
+fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
+    let Some(program) = Invoker::open(maps, EXPIRE)? else { return Ok(0) };
+    let requests = RequestMaps::open(maps.directory())?;
+    let sockets = requests.list_sockets();
+    let mut timeouts = HashMap::new();
+    for (cookie, socket) in sockets.iter().filter(|(_, socket)| socket.conversation.is_pending()) {
+        let of_edge = || timeout(&requests.by_edge.get(&socket.edge, 0).unwrap_or(Requests::NONE));
+        let asked_ns = socket.conversation.asked_ns;
+        if Duration::from_nanos(asked_ns) + *timeouts.entry(socket.edge).or_insert_with(of_edge) < now {
+            program.run([*cookie, asked_ns])?;
+        }
+    }
+    maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner).overdue = still_awaited(sockets.values(), now);
+    Ok(sockets.len())
+}
+
+/// Returns how many overdue requests the clients of each edge still wait for.
+fn still_awaited<'a>(sockets: impl Iterator<Item = &'a Socket>, now: Duration) -> HashMap<Edge, Overdue> {
+    /// Under TLS, an older one is more likely the last message on a stream.
+    const MAX_TLS_AGE: Duration = Duration::from_secs(300);
+    let mut counts = HashMap::<_, Overdue>::new();
+    for Socket { edge, conversation, .. } in sockets.filter(|socket| socket.edge.kind != SERVED) {
+        let is_recent = now < Duration::from_nanos(conversation.began_ns) + MAX_TLS_AGE;
+        let is_request =
+            protocol::is_readable(conversation.protocol) || (conversation.protocol == protocol::TLS && is_recent);
+        if is_request
+            && conversation.is_in_flight()
+            && !conversation.is_pending()
+            && let Some(count) = counts.entry(*edge).or_default().get_mut(usize::from(conversation.protocol))
+        {
+            *count += 1;
+        }
+    }
+    counts
+}
+
+/// Returns the timeout for an edge with this past. Late responses are timed too, so it learns of long polls.
+fn timeout(past: &Requests) -> Duration {
+    let usual = Distribution::from(&past.durations).quantile(0.99).unwrap_or(0.0);
+    MIN_TIMEOUT.max(Duration::from_secs_f64(2.0 * usual))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_polls_raise_the_timeout_and_one_slow_request_does_not() {
+        let mut past = Requests::NONE;
+        past.durations.observe(25_000_000_000);
+        assert_eq!(timeout(&past).as_secs(), 53);
+        (0..200).for_each(|_| past.durations.observe(1_000_000));
+        assert_eq!(timeout(&past), MIN_TIMEOUT);
+    }
+}

@@ -1,0 +1,74 @@
+//! The requests that single containers have served, for verdicts and drains.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
+
+use warren_agent_ebpf::{
+    abi::requests::{Ending, Requests, protocol},
+    conversation::Conversation,
+};
+use warren_measurements::Distribution;
+use warren_proto::v1;
+
+use super::RequestMaps;
+use crate::monotonic_now;
+
+/// A request whose client has sent data more recently may be an upload in progress.
+const UPLOAD_PAUSE: Duration = Duration::from_millis(500);
+/// No drain waits for an older request in a protocol that cannot be read: it may be a stream, or expect no response.
+const MAX_UNREADABLE_AGE: Duration = Duration::from_secs(10);
+
+impl RequestMaps {
+    /// Returns the samples of some containers, by id. `owners` has the container of each of their cgroups.
+    pub(crate) fn served(&self, owners: &HashMap<u64, String>) -> BTreeMap<String, v1::ServedSample> {
+        let mut sums = BTreeMap::new();
+        for (cgroup, id) in owners {
+            sums.entry(id).or_insert(Requests::NONE).merge(&self.by_cgroup.get(cgroup, 0).unwrap_or(Requests::NONE));
+        }
+        let mut samples: BTreeMap<_, _> =
+            sums.iter().map(|(id, requests)| (String::clone(id), sample(requests))).collect();
+        if samples.is_empty() {
+            return samples;
+        }
+        let now = monotonic_now();
+        for socket in self.list_sockets().into_values() {
+            if let Some(sample) = owners.get(&socket.cgroup).and_then(|id| samples.get_mut(id)) {
+                add_connection(sample, &socket.conversation, now);
+            }
+        }
+        samples
+    }
+}
+
+fn add_connection(sample: &mut v1::ServedSample, conversation: &Conversation, now: Duration) {
+    sample.open_connections += 1;
+    if !conversation.is_in_flight() && !conversation.is_new() {
+        return;
+    }
+    let is_readable = protocol::is_readable(conversation.protocol);
+    if is_readable && Duration::from_nanos(conversation.asked_ns) + UPLOAD_PAUSE < now {
+        sample.open_requests += 1;
+    }
+    let age = now.saturating_sub(Duration::from_nanos(conversation.began_ns));
+    if is_readable || age < MAX_UNREADABLE_AGE {
+        let oldest = sample.oldest_request_age.and_then(|age| age.try_into().ok()).unwrap_or_default();
+        sample.oldest_request_age = Some(age.max(oldest).into());
+    }
+}
+
+fn sample(requests: &Requests) -> v1::ServedSample {
+    let mut readable = v1::Attempts::default();
+    let mut unreadable_responses = 0;
+    for (protocol, counts) in (0..).zip(requests.counts) {
+        if protocol::is_readable(protocol) {
+            readable.count += counts.iter().sum::<u64>();
+            readable.failures += counts[Ending::Failed as usize] + counts[Ending::Unanswered as usize];
+        } else {
+            unreadable_responses += counts[Ending::Answered as usize];
+        }
+    }
+    let latency_buckets = Distribution::from(&requests.durations).buckets().collect();
+    v1::ServedSample { requests: Some(readable), latency_buckets, unreadable_responses, ..Default::default() }
+}
