@@ -31,8 +31,10 @@ use self::{
     renewal::{FIRST_RETRY, Suggestions},
 };
 use crate::{
-    api::{Context, Secrets},
+    admission::{Admission, secrets::SecretRules},
+    agents::Confirmations,
     clock::Timestamp,
+    metrics::ManagerMetrics,
     state::{ACME_ACCOUNT, CertificateOwner, Certification, Change, Expected, Secret, State, Transaction},
 };
 
@@ -119,7 +121,9 @@ struct Attempt {
 /// Requests and renews certificates.
 #[derive(Clone, Debug)]
 pub(crate) struct Issuer {
-    context: Context,
+    admission: Admission,
+    confirmations: Confirmations,
+    metrics: Arc<ManagerMetrics>,
     leads: watch::Receiver<bool>,
     retry_after: RetryAfter,
 }
@@ -153,26 +157,32 @@ impl Managed {
 }
 
 impl Issuer {
-    pub(crate) fn new(context: Context, leads: watch::Receiver<bool>) -> Self {
-        Self { context, leads, retry_after: RetryAfter::default() }
+    pub(crate) fn new(
+        admission: Admission,
+        confirmations: Confirmations,
+        metrics: Arc<ManagerMetrics>,
+        leads: watch::Receiver<bool>,
+    ) -> Self {
+        Self { admission, confirmations, metrics, leads, retry_after: RetryAfter::default() }
     }
 
     /// Keeps all certificates valid while this manager leads. Never ends.
     pub(crate) async fn run(self, options: Options) {
         let mut checked = None::<(State, Instant)>;
         let mut suggestions = Suggestions::default();
-        let mut views = self.context.store.watch();
+        let mut views = self.admission.store.watch();
         loop {
             let state = views.borrow_and_update().clone();
             let is_same = checked
                 .as_ref()
                 .is_some_and(|(known, at)| known.has_ingresses_of(&state) && at.elapsed() < POLL_INTERVAL);
             if *self.leads.borrow() && !is_same {
-                let state = if self.remove_records(&options, &state).await { self.context.store.view() } else { state };
+                let state =
+                    if self.remove_records(&options, &state).await { self.admission.store.view() } else { state };
                 let mut managed = self.managed(&options, &state);
                 checked = Some((state, Instant::now()));
                 self.ask_when_to_renew(&options, &managed, &mut suggestions).await;
-                let now = self.context.environment.now();
+                let now = self.admission.environment.now();
                 // A failure may have been resolved by another owner of the same secret.
                 managed.retain(|it| it.is_due(&suggestions, now) || !it.owner.certification().problem.is_empty());
                 for due in &managed {
@@ -186,7 +196,7 @@ impl Issuer {
 
     /// Returns the certificates that come from the server, except those that have to wait after a request.
     fn managed(&self, options: &Options, state: &State) -> Vec<Managed> {
-        let now = self.context.environment.now();
+        let now = self.admission.environment.now();
         let managed = CertificateOwner::all(state).filter(|owner| owner.certification().retry_at <= now);
         managed.map(|owner| self.with_certificate(options, state, owner)).collect()
     }
@@ -194,7 +204,7 @@ impl Issuer {
     /// Reads the current certificate of an owner.
     fn with_certificate(&self, options: &Options, state: &State, owner: CertificateOwner) -> Managed {
         let secret = state.secret_named(owner.stack(), SecretKind::Secret, owner.secret_name());
-        let pem = secret.and_then(|it| self.context.vault.open_sealed(&it.id, it.sequence, &it.sealed).ok());
+        let pem = secret.and_then(|it| self.admission.vault.open_sealed(&it.id, it.sequence, &it.sealed).ok());
         let certificate = pem.and_then(|pem| Certificate::read(&pem).ok());
         let issued_by = secret.and_then(|it| it.labels.get(DIRECTORY));
         let is_from_server = issued_by == Some(&options.directory);
@@ -216,7 +226,7 @@ impl Issuer {
         if owner.certification().is_forced {
             return None;
         }
-        let (state, own, now) = (self.context.store.view(), owner.hosts(), self.context.environment.now());
+        let (state, own, now) = (self.admission.store.view(), owner.hosts(), self.admission.environment.now());
         let mut same =
             CertificateOwner::all(&state).filter(|other| other.stack() == owner.stack() && other.hosts() == own);
         same.find_map(|other| {
@@ -227,7 +237,7 @@ impl Issuer {
 
     /// Asks the server when to renew the certificates, as often as it wants to be asked (RFC 9773).
     async fn ask_when_to_renew(&self, options: &Options, managed: &[Managed], suggestions: &mut Suggestions) {
-        let now = self.context.environment.now();
+        let now = self.admission.environment.now();
         let ids = managed.iter().filter_map(|managed| managed.id.as_ref());
         let mut asked: BTreeMap<_, _> = ids.map(|id| (id.to_string(), id)).collect();
         suggestions.start_requests(&mut asked, now);
@@ -280,7 +290,7 @@ impl Issuer {
         let _ = self.retry_after.take();
         let mut dns_records = before.dns_records.clone();
         let Attempt { problems, has_certificate } = self.attempt(options, managed, suggestions, &mut dns_records).await;
-        let (state, now) = (self.context.store.view(), self.context.environment.now());
+        let (state, now) = (self.admission.store.view(), self.admission.environment.now());
         let bundle =
             self.open(owner.stack(), owner.secret_name()).ok().flatten().and_then(|pem| Bundle::read(&pem).ok());
         let current = bundle.as_ref().map(|bundle| &bundle.latest);
@@ -324,7 +334,7 @@ impl Issuer {
     ) -> Attempt {
         let (mut hosts, mut problems) = (managed.owner.hosts(), Vec::new());
         let has_certificate = loop {
-            if !managed.is_due_for(&hosts, suggestions, self.context.environment.now()) {
+            if !managed.is_due_for(&hosts, suggestions, self.admission.environment.now()) {
                 break true;
             }
             let obtained = match self.shared_secret(options, &managed.owner, &hosts, suggestions) {
@@ -359,7 +369,7 @@ impl Issuer {
 
     /// Stores an owner's new certificate and key. Hosts that it is not for keep the one that they have.
     async fn store_certificate(&self, options: &Options, owner: &CertificateOwner, pem: &[u8]) -> Result<(), String> {
-        if !owner.accepts(&self.context.store.view()) {
+        if !owner.accepts(&self.admission.store.view()) {
             return Err(format!("{owner} was changed meanwhile"));
         }
         let before = self.open(owner.stack(), owner.secret_name())?.unwrap_or_default();
@@ -372,33 +382,33 @@ impl Issuer {
 
     /// Returns the value of a secret, if it exists.
     fn open(&self, stack: &Stack, name: &str) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
-        let state = self.context.store.view();
+        let state = self.admission.store.view();
         let secret = state.secret_named(stack, SecretKind::Secret, name);
-        let opened = secret.map(|it| self.context.vault.open_sealed(&it.id, it.sequence, &it.sealed));
+        let opened = secret.map(|it| self.admission.vault.open_sealed(&it.id, it.sequence, &it.sealed));
         opened.transpose().map_err(|error| error.to_string())
     }
 
     /// Stores the progress of a request. Returns the state's revision.
     async fn record(&self, owner: &CertificateOwner, certification: Certification) -> Result<u64, String> {
         let transaction = Transaction { changes: vec![owner.certified(certification)], ..Transaction::default() };
-        self.context.store.transact(&transaction).await.map_err(|error| error.to_string())
+        self.admission.store.transact(&transaction).await.map_err(|error| error.to_string())
     }
 
     /// Connects to the server.
     fn client(&self, options: &Options) -> Result<AccountBuilder, String> {
-        let environment = Arc::clone(&self.context.environment);
+        let environment = Arc::clone(&self.admission.environment);
         let client = Client::new(&options.directory, options.root.as_deref(), environment, self.retry_after.clone());
         client.map(|client| Account::builder_with_http(Box::new(client))).map_err(|error| options.failure(&error))
     }
 
     /// Returns the cluster's account on this server, if there is one.
     async fn known_account(&self, options: &Options) -> Result<Option<Account>, String> {
-        let state = self.context.store.view();
+        let state = self.admission.store.view();
         let known = state.secret_named(&Stack::DEFAULT, SecretKind::Secret, ACME_ACCOUNT);
         let Some(known) = known.filter(|known| known.labels.get(DIRECTORY) == Some(&options.directory)) else {
             return Ok(None);
         };
-        let opened = self.context.vault.open_sealed(&known.id, known.sequence, &known.sealed);
+        let opened = self.admission.vault.open_sealed(&known.id, known.sequence, &known.sealed);
         let credentials = opened.map_err(|error| error.to_string())?;
         let credentials: AccountCredentials =
             serde_json::from_slice(&credentials).map_err(|error| error.to_string())?;
@@ -435,7 +445,7 @@ impl Issuer {
 
     /// Checks that a secret does not exist, or was written by this module: a user's must not be overwritten.
     fn check_own(&self, stack: &Stack, name: &str) -> Result<(), String> {
-        let state = self.context.store.view();
+        let state = self.admission.store.view();
         match state.secret_named(stack, SecretKind::Secret, name) {
             // The secret belongs to a certificate object, not to a user, so it may be overwritten.
             Some(_) if name != ACME_ACCOUNT && state.certificate_named(stack, name).is_some() => Ok(()),
@@ -459,7 +469,7 @@ impl Issuer {
     ) -> Result<(), String> {
         self.check_own(stack, name)?;
         let labels = BTreeMap::from([(DIRECTORY.to_owned(), options.directory.clone())]);
-        let (secrets, state) = (Secrets(self.context.clone()), self.context.store.view());
+        let (secrets, state) = (SecretRules(&self.admission), self.admission.store.view());
         let secret = match state.secret_named(stack, SecretKind::Secret, name) {
             Some(known) => secrets.next(&state, known, &data).map(|secret| Secret { labels, ..secret }),
             None => {
@@ -479,7 +489,7 @@ impl Issuer {
         };
         let secret = secret.map_err(|error| error.to_string())?;
         let changes = vec![Change::PutSecret { secret: Box::new(secret), expected: Expected::Any }];
-        let stored = self.context.store.transact(&Transaction { changes, ..Transaction::default() }).await;
+        let stored = self.admission.store.transact(&Transaction { changes, ..Transaction::default() }).await;
         stored.map(drop).map_err(|error| error.to_string())
     }
 }

@@ -7,7 +7,6 @@ mod certificates;
 mod cluster;
 mod containers;
 mod deployments;
-pub mod digests;
 mod events;
 mod exec;
 mod history;
@@ -17,12 +16,10 @@ mod jobs;
 mod layer;
 mod lock;
 mod logs;
-mod lookup;
 mod nodes;
 mod notifiers;
 mod operators;
 mod pages;
-mod ports;
 mod problems;
 mod raft;
 mod rebalance;
@@ -31,6 +28,7 @@ mod secrets;
 mod services;
 mod stacks;
 mod stats;
+mod transfers;
 mod volumes;
 
 use std::{sync::Arc, time::Duration};
@@ -48,20 +46,20 @@ use warren_proto::v1::{
     volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
 };
 
-pub(crate) use backups::Backups;
-pub(crate) use ingresses::problems::export as export_certificates;
 pub use layer::MetricsLayer;
-pub(crate) use problems::{Monitor, ProblemMemory};
-pub(crate) use secrets::Secrets;
-pub(crate) use volumes::transfers::Transfers;
 
-pub use crate::error::{Error, status};
+pub use crate::{
+    admission::digests,
+    error::{Error, status},
+};
 use crate::{
+    admission::{Admission, digests::DigestResolver, second_writers, written_files},
     agents::{Confirmations, Dispatcher, Relay},
-    api::digests::DigestResolver,
+    backups::Backups,
     blobs::BlobStore,
     clock::Environment,
     control::{liveness::Liveness, verdict::Verdicts},
+    findings::FindingsCollector,
     history::History,
     messages::{
         convert,
@@ -70,9 +68,12 @@ use crate::{
     metrics::ManagerMetrics,
     notifications::Notifications,
     peers::MAX_MESSAGE,
-    state::{Actor, Change, Origin, Service, State, Transaction},
+    problems::ProblemSources,
+    stacks::applier::Applier,
+    state::{Change, Service, State, Transaction},
     store::Store,
     telemetry::feed::Feed,
+    transfers::Transfers,
     trust::vault::Vault,
 };
 
@@ -104,8 +105,12 @@ pub struct Context {
     pub(crate) verdicts: Verdicts,
     /// The measurements of the last day.
     pub(crate) history: History,
-    /// What takes time to observe for the list of problems.
-    pub(crate) problems: ProblemMemory,
+    /// Checks objects, and turns them into changes.
+    pub(crate) admission: Admission,
+    /// Asks the nodes for findings.
+    pub(crate) findings: FindingsCollector,
+    /// What the list of problems is derived from.
+    pub(crate) problems: ProblemSources,
     /// Sends to notifiers.
     pub(crate) notifications: Notifications,
 }
@@ -128,9 +133,9 @@ impl Context {
         {
             shown.message = format!("revision {} was {}; {}", undone.to, undone.message(), shown.message);
         }
-        shown.written_files = services::written_files::warnings(state, service);
+        shown.written_files = written_files::warnings(state, service);
         if service.spec.is_single() {
-            shown.scale_warning = services::second_writers::of_more_replicas(state, service).unwrap_or_default();
+            shown.scale_warning = second_writers::of_more_replicas(state, service).unwrap_or_default();
         }
         shown
     }
@@ -140,12 +145,6 @@ impl Context {
         validate::request_id(&request_id)?;
         self.store.transact(&Transaction { request_id, changes, origin: None }).await?;
         Ok(())
-    }
-
-    /// Commits changes in the name of an actor whose call may have ended, and returns the new revision.
-    async fn commit_as(&self, actor: Actor, changes: Vec<Change>) -> Result<u64, tonic::Status> {
-        let origin = Some(Origin { actor, at: self.store.now() });
-        self.store.transact(&Transaction { changes, origin, ..Transaction::default() }).await.map_err(status)
     }
 }
 
@@ -176,7 +175,7 @@ pub(crate) fn router(
     let (health_reporter, health) = tonic_health::server::health_reporter();
     // The empty service name, which stands for the whole server, is reported as serving from the start.
     drop(health_reporter);
-    let applier = stacks::applier::Applier::new(context.clone());
+    let applier = Applier::new(context.admission.clone());
     let services = services::Services(context.clone(), applier.clone());
     routes
         .add_service(DeploymentsServer::new(deployments::Deployments(context.clone(), services.clone())))
@@ -196,7 +195,7 @@ pub(crate) fn router(
         .add_service(HistoryServer::new(history::HistoryApi(context.clone())))
         .add_service(VolumesServer::new(volumes::Volumes(context.clone(), transfers.clone())))
         .add_service(VolumeTransfersServer::new(transfers))
-        .add_service(BackupsServer::new(backups))
+        .add_service(BackupsServer::new(backups::BackupsApi(context.clone(), backups)))
         .add_service(IngressesServer::new(ingresses::Ingresses(context.clone())))
         .add_service(
             CertificatesServer::new(certificates::Certificates(context.clone()))

@@ -2,7 +2,7 @@
 //!
 //! The store checks each transaction of a deployer here before it is proposed, whichever method has made it. All changes
 //! are judged against the state before the transaction, so that none can prepare the way for the next. The checks do no
-//! I/O, and are not part of the state machine. Reads are confined by `api::lookup`.
+//! I/O, and are not part of the state machine. Reads are confined by `lookup`.
 
 mod claims;
 mod denial;

@@ -14,8 +14,10 @@ use warren_watchdog::vital;
 pub use crate::trust::founding::{Founding, Networks};
 use crate::{
     acme::{self, Issuer},
+    admission::{Admission, digests::DigestResolver},
     agents::{Dispatcher, Relay, SampleCollector},
-    api::{self, Context, MetricsLayer, Monitor, ProblemMemory, digests::DigestResolver},
+    api::{self, Context, MetricsLayer},
+    backups::{BackupContext, Backups},
     blobs::{BlobStorage, BlobStore, Upkeep},
     clock::Environment,
     control::{
@@ -24,16 +26,20 @@ use crate::{
         scheduler::Explanations,
         verdict::Verdicts,
     },
+    faults,
+    findings::FindingsCollector,
     history::History,
     ids,
     messages::validate::Policy,
     metrics::ManagerMetrics,
     notifications::Notifications,
+    problems::{Monitor, ProblemMemory, ProblemSources},
     state::{
         Actor, Change, Cluster, ClusterNetwork, InvalidNetwork, JoinToken, Machine, Manager, Origin, State, Transaction,
     },
     store::{self, Store},
     telemetry::{self, Collected, feed::Feed},
+    transfers::Transfers,
     trust::{founding::TOKEN_LIFETIME, vault::Vault},
 };
 
@@ -181,6 +187,51 @@ impl Core {
             leads.clone(),
         );
         let verdicts = Verdicts::default();
+        let vault = settings.vault;
+        let blobs = blobs.map(|storage| BlobStore::new(storage, store.clone()));
+        let notifications = Notifications::new(store.clone(), vault.clone(), Arc::clone(&metrics));
+        faults::export(meters, store.clone(), vault.clone());
+
+        let admission = Admission {
+            store: store.clone(),
+            liveness: liveness.clone(),
+            environment: Arc::clone(&environment),
+            policy: settings.policy.clone(),
+            registries: Arc::clone(&settings.registries),
+            vault: vault.clone(),
+            blobs: blobs.clone(),
+        };
+        let issuer = Issuer::new(admission.clone(), dispatcher.confirmations(), Arc::clone(&metrics), leads.clone());
+
+        let transfers =
+            Transfers::new(store.clone(), liveness.clone(), Arc::clone(&environment), relay.clone(), leads.clone());
+        let backup_context = BackupContext {
+            store: store.clone(),
+            liveness: liveness.clone(),
+            environment: Arc::clone(&environment),
+            vault: vault.clone(),
+            blobs: blobs.clone(),
+            verdicts: verdicts.clone(),
+            policy: settings.policy.containers.clone(),
+        };
+        let backups = Backups::new(backup_context, transfers.clone(), leads.clone(), meters);
+
+        let findings = FindingsCollector {
+            relay: relay.clone(),
+            liveness: liveness.clone(),
+            environment: Arc::clone(&environment),
+        };
+        let problems = ProblemSources {
+            store: store.clone(),
+            liveness: liveness.clone(),
+            vault: vault.clone(),
+            blobs: blobs.clone(),
+            history: history.clone(),
+            notifications: notifications.clone(),
+            memory: ProblemMemory::default(),
+        };
+        let monitor = Monitor::new(problems.clone(), findings.clone(), meters);
+
         let context = Context {
             store: store.clone(),
             liveness: liveness.clone(),
@@ -188,19 +239,16 @@ impl Core {
             environment: Arc::clone(&environment),
             policy: settings.policy,
             registries: settings.registries,
-            notifications: Notifications::new(store.clone(), settings.vault.clone(), Arc::clone(&metrics)),
-            vault: settings.vault,
-            blobs: blobs.map(|storage| BlobStore::new(storage, store.clone())),
+            vault,
+            blobs,
             confirmations: dispatcher.confirmations(),
-            history,
-            problems: ProblemMemory::default(),
             verdicts: verdicts.clone(),
+            history,
+            admission,
+            findings,
+            problems,
+            notifications,
         };
-        api::export_certificates(meters, &context);
-        let transfers = api::Transfers::new(context.clone(), relay.clone(), leads.clone());
-        let backups = api::Backups::new(context.clone(), transfers.clone(), leads.clone(), meters);
-        let issuer = Issuer::new(context.clone(), leads.clone());
-        let monitor = Monitor::new(context.clone(), relay.clone(), meters);
         let routes = api::router(&context, dispatcher, relay.clone(), transfers.clone(), backups.clone(), feed.clone());
         let tasks = TaskTracker::new();
         let collector = SampleCollector {
@@ -218,7 +266,7 @@ impl Core {
             environment,
             explanations,
             verdicts.clone(),
-            Box::new(context.clone()),
+            Box::new(context.admission.clone()),
         );
         tasks.spawn(vital(controller.run(shutdown.clone())));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(feed.run())));

@@ -10,8 +10,15 @@
 //! |---|---|
 //! | [`process`], [`cli`] | the manager process: its files, sockets and options |
 //! | [`core`] | a manager without files and sockets, which the simulation runs too |
+//! | [`api`] | the handlers of the gRPC API, one file per resource |
 //! | [`acme`] | the leader's client of the ACME server |
-//! | [`api`] | the gRPC API, one file per resource |
+//! | `problems` | the list of problems, and its monitor |
+//! | `stacks` | plans and applies the objects of a stack |
+//! | `backups` | scheduled backups, and restores |
+//! | `transfers` | exports, imports and moves of volumes; the turns of all operations on them |
+//! | `admission` | checks objects, and turns them into changes |
+//! | `faults`, `findings` | what is wrong with ingresses and certificates; with services, as the nodes have counted |
+//! | `lookup` | finds objects in the caller's stacks |
 //! | `notifications` | sends problems and failures to notifiers |
 //! | `outbound` | HTTP requests to outside services |
 //! | `agents` | sessions of nodes' agents: assignments and reports |
@@ -33,8 +40,10 @@
 
 mod access;
 pub mod acme;
+mod admission;
 mod agents;
 pub mod api;
+mod backups;
 mod blobs;
 mod caller;
 pub mod cli;
@@ -44,16 +53,22 @@ pub mod control;
 pub mod core;
 pub mod data;
 mod error;
+mod faults;
+mod findings;
 mod history;
+mod lookup;
 mod messages;
 mod metrics;
 mod notifications;
 mod outbound;
 mod peers;
+mod problems;
 pub mod process;
+mod stacks;
 pub mod state;
 mod store;
 mod telemetry;
+mod transfers;
 mod trust;
 
 pub use blobs::{BlobError, BlobOptions, BlobStorage};

@@ -38,7 +38,7 @@ use crate::{
         signing::{self, Signed},
     },
     acme,
-    api::digests::RegistryResolver,
+    admission::digests::RegistryResolver,
     blobs::{BlobOptions, BlobStorage},
     clock::{Environment as _, System},
     control::liveness,

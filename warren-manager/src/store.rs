@@ -12,7 +12,7 @@ use crate::{
     clock::{Environment, Timestamp},
     confinement::{self, Denial},
     metrics::ManagerMetrics,
-    state::{self, Change, Expected, Origin, Rejection, Reply, State, Transaction},
+    state::{self, Actor, Change, Expected, Origin, Rejection, Reply, State, Transaction},
 };
 
 /// Maximum number of changes in one log entry, and their size in bytes. More are split into several entries.
@@ -111,6 +111,12 @@ impl Store {
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<State> {
         self.view.clone()
+    }
+
+    /// Commits changes in the name of an actor whose call may have ended, and returns the new revision.
+    pub(crate) async fn transact_as(&self, actor: Actor, changes: Vec<Change>) -> Result<u64, Error> {
+        let origin = Some(Origin { actor, at: self.now() });
+        self.transact(&Transaction { changes, origin, ..Transaction::default() }).await
     }
 
     /// Commits a transaction and returns the revision it created. Its changes are applied completely or not at all. If

@@ -82,7 +82,7 @@ impl Issuer {
             }
         };
         let result = if issued.is_ok() { "success" } else { "failure" };
-        self.context.metrics.certificate_requested(result, began.elapsed());
+        self.metrics.certificate_requested(result, began.elapsed());
         issued
     }
 
@@ -153,11 +153,11 @@ impl Issuer {
         records.extend(new_records.clone());
         let is_answered_by_nodes = !challenges.is_empty();
         // Before the records are created: another leader may have to remove them.
-        let known = owner.certification_in(&self.context.store.view());
+        let known = owner.certification_in(&self.admission.store.view());
         let waiting = Certification { challenges, dns_records: records.clone(), ..known };
         let revision = self.record(owner, waiting).await?;
         if is_answered_by_nodes {
-            self.context.confirmations.applied(&self.context.store, revision, CONFIRMED).await;
+            self.confirmations.applied(&self.admission.store, revision, CONFIRMED).await;
         }
         if let Some(hook) = &options.dns_hook {
             hook.present(&new_records).await.map_err(|(name, why)| {

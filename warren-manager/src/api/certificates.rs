@@ -1,68 +1,26 @@
 //! gRPC service `Certificates`: creates, updates, renews, lists and deletes certificates for HTTPS. It never returns a
 //! private key.
 
-pub(super) mod hosts;
-
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
-use warren_certificate::Certificate;
-use warren_proto::v1::{self, SecretKind, certificates_server, renew_tls_certificate_response};
+use warren_proto::v1::{self, certificates_server, renew_tls_certificate_response};
 use warren_spec::Stack;
-use zeroize::Zeroizing;
 
 use super::{
     Context, Error,
-    ingresses::problems,
-    lookup,
     pages::{self, page},
-    secrets::Secrets,
-    stacks::support,
 };
 use crate::{
+    admission::certificates::{CertificateRules, public_spec},
     clock::Timestamp,
-    ids::CertificateId,
+    faults, lookup,
     messages::validate::{self, Invalid},
-    state::{
-        CERTIFICATES, CertificateOwner, Certification, Change, Expected, Ingress, SCHEMA_17, Secret, State,
-        TlsCertificate, Transaction,
-    },
+    state::{CertificateOwner, Change, Expected, Ingress, SCHEMA_17, State, TlsCertificate, Transaction},
 };
 
 #[derive(Clone, Debug)]
 pub(super) struct Certificates(pub(super) Context);
-
-/// Reads an uploaded certificate, and checks that the ingresses that refer to it can use it now. Returns it with its
-/// chain and private key.
-fn uploaded(
-    spec: &v1::TlsCertificateSpec,
-    state: &State,
-    stack: &Stack,
-    now: Timestamp,
-) -> Result<Zeroizing<Vec<u8>>, Invalid> {
-    use warren_certificate::Error;
-
-    const CERTIFICATE: &str = "spec.certificate";
-    const KEY: &str = "spec.private_key";
-    let pem = Zeroizing::new([spec.certificate.trim_ascii_end(), spec.private_key.as_slice()].join(&b'\n'));
-    let certificate = Certificate::read(&pem).map_err(|error| match error {
-        Error::OtherKey => Invalid::new(KEY, "is for another certificate"),
-        Error::NoKey | Error::EncryptedKey => Invalid::new(KEY, error.to_string()),
-        _ => Invalid::new(CERTIFICATE, error.to_string()),
-    })?;
-    certificate.check_chain().map_err(|error| Invalid::new(CERTIFICATE, error.to_string()))?;
-    problems::validity(&certificate, now).map_err(|why| Invalid::new(CERTIFICATE, why))?;
-    for ingress in state.ingresses().filter(|it| it.stack == *stack && it.certificate() == Some(spec.name.as_str())) {
-        if let Some(host) = problems::uncovered_host(&certificate, &ingress.spec) {
-            let why = format!(
-                "is not valid for {host}, a host of ingress {:?}; upload one that covers this host",
-                ingress.spec.name
-            );
-            return Err(Invalid::new(CERTIFICATE, why));
-        }
-    }
-    Ok(pem)
-}
 
 /// Finds what requests a certificate, by the name of its secret or of an ingress that uses it, or by its id.
 fn owner(state: &State, reference: &str) -> Result<CertificateOwner, Error> {
@@ -83,22 +41,11 @@ fn owner(state: &State, reference: &str) -> Result<CertificateOwner, Error> {
     })
 }
 
-/// Returns the spec of a certificate, without uploaded files.
-pub(super) fn public_spec(certificate: &TlsCertificate) -> v1::TlsCertificateSpec {
-    v1::TlsCertificateSpec {
-        name: certificate.name.clone(),
-        labels: certificate.labels.clone(),
-        hosts: certificate.hosts.iter().cloned().collect(),
-        email: certificate.email.clone(),
-        ..Default::default()
-    }
-}
-
 impl Certificates {
     fn shown(&self, certificate: &TlsCertificate, state: &State) -> v1::TlsCertificate {
         let (vault, now) = (&self.0.vault, self.0.environment.now());
         let secret = state.secret(&certificate.secret());
-        let current = secret.and_then(|secret| problems::read(vault, secret)?.ok()).map(|bundle| bundle.latest);
+        let current = secret.and_then(|secret| faults::read(vault, secret)?.ok()).map(|bundle| bundle.latest);
         let time = |seconds: i64| pbjson_types::Timestamp { seconds, nanos: 0 };
         let uses =
             |it: &&Arc<Ingress>| it.stack == certificate.stack && it.certificate() == Some(certificate.name.as_str());
@@ -117,7 +64,7 @@ impl Certificates {
             issuer: current.map(|current| current.issuer).unwrap_or_default(),
             used_by,
             retry_at: certificate.certification.next_attempt().map(Timestamp::to_proto),
-            problems: problems::of_certificate(certificate, state, vault, now),
+            problems: faults::of_certificate(certificate, state, vault, now),
         }
     }
 
@@ -126,105 +73,17 @@ impl Certificates {
         Ok(self.shown(&*lookup::find::<TlsCertificate>(&state, name)?, &state))
     }
 
-    /// Returns the secret with an uploaded certificate, which is not stored yet; `None` if the stored one is the same.
-    fn secret(&self, state: &State, certificate: &TlsCertificate, pem: &[u8]) -> Result<Option<Secret>, Error> {
-        let secrets = Secrets(self.0.clone());
-        let Some(known) = state.secret(&certificate.secret()) else {
-            let request = v1::CreateSecretRequest {
-                kind: SecretKind::Secret.into(),
-                name: certificate.name.clone(),
-                data: pem.to_vec(),
-                stack: certificate.stack.to_proto(),
-                ..Default::default()
-            };
-            return secrets.first_with(certificate.secret(), request).map(Some);
-        };
-        if self.0.vault.open_sealed(&known.id, known.sequence, &known.sealed)?.as_slice() == pem {
-            return Ok(None);
-        }
-        let next = secrets.next(state, known, pem)?;
-        // Clears the labels, which may still mark the secret as issued by an ACME server.
-        Ok(Some(Secret { labels: BTreeMap::new(), ..next }))
-    }
-
-    /// Validates a spec, and returns the change that creates the certificate or updates `known`; `None` if `known` is the
-    /// same.
-    fn change(
-        &self,
-        state: &State,
-        stack: &Stack,
-        spec: Option<v1::TlsCertificateSpec>,
-        known: Option<&TlsCertificate>,
-        expected: Expected,
-    ) -> Result<Option<Change>, Error> {
-        let spec = validate::certificate_spec(spec)?;
-        if state.schema() < CERTIFICATES {
-            return Err(Invalid::unsupported("spec").into());
-        }
-        if known.is_some_and(|known| known.name != spec.name) {
-            return Err(Invalid::new("spec.name", "cannot be changed").into());
-        }
-        for (i, host) in spec.hosts.iter().enumerate() {
-            let field = format!("spec.hosts[{i}]");
-            hosts::check_issuable(&self.0, stack, &field, host)?;
-            hosts::check_unused(state, stack, host).map_err(|why| Invalid::new(field, why))?;
-        }
-        let now = self.0.environment.now();
-        let pem = spec.hosts.is_empty().then(|| uploaded(&spec, state, stack, now)).transpose()?;
-        let has_own = |ingress: &&Arc<Ingress>| {
-            ingress.stack == *stack
-                && ingress.spec.tls.as_ref().is_some_and(|tls| tls.auto_issue && tls.secret_name == spec.name)
-        };
-        if let Some(ingress) = state.ingresses().find(has_own) {
-            let why = format!("is taken by the certificate that is issued for ingress {:?}", ingress.spec.name);
-            return Err(Invalid::new("spec.name", why).into());
-        }
-        let certificate = TlsCertificate {
-            id: known.map_or_else(|| CertificateId::generate(&*self.0.environment), |known| known.id.clone()),
-            stack: stack.clone(),
-            version: 0,
-            name: spec.name,
-            labels: spec.labels,
-            created_at: known.map_or(now, |known| known.created_at),
-            updated_at: now,
-            hosts: spec.hosts.into_iter().collect(),
-            email: spec.email,
-            certification: Certification::default(),
-        };
-        let secret = match &pem {
-            Some(pem) => self.secret(state, &certificate, pem)?,
-            None => None,
-        };
-        let is_same = |known: &TlsCertificate| {
-            (&known.labels, &known.hosts, &known.email) == (&certificate.labels, &certificate.hosts, &certificate.email)
-        };
-        if secret.is_none() && known.is_some_and(is_same) {
-            return Ok(None);
-        }
-        let (certificate, secret) = (Box::new(certificate), secret.map(Box::new));
-        Ok(Some(Change::PutCertificate { certificate, secret, expected }))
-    }
-
-    /// Returns the change that would create or update a certificate in a hypothetical state; `None` if it is the same.
-    pub(super) fn planned(
-        &self,
-        state: &State,
-        stack: &Stack,
-        spec: v1::TlsCertificateSpec,
-    ) -> Result<Option<Change>, Error> {
-        let known = state.certificate_named(stack, &spec.name).cloned();
-        let expected = known.as_ref().map_or(Expected::Absent, |known| Expected::Version(known.version));
-        self.change(state, stack, Some(spec), known.as_deref(), expected)
-    }
-
     async fn create(&self, request: v1::CreateTlsCertificateRequest) -> Result<v1::TlsCertificate, Error> {
         let v1::CreateTlsCertificateRequest { spec, request_id, stack } = request;
         validate::request_id(&request_id)?;
         let name = spec.as_ref().map(|spec| spec.name.clone()).unwrap_or_default();
         let state = self.0.store.read().await?;
-        let stack = support::writable_stack(&state, &stack)?;
+        let stack = lookup::writable_stack(&state, &stack)?;
         if !state.is_applied(&request_id) {
-            let changes = self.change(&state, &stack, spec, None, Expected::Absent)?.into_iter().collect();
+            let changes = CertificateRules(&self.0.admission)
+                .change(&state, &stack, spec, None, Expected::Absent)?
+                .into_iter()
+                .collect();
             self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
         }
         self.shown_now(&stack.qualify(&name))
@@ -237,7 +96,9 @@ impl Certificates {
         let known = lookup::find::<TlsCertificate>(&state, &certificate)?;
         if !state.is_applied(&request_id) {
             let expected = Expected::Version(if version == 0 { known.version } else { version });
-            if let Some(change) = self.change(&state, &known.stack, spec, Some(&known), expected)? {
+            if let Some(change) =
+                CertificateRules(&self.0.admission).change(&state, &known.stack, spec, Some(&known), expected)?
+            {
                 let changes = vec![change];
                 self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
             }

@@ -13,13 +13,14 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, cluster_server};
 use warren_telemetry::build;
 
-use super::{Context, Error, pages::page, problems};
+use super::{Context, Error, pages::page};
 use crate::{
     access::signing::Signed,
     caller::Caller,
     data::backup,
     ids::{NodeId, OperatorId},
     messages::convert,
+    problems,
     state::{Change, JoinToken, RotationPhase, State, TokenRole, Transaction},
     store, telemetry,
 };
@@ -140,7 +141,7 @@ impl cluster_server::Cluster for ClusterApi {
     ) -> Result<Response<v1::GetClusterHealthResponse>, Status> {
         // This read fails without a quorum, which is then all that there is to report.
         let state = self.0.store.read_despite_stall().await.map_err(super::status)?;
-        let checks = problems::checks(&self.0, &state).await;
+        let checks = problems::checks(&self.0.problems, &state).await;
         Ok(Response::new(v1::GetClusterHealthResponse { checks }))
     }
 

@@ -8,15 +8,12 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, containers_server, watch_containers_response};
 use warren_spec::Stack;
 
-use super::{
-    Context, Error,
-    lookup::{self, Scope},
-    pages,
-};
+use super::{Context, Error, pages};
 use crate::{
     clock::Timestamp,
     control::{drain, reconciler, scheduler},
     ids::{NodeId, ServiceId},
+    lookup::{self, Scope},
     messages::convert,
     state::{Container, ContainerChange, Service, State},
 };

@@ -9,11 +9,10 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, deployments_server};
 
-use super::{
-    Context, Error, lookup,
-    services::{Services, images},
-};
+use super::{Context, Error, services::Services};
 use crate::{
+    admission::images,
+    lookup,
     messages::validate::{self, Invalid},
     state::{Record as _, Rejection, SCHEMA, Service, Transaction},
     store,
@@ -70,7 +69,7 @@ impl Deployments {
         };
         let change = deployment.steer(request.action(), &service, self.0.store.now()).map_err(Error::Precondition)?;
         let changes = vec![change];
-        images::require_blobs(&self.0, &changes).await?;
+        images::require_blobs(&self.0.admission, &changes).await?;
         self.0.store.transact(&Transaction { request_id: id(attempt), changes, origin: None }).await?;
         Ok(())
     }

@@ -7,8 +7,9 @@ use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, events_server};
 
-use super::{Context, lookup::Scope};
+use super::Context;
 use crate::{
+    lookup::Scope,
     messages::validate::Invalid,
     telemetry::feed::{Feed, REMEMBERED},
 };

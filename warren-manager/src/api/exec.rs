@@ -6,12 +6,13 @@ use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 use warren_proto::v1::{self, exec_request, exec_server};
 
-use super::{Context, Error, lookup};
+use super::{Context, Error};
 use crate::{
     agents::Relay,
     caller::Caller,
     confinement,
     ids::NodeId,
+    lookup,
     messages::validate::Invalid,
     state::{ContainerState, State},
 };

@@ -5,9 +5,10 @@ use std::{collections::BTreeSet, time::Duration};
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, history_server};
 
-use super::{Context, Error, lookup};
+use super::{Context, Error};
 use crate::{
     history::{Entity, WINDOWS},
+    lookup,
     messages::{convert, validate::Invalid},
     state::{Service, State},
 };

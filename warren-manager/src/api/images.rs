@@ -11,17 +11,15 @@ use warren_spec::{ImageName, Reference};
 use super::{
     Context, Error,
     blobs::{check_support, parse_digest},
-    digests::MAX_WAIT_INSPECTION,
-    lookup,
     pages::page,
-    services::images::stored_login,
 };
 use crate::{
+    admission::{digests::MAX_WAIT_INSPECTION, images::stored_login},
     blobs::{
         BlobError, BlobStore,
         documents::{self, DocumentSource as _},
     },
-    confinement,
+    confinement, lookup,
     messages::validate::{self, Invalid},
     state::{Change, Digest, ImageChange, NamedImage, SCHEMA_17, State, Transaction},
 };
@@ -81,7 +79,8 @@ impl Images {
         if request.registry_secret.is_empty() {
             return Ok(Credentials::Anonymous);
         }
-        let mut login = stored_login(&self.0, state, &lookup::stack(&request.stack)?, &request.registry_secret);
+        let mut login =
+            stored_login(&self.0.admission, state, &lookup::stack(&request.stack)?, &request.registry_secret);
         if let Err(Error::Invalid(invalid)) = &mut login {
             invalid.field = FIELD.into();
         }

@@ -5,14 +5,12 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, jobs_server};
 
-use super::{
-    Context, Error, lookup, pages,
-    services::{changes, checks, images, second_writers},
-    stacks::support,
-};
+use super::{Context, Error, pages};
 use crate::{
+    admission::{changes, checks, images, second_writers},
     clock::Timestamp,
     control::{jobs, schedule::Schedule},
+    lookup,
     messages::{convert, validate},
     state::{Change, Expected, JobChange, Record as _, Rejection, Run, RunOutcome, Service, State, Transaction},
 };
@@ -59,7 +57,7 @@ impl Jobs {
     /// Commits changes, and returns their revision: for a repeated request, that of the first one.
     async fn write(&self, request_id: String, changes: Vec<Change>) -> Result<u64, Error> {
         validate::request_id(&request_id)?;
-        images::require_blobs(&self.0, &changes).await?;
+        images::require_blobs(&self.0.admission, &changes).await?;
         Ok(self.0.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?)
     }
 
@@ -67,16 +65,16 @@ impl Jobs {
         if let Some(spec) = &mut request.spec {
             spec.job.get_or_insert_default();
         }
-        let stack = support::writable_stack(&self.0.store.view(), &request.stack)?;
-        let spec = checks::validated(&self.0, &stack, request.spec)?;
-        let spec = images::pinned(&self.0, &stack, spec, None, false).await?;
+        let stack = lookup::writable_stack(&self.0.store.view(), &request.stack)?;
+        let spec = checks::validated(&self.0.admission, &stack, request.spec)?;
+        let spec = images::pinned(&self.0.admission, &stack, spec, None, false).await?;
         let (state, name) = (self.0.store.read().await?, stack.qualify(&spec.name));
         if !state.is_applied(&request.request_id) {
             if let Some(known) = state.service_named(&stack, &spec.name) {
                 return Err(Rejection::Exists(known.label()).into());
             }
-            checks::check(&self.0, &state, &stack, &spec, None)?;
-            self.write(request.request_id, vec![changes::create(&self.0, stack, spec)]).await?;
+            checks::check(&self.0.admission, &state, &stack, &spec, None)?;
+            self.write(request.request_id, vec![changes::create(&self.0.admission, stack, spec)]).await?;
         }
         let after = self.0.store.view();
         let job = shown(&after, &name)?;

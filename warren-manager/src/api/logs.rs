@@ -13,10 +13,11 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, logs_server};
 use warren_spec::Stack;
 
-use super::{Context, Error, lookup};
+use super::{Context, Error};
 use crate::{
     agents::Relay,
     ids::{ContainerId, NodeId},
+    lookup,
     messages::validate::Invalid,
     state::{Container, ContainerState, Service, State},
 };

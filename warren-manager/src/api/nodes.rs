@@ -6,12 +6,13 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, nodes_server};
 
-use super::{Context, Error, lookup, pages::page};
+use super::{Context, Error, pages::page};
 use crate::{
     agents::pace::{Pace, RateLimits},
     caller::Caller,
     control::liveness::Health,
     ids::NodeId,
+    lookup,
     messages::{
         convert,
         validate::{self, Invalid},

@@ -6,9 +6,10 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, NotifierType, Severity, notifiers_server};
 use warren_spec::Stack;
 
-use super::{Context, Error, lookup};
+use super::{Context, Error};
 use crate::{
     ids::NotifierId,
+    lookup,
     messages::validate::{Invalid, object_name},
     notifications::{parse_url, trust},
     state::{Change, Ledger, Notifier, NotifierChange, SCHEMA_18, Selection},

@@ -6,12 +6,13 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, operators_server};
 use warren_spec::Stack;
 
-use super::{Context, Error, lookup, pages::page};
+use super::{Context, Error, pages::page};
 use crate::{
     access::signing::{self, Invited},
     caller::Caller,
     clock::Timestamp,
     ids::OperatorId,
+    lookup,
     messages::validate::{Invalid, object_name},
     state::{Change, Grant, Invitation, Operator, OperatorRole, SCHEMA_17, State},
     store,

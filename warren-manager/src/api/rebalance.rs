@@ -1,13 +1,14 @@
-//! Moves of containers that spread a service evenly: on request, and when it is scaled down.
+//! Moves of containers that spread a service evenly, on request.
 
 use warren_proto::v1;
 
-use super::{Context, Error, lookup};
+use super::{Context, Error};
 use crate::{
     control::scheduler::rebalance::{self, RebalancePlan},
     ids::NodeId,
+    lookup,
     messages::{convert, validate},
-    state::{Change, Mode, Record as _, SCHEMA_17, Service, State, Transaction},
+    state::{Change, Record as _, SCHEMA_17, Service, Transaction},
 };
 
 /// Handles `RebalanceService`.
@@ -43,25 +44,4 @@ pub(super) async fn run(
     let service = lookup::find::<Service>(&state, service.id.as_str())?;
     let service = Some(convert::service(&service, &state, |node| liveness.health(node)));
     Ok(v1::RebalanceServiceResponse { service, slots, unsuitable_nodes })
-}
-
-/// Returns a change, and the moves that keep its service spread if it scales one down.
-pub(super) fn with_moves(context: &Context, change: Change) -> Vec<Change> {
-    let before = context.store.view();
-    let mut after = before.clone();
-    let moves = after.preview(&change).ok().and_then(|()| moves_after(context, &change, &before, &after));
-    [change].into_iter().chain(moves).collect()
-}
-
-/// Returns the moves that keep a service spread if `change`, which was made between the two states, scales it down.
-pub(super) fn moves_after(context: &Context, change: &Change, before: &State, after: &State) -> Option<Change> {
-    let Change::PutService { service, .. } = change else { return None };
-    let modes = (before.service(&service.id)?.spec.mode, service.spec.mode);
-    // A single container is spread evenly anywhere.
-    let shrinks = matches!(modes, (Mode::Replicated(old), Mode::Replicated(new)) if (2..old).contains(&new));
-    if !shrinks || before.schema() < SCHEMA_17 {
-        return None;
-    }
-    let moved = rebalance::after_scale_down(after, after.service(&service.id)?, |node| context.liveness.standing(node));
-    (!moved.is_empty()).then(|| Change::RebalanceService { id: service.id.clone(), moved })
 }

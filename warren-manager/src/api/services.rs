@@ -1,12 +1,7 @@
 //! gRPC service `Services`: validates, creates, updates, lists and deletes services.
 
 mod batches;
-pub(super) mod changes;
-pub(super) mod checks;
-pub(super) mod images;
 mod old_clients;
-pub(super) mod second_writers;
-pub(super) mod written_files;
 
 use std::{sync::Arc, time::Instant};
 
@@ -15,14 +10,15 @@ use warren_proto::v1::{self, services_server};
 use warren_spec::Stack;
 
 use super::{
-    CONFIRMATION_TIMEOUT, Context, Error, lookup,
+    CONFIRMATION_TIMEOUT, Context, Error,
     pages::{self, page},
     rebalance,
-    stacks::{applier::Applier, support},
 };
 use crate::{
-    confinement,
+    admission::{changes, checks, images, second_writers, spread},
+    confinement, lookup,
     messages::validate,
+    stacks::applier::Applier,
     state::{Change, Expected, Service, Transaction},
 };
 
@@ -32,8 +28,8 @@ pub(super) struct Services(pub(super) Context, pub(super) Applier);
 impl Services {
     async fn write(&self, request_id: String, change: Change, began: Instant) -> Result<(), Error> {
         validate::request_id(&request_id)?;
-        let changes = rebalance::with_moves(&self.0, change);
-        images::require_blobs(&self.0, &changes).await?;
+        let changes = spread::with_moves(&self.0.admission, change);
+        images::require_blobs(&self.0.admission, &changes).await?;
         self.0.store.transact_timed(&Transaction { request_id, changes, ..Transaction::default() }, began).await?;
         Ok(())
     }
@@ -46,17 +42,17 @@ impl Services {
 
     async fn create(&self, request: v1::CreateServiceRequest) -> Result<v1::CreateServiceResponse, Error> {
         let began = Instant::now();
-        let stack = support::writable_stack(&self.0.store.view(), &request.stack)?;
-        let spec = checks::validated(&self.0, &stack, request.spec)?;
-        let spec = images::pinned(&self.0, &stack, spec, None, false).await?;
+        let stack = lookup::writable_stack(&self.0.store.view(), &request.stack)?;
+        let spec = checks::validated(&self.0.admission, &stack, request.spec)?;
+        let spec = images::pinned(&self.0.admission, &stack, spec, None, false).await?;
         // If a client repeats a request because the response was lost, it receives the service that the first request
         // created.
         let known = self.0.store.read().await?;
         if !known.is_applied(&request.request_id) {
-            checks::check(&self.0, &known, &stack, &spec, None)?;
+            checks::check(&self.0.admission, &known, &stack, &spec, None)?;
         }
         let name = stack.qualify(&spec.name);
-        let change = changes::create(&self.0, stack, spec);
+        let change = changes::create(&self.0.admission, stack, spec);
         self.write(request.request_id, change, began).await?;
         let service = self.shown(&name)?;
         let warnings = second_writers::warnings_alone(&known, &self.0.store.view(), &service.id);
@@ -75,18 +71,18 @@ impl Services {
             old_clients::keep_unknown_fields(spec, before, request.schema);
         }
         let stack = known.as_ref().map_or_else(|_| Stack::split(&request.service).0, |known| known.stack.clone());
-        let spec = checks::validated(&self.0, &stack, request.spec)?;
+        let spec = checks::validated(&self.0.admission, &stack, request.spec)?;
         if state.is_applied(&request.request_id) {
             // The request was repeated because the response was lost. A renamed service is not found by its old name.
             let service = self.shown(&stack.qualify(&spec.name)).or_else(|_| self.shown(&request.service))?;
             return Ok(v1::UpdateServiceResponse { service: Some(service), warnings: Vec::new() });
         }
         let known = known?;
-        checks::check(&self.0, &state, &known.stack, &spec, Some(&known.spec))?;
+        checks::check(&self.0.admission, &state, &known.stack, &spec, Some(&known.spec))?;
         // A deployer may be able to move the tag in its registry.
         let resolves = request.restart && !confinement::protected(&state, &known.stack).has_service(&known.id);
-        let spec = images::pinned(&self.0, &known.stack, spec, Some(&known.spec), resolves).await?;
-        let change = changes::update(&self.0, &known, spec, request.version, request.restart);
+        let spec = images::pinned(&self.0.admission, &known.stack, spec, Some(&known.spec), resolves).await?;
+        let change = changes::update(&self.0.admission, &known, spec, request.version, request.restart);
         self.write(request.request_id, change, began).await?;
         let service = self.shown(known.id.as_str())?;
         let warnings = second_writers::warnings_alone(&state, &self.0.store.view(), &service.id);

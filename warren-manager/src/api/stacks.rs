@@ -1,13 +1,7 @@
 //! gRPC service `Stacks`: applies, rolls back, exports and deletes the objects of a stack together, and lists stacks.
 
-pub(super) mod applier;
-mod effects;
 mod export;
 mod history;
-pub(super) mod planner;
-mod repeated;
-pub(super) mod support;
-mod violations;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,15 +9,17 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, ObjectKind, ObjectName, object::Spec, stacks_server};
 use warren_spec::{MAX_OBJECTS, Stack};
 
-use self::{
-    applier::Applier,
-    planner::{Deletion, Planner, is_issued, name_of},
-};
-use super::{Context, Error, lookup, pages::page};
+use super::{Context, Error, pages::page};
 use crate::{
     caller::Caller,
     clock::Timestamp,
+    lookup,
     messages::{convert, validate::Invalid},
+    stacks::{
+        applier::Applier,
+        planner::{Deletion, Planner, is_issued, name_of},
+        repeated, violations,
+    },
     state::{ACME_ACCOUNT, Object, RevisionSource, SCHEMA_17, State},
 };
 
@@ -109,7 +105,7 @@ impl stacks_server::Stacks for Stacks {
         let objects: Vec<_> = request.objects.into_iter().filter_map(|object| object.spec).collect();
         let plan = |planner: &mut Planner<'_>| {
             let state = planner.before();
-            support::writable_stack(state, &request.stack)?;
+            lookup::writable_stack(state, &request.stack)?;
             if prune.is_some() && state.schema() < SCHEMA_17 {
                 return Err(Invalid::unsupported("prune").into());
             }
@@ -122,7 +118,7 @@ impl stacks_server::Stacks for Stacks {
             planner.start_ended(|index| request.start_ended && !matches!(objects[index], Spec::External(_)))
         };
         let plan = self.1.run(&stack, &request.request_id, request.dry_run, plan).await?;
-        Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0, &stack, &request.request_id, names))))
+        Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0.admission, &stack, &request.request_id, names))))
     }
 
     async fn delete_objects(&self, request: Request<v1::DeleteObjectsRequest>) -> Result<Response<v1::Plan>, Status> {
@@ -141,7 +137,7 @@ impl stacks_server::Stacks for Stacks {
             Ok(())
         };
         let plan = self.1.run(&stack, &request_id, dry_run, plan).await?;
-        Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0, &stack, &request_id, objects))))
+        Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0.admission, &stack, &request_id, objects))))
     }
 
     async fn delete_stack(&self, request: Request<v1::DeleteStackRequest>) -> Result<Response<v1::Plan>, Status> {
@@ -162,7 +158,7 @@ impl stacks_server::Stacks for Stacks {
             Ok(())
         };
         let plan = self.1.run(&stack, &request_id, dry_run, plan).await?;
-        Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0, &stack, &request_id, Vec::new()))))
+        Ok(Response::new(plan.unwrap_or_else(|| repeated::plan(&self.0.admission, &stack, &request_id, Vec::new()))))
     }
 
     async fn export_stack(
@@ -205,7 +201,7 @@ impl stacks_server::Stacks for Stacks {
                 let number = history::last_restored(&state, &stack).unwrap_or(revision);
                 let names =
                     state.objects_at(&stack, number).into_keys().map(|(kind, name)| ObjectName::new(kind, name));
-                (repeated::plan(&self.0, &stack, &request_id, names.collect()), number)
+                (repeated::plan(&self.0.admission, &stack, &request_id, names.collect()), number)
             }
         };
         Ok(Response::new(v1::RollbackStackResponse { plan: Some(plan), revision }))

@@ -1,7 +1,5 @@
 //! gRPC service `Stats`: streams the resource usage of nodes and containers, and reports findings.
 
-mod findings;
-
 use std::{collections::HashSet, pin::Pin, time::Duration};
 
 use tokio::sync::mpsc;
@@ -10,11 +8,12 @@ use tonic::{Request, Response, Status};
 use warren_proto::v1::{self, stats_server};
 use warren_spec::Stack;
 
-use super::{Context, Error, lookup};
+use super::{Context, Error};
 use crate::{
     agents::Relay,
     control::liveness::Health,
     ids::{ContainerId, NodeId, ServiceId, VolumeId},
+    lookup,
     messages::{convert, validate::Invalid},
     state::{Record as _, Service, State, Volume},
 };
@@ -186,7 +185,7 @@ impl stats_server::Stats for Stats {
         request: Request<v1::GetFindingsRequest>,
     ) -> Result<Response<v1::GetFindingsResponse>, Status> {
         let state = self.0.store.read().await.map_err(super::status)?;
-        Ok(Response::new(self.findings(&state, request.get_ref()).await?))
+        Ok(Response::new(self.0.findings.findings(&state, request.get_ref()).await?))
     }
 
     async fn stream_stats(

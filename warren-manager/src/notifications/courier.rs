@@ -10,7 +10,7 @@ use warren_backoff::Backoff;
 
 use super::{
     LatestProblems, Notifications,
-    planner::{Pacing, Planner},
+    planner::{NotificationPlanner, Pacing},
 };
 use crate::{
     ids::NotifierId,
@@ -53,7 +53,7 @@ async fn tell(
 ) {
     let store = &notifications.store;
     let began = Instant::now();
-    let mut planner = Planner::new(notifier.selection.clone());
+    let mut planner = NotificationPlanner::new(notifier.selection.clone());
     let mut pacing = Pacing::default();
     let mut backoff = BACKOFF;
     let mut retry_at = began;

@@ -42,7 +42,7 @@ const BURST: u32 = 5;
 const INTERVAL: Duration = Duration::from_secs(60);
 const URGENT_INTERVAL: Duration = Duration::from_secs(15);
 
-pub(super) struct Planner {
+pub(super) struct NotificationPlanner {
     selection: Selection,
     /// When it last planned.
     planned_at: Duration,
@@ -72,9 +72,9 @@ pub(super) struct Pacing {
     sent_at: Duration,
 }
 
-// === impl Planner ===
+// === impl NotificationPlanner ===
 
-impl Planner {
+impl NotificationPlanner {
     pub(super) fn new(selection: Selection) -> Self {
         Self { selection, planned_at: Duration::ZERO, sightings: BTreeMap::new(), failing_jobs: BTreeMap::new() }
     }

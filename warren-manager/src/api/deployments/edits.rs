@@ -3,7 +3,8 @@
 use warren_proto::v1::{self, service_spec::Mode};
 
 use crate::{
-    api::{Error, lookup, services::Services},
+    api::{Error, services::Services},
+    lookup,
     messages::{
         convert,
         validate::{self, Invalid},

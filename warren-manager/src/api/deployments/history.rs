@@ -6,10 +6,9 @@ use tonic::Request;
 use warren_proto::v1;
 
 use crate::{
-    api::{
-        Context, Error, lookup,
-        services::{checks, images, second_writers},
-    },
+    admission::{checks, images, second_writers},
+    api::{Context, Error},
+    lookup,
     messages::{
         convert,
         validate::{self, Invalid},
@@ -76,7 +75,7 @@ pub(super) async fn roll_back(
         before.check_rollback(&rollback).map_err(Error::from).and_then(|()| check(context, &before, &known, to));
     checked.map_err(|error| error.prevents(&format!("revision {} cannot be restored", to.number)))?;
     let changes = vec![Change::RollBack(rollback)];
-    images::require_blobs(context, &changes).await?;
+    images::require_blobs(&context.admission, &changes).await?;
     context.store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
     let after = context.store.view();
     let both =
@@ -107,8 +106,8 @@ fn check(context: &Context, state: &State, service: &Service, to: &Revision) -> 
     let mut spec = state.rolled_back_spec(service, to);
     // A rollback does not use the service's strategy.
     spec.update_config = None;
-    checks::validated(context, &service.stack, Some(spec.to_proto()))?;
-    checks::check(context, state, &service.stack, &spec, Some(&service.spec))
+    checks::validated(&context.admission, &service.stack, Some(spec.to_proto()))?;
+    checks::check(&context.admission, state, &service.stack, &spec, Some(&service.spec))
 }
 
 /// Names the values that have changed since a revision, and that a rollback leaves as they are.

@@ -10,9 +10,10 @@ use warren_rollout::{
 };
 
 use crate::{
-    api::{CONFIRMATION_TIMEOUT, Context, Error, containers, jobs, lookup},
+    api::{CONFIRMATION_TIMEOUT, Context, Error, containers, jobs},
     control::dependencies,
     ids::ServiceId,
+    lookup,
     messages::validate::Invalid,
     state::{Mode, Service, State},
 };

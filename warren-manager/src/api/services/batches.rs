@@ -4,13 +4,11 @@ use tonic::{Status, Streaming};
 use warren_proto::v1::{self, PlanAction, object::Spec, validate_objects_request::Object};
 use warren_spec::Stack;
 
-use super::images::Digests;
 use crate::{
-    api::{
-        Context, Error,
-        stacks::{applier::Applier, planner::Planner},
-    },
+    admission::images::Digests,
+    api::{Context, Error},
     messages::validate,
+    stacks::{applier::Applier, planner::Planner},
 };
 
 /// Creates services, or replaces their specs, in one transaction.
@@ -44,7 +42,7 @@ pub(super) async fn validate(
         let mut state = context.store.read().await.map_err(Error::from)?;
         let (mut invalid, mut indices) = (Vec::new(), 0..);
         for together in objects.chunk_by(|a, b| matches!((a, b), (Spec::Service(_), Spec::Service(_)))) {
-            let mut planner = Planner::new(context, &stack, &state, &mut digests);
+            let mut planner = Planner::new(&context.admission, &stack, &state, &mut digests);
             let refusals = planner.apply(together, None);
             for (at, index) in (0..together.len()).zip(&mut indices) {
                 let violations = refusals.get(&at).into_iter().flat_map(Error::violations);
@@ -55,7 +53,7 @@ pub(super) async fn validate(
         if digests.is_complete() {
             return Ok(invalid);
         }
-        digests.resolve(context).await;
+        digests.resolve(&context.admission).await;
     }
 }
 

@@ -2,11 +2,8 @@
 
 use warren_proto::v1::{self, SecretKind, object::Spec};
 
-use super::planner::name_of;
 use crate::{
-    api::{Error, certificates::public_spec},
-    state::Object,
-    trust::vault::Vault,
+    admission::certificates::public_spec, api::Error, stacks::planner::name_of, state::Object, trust::vault::Vault,
 };
 
 /// Returns an object that changes nothing in its own stack, and creates its like in another one.

@@ -3,13 +3,13 @@
 use warren_proto::v1::{self, ObjectName, PlanAction};
 use warren_spec::Stack;
 
-use super::{
-    effects::{certificate_changes, ingress_changes},
-    planner::step,
-};
 use crate::{
     api::Error,
     messages::convert,
+    stacks::{
+        effects::{certificate_changes, ingress_changes},
+        planner::step,
+    },
     state::{RecordedObject, RecordedObjects, RevisionSource, State},
 };
 

@@ -4,12 +4,15 @@ use tonic::Status;
 use warren_proto::v1;
 use warren_spec::{Stack, short_id};
 
-use super::{Volumes, new_volume, shown, turns::VolumeOperation};
+use super::{Volumes, shown};
 use crate::{
-    api::{Error, lookup, status},
+    admission::volumes::new_volume,
+    api::{Error, status},
     clock::Timestamp,
+    lookup,
     messages::validate::object_name,
     state::{Change, InventoryChange, Record as _, State, Unclaimed, Volume},
+    transfers::turns::VolumeOperation,
 };
 
 /// Returns the unclaimed volumes that the caller may see.
@@ -53,7 +56,10 @@ impl Volumes {
         let known = before.volume_named(&stack, name);
         if !before.is_applied(&request.request_id) {
             let new = v1::CreateVolumeRequest { stack: stack.to_proto(), name: name.to_owned(), ..Default::default() };
-            let volume = known.map_or_else(|| new_volume(&self.0, &before, new), |known| Ok(Volume::clone(known)))?;
+            let volume = known.map_or_else(
+                || new_volume(&self.0.policy.containers, &*self.0.environment, &before, new),
+                |known| Ok(Volume::clone(known)),
+            )?;
             let found = select(&before, &request, &volume.qualified_name())?;
             check(&before, &request, &volume, found)?;
             let adopted = Volume { id: found.id.clone(), node: Some(found.node.id.clone()), ..volume };

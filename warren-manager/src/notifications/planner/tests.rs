@@ -22,7 +22,7 @@ fn messages(
     seconds: u64,
     mut problems_at: impl FnMut(u64, &mut State) -> Vec<Problem>,
 ) -> Vec<Vec<String>> {
-    let mut planner = Planner::new(selection);
+    let mut planner = NotificationPlanner::new(selection);
     let mut pacing = Pacing::default();
     let mut state = State::default();
     let mut sent = Vec::new();

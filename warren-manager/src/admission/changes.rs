@@ -1,0 +1,49 @@
+//! The changes of the state that create and update services.
+
+use warren_spec::Stack;
+use warren_telemetry::signals;
+
+use crate::{
+    admission::Admission,
+    ids::ServiceId,
+    state::{Change, Expected, Service, ServiceSpec, TRACES},
+};
+
+/// Returns the `traceparent` of the current call, so that the start of the service's containers is part of its
+/// trace.
+fn trace(admission: &Admission) -> String {
+    let is_known = admission.store.view().schema() >= TRACES;
+    if is_known { signals::traceparent(&tracing::Span::current()) } else { String::new() }
+}
+
+/// Returns the change that creates a service.
+pub(crate) fn create(admission: &Admission, stack: Stack, spec: ServiceSpec) -> Change {
+    let now = admission.environment.now();
+    let service = Service {
+        id: ServiceId::generate(&*admission.environment),
+        stack,
+        version: 0,
+        created_at: now,
+        updated_at: now,
+        generation: 1,
+        virtual_index: 0,
+        trace: trace(admission),
+        spec,
+    };
+    Change::PutService { service: Box::new(service), expected: Expected::Absent }
+}
+
+/// Returns the change that replaces a service's spec.
+pub(crate) fn update(admission: &Admission, known: &Service, spec: ServiceSpec, version: u64, restart: bool) -> Change {
+    let service = Service {
+        updated_at: admission.environment.now(),
+        generation: known.generation + u64::from(restart || known.spec.must_replace_containers(&spec)),
+        trace: trace(admission),
+        spec,
+        ..Service::clone(known)
+    };
+    // If the caller gives no version, that of `known` is required, so that no concurrent update is
+    // overwritten.
+    let expected = if version == 0 { known.version } else { version };
+    Change::PutService { service: Box::new(service), expected: Expected::Version(expected) }
+}

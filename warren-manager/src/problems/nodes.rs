@@ -1,0 +1,107 @@
+//! Problems of nodes, and of the overlay between them.
+
+use warren_proto::v1::{self, Problem, Severity};
+
+use super::{problem::ProblemSubject, section::Section};
+use crate::{
+    admission::ports,
+    control::liveness::{CONDITIONS, Condition, Health},
+    ids::NodeId,
+    messages::convert,
+    state::{Node, State},
+};
+
+/// The conditions that cut off containers or their clients.
+const CUTTING_OFF: [&str; 5] = ["dns_failed", "firewall_blocks", "ingress_failed", "network_failed", "port_closed"];
+
+pub(super) fn section(
+    state: &State,
+    health: impl Fn(&NodeId) -> Health,
+    conditions: impl Fn(&NodeId) -> Vec<Condition>,
+) -> Section {
+    let mut ready = 0;
+    let mut unknown = 0;
+    let mut problems = Vec::new();
+    for node in state.nodes() {
+        match health(&node.id) {
+            Health::Ready => ready += 1,
+            Health::Unknown => unknown += 1,
+            // One of its conditions says why.
+            Health::NotReady => {}
+            other => {
+                let subject = ProblemSubject::node(node)
+                    .advise("check its power and link, and run `journalctl -u warren-agent` there");
+                let message = format!("{} is {}", node.description.hostname, other.name());
+                // Its ingress and its published ports are down with it.
+                let severity = if other == Health::Down { Severity::Critical } else { Severity::Warning };
+                problems.push(subject.has(&format!("node_{}", other.name()), severity, message));
+            }
+        }
+        problems.extend(conditions(&node.id).iter().map(|condition| of_condition(node, condition)));
+    }
+    problems.sort_by(|a, b| a.message.cmp(&b.message));
+    let not_yet = if unknown == 0 { String::new() } else { format!(", {unknown} not heard from yet") };
+    let awaited = match state.awaited_nodes().count() {
+        0 => String::new(),
+        awaited => format!(", {awaited} joined and never started"),
+    };
+    let (doubts, failures) = problems.into_iter().partition::<Vec<_>, _>(|problem| problem.kind == "port_restricted");
+    let summary = format!("{ready} of {} are ready{not_yet}{awaited}", state.nodes().count());
+    let mut section = Section::new("nodes", summary, unknown, failures);
+    section.problems.extend(doubts);
+    section
+}
+
+fn of_condition(node: &Node, condition: &Condition) -> Problem {
+    let hostname = &node.description.hostname;
+    let described = convert::described([condition]);
+    let message = if condition.blocks {
+        format!("{hostname} is not ready ({described})")
+    } else {
+        format!("{hostname} has {described}")
+    };
+    // A kind becomes a label, so agents must not choose it.
+    let kind = CONDITIONS.into_iter().find(|known| *known == condition.kind).unwrap_or("node_condition");
+    let severity = if CUTTING_OFF.contains(&kind) { Severity::Critical } else { Severity::Warning };
+    ProblemSubject::node(node).has(kind, severity, message)
+}
+
+/// Returns a problem for each node that does not reach others which are up.
+pub(super) fn broken_overlay(state: &State, report_of: impl Fn(&NodeId) -> v1::OverlayReport) -> Vec<Problem> {
+    let of_node = |node: &Node| {
+        let report = report_of(&node.id);
+        let first = report.broken.first()?;
+        let peer = state.node(&first.node_id.as_str().into())?;
+        let others = match report.broken.len() - 1 {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        let (cause, next_step) =
+            explain_path([node, peer], first.lost_size, [&report.advice, &report_of(&peer.id).advice]);
+        let [from, to] = [node, peer].map(|end| &end.description.hostname);
+        let message = format!("containers on {from} cannot reach those on {to}{others}: {cause}");
+        Some(ProblemSubject::node(node).advise(next_step).has("overlay_broken", Severity::Critical, message))
+    };
+    state.nodes().filter_map(|node| of_node(node)).collect()
+}
+
+/// Returns why the path between two nodes is broken, and the next step.
+fn explain_path(ends: [&Node; 2], lost_size: u32, advice: [&str; 2]) -> (String, String) {
+    let (port, ..) = match ends.map(|end| end.description.wireguard_public_key.is_empty()) {
+        [true, true] => ports::VXLAN,
+        [false, false] => ports::WIREGUARD,
+        _ => return ("only one of them uses WireGuard".to_owned(), "give all agents the same --overlay".to_owned()),
+    };
+    let [Some(from), Some(to)] = ends.map(|end| end.description.address) else {
+        return ("one of them has no address".to_owned(), "set --advertise-addr of its agent".to_owned());
+    };
+    if lost_size > 0 {
+        let next_step = "lower the MTU of their links to that of the path, and restart their agents and containers";
+        return (format!("packets of {lost_size} bytes are lost between {from} and {to}"), next_step.to_owned());
+    }
+    let next_step = match ends.into_iter().zip(advice).find(|(_, advice)| !advice.is_empty()) {
+        Some((node, advice)) => format!("on {}, {advice}", node.description.hostname),
+        None => format!("allow {port}/udp both ways in the firewalls between them"),
+    };
+    (format!("{port}/udp does not pass between {from} and {to}"), next_step)
+}
