@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt as _};
 
-use crate::v1::Cause;
+use crate::{legacy, v1::Cause};
 
 const DOMAIN: &str = "warren.io";
 /// Key of the number of violations that a status has no room for.
@@ -44,15 +44,19 @@ impl From<Cause> for Details {
 }
 
 impl Details {
-    /// Reads the details of a status. They are empty if it has none.
+    /// Reads the details of a status. If it has none, its message may still tell the cause.
     #[must_use]
     pub fn of(status: &Status) -> Self {
         let cause = |reason: &str| Cause::from_str_name(reason).unwrap_or_default();
         let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN);
         let fields = status.get_details_bad_request().into_iter().flat_map(|request| request.field_violations);
-        let violations = fields.map(|it| Violation { cause: cause(&it.reason), field: it.field, why: it.description });
+        let violations = fields.map(|it| Violation {
+            cause: if it.reason.is_empty() { legacy::field_cause(&it.description) } else { cause(&it.reason) },
+            field: it.field,
+            why: it.description,
+        });
         Self {
-            cause: info.as_ref().map(|info| cause(&info.reason)).unwrap_or_default(),
+            cause: info.as_ref().map_or_else(|| legacy::cause(status), |info| cause(&info.reason)),
             violations: violations.collect(),
             omitted: info.and_then(|info| info.metadata.get(OMITTED)?.parse().ok()).unwrap_or(0),
         }
@@ -77,6 +81,36 @@ impl Details {
             details.set_bad_request(fields);
         }
         Status::with_error_details(code, shortened(message), details)
+    }
+}
+
+/// An object that a request names, and that does not exist.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Missing {
+    /// Its kind, like `service`.
+    pub kind: String,
+    /// Its name or id, as in the request.
+    pub name: String,
+}
+
+impl Missing {
+    /// Reads it from a status.
+    #[must_use]
+    pub fn of(status: &Status) -> Option<Self> {
+        if status.code() != Code::NotFound {
+            return None;
+        }
+        match status.get_details_resource_info() {
+            Some(info) => Some(Self { kind: info.resource_type, name: info.resource_name }),
+            None => legacy::missing(status.message()).map(|(kind, name)| Self { kind: kind.into(), name: name.into() }),
+        }
+    }
+
+    /// Returns the status that reports it.
+    #[must_use]
+    pub fn status(&self, message: &str) -> Status {
+        let details = ErrorDetails::with_resource_info(&self.kind, shortened(&self.name), "", "");
+        Status::with_error_details(Code::NotFound, shortened(message), details)
     }
 }
 

@@ -4,6 +4,7 @@
 mod backups;
 pub mod details;
 pub mod fields;
+pub mod legacy;
 mod objects;
 pub mod redaction;
 

@@ -2,9 +2,28 @@
 
 use tonic::{Code, Status};
 use warren_proto::{
-    details::{Details, Violation},
+    details::{Details, Missing, Violation},
     v1::{self, Cause},
 };
+
+#[test]
+fn text_counts_only_without_details() {
+    let message = "volume \"db\" is not empty: use --force to replace its content";
+    assert_eq!(Details::of(&Status::failed_precondition(message)).cause, Cause::VolumeOccupied);
+    assert_eq!(Details::of(&Status::internal(message)).cause, Cause::Unspecified);
+    let stated = Details::from(Cause::Locked).status(Code::FailedPrecondition, message);
+    assert_eq!(Details::of(&stated).cause, Cause::Locked);
+
+    let why = "is not allowed: to allow it, start managers and agents with --allow-privileged".to_owned();
+    let violations = vec![Violation { field: "spec".to_owned(), why, cause: Cause::Unspecified }];
+    let refused = Details { violations, ..Default::default() }.status(Code::InvalidArgument, "invalid");
+    assert_eq!(Details::of(&refused).violations[0].cause, Cause::NotAllowed);
+
+    let web = Missing { kind: "service".to_owned(), name: "web".to_owned() };
+    for status in [Status::not_found("there is no service \"web\""), web.status("there is no node \"a\"")] {
+        assert_eq!(Missing::of(&status).as_ref(), Some(&web));
+    }
+}
 
 #[test]
 fn debug_output_has_no_secrets() {

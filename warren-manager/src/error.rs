@@ -2,7 +2,7 @@
 
 use tonic::{Code, Status};
 use warren_proto::{
-    details::{Details, Violation},
+    details::{Details, Missing, Violation},
     v1::Cause,
 };
 
@@ -163,7 +163,7 @@ impl From<Error> for Status {
             Error::Invalid(_) | Error::InvalidObjects(_) => error.with_violations(Code::InvalidArgument, &message),
             Error::TokenRole { cause, .. } => Details::from(cause).status(Code::FailedPrecondition, &message),
             Error::PageToken | Error::Ambiguous { .. } => Self::invalid_argument(message),
-            Error::NotFound { .. } => Self::not_found(message),
+            Error::NotFound { kind, name } => Missing { kind: kind.to_owned(), name }.status(&message),
             Error::Precondition(_) => Self::failed_precondition(message),
             Error::TooOld(_) => Self::out_of_range(message),
             Error::TooOften(_) => Self::resource_exhausted(message),
@@ -192,6 +192,9 @@ impl From<Error> for Status {
             )) => Self::failed_precondition(message),
             Error::Store(store::Error::Raft(warren_raft::Error::NotLeader { .. })) => {
                 Details::from(Cause::NotLeader).status(Code::Unavailable, &message)
+            }
+            Error::Store(store::Error::Raft(warren_raft::Error::Unknown)) => {
+                Details::from(Cause::OutcomeUnknown).status(Code::Unavailable, &message)
             }
             Error::Store(store::Error::Raft(_)) => Self::unavailable(message),
         }

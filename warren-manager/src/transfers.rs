@@ -208,7 +208,7 @@ impl Transfers {
         let mut target = AgentLink::open(self, volume, node, TransferOperation::Restore).await?;
         if target.copy.has_files && !force {
             let why = format!("{} is not empty: use --force to replace its content", volume.label());
-            return Err(Status::failed_precondition(why));
+            return Err(rules::refuse_occupied(&why));
         }
         target.proceed().await;
         loop {

@@ -43,6 +43,7 @@ impl CachedContainer {
         }
         // Earlier versions would reject this too, and the next agent finds it out again.
         self.status.written_copies.clear();
+        self.status.downloading = false;
         serde_json::to_vec(&self).map_err(io::Error::other)
     }
 }

@@ -543,6 +543,14 @@ impl Worker {
         let _ = self.sender.send(event);
     }
 
+    /// Reports what the container waits for, other than its image.
+    fn explain(&self, message: String) {
+        self.note(|status| {
+            status.message = message;
+            status.downloading = false;
+        });
+    }
+
     fn report(&self) {
         let (state, message) = match (self.lifecycle.phase(), self.lifecycle.ending()) {
             (_, Some(Ending::Exited(0))) => (ContainerState::Complete, String::new()),
@@ -571,6 +579,7 @@ impl Worker {
             }
             status.state = state.into();
             status.message = message;
+            status.downloading = false;
             if state == ContainerState::Running && status.started_at.is_none() {
                 status.started_at = Some(now());
             }

@@ -125,7 +125,7 @@ async fn attempt(channel: Channel, request: Request<Full<Bytes>>) -> Result<Resp
 
 /// Adds to a failure that an attempt may have succeeded, unless its message will say so anyway.
 fn with_doubt(failure: Status) -> Status {
-    if failure.source().is_some() || failure.message().contains("have been made") {
+    if failure.source().is_some() || Details::of(&failure).cause == Cause::OutcomeUnknown {
         return failure;
     }
     let message = format!("{}; the change may have been made: check before you repeat the command", failure.message());

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tonic::{Code, Status};
-use warren_proto::v1;
+use tonic::Status;
+use warren_proto::{details::Missing, v1};
 use warren_spec::Stack;
 
 use crate::{
@@ -14,14 +14,17 @@ use crate::{
 
 /// Most names in one hint.
 const MAX_NAMES: usize = 5;
+const WORKLOADS: [&str; 3] = ["service", "container", "service or container"];
 
 /// Adds a hint to an error that says that there is no such service or container.
 pub(crate) async fn with_hint(client: &ClientArguments, error: Error) -> Error {
     let Error::Refused(status) = &error else { return error };
-    let Some(reference) = missing(status) else { return error };
+    let Some(missing) = Missing::of(status).filter(|missing| WORKLOADS.contains(&missing.kind.as_str())) else {
+        return error;
+    };
     // The error stands without the hint.
     let services = service::list(&client.cluster_wide()).await.unwrap_or_default();
-    match hint(reference, &services) {
+    match hint(&missing.name, &services) {
         Some(hint) => Status::not_found(format!("{}: {hint}", status.message())).into(),
         None => error,
     }
@@ -38,13 +41,6 @@ pub(crate) async fn name_other_stacks(client: &ClientArguments) {
         let some = Vec::from_iter(stacks.into_iter().take(MAX_NAMES)).join(", ");
         eprintln!("other stacks have services ({some}): use --stack NAME or --all-stacks");
     }
-}
-
-/// Returns the service or container that a status says does not exist.
-fn missing(status: &Status) -> Option<&str> {
-    let (kind, name) = status.message().strip_prefix("there is no ")?.strip_suffix('"')?.split_once(" \"")?;
-    let is_workload = matches!(kind, "service" | "container" | "service or container");
-    (status.code() == Code::NotFound && is_workload).then_some(name)
 }
 
 fn hint(reference: &str, services: &[v1::Service]) -> Option<String> {

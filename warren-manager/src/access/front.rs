@@ -455,8 +455,14 @@ async fn forward_call(
     request.headers_mut().insert(CALLER, header);
     request.extensions_mut().clear();
     let may_change = Method::of(request.uri().path()).is_some_and(|method| method.role > v1::OperatorRole::Viewer);
-    let doubt = if may_change { "; if this was a change, it may have been made" } else { "" };
-    let unavailable = |_| Status::unavailable(format!("the leader does not answer{doubt}"));
+    let unavailable = |_| {
+        if may_change {
+            let message = "the leader does not answer; if this was a change, it may have been made";
+            Details::from(Cause::OutcomeUnknown).status(Code::Unavailable, message)
+        } else {
+            Status::unavailable("the leader does not answer")
+        }
+    };
     leader.ready().await.map_err(unavailable)?.call(request).await.map_err(unavailable)
 }
 

@@ -73,7 +73,7 @@ fn checked(request: &v1::CreateVolumeRequest, policy: &warren_spec::Policy) -> R
         }
         "bind" => {
             let allowed = policy.host_path(device);
-            allowed.map_err(|not| Invalid::new("driver_options.device", not.to_string()))
+            allowed.map_err(|not| Invalid::forbidden("driver_options.device", &not))
         }
         "nfs" | "nfs4" => Ok(()),
         other => Err(Invalid::new("driver_options.type", format!("{other:?} is not bind, tmpfs or nfs"))),

@@ -303,6 +303,7 @@ pub(crate) fn observed_status(wire: v1::ContainerStatus) -> Option<Status> {
         }),
         restarts: wire.restarts,
         failures: wire.failures,
+        downloading: wire.downloading,
         image_digest: Some(wire.image_digest).filter(|digest| warren_spec::is_digest(digest)).unwrap_or_default(),
         written_copies: wire
             .written_copies
@@ -349,6 +350,7 @@ fn wire_status(status: &Status) -> v1::ContainerStatus {
         failures: status.failures,
         image_digest: status.image_digest.clone(),
         written_copies: status.written_copies.clone(),
+        downloading: status.downloading,
     }
 }
 

@@ -76,9 +76,14 @@ impl Invalid {
         Self::new(field, why)
     }
 
+    /// Creates an error about a field that the container policy forbids.
+    pub(crate) fn forbidden(field: impl Into<Cow<'static, str>>, why: &warren_spec::NotAllowed) -> Self {
+        Self::new(field, why.to_string()).with_cause(v1::Cause::NotAllowed)
+    }
+
     /// Returns the first field that the container policy forbids.
     pub(crate) fn forbidden_field(&self) -> Option<&str> {
-        self.all().find(|one| one.why.starts_with(warren_spec::NotAllowed::PREFIX)).map(|one| &*one.field)
+        self.all().find(|one| one.cause == v1::Cause::NotAllowed).map(|one| &*one.field)
     }
 
     /// Returns all invalid fields.

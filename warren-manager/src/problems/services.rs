@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use warren_proto::v1::{self, JobRunState, Problem, Severity};
+use warren_proto::{
+    legacy,
+    v1::{self, JobRunState, Problem, Severity},
+};
 
 use super::{problem::ProblemSubject, section::Section};
 use crate::{
@@ -99,7 +102,7 @@ fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State,
         state => state.is_terminal(),
     };
     if well + status.unknown < status.desired {
-        let is_pulling = others.iter().any(|it| it.status.message.starts_with(warren_rollout::container::DOWNLOADING));
+        let is_pulling = others.iter().any(|it| it.status.downloading || legacy::is_downloading(&it.status.message));
         let is_new = now.since(service.updated_at) < STARTING || is_pulling || follows_restore(&name, state, now);
         let has_lost_some = serving.len() > (status.ready + status.unknown) as usize;
         let severity = match well + status.unknown {

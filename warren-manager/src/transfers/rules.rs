@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use warren_proto::v1;
+use tonic::{Code, Status};
+use warren_proto::{details::Details, v1};
 
 use crate::{
     error::Error,
@@ -74,7 +75,7 @@ fn listed(items: impl Iterator<Item = String>) -> String {
 }
 
 /// Checks that no container mounts a volume. The error names the commands that stop those that do.
-pub(super) fn check_unmounted(state: &State, volume: &Volume) -> Result<(), Error> {
+pub(super) fn check_unmounted(state: &State, volume: &Volume) -> Result<(), Status> {
     let users = listed(holders(state, volume).map(Container::qualified_service_name));
     if users.is_empty() {
         return Ok(());
@@ -92,7 +93,11 @@ pub(super) fn check_unmounted(state: &State, volume: &Volume) -> Result<(), Erro
         "" => "wait until its containers have stopped".to_owned(),
         commands => format!("first run {commands}"),
     };
-    Err(Error::Precondition(format!("{} is mounted by {users}: {advice}", volume.label())))
+    Err(refuse_occupied(&format!("{} is mounted by {users}: {advice}", volume.label())))
+}
+
+pub(crate) fn refuse_occupied(why: &str) -> Status {
+    Details::from(v1::Cause::VolumeOccupied).status(Code::FailedPrecondition, why)
 }
 
 /// Returns a warning if containers mount a volume.

@@ -316,6 +316,9 @@ pub struct Status {
     /// Its copies of project files that have been written to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub written_copies: Vec<v1::WrittenCopy>,
+    /// Whether its image is being downloaded or unpacked.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub downloading: bool,
 }
 
 impl Status {
@@ -342,11 +345,15 @@ impl Status {
             failures: None,
             image_digest: String::new(),
             written_copies: Vec::new(),
+            downloading: false,
         }
     }
 
     /// Removes the fields that a state of this schema does not have.
     pub fn limit_to(&mut self, schema: u32) {
+        if schema < SCHEMA_19 {
+            self.downloading = false;
+        }
         if schema < SCHEMA_18 {
             self.written_copies.clear();
         }
@@ -413,7 +420,11 @@ impl Status {
             failures,
             image_digest,
             written_copies,
+            downloading,
         } = self;
+        if *downloading {
+            return SCHEMA_19;
+        }
         if !written_copies.is_empty() {
             return SCHEMA_18;
         }

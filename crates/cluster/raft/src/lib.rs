@@ -15,6 +15,7 @@ mod network;
 mod node;
 mod observer;
 pub mod offline;
+mod refusal;
 mod snapshot;
 pub mod storage;
 mod transfer;

@@ -18,6 +18,7 @@ use tokio::{sync::watch, time::Instant};
 use crate::{
     addresses::{Addresses, Location},
     fragments::{Pacer, Parcel, Receipt, SMALL},
+    refusal::Refusal,
     snapshot::SnapshotBytes,
     transfer::{self, Taken},
     types::{Config, Vote},
@@ -33,9 +34,6 @@ const FRAGMENT_ATTEMPTS: u32 = 4;
 /// The lowest speeds, in bytes per second, at which a link carries a whole message, and a recipient stores it.
 const SLOWEST_LINK: f64 = 50e3;
 const SLOWEST_DISK: f64 = 500e3;
-
-/// How the error of a member begins whose consensus has stopped. The cause follows.
-pub(crate) const STOPPED: &str = "stopped: ";
 
 /// The causes that members have given for having stopped, by id.
 pub(crate) type StoppedMembers = watch::Sender<BTreeMap<u64, String>>;
@@ -208,16 +206,16 @@ impl Connection {
         self.read(&self.network.transport.call(Some(self.target), &address, message, time_limit).await?)
     }
 
-    /// Decodes an answer. The other manager returns its errors as text.
+    /// Decodes an answer, and notes whether its sender has stopped.
     fn read<A: DeserializeOwned>(&self, answer: &[u8]) -> Result<A, TransportError> {
-        let answer: Result<A, String> = serde_json::from_slice(answer).map_err(failed)?;
+        let answer: Result<A, Refusal> = serde_json::from_slice(answer).map_err(failed)?;
         self.network.stopped.send_modify(|stopped| {
-            match answer.as_ref().err().and_then(|error| error.strip_prefix(STOPPED)) {
-                Some(cause) => stopped.insert(self.target, cause.to_owned()),
-                None => stopped.remove(&self.target),
+            match &answer {
+                Err(Refusal::Stopped(cause)) => stopped.insert(self.target, cause.clone()),
+                _ => stopped.remove(&self.target),
             };
         });
-        answer.map_err(TransportError)
+        answer.map_err(failed)
     }
 }
 

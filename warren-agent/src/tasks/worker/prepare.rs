@@ -179,7 +179,10 @@ impl Worker {
             // Limited, because each report is an entry of the managers' Raft log.
             if all == 0 || last_report.elapsed() >= PULL_PROGRESS_INTERVAL {
                 last_report = Instant::now();
-                self.note(|status| status.message = message);
+                self.note(|status| {
+                    status.message = message;
+                    status.downloading = all > 0;
+                });
             }
         };
         let image = self.shared.images.ensure(&wanted, watch).await.map_err(|error| {
@@ -218,7 +221,7 @@ impl Worker {
         // After a time without managers, the previous container may still be stopping.
         if let Some(volume) = volumes.claim(id, &wanted) {
             let message = format!("waiting until another container has released volume {volume}");
-            self.note(|status| status.message = message);
+            self.explain(message);
             let released = async {
                 while volumes.claim(id, &wanted).is_some() {
                     tokio::time::sleep(RETRY).await;

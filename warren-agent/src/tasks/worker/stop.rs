@@ -29,7 +29,7 @@ impl Worker {
             "the container runtime did not {what} the container within {seconds} s (the agent's --runtime-timeout-s)"
         );
         tracing::warn!(container = self.id, message, "the container's shim is killed");
-        self.note(|status| status.message.clone_from(&message));
+        self.explain(message.clone());
         self.kill_shim().await;
         message
     }

@@ -5,9 +5,12 @@ mod placement;
 
 use std::{collections::BTreeSet, path::Path};
 
-use tonic::{Code, Status};
+use tonic::Status;
 use warren_compose::DataSource;
-use warren_proto::v1::{self, ObjectKind, ObjectName, object::Spec};
+use warren_proto::{
+    details::Details,
+    v1::{self, ObjectKind, ObjectName, object::Spec},
+};
 
 use super::{
     lifecycle,
@@ -156,7 +159,11 @@ async fn import(
                 output::warn_all(&summary.warnings);
                 eprintln!("{}", printable(&format!("volume {name} imported from {data} ({})", bytes(summary.bytes))));
             }
-            Err(Error::Refused(status)) if !is_replaced(name) && is_occupied(&status) => occupied.push(*name),
+            Err(Error::Refused(status))
+                if !is_replaced(name) && Details::of(&status).cause == v1::Cause::VolumeOccupied =>
+            {
+                occupied.push(*name)
+            }
             Err(error) => {
                 output::warn(&format!(
                     "volume {name} was not imported: run this command again, since a plain `up` starts without the data"
@@ -177,12 +184,6 @@ async fn import(
         output::warn(&kept);
     }
     Ok(())
-}
-
-/// Whether a restore was refused because of what the volume has, or because a container has mounted it.
-fn is_occupied(status: &Status) -> bool {
-    status.code() == Code::FailedPrecondition
-        && [" is not empty", " is mounted by "].iter().any(|words| status.message().contains(words))
 }
 
 /// Creates a volume of a request ahead of its `Apply`.

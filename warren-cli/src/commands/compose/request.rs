@@ -148,7 +148,7 @@ impl ProjectRequest {
         }
         let error =
             refusal(violations.iter().map(|it| located(&self.translation, &it.field, &it.why)).collect(), omitted);
-        if violations.iter().any(|violation| violation.why.starts_with(warren_spec::NotAllowed::PREFIX)) {
+        if violations.iter().any(|violation| violation.cause == v1::Cause::NotAllowed) {
             return Error::Usage(format!("{error}\n{}", policy::advice(specs(&self.translation))));
         }
         error

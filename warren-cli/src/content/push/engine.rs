@@ -1,7 +1,7 @@
 //! The user's Docker, Podman or Buildah. They are run as programs, so that their contexts and settings apply.
 
 use std::{
-    fmt, io,
+    env, fmt, io,
     process::{Output, Stdio},
 };
 
@@ -79,6 +79,12 @@ impl Engine {
             (opened, _) => opened?,
         };
         Ok(PlannedImage::all_in(archive, Some(name)).await?.remove(0).1)
+    }
+
+    pub(crate) fn is_installed(self) -> bool {
+        // The default is that of execvp(3).
+        let path = env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+        env::split_paths(&path).any(|directory| directory.join(self.to_string()).exists())
     }
 
     /// Returns the standard output of a run, or why it has failed.

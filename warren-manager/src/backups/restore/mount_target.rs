@@ -10,7 +10,7 @@ use crate::{
     backups::{Backups, RunningOperation, selection::ChosenMount},
     data::repository::mount_path,
     state::{Container, MountRestore, MountStage, Node, State, VolumeSource},
-    transfers::link::AgentLink,
+    transfers::{link::AgentLink, rules::refuse_occupied},
 };
 
 pub(super) struct MountTarget {
@@ -90,7 +90,7 @@ impl MountTarget {
         link.subject.clone_from(&label);
         if (link.ready().await?.has_files || self.is_intact) && !force {
             let why = format!("{label} is not empty: copy what you need of it, and use --force to replace its content");
-            return Err(Status::failed_precondition(why));
+            return Err(refuse_occupied(&why));
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::{
     backups::Backups,
     data::repository::volume_path,
     state::{Node, Record as _, TransferStep, UnfinishedRestore, Volume, VolumeSource},
-    transfers::{VolumeLock, link::AgentLink},
+    transfers::{VolumeLock, link::AgentLink, rules::refuse_occupied},
 };
 
 pub(super) struct RestoreTarget {
@@ -62,7 +62,7 @@ impl RestoreTarget {
         let link = self.link.insert(AgentLink::assign(&backups.transfers, &self.node, Some(&self.volume), task).await?);
         if (link.ready().await?.has_files || self.leaves_data) && !force {
             let why = format!("{} is not empty: use --force to replace its content", self.volume.label());
-            return Err(Status::failed_precondition(why));
+            return Err(refuse_occupied(&why));
         }
         Ok(())
     }

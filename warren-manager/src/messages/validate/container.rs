@@ -132,7 +132,7 @@ fn sysctls(spec: &v1::ContainerSpec) -> Result<(), Invalid> {
 
 /// Checks that the policy allows what the container uses of its node.
 fn allowed(spec: &v1::ContainerSpec, policy: &Policy) -> Result<(), Invalid> {
-    let refused = |field: String| move |not: warren_spec::NotAllowed| Invalid::new(field, not.to_string());
+    let refused = |field: String| move |not: warren_spec::NotAllowed| Invalid::forbidden(field, &not);
     if spec.privileged {
         policy.privileged().map_err(refused("spec.container.privileged".to_owned()))?;
     }

@@ -10,7 +10,8 @@ use serde::Serialize;
 use super::Node;
 use crate::{
     fragments::{self, Assembled, Receipt},
-    network::{Message, STOPPED},
+    network::Message,
+    refusal::Refusal,
     transfer::{self, Taken},
     types::{LogId, Vote},
 };
@@ -31,7 +32,7 @@ impl Node {
 
     async fn reassemble(&self, message: &[u8]) -> Result<Vec<u8>, serde_json::Error> {
         if let Some(cause) = self.failure.get() {
-            return answer::<(), _>(Err(format!("{STOPPED}{cause}")));
+            return answer::<(), _>(Err(Refusal::Stopped(cause.to_string())));
         }
         if !fragments::is_fragment(message) {
             return self.handle_whole(message).await;

@@ -46,7 +46,7 @@ impl Worker {
             return done;
         }
         tracing::info!(container = self.id, "{message}");
-        self.note(|status| status.message = message);
+        self.explain(message);
         work.await
     }
 

@@ -48,25 +48,25 @@ impl EngineData {
     /// Asks the engines that are installed. Also returns why some do not answer.
     pub(super) async fn of(project: &str) -> (Vec<Self>, Vec<String>) {
         let answers = join_all(ENGINES.map(|engine| Self::ask(engine, project))).await;
-        let failures = answers.iter().filter_map(|answer| answer.as_ref().err());
-        let failures = failures.filter(|why| !why.ends_with("not installed")).cloned().collect();
-        (answers.into_iter().flatten().collect(), failures)
+        let failures = answers.iter().filter_map(|answer| answer.as_ref().err()).cloned().collect();
+        (answers.into_iter().flatten().flatten().collect(), failures)
     }
 
     /// Returns the engines that answer soon.
     pub(super) async fn at_a_glance(project: &str) -> Vec<Self> {
         let answers = join_all(ENGINES.map(|engine| tokio::time::timeout(GLANCE, Self::ask(engine, project)))).await;
-        answers.into_iter().flatten().flatten().collect()
+        answers.into_iter().filter_map(|answer| answer.ok()?.ok()?).collect()
     }
 
-    async fn ask(engine: Engine, project: &str) -> Result<Self, String> {
-        if engine.is_podman_in_disguise().await {
-            return Err(format!("{engine}: not installed"));
+    /// Returns `None` if the engine is not installed.
+    async fn ask(engine: Engine, project: &str) -> Result<Option<Self>, String> {
+        if !engine.is_installed() || engine.is_podman_in_disguise().await {
+            return Ok(None);
         }
         let volumes: Vec<_> = engine.output(&["volume", "ls", "--quiet"]).await?.lines().map(str::to_owned).collect();
         let containers = inspect(engine, &format!("label=com.docker.compose.project={project}")).await?;
         let has_project = !containers.is_empty() || volumes.iter().any(|name| name.starts_with(&format!("{project}_")));
-        Ok(Self { engine, volumes, containers, has_project })
+        Ok(Some(Self { engine, volumes, containers, has_project }))
     }
 
     pub(super) fn has_project(&self) -> bool {
