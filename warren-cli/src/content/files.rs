@@ -76,8 +76,8 @@ impl ProjectPath {
     /// something outside the project, like `../shared`, but no link may take it there.
     pub(crate) fn resolve(project: &Path, path: &Path) -> Result<Self, FilesError> {
         let no_project = |error| unreadable(project.display().to_string(), error);
-        let project = links::normalize(&std::path::absolute(project).map_err(no_project)?);
-        let named = links::normalize(&project.join(path));
+        let project = warren_spec::normalize(&std::path::absolute(project).map_err(no_project)?);
+        let named = warren_spec::normalize(&project.join(path));
         let failed = |error| unreadable(shown(&project, &named), error);
         // Links on the way to the project are the user's own.
         let common = links::common_ancestor(&project, &named);

@@ -1,4 +1,20 @@
-//! Checks of absolute paths.
+//! Paths as text, without a look at any file.
+
+use std::path::{Component, Path, PathBuf};
+
+/// Removes `.`, `..` and repeated or trailing slashes. A relative path keeps the `..` that lead out of it.
+#[must_use]
+pub fn normalize(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for component in path.components() {
+        match component {
+            Component::CurDir => {}
+            Component::ParentDir if normal.has_root() || normal.file_name().is_some() => _ = normal.pop(),
+            _ => normal.push(component),
+        }
+    }
+    normal
+}
 
 /// Returns whether a path is absolute and normalized: no empty, `.` or `..` component, no trailing slash (except in
 /// `/`), no NUL, and at most 4095 bytes (PATH_MAX without its NUL).

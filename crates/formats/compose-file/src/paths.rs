@@ -1,6 +1,6 @@
 //! Makes the paths of a project absolute, without looking at the file system.
 
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use crate::{
     error::Error,
@@ -84,17 +84,7 @@ impl Base<'_> {
 
 /// Joins paths, and removes `.` and `..` as text.
 pub(crate) fn join(directory: &Path, path: impl AsRef<Path>) -> PathBuf {
-    let mut joined = PathBuf::new();
-    for component in directory.join(path).components() {
-        match component {
-            Component::CurDir => {}
-            Component::ParentDir if joined.has_root() || joined.file_name().is_some() => {
-                joined.pop();
-            }
-            _ => joined.push(component),
-        }
-    }
-    joined
+    warren_spec::normalize(&directory.join(path))
 }
 
 /// Returns the shortest way to write a path.

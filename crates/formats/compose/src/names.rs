@@ -69,15 +69,7 @@ fn slug(name: &str) -> String {
 
 /// Makes a path absolute, without `.`, `..` and repeated or trailing slashes.
 pub(crate) fn clean_path(path: &str) -> String {
-    let mut components = Vec::new();
-    for component in path.split('/') {
-        match component {
-            "" | "." => {}
-            ".." => _ = components.pop(),
-            _ => components.push(component),
-        }
-    }
-    format!("/{}", components.join("/"))
+    warren_spec::normalize(&Path::new("/").join(path)).display().to_string()
 }
 
 /// Whether one of two clean paths is, or contains, the other.

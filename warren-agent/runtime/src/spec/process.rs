@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    path::{Component, Path, PathBuf},
+    path::Path,
 };
 
 use oci_spec::{
@@ -84,15 +84,7 @@ pub(super) fn build(image: &ImageConfig, options: &ContainerOptions, identity: &
 fn working_dir(image: &ImageConfig, spec: &v1::ContainerSpec) -> Result<String, Error> {
     let of_image = image.working_dir().clone().filter(|directory| !directory.is_empty());
     let configured = if spec.working_dir.is_empty() { of_image.unwrap_or_default() } else { spec.working_dir.clone() };
-    let mut path = PathBuf::from("/");
-    for component in Path::new(&configured).components() {
-        match component {
-            Component::Normal(name) => path.push(name),
-            Component::ParentDir => drop(path.pop()),
-            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
-        }
-    }
-    let path = path.to_string_lossy().into_owned();
+    let path = warren_spec::normalize(&Path::new("/").join(&configured)).display().to_string();
     if warren_spec::inside(&path, "/proc") {
         return Err(Error::BadSpec(format!("working directory {configured}: must not be in /proc")));
     }

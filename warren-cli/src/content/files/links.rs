@@ -19,7 +19,7 @@ pub(super) fn resolve(path: &Path) -> io::Result<PathBuf> {
 
 fn follow(at: &mut PathBuf, path: &Path, links: &mut u32) -> io::Result<()> {
     for component in path.components() {
-        step(at, component);
+        *at = warren_spec::normalize(&at.join(component));
         match fs::symlink_metadata(&at) {
             Ok(found) if found.is_symlink() => {
                 *links += 1;
@@ -35,21 +35,6 @@ fn follow(at: &mut PathBuf, path: &Path, links: &mut u32) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-fn step(at: &mut PathBuf, component: Component<'_>) {
-    match component {
-        Component::CurDir => {}
-        Component::ParentDir => _ = at.pop(),
-        other => at.push(other),
-    }
-}
-
-/// Removes `.` and `..` without looking at any file, as Compose does.
-pub(super) fn normalize(path: &Path) -> PathBuf {
-    let mut normal = PathBuf::new();
-    path.components().for_each(|component| step(&mut normal, component));
-    normal
 }
 
 pub(super) fn common_ancestor(one: &Path, other: &Path) -> PathBuf {

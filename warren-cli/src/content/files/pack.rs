@@ -124,7 +124,7 @@ impl ProjectPath {
     fn append(&self, entry: &PackEntry, archive: &mut Builder<impl Write>) -> Result<(), FilesError> {
         let PackEntry { path, mode, kind } = entry;
         let failed = |error| FilesError::Packing(self.shown(path), error);
-        let name = links::normalize(&Path::new(ROOT).join(links::relative(&self.path, path)));
+        let name = warren_spec::normalize(&Path::new(ROOT).join(links::relative(&self.path, path)));
         match kind {
             PackKind::Directory => {
                 archive.append_data(&mut header(EntryType::Directory, *mode, 0), name, io::empty()).map_err(failed)

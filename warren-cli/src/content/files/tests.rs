@@ -31,7 +31,7 @@ impl Checkout {
     }
 
     fn at(&self, path: &str) -> PathBuf {
-        links::normalize(&self.0.path().join("project").join(path))
+        warren_spec::normalize(&self.0.path().join("project").join(path))
     }
 
     fn resolve(&self, path: &str) -> Result<ProjectPath, FilesError> {

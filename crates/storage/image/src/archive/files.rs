@@ -6,7 +6,7 @@ use std::{
     fs::File,
     io::{self, BufReader, Read, Seek as _},
     os::{fd::AsFd as _, unix::fs::FileTypeExt as _},
-    path::{Component, Path, PathBuf},
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -173,15 +173,7 @@ fn has_room(file: &File, bytes: u64) -> bool {
 
 /// Resolves `.` and `..` in a path, relative to the archive's root.
 fn normalized(path: &Path) -> PathBuf {
-    let mut normal = PathBuf::new();
-    for component in path.components() {
-        match component {
-            Component::Normal(name) => normal.push(name),
-            Component::ParentDir => drop(normal.pop()),
-            Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
-        }
-    }
-    normal
+    warren_spec::normalize(&Path::new("/").join(path)).iter().skip(1).collect()
 }
 
 /// Whether four bytes begin a zstd frame: one with data, or a skippable one, as from pzstd (RFC 8878, section 3.1).
