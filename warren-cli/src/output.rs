@@ -240,12 +240,6 @@ pub(crate) fn ms(nanos: u64) -> String {
     if nanos == 0 { "-".to_owned() } else { format!("{:.1} ms", nanos as f64 / 1e6) }
 }
 
-pub(crate) fn bytes(bytes: i64) -> String {
-    const MIB: f64 = 1024.0 * 1024.0;
-    let mib = bytes as f64 / MIB;
-    if mib >= 1024.0 { format!("{:.1} GiB", mib / 1024.0) } else { format!("{mib:.0} MiB") }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -10,7 +10,7 @@ use crate::{
     error::Error,
     objects::{manager::numbered, node::list, request_id},
     options::{complete, filter::ListArguments, labels},
-    output::{self, FormatArguments, say},
+    output::{self, FormatArguments, say, size},
 };
 
 #[derive(Debug, Subcommand)]
@@ -224,7 +224,7 @@ fn table(nodes: &[v1::Node]) {
             status_name(node),
             node.containers.to_string(),
             format!("{:.1}/{:.1}", reserved.cpu_millis as f64 / 1e3, has.cpu_millis as f64 / 1e3),
-            format!("{}/{}", output::bytes(reserved.memory_bytes), output::bytes(has.memory_bytes)),
+            format!("{}/{}", size::memory(reserved.memory_bytes), size::memory(has.memory_bytes)),
             description
                 .probes
                 .as_ref()
@@ -250,7 +250,7 @@ fn inspect(node: &v1::Node) {
         ("labels", output::pairs(&node.labels)),
         ("containers", node.containers.to_string()),
         ("CPU", format!("{} of {} reserved", reserved.cpu_millis as f64 / 1000.0, has.cpu_millis as f64 / 1000.0)),
-        ("memory", format!("{} of {} reserved", output::bytes(reserved.memory_bytes), output::bytes(has.memory_bytes))),
+        ("memory", format!("{} of {} reserved", size::memory(reserved.memory_bytes), size::memory(has.memory_bytes))),
         ("kernel", format!("{} {}", description.kernel, description.architecture)),
         ("agent", description.agent_version),
         ("timings from", probes(description.probes.as_ref())),

@@ -22,7 +22,7 @@ use crate::{
         service::{get, list, port, uncounted},
     },
     options::{complete, filter::ListArguments},
-    output::{self, Format, FormatArguments, say},
+    output::{self, Format, FormatArguments, say, size},
     views::{
         container, elsewhere,
         logs::{self, LogArguments},
@@ -238,7 +238,7 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
     let amounts = |amounts: Option<v1::ResourceAmounts>| {
         let v1::ResourceAmounts { cpu_millis, memory_bytes } = amounts.unwrap_or_default();
         let cpu = (cpu_millis > 0).then(|| format!("{} CPU", cpu_millis as f64 / 1000.0));
-        let memory = (memory_bytes > 0).then(|| output::bytes(memory_bytes));
+        let memory = (memory_bytes > 0).then(|| size::memory(memory_bytes));
         let amounts: Vec<_> = cpu.into_iter().chain(memory).collect();
         output::joined(&amounts, ", ")
     };
