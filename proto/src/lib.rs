@@ -3,6 +3,7 @@
 
 mod backups;
 pub mod details;
+mod exec;
 pub mod fields;
 pub mod legacy;
 mod objects;

@@ -56,3 +56,18 @@ fn many_and_long_violations_fit_into_headers_and_are_counted() {
         assert!(response.headers().values().map(|value| value.len()).sum::<usize>() < 15_000);
     }
 }
+
+#[test]
+fn only_a_missing_program_is_not_found() {
+    for (message, expected) in [
+        (r#"unable to start container process: exec: "x": executable file not found in $PATH"#, true),
+        (r#"exec: "/x": stat /x: no such file or directory"#, true),
+        ("executable file `x` not found in $PATH: No such file or directory", true),
+        (r#"exec: "/etc": permission denied"#, false),
+        (r#"exec failed: chdir to cwd ("/x") set in config.json failed: no such file or directory"#, false),
+        (r#"error mounting "/x" to rootfs at "/x": stat /x: no such file or directory"#, false),
+        ("no running task found: task x not found", false),
+    ] {
+        assert_eq!(v1::ExecFailed::of_runtime(message.to_owned()).not_found, expected, "{message}");
+    }
+}

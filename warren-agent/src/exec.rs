@@ -95,12 +95,8 @@ impl Execs {
                 let exec_id = format!("{kind}-{:016x}", rand::random::<u64>());
                 let directory = self.directory.join(format!("{}.{exec_id}", start.container));
                 if let Err(error) = self.run(&directory, &exec_id, start, &mut requests, &caller).await {
-                    let message = crate::probes::describe(&error);
-                    // What the runtimes report for a program that does not exist.
-                    let not_found = ["not found", "no such file or directory"];
-                    let is_directory = message.contains("chdir to cwd");
-                    let not_found = !is_directory && not_found.iter().any(|text| message.contains(text));
-                    let _ = caller.send(Response::Failed(v1::ExecFailed { message, not_found })).await;
+                    let failed = v1::ExecFailed::of_runtime(crate::probes::describe(&error));
+                    let _ = caller.send(Response::Failed(failed)).await;
                 }
                 let _ = tokio::fs::remove_dir_all(&directory).await;
                 let Caller { to_manager, cancelled } = caller;

@@ -18,8 +18,8 @@ use crate::{
     },
     ids::NodeId,
     state::{
-        Actor, Amounts, Availability, Container, ContainerState, Description, Desired, Mode, Node, PROGRAM_QUOTES,
-        Probes, Readiness, SCHEMA_19, Service, State, Status, Timing, Volume, tcp_ports,
+        Actor, Amounts, Availability, Container, ContainerState, Description, Desired, Mode, Node, Probes, Readiness,
+        SCHEMA_19, Service, State, Status, Timing, Volume, tcp_ports,
     },
 };
 
@@ -233,7 +233,7 @@ fn wire_timing(timing: Timing) -> v1::Timing {
 /// clients.
 const MAX_WORDS: usize = 1024;
 
-/// The causes that the errors with [`PROGRAM_QUOTES`] state. The text around them may repeat the name.
+/// The causes that the errors with [`v1::ExecFailed::PROGRAM_QUOTES`] state. The text around them may repeat the name.
 const EXEC_CAUSES: [&str; 6] = [
     "executable file not found in $PATH",
     "not found in $PATH",
@@ -246,7 +246,7 @@ const EXEC_CAUSES: [&str; 6] = [
 /// Removes the arguments from a runtime's error about a program whose name is a whole command line. They may contain a
 /// password, and viewers read the error in statuses and events.
 fn without_arguments(words: String) -> String {
-    let shortened = PROGRAM_QUOTES.iter().find_map(|(open, close)| {
+    let shortened = v1::ExecFailed::PROGRAM_QUOTES.iter().find_map(|(open, close)| {
         let (before, rest) = words.split_once(open)?;
         let (program, _) = rest.split(close).next()?.split_once([' ', '=', '\\', '\t', '\n'])?;
         let cause = EXEC_CAUSES.into_iter().find(|cause| rest.contains(cause)).unwrap_or("cannot be executed");

@@ -21,9 +21,6 @@ use crate::{
     ids::{ContainerId, NodeId, ServiceId},
 };
 
-/// What precedes and follows the name of a program that cannot be started, in the errors of runc and crun.
-pub const PROGRAM_QUOTES: [(&str, &str); 2] = [("exec: \"", "\": "), ("executable file `", "` ")];
-
 /// One instance of a service. Its replacement is another container in the same slot.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(from = "StoredContainer", into = "StoredContainer")]

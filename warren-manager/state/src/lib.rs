@@ -69,9 +69,7 @@ pub use clash::Clash;
 pub use cluster::{Cluster, Rotation, RotationPhase, Sealed, SealedAuthority};
 pub use constraints::{Constraint, NodeAttribute};
 use containers::SlotKey;
-pub use containers::{
-    Container, ContainerChange, ContainerState, Desired, NewContainer, PROGRAM_QUOTES, Readiness, Status, Timing,
-};
+pub use containers::{Container, ContainerChange, ContainerState, Desired, NewContainer, Readiness, Status, Timing};
 pub use copies::{WrittenCopy, writable_copies};
 use deployments::Trigger;
 pub use deployments::{Baseline, Deployment, DeploymentProgress, DeploymentStage, RequestBaseline};

@@ -211,9 +211,7 @@ async fn await_container(client: &ClientArguments, job: &str, state: ContainerSt
         if let Some(found) = containers::current(client, job).await?.pop() {
             let status = container::status(&found);
             if container::has_ended(&found) && status.exit_code.is_none() {
-                let not_found =
-                    ["executable file not found", "no such file"].iter().any(|words| status.message.contains(words));
-                return Err(Error::NotStarted { failed: v1::ExecFailed { message: status.message, not_found } });
+                return Err(Error::NotStarted { failed: v1::ExecFailed::of_runtime(status.message) });
             }
             if status.state() >= state {
                 return Ok(found);

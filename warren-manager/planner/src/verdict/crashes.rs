@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use warren_manager_state::{Container, ContainerState, PROGRAM_QUOTES, Status};
+use warren_manager_state::{Container, ContainerState, Status};
+use warren_proto::v1;
 
 use super::{comparison::Cohort, evidence::Subject};
 
@@ -51,5 +52,6 @@ pub(super) fn failures(container: &Container) -> u64 {
 /// Whether the runtime could not execute a container's program. Only its words tell this from the failures of a node
 /// or a registry, which may pass.
 fn has_invalid_program(status: &Status) -> bool {
-    status.started_at.is_none() && PROGRAM_QUOTES.iter().any(|(opening, _)| status.message.contains(opening))
+    status.started_at.is_none()
+        && v1::ExecFailed::PROGRAM_QUOTES.iter().any(|(opening, _)| status.message.contains(opening))
 }
