@@ -22,13 +22,12 @@ use std::{
     path::PathBuf,
 };
 
+use crate::walk::MAX_DEPTH;
 use entry::TarKind;
 pub use pack::pack;
 pub use project::unpack_project_files;
 pub use unpack::unpack;
 
-/// Deepest nesting of directories. Each level takes a file descriptor while it is read or deleted.
-pub const MAX_DEPTH: usize = 512;
 /// This extended attribute belongs to the node, not to the data.
 const SELINUX_LABEL: &[u8] = b"security.selinux";
 

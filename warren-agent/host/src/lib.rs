@@ -5,3 +5,4 @@ pub mod archive;
 pub mod cgroup;
 pub mod disk;
 pub mod paths;
+pub mod walk;

@@ -11,7 +11,7 @@ use std::{
     io,
     os::{
         fd::{AsFd as _, BorrowedFd},
-        unix::{ffi::OsStrExt as _, fs::MetadataExt as _},
+        unix::fs::MetadataExt as _,
     },
     path::{Path, PathBuf},
     time::{Duration, Instant, SystemTime},
@@ -24,8 +24,9 @@ use rustix::{
     },
     io::Errno,
 };
+use warren_agent_host::walk::{Step, Walk};
 
-use crate::{archive::MAX_DEPTH, disk::open_plainly};
+use crate::disk::open_plainly;
 
 /// A write sets the times before it copies its data, and by a coarse clock.
 const MARGIN: Duration = Duration::from_secs(1);
@@ -98,27 +99,18 @@ impl Baseline {
     pub(super) fn mark_changes(self, volume: &Path) -> io::Result<VolumeChanges> {
         let threshold = self.threshold();
         let mut found = VolumeChanges::default();
-        let mut path = PathBuf::new();
         let parent = open_plainly(volume.parent().unwrap_or(volume), OFlags::PATH)?;
         let top = volume.file_name().unwrap_or_default();
-        let mut open = Vec::from_iter(found.visit(parent.as_fd(), top, threshold, PathBuf::new)?);
-        while let Some(directory) = open.last_mut() {
-            let Some(entry) = directory.read().transpose()? else {
+        let Some(top) = found.visit(parent.as_fd(), top, threshold, Path::new(""))? else { return Ok(found) };
+        let mut walk = Walk::new(top);
+        while let Some(step) = walk.step()? {
+            if let Step::Left(directory) = step {
                 // Only now, so that it shows an entry that was moved away during the walk.
-                found.count(&directory.stat()?, threshold, || path.clone());
-                open.pop();
-                path.pop();
+                found.count(&directory.stat()?, threshold, walk.path());
                 continue;
-            };
-            let name = OsStr::from_bytes(entry.file_name().to_bytes());
-            match found.visit(directory.fd()?, name, threshold, || path.join(name)) {
-                Ok(Some(_)) if open.len() > MAX_DEPTH => {
-                    return Err(io::Error::other(format!("it is more than {MAX_DEPTH} directories deep")));
-                }
-                Ok(Some(child)) => {
-                    open.push(child);
-                    path.push(name);
-                }
+            }
+            match found.visit(walk.parent()?, walk.name(), threshold, walk.path()) {
+                Ok(Some(child)) => walk.enter(child)?,
                 // What has replaced or deleted it has changed its directory too.
                 Ok(None) | Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {}
                 Err(error) => return Err(error.into()),
@@ -129,14 +121,14 @@ impl Baseline {
 }
 
 impl VolumeChanges {
-    fn count(&mut self, file: &Stat, threshold: i64, path: impl FnOnce() -> PathBuf) {
+    fn count(&mut self, file: &Stat, threshold: i64, path: &Path) {
         if file.st_ctime < threshold {
             let mut hasher = DefaultHasher::new();
             file.st_ino.hash(&mut hasher);
             self.unchanged.sum = self.unchanged.sum.wrapping_add(hasher.finish());
             self.unchanged.count += 1;
         } else if self.paths.len() < MAX_LISTED {
-            self.paths.insert(path());
+            self.paths.insert(path.to_owned());
         }
     }
 
@@ -146,16 +138,13 @@ impl VolumeChanges {
         parent: BorrowedFd<'_>,
         name: &OsStr,
         threshold: i64,
-        path: impl FnOnce() -> PathBuf,
+        path: &Path,
     ) -> Result<Option<Dir>, Errno> {
         /// Setting the access time renews the change time, and leaves the one that applications look at.
         const TOUCH: Timestamps = Timestamps {
             last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_NOW },
             last_modification: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         };
-        if name == "." || name == ".." {
-            return Ok(None);
-        }
         let file = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
         if FileType::from_raw_mode(file.st_mode) == FileType::Directory {
             let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -178,6 +167,8 @@ impl VolumeChanges {
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::symlink, thread};
+
+    use warren_agent_host::walk::MAX_DEPTH;
 
     use super::*;
 

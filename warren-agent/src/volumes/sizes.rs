@@ -15,9 +15,10 @@ use rustix::{
     fs::{Dir, Mode, OFlags, ResolveFlags, open, openat2},
     io::Errno,
 };
+use warren_agent_host::walk::{Step, Walk};
 
 use super::Volumes;
-use crate::archive::{MAX_DEPTH, pinned};
+use crate::archive::pinned;
 
 /// Shortest time for which a size is cached.
 const MIN_LIFETIME: Duration = Duration::from_secs(60);
@@ -85,22 +86,16 @@ impl Volumes {
 /// containers do meanwhile: each name is resolved once, relative to an open directory.
 fn allocated_bytes(root: &Path) -> io::Result<u64> {
     let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut parents = vec![Dir::new(open(root, flags | OFlags::DIRECTORY, Mode::empty())?)?];
+    let mut walk = Walk::new(Dir::new(open(root, flags | OFlags::DIRECTORY, Mode::empty())?)?);
     let mut total: u64 = 0;
-    while let Some(directory) = parents.last_mut() {
-        let Some(entry) = directory.read().transpose()? else {
-            parents.pop();
-            continue;
-        };
-        let name = entry.file_name();
-        if name == c"." || name == c".." {
-            continue;
-        }
-        let file = match openat2(directory.fd()?, name, flags | OFlags::PATH, Mode::empty(), ResolveFlags::NO_XDEV) {
-            // It was removed meanwhile, or is a mount point.
-            Err(Errno::NOENT | Errno::XDEV) => continue,
-            opened => File::from(opened?),
-        };
+    while let Some(step) = walk.step()? {
+        let Step::Entry = step else { continue };
+        let file =
+            match openat2(walk.parent()?, walk.name(), flags | OFlags::PATH, Mode::empty(), ResolveFlags::NO_XDEV) {
+                // It was removed meanwhile, or is a mount point.
+                Err(Errno::NOENT | Errno::XDEV) => continue,
+                opened => File::from(opened?),
+            };
         let metadata = file.metadata()?;
 
         // Each hard link counts for its share of the file, which needs no list of the inodes seen.
@@ -108,10 +103,7 @@ fn allocated_bytes(root: &Path) -> io::Result<u64> {
         total = total.saturating_add(metadata.blocks().saturating_mul(BLOCK_BYTES) / links);
 
         if metadata.is_dir() {
-            if parents.len() > MAX_DEPTH {
-                return Err(io::Error::other(format!("it is more than {MAX_DEPTH} directories deep")));
-            }
-            parents.push(Dir::new(File::open(pinned(&file))?)?);
+            walk.enter(Dir::new(File::open(pinned(&file))?)?)?;
         }
     }
     Ok(total)

@@ -2,7 +2,6 @@
 
 use std::{
     collections::HashMap,
-    ffi::CStr,
     fs::{File, Metadata},
     io::{self, Read as _, Seek as _, Write},
     ops::Range,
@@ -19,10 +18,11 @@ use rustix::{
 };
 
 use super::{
-    FileWarnings, MAX_DEPTH, SELINUX_LABEL, about,
+    FileWarnings, SELINUX_LABEL, about,
     entry::{MAX_EXTENTS, TarEntry, TarKind, stored_size},
     invalid, pinned, too_deep, writer,
 };
+use crate::walk::{Step, Walk};
 
 /// Linux's limit for the value of an extended attribute, and for the list of a file's names of them.
 pub(super) const MAX_XATTR: usize = 64 << 10;
@@ -52,22 +52,18 @@ pub fn pack(root: &Path, to: impl Write) -> io::Result<Vec<String>> {
 
 impl<W: Write> Packer<W> {
     fn walk(&mut self, root: &File) -> io::Result<()> {
-        // The directories that are being listed, each with the length of its path.
-        let mut parents = Vec::from_iter(self.add(root)?.map(|directory| (directory, self.path.len())));
-        while let Some((directory, length)) = parents.last_mut() {
-            self.path.truncate(*length);
-            let Some(child) = directory.read().transpose()? else {
-                parents.pop();
-                continue;
-            };
-            let name = child.file_name();
-            if name == c"." || name == c".." {
-                continue;
-            }
-            self.path.extend(name.to_bytes());
-            match locate(directory, name)? {
-                Some(_) if parents.len() > MAX_DEPTH => return Err(too_deep()),
-                Some(file) => parents.extend(self.add(&file)?.map(|directory| (directory, self.path.len()))),
+        let Some(top) = self.add(root)? else { return Ok(()) };
+        let mut walk = Walk::new(top);
+        while let Some(step) = walk.step()? {
+            let Step::Entry = step else { continue };
+            self.path = [b"./", walk.path().as_os_str().as_encoded_bytes()].concat();
+            match locate(&walk)? {
+                Some(_) if walk.is_too_deep() => return Err(too_deep()),
+                Some(file) => {
+                    if let Some(directory) = self.add(&file)? {
+                        walk.enter(directory)?;
+                    }
+                }
                 None => self.warnings.add(&self.path, "was removed before it was read"),
             }
         }
@@ -163,9 +159,9 @@ fn xattrs(file: &Path, buffer: &mut [u8]) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>>
 }
 
 /// Pins a directory's child without opening it: it may be a link, a pipe or a device by now.
-fn locate(directory: &Dir, name: &CStr) -> io::Result<Option<File>> {
+fn locate(walk: &Walk) -> io::Result<Option<File>> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    match openat2(directory.fd()?, name, flags, Mode::empty(), ResolveFlags::NO_XDEV) {
+    match openat2(walk.parent()?, walk.name(), flags, Mode::empty(), ResolveFlags::NO_XDEV) {
         Err(Errno::NOENT) => Ok(None),
         Err(Errno::XDEV) => Err(invalid("is a mount point: unmount it first")),
         file => Ok(Some(file?.into())),
