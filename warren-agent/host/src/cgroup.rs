@@ -10,7 +10,7 @@ use std::{
 use warren_proto::v1;
 use warren_spec::{Controller, Controllers};
 
-use crate::disk;
+use crate::{disk, mounts};
 
 /// cgroup v1 reports "no limit" as the largest multiple of the page size below 2^63.
 const NO_LIMIT: u64 = 1 << 62;
@@ -162,7 +162,7 @@ pub fn everywhere(cgroup: &Path, controllers: &str) -> String {
 impl Hierarchies {
     /// Returns those that this process has mounted.
     pub fn of_this_process() -> Self {
-        Self::parse(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default())
+        Self::parse(&mounts::read("/proc/self").unwrap_or_default())
     }
 
     /// Returns the v2 hierarchy at `mount_point`, and those of `controllers` beside it. In a container, the mount table
@@ -180,20 +180,14 @@ impl Hierarchies {
     }
 
     fn parse(mountinfo: &str) -> Self {
-        let parse_line = |line: &str| {
-            let (mount, filesystem) = line.split_once(" - ")?;
-            let mut mount = mount.split(' ').skip(3);
-            let (root, mount_point) = (mount.next()?, mount.next()?);
-            let mut filesystem = filesystem.split(' ');
-            let v2 = match filesystem.next()? {
-                "cgroup" => false,
-                "cgroup2" => true,
-                _ => return None,
-            };
-            let controllers = filesystem.nth(1)?.split(',').map(str::to_owned).collect();
-            Some(Hierarchy { controllers, v2, root: root.to_owned(), mount_point: PathBuf::from(mount_point) })
-        };
-        Self(mountinfo.lines().filter_map(parse_line).collect())
+        let cgroups = mounts::parse(mountinfo).filter(|mount| matches!(mount.file_system, "cgroup" | "cgroup2"));
+        let hierarchies = cgroups.map(|mount| Hierarchy {
+            controllers: mount.options.split(',').map(str::to_owned).collect(),
+            v2: mount.file_system == "cgroup2",
+            root: mount.root,
+            mount_point: mount.target.into(),
+        });
+        Self(hierarchies.collect())
     }
 
     /// Whether runtimes can use a controller. Where v1 and v2 are mounted side by side, they use only those of v1.

@@ -1,7 +1,7 @@
 //! Checks whether file systems respond and have free space. Unmounts and removes paths that may not exist.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io,
     path::{Path, PathBuf},
     time::Duration,
@@ -14,6 +14,8 @@ use rustix::{
 };
 use tokio::task::JoinHandle;
 use warren_proto::v1;
+
+use crate::mounts;
 
 /// Timeout after which a file system counts as unresponsive.
 pub const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -35,9 +37,7 @@ pub fn open_plainly(path: &Path, flags: OFlags) -> io::Result<File> {
 
 /// Returns the mount points of this process.
 pub fn mount_points() -> io::Result<Vec<PathBuf>> {
-    let table = String::from_utf8_lossy(&fs::read("/proc/self/mountinfo")?).into_owned();
-    let escaped = table.lines().filter_map(|line| line.split(' ').nth(4));
-    Ok(escaped.map(|path| path.replace(r"\040", " ").replace(r"\134", r"\").into()).collect())
+    Ok(mounts::parse(&mounts::read("/proc/self")?).map(|mount| mount.target.into()).collect())
 }
 
 /// Returns a mount point inside a directory, whose path has no link in it.

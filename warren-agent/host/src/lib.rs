@@ -4,5 +4,6 @@ pub mod allocator;
 pub mod archive;
 pub mod cgroup;
 pub mod disk;
+pub mod mounts;
 pub mod paths;
 pub mod walk;

@@ -10,19 +10,13 @@ use std::{
 };
 
 use rustix::fs::{Mode, OFlags};
+use warren_agent_host::mounts;
 
 use super::SearchList;
 
 const PATH: &str = "/etc/resolv.conf";
 /// Number of bytes that are read. A container can write to its file.
 const MAX_LEN: u64 = 8192;
-
-/// A line of `mountinfo`: the directory or file `root` of a device is visible at `target`.
-struct Mount<'a> {
-    device: &'a str,
-    root: &'a Path,
-    target: &'a Path,
-}
 
 impl SearchList {
     /// Returns the list of this process, which containers of other engines usually inherit.
@@ -42,19 +36,14 @@ impl SearchList {
 
 /// Returns where the agent sees the `resolv.conf` of the process with this directory in `/proc`.
 pub(super) fn find(process: &Path) -> Option<PathBuf> {
-    source(&fs::read_to_string(process.join("mountinfo")).ok()?, &fs::read_to_string("/proc/self/mountinfo").ok()?)
+    source(&mounts::read(process).ok()?, &mounts::read("/proc/self").ok()?)
 }
 
 fn source(theirs: &str, ours: &str) -> Option<PathBuf> {
-    let file = mounts(theirs).rfind(|mount| mount.target == Path::new(PATH))?;
-    let mut of_device = mounts(ours).filter(|mount| mount.device == file.device);
-    of_device.find_map(|mount| Some(mount.target.iter().chain(file.root.strip_prefix(mount.root).ok()?).collect()))
-}
-
-fn mounts(mountinfo: &str) -> impl DoubleEndedIterator<Item = Mount<'_>> {
-    mountinfo.lines().filter_map(|line| {
-        let mut fields = line.split(' ');
-        Some(Mount { device: fields.nth(2)?, root: Path::new(fields.next()?), target: Path::new(fields.next()?) })
+    let file = mounts::parse(theirs).rfind(|mount| mount.target == PATH)?;
+    let mut of_device = mounts::parse(ours).filter(|mount| mount.device == file.device);
+    of_device.find_map(|mount| {
+        Some(Path::new(&mount.target).iter().chain(Path::new(&file.root).strip_prefix(mount.root).ok()?).collect())
     })
 }
 

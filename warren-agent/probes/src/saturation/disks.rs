@@ -2,9 +2,10 @@
 
 use std::{
     collections::HashMap,
-    fs,
     path::{Path, PathBuf},
 };
+
+use warren_agent_host::mounts::{self, Mount};
 
 /// Others may be on a server that does not answer.
 const LOCAL: [&str; 9] = ["ext2", "ext3", "ext4", "xfs", "btrfs", "zfs", "f2fs", "vfat", "tmpfs"];
@@ -16,32 +17,18 @@ const MAX_MOUNTS: usize = 16;
 /// The agent's own mount points, by device. `observe` lacks the capability to look into a container's root.
 pub(super) struct Disks(HashMap<String, PathBuf>);
 
-/// A line of `mountinfo`.
-struct LocalMount<'a> {
-    device: &'a str,
-    target: String,
-    is_writable: bool,
-}
-
 impl Disks {
     pub(super) fn of_this_process() -> Self {
-        let table = mount_table(Path::new("/proc/self"));
+        let table = mounts::read("/proc/self").unwrap_or_default();
         // The first mount of a device wins: later ones may be a container's, which must not be kept busy.
-        Self(
-            table
-                .lines()
-                .rev()
-                .filter_map(LocalMount::parse)
-                .map(|mount| (mount.device.to_owned(), mount.target.into()))
-                .collect(),
-        )
+        Self(local(&table).rev().map(|mount| (mount.device.to_owned(), mount.target.into())).collect())
     }
 
     /// Returns the used share of each file system of a process, by its first mount point there.
     pub(super) fn used_by(&self, process: &Path) -> Vec<(String, f64)> {
-        let table = mount_table(process);
+        let table = mounts::read(process).unwrap_or_default();
         let mut by_device = HashMap::new();
-        for mount in table.lines().filter_map(LocalMount::parse).filter(LocalMount::holds_data).take(MAX_MOUNTS) {
+        for mount in local(&table).filter(holds_data).take(MAX_MOUNTS) {
             by_device.entry(mount.device).or_insert(mount.target);
         }
         let shares = by_device.into_iter().filter_map(|(device, target)| {
@@ -52,25 +39,13 @@ impl Disks {
     }
 }
 
-impl<'a> LocalMount<'a> {
-    fn parse(line: &'a str) -> Option<Self> {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let [_, _, device, _, target, options, ..] = mount.split(' ').collect::<Vec<_>>()[..] else { return None };
-        LOCAL.contains(&file_system.split(' ').next()?).then(|| Self {
-            device,
-            target: target.replace(r"\040", " "),
-            is_writable: options.starts_with("rw"),
-        })
-    }
-
-    fn holds_data(&self) -> bool {
-        let is_of_runtime = OF_RUNTIMES.iter().any(|prefix| Path::new(&self.target).starts_with(prefix));
-        self.is_writable && (!is_of_runtime || self.target == "/dev/shm")
-    }
+fn local(table: &str) -> impl DoubleEndedIterator<Item = Mount<'_>> {
+    mounts::parse(table).filter(|mount| LOCAL.contains(&mount.file_system))
 }
 
-fn mount_table(process: &Path) -> String {
-    String::from_utf8_lossy(&fs::read(process.join("mountinfo")).unwrap_or_default()).into_owned()
+fn holds_data(mount: &Mount<'_>) -> bool {
+    let is_of_runtime = OF_RUNTIMES.iter().any(|prefix| Path::new(&mount.target).starts_with(prefix));
+    mount.is_writable && (!is_of_runtime || mount.target == "/dev/shm")
 }
 
 /// Returns the higher of the shares of blocks and of inodes. As in `df`, the blocks that only root may use are left out.
@@ -96,8 +71,9 @@ mod tests {
             "3 0 8:1 /c /etc/hosts rw - ext4 /dev/sda1 rw",
             "4 0 0:5 / /media rw - nfs4 server:/ rw",
             "5 0 0:6 / /dev/shm rw - tmpfs shm rw",
-        ];
-        let read = table.into_iter().filter_map(LocalMount::parse).filter(LocalMount::holds_data);
+        ]
+        .join("\n");
+        let read = local(&table).filter(holds_data);
         assert_eq!(Vec::from_iter(read.map(|mount| mount.target)), ["/my data", "/dev/shm"]);
     }
 }
