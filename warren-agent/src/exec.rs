@@ -28,7 +28,7 @@ use warren_proto::v1::{
 
 use crate::{
     consoles::Consoles,
-    runtime::{Containerd, Error, Execution, Streams},
+    runtime::{Containerd, Error, Execution, SIGKILL, Streams},
 };
 
 /// Maximum size of a chunk of output, in bytes.
@@ -36,7 +36,6 @@ const CHUNK: usize = 32 << 10;
 /// Chunks that may be in flight; beyond that, the command blocks.
 const QUEUE_LENGTH: usize = 16;
 const SIGHUP: u32 = 1;
-const SIGKILL: u32 = 9;
 /// Begins the ids of calls that are attached to a container's first process.
 const ATTACH: &str = "attach";
 /// How long a command may take to end after SIGHUP.
@@ -122,8 +121,7 @@ impl Execs {
         if !start.signal.is_empty() {
             let signal = warren_spec::signal(&start.signal);
             let signal = signal.ok_or_else(|| Error::BadSpec(format!("{:?} is not a signal", start.signal)))?;
-            // An empty id stands for the container's first process.
-            if !Execution::new(self.containerd.clone(), &start.container, "").signal(signal).await? {
+            if !Execution::first(self.containerd.clone(), &start.container).signal(signal).await? {
                 return Err(Error::BadSpec("the container does not run any more".to_owned()));
             }
             let _ = caller.send(Response::Started(v1::ExecStarted {})).await;
@@ -151,7 +149,7 @@ impl Execs {
         if start.attach {
             let attached = self.consoles.attach(&start.container, streams, start.terminal).await;
             let task = attached.ok_or_else(|| Error::BadSpec("the container has not started".to_owned()))?;
-            let process = Execution::new(self.containerd.clone(), &start.container, "");
+            let process = Execution::first(self.containerd.clone(), &start.container);
             return attach::relay(&process, task, stdin, [stdout, stderr], requests, caller).await;
         }
 
@@ -326,7 +324,7 @@ async fn end_abandoned(containerd: Containerd, directory: PathBuf) {
     match directory.file_name().and_then(|name| name.to_str()?.split_once('.')) {
         // Its worker deletes it.
         Some((container, id)) if id.starts_with(ATTACH) => {
-            let _ = Execution::new(containerd.clone(), container, "").signal(SIGKILL).await;
+            let _ = Execution::first(containerd.clone(), container).signal(SIGKILL).await;
         }
         Some((container, id)) => {
             let execution = Execution::new(containerd.clone(), container, id);

@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io,
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -43,6 +44,11 @@ pub fn mount_points() -> io::Result<Vec<PathBuf>> {
 /// Returns a mount point inside a directory, whose path has no link in it.
 pub fn mounted_in(directory: &Path) -> io::Result<Option<PathBuf>> {
     Ok(mount_points()?.into_iter().find(|point| point != directory && point.starts_with(directory)))
+}
+
+/// Returns the device that has a path, or would have it. Subvolumes of btrfs share a mount, but not a device.
+pub fn device_of(path: &Path) -> Option<u64> {
+    path.ancestors().find_map(|existing| Some(existing.metadata().ok()?.dev()))
 }
 
 /// Treats the removal of something that does not exist as successful.

@@ -133,10 +133,7 @@ pub(super) fn rules_generation() -> Option<u32> {
 pub(super) async fn list_rules() -> Result<Option<String>, Error> {
     // `-n` lists ports as numbers instead of names.
     let listed = Command::new("nft").args(["-n", "list", "table", "inet", TABLE]).kill_on_drop(true).output().await;
-    let listed = listed.map_err(|source| match source.kind() {
-        io::ErrorKind::NotFound => Error::NoNft,
-        _ => Error::Io { action: "running nft".to_owned(), source },
-    })?;
+    let listed = listed.map_err(cannot_run_nft)?;
     let printed = String::from_utf8_lossy(&listed.stderr);
     match listed.status.success() {
         true => Ok(Some(String::from_utf8_lossy(&listed.stdout).into_owned())),
@@ -163,21 +160,24 @@ pub(super) fn spawn_nft() -> io::Result<Child> {
 
 /// Has `nft` load these rules, and waits for it.
 pub(super) async fn feed_nft(nft: io::Result<Child>, rules: &str) -> Result<(), Error> {
-    let failed = |source: io::Error| match source.kind() {
-        io::ErrorKind::NotFound => Error::NoNft,
-        _ => Error::Io { action: "running nft".to_owned(), source },
-    };
-    let mut nft = nft.map_err(failed)?;
+    let mut nft = nft.map_err(cannot_run_nft)?;
     if let Some(mut stdin) = nft.stdin.take() {
         // If `nft` exits before it has read everything, its exit code is checked below.
         let _ = stdin.write_all(rules.as_bytes()).await;
     }
-    let output = nft.wait_with_output().await.map_err(failed)?;
+    let output = nft.wait_with_output().await.map_err(cannot_run_nft)?;
     if output.status.success() {
         return Ok(());
     }
     let printed = String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default().to_owned();
     Err(Error::Rules(printed))
+}
+
+fn cannot_run_nft(source: io::Error) -> Error {
+    match source.kind() {
+        io::ErrorKind::NotFound => Error::NoNft,
+        _ => Error::Io { action: "running nft".to_owned(), source },
+    }
 }
 
 /// Whether a path exists, mount point or not.

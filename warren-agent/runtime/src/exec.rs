@@ -9,11 +9,10 @@ use tokio_util::sync::CancellationToken;
 use warren_agent_host::cgroup::processes_with;
 use warren_proto::v1;
 
-use super::{Containerd, Error, users};
+use super::{Containerd, Error, SIGKILL, users};
 
 /// containerd's name for a process of an OCI runtime spec as JSON.
 const PROCESS_TYPE: &str = "types.containerd.io/opencontainers/runtime-spec/1/Process";
-const SIGKILL: u32 = 9;
 /// Environment variable that marks an additional process of a container and all processes that it starts.
 const MARK: &str = "WARREN_EXEC_ID";
 /// Timeout for the exit of a killed process.
@@ -63,6 +62,11 @@ impl Execution {
     /// Refers to a process that need not exist.
     pub fn new(containerd: Containerd, container: &str, id: &str) -> Self {
         Self { containerd, container: container.to_owned(), id: id.to_owned() }
+    }
+
+    /// Refers to a container's first process.
+    pub fn first(containerd: Containerd, container: &str) -> Self {
+        Self::new(containerd, container, "")
     }
 
     async fn add(&self, process: &Process, streams: &Streams) -> Result<(), Error> {

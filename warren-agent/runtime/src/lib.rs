@@ -49,6 +49,9 @@ use warren_image::json;
 /// Label of a container's record in containerd with the name of its service.
 pub const SERVICE_LABEL: &str = "warren.service";
 
+/// As containerd takes signals.
+pub const SIGKILL: u32 = 9;
+
 /// Errors of containerd, images and registries.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

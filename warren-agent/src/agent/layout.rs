@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt as _, path::Path};
 
 use super::{Error, Options};
-use crate::{tasks::Cache, volumes::resolved};
+use crate::{disk::device_of, tasks::Cache, volumes::resolved};
 
 /// In the data directory, so that a copy of that has the original's.
 const RECORD: &str = "layout.json";
@@ -78,8 +78,7 @@ fn real(path: &Path) -> String {
 
 /// Tells a directory from a copy at the same path, also if only its volumes or project files are on a new disk.
 fn identity(directory: &Path) -> String {
-    let device =
-        |part: &str| directory.join(part).ancestors().find_map(|path| Some(path.metadata().ok()?.dev())).unwrap_or(0);
+    let device = |part: &str| device_of(&directory.join(part)).unwrap_or(0);
     let inode = directory.metadata().map_or(0, |found| found.ino());
     format!("{} (inode {inode}, devices {:?})", real(directory), ["volumes/data", "files/kept"].map(device))
 }

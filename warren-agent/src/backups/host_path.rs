@@ -5,7 +5,7 @@ use std::{
     ffi::{OsStr, OsString},
     fs::{self, DirBuilder, File},
     io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
@@ -15,7 +15,7 @@ use warren_spec::Policy;
 
 use crate::{
     archive::{copy_attributes, pinned},
-    disk::{self, open_plainly},
+    disk::{self, device_of, open_plainly},
     volumes::{STAGING_PREFIX, create_directories, permitted},
 };
 
@@ -171,9 +171,4 @@ fn is_staging(name: &OsStr) -> bool {
 fn entries(directory: &Path) -> io::Result<Vec<OsString>> {
     let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name()));
     names.filter(|name| !name.as_ref().is_ok_and(|name| name == "lost+found")).collect()
-}
-
-/// Subvolumes of btrfs share a mount, but not a device.
-fn device_of(path: &Path) -> Option<u64> {
-    path.ancestors().find_map(|existing| Some(existing.metadata().ok()?.dev()))
 }

@@ -11,12 +11,11 @@ use crate::{
     agent::{self, Options},
     cgroup, disk, ingress, membership, network, node,
     probes::{self, Maps},
-    runtime::{self, Containerd, Images, kill_shim},
+    runtime::{self, Containerd, Images, SIGKILL, kill_shim},
     volumes,
 };
 
 const SIGTERM: u32 = 15;
-const SIGKILL: u32 = 9;
 /// How long containers may take to stop after each signal, and the runtime to delete them.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 

@@ -35,7 +35,7 @@ use crate::{
     lease::{self, Leases},
     logs::Logs,
     network::Network,
-    runtime::{AppArmor, Containerd, Images},
+    runtime::{AppArmor, Containerd, Images, SIGKILL},
     secrets::Secrets,
     volumes::Volumes,
 };
@@ -50,7 +50,6 @@ const PULL_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(500);
 /// How long an unhealthy container keeps running, so that all nodes remove its endpoint and pending requests finish.
 const DRAIN: Duration = Duration::from_secs(2);
-const SIGKILL: u32 = 9;
 const SIGTERM: u32 = 15;
 
 /// Labels of a container in containerd, with what is needed to stop it if nothing else is known about it.

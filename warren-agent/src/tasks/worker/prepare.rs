@@ -337,7 +337,7 @@ impl Worker {
         self.note_in_memory(|status| status.pid = pid);
         self.took(RuntimePhase::Create, created);
         if let Some(size) = terminal {
-            Execution::new(self.shared.containerd.clone(), &self.id, "").resize(&size).await.map_err(failed)?;
+            Execution::first(self.shared.containerd.clone(), &self.id).resize(&size).await.map_err(failed)?;
         }
         let began = Instant::now();
         let started = tokio::time::timeout(limit, self.shared.containerd.start_task(&self.id)).await;
