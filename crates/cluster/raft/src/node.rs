@@ -366,7 +366,7 @@ impl Node {
     /// Returns how long it may take from the failure of a leader until another one is elected, with one split vote.
     #[must_use]
     pub fn election_time(&self) -> Duration {
-        Duration::from_millis(self.raft.config().election_timeout_max) * 3
+        lease(&self.raft) * 3
     }
 
     /// Returns the current state of consensus.
@@ -623,9 +623,14 @@ async fn snapshot_when_full(raft: Raft, full: Arc<Notify>) {
     }
 }
 
+/// Returns for how long a follower that has heard its leader votes for nobody else.
+fn lease(raft: &Raft) -> Duration {
+    Duration::from_millis(raft.config().election_timeout_max)
+}
+
 /// Sends heartbeats between those of openraft, while this manager leads others and has its lease. Ends with consensus.
 async fn send_heartbeats(raft: Raft, interval: Duration) {
-    let lease = Duration::from_millis(raft.config().election_timeout_max);
+    let lease = lease(&raft);
     let has_followers = |metrics: &RaftMetrics<Config>| {
         metrics.state == ServerState::Leader
             && metrics.membership_config.nodes().nth(1).is_some()

@@ -8,13 +8,13 @@ use std::{
 use openraft::{ServerState, async_runtime::WatchReceiver as _, raft::TransferLeaderRequest};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Node;
+use super::{Node, lease};
 use crate::types::Vote;
 
 impl Node {
     /// Ends the lease of a leader that has missed a heartbeat and refuses connections. Returns when consensus stops.
     pub(super) async fn watch_for_leader_exit(self, heartbeat_interval: Duration) {
-        let lease = self.lease();
+        let lease = lease(&self.raft);
         let suspicious = heartbeat_interval * 3 / 2..lease;
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
             sleep(heartbeat_interval).await;
@@ -39,15 +39,11 @@ impl Node {
         let given_up = *self.given_up();
         self.led()
             .zip(given_up)
-            .is_some_and(|(heard_at, given_up)| heard_at > given_up && heard_at.elapsed() < self.lease())
+            .is_some_and(|(heard_at, given_up)| heard_at > given_up && heard_at.elapsed() < lease(&self.raft))
     }
 
     fn given_up(&self) -> MutexGuard<'_, Option<Instant>> {
         self.given_up.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lease(&self) -> Duration {
-        Duration::from_millis(self.raft.config().election_timeout_max)
     }
 
     /// On a follower, returns the vote, the id and the address of its leader.
