@@ -37,6 +37,12 @@ impl Project {
         self.section("services")
     }
 
+    /// Returns a service, active or not.
+    #[must_use]
+    pub fn declared(&self, service: &str) -> Option<&Node> {
+        self.root.at(&["services", service]).or_else(|| self.disabled.get(service))
+    }
+
     /// Returns the objects below a top-level key such as `volumes`, sorted by name.
     pub fn section<'a>(&'a self, key: &str) -> impl Iterator<Item = (&'a str, &'a Node)> + use<'a> {
         self.root.entries_of(key)

@@ -195,7 +195,7 @@ impl DeployedObject {
 
 /// Returns whether a project has a service, active or not.
 pub(super) fn declares(project: &Project, service: &str) -> bool {
-    project.root.at(&["services", service]).is_some() || project.disabled.contains_key(service)
+    project.declared(service).is_some()
 }
 
 /// Returns whether an object is a service or a job.

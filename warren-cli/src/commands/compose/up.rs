@@ -162,7 +162,7 @@ impl Arguments {
     fn add_facts(&self, pipeline: &mut Pipeline<'_>) -> Result<(), Error> {
         let Pipeline { project, facts, deployed, .. } = pipeline;
         for (name, replicas) in &self.scale {
-            let service = project.root.at(&["services", name]).or(project.disabled.get(name));
+            let service = project.declared(name);
             let service = service.ok_or_else(|| Error::Usage(format!("--scale: there is no service {name:?}")))?;
             if service.get("deploy").and_then(|deploy| deploy.str_of("mode")) == Some("global") {
                 return Err(Error::Usage(format!("--scale: {name} is global: it has one container on every node")));

@@ -11,6 +11,7 @@ use crate::{
     error::Error,
     objects::{container, follower::retry_while_unavailable, job},
     output,
+    signals::INTERRUPTED,
     views::logs,
 };
 
@@ -22,7 +23,6 @@ Exit codes, if the run has none of its own:
   130  it was stopped, for example by Ctrl-C";
 const DEADLINE_EXCEEDED: u8 = 124;
 const NO_RESULT: u8 = 125;
-const STOPPED: u8 = 130;
 
 /// Interval between requests while there is no output to wait for.
 const POLL: Duration = Duration::from_millis(100);
@@ -39,7 +39,7 @@ pub(super) async fn run(client: &ClientArguments, job: &v1::Job, number: u32) ->
             patiently(async || job::stop(client, &job.id, number).await).await?;
             std::future::pending().await
         };
-        tokio::select! { failed = stop => failed, () = signalled() => Ok((STOPPED, "it may still be running".to_owned())) }
+        tokio::select! { failed = stop => failed, () = signalled() => Ok((INTERRUPTED, "it may still be running".to_owned())) }
     };
     let ended: Result<_, Error> = tokio::select! {
         run = follow(client, job, number) => run.map(|run| (exit_code(&run), run.message)),
@@ -57,7 +57,7 @@ pub(super) async fn run(client: &ClientArguments, job: &v1::Job, number: u32) ->
 fn exit_code(run: &v1::JobRun) -> u8 {
     match run.state() {
         JobRunState::Succeeded => 0,
-        JobRunState::Stopped => STOPPED,
+        JobRunState::Stopped => INTERRUPTED,
         _ if run.deadline_exceeded => DEADLINE_EXCEEDED,
         // A container that is stopped as unhealthy may exit with 0.
         _ => run.exit_code.and_then(|code| u8::try_from(code).ok()).filter(|code| *code != 0).unwrap_or(NO_RESULT),
