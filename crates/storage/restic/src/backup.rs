@@ -57,11 +57,7 @@ pub struct Summary {
 impl Repository {
     /// Starts a backup, and returns when restic is about to read the files.
     pub async fn prepare_backup(&self, options: &BackupOptions<'_>) -> Result<PendingBackup, Error> {
-        match self.try_prepare_backup(options).await {
-            Err(Error::Locked(_)) => self.remove_stale_locks().await?,
-            outcome => return outcome,
-        }
-        self.try_prepare_backup(options).await
+        self.despite_stale_locks(|| self.try_prepare_backup(options)).await
     }
 
     async fn try_prepare_backup(&self, options: &BackupOptions<'_>) -> Result<PendingBackup, Error> {

@@ -166,9 +166,17 @@ impl Repository {
         }
     }
 
-    /// Removes the locks that are 30 minutes old, or whose process on this machine has ended.
-    pub(crate) async fn remove_stale_locks(&self) -> Result<(), Error> {
-        self.run_once(&["unlock"], OPENING, None).await.map(drop)
+    /// If an attempt meets a lock, repeats it without those that are 30 minutes old, or whose process on this machine has
+    /// ended.
+    pub(crate) async fn despite_stale_locks<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        match attempt().await {
+            Err(Error::Locked(_)) => self.run_once(&["unlock"], OPENING, None).await?,
+            outcome => return outcome,
+        };
+        attempt().await
     }
 
     /// Returns restic's major and minor version.
@@ -179,11 +187,7 @@ impl Repository {
     }
 
     async fn run(&self, arguments: &[&str], patience: Duration) -> Result<Vec<u8>, Error> {
-        match self.run_once(arguments, patience, None).await {
-            Err(Error::Locked(_)) => self.remove_stale_locks().await?,
-            outcome => return outcome,
-        }
-        self.run_once(arguments, patience, None).await
+        self.despite_stale_locks(|| self.run_once(arguments, patience, None)).await
     }
 
     async fn run_once(
