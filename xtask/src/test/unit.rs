@@ -16,10 +16,10 @@ pub(super) fn packages() -> Result<Vec<Value>> {
     Ok(serde_json::from_value(serde_json::from_str::<Value>(&metadata)?["packages"].take())?)
 }
 
-/// Returns cargo's arguments for the tests of a crate, whose name may lack `warren-`.
+/// Returns cargo's arguments for the tests of a crate, whose name may lack `warren-`, and that of its daemon.
 pub(super) fn select(wanted: &str) -> Result<Vec<String>> {
     let packages = packages()?;
-    let package = packages.iter().find(|package| short(name(package)) == short(wanted)).with_context(|| {
+    let package = packages.iter().find(|package| is_called(package, wanted)).with_context(|| {
         let mut names: Vec<_> = packages.iter().map(|package| short(name(package))).collect();
         names.sort_unstable();
         format!("there is no crate {wanted}: choose from {}", names.join(", "))
@@ -41,6 +41,12 @@ pub(super) fn select(wanted: &str) -> Result<Vec<String>> {
 
 fn name(item: &Value) -> &str {
     item["name"].as_str().unwrap_or_default()
+}
+
+fn is_called(package: &Value, wanted: &str) -> bool {
+    ["", "warren-", "warren-agent-", "warren-manager-"]
+        .iter()
+        .any(|prefix| name(package) == format!("{prefix}{wanted}"))
 }
 
 fn short(name: &str) -> &str {
@@ -71,6 +77,7 @@ mod tests {
     #[test]
     fn a_crate_is_selected_with_its_own_targets() {
         assert_eq!(select("manager").expect("a crate")[..3], ["--lib", "--test=manager", "--package=warren-manager"]);
+        assert_eq!(select("planner").expect("a crate")[..2], ["--lib", "--package=warren-manager-planner"]);
         assert_eq!(select("warren-cli").expect("a crate")[..2], ["--bin=warren", "--package=warren-cli"]);
         assert_eq!(select("tests").expect_err("only end-to-end tests").to_string(), "tests has no unit tests");
         assert!(select("manger").expect_err("a typo").to_string().contains(" manager, "));
