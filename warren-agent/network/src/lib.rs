@@ -5,6 +5,9 @@
 //! permanent neighbour entry sends all of its traffic to the node, and the node has a route to the container. There is
 //! no bridge, no ARP, and no forwarding state outside the kernel: the services and nodes of the directory are
 //! rendered as one nftables table and the overlay's routes, and both can be rebuilt from them at any time.
+//!
+//! `reconcile` keeps the kernel in line with the [`directory`]. `ping` finds silent peers (ADR 29), `firewall` lives
+//! beside other firewalls (ADR 55), and `isolation` keeps stacks apart (ADR 38).
 
 mod answers;
 mod attach;

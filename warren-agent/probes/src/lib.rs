@@ -3,6 +3,26 @@
 //! Programs, their attachments and their maps are pinned, so they outlive the agent: a restarted agent opens the pins
 //! and continues with the counts in the kernel. Programs are replaced only if they or their configuration have changed.
 //! The maps stay, unless their layout has changed: then their counts are copied.
+//!
+//! Each probe declares its programs, maps and series in its own module, and `catalog` lists them.
+//!
+//! - Durations, exits and queries are recorded per *group*: a service, or a workload of another engine. While a
+//!   container's workload is not known, its durations and exit wait in a map until the agent adds them to its group;
+//!   all else counts for a provisional group, which becomes an alias of the workload and is merged into it after the
+//!   container has ended.
+//! - DNS queries are also tallied by name. Each second, the agent judges the tallies against the workload's search
+//!   list, and adds them once to a pinned ledger.
+//! - `pinned_maps!` lists each map once, with how it is copied, merged and cleaned up. A cgroup's link gets a new
+//!   program atomically; the programs of tracepoints hand over through the map `ON_DUTY`.
+//! - Field offsets of kernel structures come from the running kernel's BTF, and are written to the programs' read-only
+//!   data before loading.
+//! - Maps, programs and attachments are pinned under `<pin dir>/<hash of the layouts>`. An agent reuses them if
+//!   programs and configuration are the same; otherwise it replaces the programs and keeps the maps. If the layouts
+//!   differ, it creates new maps in `<hash>-new`, adds the existing counts, and renames that directory. Each such
+//!   migration increases a generation number that is stored with the maps: if several layouts exist, the one with the
+//!   highest has the valid counts.
+//! - With `warren-agent run`, only registered containers are counted, and the DNS and TCP programs are attached to the
+//!   containers' parent cgroup. In observe mode, everything is counted, and they are attached to the root cgroup.
 
 mod answers;
 mod attempts;

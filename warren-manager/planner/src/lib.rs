@@ -1,5 +1,9 @@
 //! Decides which containers there should be and on which nodes. The decisions are pure functions; a control loop
 //! applies them.
+//!
+//! [`reconciler`] has `updater` move a service's deployment (ADR 39) and `slots` replace its containers, or [`jobs`]
+//! plan a job's runs (ADR 42). [`verdict`] compares revisions (ADR 40). [`scheduler`] places containers, with one
+//! writer of a volume after another (ADR 48), and rebalances them (ADR 31).
 
 pub mod dependencies;
 pub mod drain;

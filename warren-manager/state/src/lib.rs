@@ -3,6 +3,9 @@
 //! A pure function of the log: no clock, no randomness, no side effects. Transactions carry ids and times. The tables
 //! are persistent maps, so cloning the whole state is cheap: readers and planners work on clones while newer
 //! transactions are applied.
+//!
+//! Each kind of object has a [`Table`], and its rules in its own file. Names are qualified by their stack (ADR 37).
+//! Containers refer to revisions of services (ADR 21), to which a rollback returns (ADR 41).
 
 mod backups;
 mod certificate_owner;
