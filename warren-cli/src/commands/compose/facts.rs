@@ -110,6 +110,11 @@ pub(super) async fn inspect(
     try_join_all(images.into_iter().map(inspect)).await
 }
 
+/// Returns the name of the secret for a service's registry; empty if it has none.
+pub(super) fn registry_secret(service: &warren_compose_file::Node) -> &str {
+    service.get("x-warren").and_then(|own| own.str_of("registry_secret")).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,7 +3,11 @@
 use clap::Args;
 use warren_compose::PULLED_LABEL;
 
-use super::{deployed::Deployed, facts, project::ProjectArguments};
+use super::{
+    deployed::Deployed,
+    facts::{self, registry_secret},
+    project::ProjectArguments,
+};
 use crate::{
     client::ClientArguments,
     compat::docker_defaults,
@@ -97,7 +101,7 @@ pub(super) async fn pull(
         if running.is_none() && !needs.images.contains_key(image) {
             continue;
         }
-        let secret = definition.get("x-warren").and_then(|own| own.str_of("registry_secret")).unwrap_or_default();
+        let secret = registry_secret(definition);
         match look_up(client, image, secret, running.map(|known| known.name.name.as_str())).await {
             Ok(_) if options.quiet => {}
             Ok(outcome) => eprintln!("{}", printable(&format!("{name}: {image} {outcome}"))),

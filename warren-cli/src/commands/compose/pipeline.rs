@@ -12,7 +12,7 @@ use warren_proto::v1::{self, object::Spec};
 
 use super::{
     deployed::{Deployed, ORPHAN},
-    facts,
+    facts::{self, registry_secret},
     request::{ProjectRequest, Scope},
 };
 use crate::{
@@ -140,8 +140,8 @@ impl<'a> Pipeline<'a> {
                 ImageChoice::Build => _ = self.to_build.insert(repository, build),
                 ImageChoice::BuiltAhead => _ = self.built_ahead.insert(repository, build),
                 ImageChoice::Existing(image) => {
-                    let secret = self.project.root.at(&["services", &build.service, "x-warren", "registry_secret"]);
-                    images.insert(image.clone(), secret.and_then(|it| it.as_str()).unwrap_or_default().to_owned());
+                    let secret = self.project.declared(&build.service).map(registry_secret);
+                    images.insert(image.clone(), secret.unwrap_or_default().to_owned());
                     self.facts.builds.insert(repository, image);
                 }
                 ImageChoice::Missing(why) => {
