@@ -326,7 +326,10 @@ impl BackupRun {
         let before = std::mem::replace(&mut self.record.error, "it was not verified".to_owned());
         self.record.error = match self.repository.check_structure().await {
             Ok(()) => before,
-            Err(error) => format!("the repository may be damaged, and this backup with it: {error}"),
+            Err(error) => format!(
+                "the repository may be damaged, and this backup with it: {error}; \
+                 if `restic rebuild-index` and two more backups do not help, enable a new repository"
+            ),
         };
     }
 

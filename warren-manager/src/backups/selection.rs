@@ -239,6 +239,12 @@ impl<'a> Chooser<'a> {
         if source.backup.foreign {
             self.warn(format!("the backup of {label} is of another cluster, {}", source.backup.cluster_id));
         }
+        let v1::Backup { id, error, .. } = source.backup.as_ref();
+        let failure =
+            format!("backup {id} has failed: {error}; if it cannot be read, name an earlier one with --backup");
+        if !error.is_empty() && !self.choice.warnings.contains(&failure) {
+            self.warn(failure);
+        }
     }
 
     fn add_lost(&mut self, volumes: &[&Arc<Volume>]) -> Result<(), Error> {

@@ -144,6 +144,10 @@ impl Chooser<'_> {
         let former = former.unwrap_or(SavedMount { mount, ..saved });
         let keeps_newer =
             self.keeps_newer_if_unfinished(&former).unwrap_or(self.is_lost(&former) || !self.request.force);
+        // The CLI of a7b61abe lists only volumes, but shows warnings.
+        if !keeps_newer && self.request.volumes.is_empty() {
+            self.warn(format!("the files of mount {name} are replaced too; --volume restores less"));
+        }
         self.choice.mounts.push(ChosenMount { stack: stack.clone(), former, source, keeps_newer });
     }
 

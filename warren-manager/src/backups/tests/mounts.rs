@@ -84,3 +84,14 @@ fn days_of_a_substitutes_work_are_undone_only_by_name() {
         );
     }
 }
+
+#[test]
+fn a_restore_warns_of_a_failed_backup_and_of_the_mounts_that_it_replaces() {
+    let mut state = backed_up(&[&["b"]]);
+    state.put_backup(&v1::Backup { error: "damaged".to_owned(), ..v1::Backup::clone(&state.catalogue().backups[0]) });
+    let forced = v1::RestoreBackupRequest { stack: "default".to_owned(), force: true, ..Default::default() };
+    let choice = selection::choose(&state, &forced, &["a".into(), "b".into()].into()).expect("a choice");
+    let warnings = choice.warnings.concat();
+    assert_eq!(warnings.matches("backup 0 has failed: damaged").count(), 1, "{warnings}");
+    assert!(warnings.contains("the files of mount default:/srv@b"), "{warnings}");
+}
