@@ -636,14 +636,26 @@ mod tests {
         assert_eq!(all, ["spec.name", "spec.container.image", "spec.constraints[0]"]);
     }
 
+    fn web(mut fields: serde_json::Value) -> v1::ServiceSpec {
+        fields["name"] = "web".into();
+        fields["container"]["image"] = "nginx".into();
+        serde_json::from_str(&fields.to_string()).expect("a spec")
+    }
+
+    /// The state's tests of defaults and of the frozen layout rely on this.
+    #[test]
+    fn validation_only_adds_the_defaults() {
+        let stated = serde_json::json!({"restart": {"delay": "1s"}, "lostAfter": "0s", "updateConfig": {}});
+        for spec in [fixtures::full_spec(), stated, serde_json::json!({})].map(web) {
+            let expected: ServiceSpec = with_defaults(spec.clone()).try_into().expect("valid");
+            assert_eq!(service_spec(Some(spec), &Policy::default()).expect("valid"), expected);
+        }
+    }
+
     /// In hashicorp/nomad#6459, the change of a nested field left the containers as they were.
     #[test]
     fn no_change_is_overlooked_or_lost_in_the_log() {
-        let mut full = fixtures::full_spec();
-        full["name"] = "web".into();
-        full["container"]["image"] = "nginx".into();
-        let full = serde_json::from_str(&full.to_string()).expect("a spec");
-        let old = service_spec(Some(full), &Policy::default()).expect("valid").to_proto();
+        let old = service_spec(Some(web(fixtures::full_spec())), &Policy::default()).expect("valid").to_proto();
         warren_fuzz::fuzz(&[old.encode_to_vec().as_slice()], |bytes| {
             let Ok(new) = v1::ServiceSpec::decode(bytes) else { return };
             assert_eq!(fields::changes(&old, &new).is_empty(), old == new);

@@ -72,7 +72,9 @@ fn no_imports_form_a_circle() {
 /// Checks that no module of a program uses one that is listed above it in the table in its first source file.
 #[test]
 fn modules_use_only_modules_below_them() {
-    for (program, root) in [("warren-manager", "lib.rs"), ("warren-agent", "lib.rs"), ("warren-cli", "main.rs")] {
+    // Each with fewer imports than it has, to notice if they are not found.
+    let programs = [("warren-manager", "lib.rs", 200), ("warren-agent", "lib.rs", 150), ("warren-cli", "main.rs", 200)];
+    for (program, root, least) in programs {
         let root = workspace().join(program).join("src").join(root);
         let list = fs::read_to_string(&root).expect("readable");
         let rows =
@@ -89,7 +91,8 @@ fn modules_use_only_modules_below_them() {
         let mut uses = uses(&root);
         // The CLI's `released` is a test, and may use everything.
         uses.retain(|module, _| module.split("::").nth(1) != Some("released"));
-        assert!(uses.values().flatten().count() > 100, "the files of {program} are not read right");
+        let found = uses.values().flatten().count();
+        assert!(found > least, "only {found} imports of {program} are found");
         for (module, used) in &uses {
             let own = level(module);
             let above = used.iter().find(|used| level(used) < own);
