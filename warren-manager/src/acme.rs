@@ -489,7 +489,7 @@ impl Issuer {
         };
         let secret = secret.map_err(|error| error.to_string())?;
         let changes = vec![Change::PutSecret { secret: Box::new(secret), expected: Expected::Any }];
-        let stored = self.admission.store.transact(&Transaction { changes, ..Transaction::default() }).await;
+        let stored = self.admission.store.commit(changes).await;
         stored.map(drop).map_err(|error| error.to_string())
     }
 }

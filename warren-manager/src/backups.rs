@@ -42,7 +42,7 @@ use crate::{
     control::{liveness::Liveness, schedule::Schedule, verdict::Verdicts},
     data::repository::CACHE,
     error::{Error, status},
-    state::{Actor, BackupChange, BackupSetup, Change, MountStage, State, Transaction},
+    state::{Actor, BackupChange, BackupSetup, Change, MountStage, State},
     store::Store,
     transfers::Transfers,
     trust::{backup_keys::BackupKeys, vault::Vault},
@@ -194,12 +194,6 @@ impl Backups {
             closures.push((known.id.clone(), BackupChange::RecordRestore(Box::new(restore))));
         }
         closures
-    }
-
-    /// Commits changes in the name of the current caller.
-    async fn commit(&self, changes: Vec<Change>) -> Result<(), Error> {
-        self.context.store.transact(&Transaction { changes, ..Transaction::default() }).await?;
-        Ok(())
     }
 
     fn running(&self) -> MutexGuard<'_, BTreeMap<String, CancellationToken>> {

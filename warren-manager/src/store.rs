@@ -113,6 +113,11 @@ impl Store {
         self.view.clone()
     }
 
+    /// Commits changes in the name of the current caller.
+    pub(crate) async fn commit(&self, changes: Vec<Change>) -> Result<u64, Error> {
+        self.transact(&Transaction { changes, ..Transaction::default() }).await
+    }
+
     /// Commits changes in the name of an actor whose call may have ended, and returns the new revision.
     pub(crate) async fn transact_as(&self, actor: Actor, changes: Vec<Change>) -> Result<u64, Error> {
         let origin = Some(Origin { actor, at: self.now() });

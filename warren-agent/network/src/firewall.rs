@@ -7,7 +7,6 @@ mod firewalld;
 mod foreign;
 mod iptables;
 mod proof;
-mod tool;
 
 use std::{collections::BTreeSet, time::Duration};
 

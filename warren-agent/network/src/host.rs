@@ -5,7 +5,6 @@ use std::{
     fs, io,
     net::IpAddr,
     path::{Path, PathBuf},
-    process::Stdio,
 };
 
 use netlink_packet_netfilter::{
@@ -16,12 +15,10 @@ use rtnetlink::{
     packet_core::{NLM_F_ACK, NLM_F_REQUEST},
     sys::protocols::NETLINK_NETFILTER,
 };
-use tokio::{
-    io::AsyncWriteExt as _,
-    process::{Child, Command},
-};
+use tokio::process::Child;
 
 use super::{CONTAINER_LINKS, Error, exchange, table::TABLE};
+use crate::tool;
 
 fn write(path: &str, value: &str) -> Result<(), Error> {
     // Skip unchanged values: on a read-only `/proc/sys`, writing them would fail needlessly.
@@ -132,13 +129,11 @@ pub(super) fn rules_generation() -> Option<u32> {
 /// When `nft` fails for another reason: the rules may be there.
 pub(super) async fn list_rules() -> Result<Option<String>, Error> {
     // `-n` lists ports as numbers instead of names.
-    let listed = Command::new("nft").args(["-n", "list", "table", "inet", TABLE]).kill_on_drop(true).output().await;
-    let listed = listed.map_err(cannot_run_nft)?;
-    let printed = String::from_utf8_lossy(&listed.stderr);
-    match listed.status.success() {
-        true => Ok(Some(String::from_utf8_lossy(&listed.stdout).into_owned())),
-        false if printed.contains("No such file or directory") => Ok(None),
-        false => Err(Error::Rules(printed.lines().next().unwrap_or("nft has crashed").to_owned())),
+    let nft = tool::spawn("nft", &["-n", "list", "table", "inet", TABLE]).map_err(cannot_run_nft)?;
+    match tool::feed(nft, "").await.map_err(|error| error.to_string()) {
+        Ok(rules) => Ok(Some(rules)),
+        Err(why) if why.contains("No such file or directory") => Ok(None),
+        Err(why) => Err(Error::Rules(why)),
     }
 }
 
@@ -149,28 +144,12 @@ pub(super) async fn load_rules(rules: &str) -> Result<(), Error> {
 
 /// Starts `nft` in this thread's network namespace, for [`feed_nft`].
 pub(super) fn spawn_nft() -> io::Result<Child> {
-    Command::new("nft")
-        .args(["-f", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
+    tool::spawn("nft", &["-f", "-"])
 }
 
 /// Has `nft` load these rules, and waits for it.
 pub(super) async fn feed_nft(nft: io::Result<Child>, rules: &str) -> Result<(), Error> {
-    let mut nft = nft.map_err(cannot_run_nft)?;
-    if let Some(mut stdin) = nft.stdin.take() {
-        // If `nft` exits before it has read everything, its exit code is checked below.
-        let _ = stdin.write_all(rules.as_bytes()).await;
-    }
-    let output = nft.wait_with_output().await.map_err(cannot_run_nft)?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let printed = String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default().to_owned();
-    Err(Error::Rules(printed))
+    tool::feed(nft.map_err(cannot_run_nft)?, rules).await.map(drop).map_err(|error| Error::Rules(error.to_string()))
 }
 
 fn cannot_run_nft(source: io::Error) -> Error {

@@ -37,6 +37,7 @@ mod ruleset;
 mod silence;
 mod sockets;
 mod table;
+mod tool;
 pub mod wireguard;
 
 pub use attach::{Attachment, KeptContainer};

@@ -21,7 +21,7 @@ use crate::{
     ids::{NodeId, OperatorId},
     messages::convert,
     problems,
-    state::{Change, JoinToken, RotationPhase, State, TokenRole, Transaction},
+    state::{Change, JoinToken, RotationPhase, State, TokenRole},
     store, telemetry,
 };
 
@@ -77,7 +77,7 @@ fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
 
 impl ClusterApi {
     async fn change(&self, changes: Vec<Change>) -> Result<(), store::Error> {
-        self.0.store.transact(&Transaction { changes, ..Transaction::default() }).await.map(drop)
+        self.0.store.commit(changes).await.map(drop)
     }
 }
 

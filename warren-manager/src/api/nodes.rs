@@ -17,7 +17,7 @@ use crate::{
         convert,
         validate::{self, Invalid},
     },
-    state::{Availability, Change, Constraint, Node, NodeAttribute, State, Transaction},
+    state::{Availability, Change, Constraint, Node, NodeAttribute, State},
 };
 
 #[derive(Clone, Debug)]
@@ -139,7 +139,7 @@ impl Nodes {
                 agent_schema: None,
             };
             let changes = vec![Change::PutNode(Box::new(node))];
-            self.context.store.transact(&Transaction { changes, ..Transaction::default() }).await?;
+            self.context.store.commit(changes).await?;
         }
         let state = self.context.store.view();
         let node = state.node(&id).ok_or(Error::NotFound { kind: "node", name: id.to_string() })?;
@@ -169,7 +169,7 @@ impl Nodes {
         // An update without a change does not add a log entry.
         if availability.is_some_and(|wanted| wanted != node.availability) || !labels.iter().all(is_set) {
             let changes = vec![Change::SetNode { id: node.id.clone(), availability, labels }];
-            self.context.store.transact(&Transaction { changes, ..Transaction::default() }).await?;
+            self.context.store.commit(changes).await?;
         }
         let state = self.context.store.view();
         let node = state.node(&node.id).ok_or(Error::NotFound { kind: "node", name: request.node })?;

@@ -75,6 +75,6 @@ async fn abandon(backups: &Backups, state: &State, scope: &Scope, force: bool) -
     changes.extend(
         mounts.iter().map(|restore| Change::Backup(BackupChange::Mounts(MountChange::Abandon(restore.mount.key())))),
     );
-    backups.commit(changes).await?;
+    backups.context.store.commit(changes).await.map_err(status)?;
     Ok(names)
 }

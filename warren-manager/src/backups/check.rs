@@ -50,7 +50,7 @@ pub(crate) async fn run(backups: &Backups, percent: u32) -> Result<v1::BackupChe
         return Ok(check);
     }
     let changes = [BackupChange::Forget(expired), BackupChange::RecordCheck(check.clone())];
-    backups.commit(changes.map(Change::Backup).into()).await?;
+    backups.context.store.commit(changes.map(Change::Backup).into()).await.map_err(status)?;
     Ok(check)
 }
 

@@ -74,7 +74,7 @@ pub(crate) async fn run(backups: &Backups, request: v1::EnableBackupsRequest) ->
         }
     }
     changes.push(BackupChange::Enable(Box::new(setup)));
-    backups.commit(changes.into_iter().map(Change::Backup).collect()).await?;
+    backups.context.store.commit(changes.into_iter().map(Change::Backup).collect()).await?;
 
     if state.cluster().is_some_and(|cluster| cluster.lock.is_some()) {
         warnings.push("autolock is on: keep the unlock key too, since a restore of the cluster needs it".to_owned());

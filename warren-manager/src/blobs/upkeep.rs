@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io, time::Duration};
 use tokio::time::Instant;
 
 use super::{MAX_DIGESTS, error::BlobError, replication::BlobStore};
-use crate::state::{Change, Digest, ImageChange, State, Transaction};
+use crate::state::{Change, Digest, ImageChange, State};
 
 /// How often a copy that nobody reads is verified.
 const SCRUB_AFTER: Duration = Duration::from_secs(24 * 3600);
@@ -76,7 +76,7 @@ impl Upkeep {
             return;
         }
         let changes = vec![Change::Image(ImageChange::Expire { digests, seen: self.state.revision() })];
-        if let Err(error) = store.transact(&Transaction { changes, ..Transaction::default() }).await {
+        if let Err(error) = store.commit(changes).await {
             tracing::debug!(%error, "could not remove unused images; retrying");
         }
     }

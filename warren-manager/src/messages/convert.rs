@@ -233,31 +233,9 @@ fn wire_timing(timing: Timing) -> v1::Timing {
 /// clients.
 const MAX_WORDS: usize = 1024;
 
-/// The causes that the errors with [`v1::ExecFailed::PROGRAM_QUOTES`] state. The text around them may repeat the name.
-const EXEC_CAUSES: [&str; 6] = [
-    "executable file not found in $PATH",
-    "not found in $PATH",
-    "not found",
-    "no such file or directory",
-    "permission denied",
-    "is a directory",
-];
-
-/// Removes the arguments from a runtime's error about a program whose name is a whole command line. They may contain a
-/// password, and viewers read the error in statuses and events.
-fn without_arguments(words: String) -> String {
-    let shortened = v1::ExecFailed::PROGRAM_QUOTES.iter().find_map(|(open, close)| {
-        let (before, rest) = words.split_once(open)?;
-        let (program, _) = rest.split(close).next()?.split_once([' ', '=', '\\', '\t', '\n'])?;
-        let cause = EXEC_CAUSES.into_iter().find(|cause| rest.contains(cause)).unwrap_or("cannot be executed");
-        Some(format!("{before}{open}{program} ...{close}{cause}"))
-    });
-    shortened.unwrap_or(words)
-}
-
 /// Truncates an agent's message.
 fn beginning(words: String) -> String {
-    let mut words = without_arguments(words);
+    let mut words = v1::ExecFailed::without_arguments(words);
     if words.len() > MAX_WORDS {
         words.truncate(words.floor_char_boundary(MAX_WORDS));
         words.push('\u{2026}');

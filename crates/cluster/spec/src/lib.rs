@@ -28,7 +28,7 @@ pub use extra_host::{ExtraHost, InvalidExtraHost};
 pub use image::{ImageName, InvalidImageName, Reference, is_digest};
 pub use lease::{LEASE, LEASES, lease};
 pub use name::{is_alias, is_network_name, short_id, slot};
-pub use path::{absolute, inside, normalize};
+pub use path::{absolute, from_root, inside, normalize};
 pub use policy::{DEFAULT_CAPABILITIES, NotAllowed, Policy};
 pub use repository::repository_variables;
 pub use secret::secret_name;

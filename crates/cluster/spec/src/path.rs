@@ -2,6 +2,12 @@
 
 use std::path::{Component, Path, PathBuf};
 
+/// Returns the normal form of a path in a container or an image, where a relative one begins at the root.
+#[must_use]
+pub fn from_root(path: impl AsRef<Path>) -> PathBuf {
+    normalize(&Path::new("/").join(path))
+}
+
 /// Removes `.`, `..` and repeated or trailing slashes. A relative path keeps the `..` that lead out of it.
 #[must_use]
 pub fn normalize(path: &Path) -> PathBuf {

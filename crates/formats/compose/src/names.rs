@@ -69,7 +69,7 @@ fn slug(name: &str) -> String {
 
 /// Makes a path absolute, without `.`, `..` and repeated or trailing slashes.
 pub(crate) fn clean_path(path: &str) -> String {
-    warren_spec::normalize(&Path::new("/").join(path)).display().to_string()
+    warren_spec::from_root(path).display().to_string()
 }
 
 /// Whether one of two clean paths is, or contains, the other.

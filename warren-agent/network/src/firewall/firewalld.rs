@@ -1,8 +1,7 @@
 //! Puts Warren's links into firewalld's zone `trusted`. Only the runtime configuration changes: a zone of Warren's own
 //! would need a reload, which discards the runtime settings of others.
 
-use super::tool;
-use crate::{CONTAINER_LINKS, overlay::VXLAN_LINK};
+use crate::{CONTAINER_LINKS, overlay::VXLAN_LINK, tool};
 
 const PROGRAM: &str = "firewall-cmd";
 const ZONE: &str = "--zone=trusted";

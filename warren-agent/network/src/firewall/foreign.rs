@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 pub(super) use self::ports::PortRule;
 use self::rules::{RuleTable, RuleVerdict};
-use super::{iptables::Iptables, proof::OpenPort, tool};
-use crate::{resets, table};
+use super::{iptables::Iptables, proof::OpenPort};
+use crate::{resets, table, tool};
 
 /// The tables that are not Warren's, by name.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -4,8 +4,9 @@ mod plan;
 
 use std::{fs, io};
 
+use crate::tool;
+
 pub(super) use self::plan::{HostServices, PORTS as PUBLISHED_PORTS, words};
-use super::tool;
 
 /// One of the four tables `filter` that a kernel can have.
 #[derive(Debug)]

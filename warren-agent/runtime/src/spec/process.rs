@@ -1,9 +1,6 @@
 //! Builds the process of a container's OCI spec: command line, environment, capabilities and limits.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    path::Path,
-};
+use std::collections::{BTreeSet, HashMap};
 
 use oci_spec::{
     image::Config as ImageConfig,
@@ -84,7 +81,7 @@ pub(super) fn build(image: &ImageConfig, options: &ContainerOptions, identity: &
 fn working_dir(image: &ImageConfig, spec: &v1::ContainerSpec) -> Result<String, Error> {
     let of_image = image.working_dir().clone().filter(|directory| !directory.is_empty());
     let configured = if spec.working_dir.is_empty() { of_image.unwrap_or_default() } else { spec.working_dir.clone() };
-    let path = warren_spec::normalize(&Path::new("/").join(&configured)).display().to_string();
+    let path = warren_spec::from_root(&configured).display().to_string();
     if warren_spec::inside(&path, "/proc") {
         return Err(Error::BadSpec(format!("working directory {configured}: must not be in /proc")));
     }

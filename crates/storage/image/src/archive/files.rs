@@ -173,7 +173,7 @@ fn has_room(file: &File, bytes: u64) -> bool {
 
 /// Resolves `.` and `..` in a path, relative to the archive's root.
 fn normalized(path: &Path) -> PathBuf {
-    warren_spec::normalize(&Path::new("/").join(path)).iter().skip(1).collect()
+    warren_spec::from_root(path).iter().skip(1).collect()
 }
 
 /// Whether four bytes begin a zstd frame: one with data, or a skippable one, as from pzstd (RFC 8878, section 3.1).
