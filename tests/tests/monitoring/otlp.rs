@@ -313,14 +313,21 @@ fn guard(world: &World, [grpc, http]: [u16; 2], [tls_grpc, tls_http]: [u16; 2]) 
 }
 
 #[test]
-fn unsupported_opentelemetry_variables_are_rejected() {
-    let world = World::empty("otlp-variables");
-    for (name, value) in [("OTEL_PROPAGATORS", "b3"), ("OTEL_EXPORTER_OTLP_INSECURE", "yes")] {
-        let mut manager = world.manager_command();
-        manager.args(["--otlp-endpoint", "http://127.0.0.1:9"]).env(name, value);
-        let refused = World::run(&mut manager).failed(2);
-        assert!(refused.contains(&format!("{name}={value}: supported are ")), "{refused}");
+fn variables_that_are_meant_for_any_sdk_do_not_stop_the_export() {
+    let mut world = World::empty("otlp-variables");
+    let collector = Backend::start(());
+    let mut manager = world.manager_command();
+    manager.args(["--otlp-endpoint", &format!("{}/v1/metrics", collector.url)]).envs([
+        ("OTEL_PROPAGATORS", "b3"),
+        ("OTEL_EXPORTER_OTLP_TIMEOUT", "0"),
+        ("OTEL_BLRP_MAX_QUEUE_SIZE", "0"),
+    ]);
+    world.start_manager_as(manager);
+    for path in ["/v1/metrics", "/v1/logs"] {
+        until(path, || collector.requests().into_iter().find(|(_, uri, _)| uri == path));
     }
+    let log = world.manager.as_ref().expect("it runs").log();
+    assert_eq!(log.matches("OTEL_PROPAGATORS: \"b3\" is ignored").count(), 1, "{log}");
 }
 
 #[test]

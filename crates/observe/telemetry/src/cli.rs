@@ -1,18 +1,14 @@
 //! Command-line options for telemetry, shared by all programs.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum};
 
 use crate::{
     Access, Options,
     identity::Identity,
-    logs,
-    logs::Style,
-    otlp::{
-        self, InvalidEndpoint, Signal,
-        settings::{MetricSettings, Settings},
-    },
+    logs::{self, Style},
+    otlp::{self, InvalidEndpoint, Signal, settings::Settings},
     signals::Signals,
 };
 
@@ -48,9 +44,9 @@ pub struct TelemetryArguments {
     /// File with the bearer token that /metrics requires (Authorization: Bearer ...); health endpoints require none.
     #[arg(long, env = "WARREN_METRICS_TOKEN_FILE", value_name = "FILE")]
     pub metrics_token_file: Option<PathBuf>,
-    /// OTLP collector to push telemetry to: http(s)://HOST:PORT. By default, port 4318 selects HTTP and any other, like
-    /// 4317, gRPC. Another protocol, TLS, timeouts and sampling are set with OpenTelemetry's OTEL_* environment
-    /// variables.
+    /// OTLP collector to push telemetry to: http(s)://HOST:PORT. By default, port 4318 or a path like /v1/metrics
+    /// selects HTTP, and anything else gRPC. Another protocol, TLS, timeouts and sampling are set with OpenTelemetry's
+    /// OTEL_* environment variables.
     #[arg(long, env = "OTEL_EXPORTER_OTLP_ENDPOINT", value_name = "URL")]
     pub otlp_endpoint: Option<String>,
     /// File with headers for the collector, one NAME=VALUE per line, such as an Authorization token; read before each
@@ -107,14 +103,16 @@ impl TelemetryArguments {
     ///
     /// When a setting of an exporter is invalid.
     pub fn start(&self, identity: &Identity) -> Result<Signals, InvalidEndpoint> {
-        let [metrics, traces, logs] =
-            [Signal::Metrics, Signal::Traces, Signal::Logs].map(|signal| self.settings(signal));
-        if metrics?.is_some() {
-            MetricSettings::of(|variable| std::env::var(variable).ok())?;
-        }
-        let signals = Signals::start(identity, traces?.as_ref(), logs?.as_ref())?;
+        let metrics = self.settings(Signal::Metrics)?;
+        let traces = self.settings(Signal::Traces)?;
+        let logs = self.settings(Signal::Logs)?;
+        let signals = Signals::start(identity, traces.as_ref(), logs.as_ref())?;
         let style = if self.log_json { Style::Json } else { Style::Text };
         logs::init(&self.log, style, &signals);
+        let all = [metrics, traces, logs].into_iter().flatten();
+        for warning in BTreeSet::from_iter(all.flat_map(|settings| settings.warnings)) {
+            tracing::warn!("{warning}");
+        }
         Ok(signals)
     }
 }

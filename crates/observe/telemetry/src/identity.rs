@@ -29,7 +29,7 @@ impl Identity {
         ];
         let mut attributes: BTreeMap<_, _> = own.map(|(key, value)| (key.to_owned(), value)).into();
         let given = variable("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default();
-        let given = given.split(',').filter_map(|pair| pair.split_once('='));
+        let given = given.split(',').filter_map(|pair| pair.split_once('=')).filter(|(key, _)| !key.trim().is_empty());
         let plain = |value: &str| percent_encoding::percent_decode_str(value.trim()).decode_utf8_lossy().into_owned();
         attributes.extend(given.map(|(key, value)| (plain(key), plain(value))));
         if let Some(name) = variable("OTEL_SERVICE_NAME").filter(|name| !name.is_empty()) {

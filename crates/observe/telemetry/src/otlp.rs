@@ -7,9 +7,11 @@ pub(crate) mod client;
 mod delta;
 mod request;
 pub(crate) mod retry;
+mod sdk;
 pub(crate) mod settings;
 #[cfg(test)]
 mod tests;
+mod variables;
 
 use std::{future::Future, time::Duration};
 
@@ -60,7 +62,7 @@ fn boxed_exporter(
     meters: Meters,
     mut shutdown: BoxFuture<'static, ()>,
 ) -> Result<BoxFuture<'static, ()>, InvalidEndpoint> {
-    let metrics = MetricSettings::of(|variable| std::env::var(variable).ok())?;
+    let metrics = options.settings.metrics;
     let client = Client::new(Signal::Metrics, &options.settings)?;
     let interval = metrics.interval.unwrap_or(options.interval);
     let is_delta = metrics.temporality == Temporality::Delta;

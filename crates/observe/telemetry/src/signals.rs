@@ -32,9 +32,9 @@ use opentelemetry_proto::{
 use opentelemetry_sdk::{
     Resource,
     error::{OTelSdkError, OTelSdkResult},
-    logs::{LogBatch, LogExporter, SdkLoggerProvider},
+    logs::{BatchLogProcessor, LogBatch, LogExporter, SdkLoggerProvider},
     propagation::TraceContextPropagator,
-    trace::{SdkTracerProvider, SpanData, SpanExporter},
+    trace::{BatchSpanProcessor, SdkTracerProvider, SpanData, SpanExporter},
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{Span, Subscriber};
@@ -82,10 +82,11 @@ impl Signals {
         if let Some(settings) = traces {
             let exporter = Exporter::new(Client::new(Signal::Traces, settings)?, &TRACES, &signals.stopping);
             let provider = SdkTracerProvider::builder().with_resource(identity.resource());
-            let tracer = provider.with_batch_exporter(exporter).build();
+            let batches = BatchSpanProcessor::builder(exporter).with_batch_config(settings.sdk.span_batches());
+            let tracer = provider.with_sampler(settings.sdk.sampler()).with_span_processor(batches.build()).build();
             // For `record`.
             global::set_tracer_provider(tracer.clone());
-            if settings.continues_traces {
+            if settings.sdk.continues_traces {
                 // For `continue_trace`.
                 global::set_text_map_propagator(TraceContextPropagator::new());
             }
@@ -94,7 +95,8 @@ impl Signals {
         if let Some(settings) = logs {
             let exporter = Exporter::new(Client::new(Signal::Logs, settings)?, &LOGS, &signals.stopping);
             let provider = SdkLoggerProvider::builder().with_resource(identity.resource());
-            signals.logger = Some(provider.with_batch_exporter(exporter).build());
+            let batches = BatchLogProcessor::builder(exporter).with_batch_config(settings.sdk.log_batches());
+            signals.logger = Some(provider.with_log_processor(batches.build()).build());
         }
         Ok(signals)
     }

@@ -104,7 +104,9 @@ pub(super) fn request(meters: &Meters, conventions: bool, settings: MetricSettin
     let metrics = families.iter().filter(|family| !family.points.is_empty());
     let scope = ScopeMetrics {
         scope: Some(InstrumentationScope { name: "warren".to_owned(), ..Default::default() }),
-        metrics: metrics.map(|family| metric(family, nanos(meters.since()), now, settings.explicit_buckets)).collect(),
+        metrics: metrics
+            .map(|family| metric(family, nanos(meters.since()), now, settings.explicit_buckets == Some(true)))
+            .collect(),
         ..Default::default()
     };
     let mut scopes = vec![scope];
@@ -258,7 +260,7 @@ mod tests {
         let point = &stops.data_points[0];
         assert_eq!((point.count, point.scale), (3, 3));
         assert_eq!(point.positive.as_ref().map(|b| (b.offset, b.bucket_counts.clone())), Some((-5, vec![1, 0, 2])));
-        let settings = MetricSettings { explicit_buckets: true, ..Default::default() };
+        let settings = MetricSettings { explicit_buckets: Some(true), ..Default::default() };
         let explicit = super::request(&meters, false, settings);
         let explicit = explicit.resource_metrics[0].scope_metrics[0].metrics.iter().filter_map(|m| m.data.as_ref());
         assert!(explicit.into_iter().all(|data| !matches!(data, Data::ExponentialHistogram(_))));
@@ -276,7 +278,8 @@ mod tests {
         let meters = Meters::new(&identity("warren-agent"), &[Emitter::Agent]);
         meters.add_source(Arc::new(Stops));
         let exported = |explicit_buckets, omits_exemplars| {
-            let settings = MetricSettings { explicit_buckets, omits_exemplars, ..Default::default() };
+            let settings =
+                MetricSettings { explicit_buckets: Some(explicit_buckets), omits_exemplars, ..Default::default() };
             let request = super::request(&meters, false, settings);
             let metrics = &request.resource_metrics[0].scope_metrics[0].metrics;
             let metric = metrics.iter().find(|metric| metric.name == "warren_container_stop_duration_seconds");
