@@ -483,6 +483,10 @@ fn others(directory: &Path, own: &Path) -> Vec<PathBuf> {
 }
 
 impl Source for Ingress {
+    fn is_complete(&self) -> bool {
+        self.has_reported()
+    }
+
     fn collect(&self) -> Vec<Series> {
         self.known().series.clone()
     }

@@ -12,7 +12,9 @@ use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
 };
-use warren_telemetry::{Checks, Meters, ProcessSource, Source, build::BuildInfo, endpoint, otlp, table::Emitter};
+use warren_telemetry::{
+    Checks, Dated, Meters, ProcessSource, Source, build::BuildInfo, endpoint, otlp, table::Emitter,
+};
 use warren_watchdog::vital;
 
 use crate::{
@@ -111,6 +113,7 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     let groups = Arc::new(Mutex::new(Groups::load(&maps, &options.probes)));
 
     let source = ProbeSource::new(Arc::clone(&maps), Arc::clone(&groups));
+    let source = Dated::new(source, maps.origin(), &Arc::new(Mutex::new(maps.start_times())));
     let tracker = TaskTracker::new();
     let events = read_events(&maps, &tracker)?;
     // containerd also lists containers whose cgroups do not have an engine's usual names.

@@ -377,6 +377,7 @@ mod tests {
             metric: "warren_probe_runs_total".to_owned(),
             labels: [("program".to_owned(), (*program).to_owned())].into(),
             value: Some(v1::series::Value::Counter(*count)),
+            start_unix_millis: 0,
         });
         v1::TelemetrySnapshot { series: series.collect(), incremental, ..Default::default() }
     }

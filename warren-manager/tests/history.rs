@@ -21,6 +21,7 @@ use crate::blobs::{
 fn agent(channel: Channel, before: u64, after: u64) -> AbortOnDropHandle<()> {
     let snapshot = |starts: u64| {
         let series = v1::Series {
+            start_unix_millis: 0,
             metric: "warren_container_start_duration_seconds".to_owned(),
             labels: [("service".to_owned(), "web".to_owned())].into(),
             value: Some(v1::series::Value::Histogram(v1::ExponentialHistogram {

@@ -8,7 +8,9 @@ use super::{
     Error, Maps, Options, answers, dns, lifecycle, links, maps,
     pinned::{Merger, Pin},
     probe::Probe,
-    requests, runqueue, tcp,
+    requests, runqueue,
+    starts::StartMaps,
+    tcp,
 };
 
 /// All probes, in the order in which they are attached.
@@ -22,7 +24,7 @@ pub(super) fn enabled(options: &Options) -> impl Iterator<Item = &'static Probe>
 
 /// Returns all pinned maps.
 pub(super) fn pins() -> impl Iterator<Item = Pin> {
-    PROBES.iter().flat_map(|probe| (probe.pins)()).chain(maps::pins())
+    PROBES.iter().flat_map(|probe| (probe.pins)()).chain(StartMaps::pins()).chain(maps::pins())
 }
 
 /// Returns the names of all kernel programs.

@@ -91,8 +91,9 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
     series.push(Series::new("warren_workload_overflows_total", &[], Measurement::Counter(groups.overflows() as f64)));
     let mut durations = BTreeMap::<(u32, GroupLabels), (Histogram, Exemplars)>::new();
     for (key, histogram) in maps.container_durations() {
-        if histogram.count() > 0 {
-            let which = u32::from(key.kind);
+        let which = u32::from(key.kind);
+        // Only containers with declared ports become ready.
+        if histogram.count() > 0 || (key.group >= group::FIRST_ASSIGNED && which != duration::READY) {
             let entry = durations.entry((which, groups.labels(key.group)));
             let (sum, exemplars) = entry.or_insert((Histogram::EMPTY, Exemplars::default()));
             sum.merge(&histogram);

@@ -1,15 +1,18 @@
 //! Where the agent's measurements come from, and who gets them.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, Mutex},
+    time::SystemTime,
+};
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use warren_telemetry::{ProcessSource, Source, build::BuildInfo, otlp};
+use warren_telemetry::{Dated, ProcessSource, Source, build::BuildInfo, otlp};
 
 use super::{Options, components::Components, peers, probing::Probing};
 use crate::{
     findings::Recorder,
     ingress::Ingress,
-    probes::{self, Labelled, ProbeSource, start_sweep},
+    probes::{self, Labelled, Maps, ProbeSource, start_sweep},
     stats,
     tasks::Timings,
 };
@@ -32,8 +35,9 @@ impl Sources {
         tasks: &TaskTracker,
         shutdown: &CancellationToken,
     ) -> Self {
-        let mut used: Vec<Arc<dyn Source>> =
-            vec![Arc::new(stats::Used::new(components.board.clone())), components.network.packet_loss()];
+        let resources = Dated::new(stats::Used::new(components.board.clone()), SystemTime::now(), &Arc::default());
+        let mut used: Vec<Arc<dyn Source>> = vec![Arc::new(resources), components.network.packet_loss()];
+        let starts = Arc::new(Mutex::new(components.probing.maps().map(Maps::start_times).unwrap_or_default()));
         let probes: Arc<dyn Source> = match &components.probing {
             Probing::Kernel(maps, groups) => {
                 let source = ProbeSource::new(Arc::clone(maps), Arc::clone(groups));
@@ -47,12 +51,17 @@ impl Sources {
                     shutdown.clone(),
                 ));
                 used.push(probes::Saturation::start(maps, groups, tasks, shutdown));
-                Arc::new(source)
+                Arc::new(Dated::new(source, maps.origin(), &starts))
             }
             Probing::Absent(absence) => Arc::new(probes::ProbesAbsent(absence.reason.name().to_owned())),
         };
         let timings = Arc::new(Timings::new(matches!(components.probing, Probing::Absent(_))));
-        let reported = vec![Arc::clone(&timings) as Arc<dyn Source>, probes, Arc::new(components.ingress.clone())];
+        let reported: Vec<Arc<dyn Source>> = vec![
+            Arc::new(Dated::new(Arc::clone(&timings), SystemTime::now(), &Arc::default())),
+            probes,
+            // Its process may be older than the agent.
+            Arc::new(Dated::new(components.ingress.clone(), probes::boot_time(), &starts)),
+        ];
         Self { timings, reported, used }
     }
 

@@ -4,14 +4,14 @@ use std::collections::HashMap;
 
 use prost::Message as _;
 use warren_proto::v1;
-use warren_telemetry::{Key, Measurement, Series};
+use warren_telemetry::{Key, Series};
 
 /// Maximum size of what is sent in one message, in bytes. Managers accept much more.
 pub(super) const MAX_PART: usize = 1 << 20;
 
 /// The series that a manager has received in one session.
 #[derive(Debug, Default)]
-pub(super) struct SentTelemetry(Option<HashMap<Key, Measurement>>);
+pub(super) struct SentTelemetry(Option<HashMap<Key, Series>>);
 
 impl SentTelemetry {
     /// Returns the next snapshot. It has only the series that have changed, or all of them: at first, when a series has
@@ -19,11 +19,12 @@ impl SentTelemetry {
     ///
     /// A snapshot that is too large for one message is split. All parts but the first are incremental.
     pub(super) fn next(&mut self, series: Vec<Series>, takes_increments: bool) -> Vec<v1::TelemetrySnapshot> {
-        let now: HashMap<_, _> = series.into_iter().map(Series::into_entry).collect();
+        let now: HashMap<_, _> =
+            series.into_iter().map(|series| ((series.metric, series.labels.clone()), series)).collect();
         let before = self.0.take().filter(|before| takes_increments && before.keys().all(|key| now.contains_key(key)));
         let has_changed =
-            |entry: &(&Key, &Measurement)| before.as_ref().is_none_or(|known| known.get(entry.0) != Some(entry.1));
-        let series = now.iter().filter(has_changed).map(|entry| Series::of_entry(entry).to_proto());
+            |entry: &(&Key, &Series)| before.as_ref().is_none_or(|known| known.get(entry.0) != Some(entry.1));
+        let series = now.iter().filter(has_changed).map(|(_, series)| series.to_proto());
         let begin = |incremental| v1::TelemetrySnapshot { incremental, ..Default::default() };
         let mut parts = vec![begin(before.is_some())];
         let mut bytes = 0;
@@ -45,6 +46,8 @@ impl SentTelemetry {
 
 #[cfg(test)]
 mod tests {
+    use warren_telemetry::Measurement;
+
     use super::*;
 
     fn series(program: &str, count: f64) -> Series {

@@ -148,6 +148,7 @@ mod tests {
             metric: "warren_dns_queries_total".to_owned(),
             labels: [("service".to_owned(), (*service).to_owned())].into(),
             value: Some(Value::Counter(*count)),
+            start_unix_millis: 0,
         });
         TelemetrySnapshot { series: series.collect(), ..Default::default() }
     }

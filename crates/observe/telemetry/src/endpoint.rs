@@ -1,5 +1,6 @@
 //! The HTTP endpoint of a process: `/metrics`, `/health`, `/ready`, `/live`.
 
+mod scrapers;
 mod scrapes;
 
 use std::{
@@ -7,12 +8,12 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     pin::pin,
-    sync::Arc,
+    sync::{Arc, PoisonError},
     time::Duration,
 };
 
 use axum::{
-    Json, Router,
+    Extension, Json, Router,
     body::to_bytes,
     extract::State,
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Version, header},
@@ -37,7 +38,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_connections::{Connections, Permit};
 
-use self::scrapes::Scrapes;
+use self::{scrapers::Scrapers, scrapes::Scrapes};
 use crate::{Access, Checks, FileError, Meters, access::Tls, cli::NativeHistograms, exposition::Format};
 
 /// Maximum number of connections, in total and per client. A scraper keeps one.
@@ -176,15 +177,16 @@ impl Endpoint {
             .route("/health", get(health))
             .route("/live", get(health))
             .route("/ready", get(ready))
-            .with_state(Served { endpoint: self, access, scrapes: Scrapes::default() });
+            .with_state(Served { endpoint: self, access, scrapes: Scrapes::default(), scrapers: Scrapers::default() });
         let connections = Connections::new(warren_connections::at_most(CONNECTIONS), CONNECTIONS_PER_CLIENT);
         let (tasks, end) = (TaskTracker::new(), CancellationToken::new());
         loop {
-            let (stream, _, permit) = tokio::select! {
+            let (stream, client, permit) = tokio::select! {
                 accepted = connections.accept(&tcp) => accepted,
                 () = &mut shutdown => break,
             };
-            tasks.spawn(answer(stream, tls.clone(), router.clone(), permit, end.clone()));
+            let router = router.clone().layer(Extension(client));
+            tasks.spawn(answer(stream, tls.clone(), router, permit, end.clone()));
         }
         end.cancel();
         tasks.close();
@@ -255,6 +257,7 @@ struct Served {
     endpoint: Endpoint,
     access: Access,
     scrapes: Scrapes,
+    scrapers: Scrapers,
 }
 
 async fn health(State(Served { endpoint, .. }): State<Served>) -> Response {
@@ -272,7 +275,8 @@ fn report(checks: &Checks) -> Response {
 }
 
 async fn metrics(
-    State(Served { endpoint, access, scrapes }): State<Served>,
+    State(Served { endpoint, access, scrapes, scrapers }): State<Served>,
+    Extension(client): Extension<SocketAddr>,
     version: Version,
     headers: HeaderMap,
 ) -> Response {
@@ -282,8 +286,10 @@ async fn metrics(
     let has_native = endpoint.native_histograms == NativeHistograms::Auto;
     let format = Format::negotiate(&joined(&headers, header::ACCEPT), has_native);
     let gzip = accepts_gzip(&joined(&headers, header::ACCEPT_ENCODING));
+    let recipient = scrapers.recipient(client.ip(), &headers);
     let started = scrapes.start(move |out| {
-        let families = endpoint.meters.families();
+        let mut families = endpoint.meters.families();
+        endpoint.meters.present(&mut families, &mut recipient.lock().unwrap_or_else(PoisonError::into_inner));
         if !gzip {
             return format.encode(&families, out);
         }

@@ -7,7 +7,7 @@ use warren_histogram::{FIRST_INDEX, Histogram, SCALE, SLOTS};
 
 use crate::{
     labels::Labels,
-    series::{Exponential, Measurement, Series, exponential},
+    series::{Exponential, Measurement, Series, StartTime, exponential},
     table::{Kind, METRICS, Metric},
 };
 
@@ -22,6 +22,22 @@ pub(crate) struct Family {
 }
 
 impl Family {
+    pub(crate) fn new(metric: &'static Metric, points: Vec<Point>) -> Self {
+        Self { metric, points, shared: Vec::new() }
+    }
+
+    /// Returns all points, also the shared ones.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Point> {
+        self.points.iter().chain(self.shared.iter().flat_map(|points| points.values()))
+    }
+
+    /// Returns the points that are wanted. Shared ones are copied only together with a wanted one.
+    pub(crate) fn filter_mut(&mut self, is_wanted: impl Fn(&Point) -> bool + Copy) -> impl Iterator<Item = &mut Point> {
+        let shared = self.shared.iter_mut().filter(move |points| points.values().any(is_wanted));
+        let all = self.points.iter_mut().chain(shared.flat_map(|points| Arc::make_mut(points).values_mut()));
+        all.filter(move |point| is_wanted(point))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.points.is_empty() && self.shared.is_empty()
     }
@@ -32,7 +48,7 @@ impl Family {
     /// encoding them. So a batch is read first, in short loops in which the processor waits for many reads at once.
     pub(crate) fn each<E>(&self, mut encode: impl FnMut(&Point) -> Result<(), E>) -> Result<(), E> {
         const BATCH: usize = 64;
-        let mut points = self.points.iter().chain(self.shared.iter().flat_map(|points| points.values())).peekable();
+        let mut points = self.iter().peekable();
         let mut batch = Vec::with_capacity(BATCH);
         while points.peek().is_some() {
             batch.extend(points.by_ref().take(BATCH));
@@ -62,9 +78,21 @@ pub(crate) type Points = BTreeMap<Labels, Point>;
 pub(crate) struct Point {
     pub(crate) labels: Labels,
     pub(crate) value: Value,
+    pub(crate) start: StartTime,
 }
 
 impl Point {
+    /// Takes back all that it has counted.
+    pub(crate) fn set_zero(&mut self, metric: &Metric) {
+        self.value = match self.exponential() {
+            Some(&Exponential { scale, .. }) => Value::Histogram(Distribution::Exponential(Arc::new(Exponential {
+                scale,
+                ..exponential(&Histogram::EMPTY)
+            }))),
+            None => zero(metric),
+        };
+    }
+
     /// Returns the exponential buckets, if it is a histogram that has them.
     pub(crate) fn exponential(&self) -> Option<&Exponential> {
         match &self.value {
@@ -142,7 +170,7 @@ const ASSUMED_ZERO: &str = "metric has no samples yet: shown as zero";
 /// Merges the SDK's metrics with the sources' series into one family per metric of the table, sorted by name. Includes
 /// metrics without samples, so that a new endpoint shows everything that its process may emit.
 pub(crate) fn assemble(
-    gathered: Vec<proto::MetricFamily>,
+    gathered: Vec<(&str, Point)>,
     contributed: impl IntoIterator<Item = Series>,
     shared: impl IntoIterator<Item = (&'static str, Arc<Points>)>,
     emits: impl Fn(&Metric) -> bool,
@@ -150,21 +178,15 @@ pub(crate) fn assemble(
     let mut families: BTreeMap<&'static str, Family> = METRICS
         .iter()
         .filter(|metric| emits(metric))
-        .map(|metric| (metric.name, Family { metric, points: Vec::new(), shared: Vec::new() }))
+        .map(|metric| (metric.name, Family::new(metric, Vec::new())))
         .collect();
-    for family in gathered {
-        let Some(target) = families.get_mut(family.name()) else {
-            tracing::error!(metric = family.name(), "{NOT_IN_TABLE}");
+    let contributed = contributed.into_iter().map(|series| (series.metric, from_series(series)));
+    for (metric, point) in gathered.into_iter().chain(contributed) {
+        let Some(target) = families.get_mut(metric) else {
+            tracing::error!(metric, "{NOT_IN_TABLE}");
             continue;
         };
-        target.points.extend(family.get_metric().iter().map(|metric| from_sdk(target.metric.kind, metric)));
-    }
-    for series in contributed {
-        let Some(target) = families.get_mut(series.metric) else {
-            tracing::error!(metric = series.metric, "{NOT_IN_TABLE}");
-            continue;
-        };
-        target.points.push(from_series(series));
+        target.points.push(point);
     }
     for (metric, points) in shared {
         let Some(target) = families.get_mut(metric) else {
@@ -177,7 +199,11 @@ pub(crate) fn assemble(
         family.points.sort_by(|a, b| a.labels.cmp(&b.labels));
         if family.is_empty() && family.metric.labels.is_empty() {
             tracing::trace!(metric = family.metric.name, "{ASSUMED_ZERO}");
-            family.points.push(Point { labels: Labels::default(), value: zero(family.metric) });
+            family.points.push(Point {
+                labels: Labels::default(),
+                value: zero(family.metric),
+                start: StartTime::UNKNOWN,
+            });
         }
     }
     families.into_values().collect()
@@ -194,7 +220,7 @@ fn fixed(buckets: FixedBuckets) -> Value {
     Value::Histogram(Distribution::Fixed(Box::new(buckets)))
 }
 
-fn from_sdk(kind: Kind, metric: &proto::Metric) -> Point {
+pub(crate) fn from_sdk(kind: Kind, metric: &proto::Metric) -> Point {
     let labels = metric.get_label().iter().map(|pair| (pair.name(), pair.value())).collect();
     let value = match kind {
         Kind::Counter => Value::Number(metric.get_counter().get_value()),
@@ -208,7 +234,7 @@ fn from_sdk(kind: Kind, metric: &proto::Metric) -> Point {
             fixed(FixedBuckets { count: histogram.get_sample_count(), sum: histogram.get_sample_sum(), cumulative })
         }
     };
-    Point { labels, value }
+    Point { labels, value, start: StartTime::UNKNOWN }
 }
 
 /// Returns the bounds between the slots of a kernel histogram, in seconds. No metric of the table has as many.
@@ -231,5 +257,5 @@ pub(crate) fn from_series(series: Series) -> Point {
         Measurement::Counter(value) | Measurement::Gauge(value) => Value::Number(value),
         Measurement::Histogram(histogram) => Value::Histogram(Distribution::Exponential(histogram)),
     };
-    Point { labels: series.labels, value }
+    Point { labels: series.labels, value, start: series.start }
 }

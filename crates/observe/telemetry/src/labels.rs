@@ -1,6 +1,8 @@
 //! The labels of a series.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, hash::Hasher as _, sync::Arc};
+
+use siphasher::sip::SipHasher13;
 
 /// Ends each name and value. It is below all other characters, so that labels are ordered by name, then by value.
 const END: char = '\0';
@@ -27,6 +29,14 @@ impl Labels {
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.iter().find_map(|(known, value)| (known == name).then_some(value))
+    }
+
+    /// Returns a hash that identifies the series of a metric with these labels, in every build.
+    pub(crate) fn series_id(&self, metric: &str) -> u64 {
+        let mut hasher = SipHasher13::new();
+        hasher.write(metric.as_bytes());
+        hasher.write(self.0.as_bytes());
+        hasher.finish()
     }
 
     /// Reads a byte of each cache line, so that the processor loads them. The result has no meaning.

@@ -22,6 +22,7 @@ mod meters;
 mod operations;
 pub mod otlp;
 mod process;
+mod recipient;
 mod relay;
 mod semconv;
 pub mod series;
@@ -29,6 +30,7 @@ mod set;
 pub mod signals;
 mod source;
 pub mod stacks;
+mod starts;
 pub mod table;
 
 use cli::NativeHistograms;
@@ -42,9 +44,10 @@ pub use meters::{GaugeObserver, Meters, Observation};
 pub use operations::Operations;
 pub use process::{ProcessSource, keep_memory_private};
 pub use relay::Relay;
-pub use series::{Exponential, Key, Measurement, Series, exponential};
+pub use series::{Exponential, Key, Measurement, Series, StartTime, exponential};
 pub use set::SeriesSet;
 pub use source::Source;
+pub use starts::{Dated, StartStore, StartTimes};
 
 /// How a process exports its telemetry.
 #[derive(Clone, Debug, Default)]

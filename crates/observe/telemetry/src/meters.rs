@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     fmt,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, PoisonError},
     time::SystemTime,
 };
 
@@ -18,13 +18,15 @@ use prometheus::Registry;
 
 use crate::{
     exports::{Exports, LOGS, TRACES},
-    family::{Family, assemble, exponential_bounds},
+    family::{Family, Point, assemble, exponential_bounds, from_sdk},
     identity::Identity,
     labels::Labels,
+    recipient::Recipient,
     semconv::SemanticConventions,
-    series::{Measurement, Series},
+    series::{Measurement, Series, StartTime},
     set::SeriesSet,
     source::Source,
+    starts::StartTimes,
     table::{self, Emitter, Kind, Metric},
 };
 
@@ -44,6 +46,8 @@ struct Inner {
     resource: BTreeMap<String, String>,
     conventions: SemanticConventions,
     since: SystemTime,
+    /// The start times of the SDK's series, and when it was last read.
+    starts: Mutex<(StartTimes, StartTime)>,
     exports: Arc<Exports>,
     // Dropping the last handle of the provider would empty the registry.
     _provider: SdkMeterProvider,
@@ -86,6 +90,7 @@ impl Meters {
             resource: identity.attributes(),
             conventions: SemanticConventions::new(identity.resource()),
             since: SystemTime::now(),
+            starts: Mutex::new((StartTimes::default(), StartTime::now())),
             exports: Arc::clone(&exports),
             _provider: provider,
         };
@@ -204,6 +209,35 @@ impl Meters {
         self.inner.sources.lock().expect("adding a source does not panic").push(source);
     }
 
+    /// Collects the series of the SDK, which never forgets or resets one.
+    fn gather(&self) -> Vec<(&'static str, Point)> {
+        let (times, previous) = &mut *self.inner.starts.lock().unwrap_or_else(PoisonError::into_inner);
+        let previous = std::mem::replace(previous, StartTime::now());
+        let mut points = Vec::new();
+        for family in self.inner.registry.gather() {
+            let Some(metric) = table::find(family.name()) else { continue };
+            for mut point in family.get_metric().iter().map(|gathered| from_sdk(metric.kind, gathered)) {
+                if metric.kind != Kind::Gauge {
+                    point.start = times.of(point.labels.series_id(metric.name), 0.0, previous);
+                }
+                points.push((metric.name, point));
+            }
+        }
+        points
+    }
+
+    /// Prepares collected metrics for a scraper or a collector. A client without a past gets the current values.
+    pub(crate) fn present(&self, families: &mut [Family], recipient: &mut Recipient) {
+        recipient.begin_at_zero(families, StartTime::now());
+        // Only now, because these are not known to be new. What agents of earlier versions count stays without a start.
+        let own = families
+            .iter_mut()
+            .filter(|family| family.metric.kind != Kind::Gauge && family.metric.emitter != Emitter::Agent);
+        for point in own.flat_map(|family| &mut family.points).filter(|point| point.start == StartTime::UNKNOWN) {
+            point.start = self.inner.since.into();
+        }
+    }
+
     /// Collects the current values of all metrics.
     ///
     /// # Panics
@@ -214,9 +248,7 @@ impl Meters {
         let sources = self.inner.sources.lock().expect("adding a source does not panic").clone();
         let contributed = sources.iter().flat_map(|source| source.collect());
         let shared = sources.iter().flat_map(|source| source.shared()).flat_map(SeriesSet::into_metrics);
-        assemble(self.inner.registry.gather(), contributed, shared, |metric| {
-            self.inner.emitters.contains(&metric.emitter)
-        })
+        assemble(self.gather(), contributed, shared, |metric| self.inner.emitters.contains(&metric.emitter))
     }
 }
 

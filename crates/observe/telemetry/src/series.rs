@@ -1,6 +1,9 @@
 //! Series that are created outside the OpenTelemetry SDK.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use warren_histogram::{FIRST_INDEX, Histogram, SCALE};
 use warren_proto::v1;
@@ -94,6 +97,29 @@ impl From<Exponential> for Measurement {
     }
 }
 
+/// When a counter or histogram was zero, in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StartTime(pub u64);
+
+impl StartTime {
+    /// That of gauges, and of series whose start is not known.
+    pub const UNKNOWN: Self = Self(0);
+
+    pub(crate) fn now() -> Self {
+        SystemTime::now().into()
+    }
+
+    pub(crate) fn since_epoch(self) -> Option<Duration> {
+        (self != Self::UNKNOWN).then(|| Duration::from_millis(self.0))
+    }
+}
+
+impl From<SystemTime> for StartTime {
+    fn from(time: SystemTime) -> Self {
+        Self(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64)
+    }
+}
+
 /// Identifies a series: the metric, and its labels.
 pub type Key = (&'static str, Labels);
 
@@ -106,6 +132,8 @@ pub struct Series {
     pub labels: Labels,
     /// Its value.
     pub value: Measurement,
+    /// Since when it counts.
+    pub start: StartTime,
 }
 
 impl Series {
@@ -117,7 +145,12 @@ impl Series {
     }
 
     pub(crate) fn labelled(metric: &'static str, labels: Labels, value: Measurement) -> Self {
-        Self { metric, labels: stacks::split_labels(metric, &labels).unwrap_or(labels), value }
+        Self {
+            metric,
+            labels: stacks::split_labels(metric, &labels).unwrap_or(labels),
+            value,
+            start: StartTime::UNKNOWN,
+        }
     }
 
     /// Adds a label.
@@ -135,7 +168,7 @@ impl Series {
     /// Creates a series from a key and value.
     #[must_use]
     pub fn of_entry((key, value): (&Key, &Measurement)) -> Self {
-        Self { metric: key.0, labels: key.1.clone(), value: value.clone() }
+        Self { metric: key.0, labels: key.1.clone(), value: value.clone(), start: StartTime::UNKNOWN }
     }
 
     /// Encodes the series for the manager.
@@ -143,6 +176,7 @@ impl Series {
     pub fn to_proto(&self) -> v1::Series {
         v1::Series {
             metric: self.metric.to_owned(),
+            start_unix_millis: self.start.0,
             labels: self.labels.iter().map(|(label, value)| (label.to_owned(), value.to_owned())).collect(),
             value: Some(match &self.value {
                 Measurement::Counter(count) if count.fract() > 0.0 => v1::series::Value::FractionalCounter(*count),
@@ -189,7 +223,8 @@ impl Series {
             _ => return None,
         };
         let labels = series.labels.iter().map(|(label, value)| (label.as_str(), value.as_str())).collect();
-        Some(Self::labelled(metric.name, labels, value))
+        let start = if metric.kind == Kind::Gauge { StartTime::UNKNOWN } else { StartTime(series.start_unix_millis) };
+        Some(Self { start, ..Self::labelled(metric.name, labels, value) })
     }
 }
 
@@ -243,6 +278,7 @@ mod tests {
             metric: metric.to_owned(),
             labels: labels.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect(),
             value: Some(value),
+            start_unix_millis: 0,
         };
         let one = || v1::series::Value::Counter(1);
         let good = series("warren_container_exits_total", &[("reason", "oom")], one());

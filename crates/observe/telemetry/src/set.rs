@@ -28,8 +28,11 @@ impl SeriesSet {
         self.memory_size = total;
         let points = Arc::make_mut(self.by_metric.entry(metric).or_default());
         match points.get_mut(&point.labels) {
-            // Only the value is replaced: the stored labels share their allocation with the map's key.
-            Some(known) => known.value = point.value,
+            // The stored labels stay: they share their allocation with the map's key.
+            Some(known) => {
+                known.value = point.value;
+                known.start = point.start;
+            }
             None => drop(points.insert(point.labels.clone(), point)),
         }
         true

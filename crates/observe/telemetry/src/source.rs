@@ -9,6 +9,11 @@ pub trait Source: Send + Sync {
     /// Returns the current series.
     fn collect(&self) -> Vec<Series>;
 
+    /// Whether it has all its series. Otherwise, those that appear later may have old counts.
+    fn is_complete(&self) -> bool {
+        true
+    }
+
     /// Returns further series, which are too many to be copied for each scrape. No two sets may have the same one.
     fn shared(&self) -> Vec<SeriesSet> {
         Vec::new()
@@ -22,5 +27,9 @@ impl<S: Source + ?Sized> Source for Arc<S> {
 
     fn shared(&self) -> Vec<SeriesSet> {
         (**self).shared()
+    }
+
+    fn is_complete(&self) -> bool {
+        (**self).is_complete()
     }
 }

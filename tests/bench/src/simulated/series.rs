@@ -8,6 +8,7 @@ pub(crate) fn idle() -> Vec<v1::Series> {
         metric: metric.to_owned(),
         labels: [(label.to_owned(), value)].into(),
         value: Some(measured),
+        start_unix_millis: 0,
     };
     let histogram = v1::ExponentialHistogram { scale: 3, ..Default::default() };
     let durations = ["create", "start", "stop"].map(|step| {
@@ -56,6 +57,7 @@ pub(super) fn of_service(service: &str, metric: &str, labels: &[(&str, &str)], v
         metric: format!("warren_{metric}"),
         labels: labels.map(|(label, text)| (label.to_owned(), text.to_owned())).collect(),
         value: Some(value),
+        start_unix_millis: 0,
     }
 }
 

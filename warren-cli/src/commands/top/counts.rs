@@ -83,6 +83,7 @@ mod tests {
 
     fn starts(source: &str, count: u64) -> v1::Series {
         v1::Series {
+            start_unix_millis: 0,
             metric: "warren_container_start_duration_seconds".to_owned(),
             labels: [("source".to_owned(), source.to_owned())].into(),
             value: Some(Value::Histogram(v1::ExponentialHistogram { buckets: vec![count], ..Default::default() })),

@@ -6,6 +6,7 @@
 use std::{
     convert::Infallible,
     io::{self, Write},
+    time::Duration,
 };
 
 use crate::{
@@ -55,6 +56,14 @@ impl Encoder {
 
     fn string(&mut self, field: u64, value: &str) {
         self.nested(field, |text| text.0.extend_from_slice(value.as_bytes()));
+    }
+
+    fn timestamp(&mut self, field: u64, since_epoch: Option<Duration>) {
+        let Some(at) = since_epoch else { return };
+        self.nested(field, |timestamp| {
+            timestamp.uint(1, at.as_secs());
+            timestamp.uint(2, at.subsec_nanos().into());
+        });
     }
 
     /// Writes a message, or a packed list.
@@ -126,8 +135,14 @@ fn metric(out: &mut Encoder, definition: &Metric, point: &Point, counts: &mut Ve
     }
     match &point.value {
         Value::Number(value) if definition.kind == Kind::Gauge => out.nested(2, |gauge| gauge.double(1, *value)),
-        Value::Number(value) => out.nested(3, |counter| counter.double(1, *value)),
-        Value::Histogram(observed) => out.nested(7, |out| histogram(out, definition, observed, counts)),
+        Value::Number(value) => out.nested(3, |counter| {
+            counter.double(1, *value);
+            counter.timestamp(3, point.start.since_epoch());
+        }),
+        Value::Histogram(observed) => out.nested(7, |out| {
+            out.timestamp(15, point.start.since_epoch());
+            histogram(out, definition, observed, counts);
+        }),
     }
 }
 
@@ -181,11 +196,7 @@ fn exemplar(out: &mut Encoder, exemplar: &Exemplar) {
     out.nested(1, |out| label_pair(out, "trace_id", &exemplar.trace_id.to_string()));
     out.nested(1, |out| label_pair(out, "span_id", &exemplar.span_id.to_string()));
     out.double(2, exemplar.value);
-    let at = exemplar.since_epoch();
-    out.nested(3, |timestamp| {
-        timestamp.uint(1, at.as_secs());
-        timestamp.uint(2, at.subsec_nanos().into());
-    });
+    out.timestamp(3, Some(exemplar.since_epoch()));
 }
 
 /// Maximum number of empty buckets that are encoded as zeros: a new span would take more space.

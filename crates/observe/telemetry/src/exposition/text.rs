@@ -12,12 +12,12 @@ use crate::{
 /// The buffer of lines is flushed when it reaches this many bytes.
 const PART: usize = 16 << 10;
 
-/// The two text formats. Their samples are the same.
+/// The two text formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Syntax {
     /// Prometheus's.
     Classic,
-    /// With exemplars.
+    /// With exemplars and start times.
     OpenMetrics,
 }
 
@@ -50,6 +50,12 @@ pub(super) fn encode(families: &[Family], syntax: Syntax, to: &mut impl io::Writ
             match &point.value {
                 Value::Number(value) => lines.sample(metric.name, "", *value),
                 Value::Histogram(histogram) => lines.histogram(metric, &bounds, histogram, syntax),
+            }
+            if syntax == Syntax::OpenMetrics
+                && let Some(start) = point.start.since_epoch()
+            {
+                lines.begin(header, "_created");
+                writeln!(lines.out, "{}.{:03}", start.as_secs(), start.subsec_millis())?;
             }
             if lines.out.len() >= PART {
                 to.write_all(&lines.out)?;
