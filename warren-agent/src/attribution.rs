@@ -9,15 +9,15 @@ mod cgroups;
 mod containerd;
 mod cri;
 mod docker;
+mod generated;
 mod history;
 mod podman;
 mod pods;
+mod workload;
 
 use std::{
     cell::LazyCell,
     collections::{HashMap, HashSet},
-    fmt,
-    net::SocketAddr,
     os::unix::fs::FileTypeExt as _,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, Once, PoisonError},
@@ -31,11 +31,12 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use warren_agent_ebpf::abi::{
-    container::DEFAULT_STOP_SIGNALS,
+    container::{DEFAULT_STOP_SIGNALS, flag},
     group::{FIRST_ASSIGNED, UNASSIGNED},
     provisional::is_unnamed,
 };
 use warren_spec::short_id;
+use warren_telemetry::Descriptions;
 
 use crate::{
     host::HostPaths,
@@ -43,6 +44,7 @@ use crate::{
 };
 use aliases::EngineAliases;
 use history::History;
+use workload::{Instance, Workload};
 
 /// Timeout for listing an engine's containers.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,15 +60,14 @@ const MAX_RETRIES_IF_LATE: u32 = 20;
 /// for containers with a fallback name.
 const SCAN: Duration = Duration::from_secs(30);
 
+/// Age from which a container with a generated name has series of its own.
+const SHORT_LIFE: Duration = Duration::from_secs(300);
 /// Socket of containerd in k3s and RKE2.
 const K3S: &str = "/run/k3s/containerd/containerd.sock";
 /// Socket of containerd in k0s.
 const K0S: &str = "/run/k0s/containerd.sock";
 /// Socket of Kubernetes' adapter for Docker.
 const CRI_DOCKERD: &str = "/run/cri-dockerd.sock";
-
-/// Names that [`Groups::name`] uses for the reserved groups.
-const RESERVED: [&str; 3] = ["host", "other", "unknown"];
 
 /// A container's full id, and the id of its cgroup.
 pub(crate) type ContainerCgroup = (String, u64);
@@ -77,38 +78,6 @@ type Names = HashMap<String, Workload>;
 /// Number of retries of each cgroup without a name. Not by container: the parent cgroups that its runtime has created
 /// wait under the same id.
 type Retried = HashMap<u64, u32>;
-
-/// What a container belongs to: the labels of its metrics.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Workload {
-    /// A Kubernetes namespace, a Compose project or a stack of Warren; empty if there is none.
-    namespace: String,
-    /// The controller of the container's Kubernetes pod, its Podman pod, its Compose or Swarm service, or its own name.
-    name: String,
-    /// Name of the container in its pod; empty if it is in none.
-    container: String,
-    /// What may differ between the containers of a workload.
-    instance: Instance,
-}
-
-/// A Kubernetes container's pod and image, or the name and published TCP ports of one of Docker or Podman.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Instance {
-    pod: String,
-    pod_uid: String,
-    image: String,
-    name: String,
-    ports: Vec<SocketAddr>,
-}
-
-impl fmt::Display for Workload {
-    /// Formats the workload as the name of a group; see [`Groups::labels`].
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { namespace, name, container, .. } = self;
-        let is_taken = namespace.is_empty() && container.is_empty() && RESERVED.contains(&name.as_str());
-        write!(f, "{namespace}/{name}{}/{container}", if is_taken { "-container" } else { "" })
-    }
-}
 
 /// Why an engine's containers cannot be listed.
 #[derive(Debug, thiserror::Error)]
@@ -194,6 +163,7 @@ pub(crate) struct Attribution {
     engines: Vec<Box<dyn Attributor>>,
     history: History,
     pub(crate) aliases: EngineAliases,
+    pub(crate) descriptions: Descriptions,
     /// Notified when containers need names: an engine may have started.
     naming: Notify,
     /// For the warning about the first container with a fallback name.
@@ -220,6 +190,7 @@ impl Attribution {
             engines,
             history: History::default(),
             aliases: EngineAliases::default(),
+            descriptions: Descriptions::default(),
             naming: Notify::new(),
             warned: Once::new(),
         }
@@ -279,10 +250,10 @@ impl Attribution {
                 _ = scans.tick() => {
                     self.scan().await;
                     is_complete = self.name_all(&mut retried, true).await;
-                    // Podman's events are not followed, and the list after one of Docker's may have failed.
-                    if !self.aliases.containers().is_empty() {
-                        self.relist().await;
-                    }
+                    // Containers outgrow their shared names, and Podman's events are not followed.
+                    self.relist().await;
+                    let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+                    self.descriptions.retain(|name| groups.find(name).is_some());
                 }
             }
             named.send_replace(self.aliases.published_ports());
@@ -311,17 +282,58 @@ impl Attribution {
         scanned.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
     }
 
+    /// Asks all engines for their containers.
+    async fn list_all(&self) -> Vec<Listed> {
+        let mut listed = join_all(self.engines.iter().map(|engine| list(&**engine))).await;
+        let mut containers = Vec::new();
+        for listed in &mut listed {
+            let Listed::Names(names) = listed else { continue };
+            for (id, workload) in names {
+                self.choose_name(id, workload);
+                containers.push((
+                    self.maps.container(id).map(|(_, container)| container.create_began_ns),
+                    id,
+                    &*workload,
+                ));
+            }
+        }
+        // The newest container describes its workload.
+        containers.sort_by_key(|(created, id, _)| (*created, *id));
+        let newest = HashMap::<_, _>::from_iter(
+            containers.iter().map(|(.., workload)| (workload.to_string(), &workload.description)),
+        );
+        for (name, description) in newest {
+            self.descriptions.insert(name, Arc::clone(description));
+        }
+        self.aliases.update(&listed);
+        listed
+    }
+
+    /// Replaces a generated name by the shared one, unless the container has proved to be long-lived.
+    fn choose_name(&self, id: &str, workload: &mut Workload) {
+        if workload.shared_name.is_none() {
+            return;
+        }
+        let is_old = self.maps.container(id).is_some_and(|(_, container)| {
+            container.flags & flag::SEEDED != 0
+                || Duration::from_nanos(container.create_began_ns) + SHORT_LIFE < probes::monotonic_now()
+        });
+        if !is_old && self.groups.lock().unwrap_or_else(PoisonError::into_inner).find(&workload.to_string()).is_none() {
+            workload.share_name();
+        }
+    }
+
     /// Lists the containers again, and moves those that were renamed to the workloads of their new names.
     async fn relist(&self) {
         let running = self.maps.in_group(|group| !is_unnamed(group));
         if running.is_empty() {
             return;
         }
-        let listed = join_all(self.engines.iter().map(|engine| list(&**engine))).await;
-        self.aliases.update(&listed);
+        let listed = self.list_all().await;
         let renamed = Vec::from_iter(running.into_iter().filter_map(|(id, cgroup)| {
             let workload = listed.iter().find_map(|listed| listed.name(&id))?;
-            let name = (workload.name == workload.instance.name).then(|| workload.to_string())?;
+            let name = (workload.name == workload.instance.name || workload.shared_name.is_some())
+                .then(|| workload.to_string())?;
             let group = self.groups.lock().unwrap_or_else(PoisonError::into_inner).find(&name);
             (group != self.maps.group(cgroup)).then_some((cgroup, Some(name)))
         }));
@@ -361,8 +373,7 @@ impl Attribution {
             return true;
         }
         self.naming.notify_waiters();
-        let listed = join_all(self.engines.iter().map(|engine| list(&**engine))).await;
-        self.aliases.update(&listed);
+        let listed = self.list_all().await;
         let max_retries = if listed.iter().all(|listed| matches!(listed, Listed::Absent)) {
             0
         } else if listed.iter().any(|listed| matches!(listed, Listed::Late)) {
@@ -374,7 +385,12 @@ impl Attribution {
         let find = |id: &str, cgroup| {
             let listed = listed.iter().find_map(|listed| listed.name(id)).cloned();
             // Events tell less than lists, for example nothing about pods.
-            listed.or_else(|| self.history.get(id).filter(|_| has_ended(cgroup)))
+            listed.or_else(|| {
+                let mut workload = self.history.get(id).filter(|_| has_ended(cgroup))?;
+                self.choose_name(id, &mut workload);
+                self.descriptions.insert(workload.to_string(), Arc::clone(&workload.description));
+                Some(workload)
+            })
         };
         if unnamed.iter().any(|(id, cgroup)| has_ended(*cgroup) && find(id, *cgroup).is_none()) {
             join_all(self.engines.iter().map(|engine| tokio::time::timeout(TIMEOUT, engine.recall(&self.history))))
@@ -413,7 +429,11 @@ impl Attribution {
                 self.warned.call_once(|| self.warn_of_fallback(&id, &listed));
             }
             // A container that has ended and that no engine lists stays `unknown`.
-            named.push((cgroup, known.or_else(|| group.map(|_| fallback(&runtime, &id)))));
+            let substitute = group.filter(|_| known.is_none()).map(|_| fallback(&runtime, &id));
+            if let Some(name) = &substitute {
+                self.descriptions.insert(name.clone(), Arc::default());
+            }
+            named.push((cgroup, known.or(substitute)));
         }
         if !named.is_empty() {
             self.assign(named);

@@ -13,7 +13,7 @@ use tokio_util::{
     task::{AbortOnDropHandle, TaskTracker},
 };
 use warren_telemetry::{
-    Checks, Dated, Meters, ProcessSource, Source, build::BuildInfo, endpoint, otlp, table::Emitter,
+    Checks, Dated, Descriptions, Meters, ProcessSource, Source, build::BuildInfo, endpoint, otlp, table::Emitter,
 };
 use warren_watchdog::vital;
 
@@ -87,7 +87,16 @@ pub async fn report_absence(
             tokio::time::sleep(duration).await;
             end.cancel();
         }));
-        serve(&options, listener, vec![Arc::new(ProbesAbsent(reason))], ready, TaskTracker::new(), shutdown).await?;
+        serve(
+            &options,
+            listener,
+            vec![Arc::new(ProbesAbsent(reason))],
+            Descriptions::default(),
+            ready,
+            TaskTracker::new(),
+            shutdown,
+        )
+        .await?;
     }
     Err(anyhow::Error::msg(absence))
 }
@@ -129,6 +138,7 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     // `unknown`.
     start_sweep(&maps, &groups, probes::SearchList::of_host(), &tracker, &shutdown).await;
     let sources = vec![probes::Saturation::start(&maps, &groups, &tracker, &shutdown), Arc::new(source)];
+    let descriptions = attribution.descriptions.clone();
     let aliases = attribution.aliases.clone();
     tracker.spawn(vital(attribution.run(to_name, shutdown.clone())));
     let reader = tracker.spawn(vital(report(events, (maps, groups), started, shutdown.clone()))).abort_handle();
@@ -141,7 +151,7 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
         .await
         .serve(listener, move || aliases.containers());
     tracing::info!(address = %listener.local_addr()?, "observing");
-    serve(&options, listener, sources, ready, tracker, shutdown).await
+    serve(&options, listener, sources, descriptions, ready, tracker, shutdown).await
 }
 
 /// Serves and pushes the metrics of `sources` until `shutdown` is cancelled, then waits for the tasks of `tracker`.
@@ -149,11 +159,13 @@ async fn serve(
     options: &Options,
     listener: endpoint::Listener,
     sources: Vec<Arc<dyn Source>>,
+    descriptions: Descriptions,
     ready: Checks,
     tracker: TaskTracker,
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
-    let meters = Meters::new(&agent::own_identity(&options.hostname), &[Emitter::Agent, Emitter::Usage, Emitter::Both]);
+    let meters = Meters::new(&agent::own_identity(&options.hostname), &[Emitter::Agent, Emitter::Usage, Emitter::Both])
+        .selecting(&options.telemetry.selection, Some(descriptions));
     meters.add_source(Arc::new(ProcessSource));
     meters.add_source(Arc::new(BuildInfo));
     let hostname = Arc::new(ArcSwap::from_pointee(options.hostname.clone()));

@@ -290,7 +290,8 @@ async fn serve(options: Options, asked_to_stop: CancellationToken, serving: ones
             options: options.blobs,
         }),
     };
-    let meters = Meters::new(&own_identity(id), &[Emitter::Manager, Emitter::Agent, Emitter::Both]);
+    let meters = Meters::new(&own_identity(id), &[Emitter::Manager, Emitter::Agent, Emitter::Both])
+        .selecting(&options.telemetry.selection, None);
     meters.add_source(Arc::new(ProcessSource));
     let core = Core::start(settings, seams, &meters, shutdown.clone()).await?;
     core.issue_certificates(options.acme.clone(), shutdown.clone());

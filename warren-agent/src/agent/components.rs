@@ -77,7 +77,8 @@ impl Components {
         let images = Images::new(containerd.clone(), registries).with_eviction(!options.keep_images.is_zero());
 
         let identity = own_identity(&node_id);
-        let meters = Meters::new(&identity, &[Emitter::Agent, Emitter::Node, Emitter::Usage, Emitter::Both]);
+        let meters = Meters::new(&identity, &[Emitter::Agent, Emitter::Node, Emitter::Usage, Emitter::Both])
+            .selecting(&options.telemetry.selection, None);
         let health_checks = health::Checks::new(&meters, options.data_dir.join("checks"));
         let logs = Logs::new(options.logs.clone(), &meters);
         let volumes = Volumes::new(options.data_dir.join("volumes"), options.node.policy.clone(), &meters);

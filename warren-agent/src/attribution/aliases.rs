@@ -29,7 +29,11 @@ impl EngineAliases {
         for workload in self.lock().values().flatten() {
             by_workload.entry(short_name(workload)).or_default().push(workload.instance.name.clone());
         }
-        by_workload.values_mut().for_each(|names| names.sort());
+        for names in by_workload.values_mut() {
+            names.sort();
+            // The containers that a pod has had all have its name.
+            names.dedup();
+        }
         by_workload
     }
 

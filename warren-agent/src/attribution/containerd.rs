@@ -86,6 +86,6 @@ fn workload(namespace: &str, id: &str, labels: &HashMap<String, String>) -> Work
             Workload { namespace: stack.to_proto(), name: name.to_owned(), ..Workload::default() }
         }
         // `ctr` lets people choose the id.
-        None => super::docker::workload(labels, labels.get(NERDCTL_NAME).map_or(id, String::as_str)),
+        None => super::docker::workload(id, labels.get(NERDCTL_NAME).map_or(id, String::as_str), "", labels.clone()),
     }
 }

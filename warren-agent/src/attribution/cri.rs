@@ -7,7 +7,7 @@ use hyper::http::uri::PathAndQuery;
 use prost::Message;
 use tonic::transport::Channel;
 
-use super::{Attributor, Error, Instance, Names, PAUSE, Workload, pods};
+use super::{Attributor, Error, Names, PAUSE, Workload, pods};
 
 // CRI messages, reduced to the fields that are used here.
 
@@ -28,6 +28,8 @@ struct PodSandbox {
     metadata: Option<PodSandboxMetadata>,
     #[prost(map = "string, string", tag = "5")]
     labels: HashMap<String, String>,
+    #[prost(map = "string, string", tag = "6")]
+    annotations: HashMap<String, String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -95,15 +97,21 @@ impl Cri {
             .into_iter()
             .filter_map(|sandbox| {
                 let metadata = sandbox.metadata?;
-                let workload = pods::workload(&metadata.namespace, &metadata.name, &sandbox.labels);
-                let instance = Instance { pod: metadata.name, pod_uid: metadata.uid, ..Instance::default() };
-                Some((sandbox.id, Workload { container: PAUSE.to_owned(), instance, ..workload }))
+                let mut workload = pods::workload(&metadata.namespace, &metadata.name, &sandbox.labels);
+                workload.instance.pod_uid = metadata.uid;
+                for attribute in ["service.name", "service.namespace"] {
+                    if let Some(value) = sandbox.annotations.get(&format!("resource.opentelemetry.io/{attribute}")) {
+                        workload.describe(attribute, value);
+                    }
+                }
+                Some((sandbox.id, Workload { container: PAUSE.to_owned(), ..workload }))
             })
             .collect();
         for container in containers.containers {
             if let Some(mut pod) = names.get(&container.pod_sandbox_id).cloned() {
                 let name = container.metadata.unwrap_or_default().name;
                 let ImageSpec { image: id, user_specified_image: image } = container.image.unwrap_or_default();
+                pod.describe_image(&image);
                 pod.instance.image = if image.is_empty() { id } else { image };
                 names.insert(container.id, Workload { container: name, ..pod });
             }

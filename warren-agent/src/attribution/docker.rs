@@ -4,6 +4,7 @@ use std::{
     collections::HashMap,
     net::SocketAddr,
     path::{Path, PathBuf},
+    sync::Arc,
     time::SystemTime,
 };
 
@@ -15,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use serde::{Deserialize, de::DeserializeOwned};
 use tokio::net::UnixStream;
 
-use super::{Attributor, Error, History, Names, PAUSE, Workload, pods};
+use super::{Attributor, Error, History, Names, PAUSE, Workload, generated, pods};
 
 /// Labels of Compose with a container's project and service. Podman and nerdctl set them too.
 const COMPOSE: [&str; 2] = ["com.docker.compose.project", "com.docker.compose.service"];
@@ -50,7 +51,7 @@ struct EngineEvent {
 struct Actor {
     #[serde(rename = "ID")]
     id: String,
-    /// The container's labels, and its `name`.
+    /// The container's labels, its `name` and its `image`.
     attributes: HashMap<String, String>,
 }
 
@@ -62,6 +63,8 @@ pub(super) struct Container {
     #[serde(default)]
     pub(super) names: Vec<String>,
     pub(super) labels: Option<HashMap<String, String>>,
+    #[serde(default)]
+    image: String,
     ports: Option<Vec<ListedPort>>,
     /// Podman only.
     #[serde(default)]
@@ -143,9 +146,10 @@ pub(super) fn named(container: Container) -> Option<(String, Workload)> {
     // Names with another slash are links from other containers.
     let mut names = container.names.iter().map(|name| name.trim_start_matches('/'));
     let name = names.find(|name| !name.is_empty() && !name.contains('/'))?;
-    let mut workload = workload(&container.labels.unwrap_or_default(), name);
+    let mut workload = workload(&container.id, name, &container.image, container.labels.unwrap_or_default());
     if workload.namespace.is_empty() && !container.pod_name.is_empty() {
         workload.container = std::mem::replace(&mut workload.name, container.pod_name);
+        workload.shared_name = None;
         if container.is_infra {
             workload.container = PAUSE.to_owned();
         }
@@ -158,14 +162,22 @@ pub(super) fn named(container: Container) -> Option<(String, Workload)> {
 }
 
 /// Returns the workload from the labels of Compose or Swarm; default: the container's own name.
-pub(super) fn workload(labels: &HashMap<String, String>, name: &str) -> Workload {
+pub(super) fn workload(id: &str, name: &str, image: &str, labels: HashMap<String, String>) -> Workload {
     let [project, service] = COMPOSE.map(|label| labels.get(label));
-    match (project, service, labels.get(SWARM)) {
+    let mut workload = match (project, service, labels.get(SWARM)) {
         (Some(project), Some(service), _) => {
             Workload { namespace: project.clone(), name: service.clone(), ..Workload::default() }
         }
-        (_, _, service) => Workload { name: service.map_or(name, String::as_str).to_owned(), ..Workload::default() },
-    }
+        (_, _, Some(service)) => Workload { name: service.clone(), ..Workload::default() },
+        _ => Workload {
+            name: name.to_owned(),
+            shared_name: generated::of_container(id, name, image),
+            ..Workload::default()
+        },
+    };
+    Arc::make_mut(&mut workload.description).labels = labels;
+    workload.describe_image(image);
+    workload
 }
 
 /// Adds the containers that were created or started after `since` to the history, until the engine ends its response.
@@ -196,7 +208,8 @@ pub(super) async fn read_events(socket: &Path, path: &str, since: SystemTime, hi
 fn named_in_event(event: EngineEvent) -> Option<(String, Workload)> {
     let Actor { id, attributes } = event.actor;
     let name = attributes.get("name").filter(|_| event.kind != "network" && !attributes.contains_key(KIND))?;
-    Some((id, workload(&attributes, name)))
+    let workload = workload(&id, name, attributes.get("image").map_or("", String::as_str), attributes.clone());
+    Some((id, workload))
 }
 
 /// Sends a GET request over a socket and decodes the JSON response.

@@ -1,6 +1,7 @@
 //! Podman's containers, by its API or, because that is often switched off, by the files of its storage.
 
 use std::{
+    collections::HashMap,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -38,6 +39,8 @@ struct Logged {
     id: String,
     name: String,
     status: String,
+    #[serde(default)]
+    image: String,
 }
 
 /// A container as Podman's storage lists it.
@@ -46,6 +49,9 @@ struct Stored {
     id: String,
     #[serde(default)]
     names: Vec<String>,
+    /// JSON, with the name of its image.
+    #[serde(default)]
+    metadata: String,
 }
 
 impl Podman {
@@ -71,11 +77,13 @@ async fn stored() -> Result<Names, Error> {
         let failed = |source| Error::File { path: path.to_owned(), source };
         let text = tokio::fs::read(path).await.map_err(failed)?;
         let stored: Vec<Stored> = serde_json::from_slice(&text).map_err(|error| failed(error.into()))?;
-        let named =
-            stored.into_iter().filter_map(|container| Some((container.id, container.names.into_iter().next()?)));
-        // CRI-O uses the same storage; its containers are named over the CRI.
-        let named = named.filter(|(_, name)| !name.starts_with("k8s_"));
-        names.extend(named.map(|(id, name)| (id, Workload { name, ..Workload::default() })));
+        for Stored { id, names: own, metadata } in stored {
+            // CRI-O uses the same storage; its containers are named over the CRI.
+            let Some(name) = own.first().filter(|name| !name.starts_with("k8s_")) else { continue };
+            let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap_or_default();
+            let image = metadata["image-name"].as_str().unwrap_or_default();
+            names.insert(id.clone(), docker::workload(&id, name, image, HashMap::new()));
+        }
     }
     Ok(names)
 }
@@ -84,7 +92,7 @@ async fn stored() -> Result<Names, Error> {
 fn started(log: &[u8]) -> impl Iterator<Item = (String, Workload)> {
     let events = log.split(|byte| *byte == b'\n').filter_map(|line| serde_json::from_slice::<Logged>(line).ok());
     let starts = events.filter(|event| event.status == "start");
-    starts.map(|Logged { id, name, .. }| (id, Workload { name, ..Workload::default() }))
+    starts.map(|Logged { id, name, image, .. }| (id.clone(), docker::workload(&id, &name, &image, HashMap::new())))
 }
 
 impl Attributor for Podman {

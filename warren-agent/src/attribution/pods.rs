@@ -1,9 +1,14 @@
 //! Derives the workload of a Kubernetes pod from its name and labels. The pod's `ownerReferences` are available only
-//! from the API server, which the agent does not use.
+//! from the API server, which the agent does not need.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc};
 
-use super::Workload;
+use warren_telemetry::Description;
+
+use super::{
+    Instance, Workload, generated,
+    workload::{OF_JOB, OF_POD},
+};
 
 /// Labels that a pod of a Deployment or an Argo Rollout has, with the hash that is in its name.
 const TEMPLATE_HASH: [&str; 2] = ["pod-template-hash", "rollouts-pod-template-hash"];
@@ -22,10 +27,22 @@ const MINUTES: std::ops::Range<u32> = 26_000_000..61_000_000;
 
 /// Returns the workload of a pod.
 pub(super) fn workload(namespace: &str, pod: &str, labels: &HashMap<String, String>) -> Workload {
-    Workload { namespace: namespace.to_owned(), name: controller(pod, labels).to_owned(), ..Workload::default() }
+    let (kind, name) = controller(pod, labels);
+    let mut workload = Workload {
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        shared_name: generated::prefix(name).filter(|_| matches!(kind, OF_JOB | OF_POD)),
+        description: Arc::new(Description { labels: labels.clone(), ..Description::default() }),
+        instance: Instance { pod: pod.to_owned(), name: pod.to_owned(), ..Instance::default() },
+        container: String::new(),
+    };
+    workload.describe("k8s.namespace.name", namespace);
+    workload.describe(kind, name);
+    workload
 }
 
-fn controller<'a>(pod: &'a str, labels: &'a HashMap<String, String>) -> &'a str {
+/// Returns the resource attribute for the kind of a pod's controller, and the controller's name.
+fn controller<'a>(pod: &'a str, labels: &'a HashMap<String, String>) -> (&'static str, &'a str) {
     // `get` instead of slicing, which could panic: Kubernetes allows only ASCII names, but any image can set these
     // labels.
     let without_last = |name: &'a str| match name.get(..NAME_LEN - RANDOM_LEN) {
@@ -38,18 +55,23 @@ fn controller<'a>(pod: &'a str, labels: &'a HashMap<String, String>) -> &'a str 
         // The end of the hash may have been cut too.
         let hash = (1..=hash.len()).rev().filter_map(|length| hash.get(..length));
         let mut cut = hash.filter_map(|hash| replica_set.strip_suffix(hash)?.strip_suffix('-'));
-        return cut.next().unwrap_or(replica_set);
+        return ("k8s.deployment.name", cut.next().unwrap_or(replica_set));
     }
     if let Some(job) = JOB.iter().find_map(|label| labels.get(*label)) {
         return match job.rsplit_once('-') {
-            Some((cron_job, at)) if at.parse().is_ok_and(|minutes| MINUTES.contains(&minutes)) => cron_job,
-            _ => job,
+            Some((cron_job, at)) if at.parse().is_ok_and(|minutes| MINUTES.contains(&minutes)) => {
+                ("k8s.cronjob.name", cron_job)
+            }
+            _ => (OF_JOB, job),
         };
     }
-    if labels.contains_key(STATEFUL_SET) || labels.contains_key(REVISION_HASH) {
-        return without_last(pod);
+    if labels.contains_key(STATEFUL_SET) {
+        ("k8s.statefulset.name", without_last(pod))
+    } else if labels.contains_key(REVISION_HASH) {
+        ("k8s.daemonset.name", without_last(pod))
+    } else {
+        (OF_POD, pod)
     }
-    pod
 }
 
 #[cfg(test)]

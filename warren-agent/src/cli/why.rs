@@ -9,7 +9,7 @@ use super::endpoint::{EndpointArguments, print};
 #[derive(Args, Debug)]
 pub(super) struct WhyArguments {
     /// Only this workload: NAMESPACE/WORKLOAD/CONTAINER or a part of that, like `web` or `shop/web`, or the name of one of
-    /// its containers in Docker or Podman [default: all]
+    /// its pods or containers [default: all]
     workload: Option<String>,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]

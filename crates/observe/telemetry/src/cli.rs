@@ -9,6 +9,7 @@ use crate::{
     identity::Identity,
     logs::{self, Style},
     otlp::{self, InvalidEndpoint, Signal, settings::Settings},
+    selection::Selection,
     signals::Signals,
 };
 
@@ -44,6 +45,9 @@ pub struct TelemetryArguments {
     /// File with the bearer token that /metrics requires (Authorization: Bearer ...); health endpoints require none.
     #[arg(long, env = "WARREN_METRICS_TOKEN_FILE", value_name = "FILE")]
     pub metrics_token_file: Option<PathBuf>,
+    /// Which series are exported.
+    #[command(flatten)]
+    pub selection: Selection,
     /// OTLP collector to push telemetry to: http(s)://HOST:PORT. By default, port 4318 or a path like /v1/metrics
     /// selects HTTP, and anything else gRPC. Another protocol, TLS, timeouts and sampling are set with OpenTelemetry's
     /// OTEL_* environment variables.
@@ -94,7 +98,13 @@ impl TelemetryArguments {
             token: self.metrics_token_file.clone(),
         };
         let traces = self.settings(Signal::Traces).ok().flatten();
-        Options { native_histograms: self.metrics_native_histograms, access, otlp, traces }
+        Options {
+            native_histograms: self.metrics_native_histograms,
+            access,
+            selection: self.selection.clone(),
+            otlp,
+            traces,
+        }
     }
 
     /// Starts logging, and the export of traces and logs. Must be called within tokio.

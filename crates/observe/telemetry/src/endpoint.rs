@@ -39,7 +39,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_connections::{Connections, Permit};
 
 use self::{scrapers::Scrapers, scrapes::Scrapes};
-use crate::{Access, Checks, FileError, Meters, access::Tls, cli::NativeHistograms, exposition::Format};
+use crate::{
+    Access, Checks, FileError, Meters, access::Tls, cli::NativeHistograms, exposition::Format, series::StartTime,
+};
 
 /// Maximum number of connections, in total and per client. A scraper keeps one.
 const CONNECTIONS: usize = 256;
@@ -290,6 +292,13 @@ async fn metrics(
     let started = scrapes.start(move |out| {
         let mut families = endpoint.meters.families();
         endpoint.meters.present(&mut families, &mut recipient.lock().unwrap_or_else(PoisonError::into_inner));
+        if endpoint.meters.selection.metrics_lean && format == Format::OpenMetrics {
+            // Prometheus would store each as a series.
+            families
+                .iter_mut()
+                .flat_map(|family| &mut family.points)
+                .for_each(|point| point.start = StartTime::UNKNOWN);
+        }
         if !gzip {
             return format.encode(&families, out);
         }

@@ -26,6 +26,15 @@ impl Family {
         Self { metric, points, shared: Vec::new() }
     }
 
+    /// Creates a family of counters or of the kernel's histograms, in which points with the same labels are added up.
+    pub(crate) fn summed(metric: &'static Metric, points: impl Iterator<Item = Point>) -> Self {
+        let mut sums = Points::new();
+        for point in points {
+            sums.entry(point.labels.clone()).and_modify(|sum| sum.add(&point)).or_insert(point);
+        }
+        Self::new(metric, sums.into_values().collect())
+    }
+
     /// Returns all points, also the shared ones.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Point> {
         self.points.iter().chain(self.shared.iter().flat_map(|points| points.values()))
@@ -82,6 +91,24 @@ pub(crate) struct Point {
 }
 
 impl Point {
+    pub(crate) fn is_zero(&self) -> bool {
+        match &self.value {
+            Value::Number(value) => *value == 0.0,
+            Value::Histogram(histogram) => histogram.count() == 0,
+        }
+    }
+
+    fn add(&mut self, other: &Self) {
+        self.start = self.start.min(other.start);
+        match (&mut self.value, &other.value) {
+            (Value::Number(sum), Value::Number(value)) => *sum += value,
+            (Value::Histogram(Distribution::Exponential(sum)), Value::Histogram(Distribution::Exponential(other))) => {
+                Arc::make_mut(sum).add(other)
+            }
+            _ => {}
+        }
+    }
+
     /// Takes back all that it has counted.
     pub(crate) fn set_zero(&mut self, metric: &Metric) {
         self.value = match self.exponential() {

@@ -24,6 +24,7 @@ pub mod otlp;
 mod process;
 mod recipient;
 mod relay;
+mod selection;
 mod semconv;
 pub mod series;
 mod set;
@@ -32,6 +33,7 @@ mod source;
 pub mod stacks;
 mod starts;
 pub mod table;
+mod workloads;
 
 use cli::NativeHistograms;
 
@@ -44,10 +46,12 @@ pub use meters::{GaugeObserver, Meters, Observation};
 pub use operations::Operations;
 pub use process::{ProcessSource, keep_memory_private};
 pub use relay::Relay;
+pub use selection::{Rule, Selection};
 pub use series::{Exponential, Key, Measurement, Series, StartTime, exponential};
 pub use set::SeriesSet;
 pub use source::Source;
 pub use starts::{Dated, StartStore, StartTimes};
+pub use workloads::{Description, Descriptions, split_image};
 
 /// How a process exports its telemetry.
 #[derive(Clone, Debug, Default)]
@@ -56,6 +60,8 @@ pub struct Options {
     pub native_histograms: NativeHistograms,
     /// Access control of the metrics endpoint.
     pub access: Access,
+    /// Which series are exported.
+    pub selection: Selection,
     /// OTLP collector for metrics, if any.
     pub otlp: Option<otlp::Options>,
     /// OTLP collector for the traces of other processes, if any.

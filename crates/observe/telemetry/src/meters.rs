@@ -22,12 +22,14 @@ use crate::{
     identity::Identity,
     labels::Labels,
     recipient::Recipient,
+    selection::Selection,
     semconv::SemanticConventions,
     series::{Measurement, Series, StartTime},
     set::SeriesSet,
     source::Source,
     starts::StartTimes,
     table::{self, Emitter, Kind, Metric},
+    workloads::{Descriptions, WorkloadName},
 };
 
 /// The metrics of a process: OpenTelemetry instruments by their name in the [`table`], and [`Source`]s.
@@ -36,6 +38,8 @@ use crate::{
 #[derive(Clone)]
 pub struct Meters {
     inner: Arc<Inner>,
+    pub(crate) selection: Arc<Selection>,
+    pub(crate) descriptions: Descriptions,
 }
 
 struct Inner {
@@ -94,13 +98,30 @@ impl Meters {
             exports: Arc::clone(&exports),
             _provider: provider,
         };
-        let meters = Self { inner: Arc::new(inner) };
+        let meters = Self { inner: Arc::new(inner), selection: Arc::default(), descriptions: Descriptions::default() };
         meters.observe("warren_otlp_exports_total", move |report| {
             for (count, labels) in [&*exports, &TRACES, &LOGS].into_iter().flat_map(Exports::counts) {
                 report.value(count, &labels);
             }
         });
         meters
+    }
+
+    /// Exports only the selected series. `descriptions` are those of another engine's workloads.
+    #[must_use]
+    pub fn selecting(self, selection: &Selection, descriptions: Option<Descriptions>) -> Self {
+        let mut selection = selection.clone();
+        if descriptions.is_none() && selection.needs_labels() {
+            tracing::warn!("rules for the labels of workloads are ignored: they apply only in `warren-agent observe`");
+            selection.ignore_labels();
+        }
+        Self { selection: Arc::new(selection), descriptions: descriptions.unwrap_or_default(), ..self }
+    }
+
+    /// Whether the telemetry of a cluster's service is exported.
+    #[must_use]
+    pub fn exports_service(&self, qualified: &str) -> bool {
+        self.selection.admits(WorkloadName::parse(qualified), None)
     }
 
     /// Whether these include the metrics of an emitter.
@@ -228,6 +249,9 @@ impl Meters {
 
     /// Prepares collected metrics for a scraper or a collector. A client without a past gets the current values.
     pub(crate) fn present(&self, families: &mut [Family], recipient: &mut Recipient) {
+        if self.selection.metrics_lean {
+            recipient.omit_zeros(families);
+        }
         recipient.begin_at_zero(families, StartTime::now());
         // Only now, because these are not known to be new. What agents of earlier versions count stays without a start.
         let own = families
@@ -248,7 +272,10 @@ impl Meters {
         let sources = self.inner.sources.lock().expect("adding a source does not panic").clone();
         let contributed = sources.iter().flat_map(|source| source.collect());
         let shared = sources.iter().flat_map(|source| source.shared()).flat_map(SeriesSet::into_metrics);
-        assemble(self.gather(), contributed, shared, |metric| self.inner.emitters.contains(&metric.emitter))
+        let mut families =
+            assemble(self.gather(), contributed, shared, |metric| self.inner.emitters.contains(&metric.emitter));
+        self.selection.apply(&mut families, &self.descriptions);
+        families
     }
 }
 

@@ -3,13 +3,15 @@
 
 use std::collections::{HashMap, HashSet};
 
-use crate::{family::Family, series::StartTime};
+use crate::{family::Family, series::StartTime, table::Kind};
 
 /// Milliseconds by which a new series may seem older than the last sample: its start is that of a reading before, it
 /// takes time to reach the leader, and clocks differ.
 const SLACK: u64 = 60_000;
 /// A metric that every agent reports.
 const WITNESS: &str = "warren_probes_absent";
+/// Metrics that are needed even if they are zero: dashboards list workloads by the first, and subtract the second.
+const ALWAYS: [&str; 2] = ["warren_container_start_duration_seconds", "warren_dns_search_misses_total"];
 
 /// What a scraper or collector has got.
 #[derive(Clone, Debug, Default)]
@@ -19,9 +21,33 @@ pub(crate) struct Recipient {
     nodes: HashSet<String>,
     /// The series that it has, of those that are young enough to be taken for new.
     young: HashMap<u64, StartTime>,
+    /// The series that it did not get, because they were zero.
+    omitted: HashSet<u64>,
 }
 
 impl Recipient {
+    /// Removes the series of workloads that have counted nothing, and sets those to zero that were removed the last
+    /// time. The families must share no points.
+    pub(crate) fn omit_zeros(&mut self, families: &mut [Family]) {
+        let before = std::mem::take(&mut self.omitted);
+        for Family { metric, points, .. } in families {
+            if metric.kind == Kind::Gauge || !metric.labels.contains(&"service") || ALWAYS.contains(&metric.name) {
+                continue;
+            }
+            points.retain_mut(|point| {
+                let series = point.labels.series_id(metric.name);
+                if point.is_zero() {
+                    self.omitted.insert(series);
+                    return false;
+                }
+                if before.contains(&series) {
+                    point.set_zero(metric);
+                }
+                true
+            });
+        }
+    }
+
     /// Sets the series to zero that have begun since the last call. Their counts follow with the next one.
     pub(crate) fn begin_at_zero(&mut self, families: &mut [Family], now: StartTime) {
         // A clock that was set back must not make old series young again.

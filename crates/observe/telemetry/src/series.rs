@@ -38,6 +38,24 @@ impl Exponential {
         self.buckets.iter().copied().fold(0, u64::saturating_add)
     }
 
+    /// Adds the observations of a histogram with the same scale.
+    pub(crate) fn add(&mut self, other: &Self) {
+        self.sum += other.sum;
+        self.exemplars.extend(other.exemplars.iter().copied());
+        if other.buckets.is_empty() {
+            return;
+        }
+        let missing = usize::try_from(self.offset - other.offset).unwrap_or(0);
+        self.buckets.splice(..0, std::iter::repeat_n(0, missing));
+        self.offset = self.offset.min(other.offset);
+
+        let first = other.offset.abs_diff(self.offset) as usize;
+        self.buckets.resize(self.buckets.len().max(first + other.buckets.len()), 0);
+        for (sum, count) in self.buckets[first..].iter_mut().zip(&other.buckets) {
+            *sum = sum.saturating_add(*count);
+        }
+    }
+
     /// Returns the number of observations up to and including each of `bounds`, which must be in ascending order. Exact
     /// for those that are bucket boundaries.
     pub fn cumulative(&self, bounds: &[f64]) -> impl Iterator<Item = u64> {
