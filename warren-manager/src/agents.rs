@@ -61,7 +61,12 @@ fn trace_dispatch(message: &v1::Assignments, state: &State, now: Timestamp) {
         let status = state.container(&id.into()).map(|container| &container.status);
         if let Some(status) = status.filter(|status| status.state == ContainerState::Assigned) {
             let times = [status.changed_at, now].map(Timestamp::to_system);
-            signals::record(&assignment.traceparent, "dispatch container", times, &[("container.id", id)]);
+            signals::record(
+                &assignment.traceparent,
+                "dispatch container",
+                times,
+                &[("container.id", id), (signals::TARGET, module_path!())],
+            );
         }
     }
 }

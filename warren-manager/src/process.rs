@@ -292,6 +292,9 @@ async fn serve(options: Options, asked_to_stop: CancellationToken, serving: ones
     };
     let meters = Meters::new(&own_identity(id), &[Emitter::Manager, Emitter::Agent, Emitter::Both])
         .selecting(&options.telemetry.selection, None);
+    if options.telemetry.resources {
+        warren_telemetry::signals::name_manager(own_identity(id));
+    }
     meters.add_source(Arc::new(ProcessSource));
     let core = Core::start(settings, seams, &meters, shutdown.clone()).await?;
     core.issue_certificates(options.acme.clone(), shutdown.clone());

@@ -10,7 +10,7 @@ use warren_agent::{
     cli::{AgentArguments, NodeArguments, cancelled_by_signals},
 };
 use warren_manager::cli::{ControlArguments, ManagerArguments};
-use warren_telemetry::{Identity, cli::TelemetryArguments};
+use warren_telemetry::cli::TelemetryArguments;
 
 use crate::error::{Error, NodeError};
 
@@ -60,8 +60,13 @@ pub(crate) async fn run(arguments: Arguments) -> Result<(), Error> {
         telemetry: arguments.telemetry,
     };
     // One process has one tracing subscriber, which manager and agent share.
-    let instance = agent::identity(&agent.data_dir).instance;
-    let signals = agent.telemetry.start(&Identity { service: "warren", instance }).map_err(agent::Error::from)?;
+    let mut identity = agent::identity(&agent.data_dir);
+    if agent.telemetry.otlp_resources {
+        warren_telemetry::signals::name_manager(warren_manager::identity(&manager.data_dir));
+    } else {
+        identity.service = "warren";
+    }
+    let signals = agent.telemetry.start(&identity).map_err(agent::Error::from)?;
     warren_watchdog::start();
     let outcome = run_both(&manager, &agent).await;
     signals.shutdown().await;

@@ -342,7 +342,7 @@ impl Controller {
                     state.trace_of(container),
                     "schedule container",
                     times,
-                    &[("container.id", id.as_str())],
+                    &[("container.id", id.as_str()), (signals::TARGET, module_path!())],
                 );
             }
         }

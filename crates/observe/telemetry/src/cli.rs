@@ -72,6 +72,12 @@ pub struct TelemetryArguments {
     /// Also push metrics of OpenTelemetry's semantic conventions: rpc.server.call.duration and process.*.
     #[arg(long, env = "WARREN_OTLP_SEMANTIC_CONVENTIONS")]
     pub otlp_semantic_conventions: bool,
+    /// Push the metrics of each workload with a resource of its own, and its calls as service graph metrics.
+    #[arg(long, env = "WARREN_OTLP_RESOURCES")]
+    pub otlp_resources: bool,
+    /// Push metrics as the dashboards and alerts need them: with classic buckets, job, instance and up.
+    #[arg(long, env = "WARREN_OTLP_LIKE_SCRAPE")]
+    pub otlp_like_scrape: bool,
 }
 
 impl TelemetryArguments {
@@ -92,6 +98,8 @@ impl TelemetryArguments {
             settings,
             interval: Duration::from_secs(self.otlp_interval_s),
             semantic_conventions: self.otlp_semantic_conventions,
+            resources: self.otlp_resources,
+            like_scrape: self.otlp_like_scrape,
         });
         let access = Access {
             tls: self.metrics_tls_cert.clone().zip(self.metrics_tls_key.clone()),
@@ -103,6 +111,7 @@ impl TelemetryArguments {
             access,
             selection: self.selection.clone(),
             otlp,
+            resources: self.otlp_resources,
             traces,
         }
     }

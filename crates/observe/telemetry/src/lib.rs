@@ -64,6 +64,8 @@ pub struct Options {
     pub selection: Selection,
     /// OTLP collector for metrics, if any.
     pub otlp: Option<otlp::Options>,
+    /// Whether each program and workload has a resource of its own in OTLP.
+    pub resources: bool,
     /// OTLP collector for the traces of other processes, if any.
     pub traces: Option<otlp::settings::Settings>,
 }

@@ -134,11 +134,6 @@ impl Meters {
         &self.inner.resource
     }
 
-    /// Start time of the counters.
-    pub(crate) fn since(&self) -> SystemTime {
-        self.inner.since
-    }
-
     /// Counts of the exports of these metrics.
     pub(crate) fn exports(&self) -> &Exports {
         &self.inner.exports

@@ -5,10 +5,13 @@
 
 pub(crate) mod client;
 mod delta;
+mod graph;
 mod request;
+mod resources;
 pub(crate) mod retry;
 mod sdk;
 pub(crate) mod settings;
+mod target;
 #[cfg(test)]
 mod tests;
 mod variables;
@@ -21,10 +24,11 @@ use opentelemetry_proto::tonic::collector::metrics::v1::{ExportMetricsServiceReq
 use self::{
     client::{Client, ExportError},
     delta::Deltas,
+    request::{Delivered, Layout},
     retry::{MAX_DELAY, Retry, backoff_up_to, next_delay},
-    settings::{MetricSettings, Settings, Temporality},
+    settings::{Settings, Temporality},
 };
-use crate::{Meters, table::Emitter};
+use crate::{Meters, recipient::Recipient, table::Emitter};
 
 pub use settings::{InvalidEndpoint, Signal};
 
@@ -37,6 +41,10 @@ pub struct Options {
     pub interval: Duration,
     /// Whether to add the metrics of OpenTelemetry's semantic conventions.
     pub semantic_conventions: bool,
+    /// Whether each workload is a resource, and its calls are edges of the service graph.
+    pub resources: bool,
+    /// Whether to add what a scrape would.
+    pub like_scrape: bool,
 }
 
 /// Timeout of the last export when the process ends.
@@ -67,9 +75,14 @@ fn boxed_exporter(
     let interval = metrics.interval.unwrap_or(options.interval);
     let is_delta = metrics.temporality == Temporality::Delta;
     let deltas = is_delta.then(|| Deltas::new(meters.has(Emitter::Manager)));
-    let conventions = options.semantic_conventions;
+    let layout = Layout {
+        conventions: options.semantic_conventions,
+        resources: options.resources,
+        like_scrape: options.like_scrape,
+        settings: metrics,
+    };
     Ok(Box::pin(async move {
-        let mut exporter = MetricsExporter { client, meters, conventions, metrics, deltas };
+        let mut exporter = MetricsExporter { client, meters, layout, delivered: Delivered::default(), deltas };
         let mut tick = tokio::time::interval(interval);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let initial_backoff = backoff_up_to(interval.max(MAX_DELAY));
@@ -81,7 +94,8 @@ fn boxed_exporter(
                     exporter.export().await
                 } => exported,
                 () = &mut shutdown => {
-                    // Includes the data of an interrupted export.
+                    // Includes the data of an interrupted export. No count can wait for a next one.
+                    exporter.delivered.recipient = Recipient::default();
                     if tokio::time::timeout(LAST_TIMEOUT, exporter.export()).await.is_err() {
                         tracing::warn!("the collector did not take the last metrics in time");
                     }
@@ -99,19 +113,22 @@ fn boxed_exporter(
 struct MetricsExporter {
     client: Client,
     meters: Meters,
-    conventions: bool,
-    metrics: MetricSettings,
+    layout: Layout,
+    delivered: Delivered,
     /// Set only for delta temporality.
     deltas: Option<Deltas>,
 }
 
 impl MetricsExporter {
     async fn export(&mut self) -> Result<(), ExportError> {
-        let (meters, conventions, metrics) = (self.meters.clone(), self.conventions, self.metrics);
+        let meters = self.meters.clone();
+        let layout = self.layout;
+        let mut delivered = self.delivered.clone();
         // Collecting takes locks and reads BPF maps, which would block the runtime.
-        let parts =
-            tokio::task::spawn_blocking(move || request::parts(request::request(&meters, conventions, metrics)));
-        let parts = parts.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        let collected = tokio::task::spawn_blocking(move || {
+            (request::parts(request::request(&meters, layout, &mut delivered)), delivered)
+        });
+        let (parts, delivered) = collected.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
         if let Some(deltas) = &mut self.deltas {
             deltas.begin(&parts);
         }
@@ -128,6 +145,9 @@ impl MetricsExporter {
                     break;
                 }
             }
+        }
+        if exported.as_ref().err().is_none_or(|error| error.retry == Retry::Never) {
+            self.delivered = delivered;
         }
         let exports = self.meters.exports();
         match (&exported, &partial) {

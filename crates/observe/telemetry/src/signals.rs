@@ -3,6 +3,8 @@
 //! Spans and records are exported in batches from bounded queues. A failed export is retried for at least half a minute,
 //! while new items are queued. All attempts are counted in `warren_otlp_exports_total`.
 
+mod manager;
+
 use std::{
     collections::HashMap,
     future::Future,
@@ -22,6 +24,7 @@ use opentelemetry_proto::{
             logs::v1::{ExportLogsServiceRequest, ExportLogsServiceResponse},
             trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse},
         },
+        logs::v1::{ResourceLogs, ScopeLogs},
         trace::v1::ResourceSpans,
     },
     transform::{
@@ -53,6 +56,8 @@ use crate::{
     },
     stacks,
 };
+
+pub use manager::{TARGET, name_manager};
 
 /// Exporters of traces and logs, if configured.
 #[derive(Clone, Debug, Default)]
@@ -110,7 +115,7 @@ impl Signals {
             .with_threads(false)
             .with_tracked_inactivity(false)
             .with_level(false)
-            .with_target(false);
+            .with_target(true);
         Some(layer.with_filter(Targets::new().with_target("warren", tracing::Level::INFO)))
     }
 
@@ -214,7 +219,21 @@ impl Exporter {
 
 impl SpanExporter for Exporter {
     fn export(&self, batch: Vec<SpanData>) -> impl Future<Output = OTelSdkResult> + Send {
-        self.send_spans(group_spans_by_resource_and_scope(batch, &self.resource))
+        let manager = manager::attributes();
+        let mut of_manager = Vec::new();
+        let mut others = Vec::new();
+        for mut span in batch {
+            let target = span.attributes.extract_if(.., |attribute| attribute.key.as_str() == TARGET).last();
+            match target {
+                Some(target) if manager::owns(&target.value.as_str()) => of_manager.push(span),
+                _ => others.push(span),
+            }
+        }
+        let parts = [(of_manager, manager.as_ref().unwrap_or(&self.resource)), (others, &self.resource)];
+        let parts = parts.into_iter().filter(|(spans, _)| !spans.is_empty());
+        self.send_spans(
+            parts.flat_map(|(spans, resource)| group_spans_by_resource_and_scope(spans, resource)).collect(),
+        )
     }
 
     fn set_resource(&mut self, resource: &Resource) {
@@ -224,7 +243,16 @@ impl SpanExporter for Exporter {
 
 impl LogExporter for Exporter {
     fn export(&self, batch: LogBatch<'_>) -> impl Future<Output = OTelSdkResult> + Send {
-        let resource_logs = group_logs_by_resource_and_scope(&batch, &self.resource);
+        let mut resource_logs = group_logs_by_resource_and_scope(&batch, &self.resource);
+        if let resource @ Some(_) = manager::resource() {
+            // A record's scope is its module.
+            let is_of_manager =
+                |logs: &mut ScopeLogs| logs.scope.as_ref().is_some_and(|scope| manager::owns(&scope.name));
+            let scope_logs =
+                resource_logs.iter_mut().flat_map(|logs| logs.scope_logs.extract_if(.., is_of_manager)).collect();
+            resource_logs.push(ResourceLogs { resource, scope_logs, ..Default::default() });
+            resource_logs.retain(|logs| !logs.scope_logs.is_empty());
+        }
         self.send(ExportLogsServiceRequest { resource_logs }, |answer: ExportLogsServiceResponse| {
             answer.partial_success.map(|refused| (refused.rejected_log_records, refused.error_message))
         })

@@ -48,7 +48,7 @@ pub(crate) fn split_attributes(span: &mut Span) {
     span.attributes.extend(found.map(|stack| attribute(ATTRIBUTE, stack.as_str())));
 }
 
-fn attribute(key: &str, value: &str) -> KeyValue {
+pub(crate) fn attribute(key: &str, value: &str) -> KeyValue {
     let value = Some(AnyValue { value: Some(Value::StringValue(value.to_owned())) });
     KeyValue { key: key.to_owned(), value, ..Default::default() }
 }

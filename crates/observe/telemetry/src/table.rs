@@ -119,7 +119,7 @@ macro_rules! metrics {
 metrics! {
     // Cluster
     warren_nodes_total Gauge Manager "{node}" ["role" "status"] &[]; "Nodes (role worker) and managers (role manager), by status; a machine that is both counts twice"
-    warren_node_condition Gauge Manager "1" ["node" "condition"] &[]; "1 while the node has this condition: see `warren node inspect`"
+    warren_node_condition Gauge Manager "" ["node" "condition"] &[]; "1 while the node has this condition: see `warren node inspect`"
     warren_problems Gauge Manager "{problem}" ["severity" "kind"] &[]; "Current problems, as `warren problems` lists them"
     warren_notifications_total Counter Manager "{message}" ["notifier" "result"] &[]; "Attempts to send a message to a notifier, by result: success or failure"
     warren_backups_total Counter Manager "{backup}" ["result"] &[]; "Backups that have ended, by result: success, partial or failure"
@@ -351,5 +351,19 @@ mod tests {
             documented == markdown(),
             "docs/reference/metrics.md is out of date: run `WARREN_BLESS=1 cargo xtask test --unit telemetry`"
         );
+    }
+
+    /// Prometheus appends these words to the name of a pushed metric, unless it has them.
+    #[test]
+    fn no_name_is_changed_on_its_way_from_otlp_to_prometheus() {
+        for Metric { name, unit, kind, .. } in METRICS {
+            let has_unit = match *unit {
+                "s" => name.contains("_seconds"),
+                "By" => name.contains("_bytes"),
+                "1" => name.ends_with("_ratio"),
+                other => other.is_empty() || other.starts_with('{'),
+            };
+            assert!(has_unit && (*kind != Counter || name.ends_with("_total")), "{name}");
+        }
     }
 }

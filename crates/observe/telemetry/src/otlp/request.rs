@@ -1,25 +1,31 @@
 //! Metrics as OTLP messages. Kernel histograms become exponential ones, bucket for bucket.
 
-use std::{sync::Arc, time::SystemTime};
+use std::{collections::BTreeMap, sync::Arc, time::SystemTime};
 
 use opentelemetry_proto::tonic::{
     collector::metrics::v1::ExportMetricsServiceRequest,
-    common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value},
+    common::v1::{InstrumentationScope, KeyValue},
     metrics::v1::{
-        AggregationTemporality, Exemplar, ExponentialHistogram, ExponentialHistogramDataPoint, Gauge, Histogram,
-        HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics, ScopeMetrics, Sum, exemplar,
+        AggregationTemporality, DataPointFlags, Exemplar, ExponentialHistogram, ExponentialHistogramDataPoint, Gauge,
+        Histogram, HistogramDataPoint, Metric, NumberDataPoint, ResourceMetrics, ScopeMetrics, Sum, exemplar,
         exponential_histogram_data_point::Buckets, metric::Data, number_data_point,
     },
-    resource::v1::Resource,
 };
 use prost::Message as _;
 
-use super::settings::MetricSettings;
+use super::{
+    graph, resources,
+    settings::{MetricSettings, Temporality},
+    target::Target,
+};
 use crate::{
     Exemplars, Meters,
     family::{Distribution, Family, Point, Value},
-    series::Exponential,
+    recipient::Recipient,
+    series::{Exponential, StartTime},
+    stacks::attribute,
     table::{self, Emitter, Kind},
+    workloads::WorkloadName,
 };
 
 /// Bytes of metrics in one request: the default limit of collectors is 4 MiB.
@@ -30,30 +36,35 @@ pub(super) fn parts(request: ExportMetricsServiceRequest) -> Vec<ExportMetricsSe
     if request.encoded_len() <= MAX_PART {
         return vec![request];
     }
-    let mut parts = Vec::new();
-    for resource in request.resource_metrics {
-        for mut scope in resource.scope_metrics {
-            let all = std::mem::take(&mut scope.metrics);
-            let (mut metrics, mut bytes) = (Vec::new(), 0);
-            let mut end = |metrics: Vec<Metric>| {
-                let scope_metrics = vec![ScopeMetrics { metrics, ..scope.clone() }];
-                let resource =
-                    ResourceMetrics { resource: resource.resource.clone(), scope_metrics, ..Default::default() };
-                parts.push(ExportMetricsServiceRequest { resource_metrics: vec![resource] });
-            };
-            for metric in all.into_iter().flat_map(split) {
-                let length = metric.encoded_len();
-                if bytes > 0 && bytes + length > MAX_PART {
-                    end(std::mem::take(&mut metrics));
-                    bytes = 0;
-                }
-                bytes += length;
-                metrics.push(metric);
+    let mut parts = Vec::<ExportMetricsServiceRequest>::new();
+    let mut bytes = 0;
+    for piece in request.resource_metrics.into_iter().flat_map(pieces) {
+        let length = piece.encoded_len();
+        match parts.last_mut().filter(|_| bytes + length <= MAX_PART) {
+            Some(part) => part.resource_metrics.push(piece),
+            None => {
+                parts.push(ExportMetricsServiceRequest { resource_metrics: vec![piece] });
+                bytes = 0;
             }
-            end(metrics);
         }
+        bytes += length;
     }
     parts
+}
+
+/// Splits a resource that is too large for one request into one for each metric.
+fn pieces(mut resource: ResourceMetrics) -> Vec<ResourceMetrics> {
+    if resource.encoded_len() <= MAX_PART {
+        return vec![resource];
+    }
+    let mut pieces = Vec::new();
+    for mut scope in std::mem::take(&mut resource.scope_metrics) {
+        for metric in std::mem::take(&mut scope.metrics).into_iter().flat_map(split) {
+            let scope_metrics = vec![ScopeMetrics { metrics: vec![metric], ..scope.clone() }];
+            pieces.push(ResourceMetrics { scope_metrics, ..resource.clone() });
+        }
+    }
+    pieces
 }
 
 /// Splits a metric that is too large for one request into several with some of its series each.
@@ -88,40 +99,85 @@ fn nanos(time: SystemTime) -> u64 {
     u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn attribute(key: &str, value: &str) -> KeyValue {
-    let value = AnyValue { value: Some(any_value::Value::StringValue(value.to_owned())) };
-    KeyValue { key: key.to_owned(), value: Some(value), ..Default::default() }
+/// What an export has, and how it is arranged.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Layout {
+    pub(super) conventions: bool,
+    pub(super) resources: bool,
+    pub(super) like_scrape: bool,
+    pub(super) settings: MetricSettings,
 }
 
-/// Encodes the current value of every metric, and those of the semantic conventions if `conventions` is set.
-pub(super) fn request(meters: &Meters, conventions: bool, settings: MetricSettings) -> ExportMetricsServiceRequest {
-    let now = nanos(SystemTime::now());
+/// What a collector has got.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Delivered {
+    pub(super) recipient: Recipient,
+    target: Target,
+}
+
+/// Encodes the current value of every metric.
+pub(super) fn request(meters: &Meters, layout: Layout, delivered: &mut Delivered) -> ExportMetricsServiceRequest {
+    // The leader only repeats what the agents have, and a workload must not get it twice.
+    let by_workload = layout.resources && !meters.has(Emitter::Manager);
     let mut families = meters.families();
+    if by_workload {
+        families.extend(graph::families(&families));
+    }
     families.iter_mut().for_each(Family::unshare);
-    if settings.omits_exemplars {
+    if layout.settings.temporality == Temporality::Delta {
+        delivered.recipient = Recipient::default();
+        // That is how `Deltas` knows the counts that another process may have exported.
+        let of_agents = families.iter_mut().filter(|family| family.metric.emitter == Emitter::Agent);
+        of_agents.flat_map(|family| &mut family.points).for_each(|point| point.start = StartTime::UNKNOWN);
+    }
+    meters.present(&mut families, &mut delivered.recipient);
+    if layout.like_scrape {
+        delivered.target.complete(&mut families);
+    }
+    if layout.settings.omits_exemplars {
         families.iter_mut().flat_map(|family| &mut family.points).for_each(remove_exemplars);
     }
-    let metrics = families.iter().filter(|family| !family.points.is_empty());
-    let scope = ScopeMetrics {
-        scope: Some(InstrumentationScope { name: "warren".to_owned(), ..Default::default() }),
-        metrics: metrics
-            .map(|family| metric(family, nanos(meters.since()), now, settings.explicit_buckets == Some(true)))
-            .collect(),
-        ..Default::default()
+
+    let now = nanos(SystemTime::now());
+    let explicit_buckets = layout.settings.explicit_buckets.unwrap_or(layout.like_scrape);
+    let mut by_owner = BTreeMap::<_, Vec<_>>::new();
+    for family in &families {
+        for (owner, points) in owners(family, by_workload) {
+            by_owner.entry(owner).or_default().push(metric(family.metric, &points, now, explicit_buckets));
+        }
+    }
+    let resources = by_owner.into_iter().map(|(owner, metrics)| resource(meters, layout, owner, metrics));
+    ExportMetricsServiceRequest { resource_metrics: resources.collect() }
+}
+
+/// Groups points by the workload that they belong to; `None` is the process itself.
+fn owners(family: &Family, by_workload: bool) -> BTreeMap<Option<WorkloadName<'_>>, Vec<&Point>> {
+    // Series with a backend describe the ingress.
+    let by_workload = by_workload && !family.metric.labels.contains(&"backend");
+    let mut owners = BTreeMap::<_, Vec<_>>::new();
+    for point in &family.points {
+        let owner = by_workload.then(|| WorkloadName::of(&point.labels)).flatten();
+        owners.entry(owner.filter(|workload| !workload.is_reserved())).or_default().push(point);
+    }
+    owners
+}
+
+fn resource(meters: &Meters, layout: Layout, owner: Option<WorkloadName<'_>>, metrics: Vec<Metric>) -> ResourceMetrics {
+    let mut attributes = match owner {
+        Some(workload) => {
+            resources::of_workload(meters.resource(), workload, meters.descriptions.get(workload).as_deref())
+        }
+        None => meters.resource().clone(),
     };
-    let mut scopes = vec![scope];
-    if conventions {
-        scopes.extend(meters.semantic_conventions().collect());
+    if layout.like_scrape {
+        resources::as_target(&mut attributes);
     }
-    let attributes = meters.resource().iter().map(|(key, value)| attribute(key, value)).collect();
-    let resource = Resource { attributes, ..Default::default() };
-    ExportMetricsServiceRequest {
-        resource_metrics: vec![ResourceMetrics {
-            resource: Some(resource),
-            scope_metrics: scopes,
-            ..Default::default()
-        }],
+    let scope = Some(InstrumentationScope { name: "warren".to_owned(), ..Default::default() });
+    let mut scope_metrics = vec![ScopeMetrics { scope, metrics, ..Default::default() }];
+    if layout.conventions && owner.is_none() {
+        scope_metrics.extend(meters.semantic_conventions().collect());
     }
+    ResourceMetrics { resource: Some(resources::encode(&attributes)), scope_metrics, ..Default::default() }
 }
 
 fn remove_exemplars(point: &mut Point) {
@@ -131,25 +187,22 @@ fn remove_exemplars(point: &mut Point) {
 }
 
 /// Encodes a metric. With `explicit_buckets` kernel histograms have the fixed buckets of the text exposition.
-fn metric(family: &Family, since: u64, now: u64, explicit_buckets: bool) -> Metric {
-    let metric = family.metric;
-    // Kernel counts are older than this process: their start time is unknown.
-    let start = if metric.emitter == Emitter::Agent { 0 } else { since };
+fn metric(metric: &table::Metric, points: &[&Point], now: u64, explicit_buckets: bool) -> Metric {
     let cumulative = AggregationTemporality::Cumulative.into();
-    let is_native = |point: &Point| matches!(&point.value, Value::Histogram(Distribution::Exponential(_)));
-    let is_native = !explicit_buckets && family.points.iter().any(is_native);
-    let numbers = || family.points.iter().filter_map(|point| number(point, start, now)).collect();
+    let is_native = |point: &&Point| matches!(&point.value, Value::Histogram(Distribution::Exponential(_)));
+    let is_native = !explicit_buckets && points.iter().any(is_native);
+    let numbers = || points.iter().filter_map(|point| number(point, now)).collect();
     let data = match metric.kind {
         Kind::Counter => {
             Data::Sum(Sum { data_points: numbers(), aggregation_temporality: cumulative, is_monotonic: true })
         }
         Kind::Gauge => Data::Gauge(Gauge { data_points: numbers() }),
         Kind::Histogram if is_native => Data::ExponentialHistogram(ExponentialHistogram {
-            data_points: family.points.iter().filter_map(|point| exponential(point, start, now)).collect(),
+            data_points: points.iter().filter_map(|point| exponential(point, now)).collect(),
             aggregation_temporality: cumulative,
         }),
         Kind::Histogram => Data::Histogram(Histogram {
-            data_points: family.points.iter().filter_map(|point| explicit(metric, point, start, now)).collect(),
+            data_points: points.iter().filter_map(|point| explicit(metric, point, now)).collect(),
             aggregation_temporality: cumulative,
         }),
     };
@@ -162,22 +215,28 @@ fn metric(family: &Family, since: u64, now: u64, explicit_buckets: bool) -> Metr
     }
 }
 
+/// The clock of the agent that has counted may be ahead.
+fn start(point: &Point, now: u64) -> u64 {
+    point.start.0.saturating_mul(1_000_000).min(now)
+}
+
 fn attributes(point: &Point) -> Vec<KeyValue> {
     point.labels.iter().map(|(name, value)| attribute(name, value)).collect()
 }
 
-fn number(point: &Point, start: u64, now: u64) -> Option<NumberDataPoint> {
+fn number(point: &Point, now: u64) -> Option<NumberDataPoint> {
     let Value::Number(value) = point.value else { return None };
     Some(NumberDataPoint {
         attributes: attributes(point),
-        start_time_unix_nano: start,
+        start_time_unix_nano: start(point, now),
         time_unix_nano: now,
         value: Some(number_data_point::Value::AsDouble(value)),
+        flags: if value.is_nan() { DataPointFlags::NoRecordedValueMask as u32 } else { 0 },
         ..Default::default()
     })
 }
 
-fn explicit(metric: &table::Metric, point: &Point, start: u64, now: u64) -> Option<HistogramDataPoint> {
+fn explicit(metric: &table::Metric, point: &Point, now: u64) -> Option<HistogramDataPoint> {
     let Value::Histogram(histogram) = &point.value else { return None };
     let mut before = 0;
     let mut cumulative = Vec::new();
@@ -185,7 +244,7 @@ fn explicit(metric: &table::Metric, point: &Point, start: u64, now: u64) -> Opti
         histogram.buckets(metric, &mut cumulative).map(|(_, up_to)| up_to - std::mem::replace(&mut before, up_to));
     Some(HistogramDataPoint {
         attributes: attributes(point),
-        start_time_unix_nano: start,
+        start_time_unix_nano: start(point, now),
         time_unix_nano: now,
         count: histogram.count(),
         sum: Some(histogram.sum()),
@@ -196,11 +255,11 @@ fn explicit(metric: &table::Metric, point: &Point, start: u64, now: u64) -> Opti
     })
 }
 
-fn exponential(point: &Point, start: u64, now: u64) -> Option<ExponentialHistogramDataPoint> {
+fn exponential(point: &Point, now: u64) -> Option<ExponentialHistogramDataPoint> {
     let Value::Histogram(Distribution::Exponential(histogram)) = &point.value else { return None };
     Some(ExponentialHistogramDataPoint {
         attributes: attributes(point),
-        start_time_unix_nano: start,
+        start_time_unix_nano: start(point, now),
         time_unix_nano: now,
         count: histogram.count(),
         sum: Some(histogram.sum),
@@ -231,6 +290,10 @@ mod tests {
         Identity { service, instance: "1".to_owned() }
     }
 
+    fn request(meters: &Meters, conventions: bool, settings: MetricSettings) -> ExportMetricsServiceRequest {
+        super::request(meters, Layout { conventions, settings, ..Layout::default() }, &mut Delivered::default())
+    }
+
     struct Stops;
 
     impl Source for Stops {
@@ -251,8 +314,8 @@ mod tests {
         for seconds in [0.0004, 0.003, 100.0] {
             commit.record(seconds, &[]);
         }
-        let request = request(&meters, false, MetricSettings::default());
-        let metrics = &request.resource_metrics[0].scope_metrics[0].metrics;
+        let exported = request(&meters, false, MetricSettings::default());
+        let metrics = &exported.resource_metrics[0].scope_metrics[0].metrics;
         let data = |name: &str| metrics.iter().find(|m| m.name == name).and_then(|m| m.data.clone()).expect("exported");
         let Data::ExponentialHistogram(stops) = data("warren_container_stop_duration_seconds") else {
             panic!("a kernel histogram is exponential");
@@ -261,7 +324,7 @@ mod tests {
         assert_eq!((point.count, point.scale), (3, 3));
         assert_eq!(point.positive.as_ref().map(|b| (b.offset, b.bucket_counts.clone())), Some((-5, vec![1, 0, 2])));
         let settings = MetricSettings { explicit_buckets: Some(true), ..Default::default() };
-        let explicit = super::request(&meters, false, settings);
+        let explicit = request(&meters, false, settings);
         let explicit = explicit.resource_metrics[0].scope_metrics[0].metrics.iter().filter_map(|m| m.data.as_ref());
         assert!(explicit.into_iter().all(|data| !matches!(data, Data::ExponentialHistogram(_))));
         let Data::Histogram(commits) = data("warren_raft_commit_duration_seconds") else {
@@ -280,7 +343,7 @@ mod tests {
         let exported = |explicit_buckets, omits_exemplars| {
             let settings =
                 MetricSettings { explicit_buckets: Some(explicit_buckets), omits_exemplars, ..Default::default() };
-            let request = super::request(&meters, false, settings);
+            let request = request(&meters, false, settings);
             let metrics = &request.resource_metrics[0].scope_metrics[0].metrics;
             let metric = metrics.iter().find(|metric| metric.name == "warren_container_stop_duration_seconds");
             match metric.and_then(|metric| metric.data.as_ref()) {

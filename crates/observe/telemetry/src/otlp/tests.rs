@@ -71,8 +71,13 @@ impl Collector {
                     assert!(Exporter::new(client, &LOGS, &running).export(LogBatch::new(&[])).await.is_err())
                 }
                 Signal::Metrics => {
-                    let options =
-                        Options { settings, interval: Duration::from_millis(10), semantic_conventions: false };
+                    let options = Options {
+                        settings,
+                        interval: Duration::from_millis(10),
+                        semantic_conventions: false,
+                        resources: false,
+                        like_scrape: false,
+                    };
                     let meters = Meters::new(&Identity { service: "test", instance: "1".to_owned() }, &[Emitter::Both]);
                     exporter(&options, meters, pending()).expect("valid").await;
                 }
@@ -144,7 +149,13 @@ async fn a_silent_collector_does_not_delay_shutdown() {
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let endpoint = format!("http://{}", silent.local_addr().expect("an address"));
     let settings = Settings::of(Signal::Metrics, Some(&endpoint), None, |_| None).expect("valid").expect("exported");
-    let options = Options { settings, interval: Duration::from_millis(10), semantic_conventions: false };
+    let options = Options {
+        settings,
+        interval: Duration::from_millis(10),
+        semantic_conventions: false,
+        resources: false,
+        like_scrape: false,
+    };
     let identity = Identity { service: "warren-agent", instance: "1".to_owned() };
     let meters = Meters::new(&identity, &[Emitter::Agent]);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
