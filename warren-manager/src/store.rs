@@ -6,6 +6,7 @@ use opentelemetry::metrics::BoundHistogram;
 use tokio::sync::watch;
 use tracing::Instrument as _;
 use warren_raft::Node;
+use warren_telemetry::signals;
 
 use crate::{
     caller::Caller,
@@ -147,13 +148,15 @@ impl Store {
         let began = Instant::now();
         let schema = transaction.raises_schema_to();
         let proposed = if schema > self.view().schema() {
-            self.node.propose_newer(schema, command).instrument(span).await
+            self.node.propose_newer(schema, command).instrument(span.clone()).await
         } else {
-            self.node.propose(command).instrument(span).await
+            self.node.propose(command).instrument(span.clone()).await
         };
-        let reply = proposed?;
+        let reply = proposed.inspect_err(|_| signals::fail(&span, "not_committed"))?;
         self.metrics.commit_duration.record(began.elapsed().as_secs_f64());
-        serde_json::from_str::<Reply>(&reply)?.map_err(Error::Rejected)
+        serde_json::from_str::<Reply>(&reply)?
+            .map_err(Error::Rejected)
+            .inspect_err(|_| signals::fail(&span, "rejected"))
     }
 
     /// Like [`Self::transact`], and records the time since `began` for each service and ingress that it changes.

@@ -194,6 +194,7 @@ impl Groups {
         ];
         attributes.extend((!stack.is_default()).then(|| (stacks::ATTRIBUTE, stack.as_str())));
         attributes.extend(event.name.as_deref().map(|name| ("dns.question.name", name)));
+        attributes.extend((code != rcode::NOERROR).then(|| (signals::ERROR_TYPE, rcode::NAMES[usize::from(code)])));
         if let Some(exemplar) = signals::record_root("DNS query (kernel)", event.times(), &attributes) {
             // The group may have been removed meanwhile.
             if event.group < group::FIRST_ASSIGNED || self.names.contains_key(&event.group) {

@@ -562,9 +562,11 @@ pub fn handle_kernel_event(board: &Board, event: &LifecycleEvent) -> Option<Exem
         LifecycleEventKind::Ready => Some("exec until listening (kernel)"),
         _ => None,
     };
+    let mut attributes = vec![("container.id", event.id.as_str())];
+    attributes.extend(event.has(flag::CREATE_FAILED).then_some((signals::ERROR_TYPE, "failed")));
     let exemplar = span
         .filter(|_| event.duration_ns > 0)
-        .and_then(|name| signals::record(&board.trace(&event.id), name, event.times(), &[("container.id", &event.id)]));
+        .and_then(|name| signals::record(&board.trace(&event.id), name, event.times(), &attributes));
     board.set_exit_code(&event.id, event.exit_code());
     board.amend(&event.id, |status| {
         let kernel = status.kernel.get_or_insert_default();

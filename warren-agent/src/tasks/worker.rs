@@ -3,6 +3,7 @@
 mod join;
 mod prepare;
 mod stop;
+mod trace;
 mod watch;
 mod writes;
 
@@ -23,6 +24,7 @@ use warren_spec::Policy;
 use warren_telemetry::signals;
 use warren_watchdog::vital;
 
+use self::trace::{end_step, end_trace};
 use super::{
     Action, Board, Cache, CachedContainer, Ending, Event, Lifecycle, Phase, RuntimePhase, Timings, writers::Writers,
 };
@@ -170,11 +172,6 @@ fn serving(status: &v1::ContainerStatus) -> Serving {
     let runs = status.state() == ContainerState::Running && status.exit_code.is_none();
     let ready = |of_family: fn(&v1::Readiness) -> bool| runs && status.readiness.as_ref().is_none_or(of_family);
     Serving { ipv4: ready(|ready| ready.ipv4), ipv6: ready(|ready| ready.ipv6) }
-}
-
-/// Ends the span of a container's start.
-fn end_trace(starting: &Mutex<Option<Span>>) {
-    drop(starting.lock().unwrap_or_else(PoisonError::into_inner).take());
 }
 
 /// State of a container when its worker starts.
@@ -371,39 +368,16 @@ impl Worker {
                 _ => {}
             }
             let has_started = matches!(event, Event::Started(Ok(())));
+            let had_ended = self.lifecycle.ending().is_some();
             actions = self.lifecycle.on(event);
+            if !had_ended && let Some(ending) = self.lifecycle.ending() {
+                self.trace_ending(ending);
+                end_trace(&self.starting);
+            }
             if has_started && !missed.is_empty() {
                 self.renew(&std::mem::take(&mut missed)).await;
             }
         }
-    }
-
-    /// Begins the span of the container's start, as a part of the trace of the API call that caused it.
-    fn begin_trace(&self) {
-        let Some(assignment) = &self.assignment else { return };
-        let (id, service) = (&self.id, self.service());
-        let span =
-            tracing::info_span!("start", otel.name = "start container", container.id = id, warren.service = service);
-        signals::set_parent(&span, &assignment.traceparent);
-        self.shared.board.set_trace(&self.id, signals::traceparent(&span));
-        *self.starting.lock().unwrap_or_else(PoisonError::into_inner) = Some(span);
-    }
-
-    /// Returns the trace span of an action.
-    fn span(&self, action: &Action) -> Span {
-        let name = match action {
-            Action::Report => return Span::none(),
-            Action::Prepare => "container prepare",
-            Action::Start => "container start",
-            Action::Drain => "container drain",
-            Action::Stop => "container stop",
-            Action::Kill => "container kill",
-            Action::Clean => "container clean",
-        };
-        let starting = self.starting.lock().unwrap_or_else(PoisonError::into_inner);
-        let parent = starting.as_ref().and_then(Span::id);
-        let (id, service) = (&self.id, self.service());
-        tracing::info_span!(parent: parent, "container", otel.name = name, container.id = id, warren.service = service)
     }
 
     /// Returns the name of the container's service; empty if no manager has assigned the container.
@@ -458,11 +432,11 @@ impl Worker {
             Action::Report if self.may_still_run() => {}
             Action::Report => self.report(),
             Action::Prepare => {
-                let prepared = self.prepare().await;
+                let prepared = self.prepare().await.inspect_err(end_step);
                 self.send_event(Event::Prepared(prepared));
             }
             Action::Start => {
-                let started = self.start().await;
+                let started = self.start().await.inspect_err(end_step);
                 let runs = started.is_ok();
                 self.send_event(Event::Started(started));
                 if runs {
@@ -590,7 +564,6 @@ impl Worker {
 
     fn exited(&mut self, code: i32) {
         self.ended.cancel();
-        end_trace(&self.starting);
         self.note(|status| {
             status.exit_code = Some(code);
             // containerd's time of the exit takes precedence, if it is known already.

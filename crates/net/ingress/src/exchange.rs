@@ -125,7 +125,7 @@ impl Drop for Exchange {
             entry.end(&outcome);
         }
         if let Some(mut span) = self.span.take() {
-            span::end(&mut span, self.route.as_ref().map(|route| route.path.as_str()), &outcome);
+            span::end(&mut span, self.route.as_ref().map(|route| route.path.as_str()), &outcome, self.is_abandoned);
             self.in_progress.metrics().spans.add(*span);
         }
     }

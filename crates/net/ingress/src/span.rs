@@ -99,7 +99,7 @@ pub(crate) fn begin<T>(ids: SpanIds, request: &Request<T>, client: &Client) -> S
 }
 
 /// Ends the span of a request. `route` is the path of its rule, if one matched.
-pub(crate) fn end(span: &mut Span, route: Option<&str>, outcome: &Outcome<'_>) {
+pub(crate) fn end(span: &mut Span, route: Option<&str>, outcome: &Outcome<'_>, is_abandoned: bool) {
     span.end_time_unix_nano = span.start_time_unix_nano.saturating_add(nanoseconds(outcome.took));
     span.attributes.push(number("http.response.status_code", outcome.status.as_u16()));
     if let Some(route) = route {
@@ -108,7 +108,7 @@ pub(crate) fn end(span: &mut Span, route: Option<&str>, outcome: &Outcome<'_>) {
     }
     let target = [("warren.service", outcome.service), ("warren.container", outcome.container)];
     span.attributes.extend(target.iter().filter(|(_, name)| !name.is_empty()).map(|(key, name)| text(key, name)));
-    if outcome.status.is_server_error() {
+    if outcome.status.is_server_error() || is_abandoned {
         span.attributes.push(text("error.type", outcome.status.as_str()));
         span.status = Some(Status { code: StatusCode::Error.into(), ..Default::default() });
     }
@@ -163,7 +163,9 @@ mod tests {
 
     #[test]
     fn only_errors_of_the_server_are_errors_of_the_span() {
-        for (status, is_error) in [(200, false), (404, false), (499, false), (502, true)] {
+        for (status, is_abandoned, is_error) in
+            [(200, false, false), (404, false, false), (499, false, false), (499, true, true), (502, false, true)]
+        {
             let outcome = Outcome {
                 client: [192, 0, 2, 7].into(),
                 status: http::StatusCode::from_u16(status).expect("valid"),
@@ -175,7 +177,7 @@ mod tests {
                 container: "web-1",
             };
             let mut span = Span::default();
-            end(&mut span, Some("/"), &outcome);
+            end(&mut span, Some("/"), &outcome, is_abandoned);
             assert_eq!(span.status.is_some(), is_error, "{status}");
         }
     }

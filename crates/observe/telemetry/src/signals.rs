@@ -15,7 +15,7 @@ use http::HeaderMap;
 use opentelemetry::{
     Context, KeyValue, global,
     propagation::{Extractor, TextMapPropagator as _},
-    trace::{Span as _, Tracer as _, TracerProvider as _},
+    trace::{Span as _, Status, Tracer as _, TracerProvider as _},
 };
 use opentelemetry_appender_tracing::layer::OpenTelemetryTracingBridge;
 use opentelemetry_proto::{
@@ -307,6 +307,15 @@ pub fn set_parent(span: &Span, traceparent: &str) {
     }
 }
 
+/// The attribute that says how an operation has failed. With it, [`record`] gives a span the status of an error.
+pub const ERROR_TYPE: &str = "error.type";
+
+/// Gives a span the status of an error. `kind` is one of a few words.
+pub fn fail(span: &Span, kind: &'static str) {
+    span.set_attribute(ERROR_TYPE, kind);
+    span.set_status(Status::error(""));
+}
+
 /// Exports an operation that has ended as a span below `traceparent`, and returns an exemplar for the operation's
 /// duration. Does nothing if `traceparent` is empty or not sampled, or if this process exports no traces.
 pub fn record(
@@ -333,6 +342,7 @@ fn record_in(
     [began, ended]: [SystemTime; 2],
     attributes: &[(&'static str, &str)],
 ) -> Option<Exemplar> {
+    let has_failed = attributes.iter().any(|(name, _)| *name == ERROR_TYPE);
     let attributes = attributes.iter().map(|(name, value)| KeyValue::new(*name, (*value).to_owned()));
     let tracer = global::tracer("warren");
     let builder = tracer.span_builder(name).with_start_time(began).with_attributes(attributes);
@@ -343,6 +353,9 @@ fn record_in(
         trace_id: span.span_context().trace_id(),
         span_id: span.span_context().span_id(),
     });
+    if has_failed {
+        span.set_status(Status::error(""));
+    }
     span.end_with_timestamp(ended);
     exemplar
 }
