@@ -107,6 +107,9 @@ pub enum Error {
     /// The path is not the host's proc filesystem: this process is not visible in it.
     #[error("invalid --proc-root: {} is not the host's proc filesystem", .0.display())]
     ProcRoot(PathBuf),
+    /// Logs are to be exported, but to no collector.
+    #[error("--otlp-container-logs needs a collector for logs: set --otlp-endpoint, and keep `logs` in --otlp-signals")]
+    NoCollector,
     /// The container runtime failed or is unavailable.
     #[error(transparent)]
     Runtime(#[from] runtime::Error),
@@ -142,7 +145,7 @@ impl Error {
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::Otlp(_) | Self::DnsPorts(_) | Self::Domain(_) | Self::ProcRoot(_) => USAGE,
+            Self::Otlp(_) | Self::NoCollector | Self::DnsPorts(_) | Self::Domain(_) | Self::ProcRoot(_) => USAGE,
             Self::NotRoot => 6,
             Self::Runtime(error) if error.is_transient() => 4,
             Self::Runtime(_) | Self::Network(_) | Self::Secrets(_) => 1,
@@ -243,6 +246,9 @@ fn prepare_process(options: &Options) -> Result<(), Error> {
         return Err(Error::NotRoot);
     }
     options.probes.as_ref().map_or(Ok(()), check_ports)?;
+    if options.logs.is_exported && options.telemetry.logs.is_none() {
+        return Err(Error::NoCollector);
+    }
     warren_connections::raise_open_files();
     warren_telemetry::keep_memory_private();
     node::limit_processes(&options.node.cgroup_parent);

@@ -296,6 +296,9 @@ pub struct NodeArguments {
     /// Total size in MB of logs of ended containers; beyond it, and when the disk is full, the oldest are removed.
     #[arg(long, env = "WARREN_ENDED_LOGS_MAX_MB", default_value_t = 1000.0, value_parser = positive)]
     pub ended_logs_max_mb: f64,
+    /// Push the logs of containers to the OTLP collector.
+    #[arg(long, env = "WARREN_OTLP_CONTAINER_LOGS")]
+    pub otlp_container_logs: bool,
     /// Timeout in seconds of the container runtime, to create, start or delete a container.
     #[arg(long, env = "WARREN_RUNTIME_TIMEOUT_S", default_value_t = 120.0, value_parser = positive)]
     pub runtime_timeout_s: f64,
@@ -406,6 +409,7 @@ impl AgentArguments {
                 keep: Duration::from_secs_f64(node.keep_logs_h * 3600.0),
                 max_ended_bytes: (node.ended_logs_max_mb * 1e6) as u64,
                 cgroup: with_suffix(&node.cgroup_parent, "-logs"),
+                is_exported: node.otlp_container_logs,
             },
             ingress: ingress::Options {
                 is_enabled: !node.no_ingress,

@@ -4,6 +4,10 @@
 //! A line of a file is `TIME STREAM F|P TEXT`, the format of the Kubernetes container runtime interface (CRI), which
 //! log collectors support. P marks a partial line, which was too long or has no end.
 
+mod cursor;
+mod entries;
+mod export;
+mod index;
 mod reader;
 mod writer;
 
@@ -20,8 +24,13 @@ use std::{
 };
 
 use tokio_util::sync::CancellationToken;
-use warren_telemetry::Meters;
+use warren_proto::v1;
+use warren_telemetry::{Meters, otlp::LineExporter};
 
+use self::{
+    cursor::Cursor,
+    export::{LineCounts, Tailer},
+};
 use crate::{cgroup, disk};
 
 /// Name of a container's newest log file. Older files have a number appended, from 1 on.
@@ -56,6 +65,8 @@ pub struct Options {
     /// Cgroup of the log writers. They are not in their containers' cgroups, because they still write the last output
     /// when those are gone.
     pub cgroup: PathBuf,
+    /// Whether the logs are exported by OTLP.
+    pub is_exported: bool,
 }
 
 /// Which service a container belongs to.
@@ -68,6 +79,17 @@ pub(crate) struct Owner {
     /// Cgroup of the log writer; if empty, it stays where it was started.
     #[serde(default)]
     pub(crate) writer: PathBuf,
+    /// The service's qualified name.
+    #[serde(default)]
+    name: String,
+    #[serde(default)]
+    image: String,
+}
+
+impl Owner {
+    fn read(directory: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(directory.join(OWNER)).ok()?).ok()
+    }
 }
 
 /// The logs of all containers. Cheap to clone.
@@ -79,6 +101,8 @@ pub struct Logs {
     program: PathBuf,
     /// The containers whose logs do not expire; `None` until a manager has named them.
     kept: Arc<Mutex<Option<BTreeSet<String>>>>,
+    meters: Meters,
+    lines: Arc<LineCounts>,
 }
 
 impl Logs {
@@ -94,7 +118,13 @@ impl Logs {
         meters.observe("warren_log_lines_lost_total", move |report| {
             report.value(counted.lock().unwrap_or_else(PoisonError::into_inner).update(&directory), &[]);
         });
-        Self { options, program: std::env::current_exe().unwrap_or_default(), kept: Arc::default() }
+        Self {
+            options,
+            program: std::env::current_exe().unwrap_or_default(),
+            kept: Arc::default(),
+            meters: meters.clone(),
+            lines: LineCounts::observed_by(meters),
+        }
     }
 
     pub(crate) fn directory(&self, container: &str) -> PathBuf {
@@ -117,11 +147,9 @@ impl Logs {
 
     /// Returns the containers of a service that have logs, with their slots.
     pub(crate) fn containers_of_service(&self, service: &str) -> Vec<(String, u32)> {
-        let owner =
-            |directory: &Path| -> Option<Owner> { serde_json::from_slice(&fs::read(directory.join(OWNER)).ok()?).ok() };
         let entries = fs::read_dir(&self.options.directory).into_iter().flatten().flatten();
         let of_service = |entry: fs::DirEntry| {
-            let owner = owner(&entry.path()).filter(|owner| owner.service == service)?;
+            let owner = Owner::read(&entry.path()).filter(|owner| owner.service == service)?;
             Some((entry.file_name().to_str()?.to_owned(), owner.slot))
         };
         entries.filter_map(of_service).collect()
@@ -129,13 +157,53 @@ impl Logs {
 
     /// Returns the URI to which the runtime sends a container's output. It makes the runtime start this program as a
     /// log writer.
-    pub(crate) fn uri(&self, container: &str, service: String, slot: u32) -> std::io::Result<String> {
+    pub(crate) fn uri(&self, container: &str, assignment: &v1::Assignment) -> std::io::Result<String> {
         let directory = self.directory(container);
         fs::create_dir_all(&directory)?;
-        let owner = Owner { service, slot, writer: self.options.cgroup.clone() };
-        fs::write(directory.join(OWNER), serde_json::to_vec(&owner)?)?;
+        self.write_owner(&directory, assignment)?;
+        if self.is_exported(&assignment.service_name) && !directory.join(FILE).exists() {
+            // So that lines count which are rotated away before the first export.
+            Cursor::default().save(&directory)?;
+        }
         let argument = writer::argument(&directory, self.options.max_bytes, self.options.files);
         Ok(format!("binary://{}?{COMMAND}={}", escaped(&self.program.to_string_lossy()), escaped(&argument)))
+    }
+
+    /// Completes the owner of a container that an agent of an earlier version has started.
+    pub(crate) fn adopt(&self, assignment: &v1::Assignment) {
+        let directory = self.directory(&assignment.container_id);
+        if self.options.is_exported
+            && Owner::read(&directory).is_some_and(|owner| owner.name.is_empty())
+            && let Err(error) = self.write_owner(&directory, assignment)
+        {
+            tracing::warn!(container = assignment.container_id, %error, "a container's log will not be exported");
+        }
+    }
+
+    fn write_owner(&self, directory: &Path, assignment: &v1::Assignment) -> std::io::Result<()> {
+        let owner = Owner {
+            service: assignment.service_id.clone(),
+            slot: assignment.slot,
+            writer: self.options.cgroup.clone(),
+            name: assignment.service_name.clone(),
+            image: assignment.spec.as_ref().map(|spec| spec.image.clone()).unwrap_or_default(),
+        };
+        fs::write(directory.join(OWNER), serde_json::to_vec(&owner)?)
+    }
+
+    /// Exports the logs until `shutdown` is cancelled.
+    pub(crate) async fn export(self, exporter: LineExporter, shutdown: CancellationToken) {
+        Tailer::new(self.options.directory, self.meters).run(exporter, self.lines, shutdown).await;
+    }
+
+    fn is_exported(&self, service: &str) -> bool {
+        self.options.is_exported && self.meters.exports_service(service)
+    }
+
+    /// Returns the number of a log's lines that wait for their export.
+    fn unexported(&self, directory: &Path) -> u64 {
+        let owner = Owner::read(directory).filter(|owner| self.is_exported(&owner.name));
+        owner.and_then(|_| Cursor::load(directory)).map_or(0, |cursor| cursor.count_rest(directory))
     }
 
     /// Records that a container has ended: its log expires from now on, however long ago it was last written.
@@ -202,8 +270,10 @@ impl Logs {
             if !is_old && left <= self.options.max_ended_bytes && has_room() {
                 break;
             }
+            let unexported = self.unexported(&path);
             // If this fails, the next sweep tries again.
             if fs::remove_dir_all(path).is_ok() {
+                self.lines.add_rotated(unexported);
                 left -= size;
                 for_room += usize::from(!is_old);
             }
@@ -284,8 +354,11 @@ mod tests {
                 keep: Duration::from_secs(3600),
                 max_ended_bytes: 2000,
                 cgroup: PathBuf::new(),
+                is_exported: false,
             },
             program: PathBuf::new(),
+            meters: Meters::new(&warren_telemetry::Identity { service: "test", instance: String::new() }, &[]),
+            lines: Arc::default(),
             kept: Arc::default(),
         };
         let make = |name: &str, minutes: u64| {

@@ -48,7 +48,7 @@ pub(super) struct Components {
     health_checks: health::Checks,
     images: Images,
     leases: Leases,
-    logs: Logs,
+    pub(super) logs: Logs,
     managers: Managers,
     node_id: String,
     secrets: Secrets,

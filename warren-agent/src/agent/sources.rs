@@ -7,6 +7,7 @@ use std::{
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use warren_telemetry::{Dated, ProcessSource, Source, build::BuildInfo, otlp};
+use warren_watchdog::vital;
 
 use super::{Options, components::Components, peers, probing::Probing};
 use crate::{
@@ -65,7 +66,7 @@ impl Sources {
         Self { timings, reported, used }
     }
 
-    /// Adds all series to the agent's endpoint, and starts their export with OTLP.
+    /// Adds all series to the agent's endpoint, and starts to export them and the containers' logs with OTLP.
     pub(super) fn export(
         &self,
         options: &Options,
@@ -84,6 +85,10 @@ impl Sources {
         }
         if let Some(otlp) = &options.telemetry.otlp {
             tasks.spawn(otlp::exporter(otlp, meters.clone(), shutdown.clone().cancelled_owned())?);
+        }
+        if let Some(settings) = options.telemetry.logs.as_ref().filter(|_| options.logs.is_exported) {
+            let exporter = otlp::LineExporter::new(meters, settings)?;
+            tasks.spawn(vital(components.logs.clone().export(exporter, shutdown.clone())));
         }
         Ok(())
     }

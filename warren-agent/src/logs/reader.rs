@@ -10,9 +10,12 @@ use std::{
 };
 
 use tokio::sync::mpsc;
-use warren_proto::v1::{LogLine, LogStream};
+use warren_proto::v1::LogLine;
 
-use super::{FILE, is_written};
+use super::{
+    entries::{Assembler, files, parse},
+    is_written,
+};
 
 /// Interval between checks for new entries.
 const POLL: Duration = Duration::from_millis(100);
@@ -22,8 +25,6 @@ const OUTPUT_WAIT: Duration = Duration::from_secs(1);
 const BATCH_LINES: usize = 256;
 /// Size in bytes from which no further line is added to a batch.
 const BATCH_BYTES: usize = 256 << 10;
-/// Longer lines are returned in parts of about this many bytes.
-const LONGEST: usize = 1 << 20;
 
 /// Selects lines of a container's log.
 #[derive(Clone, Debug, Default)]
@@ -34,70 +35,6 @@ pub(crate) struct Query {
     pub(crate) tail: Option<usize>,
     /// Returns only lines that were written since then.
     pub(crate) since: Option<SystemTime>,
-}
-
-/// Parses a line of a log file; `None` if it is malformed.
-fn parse(line: &[u8]) -> Option<(SystemTime, LogLine)> {
-    let line = line.strip_suffix(b"\n").unwrap_or(line);
-    let mut parts = line.splitn(4, |byte| *byte == b' ');
-    let time: prost_types::Timestamp = std::str::from_utf8(parts.next()?).ok()?.parse().ok()?;
-    let stream = match parts.next()? {
-        b"stdout" => LogStream::Stdout,
-        b"stderr" => LogStream::Stderr,
-        _ => return None,
-    };
-    let partial = parts.next()? == b"P";
-    let text = parts.next().unwrap_or_default().to_vec();
-    let wire = pbjson_types::Timestamp { seconds: time.seconds, nanos: time.nanos };
-    let line = LogLine { time: Some(wire), stream: stream.into(), text, partial };
-    Some((SystemTime::try_from(time).ok()?, line))
-}
-
-/// Returns the paths of a container's log files, oldest first.
-fn files(directory: &Path) -> Vec<PathBuf> {
-    let mut older: Vec<(u32, PathBuf)> = fs::read_dir(directory)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .filter_map(|entry| {
-            let number = entry.file_name().to_str()?.strip_prefix(FILE)?.strip_prefix('.')?.parse().ok()?;
-            Some((number, entry.path()))
-        })
-        .collect();
-    older.sort_by_key(|(number, _)| std::cmp::Reverse(*number));
-    older.into_iter().map(|(_, path)| path).chain([directory.join(FILE)]).collect()
-}
-
-/// Joins lines that were split into several entries.
-#[derive(Debug, Default)]
-struct Assembler {
-    /// Incomplete line of each stream.
-    begun: [Option<(SystemTime, LogLine)>; 2],
-}
-
-impl Assembler {
-    /// Adds an entry. Returns the line that it completes, with the time of the line's first part.
-    fn push(&mut self, time: SystemTime, entry: LogLine) -> Option<(SystemTime, LogLine)> {
-        let begun = &mut self.begun[usize::from(entry.stream() == LogStream::Stderr)];
-        let (time, mut line) = match begun.take() {
-            Some((time, mut line)) => {
-                line.text.extend_from_slice(&entry.text);
-                (time, line)
-            }
-            None => (time, LogLine { text: entry.text, ..entry }),
-        };
-        line.partial = entry.partial;
-        if entry.partial && line.text.len() < LONGEST {
-            *begun = Some((time, line));
-            return None;
-        }
-        Some((time, line))
-    }
-
-    /// Returns the lines that are still incomplete.
-    fn rest(&mut self) -> impl Iterator<Item = (SystemTime, LogLine)> {
-        self.begun.iter_mut().filter_map(Option::take)
-    }
 }
 
 /// Lines that are sent together.
@@ -320,6 +257,7 @@ mod tests {
     use std::fs::File;
 
     use super::*;
+    use crate::logs::{FILE, entries::LONGEST};
 
     #[test]
     fn only_a_follower_gets_the_lines_that_are_written_after_its_tail() {

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use super::{FILE, LOST, OWNER, Owner, lost};
+use super::{LOST, Owner, entries, index::Index, lost};
 use crate::{cgroup, lease::LeaseGuard};
 
 /// First argument that makes this program run as a log writer.
@@ -92,8 +92,7 @@ fn guard(directory: &Path, log: &Mutex<Rotating>, copying: mpsc::Receiver<()>) {
 /// Moves this process to the cgroup that limits the CPU time of log writers. Errors are ignored: writing the log is
 /// more important.
 fn join_writers_cgroup(directory: &Path) {
-    let owner = fs::read(directory.join(OWNER)).ok().and_then(|json| serde_json::from_slice::<Owner>(&json).ok());
-    if let Some(owner) = owner.filter(|owner| !owner.writer.as_os_str().is_empty()) {
+    if let Some(owner) = Owner::read(directory).filter(|owner| !owner.writer.as_os_str().is_empty()) {
         let _ = cgroup::join_cpu(&owner.writer);
     }
 }
@@ -121,12 +120,14 @@ fn copy(from: File, stream: &str, to: &Mutex<Rotating>) {
 }
 
 /// A log file that is rotated when it is full.
-struct Rotating {
+pub(super) struct Rotating {
     directory: PathBuf,
     max_bytes: u64,
     files: u32,
     file: Option<File>,
     size: u64,
+    /// That of the next entry.
+    number: u64,
     /// File with the number of lost entries, created at the start, while there is room for it.
     count: Option<File>,
     lost: u64,
@@ -135,14 +136,16 @@ struct Rotating {
 }
 
 impl Rotating {
-    fn new(directory: PathBuf, max_bytes: u64, files: u32) -> Self {
+    pub(super) fn new(directory: PathBuf, max_bytes: u64, files: u32) -> Self {
         let count = File::options().read(true).write(true).create(true).truncate(false).open(directory.join(LOST));
         let count = count.ok();
         if let Some(count) = &count {
             // Held until this process ends, which shows readers that the log is still written.
             let _ = count.lock();
         }
-        let mut rotating = Self { directory, max_bytes, files, file: None, size: 0, count, lost: 0, unreported: 0 };
+        let number = Index::next_entry(&directory).unwrap_or(0);
+        let mut rotating =
+            Self { directory, max_bytes, files, file: None, size: 0, number, count, lost: 0, unreported: 0 };
         rotating.lost = lost(&rotating.directory);
         rotating.keep_count();
         rotating
@@ -157,7 +160,7 @@ impl Rotating {
 
     /// Writes an entry, or counts it as lost. Once writing succeeds again, the log mentions how many entries are
     /// missing.
-    fn write(&mut self, entry: &[u8]) {
+    pub(super) fn write(&mut self, entry: &[u8]) {
         if self.unreported > 0 {
             let time = prost_types::Timestamp::from(SystemTime::now());
             let notice =
@@ -174,12 +177,14 @@ impl Rotating {
     }
 
     fn path(&self, number: u32) -> PathBuf {
-        self.directory.join(if number == 0 { FILE.to_owned() } else { format!("{FILE}.{number}") })
+        entries::path(&self.directory, number)
     }
 
     fn append(&mut self, entry: &[u8]) -> io::Result<()> {
         if self.size > 0 && self.size + entry.len() as u64 > self.max_bytes {
             self.file = None;
+            // The log is more important than its index.
+            let _ = Index::add(&self.directory, entry, self.number, self.files);
             for number in (1..self.files).rev() {
                 // The file may not exist yet.
                 let _ = fs::rename(self.path(number - 1), self.path(number));
@@ -203,6 +208,7 @@ impl Rotating {
             return Err(error);
         }
         self.size += entry.len() as u64;
+        self.number += 1;
         Ok(())
     }
 }
@@ -210,6 +216,7 @@ impl Rotating {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::logs::FILE;
 
     #[test]
     fn full_log_files_are_rotated() {

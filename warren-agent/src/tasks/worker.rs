@@ -281,6 +281,7 @@ impl Worker {
         if let Some(assignment) = worker.assignment.as_ref().filter(|_| !matches!(beginning, Beginning::New)) {
             // So that what was mounted before the agent's restart is unmounted with the container.
             worker.shared.volumes.keep(&worker.id, &assignment.volumes);
+            worker.shared.logs.adopt(assignment);
         }
         if matches!(beginning, Beginning::New) {
             worker.begin_trace();

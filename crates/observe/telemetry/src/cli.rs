@@ -112,6 +112,7 @@ impl TelemetryArguments {
             selection: self.selection.clone(),
             otlp,
             resources: self.otlp_resources,
+            logs: self.settings(Signal::Logs).ok().flatten(),
             traces,
         }
     }

@@ -66,6 +66,8 @@ pub struct Options {
     pub otlp: Option<otlp::Options>,
     /// Whether each program and workload has a resource of its own in OTLP.
     pub resources: bool,
+    /// OTLP collector for the logs of containers, if any.
+    pub logs: Option<otlp::settings::Settings>,
     /// OTLP collector for the traces of other processes, if any.
     pub traces: Option<otlp::settings::Settings>,
 }

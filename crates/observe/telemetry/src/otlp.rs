@@ -6,6 +6,7 @@
 pub(crate) mod client;
 mod delta;
 mod graph;
+mod lines;
 mod request;
 mod resources;
 pub(crate) mod retry;
@@ -30,6 +31,7 @@ use self::{
 };
 use crate::{Meters, recipient::Recipient, table::Emitter};
 
+pub use lines::{ContainerLines, LineExporter};
 pub use settings::{InvalidEndpoint, Signal};
 
 /// Options of the metrics export.

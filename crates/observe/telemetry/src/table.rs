@@ -254,6 +254,7 @@ metrics! {
     warren_volume_operations_total Counter Node "{operation}" ["operation" "result"] &[]; "Operations on volumes: mount, unmount, remove, backup, restore, move_out, move_in and discard, and whether they succeeded"
     warren_volume_operation_duration_seconds Histogram Node "s" ["operation"] KERNEL_FAST; "Time of an operation on a volume"
     // Logs
+    warren_otlp_log_lines_total Counter Node "{line}" ["result"] &[]; "Lines of containers under --otlp-container-logs, by result: exported, refused by the collector, or rotated away before their export"
     warren_log_lines_lost_total Counter Node "{line}" [] &[]; "Lines of containers that could not be written to their logs, for example because the disk was full"
     // Probes
     warren_probe_up Gauge Agent "" ["node" "probe"] &[]; "1 while all eBPF programs of a probe are attached; the probes are lifecycle, dns, tcp, requests, runqueue and answers, unless they are turned off"

@@ -298,8 +298,7 @@ impl Worker {
     }
 
     fn log_streams(&self) -> Result<Streams, Ending> {
-        let owner = self.assignment.as_ref().map_or((String::new(), 0), |a| (a.service_id.clone(), a.slot));
-        let output = block_in_place(|| self.shared.logs.uri(&self.id, owner.0, owner.1));
+        let output = block_in_place(|| self.shared.logs.uri(&self.id, &self.assignment.clone().unwrap_or_default()));
         output.map(Streams::output_to).map_err(|error| Ending::Failed(format!("its log cannot be written: {error}")))
     }
 

@@ -94,7 +94,7 @@ fn split(metric: Metric) -> Vec<Metric> {
     data.into_iter().map(|data| Metric { data: Some(data), ..metric.clone() }).collect()
 }
 
-fn nanos(time: SystemTime) -> u64 {
+pub(super) fn nanos(time: SystemTime) -> u64 {
     let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since_epoch.as_nanos()).unwrap_or(u64::MAX)
 }
