@@ -2,7 +2,7 @@
 //!
 //! The programs are attached to a v2 cgroup and see the packets of all sockets below it, in both directions and in
 //! every network namespace. The time is measured from when a query leaves the socket's network stack until its answer
-//! is delivered. DNS servers on the same host send *from* and receive *on* the port; their packets are ignored.
+//! is delivered. DNS servers on the same host send *from* and receive *on* the port; their packets are not timed.
 
 mod addresses;
 mod egress;

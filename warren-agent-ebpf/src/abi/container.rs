@@ -109,7 +109,7 @@ pub mod outcome {
     pub const ERROR: u32 = CREATE_FAILED + 5;
     /// It ended for lack of memory.
     pub const OOM: u32 = CREATE_FAILED + 6;
-    /// It was ended by a signal from outside.
+    /// It was ended by a signal from outside, or has exited with 128 plus that signal.
     pub const KILLED: u32 = CREATE_FAILED + 7;
     /// First number after these.
     pub const END: u32 = CREATE_FAILED + 8;

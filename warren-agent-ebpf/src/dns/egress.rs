@@ -37,6 +37,9 @@ pub(super) fn handle(packet: Packet) {
                 sent(packet, &segment, start, cookie, scratch)
             });
         });
+    } else {
+        // SAFETY: the program's own context.
+        names::served(unsafe { bpf_skb_cgroup_id(packet.0) });
     }
 }
 

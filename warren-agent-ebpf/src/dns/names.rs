@@ -40,6 +40,18 @@ static DNS_LEDGERS: HashMap<u32, Ledger> = HashMap::with_max_entries(2048, BPF_F
 /// The last query of a container, by a hash of name and type.
 #[map]
 static DNS_ASKED: LruHashMap<u64, PendingKey> = LruHashMap::with_max_entries(1024, 0);
+/// The cgroups that have answered a query.
+#[map]
+static DNS_SERVERS: LruHashMap<u64, u8> = LruHashMap::with_max_entries(1024, 0);
+
+/// Records that a cgroup has sent from a port of DNS.
+#[inline(always)]
+pub(super) fn served(cgroup: u64) {
+    if DNS_SERVERS.get_ptr(cgroup).is_none() {
+        // An LRU map always has room.
+        let _ = DNS_SERVERS.insert(cgroup, 1, BPF_ANY.into());
+    }
+}
 
 /// Returns a hash of the first `len` bytes of the question, the same for upper and lower case.
 #[inline(always)]

@@ -150,11 +150,13 @@ unsafe fn emptied(id: u64, container: *mut Container) {
             }
         } else {
             let status = (*container).exit_status;
+            // Shells and the JVM handle the signal, and then exit with this code.
+            let reports_signal = status == (128 + (*container).stop_signal) << 8;
             let outcome = if (*container).flags & flag::OOM != 0 {
                 outcome::OOM
             } else if status == 0 {
                 outcome::COMPLETED
-            } else if (*container).stop_began_ns != 0 && status & STATUS_SIGNAL != 0 {
+            } else if (*container).stop_began_ns != 0 && (status & STATUS_SIGNAL != 0 || reports_signal) {
                 outcome::KILLED
             } else {
                 outcome::ERROR

@@ -39,6 +39,7 @@ pinned_maps! {
         senders: Hash<SenderKey, SenderTally> = "DNS_SENDERS",
         unanswered: Hash<TallyKey, Timeouts> = "DNS_UNANSWERED".copied(),
         ledgers: Hash<u32, Ledger> = "DNS_LEDGERS".copied().by_group(|group| *group),
+        servers: Hash<u64, u8> = "DNS_SERVERS".copied(),
         // What the programs remember from one packet to the next.
         _asked: Hash<u64, PendingKey> = "DNS_ASKED",
         _lossy: Hash<u64, u32> = "DNS_LOSSY",
@@ -95,7 +96,7 @@ pub(super) fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> 
             *sums.entry((metric, labels, name.map(str::to_owned), reason)).or_default() += count;
         };
         add("warren_dns_search_misses_total", None, None, ledger.search_misses);
-        if *group == group::HOST {
+        if *group == group::HOST || ledger.forwarded > 0 {
             add("warren_dns_forwarded_failures_total", None, None, ledger.forwarded);
         }
         for (reason, count) in by_reason(ledger.failures) {

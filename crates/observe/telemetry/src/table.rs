@@ -230,7 +230,7 @@ metrics! {
     warren_dns_query_duration_seconds Histogram Agent "s" ["node" "stack" "service" "type" "rcode"] KERNEL_FAST; "From a query's first packet to its answer at the socket"
     warren_dns_failures_total Counter Agent "{query}" ["node" "stack" "service" "reason"] &[]; "DNS queries that failed, including search-list misses and forwarded repeats"
     warren_dns_lookup_failures_total Counter Agent "{query}" ["node" "stack" "service" "reason"] &[]; "DNS queries that failed, without search-list misses and forwarded repeats"
-    warren_dns_forwarded_failures_total Counter Agent "{query}" ["node" "stack" "service"] &[]; "Failed DNS queries with which a forwarder on the host repeated a container's query"
+    warren_dns_forwarded_failures_total Counter Agent "{query}" ["node" "stack" "service"] &[]; "Failed DNS queries with which a forwarder on the host repeated a container's query, and NXDOMAIN answers to a workload that is a DNS server"
     warren_dns_name_failures_total Counter Agent "{query}" ["node" "stack" "service" "name" "reason"] &[]; "DNS queries that failed, by the name that the application asked for, without search-list misses and forwarded repeats; names beyond the limit per workload count as `other`"
     warren_dns_search_misses_total Counter Agent "{query}" ["node" "stack" "service"] &[]; "NXDOMAIN answers that were only a step through the search list"
     warren_dns_sent_total Counter Agent "{packet}" ["node"] &[]; "DNS queries sent, retransmissions included"

@@ -4,6 +4,7 @@
 //! is added once, wherever an agent is killed.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, HashMap},
     path::PathBuf,
     sync::{Mutex, PoisonError},
@@ -50,6 +51,9 @@ struct Asker {
     find_at: Duration,
     candidates: Candidates,
     failed_at: Duration,
+    /// Whether it answers queries, like CoreDNS. It then asks for the names of its clients, on any node, and only they
+    /// know which are steps of a search.
+    is_server: bool,
 }
 
 /// A batch, as read from the maps.
@@ -115,6 +119,8 @@ impl Settler {
                     Asker::new(self.default.in_stack(&stack))
                 });
                 workload.update_search(&history, now, || find_resolv_conf(maps, *group, resolve));
+                let mut servers = names.servers.keys().flatten().filter_map(|cgroup| resolve(maps.group(cgroup)?));
+                workload.is_server |= *group >= group::FIRST_ASSIGNED && servers.any(|server| server == *group);
                 for (key, reading) in failed {
                     names.settle(*group, *key, |ledger| workload.account(ledger, reading, &history, now))?;
                     reading.count_by_cgroup(maps, |queries| total(&workload.search.judge(queries, &history).failures));
@@ -159,7 +165,7 @@ fn find_resolv_conf(maps: &Maps, group: u32, resolve: impl Fn(u32) -> Option<u32
 impl Asker {
     fn new(search: SearchList) -> Self {
         let (find_at, failed_at) = (Duration::ZERO, Duration::ZERO);
-        Self { search, resolv_conf: None, find_at, candidates: Candidates::default(), failed_at }
+        Self { search, resolv_conf: None, find_at, candidates: Candidates::default(), failed_at, is_server: false }
     }
 
     /// Reads the search list, or else infers it from the queries.
@@ -179,8 +185,12 @@ impl Asker {
 
     /// Adds the failed queries of a batch to the ledger.
     fn account(&mut self, ledger: &mut Ledger, reading: &Reading, history: &RecentQueries<'_>, now: Duration) {
-        let mut by_name = BTreeMap::<&str, Outcomes>::new();
+        let mut by_name = BTreeMap::<String, Outcomes>::new();
         for (name, queries) in reading.tallies.iter().filter(|(_, queries)| queries.has_failures()) {
+            let mut queries = Cow::Borrowed(queries);
+            if self.is_server {
+                ledger.forwarded += std::mem::take(&mut queries.to_mut().outcomes[usize::from(rcode::NXDOMAIN)]);
+            }
             match *name {
                 TallyKey::FORWARDED => ledger.forwarded += total(&queries.failures()),
                 TallyKey::REST => {
@@ -188,14 +198,18 @@ impl Asker {
                     add(&mut ledger.other, &queries.failures());
                 }
                 _ => {
-                    let verdict = self.search.judge(queries, history);
+                    let verdict = self.search.judge(&queries, history);
                     ledger.search_misses += verdict.search_misses;
                     add(&mut ledger.failures, &verdict.failures);
-                    add(by_name.entry(fold(verdict.name)).or_default(), &verdict.failures);
+                    add(by_name.entry(fold(verdict.name).to_owned()).or_default(), &verdict.failures);
                 }
             }
         }
-        self.candidates.record(ledger, by_name, now);
+        self.candidates.record(
+            ledger,
+            by_name.iter().map(|(name, failures)| (name.as_str(), *failures)).collect(),
+            now,
+        );
         self.failed_at = now;
     }
 }
