@@ -60,6 +60,7 @@ pub fn signal(metric: &str) -> Option<Signal> {
         "warren_container_pressure_seconds_total" => Signal::Pressure,
         "warren_dns_lookup_failures_total" => Signal::LookupFailures,
         "warren_container_exits_total" => Signal::Exits,
+        "warren_container_start_failures_total" => Signal::StartFailures,
         "warren_container_limit_usage_ratio" => Signal::LimitUsage,
         "warren_container_disk_usage_ratio" => Signal::DiskUsage,
         "warren_container_listen_overflows_total" => Signal::ListenOverflows,

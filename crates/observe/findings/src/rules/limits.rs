@@ -11,7 +11,11 @@ const OVERFLOWS: Threshold = Threshold { amount: 3.0, share: 0.0 };
 const LIMIT: Threshold = Threshold { amount: 1.0, share: 0.0 };
 
 pub(super) fn findings(tallies: &Tallies) -> impl Iterator<Item = Finding> {
-    full_disks(tallies).chain(near_limits(tallies)).chain(crashes(tallies)).chain(accept_queue(tallies))
+    full_disks(tallies)
+        .chain(near_limits(tallies))
+        .chain(crashes(tallies))
+        .chain(failed_starts(tallies))
+        .chain(accept_queue(tallies))
 }
 
 fn crashes(tallies: &Tallies) -> Option<Finding> {
@@ -20,6 +24,12 @@ fn crashes(tallies: &Tallies) -> Option<Finding> {
     let failed = tallies.total_faults(Signal::Exits);
     let crashes = Tally { amount: failed.amount.min(unrequested), ..failed };
     CRASHES.judge(Kind::CrashLoop, "", &crashes, crashes.amount, |_| format!("crashed {} times", crashes.amount))
+}
+
+fn failed_starts(tallies: &Tallies) -> Option<Finding> {
+    let failed = tallies.total(Signal::StartFailures);
+    CRASHES
+        .judge(Kind::CrashLoop, "start", &failed, failed.amount, |_| format!("failed to start {} times", failed.amount))
 }
 
 fn near_limits(tallies: &Tallies) -> impl Iterator<Item = Finding> {
