@@ -213,7 +213,7 @@ async fn serve(options: Options, shutdown: CancellationToken, serving: oneshot::
     components.spawn_loops(&options, &tasks, &shutdown);
     let checks = NodeChecks::start(&options, &components, &tasks, &shutdown).await;
     let recorder = sources.record(&components.ingress, &tasks, &shutdown).await;
-    let listener = recorder.serve(listener, Default::default);
+    let listener = recorder.serve(listener, |_| ());
 
     let link = SessionStatus::new();
     let endpoint = Endpoint {

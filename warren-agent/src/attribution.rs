@@ -11,6 +11,7 @@ mod cri;
 mod docker;
 mod generated;
 mod history;
+pub(crate) mod kubernetes;
 mod podman;
 mod pods;
 mod workload;
@@ -48,6 +49,10 @@ use workload::{Instance, Workload};
 
 /// Timeout for listing an engine's containers.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the name of an engine's machine. Docker starts its containers before it answers.
+const INFO_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long peers wait for their first names from the Kubernetes API, if it is watched.
+const API_WAIT: Duration = Duration::from_secs(20);
 /// Interval of retries while a container has no name. A retry reads all records that wait for a name, which would take
 /// too long to do at every container start on a busy node.
 const RETRY: Duration = Duration::from_secs(1);
@@ -143,6 +148,21 @@ impl Sockets {
     /// Default path of Podman's socket.
     pub const PODMAN: &str = "/run/podman/podman.sock";
 
+    /// Returns the name of the machine. In a container, `own` may only be the beginning of its ID.
+    pub(crate) async fn machine_name(&self, own: String) -> String {
+        if own.len() == 12 && own.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            for socket in [&self.docker, &self.podman] {
+                if let Ok(Ok(info)) =
+                    tokio::time::timeout(INFO_TIMEOUT, docker::get::<serde_json::Value>(socket, "/info")).await
+                    && let Some(name) = info["Name"].as_str()
+                {
+                    return name.to_owned();
+                }
+            }
+        }
+        own
+    }
+
     /// Warns of paths that users have set, and that are no sockets. It is no error: the engine may start later.
     pub(crate) fn check(&self) {
         let paths = [&self.containerd, &self.crio, &self.docker, &self.podman];
@@ -204,11 +224,30 @@ impl Attribution {
     }
 
     /// Names containers until `shutdown`. `started` has those that have just been created or started.
-    pub(crate) async fn run(self, started: mpsc::Receiver<ContainerCgroup>, shutdown: CancellationToken) {
+    pub(crate) async fn run(
+        self,
+        started: mpsc::Receiver<ContainerCgroup>,
+        mut cluster: watch::Receiver<kubernetes::ClusterNames>,
+        shutdown: CancellationToken,
+    ) {
         let (named, changes) = watch::channel(self.aliases.published_ports());
-        tokio::spawn(probes::peers::follow_containers(Arc::clone(&self.maps), Arc::clone(&self.groups), changes));
+        let current = cluster.clone();
+        let elsewhere = move || current.borrow().owners.clone();
+        let cluster_changes = async {
+            // Meanwhile the kernel has the names of the last agent, and no connection becomes `external`.
+            let _ = tokio::time::timeout(API_WAIT, cluster.changed()).await;
+            tokio::spawn(probes::peers::follow_pods(
+                Arc::clone(&self.maps),
+                Arc::clone(&self.groups),
+                changes,
+                elsewhere,
+            ));
+            while cluster.changed().await.is_ok() {
+                named.send_modify(|_| ());
+            }
+        };
         let events = join_all(self.engines.iter().map(|engine| self.follow(&**engine)));
-        shutdown.run_until_cancelled(future::join(events, self.keep_naming(started, named))).await;
+        shutdown.run_until_cancelled(future::join3(events, cluster_changes, self.keep_naming(started, &named))).await;
     }
 
     /// Follows an engine's events whenever it runs.
@@ -222,7 +261,7 @@ impl Attribution {
     }
 
     /// Names containers as they start, and tells `named` after each round.
-    async fn keep_naming(&self, mut started: mpsc::Receiver<ContainerCgroup>, named: watch::Sender<PublishedPorts>) {
+    async fn keep_naming(&self, mut started: mpsc::Receiver<ContainerCgroup>, named: &watch::Sender<PublishedPorts>) {
         let every = |period| {
             let mut interval = tokio::time::interval_at(tokio::time::Instant::now() + period, period);
             interval.set_missed_tick_behavior(MissedTickBehavior::Delay);

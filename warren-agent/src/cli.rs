@@ -475,6 +475,10 @@ struct ObserveArguments {
     /// Podman socket. If it does not exist, names are read from Podman's storage.
     #[arg(long, env = "WARREN_PODMAN_SOCKET", default_value = observe::Sockets::PODMAN, value_parser = socket_path)]
     podman_socket: PathBuf,
+    /// What names peers on Kubernetes: local (the pods of this node), dns (also the names of Services) or api (also a
+    /// watch of all pods and Services, with the pod's service account or KUBECONFIG).
+    #[arg(long, env = "WARREN_KUBERNETES_PEERS", value_enum, default_value_t, hide_possible_values = true)]
+    kubernetes_peers: observe::KubernetesPeers,
     /// Detach the probes and discard their counts on exit.
     #[arg(long, env = "WARREN_DETACH")]
     detach: bool,
@@ -562,7 +566,17 @@ async fn run(command: Command, absence: Option<String>) -> anyhow::Result<()> {
             shutdown.run_until_cancelled(reset).await.context("interrupted")??;
         }
         Command::Observe(arguments) => {
-            let hostname = arguments.hostname.unwrap_or_else(node::hostname);
+            let sockets = observe::Sockets {
+                containerd: arguments.containerd_socket,
+                crio: arguments.crio_socket,
+                docker: arguments.docker_socket,
+                podman: arguments.podman_socket,
+            };
+            let hostname = match arguments.hostname.clone() {
+                Some(name) => name,
+                None if arguments.load_only => node::hostname(),
+                None => sockets.machine_name(node::hostname()).await,
+            };
             let signals = arguments.telemetry.start(&agent::own_identity(&hostname))?;
             let detach = arguments.detach.then(|| arguments.probes.bpf_pin_dir.clone());
             let options = observe::Options {
@@ -572,12 +586,8 @@ async fn run(command: Command, absence: Option<String>) -> anyhow::Result<()> {
                     host: HostPaths { proc_root: arguments.proc_root, cgroup_root: arguments.cgroup_root },
                     ..arguments.probes.options(arguments.dns_cgroup, false)
                 },
-                sockets: observe::Sockets {
-                    containerd: arguments.containerd_socket,
-                    crio: arguments.crio_socket,
-                    docker: arguments.docker_socket,
-                    podman: arguments.podman_socket,
-                },
+                sockets,
+                kubernetes_peers: arguments.kubernetes_peers,
                 telemetry: arguments.telemetry.options(),
             };
             let outcome = match absence {

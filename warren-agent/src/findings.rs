@@ -1,7 +1,6 @@
 //! Keeps the last minutes of the node's measurements, for `warren why` and `warren-agent why`.
 
 use std::{
-    collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -44,11 +43,11 @@ impl Recorder {
         recorder
     }
 
-    /// Serves the findings of all workloads at [`PATH`]. `containers` returns the names that their engines list.
+    /// Serves the findings of all workloads at [`PATH`]. `complete` adds what their engines know.
     pub(crate) fn serve(
         self: &Arc<Self>,
         listener: Listener,
-        containers: impl Fn() -> BTreeMap<String, Vec<String>> + Send + Sync + 'static,
+        complete: impl Fn(&mut v1::GetFindingsResponse) + Send + Sync + 'static,
     ) -> Listener {
         let recorder = Arc::clone(self);
         listener.with_document(PATH, move || {
@@ -56,10 +55,7 @@ impl Recorder {
                 let mut summary = Summary::new(reading.workloads(), Duration::ZERO);
                 summary.add("this node", window.activity(reading, LENGTH, None));
                 let mut report = summary.report();
-                let mut containers = containers();
-                for workload in &mut report.services {
-                    workload.containers = containers.remove(&workload.name).unwrap_or_default();
-                }
+                complete(&mut report);
                 report
             })
         })

@@ -7,7 +7,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::{
     sync::CancellationToken,
     task::{AbortOnDropHandle, TaskTracker},
@@ -19,7 +19,7 @@ use warren_watchdog::vital;
 
 use crate::{
     agent,
-    attribution::{Attribution, ContainerCgroup},
+    attribution::{Attribution, ContainerCgroup, kubernetes},
     findings::Recorder,
     probes::{
         self, Absence, Events, Groups, Labelled, LifecycleEventKind, Maps, ProbeSource, ProbesAbsent, Reason,
@@ -41,8 +41,22 @@ pub struct Options {
     pub probes: probes::Options,
     /// Sockets of container engines, which name the containers.
     pub sockets: Sockets,
+    /// How peers in a Kubernetes cluster are named.
+    pub kubernetes_peers: KubernetesPeers,
     /// Settings of the metrics endpoint and of OTLP export.
     pub telemetry: warren_telemetry::Options,
+}
+
+/// What names the peers in a Kubernetes cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum KubernetesPeers {
+    /// The addresses of this node's pods.
+    #[default]
+    Local,
+    /// Also the DNS names of Services.
+    Dns,
+    /// Also a watch of all pods and Services.
+    Api,
 }
 
 /// Loads the probes, which begin to count, unless they are loaded already. Returns the reason if they cannot be loaded.
@@ -119,11 +133,22 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     }
     options.sockets.check();
     let maps = Arc::new(Maps::loaded(&options.probes)?);
-    let groups = Arc::new(Mutex::new(Groups::load(&maps, &options.probes)));
+    let search = probes::SearchList::of_host();
+    let mut groups = Groups::load(&maps, &options.probes);
+    if options.kubernetes_peers != KubernetesPeers::Local {
+        groups.name_services(search.cluster_domain());
+    }
+    let groups = Arc::new(Mutex::new(groups));
 
     let source = ProbeSource::new(Arc::clone(&maps), Arc::clone(&groups));
     let source = Dated::new(source, maps.origin(), &Arc::new(Mutex::new(maps.start_times())));
     let tracker = TaskTracker::new();
+    let (names, cluster) = watch::channel(kubernetes::ClusterNames::default());
+    if options.kubernetes_peers == KubernetesPeers::Api {
+        tracker.spawn(vital(shutdown.clone().run_until_cancelled_owned(kubernetes::follow(names))));
+    } else {
+        drop(names);
+    }
     let events = read_events(&maps, &tracker)?;
     // containerd also lists containers whose cgroups do not have an engine's usual names.
     match tokio::time::timeout(LIST_TIMEOUT, runtime::all_containers(&options.sockets.containerd)).await {
@@ -136,20 +161,26 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     attribution.begin().await;
     // Start the sweep only after containers are named: otherwise it would count what was recorded while no agent ran as
     // `unknown`.
-    start_sweep(&maps, &groups, probes::SearchList::of_host(), &tracker, &shutdown).await;
+    start_sweep(&maps, &groups, search, &tracker, &shutdown).await;
     let sources = vec![probes::Saturation::start(&maps, &groups, &tracker, &shutdown), Arc::new(source)];
     let descriptions = attribution.descriptions.clone();
     let aliases = attribution.aliases.clone();
-    tracker.spawn(vital(attribution.run(to_name, shutdown.clone())));
+    tracker.spawn(vital(attribution.run(to_name, cluster.clone(), shutdown.clone())));
     let reader = tracker.spawn(vital(report(events, (maps, groups), started, shutdown.clone()))).abort_handle();
 
     let mut ready = Checks::default();
     ready.add("probes", move || {
         if reader.is_finished() { Err("the kernel's events are no longer read".to_owned()) } else { Ok(()) }
     });
-    let listener = Recorder::start(sources.clone(), || true, &tracker, &shutdown)
-        .await
-        .serve(listener, move || aliases.containers());
+    let node = options.hostname.clone();
+    let listener =
+        Recorder::start(sources.clone(), || true, &tracker, &shutdown).await.serve(listener, move |report| {
+            let mut containers = aliases.containers();
+            for workload in &mut report.services {
+                workload.containers = containers.remove(&workload.name).unwrap_or_default();
+            }
+            cluster.borrow().locate(report, &node);
+        });
     tracing::info!(address = %listener.local_addr()?, "observing");
     serve(&options, listener, sources, descriptions, ready, tracker, shutdown).await
 }

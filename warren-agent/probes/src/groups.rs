@@ -55,6 +55,8 @@ pub struct Groups {
     unused_since: HashMap<u32, Instant>,
     /// How often a name got no group of its own.
     overflows: u64,
+    /// Like `.svc.cluster.local`, if the DNS names of Services stand for workloads.
+    service_domain: Option<String>,
 }
 
 impl Groups {
@@ -76,6 +78,7 @@ impl Groups {
             dns_slow: options.dns_slow,
             unused_since: HashMap::new(),
             overflows: 0,
+            service_domain: None,
         };
         for (number, name) in maps.group_names() {
             let text = String::from_utf8_lossy(&name).trim_end_matches('\0').to_owned();
@@ -233,6 +236,17 @@ impl Groups {
     /// Returns how the series of a group name another service or workload.
     pub(super) fn relative_name(&self, number: u32, other: &str) -> String {
         if self.are_services { stacks::relative_name(&self.split_name(number).0, other) } else { other.to_owned() }
+    }
+
+    /// Has the DNS names of Kubernetes' Services stand for the peers `NAMESPACE/SERVICE`.
+    pub fn name_services(&mut self, cluster_domain: &str) {
+        self.service_domain = Some(format!(".svc.{cluster_domain}"));
+    }
+
+    /// Returns the peer of `SERVICE.NAMESPACE.svc.DOMAIN`, and of the names of pods below it.
+    pub(super) fn service(&self, name: &str) -> Option<String> {
+        let mut labels = name.strip_suffix(self.service_domain.as_ref()?)?.rsplit('.');
+        Some(format!("{}/{}", labels.next()?, labels.next()?))
     }
 
     /// Returns the peer `PROJECT/SERVICE`, if a group's Compose project has a service of this name. Clients resolve the

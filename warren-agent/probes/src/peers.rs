@@ -40,12 +40,30 @@ pub async fn follow_directory<T: Send + Sync + 'static>(
 
 /// Names peers after the workloads of this host, each time that containers were `named`, until its sender is dropped.
 pub async fn follow_containers(maps: Arc<Maps>, groups: Arc<Mutex<Groups>>, named: watch::Receiver<PublishedPorts>) {
+    follow_pods(maps, groups, named, Owners::new).await;
+}
+
+/// Like [`follow_containers`], and asks `elsewhere` for the addresses that no pod of this host has.
+pub async fn follow_pods(
+    maps: Arc<Maps>,
+    groups: Arc<Mutex<Groups>>,
+    named: watch::Receiver<PublishedPorts>,
+    elsewhere: impl Fn() -> Owners + Clone + Send + 'static,
+) {
     /// Each update reads files of every container, and many may start at once.
     const PAUSE: Duration = Duration::from_millis(500);
     let current = named.clone();
     let owners = move |maps: &Maps| {
         let ports = current.borrow().clone();
-        (local::workloads(maps, &groups), local::on_each_address(maps, &ports))
+        let mut owners = elsewhere();
+        for (address, name) in local::workloads(maps, &groups) {
+            // Here, a pod has a substitute name without a namespace if its engine is not found, and its whole name if that
+            // is generated and the pod is old.
+            if owners.get(&address).is_none_or(|known| name.contains('/') && !name.starts_with(known)) {
+                owners.insert(address, name);
+            }
+        }
+        (owners, local::on_each_address(maps, &ports))
     };
     follow(maps, named, PAUSE, owners).await;
 }

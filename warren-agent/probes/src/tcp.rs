@@ -188,7 +188,7 @@ impl TcpMaps {
             // The maps may hold names from before they were turned off.
             (kind::DNS, _) if has_dns_names => {
                 let name = names::label(&name()?);
-                groups.sibling(edge.group, &name).unwrap_or(name)
+                groups.sibling(edge.group, &name).or_else(|| groups.service(&name)).unwrap_or(name)
             }
             (kind::UNNAMED, unnamed::LOCALHOST) => LOCALHOST.to_owned(),
             (kind::UNNAMED, unnamed::OTHER) => OTHER.to_owned(),

@@ -49,7 +49,7 @@ impl<'a> CallGraph<'a> {
                 let own = own_cause(start).or_else(|| missing_name(start)).or_else(|| packet_loss(start));
                 let own = own.map(|own| format!("{}; ", own.message)).unwrap_or_default();
                 let message = format!("{}: {own}{}", start.name, symptom.message);
-                (RootCause { message, chain: vec![start.name.clone()], findings: Vec::new() }, Some(start))
+                (RootCause { message, chain: vec![start.name.clone()], ..RootCause::default() }, Some(start))
             }
             (None, None) => return self.faulty_dependency(start, vec![start.name.clone()]),
         };
@@ -90,7 +90,7 @@ impl<'a> CallGraph<'a> {
         let own = own.or_else(|| Some(format!("; {}", packet_loss(client)?.message)));
         let message = format!("{}{state} {}{}", client.name, lead.message, own.unwrap_or_default());
         let findings = culprit.map(|service| service.findings.clone()).unwrap_or_default();
-        (RootCause { message, chain, findings }, culprit)
+        (RootCause { message, chain, findings, nodes: Vec::new() }, culprit)
     }
 
     /// Finds the nearest dependency with a fault that the calls of a service do not show: a fallback may hide it, its
@@ -117,7 +117,7 @@ impl<'a> CallGraph<'a> {
                 let fault = own_cause(peer).or_else(|| worst(peer, is_stalled)).or_else(|| slow_requests(peer));
                 if let Some(fault) = fault.filter(can_explain) {
                     let message = format!("{} depends on {1}; {1}: {2}", client.name, peer.name, fault.message);
-                    return Some(RootCause { message, chain, findings: peer.findings.clone() });
+                    return Some(RootCause { message, chain, findings: peer.findings.clone(), nodes: Vec::new() });
                 }
                 todo.push_back((peer, chain));
             }

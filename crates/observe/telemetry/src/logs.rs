@@ -67,7 +67,9 @@ fn parse(filter: &str) -> EnvFilter {
 /// Adds rules for libraries that log every entry, file, connection or request, unless the filter names them. Openraft
 /// would log ten warnings per second for an unreachable member, and remote clients could fill the log at will.
 pub fn quiet(filter: &str) -> String {
-    const CHATTY: [(&str, &str); 8] = [
+    const CHATTY: [(&str, &str); 10] = [
+        ("kube_client", "off"),
+        ("kube_runtime", "off"),
         ("openraft", "error"),
         ("raft_log", "warn"),
         ("chunked_wal", "warn"),

@@ -109,6 +109,12 @@ impl SearchList {
         Self { domains: self.domains.iter().map(|domain| warren_dns::search_domain(stack, domain)).collect(), ..*self }
     }
 
+    /// Returns the domain of the Kubernetes cluster, if this is the list of a pod; else the usual one.
+    #[must_use]
+    pub fn cluster_domain(&self) -> &str {
+        self.domains.iter().find_map(|domain| domain.strip_prefix("svc.")).unwrap_or("cluster.local")
+    }
+
     /// Parses a `resolv.conf`.
     pub(super) fn parse(text: &str) -> Self {
         let (mut list, mut ndots) = (Self::of([]), 1);
