@@ -1,11 +1,12 @@
 // The alerts for `warren-agent observe`, without managers.
 {
   local c = $._config,
-  local agents(range) = (import 'promql.libsonnet').agents(c.agentSelector, range),
+  local promql = import 'promql.libsonnet',
+  local agents(range) = promql.agents(c.measuredSelector, range),
   local common = (import 'common-alerts.libsonnet')(c, agents),
   local alert = common.alert,
   // Without the sandboxes of Kubernetes pods.
-  local containers(metric, filter='') = agents('15m').increase(metric, 'namespace, workload', ', container!="pause"' + filter),
+  local containers(metric, filter='', by='') = agents('15m').increase(metric, 'namespace, workload' + by, ', container!="pause"' + filter),
 
   prometheusAgentAlerts+:: {
     groups+: [
@@ -14,7 +15,7 @@
         rules: [
           alert(
             'WarrenTargetDown', 'critical', '2m',
-            'up{%s} == 0' % c.agentSelector,
+            promql.down(c.agentSelector, c.pushSilence),
             'An agent cannot be scraped',
             '{{ $labels.instance }} has not answered for two minutes. Running containers are not affected.',
           ),
@@ -37,7 +38,12 @@
         rules: [
           alert(
             'WarrenContainersRestart', 'warning', null,
-            containers('warren_container_exits_total', ', reason=~"error|oom"') + ' > 5',
+            // Many programs exit with an error code when they are stopped.
+            'sum by (namespace, workload) (%s\nunless %s - %s < 3) > 5' % [
+              containers('warren_container_exits_total', ', reason=~"error|oom"', by=', container'),
+              containers('warren_container_exits_total', by=', container'),
+              containers('warren_container_stop_duration_seconds_count', by=', container'),
+            ],
             'A workload keeps failing',
             '{{ $value | humanize }} containers of {{ $labels.workload }} failed in 15 minutes.',
           ),

@@ -6,8 +6,9 @@
   local graph = g.graph,
   local stat = g.stat,
 
-  local node = '%s, node=~"$node"' % c.agentSelector,
+  local node = '%s, node=~"$node"' % c.measuredSelector,
   local agents(range='$__rate_interval') = (import 'promql.libsonnet').agents(node, range),
+  local down = (import 'promql.libsonnet').down(c.agentSelector, c.pushSilence),
   local rate = agents().rate,
   local increase = agents().increase,
   local workload = ', namespace=~"$namespace", workload=~"$workload"',
@@ -28,12 +29,12 @@
       title: 'Nodes',
       panels: [
         stat('Agents', 'short', [
-          target('sum(up{%s})' % c.agentSelector, 'scraped'),
-          target('sum(1 - up{%s})' % c.agentSelector, 'not responding'),
+          target('count(up{%s} unless on (job, instance) (%s)) or vector(0)' % [c.agentSelector, down], 'scraped'),
+          target(orZero('count(%s)' % down), 'not responding'),
         ], 'An agent that cannot load its probes exits and does not respond: its log has the reason.'),
         stat('Workloads', 'short', [
           target('count(count by (%s) (warren_container_start_duration_seconds_count{%s}))' % [by, node + container], 'workloads'),
-        ], 'Workloads that have started containers since the probes were loaded.'),
+        ], 'Workloads that have had a container in the last two hours.'),
         stat('OOM kills in one hour', 'short', [
           target(orZero(agents('1h').increase('warren_container_exits_total', '', container + ', reason="oom"')), 'containers'),
         ]),

@@ -17,7 +17,7 @@
         rules: [
           alert(
             'WarrenTargetDown', 'critical', '2m',
-            'up{%s} == 0 or up{%s} == 0' % [c.managerSelector, c.agentSelector],
+            '%s\n  or %s' % [promql.down(c.managerSelector, c.pushSilence), promql.down(c.agentSelector, c.pushSilence)],
             'A Warren process cannot be scraped',
             '{{ $labels.job }} on {{ $labels.instance }} has not answered for two minutes. Running containers are not affected.',
           ),

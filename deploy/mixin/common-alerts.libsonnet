@@ -45,7 +45,7 @@ function(c, nodes) {
     ),
     alert(
       'WarrenStartSlow', 'warning', '10m',
-      quantile(0.99, 'warren_container_start_duration_seconds', 'node') + ' > %g' % c.startSlow,
+      quantile(0.99, 'warren_container_start_duration_seconds', 'node') + ' >= %g' % c.startSlow,
       'Containers start slowly',
       'On {{ $labels.node }} one in a hundred container starts takes {{ $value | humanizeDuration }}, from the runtime to the first instruction of the container.',
     ),
@@ -87,7 +87,7 @@ function(c, nodes) {
     ),
     alert(
       'WarrenDnsSlow', 'warning', '10m',
-      quantile(0.99, 'warren_dns_query_duration_seconds', workload) + ' > %g' % c.dnsSlow,
+      quantile(0.99, 'warren_dns_query_duration_seconds', workload) + ' >= %g' % c.dnsSlow,
       'DNS answers are slow',
       'One in a hundred DNS answers for ' + whose + ' takes {{ $value | humanizeDuration }}.',
     ),

@@ -4,12 +4,17 @@
     // The scrape jobs. The leading manager exports what every node's agent has measured; an agent exports its own node's.
     managerSelector: 'job="warren-manager"',
     agentSelector: 'job="warren-agent"',
+    // What agents have measured. With --otlp-resources, each workload is a job of its own.
+    local hasDefaultJobs = self.managerSelector == 'job="warren-manager"' && self.agentSelector == 'job="warren-agent"',
+    measuredSelector: if hasDefaultJobs then 'job!="warren-manager"' else self.agentSelector,
     // Where a cluster's container and DNS metrics come from. Both jobs at once would count everything twice.
     nodeSelector: self.managerSelector,
-    // The target labels in which the managers of one cluster differ.
-    managerLabels: 'instance',
+    // The target labels in which the managers of one cluster differ. VictoriaMetrics adds the last two to pushed series.
+    managerLabels: 'instance, host_name, service_instance_id',
+    // Time without a push after which a process is down.
+    pushSilence: '3m',
 
-    // Seconds.
+    // Seconds. With --metrics-lean, no quantile is above these values of startSlow and dnsSlow.
     logSyncSlow: 0.512,
     startSlow: 8,
     dnsSlow: 1,

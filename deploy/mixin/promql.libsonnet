@@ -12,16 +12,16 @@
 
     rate(metric, by, filter=''):: 'sum by (%s) (rate(%s))' % [by, q.samples(q.series(metric, filter))],
 
-    // A series that began within the range counts with its whole value, unless it was in every scrape: then only the scrapes began.
+    // A series that began within the range counts with its whole value, if a scrape has lacked it: otherwise only the scrapes began.
     increase(metric, by, filter='')::
       local series = q.series(metric, filter);
-      local missedScrapes = 'max by (%(owner)s) (count_over_time(%(witness)s[%(range)s])) - on (%(owner)s) group_right () count_over_time(%(series)s[%(range)s])'
+      local missedScrapes = 'min by (%(owner)s) (count_over_time(%(witness)s[%(range)s])) - on (%(owner)s) group_right () count_over_time(%(series)s[%(range)s])'
                             % { owner: owner, witness: '%s{%s}' % [witness, selector], series: series, range: range };
       std.join('\n', [
         'sum by (%s) (' % by,
         '  ' + q.merge(series),
         '    unless ' + q.merge('%s offset %s' % [series, range]),
-        '    unless %s == 0' % q.merge(missedScrapes),
+        '    and %s > 0' % q.merge(missedScrapes),
         '  or increase(%s)' % q.samples(series),
         ')',
       ]),
@@ -31,11 +31,17 @@
       'histogram_quantile(%g, sum by (%s, le) (rate(%s[%s])))' % [phi, by, q.series(metric + '_bucket', filter), range],
   },
 
+  // The processes that do not answer, and those that have stopped pushing within the last hour.
+  down(selector, silence)::
+    local pushed(range) = 'max by (job, instance) (max_over_time(up{%s, via="otlp"}[%s]))' % [selector, range];
+    'up{%s} == 0\n  or (%s\n    unless %s)' % [selector, pushed('1h'), pushed(silence)],
+
   managers(selector, range):: scraped(selector, range, 'warren_raft_is_leader', 'instance'),
-  agents(selector, range):: scraped(selector, range, 'warren_probe_up', 'instance, node'),
+  // With --otlp-resources, each workload is an instance of its own.
+  agents(selector, range):: scraped(selector, range, 'warren_probe_up', 'node'),
 
   // The agents' counters as the leaders export them, joined to one series at intervals of `step` (default: that of rules).
-  relayed(selector, range, managerLabels, step=''):: $.agents(selector, range) {
+  relayed(selector, range, managerLabels, step=''):: scraped(selector, range, 'warren_probe_up', 'instance, node') {
     merge(expr):: 'max without (%s) (%s)' % [managerLabels, expr],
     samples(series):: '%s[%s:%s]' % [self.merge(series), range, step],
   },

@@ -99,3 +99,23 @@ tests:
             exp_annotations:
               summary: A node has too many workloads
               description: 'Containers on n1 are measured as the workload `other`: raise --max-workloads.'
+
+  - name: errors after a stop signal are no failures, and an agent that no longer pushes is down
+    interval: 1m
+    input_series:
+      - series: 'warren_container_exits_total{job="warren-agent", instance="a", node="a", workload="stopped", reason="error"}'
+        values: '0+1x20'
+      - series: 'warren_container_stop_duration_seconds_count{job="warren-agent", instance="a", node="a", workload="stopped"}'
+        values: '0+1x20'
+      - series: 'warren_container_exits_total{job="warren-agent", instance="a", node="a", workload="crashing", reason="error"}'
+        values: '0+1x20'
+      - series: 'warren_container_stop_duration_seconds_count{job="warren-agent", instance="a", node="a", workload="crashing"}'
+        values: '0+0x20'
+      - series: 'up{job="warren-agent", instance="b", via="otlp"}'
+        values: '1+0x10'
+    promql_expr_test:
+      - expr: count by (alertname, workload, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="WarrenContainersRestart", workload="crashing"}', value: 1}
+          - {labels: '{alertname="WarrenTargetDown", instance="b"}', value: 1}

@@ -8,6 +8,8 @@ groups:
       summary: "An agent cannot be scraped"
     expr: |
       up{job="warren-agent"} == 0
+        or (max by (job, instance) (max_over_time(up{job="warren-agent", via="otlp"}[1h]))
+          unless max by (job, instance) (max_over_time(up{job="warren-agent", via="otlp"}[3m])))
     for: "2m"
     labels:
       severity: "critical"
@@ -26,10 +28,10 @@ groups:
       summary: "A node has too many workloads"
     expr: |
       sum by (node) (
-        warren_workload_overflows_total{job="warren-agent"}
-          unless warren_workload_overflows_total{job="warren-agent"} offset 1h
-          unless max by (instance, node) (count_over_time(warren_probe_up{job="warren-agent"}[1h])) - on (instance, node) group_right () count_over_time(warren_workload_overflows_total{job="warren-agent"}[1h]) == 0
-        or increase(warren_workload_overflows_total{job="warren-agent"}[1h])
+        warren_workload_overflows_total{job!="warren-manager"}
+          unless warren_workload_overflows_total{job!="warren-manager"} offset 1h
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[1h])) - on (node) group_right () count_over_time(warren_workload_overflows_total{job!="warren-manager"}[1h]) > 0
+        or increase(warren_workload_overflows_total{job!="warren-manager"}[1h])
       ) > 0
     labels:
       severity: "info"
@@ -38,7 +40,7 @@ groups:
       description: "The {{ $labels.probe }} probe on {{ $labels.node }} loses {{ $value | humanize }} events a second ({{ $labels.reason }})."
       summary: "Probes lose events"
     expr: |
-      sum by (node, probe, reason) (rate(warren_probe_events_lost_total{job="warren-agent", reason!~"reload|abandoned"}[5m])) > 0
+      sum by (node, probe, reason) (rate(warren_probe_events_lost_total{job!="warren-manager", reason!~"reload|abandoned"}[5m])) > 0
     for: "5m"
     labels:
       severity: "warning"
@@ -59,12 +61,23 @@ groups:
       description: "{{ $value | humanize }} containers of {{ $labels.workload }} failed in 15 minutes."
       summary: "A workload keeps failing"
     expr: |
-      sum by (namespace, workload) (
-        warren_container_exits_total{job="warren-agent", container!="pause", reason=~"error|oom"}
-          unless warren_container_exits_total{job="warren-agent", container!="pause", reason=~"error|oom"} offset 15m
-          unless max by (instance, node) (count_over_time(warren_probe_up{job="warren-agent"}[15m])) - on (instance, node) group_right () count_over_time(warren_container_exits_total{job="warren-agent", container!="pause", reason=~"error|oom"}[15m]) == 0
-        or increase(warren_container_exits_total{job="warren-agent", container!="pause", reason=~"error|oom"}[15m])
-      ) > 5
+      sum by (namespace, workload) (sum by (namespace, workload, container) (
+        warren_container_exits_total{job!="warren-manager", container!="pause", reason=~"error|oom"}
+          unless warren_container_exits_total{job!="warren-manager", container!="pause", reason=~"error|oom"} offset 15m
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[15m])) - on (node) group_right () count_over_time(warren_container_exits_total{job!="warren-manager", container!="pause", reason=~"error|oom"}[15m]) > 0
+        or increase(warren_container_exits_total{job!="warren-manager", container!="pause", reason=~"error|oom"}[15m])
+      )
+      unless sum by (namespace, workload, container) (
+        warren_container_exits_total{job!="warren-manager", container!="pause"}
+          unless warren_container_exits_total{job!="warren-manager", container!="pause"} offset 15m
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[15m])) - on (node) group_right () count_over_time(warren_container_exits_total{job!="warren-manager", container!="pause"}[15m]) > 0
+        or increase(warren_container_exits_total{job!="warren-manager", container!="pause"}[15m])
+      ) - sum by (namespace, workload, container) (
+        warren_container_stop_duration_seconds_count{job!="warren-manager", container!="pause"}
+          unless warren_container_stop_duration_seconds_count{job!="warren-manager", container!="pause"} offset 15m
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[15m])) - on (node) group_right () count_over_time(warren_container_stop_duration_seconds_count{job!="warren-manager", container!="pause"}[15m]) > 0
+        or increase(warren_container_stop_duration_seconds_count{job!="warren-manager", container!="pause"}[15m])
+      ) < 3) > 5
     labels:
       severity: "warning"
   - alert: "WarrenOutOfMemory"
@@ -73,10 +86,10 @@ groups:
       summary: "Containers run out of memory"
     expr: |
       sum by (namespace, workload) (
-        warren_container_exits_total{job="warren-agent", container!="pause", reason="oom"}
-          unless warren_container_exits_total{job="warren-agent", container!="pause", reason="oom"} offset 15m
-          unless max by (instance, node) (count_over_time(warren_probe_up{job="warren-agent"}[15m])) - on (instance, node) group_right () count_over_time(warren_container_exits_total{job="warren-agent", container!="pause", reason="oom"}[15m]) == 0
-        or increase(warren_container_exits_total{job="warren-agent", container!="pause", reason="oom"}[15m])
+        warren_container_exits_total{job!="warren-manager", container!="pause", reason="oom"}
+          unless warren_container_exits_total{job!="warren-manager", container!="pause", reason="oom"} offset 15m
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[15m])) - on (node) group_right () count_over_time(warren_container_exits_total{job!="warren-manager", container!="pause", reason="oom"}[15m]) > 0
+        or increase(warren_container_exits_total{job!="warren-manager", container!="pause", reason="oom"}[15m])
       ) > 0
     labels:
       severity: "warning"
@@ -86,10 +99,10 @@ groups:
       summary: "Containers do not start"
     expr: |
       sum by (namespace, workload) (
-        warren_container_start_failures_total{job="warren-agent", container!="pause"}
-          unless warren_container_start_failures_total{job="warren-agent", container!="pause"} offset 15m
-          unless max by (instance, node) (count_over_time(warren_probe_up{job="warren-agent"}[15m])) - on (instance, node) group_right () count_over_time(warren_container_start_failures_total{job="warren-agent", container!="pause"}[15m]) == 0
-        or increase(warren_container_start_failures_total{job="warren-agent", container!="pause"}[15m])
+        warren_container_start_failures_total{job!="warren-manager", container!="pause"}
+          unless warren_container_start_failures_total{job!="warren-manager", container!="pause"} offset 15m
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[15m])) - on (node) group_right () count_over_time(warren_container_start_failures_total{job!="warren-manager", container!="pause"}[15m]) > 0
+        or increase(warren_container_start_failures_total{job!="warren-manager", container!="pause"}[15m])
       ) > 2
     labels:
       severity: "warning"
@@ -99,10 +112,10 @@ groups:
       summary: "Processes run out of memory"
     expr: |
       sum by (node, namespace, workload, stack, service) (
-        warren_container_oom_kills_total{job="warren-agent"}
-          unless warren_container_oom_kills_total{job="warren-agent"} offset 15m
-          unless max by (instance, node) (count_over_time(warren_probe_up{job="warren-agent"}[15m])) - on (instance, node) group_right () count_over_time(warren_container_oom_kills_total{job="warren-agent"}[15m]) == 0
-        or increase(warren_container_oom_kills_total{job="warren-agent"}[15m])
+        warren_container_oom_kills_total{job!="warren-manager"}
+          unless warren_container_oom_kills_total{job!="warren-manager"} offset 15m
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[15m])) - on (node) group_right () count_over_time(warren_container_oom_kills_total{job!="warren-manager"}[15m]) > 0
+        or increase(warren_container_oom_kills_total{job!="warren-manager"}[15m])
       ) > 0
     labels:
       severity: "warning"
@@ -111,7 +124,7 @@ groups:
       description: "On {{ $labels.node }} one in a hundred container starts takes {{ $value | humanizeDuration }}, from the runtime to the first instruction of the container."
       summary: "Containers start slowly"
     expr: |
-      histogram_quantile(0.99, sum by (node, le) (rate(warren_container_start_duration_seconds_bucket{job="warren-agent"}[5m]))) > 8
+      histogram_quantile(0.99, sum by (node, le) (rate(warren_container_start_duration_seconds_bucket{job!="warren-manager"}[5m]))) >= 8
     for: "10m"
     labels:
       severity: "warning"
@@ -121,10 +134,10 @@ groups:
       summary: "Containers ignore their stop signal"
     expr: |
       sum by (node, namespace, workload, stack, service) (
-        warren_container_sigterm_ignored_total{job="warren-agent"}
-          unless warren_container_sigterm_ignored_total{job="warren-agent"} offset 1h
-          unless max by (instance, node) (count_over_time(warren_probe_up{job="warren-agent"}[1h])) - on (instance, node) group_right () count_over_time(warren_container_sigterm_ignored_total{job="warren-agent"}[1h]) == 0
-        or increase(warren_container_sigterm_ignored_total{job="warren-agent"}[1h])
+        warren_container_sigterm_ignored_total{job!="warren-manager"}
+          unless warren_container_sigterm_ignored_total{job!="warren-manager"} offset 1h
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[1h])) - on (node) group_right () count_over_time(warren_container_sigterm_ignored_total{job!="warren-manager"}[1h]) > 0
+        or increase(warren_container_sigterm_ignored_total{job!="warren-manager"}[1h])
       ) > 0
     labels:
       severity: "info"
@@ -133,11 +146,11 @@ groups:
       description: "{{ $value | humanizePercentage }} of the DNS queries of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} get no answer, or an error."
       summary: "DNS queries fail"
     expr: |
-      (sum by (node, namespace, workload, stack, service) (rate(warren_dns_lookup_failures_total{job="warren-agent", reason!="nxdomain"}[5m]))
-        or sum by (node, namespace, workload, stack, service) (rate(warren_dns_failures_total{job="warren-agent", reason!="nxdomain"}[5m])))
-      / (sum by (node, namespace, workload, stack, service) (rate(warren_dns_queries_total{job="warren-agent"}[5m]))
-        - sum by (node, namespace, workload, stack, service) (rate(warren_dns_search_misses_total{job="warren-agent"}[5m]))
-        or sum by (node, namespace, workload, stack, service) (rate(warren_dns_queries_total{job="warren-agent"}[5m]))) > 0.05
+      (sum by (node, namespace, workload, stack, service) (rate(warren_dns_lookup_failures_total{job!="warren-manager", reason!="nxdomain"}[5m]))
+        or sum by (node, namespace, workload, stack, service) (rate(warren_dns_failures_total{job!="warren-manager", reason!="nxdomain"}[5m])))
+      / (sum by (node, namespace, workload, stack, service) (rate(warren_dns_queries_total{job!="warren-manager"}[5m]))
+        - sum by (node, namespace, workload, stack, service) (rate(warren_dns_search_misses_total{job!="warren-manager"}[5m]))
+        or sum by (node, namespace, workload, stack, service) (rate(warren_dns_queries_total{job!="warren-manager"}[5m]))) > 0.05
     for: "5m"
     labels:
       severity: "warning"
@@ -147,10 +160,10 @@ groups:
       summary: "A name does not resolve"
     expr: |
       sum by (node, namespace, workload, stack, service, name, reason) (
-        warren_dns_name_failures_total{job="warren-agent", name!~"(in-addr|ip6).arpa"}
-          unless warren_dns_name_failures_total{job="warren-agent", name!~"(in-addr|ip6).arpa"} offset 15m
-          unless max by (instance, node) (count_over_time(warren_probe_up{job="warren-agent"}[15m])) - on (instance, node) group_right () count_over_time(warren_dns_name_failures_total{job="warren-agent", name!~"(in-addr|ip6).arpa"}[15m]) == 0
-        or increase(warren_dns_name_failures_total{job="warren-agent", name!~"(in-addr|ip6).arpa"}[15m])
+        warren_dns_name_failures_total{job!="warren-manager", name!~"(in-addr|ip6).arpa"}
+          unless warren_dns_name_failures_total{job!="warren-manager", name!~"(in-addr|ip6).arpa"} offset 15m
+          and min by (node) (count_over_time(warren_probe_up{job!="warren-manager"}[15m])) - on (node) group_right () count_over_time(warren_dns_name_failures_total{job!="warren-manager", name!~"(in-addr|ip6).arpa"}[15m]) > 0
+        or increase(warren_dns_name_failures_total{job!="warren-manager", name!~"(in-addr|ip6).arpa"}[15m])
       ) > 10
     labels:
       severity: "info"
@@ -159,7 +172,7 @@ groups:
       description: "One in a hundred DNS answers for {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} takes {{ $value | humanizeDuration }}."
       summary: "DNS answers are slow"
     expr: |
-      histogram_quantile(0.99, sum by (node, namespace, workload, stack, service, le) (rate(warren_dns_query_duration_seconds_bucket{job="warren-agent"}[5m]))) > 1
+      histogram_quantile(0.99, sum by (node, namespace, workload, stack, service, le) (rate(warren_dns_query_duration_seconds_bucket{job!="warren-manager"}[5m]))) >= 1
     for: "10m"
     labels:
       severity: "warning"
@@ -168,10 +181,10 @@ groups:
       description: "{{ $value | humanizePercentage }} of the connections of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} to {{ $labels.peer }} are not established."
       summary: "TCP connections fail"
     expr: |
-      sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job="warren-agent", result!="established"}[5m]))
-        / sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job="warren-agent"}[5m])) > 0.05
-        unless sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job="warren-agent", result!="established", peer="localhost"}[5m]))
-        / sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job="warren-agent", peer="localhost"}[5m])) < 0.6
+      sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job!="warren-manager", result!="established"}[5m]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job!="warren-manager"}[5m])) > 0.05
+        unless sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job!="warren-manager", result!="established", peer="localhost"}[5m]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_connects_total{job!="warren-manager", peer="localhost"}[5m])) < 0.6
     for: "5m"
     labels:
       severity: "warning"
@@ -180,8 +193,8 @@ groups:
       description: "{{ $value | humanizePercentage }} of the requests of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} to {{ $labels.peer }} fail or get no answer."
       summary: "Requests to a peer fail"
     expr: |
-      sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_requests_total{job="warren-agent", protocol!~"tls|http2|other", peer!="localhost", result=~"failed|unanswered"}[5m]))
-        / sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_requests_total{job="warren-agent", protocol!~"tls|http2|other", peer!="localhost"}[5m])) > 0.05
+      sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_requests_total{job!="warren-manager", protocol!~"tls|http2|other", peer!="localhost", result=~"failed|unanswered"}[5m]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(warren_tcp_requests_total{job!="warren-manager", protocol!~"tls|http2|other", peer!="localhost"}[5m])) > 0.05
     for: "5m"
     labels:
       severity: "warning"
@@ -190,9 +203,9 @@ groups:
       description: "{{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} is throttled in {{ $value | humanizePercentage }} of the periods in which it runs."
       summary: "Containers reach their CPU limit"
     expr: |
-      sum by (node, namespace, workload, stack, service) (rate(warren_container_cpu_throttled_periods_total{job="warren-agent"}[5m]))
-        / sum by (node, namespace, workload, stack, service) (rate(warren_container_cpu_periods_total{job="warren-agent"}[5m])) > 0.25
-        and sum by (node, namespace, workload, stack, service) (rate(warren_container_cpu_throttled_seconds_total{job="warren-agent"}[5m])) > 0.05
+      sum by (node, namespace, workload, stack, service) (rate(warren_container_cpu_throttled_periods_total{job!="warren-manager"}[5m]))
+        / sum by (node, namespace, workload, stack, service) (rate(warren_container_cpu_periods_total{job!="warren-manager"}[5m])) > 0.25
+        and sum by (node, namespace, workload, stack, service) (rate(warren_container_cpu_throttled_seconds_total{job!="warren-manager"}[5m])) > 0.05
     for: "15m"
     labels:
       severity: "info"
@@ -201,7 +214,7 @@ groups:
       description: "Threads of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second behind {{ $labels.by }}."
       summary: "Containers wait for a CPU"
     expr: |
-      sum by (node, namespace, workload, stack, service, by) (rate(warren_container_preempted_seconds_total{job="warren-agent"}[5m])) > 0.25
+      sum by (node, namespace, workload, stack, service, by) (rate(warren_container_preempted_seconds_total{job!="warren-manager"}[5m])) > 0.25
     for: "15m"
     labels:
       severity: "info"
@@ -210,7 +223,7 @@ groups:
       description: "Containers of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second for {{ $labels.resource }}."
       summary: "Containers wait for memory or I/O"
     expr: |
-      sum by (node, namespace, workload, stack, service, resource) (rate(warren_container_pressure_seconds_total{job="warren-agent", resource!="cpu"}[5m])) > 0.1
+      sum by (node, namespace, workload, stack, service, resource) (rate(warren_container_pressure_seconds_total{job!="warren-manager", resource!="cpu"}[5m])) > 0.1
     for: "15m"
     labels:
       severity: "info"

@@ -7,7 +7,12 @@ groups:
       description: "{{ $labels.job }} on {{ $labels.instance }} has not answered for two minutes. Running containers are not affected."
       summary: "A Warren process cannot be scraped"
     expr: |
-      up{job="warren-manager"} == 0 or up{job="warren-agent"} == 0
+      up{job="warren-manager"} == 0
+        or (max by (job, instance) (max_over_time(up{job="warren-manager", via="otlp"}[1h]))
+          unless max by (job, instance) (max_over_time(up{job="warren-manager", via="otlp"}[3m])))
+        or up{job="warren-agent"} == 0
+        or (max by (job, instance) (max_over_time(up{job="warren-agent", via="otlp"}[1h]))
+          unless max by (job, instance) (max_over_time(up{job="warren-agent", via="otlp"}[3m])))
     for: "2m"
     labels:
       severity: "critical"
@@ -108,7 +113,7 @@ groups:
       description: "The {{ $labels.probe }} probe on {{ $labels.node }} loses {{ $value | humanize }} events a second ({{ $labels.reason }})."
       summary: "Probes lose events"
     expr: |
-      sum by (node, probe, reason) (rate(max without (instance) (warren_probe_events_lost_total{job="warren-manager", reason!~"reload|abandoned"})[5m:])) > 0
+      sum by (node, probe, reason) (rate(max without (instance, host_name, service_instance_id) (warren_probe_events_lost_total{job="warren-manager", reason!~"reload|abandoned"})[5m:])) > 0
     for: "5m"
     labels:
       severity: "warning"
@@ -151,7 +156,7 @@ groups:
       sum by (stack, service) (
         warren_container_restarts_total{job="warren-manager"}
           unless warren_container_restarts_total{job="warren-manager"} offset 15m
-          unless max by (instance) (count_over_time(warren_raft_is_leader{job="warren-manager"}[15m])) - on (instance) group_right () count_over_time(warren_container_restarts_total{job="warren-manager"}[15m]) == 0
+          and min by (instance) (count_over_time(warren_raft_is_leader{job="warren-manager"}[15m])) - on (instance) group_right () count_over_time(warren_container_restarts_total{job="warren-manager"}[15m]) > 0
         or increase(warren_container_restarts_total{job="warren-manager"}[15m])
       ) > 5
     labels:
@@ -164,7 +169,7 @@ groups:
       sum by (stack, service) (
         warren_container_out_of_memory_total{job="warren-manager"}
           unless warren_container_out_of_memory_total{job="warren-manager"} offset 15m
-          unless max by (instance) (count_over_time(warren_raft_is_leader{job="warren-manager"}[15m])) - on (instance) group_right () count_over_time(warren_container_out_of_memory_total{job="warren-manager"}[15m]) == 0
+          and min by (instance) (count_over_time(warren_raft_is_leader{job="warren-manager"}[15m])) - on (instance) group_right () count_over_time(warren_container_out_of_memory_total{job="warren-manager"}[15m]) > 0
         or increase(warren_container_out_of_memory_total{job="warren-manager"}[15m])
       ) > 0
     labels:
@@ -175,10 +180,10 @@ groups:
       summary: "Processes run out of memory"
     expr: |
       sum by (node, namespace, workload, stack, service) (
-        max without (instance) (warren_container_oom_kills_total{job="warren-manager"})
-          unless max without (instance) (warren_container_oom_kills_total{job="warren-manager"} offset 15m)
-          unless max without (instance) (max by (instance, node) (count_over_time(warren_probe_up{job="warren-manager"}[15m])) - on (instance, node) group_right () count_over_time(warren_container_oom_kills_total{job="warren-manager"}[15m])) == 0
-        or increase(max without (instance) (warren_container_oom_kills_total{job="warren-manager"})[15m:])
+        max without (instance, host_name, service_instance_id) (warren_container_oom_kills_total{job="warren-manager"})
+          unless max without (instance, host_name, service_instance_id) (warren_container_oom_kills_total{job="warren-manager"} offset 15m)
+          and max without (instance, host_name, service_instance_id) (min by (instance, node) (count_over_time(warren_probe_up{job="warren-manager"}[15m])) - on (instance, node) group_right () count_over_time(warren_container_oom_kills_total{job="warren-manager"}[15m])) > 0
+        or increase(max without (instance, host_name, service_instance_id) (warren_container_oom_kills_total{job="warren-manager"})[15m:])
       ) > 0
     labels:
       severity: "warning"
@@ -187,7 +192,7 @@ groups:
       description: "On {{ $labels.node }} one in a hundred container starts takes {{ $value | humanizeDuration }}, from the runtime to the first instruction of the container."
       summary: "Containers start slowly"
     expr: |
-      histogram_quantile(0.99, sum by (node, le) (rate(warren_container_start_duration_seconds_bucket{job="warren-manager"}[5m]))) > 8
+      histogram_quantile(0.99, sum by (node, le) (rate(warren_container_start_duration_seconds_bucket{job="warren-manager"}[5m]))) >= 8
     for: "10m"
     labels:
       severity: "warning"
@@ -197,10 +202,10 @@ groups:
       summary: "Containers ignore their stop signal"
     expr: |
       sum by (node, namespace, workload, stack, service) (
-        max without (instance) (warren_container_sigterm_ignored_total{job="warren-manager"})
-          unless max without (instance) (warren_container_sigterm_ignored_total{job="warren-manager"} offset 1h)
-          unless max without (instance) (max by (instance, node) (count_over_time(warren_probe_up{job="warren-manager"}[1h])) - on (instance, node) group_right () count_over_time(warren_container_sigterm_ignored_total{job="warren-manager"}[1h])) == 0
-        or increase(max without (instance) (warren_container_sigterm_ignored_total{job="warren-manager"})[1h:])
+        max without (instance, host_name, service_instance_id) (warren_container_sigterm_ignored_total{job="warren-manager"})
+          unless max without (instance, host_name, service_instance_id) (warren_container_sigterm_ignored_total{job="warren-manager"} offset 1h)
+          and max without (instance, host_name, service_instance_id) (min by (instance, node) (count_over_time(warren_probe_up{job="warren-manager"}[1h])) - on (instance, node) group_right () count_over_time(warren_container_sigterm_ignored_total{job="warren-manager"}[1h])) > 0
+        or increase(max without (instance, host_name, service_instance_id) (warren_container_sigterm_ignored_total{job="warren-manager"})[1h:])
       ) > 0
     labels:
       severity: "info"
@@ -211,8 +216,8 @@ groups:
       description: "{{ $value | humanizePercentage }} of the requests for {{ $labels.host }} that {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }} answers get a status of 500 or more."
       summary: "HTTP requests fail"
     expr: |
-      sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager", code=~"5.."})[5m:]))
-        / sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager"})[5m:])) > 0.05
+      sum by (host, stack, backend) (rate(max without (instance, host_name, service_instance_id) (warren_ingress_responses_total{job="warren-manager", code=~"5.."})[5m:]))
+        / sum by (host, stack, backend) (rate(max without (instance, host_name, service_instance_id) (warren_ingress_responses_total{job="warren-manager"})[5m:])) > 0.05
     for: "5m"
     labels:
       severity: "warning"
@@ -221,9 +226,9 @@ groups:
       description: "{{ $value | humanizePercentage }} of the requests for {{ $labels.host }} are abandoned because {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }} does not answer. `warren why {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }}` says why."
       summary: "HTTP requests get no answer"
     expr: |
-      sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_abandoned_requests_total{job="warren-manager"})[5m:]))
-        / sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager"})[5m:])) > 0.05
-        and sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_abandoned_requests_total{job="warren-manager"})[5m:])) > 0.02
+      sum by (host, stack, backend) (rate(max without (instance, host_name, service_instance_id) (warren_ingress_abandoned_requests_total{job="warren-manager"})[5m:]))
+        / sum by (host, stack, backend) (rate(max without (instance, host_name, service_instance_id) (warren_ingress_responses_total{job="warren-manager"})[5m:])) > 0.05
+        and sum by (host, stack, backend) (rate(max without (instance, host_name, service_instance_id) (warren_ingress_abandoned_requests_total{job="warren-manager"})[5m:])) > 0.02
     for: "2m"
     labels:
       severity: "critical"
@@ -232,7 +237,7 @@ groups:
       description: "Requests for {{ $labels.host }} get status 503: {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }} has no ready container. `warren service ps {{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.backend }}` says why."
       summary: "A site has no ready container"
     expr: |
-      sum by (host, stack, backend) (rate(max without (instance) (warren_ingress_responses_total{job="warren-manager", code="503"})[5m:])) > 0
+      sum by (host, stack, backend) (rate(max without (instance, host_name, service_instance_id) (warren_ingress_responses_total{job="warren-manager", code="503"})[5m:])) > 0
         unless on (stack, backend) label_replace(warren_service_containers{job="warren-manager", state="ready"} > 0, "backend", "$1", "service", "(.+)")
     for: "2m"
     labels:
@@ -253,11 +258,11 @@ groups:
       description: "{{ $value | humanizePercentage }} of the DNS queries of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} get no answer, or an error."
       summary: "DNS queries fail"
     expr: |
-      (sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_dns_lookup_failures_total{job="warren-manager", reason!="nxdomain"})[5m:]))
-        or sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_dns_failures_total{job="warren-manager", reason!="nxdomain"})[5m:])))
-      / (sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_dns_queries_total{job="warren-manager"})[5m:]))
-        - sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_dns_search_misses_total{job="warren-manager"})[5m:]))
-        or sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_dns_queries_total{job="warren-manager"})[5m:]))) > 0.05
+      (sum by (node, namespace, workload, stack, service) (rate(max without (instance, host_name, service_instance_id) (warren_dns_lookup_failures_total{job="warren-manager", reason!="nxdomain"})[5m:]))
+        or sum by (node, namespace, workload, stack, service) (rate(max without (instance, host_name, service_instance_id) (warren_dns_failures_total{job="warren-manager", reason!="nxdomain"})[5m:])))
+      / (sum by (node, namespace, workload, stack, service) (rate(max without (instance, host_name, service_instance_id) (warren_dns_queries_total{job="warren-manager"})[5m:]))
+        - sum by (node, namespace, workload, stack, service) (rate(max without (instance, host_name, service_instance_id) (warren_dns_search_misses_total{job="warren-manager"})[5m:]))
+        or sum by (node, namespace, workload, stack, service) (rate(max without (instance, host_name, service_instance_id) (warren_dns_queries_total{job="warren-manager"})[5m:]))) > 0.05
     for: "5m"
     labels:
       severity: "warning"
@@ -267,10 +272,10 @@ groups:
       summary: "A name does not resolve"
     expr: |
       sum by (node, namespace, workload, stack, service, name, reason) (
-        max without (instance) (warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"})
-          unless max without (instance) (warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"} offset 15m)
-          unless max without (instance) (max by (instance, node) (count_over_time(warren_probe_up{job="warren-manager"}[15m])) - on (instance, node) group_right () count_over_time(warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"}[15m])) == 0
-        or increase(max without (instance) (warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"})[15m:])
+        max without (instance, host_name, service_instance_id) (warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"})
+          unless max without (instance, host_name, service_instance_id) (warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"} offset 15m)
+          and max without (instance, host_name, service_instance_id) (min by (instance, node) (count_over_time(warren_probe_up{job="warren-manager"}[15m])) - on (instance, node) group_right () count_over_time(warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"}[15m])) > 0
+        or increase(max without (instance, host_name, service_instance_id) (warren_dns_name_failures_total{job="warren-manager", name!~"(in-addr|ip6).arpa"})[15m:])
       ) > 10
     labels:
       severity: "info"
@@ -279,7 +284,7 @@ groups:
       description: "One in a hundred DNS answers for {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} takes {{ $value | humanizeDuration }}."
       summary: "DNS answers are slow"
     expr: |
-      histogram_quantile(0.99, sum by (node, namespace, workload, stack, service, le) (rate(warren_dns_query_duration_seconds_bucket{job="warren-manager"}[5m]))) > 1
+      histogram_quantile(0.99, sum by (node, namespace, workload, stack, service, le) (rate(warren_dns_query_duration_seconds_bucket{job="warren-manager"}[5m]))) >= 1
     for: "10m"
     labels:
       severity: "warning"
@@ -290,10 +295,10 @@ groups:
       description: "{{ $value | humanizePercentage }} of the connections of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} to {{ $labels.peer }} are not established."
       summary: "TCP connections fail"
     expr: |
-      sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager", result!="established"})[5m:]))
-        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager"})[5m:])) > 0.05
-        unless sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager", result!="established", peer="localhost"})[5m:]))
-        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_connects_total{job="warren-manager", peer="localhost"})[5m:])) < 0.6
+      sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance, host_name, service_instance_id) (warren_tcp_connects_total{job="warren-manager", result!="established"})[5m:]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance, host_name, service_instance_id) (warren_tcp_connects_total{job="warren-manager"})[5m:])) > 0.05
+        unless sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance, host_name, service_instance_id) (warren_tcp_connects_total{job="warren-manager", result!="established", peer="localhost"})[5m:]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance, host_name, service_instance_id) (warren_tcp_connects_total{job="warren-manager", peer="localhost"})[5m:])) < 0.6
     for: "5m"
     labels:
       severity: "warning"
@@ -302,8 +307,8 @@ groups:
       description: "{{ $value | humanizePercentage }} of the requests of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} to {{ $labels.peer }} fail or get no answer."
       summary: "Requests to a peer fail"
     expr: |
-      sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_requests_total{job="warren-manager", protocol!~"tls|http2|other", peer!="localhost", result=~"failed|unanswered"})[5m:]))
-        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance) (warren_tcp_requests_total{job="warren-manager", protocol!~"tls|http2|other", peer!="localhost"})[5m:])) > 0.05
+      sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance, host_name, service_instance_id) (warren_tcp_requests_total{job="warren-manager", protocol!~"tls|http2|other", peer!="localhost", result=~"failed|unanswered"})[5m:]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance, host_name, service_instance_id) (warren_tcp_requests_total{job="warren-manager", protocol!~"tls|http2|other", peer!="localhost"})[5m:])) > 0.05
     for: "5m"
     labels:
       severity: "warning"
@@ -314,9 +319,9 @@ groups:
       description: "{{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} is throttled in {{ $value | humanizePercentage }} of the periods in which it runs."
       summary: "Containers reach their CPU limit"
     expr: |
-      sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_container_cpu_throttled_periods_total{job="warren-manager"})[5m:]))
-        / sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_container_cpu_periods_total{job="warren-manager"})[5m:])) > 0.25
-        and sum by (node, namespace, workload, stack, service) (rate(max without (instance) (warren_container_cpu_throttled_seconds_total{job="warren-manager"})[5m:])) > 0.05
+      sum by (node, namespace, workload, stack, service) (rate(max without (instance, host_name, service_instance_id) (warren_container_cpu_throttled_periods_total{job="warren-manager"})[5m:]))
+        / sum by (node, namespace, workload, stack, service) (rate(max without (instance, host_name, service_instance_id) (warren_container_cpu_periods_total{job="warren-manager"})[5m:])) > 0.25
+        and sum by (node, namespace, workload, stack, service) (rate(max without (instance, host_name, service_instance_id) (warren_container_cpu_throttled_seconds_total{job="warren-manager"})[5m:])) > 0.05
     for: "15m"
     labels:
       severity: "info"
@@ -325,7 +330,7 @@ groups:
       description: "Threads of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second behind {{ $labels.by }}."
       summary: "Containers wait for a CPU"
     expr: |
-      sum by (node, namespace, workload, stack, service, by) (rate(max without (instance) (warren_container_preempted_seconds_total{job="warren-manager"})[5m:])) > 0.25
+      sum by (node, namespace, workload, stack, service, by) (rate(max without (instance, host_name, service_instance_id) (warren_container_preempted_seconds_total{job="warren-manager"})[5m:])) > 0.25
     for: "15m"
     labels:
       severity: "info"
@@ -334,7 +339,7 @@ groups:
       description: "Containers of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} wait {{ $value | humanizeDuration }} a second for {{ $labels.resource }}."
       summary: "Containers wait for memory or I/O"
     expr: |
-      sum by (node, namespace, workload, stack, service, resource) (rate(max without (instance) (warren_container_pressure_seconds_total{job="warren-manager", resource!="cpu"})[5m:])) > 0.1
+      sum by (node, namespace, workload, stack, service, resource) (rate(max without (instance, host_name, service_instance_id) (warren_container_pressure_seconds_total{job="warren-manager", resource!="cpu"})[5m:])) > 0.1
     for: "15m"
     labels:
       severity: "info"

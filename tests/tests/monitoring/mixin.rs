@@ -274,7 +274,7 @@ fn the_dashboard_of_agents_shows_workloads_without_a_manager() {
     for (name, query) in alerts(&prometheus) {
         let exported = world.agent_metrics().text;
         assert!(metrics(&query).iter().all(|metric| exported.contains(&format!("# TYPE {metric} "))), "{name}");
-        assert!(!query.contains("warren-manager") && prometheus.series(&query).is_some(), "{name}: {query}");
+        assert!(!query.contains("job=\"warren-manager") && prometheus.series(&query).is_some(), "{name}: {query}");
     }
 
     let serve = "httpd -p 8000; while :; do wget -q -O - http://127.0.0.1:8000/; sleep 1; done >/dev/null 2>&1 &";
