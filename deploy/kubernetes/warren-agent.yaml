@@ -27,8 +27,9 @@ spec:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9465"
     spec:
-      # Names come from the node's container runtime, not from the Kubernetes API.
-      automountServiceAccountToken: false
+      # Only --kubernetes-peers=api needs it.
+      serviceAccountName: warren-agent
+      serviceAccount: warren-agent
       # The kernel reports processes by the node's PIDs. They identify containers that ran before the agent. Without
       # hostPID, mount the node's /proc (read-only) at /host/proc and set --proc-root=/host/proc.
       hostPID: true
@@ -40,7 +41,7 @@ spec:
           image: localhost/warren-agent:0.2.0
           imagePullPolicy: IfNotPresent
           # If the probes cannot be loaded, the pod reports the reason in its metrics, and tries again after ten minutes.
-          args: [observe, --hostname, $(NODE_NAME), --exit-delay-s=600]
+          args: [observe, --hostname, $(NODE_NAME), --exit-delay-s=600, --metrics-lean, --kubernetes-peers=api]
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
@@ -86,3 +87,29 @@ spec:
         - {name: bpf, hostPath: {path: /sys/fs/bpf, type: Directory}}
         - {name: cgroup, hostPath: {path: /sys/fs/cgroup, type: Directory}}
         - {name: run, hostPath: {path: /run, type: Directory}}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: warren-agent
+  namespace: warren
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: warren:warren-agent
+rules:
+  - {apiGroups: [""], resources: [pods, services], verbs: [list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: warren:warren-agent
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: warren:warren-agent
+subjects:
+  - kind: ServiceAccount
+    name: warren-agent
+    namespace: warren

@@ -8,6 +8,16 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
+# Export fewer series for each workload. Recommended.
+lean: false
+# Export only workloads that match a rule of `include`, if it has any, and none of `exclude`: for example namespace=kube-*,
+# name=web or label:tier=batch.
+include: []
+exclude: []
+# What names the peers of connections: local (the node's pods), dns (also the names of Services) or api (also a watch of all
+# pods and Services, for which the chart creates a ClusterRole). Recommended: api.
+peers: local
+
 # Number of workloads per node that are measured one by one; 500 unless set.
 maxWorkloads: null
 # Ports treated as DNS; 53 unless set.
@@ -30,6 +40,10 @@ otlp:
   endpoint: ""
   # Secret whose key `headers` has one NAME=VALUE per line, such as an Authorization token.
   headersSecret: ""
+  # Give each workload a resource, and push the service graph.
+  resources: false
+  # Push metrics as the dashboards and alerts need them.
+  likeScrape: false
 
 # More flags of `warren-agent observe`.
 extraArgs: []
@@ -48,6 +62,8 @@ podMonitor:
   interval: ""
   # Needs Prometheus 3 and an operator that knows scrapeNativeHistograms. Drops the classic buckets, which the dashboards need.
   nativeHistograms: false
+  # How Prometheus verifies agents that have --metrics-tls-cert.
+  tlsConfig: {}
 
 resources:
   requests: {cpu: 10m, memory: 48Mi}

@@ -205,12 +205,22 @@ fn objects(text: &str) -> BTreeMap<String, Value> {
 fn the_helm_chart_matches_the_manifest_and_validates_values() {
     let _ = helm(&["lint", "--strict"]).succeeded();
     let manifest = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kubernetes/warren-agent.yaml"));
-    let (manifest, rendered) = (objects(&manifest.expect("readable")), render(&[]));
+    let (manifest, rendered) = (objects(&manifest.expect("readable")), render(&["lean=true", "peers=api"]));
     let spec = |objects: &BTreeMap<String, Value>| objects["DaemonSet"]["spec"].clone();
     // Another test runs this pod in a container runtime.
     assert_eq!(spec(&rendered)["template"]["spec"], spec(&manifest)["template"]["spec"]);
     assert_eq!(spec(&rendered)["updateStrategy"], spec(&manifest)["updateStrategy"]);
-    assert_eq!(rendered.keys().collect::<Vec<_>>(), ["DaemonSet"]);
+    for kind in ["ServiceAccount", "ClusterRole", "ClusterRoleBinding"] {
+        assert_eq!(rendered[kind], manifest[kind]);
+    }
+    assert_eq!(render(&[]).keys().collect::<Vec<_>>(), ["DaemonSet"]);
+    for tls in ["extraArgs[0]=--metrics-tls-cert=/crt", "env[0].name=WARREN_METRICS_TLS_CERT"] {
+        let container = &spec(&render(&[tls]))["template"]["spec"]["containers"][0];
+        assert_eq!(
+            ["readinessProbe", "livenessProbe"].map(|probe| &container[probe]["httpGet"]["scheme"]),
+            ["HTTPS"; 2]
+        );
+    }
 
     let changed = ["maxWorkloads=900", "otlp.endpoint=http://$(HOST_IP):4317", "podMonitor.enabled=true", "global.x=y"];
     let changed = render(&changed);
@@ -252,7 +262,7 @@ fn the_helm_chart_matches_the_manifest_and_validates_values() {
 }
 
 /// Each value of the chart with an example, as JSON. Texts that look like numbers must stay texts in the objects.
-const EXAMPLES: [(&str, &str); 37] = [
+const EXAMPLES: [(&str, &str); 44] = [
     ("affinity", r#"{"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": []}}"#),
     ("capabilities", r#"["BPF", "PERFMON", "NET_ADMIN"]"#),
     ("detachOnExit", "true"),
@@ -260,6 +270,7 @@ const EXAMPLES: [(&str, &str); 37] = [
     ("dnsPorts", "[53, 5353]"),
     ("enabled", "true"),
     ("env", r#"[{"name": "OTEL_SDK_DISABLED", "value": "true"}]"#),
+    ("exclude", r#"["label:a=*", "name=b"]"#),
     ("extraArgs", r#"["--log=debug"]"#),
     ("extraVolumeMounts", r#"[{"name": "ca", "mountPath": "/ca", "readOnly": true}]"#),
     ("extraVolumes", r#"[{"name": "ca", "secret": {"secretName": "ca"}}]"#),
@@ -271,17 +282,23 @@ const EXAMPLES: [(&str, &str); 37] = [
     ("image.repository", r#""registry.example/warren-agent""#),
     ("image.tag", r#""1""#),
     ("imagePullSecrets", r#"[{"name": "registry"}]"#),
+    ("include", r#"["namespace=shop"]"#),
+    ("lean", "true"),
     ("maxWorkloads", "900"),
     ("nameOverride", r#""1""#),
     ("nodeSelector", r#"{"example.com/zone": "1"}"#),
     ("otlp.endpoint", r#""http://$(HOST_IP):4317""#),
     ("otlp.headersSecret", r#""1""#),
+    ("otlp.likeScrape", "true"),
+    ("otlp.resources", "true"),
+    ("peers", r#""api""#),
     ("podAnnotations", r#"{"example.com/team": "1"}"#),
     ("podLabels", r#"{"example.com/team": "1"}"#),
     ("podMonitor.enabled", "true"),
     ("podMonitor.interval", r#""30s""#),
     ("podMonitor.labels", r#"{"release": "1"}"#),
     ("podMonitor.nativeHistograms", "true"),
+    ("podMonitor.tlsConfig", r#"{"serverName": "agent"}"#),
     ("priorityClassName", r#""1""#),
     ("resources", r#"{"limits": {"cpu": "500m", "memory": "1Gi"}}"#),
     ("runqueueDelay", "false"),

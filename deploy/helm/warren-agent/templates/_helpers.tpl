@@ -32,3 +32,9 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | 
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end }}
 {{- end }}
+
+{{- /* Not empty if the agent serves HTTPS. */ -}}
+{{- define "warren-agent.tls" -}}
+{{- range .Values.extraArgs }}{{ if hasPrefix "--metrics-tls-cert" . }}true{{ end }}{{ end -}}
+{{- range .Values.env }}{{ if eq .name "WARREN_METRICS_TLS_CERT" }}true{{ end }}{{ end -}}
+{{- end }}

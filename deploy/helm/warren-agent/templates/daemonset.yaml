@@ -1,8 +1,11 @@
 {{- $hasAppArmorField := semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version -}}
+{{- $tls := include "warren-agent.tls" . -}}
+{{- $peers := .Values.peers | default "local" -}}
 {{- /* Annotations and resource attributes of the values are merged with these: Kubernetes rejects repeated names. */ -}}
 {{- $annotations := dict -}}
 {{- if not .Values.podMonitor.enabled -}}
 {{- $annotations = dict "prometheus.io/scrape" "true" "prometheus.io/port" "9465" -}}
+{{- if $tls }}{{ $_ := set $annotations "prometheus.io/scheme" "https" }}{{ end -}}
 {{- end -}}
 {{- if not $hasAppArmorField -}}
 {{- $_ := set $annotations "container.apparmor.security.beta.kubernetes.io/agent" "unconfined" -}}
@@ -45,8 +48,13 @@ spec:
       imagePullSecrets:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      # Names come from the node's container runtime, not from the Kubernetes API.
+      {{- if eq $peers "api" }}
+      serviceAccountName: {{ include "warren-agent.fullname" . | quote }}
+      # Otherwise Kubernetes fills this in, and keeps it when an upgrade or a rollback removes the account.
+      serviceAccount: {{ include "warren-agent.fullname" . | quote }}
+      {{- else }}
       automountServiceAccountToken: false
+      {{- end }}
       # The kernel reports processes by the node's PIDs. They identify containers that ran before the agent. Without
       # hostPID, the agent reads them in the node's /proc.
       hostPID: {{ .Values.hostPID }}
@@ -74,6 +82,18 @@ spec:
             - --hostname
             - $(NODE_NAME)
             - --exit-delay-s=600
+            {{- if .Values.lean }}
+            - --metrics-lean
+            {{- end }}
+            {{- if ne $peers "local" }}
+            - --kubernetes-peers={{ $peers }}
+            {{- end }}
+            {{- with .Values.include }}
+            - {{ printf "--include-workloads=%s" (join "," .) | quote }}
+            {{- end }}
+            {{- with .Values.exclude }}
+            - {{ printf "--exclude-workloads=%s" (join "," .) | quote }}
+            {{- end }}
             {{- if not .Values.hostPID }}
             - --proc-root=/host/proc
             {{- end }}
@@ -105,6 +125,12 @@ spec:
             {{- if .Values.otlp.headersSecret }}
             - --otlp-headers-file=/etc/warren/otlp/headers
             {{- end }}
+            {{- if .Values.otlp.resources }}
+            - --otlp-resources
+            {{- end }}
+            {{- if .Values.otlp.likeScrape }}
+            - --otlp-like-scrape
+            {{- end }}
             {{- with .Values.extraArgs }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -119,8 +145,8 @@ spec:
             # Otherwise host.name would be the pod's name. Last, so that it can refer to the other variables.
             - {{ toJson $attributes }}
           ports: [{name: metrics, containerPort: 9465}]
-          readinessProbe: {httpGet: {path: /ready, port: metrics}}
-          livenessProbe: {httpGet: {path: /live, port: metrics}, initialDelaySeconds: 10}
+          readinessProbe: {httpGet: {path: /ready{{ if $tls }}, scheme: HTTPS{{ end }}, port: metrics}}
+          livenessProbe: {httpGet: {path: /live{{ if $tls }}, scheme: HTTPS{{ end }}, port: metrics}, initialDelaySeconds: 10}
           # `kubectl describe pod` then shows why the probes cannot be loaded.
           terminationMessagePolicy: FallbackToLogsOnError
           resources:

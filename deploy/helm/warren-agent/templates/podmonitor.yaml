@@ -21,6 +21,12 @@ spec:
   {{- end }}
   podMetricsEndpoints:
     - port: metrics
+      {{- if include "warren-agent.tls" . }}
+      scheme: https
+      {{- end }}
+      {{- with .Values.podMonitor.tlsConfig }}
+      tlsConfig: {{ toJson . }}
+      {{- end }}
       {{- with .Values.podMonitor.interval }}
       interval: {{ . }}
       {{- end }}
