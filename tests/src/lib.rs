@@ -24,6 +24,7 @@ mod service;
 mod site;
 mod terminal;
 mod tokens;
+mod typical;
 mod watch;
 mod webhook;
 mod workload;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{
     ports::free_port,
-    process::{Process, find, until},
+    process::{Process, find, tool, until},
 };
 
 /// Scraped metrics in the Prometheus text format: series and their values.
@@ -90,6 +90,27 @@ impl Prometheus {
     #[must_use]
     pub fn with(directory: &Path, jobs: &[(&str, u16)], rules: &Path) -> Self {
         Self::start(directory, jobs, Some(rules), &[])
+    }
+
+    /// Starts a VictoriaMetrics, which has the same API for queries, and translates names as Prometheus does.
+    #[must_use]
+    pub fn for_pushes(directory: &Path) -> Self {
+        let port = free_port();
+        let mut command = Command::new(tool("victoria-metrics/usr/bin/victoria-metrics"));
+        command
+            .arg(format!("-storageDataPath={}", directory.join("victoria").display()))
+            .arg(format!("-httpListenAddr=127.0.0.1:{port}"))
+            // Otherwise queries omit the latest 30 seconds.
+            .args(["-search.latencyOffset=0", "-opentelemetry.usePrometheusNaming", "-loggerLevel=WARN"]);
+        let store = Self { port, _process: Process::start("victoria-metrics", &mut command, directory) };
+        until("VictoriaMetrics answers", || store.series("up"));
+        store
+    }
+
+    /// Returns the URL at which a store of [`Self::for_pushes`] receives OTLP.
+    #[must_use]
+    pub fn otlp_url(&self) -> String {
+        format!("http://127.0.0.1:{}/opentelemetry/v1/metrics", self.port)
     }
 
     fn start(directory: &Path, jobs: &[(&str, u16)], rules: Option<&Path>, options: &[&str]) -> Self {

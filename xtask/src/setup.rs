@@ -325,12 +325,18 @@ fn conda(directory: &Path, packages: &[&str]) -> Result<()> {
 pub(crate) fn platforms() -> Result<()> {
     install_missing(&[(CNI_BRIDGE, "containernetworking-plugins")])?;
     let directory = tool_directory("kubernetes");
-    if directory.join("bin/kubelet").exists() {
+    if directory.join("bin/coredns").exists() {
         return Ok(());
     }
     conda(
         &directory,
-        &["kubernetes-server=1.34.3", "kubernetes-node=1.34.3", "kubernetes-client=1.34.3", "etcd=3.4.16"],
+        &[
+            "kubernetes-server=1.34.3",
+            "kubernetes-node=1.34.3",
+            "kubernetes-client=1.34.3",
+            "etcd=3.4.16",
+            "coredns=1.8.4",
+        ],
     )
 }
 

@@ -1,9 +1,10 @@
 //! The packages of `cargo xtask dist` under a real systemd, and in a real Kubernetes cluster. `cargo xtask platforms`
 //! fetches Kubernetes, builds the packages, and runs these tests.
 
+mod kubernetes;
+
 use std::{fs, path::Path, process::Command};
 
-use serde_json::{Value, json};
 use warren_tests::{EXIT_ON_SIGTERM, Metrics, Output, Process, World, find, image_name, run, until};
 
 const TARGET: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target");
@@ -48,6 +49,7 @@ impl Machine {
             ("KUBECONFIG", format!("{home}/kubeconfig")),
             ("HOME", home.clone()),
             ("ADDRESS", ADDRESS.to_owned()),
+            ("NODE", include_str!("platforms_node.sh").to_owned()),
             ("CGROUP", world.cgroup_parent()),
             ("IMAGE", image.display().to_string()),
             ("IMAGE_NAME", image_name().to_owned()),
@@ -103,7 +105,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}", self.try_run("journalctl --lines 40 || :; kubectl get pods,events -A || :").stdout);
+            eprintln!("{}", self.try_run("journalctl --lines 40 || :; kubectl get pods,events -A | head -100; tail -n 5 ~/*/*.log ~/*/log/pods/*/*/* || :").stdout);
         }
         // Mounts and pinned programs disappear with the namespaces.
         for cgroup in self.world.cgroups() {
@@ -187,64 +189,4 @@ fn the_hardened_units_work_under_systemd() {
     machine.until_sum("localhost:9465", STARTS, &["workload=\"api\""], 1.0);
     machine.run("ctr tasks rm --force api");
     purge(&machine);
-}
-
-/// Creates a Deployment, StatefulSet or Job in the namespace `shop`, whose container `app` runs a script in 32 MiB.
-fn create_workload(machine: &Machine, kind: &str, name: &str, mut spec: Value, script: &str) {
-    let container = json!({
-        "name": "app",
-        "image": image_name(),
-        "imagePullPolicy": "Never",
-        "command": ["sh", "-c", script],
-        "resources": {"limits": {"memory": "32Mi"}},
-    });
-    let (group, restart) = if kind == "Job" { ("batch", "Never") } else { ("apps", "Always") };
-    let pod = json!({"containers": [container], "restartPolicy": restart, "terminationGracePeriodSeconds": 2});
-    spec["template"] = json!({"metadata": {"labels": {"app": name}}, "spec": pod});
-    if kind != "Job" {
-        spec["selector"] = json!({"matchLabels": {"app": name}});
-    }
-    let object = json!({"apiVersion": format!("{group}/v1"), "kind": kind, "metadata": {"name": name}, "spec": spec});
-    machine.run(&format!("kubectl --namespace shop create --filename - <<'END'\n{object}\nEND"));
-}
-
-#[test]
-#[ignore = "run by `cargo xtask platforms`"]
-fn the_chart_measures_the_pods_of_a_kubernetes_node() {
-    const AGENT: &str = "$(kubectl --namespace warren get pods --output 'jsonpath={.items[0].status.podIP}'):9465";
-    const ROLLOUT: &str = "kubectl --namespace warren rollout status daemonset/warren-agent --timeout 120s";
-    // Without a PID namespace: the kernel reports the machine's PIDs.
-    let machine = Machine::boot("kubernetes", &[], include_str!("platforms_kubernetes.sh"));
-    machine.retry("kubectl wait --for condition=Ready node/node-1 --timeout 0");
-    // The machine that runs this test may lack SYS_RESOURCE.
-    machine.run(&format!(
-        "kubectl create namespace shop; kubectl create namespace warren
-         kubectl label namespace warren pod-security.kubernetes.io/enforce=privileged
-         helm install warren-agent $CHART --namespace warren --set 'capabilities={{BPF,PERFMON,NET_ADMIN}}'; {ROLLOUT}"
-    ));
-    let until_sum = |metric: &str, workload: &str, more: &[&str], expected: f64| {
-        let workload = format!("workload=\"{workload}\"");
-        let labels = [&["node=\"node-1\"", "namespace=\"shop\"", "container=\"app\"", &workload], more].concat();
-        machine.until_sum(AGENT, metric, &labels, expected);
-    };
-    create_workload(&machine, "Deployment", "api", json!({"replicas": 2}), EXIT_ON_SIGTERM);
-    create_workload(&machine, "StatefulSet", "db", json!({}), "exec sleep 600");
-    create_workload(&machine, "Job", "greedy", json!({"backoffLimit": 0}), "exec tail /dev/zero");
-    until_sum(STARTS, "api", &[], 2.0);
-    until_sum(STARTS, "db", &[], 1.0);
-    until_sum("warren_container_exits_total", "greedy", &["reason=\"oom\""], 1.0);
-    machine.retry("kubectl --namespace shop exec db-0 -- true");
-    machine.run("kubectl --namespace shop exec db-0 -- sh -c 'for i in 1 2 3; do nslookup -type=a db.test.; done'");
-    until_sum("warren_dns_queries_total", "db", &["rcode=\"noerror\""], 3.0);
-
-    // The next pod has its own PID namespace, and continues the counts.
-    let upgrade = "helm upgrade warren-agent $CHART --namespace warren --reuse-values --set";
-    machine.run(&format!("{upgrade} hostPID=false; {ROLLOUT}"));
-    machine.run("kubectl --namespace shop delete statefulset db");
-    until_sum("warren_container_sigterm_ignored_total", "db", &[], 1.0);
-    until_sum(STARTS, "api", &[], 2.0);
-
-    // As docs/standalone-agent.md says.
-    machine.run(&format!("{upgrade} detachOnExit=true; {ROLLOUT}; helm uninstall warren-agent --namespace warren"));
-    machine.retry("test ! -e /sys/fs/bpf/warren || test -z \"$(ls /sys/fs/bpf/warren)\"");
 }

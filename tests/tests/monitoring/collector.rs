@@ -4,7 +4,9 @@ use std::{fs, net::TcpStream, process::Command};
 
 use axum::{body::Bytes, http::Uri};
 use serde_json::{Value, json};
-use warren_tests::{Cli as _, Metrics, Process, World, free_port, tool, until};
+use warren_tests::{
+    Cli as _, EXIT_ON_SIGTERM, Metrics, Process, Prometheus, World, free_port, image_name, tool, until,
+};
 
 use crate::monitoring::otlp::Backend;
 
@@ -157,5 +159,61 @@ fn metrics_traces_and_logs_pass_through_the_shipped_pipelines() {
     assert_eq!(call["traceId"].as_str().expect("an id"), start["traceId"]);
     for program in [agent, manager] {
         assert_eq!(served(program).sum("warren_otlp_exports_total", &["result=\"failure\""]), 0.0, "{program}");
+    }
+}
+
+#[test]
+fn dashboards_work_behind_the_shipped_gateway() {
+    let mut world = World::with_containerd("collector-store");
+    let store = Prometheus::for_pushes(world.directory.path());
+    let port = free_port();
+    let mut config = shipped("gateway", &[("grpc", port), ("http", free_port())]);
+    config["exporters"] = json!({"otlp_http": {"metrics_endpoint": store.otlp_url()}});
+    config["service"]["pipelines"] = json!({"metrics": config["service"]["pipelines"]["metrics"]});
+    config["service"]["pipelines"]["metrics"]["exporters"] = json!(["otlp_http"]);
+    let _gateway = start(&world, "gateway", port, &config, &[]);
+    super::first_events::restart_in_a_cluster(&mut world, &store, &format!("http://127.0.0.1:{port}"));
+}
+
+#[test]
+fn warren_up_has_the_same_resources_in_all_signals_and_a_failed_start_is_an_error() {
+    let world = World::with_containerd("collector-up");
+    let backend = Backend::start(());
+    let port = free_port();
+    let _gateway = gateway(&world, [port, free_port()], &backend.url);
+    let mut up = World::binary("warren");
+    // The directories `manager` and `agent` are then those of the world.
+    up.arg("up").args(world.agent_command().get_args().skip(1)).arg("--data-dir").arg(world.directory.path());
+    up.args([
+        &format!("--otlp-endpoint=http://127.0.0.1:{port}"),
+        "--otlp-interval-s=1",
+        "--otlp-resources",
+        "--otlp-container-logs",
+    ]);
+    let _up = Process::start("up", &mut up, world.directory.path());
+    until("it is up", || (world.warren_line("cluster health").code == 0).then_some(()));
+    world.create("web", 1, &[], &format!("echo hello; {EXIT_ON_SIGTERM}"));
+    let _ = world
+        .warren_line(&format!("service create typo --image {} --restart never -- missing", image_name()))
+        .succeeded();
+
+    let error = ("/status/code", json!(2));
+    for (signal, service, text, condition) in [
+        (METRICS, "warren-manager", "warren_raft_term", None),
+        (SPANS, "warren-manager", "schedule container", None),
+        (SPANS, "warren-manager", "propose", None),
+        (LOGS, "warren-manager", "the manager has started", None),
+        (METRICS, "warren-agent", "warren_probe_up", None),
+        (SPANS, "warren-agent", "start container", Some(error.clone())),
+        (SPANS, "warren-agent", "runtime create (kernel)", Some(error)),
+        (LOGS, "warren-agent", "a container has failed", Some(("/severityText", json!("ERROR")))),
+        (METRICS, "web", "warren_container_start_duration_seconds", None),
+        (LOGS, "web", "hello", None),
+    ] {
+        until(&format!("{service} has {text}"), || {
+            let mut named = received(&backend, signal, service)
+                .filter(|item| item["name"] == text || item["body"]["stringValue"] == text);
+            named.find(|item| condition.as_ref().is_none_or(|(field, value)| item.pointer(field) == Some(value)))
+        });
     }
 }

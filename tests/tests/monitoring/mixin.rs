@@ -18,7 +18,7 @@ use warren_tests::{
     find, framed_query, image_name, repeated_dns_query_script, run, until,
 };
 
-fn deploy() -> PathBuf {
+pub(crate) fn deploy() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy")
 }
 
@@ -28,7 +28,7 @@ fn succeed(command: &mut Command) {
 }
 
 /// Queries of a dashboard, each with its panel's title.
-fn panels(dashboard: &str) -> Vec<(String, String)> {
+pub(crate) fn panels(dashboard: &str) -> Vec<(String, String)> {
     let text = fs::read_to_string(deploy().join("grafana").join(dashboard)).expect("readable");
     let dashboard: Value = serde_json::from_str(&text).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
@@ -41,7 +41,7 @@ fn panels(dashboard: &str) -> Vec<(String, String)> {
 }
 
 /// Queries of the alerts, each with its alert's name.
-fn alerts(prometheus: &Prometheus) -> Vec<(String, String)> {
+pub(crate) fn alerts(prometheus: &Prometheus) -> Vec<(String, String)> {
     let rules = prometheus.api("rules").expect("rules");
     let groups = rules["data"]["groups"].as_array().expect("groups").iter();
     let rules = groups.flat_map(|group| group["rules"].as_array().cloned().unwrap_or_default());
@@ -188,8 +188,14 @@ fn documented() -> Vec<(String, String)> {
 }
 
 /// Fills in the variables of a dashboard's query, and sets the step of subqueries to the tests' scrape interval.
-fn with_range(query: &str, range: &str) -> String {
-    query.replace("$__rate_interval", range).replace("$node", ".*").replace("$stack", ".*").replace(":15s]", ":1s]")
+pub(crate) fn with_range(query: &str, range: &str) -> String {
+    query
+        .replace("$__rate_interval", range)
+        .replace("$node", ".*")
+        .replace("$stack", ".*")
+        .replace("$namespace", ".*")
+        .replace("$workload", ".*")
+        .replace(":15s]", ":1s]")
 }
 
 #[test]

@@ -1,12 +1,16 @@
 //! Metrics, OTLP, findings, problems, notifiers and the web UI.
 
+pub(crate) mod alarms;
 mod causes;
 mod collector;
+mod container_logs;
 mod counts;
 mod coverage;
+mod few_series;
 mod findings;
+mod first_events;
 mod gateway;
-mod mixin;
+pub(crate) mod mixin;
 mod notifiers;
 mod otlp;
 mod pipelines;

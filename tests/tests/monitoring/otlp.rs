@@ -19,7 +19,7 @@ use warren_tests::{Answer, Cli as _, DnsServer, Process, Transport, World, ask, 
 use crate::ingress::serving::curl;
 
 /// Starts a collector that prints what it receives.
-fn collector(world: &World, port: u16) -> Process {
+pub(super) fn collector(world: &World, port: u16) -> Process {
     collector_at(world, port, free_port())
 }
 

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Scripts that are not linted. Remove one from this list when you rework it; add none.
-const UNLINTED: [&str; 12] = [
+const UNLINTED: [&str; 11] = [
     "deploy/mixin/render.py",
     "deploy/packages/scripts/postinstall.sh",
     "deploy/packages/scripts/postremove.sh",
@@ -27,7 +27,6 @@ const UNLINTED: [&str; 12] = [
     "tests/tests/install/packages.sh",
     "tests/tests/install/packages_deb.sh",
     "tests/tests/install/packages_rpm.sh",
-    "tests/tests/install/platforms_kubernetes.sh",
     "tests/tests/install/platforms_systemd.sh",
     "tests/tests/ingress/upstream.py",
 ];

@@ -20,6 +20,8 @@ pub(super) enum Part {
     Guides,
     /// Linux 5.10 and 6.1 in QEMU.
     Kernels,
+    /// The packages under systemd, and the chart in a Kubernetes cluster of two nodes.
+    Platforms,
     /// Long runs under load.
     Load,
 }
@@ -29,7 +31,7 @@ impl Part {
     pub(super) fn purpose(self) -> Purpose {
         match self {
             Self::Upgrade | Self::Kernels => Purpose::Core,
-            Self::Features | Self::Guides | Self::Load => Purpose::Features,
+            Self::Features | Self::Guides | Self::Platforms | Self::Load => Purpose::Features,
             Self::Packages | Self::Suites => Purpose::AllTests,
         }
     }

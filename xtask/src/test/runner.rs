@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     architecture::Architecture,
-    collector, containerd, fuzz, kernels, node,
+    collector, containerd, fuzz, kernels, node, platforms,
     run::{ALL_TESTS, END_TO_END, both, step},
     sim, upgrade,
 };
@@ -85,6 +85,7 @@ impl Runner<'_> {
         match part {
             Part::Upgrade => all_of(upgrade::TESTED_RELEASES.map(|release| self.upgrade(release))),
             Part::Kernels => kernels::test(kernels::select(&KERNELS)?, Architecture::HOST, true),
+            Part::Platforms => platforms::test(self.nextest),
             _ if !self.nextest.is_empty() => self.tests_of(part),
             Part::Features => all_of([self.benchmark(), sim::run_seeds(&FEATURE_SEEDS), self.tests_of(part)]),
             Part::Suites => all_of([self.tests_of(part), fuzz::ingress()]),
