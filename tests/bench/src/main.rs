@@ -9,6 +9,7 @@ mod backup;
 mod child;
 mod containers;
 mod deployments;
+mod export;
 mod failover;
 mod hundred;
 mod ingress;
@@ -51,6 +52,7 @@ const SECTIONS: &[Section] = &[
     ingress::SECTION,
     memory::SECTION,
     observe::SECTION,
+    export::SECTION,
     probes::SECTION,
     packets::SECTION,
     names::SECTION,
