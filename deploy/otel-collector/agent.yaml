@@ -14,7 +14,7 @@ processors:
     detectors: [env, system]
     # The agent knows its node's name. In a container, the collector would replace it by the container's.
     override: false
-  # No k8s_attributes: it would add the pod of the agent. The measured pods are in the labels `namespace` and `workload`.
+  # No k8s_attributes: it would add the pod of the agent. With --otlp-resources, workloads have their own attributes.
 
 exporters:
   otlp_grpc:
