@@ -127,6 +127,9 @@ static META: Array<Meta> = Array::with_max_entries(1, 0);
 /// Used by the agent only: since when each series counts, by a hash of its name and labels.
 #[map]
 static SERIES_STARTS: HashMap<u64, u64> = HashMap::with_max_entries(65_536, BPF_F_NO_PREALLOC);
+/// Used by the agent only: the resource attributes of each group.
+#[map]
+static GROUP_ATTRIBUTES: HashMap<u32, [u8; 1024]> = HashMap::with_max_entries(1024, BPF_F_NO_PREALLOC);
 /// Used by the agent only: names of the groups, which are needed as long as the counts.
 #[map]
 static GROUP_NAMES: HashMap<u32, GroupName> = HashMap::with_max_entries(4096, BPF_F_NO_PREALLOC);

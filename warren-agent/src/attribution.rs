@@ -12,6 +12,7 @@ mod docker;
 mod generated;
 mod history;
 pub(crate) mod kubernetes;
+mod listing;
 mod podman;
 mod pods;
 mod workload;
@@ -32,7 +33,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use warren_agent_ebpf::abi::{
-    container::{DEFAULT_STOP_SIGNALS, flag},
+    container::DEFAULT_STOP_SIGNALS,
     group::{FIRST_ASSIGNED, UNASSIGNED},
     provisional::is_unnamed,
 };
@@ -65,8 +66,6 @@ const MAX_RETRIES_IF_LATE: u32 = 20;
 /// for containers with a fallback name.
 const SCAN: Duration = Duration::from_secs(30);
 
-/// Age from which a container with a generated name has series of its own.
-const SHORT_LIFE: Duration = Duration::from_secs(300);
 /// Socket of containerd in k3s and RKE2.
 const K3S: &str = "/run/k3s/containerd/containerd.sock";
 /// Socket of containerd in k0s.
@@ -156,6 +155,7 @@ impl Sockets {
                     tokio::time::timeout(INFO_TIMEOUT, docker::get::<serde_json::Value>(socket, "/info")).await
                     && let Some(name) = info["Name"].as_str()
                 {
+                    warren_telemetry::name_host(name);
                     return name.to_owned();
                 }
             }
@@ -218,9 +218,11 @@ impl Attribution {
 
     /// Adds the containers that run already, so that their stops are timed, and names all of them.
     pub(crate) async fn begin(&self) {
+        self.load_descriptions();
         self.scan().await;
         let mut retried = Retried::new();
         tokio::join!(self.name_all(&mut retried, true), self.relist());
+        self.save_descriptions();
     }
 
     /// Names containers until `shutdown`. `started` has those that have just been created or started.
@@ -291,8 +293,7 @@ impl Attribution {
                     is_complete = self.name_all(&mut retried, true).await;
                     // Containers outgrow their shared names, and Podman's events are not followed.
                     self.relist().await;
-                    let groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
-                    self.descriptions.retain(|name| groups.find(name).is_some());
+                    self.save_descriptions();
                 }
             }
             named.send_replace(self.aliases.published_ports());
@@ -319,47 +320,6 @@ impl Attribution {
             }
         });
         scanned.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-    }
-
-    /// Asks all engines for their containers.
-    async fn list_all(&self) -> Vec<Listed> {
-        let mut listed = join_all(self.engines.iter().map(|engine| list(&**engine))).await;
-        let mut containers = Vec::new();
-        for listed in &mut listed {
-            let Listed::Names(names) = listed else { continue };
-            for (id, workload) in names {
-                self.choose_name(id, workload);
-                containers.push((
-                    self.maps.container(id).map(|(_, container)| container.create_began_ns),
-                    id,
-                    &*workload,
-                ));
-            }
-        }
-        // The newest container describes its workload.
-        containers.sort_by_key(|(created, id, _)| (*created, *id));
-        let newest = HashMap::<_, _>::from_iter(
-            containers.iter().map(|(.., workload)| (workload.to_string(), &workload.description)),
-        );
-        for (name, description) in newest {
-            self.descriptions.insert(name, Arc::clone(description));
-        }
-        self.aliases.update(&listed);
-        listed
-    }
-
-    /// Replaces a generated name by the shared one, unless the container has proved to be long-lived.
-    fn choose_name(&self, id: &str, workload: &mut Workload) {
-        if workload.shared_name.is_none() {
-            return;
-        }
-        let is_old = self.maps.container(id).is_some_and(|(_, container)| {
-            container.flags & flag::SEEDED != 0
-                || Duration::from_nanos(container.create_began_ns) + SHORT_LIFE < probes::monotonic_now()
-        });
-        if !is_old && self.groups.lock().unwrap_or_else(PoisonError::into_inner).find(&workload.to_string()).is_none() {
-            workload.share_name();
-        }
     }
 
     /// Lists the containers again, and moves those that were renamed to the workloads of their new names.
@@ -488,6 +448,7 @@ impl Attribution {
         let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
         let mut assign = |cgroup, name: Option<String>| {
             let group = name.map_or(Ok(UNASSIGNED), |name| groups.number(&self.maps, &name))?;
+            self.save_description(&groups, group);
             self.maps.set_group(cgroup, group).map(|()| (cgroup, group))
         };
         let assigned = names.into_iter().filter_map(|(cgroup, name)| assign(cgroup, name).map_err(warn).ok()).collect();

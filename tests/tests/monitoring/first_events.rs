@@ -2,7 +2,9 @@
 
 use std::time::SystemTime;
 
-use warren_tests::{Cli as _, DnsServer, Docker, Prometheus, World, image_name, repeated_dns_query_script, until};
+use warren_tests::{
+    Cli as _, DnsServer, Docker, Prometheus, World, image_name, repeated_dns_query_script, until, without_settings,
+};
 
 use super::mixin::{alerts, deploy, panels, with_range};
 
@@ -124,6 +126,18 @@ fn one_restart_under_docker_is_on_the_lean_dashboard_by_scrape_and_by_push() {
         Some(1.0)
     );
     let _ = docker.run(&["rm", "--force", "web"]).succeeded();
+
+    // The next agent finds no container, and has the same resources. Its hostname is like that of a container.
+    world.agent.take().expect("it runs").kill();
+    let plain = world.observer_command();
+    let mut observer = without_settings("unshare");
+    observer.args(["--uts", "sh", "-c", "hostname 0123456789ab; exec \"$@\"", "sh"]).arg(plain.get_program());
+    observer.args(plain.get_args().filter(|word| *word != "--hostname" && *word != "node-1"));
+    observer.arg(&socket).args(push_to(&pushed.otlp_url()));
+    world.start_observer_as(observer);
+    let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let labels = format!("job='greedy', container_image_name!='', node='{machine}', host_name='{machine}'");
+    until("the kill is pushed as before", || pushed.query(&format!("sum(warren_container_exits_total{{{labels}}})")));
 }
 
 #[test]

@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, path::PathBuf};
 use warren_agent_ebpf::abi::GroupName;
 
 use super::{
-    Error, Maps, Options, answers, dns, lifecycle, links, maps,
+    Error, Maps, Options, answers,
+    attributes::AttributeMaps,
+    dns, lifecycle, links, maps,
     pinned::{Merger, Pin},
     probe::Probe,
     requests, runqueue,
@@ -24,7 +26,12 @@ pub(super) fn enabled(options: &Options) -> impl Iterator<Item = &'static Probe>
 
 /// Returns all pinned maps.
 pub(super) fn pins() -> impl Iterator<Item = Pin> {
-    PROBES.iter().flat_map(|probe| (probe.pins)()).chain(StartMaps::pins()).chain(maps::pins())
+    PROBES
+        .iter()
+        .flat_map(|probe| (probe.pins)())
+        .chain(StartMaps::pins())
+        .chain(AttributeMaps::pins())
+        .chain(maps::pins())
 }
 
 /// Returns the names of all kernel programs.

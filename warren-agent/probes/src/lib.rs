@@ -26,6 +26,7 @@
 
 mod answers;
 mod attempts;
+mod attributes;
 mod bpffs;
 mod btf;
 mod catalog;

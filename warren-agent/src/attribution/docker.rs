@@ -175,7 +175,7 @@ pub(super) fn workload(id: &str, name: &str, image: &str, labels: HashMap<String
             ..Workload::default()
         },
     };
-    Arc::make_mut(&mut workload.description).labels = labels;
+    Arc::make_mut(&mut workload.description).labels = Some(labels);
     workload.describe_image(image);
     workload
 }

@@ -32,7 +32,7 @@ pub(super) fn workload(namespace: &str, pod: &str, labels: &HashMap<String, Stri
         namespace: namespace.to_owned(),
         name: name.to_owned(),
         shared_name: generated::prefix(name).filter(|_| matches!(kind, OF_JOB | OF_POD)),
-        description: Arc::new(Description { labels: labels.clone(), ..Description::default() }),
+        description: Arc::new(Description { labels: Some(labels.clone()), ..Description::default() }),
         instance: Instance { pod: pod.to_owned(), name: pod.to_owned(), ..Instance::default() },
         container: String::new(),
     };

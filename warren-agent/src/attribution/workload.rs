@@ -38,9 +38,9 @@ pub(super) struct Instance {
 
 impl Workload {
     /// Sets a resource attribute, unless its value is empty.
-    pub(super) fn describe(&mut self, attribute: &'static str, value: &str) {
+    pub(super) fn describe(&mut self, attribute: &str, value: &str) {
         if !value.is_empty() {
-            Arc::make_mut(&mut self.description).attributes.insert(attribute, value.to_owned());
+            Arc::make_mut(&mut self.description).attributes.insert(attribute.to_owned(), value.to_owned());
         }
     }
 
@@ -57,7 +57,7 @@ impl Workload {
         self.name.clone_from(shared);
         // These are those of one container.
         let attributes = &mut Arc::make_mut(&mut self.description).attributes;
-        attributes.retain(|attribute, _| !matches!(*attribute, OF_POD | OF_JOB));
+        attributes.retain(|attribute, _| !matches!(attribute.as_str(), OF_POD | OF_JOB));
     }
 }
 

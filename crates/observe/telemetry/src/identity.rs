@@ -1,9 +1,16 @@
 //! Identifies a process in its telemetry by OpenTelemetry resource attributes.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::OnceLock};
 
 use opentelemetry::KeyValue;
 use opentelemetry_sdk::Resource;
+
+static HOST: OnceLock<String> = OnceLock::new();
+
+/// Sets `host.name`, for a process in a container. Call it before any telemetry is started.
+pub fn name_host(name: &str) {
+    HOST.get_or_init(|| name.to_owned());
+}
 
 /// Identity of a process in its telemetry.
 #[derive(Clone, Debug)]
@@ -25,7 +32,12 @@ impl Identity {
             ("service.name", self.service.to_owned()),
             ("service.instance.id", self.instance.clone()),
             ("service.version", env!("CARGO_PKG_VERSION").to_owned()),
-            ("host.name", rustix::system::uname().nodename().to_string_lossy().into_owned()),
+            (
+                "host.name",
+                HOST.get()
+                    .cloned()
+                    .unwrap_or_else(|| rustix::system::uname().nodename().to_string_lossy().into_owned()),
+            ),
         ];
         let mut attributes: BTreeMap<_, _> = own.map(|(key, value)| (key.to_owned(), value)).into();
         let given = variable("OTEL_RESOURCE_ATTRIBUTES").unwrap_or_default();

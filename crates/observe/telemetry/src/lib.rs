@@ -40,7 +40,7 @@ use cli::NativeHistograms;
 pub use access::{Access, FileError};
 pub use exemplar::{Exemplar, Exemplars};
 pub use health::{Checks, Outcome};
-pub use identity::Identity;
+pub use identity::{Identity, name_host};
 pub use labels::Labels;
 pub use meters::{GaugeObserver, Meters, Observation};
 pub use operations::Operations;

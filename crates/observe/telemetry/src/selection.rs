@@ -14,7 +14,7 @@ use crate::{
 /// Options that reduce the number of series.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Selection {
-    /// Export fewer series for each workload: fewer classic buckets, none that is still zero, and only what the
+    /// Export fewer series for each workload: fewer classic buckets, few that are still zero, and only what the
     /// dashboards and alerts use.
     #[arg(long, env = "WARREN_METRICS_LEAN")]
     pub metrics_lean: bool,
@@ -72,7 +72,9 @@ impl Selection {
                 return self.admits(workload, None);
             }
             // A workload that has ended before this process began may be an excluded one.
-            descriptions.get(workload).is_some_and(|description| self.admits(workload, Some(&description)))
+            descriptions
+                .get(workload)
+                .is_some_and(|description| description.labels.is_some() && self.admits(workload, Some(&description)))
         };
         for family in families {
             family.unshare();
@@ -101,7 +103,7 @@ impl Rule {
             Property::Namespace => Some(workload.namespace),
             Property::Name => Some(workload.name),
             Property::Container => Some(workload.container),
-            Property::Label(key) => description.and_then(|known| known.labels.get(key)).map(String::as_str),
+            Property::Label(key) => description.and_then(|known| known.labels.as_ref()?.get(key)).map(String::as_str),
         };
         value.is_some_and(|value| is_match(&self.pattern, value))
     }
@@ -143,7 +145,7 @@ mod tests {
     fn a_workload_needs_a_rule_that_includes_it_and_none_that_excludes_it() {
         let rules = |text: &str| text.split_whitespace().map(|rule| rule.parse().expect(rule)).collect();
         let labelled =
-            Description { labels: [("a.io/tier".to_owned(), "db".to_owned())].into(), ..Description::default() };
+            Description { labels: Some([("a.io/tier".to_owned(), "db".to_owned())].into()), ..Description::default() };
         for (include, exclude, expected) in [
             ("", "namespace=kube-*", "shop/api shop/db web host"),
             ("stack=default namespace=shop", "label:a.io/tier=*", "shop/api web"),

@@ -21,12 +21,12 @@ pub(crate) struct WorkloadName<'a> {
 }
 
 /// What an engine knows about a workload.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Description {
-    /// The labels of its pod or container.
-    pub labels: HashMap<String, String>,
+    /// The labels of its pod or container; `None` if the last one has ended before this process began.
+    pub labels: Option<HashMap<String, String>>,
     /// Resource attributes that its containers have in common, and that an update does not change.
-    pub attributes: BTreeMap<&'static str, String>,
+    pub attributes: BTreeMap<String, String>,
 }
 
 /// The descriptions of workloads, by `NAMESPACE/WORKLOAD/CONTAINER`. Cheap to clone.
@@ -67,10 +67,28 @@ impl<'a> WorkloadName<'a> {
     }
 }
 
+impl Default for Description {
+    fn default() -> Self {
+        Self { labels: Some(HashMap::new()), attributes: BTreeMap::new() }
+    }
+}
+
 impl Descriptions {
-    /// Adds or replaces one.
-    pub fn insert(&self, workload: String, description: Arc<Description>) {
-        self.lock().insert(workload, description);
+    /// Adds or replaces one. It keeps the attributes that it lacks, like the name of an image whose tag has moved on.
+    pub fn insert(&self, workload: String, mut description: Arc<Description>) {
+        let mut all = self.lock();
+        for (name, value) in all.get(&workload).into_iter().flat_map(|known| &known.attributes) {
+            if !description.attributes.contains_key(name) {
+                Arc::make_mut(&mut description).attributes.insert(name.clone(), value.clone());
+            }
+        }
+        all.insert(workload, description);
+    }
+
+    /// Returns that of a workload.
+    #[must_use]
+    pub fn named(&self, workload: &str) -> Option<Arc<Description>> {
+        self.lock().get(workload).cloned()
     }
 
     /// Removes those of workloads that no longer exist.
@@ -82,7 +100,7 @@ impl Descriptions {
         &self,
         WorkloadName { namespace, name, container }: WorkloadName<'_>,
     ) -> Option<Arc<Description>> {
-        self.lock().get(&format!("{namespace}/{name}/{container}")).cloned()
+        self.named(&format!("{namespace}/{name}/{container}"))
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<Description>>> {

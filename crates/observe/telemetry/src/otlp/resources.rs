@@ -32,7 +32,8 @@ pub(super) fn of_workload(
         ("container.name", if workload.container.is_empty() { workload.name } else { workload.container }),
         ("k8s.container.name", if is_pod { workload.container } else { "" }),
     ];
-    let described = description.iter().flat_map(|known| &known.attributes).map(|(key, value)| (*key, value.as_str()));
+    let described =
+        description.iter().flat_map(|known| &known.attributes).map(|(key, value)| (key.as_str(), value.as_str()));
     let all = own.into_iter().chain(described).filter(|(_, value)| !value.is_empty());
     attributes.extend(all.map(|(key, value)| (key.to_owned(), value.to_owned())));
     attributes
@@ -77,8 +78,8 @@ mod tests {
             ("team", "a"),
         ];
         let process = process.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
-        let attributes =
-            [("k8s.namespace.name", "shop"), ("service.name", "cart")].map(|(key, value)| (key, value.to_owned()));
+        let attributes = [("k8s.namespace.name", "shop"), ("service.name", "cart")]
+            .map(|(key, value)| (key.to_owned(), value.to_owned()));
         let description = Description { attributes: attributes.into(), ..Description::default() };
         let found = of_workload(
             &process,
