@@ -77,6 +77,9 @@ pub(super) fn restart_in_a_cluster(world: &mut World, pushed: &Prometheus, url: 
     world.agent.take().expect("it runs").kill();
     world.start_agent(&[]);
     assert_eq!(created(world, world.agent_port, "web"), start);
+    let metrics = world.agent_metrics();
+    let used = metrics.matching("warren_container_cpu_seconds_total", &[]).map(|(_, seconds)| seconds);
+    assert_eq!(Vec::from_iter(used), [0.0], "with a new start time, it must count from zero");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     fs,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, Once, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -29,6 +29,7 @@ type Slot = (String, u32);
 pub(crate) struct Used {
     board: Board,
     slots: Mutex<HashMap<Slot, SlotCpuTime>>,
+    begun: Once,
 }
 
 /// CPU time of a slot.
@@ -49,11 +50,10 @@ struct Usage {
 }
 
 impl Used {
-    /// Counts from now on: CPU time that running containers have used already was counted before the agent's restart.
+    /// Counts from the first reading on, when the board has the containers from before the agent's restart: what they
+    /// have used until then has been counted already.
     pub(crate) fn new(board: Board) -> Self {
-        let used = Self { board, slots: Mutex::default() };
-        used.begin(used.sample(), Instant::now());
-        used
+        Self { board, slots: Mutex::default(), begun: Once::new() }
     }
 
     fn begin(&self, found: Vec<(RunningContainer, Usage)>, now: Instant) {
@@ -124,6 +124,7 @@ impl Used {
 
 impl Source for Used {
     fn collect(&self) -> Vec<Series> {
+        self.begun.call_once(|| self.begin(self.sample(), Instant::now()));
         self.series(self.sample(), Instant::now())
     }
 }
