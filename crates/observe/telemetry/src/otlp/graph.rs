@@ -47,10 +47,16 @@ pub(super) fn families(all: &[Family]) -> [Family; 4] {
         let value = if has_failed(&point.labels) { point.value.clone() } else { Value::Number(0.0) };
         Some(Point { value, ..edge(point, &databases)? })
     });
+    // A client whose server is down sends no request.
+    let unconnected = || {
+        let failed = of("warren_tcp_connects_total")
+            .filter(|point| point.labels.get("result") != Some("established") && !point.is_zero());
+        failed.filter_map(|point| edge(point, &HashSet::new()))
+    };
     let durations = || of("warren_tcp_request_duration_seconds").filter_map(|point| edge(point, &databases));
     [
-        Family::summed(&REQUESTS, requests().filter_map(|point| edge(point, &databases))),
-        Family::summed(&FAILED, failures),
+        Family::summed(&REQUESTS, requests().filter_map(|point| edge(point, &databases)).chain(unconnected())),
+        Family::summed(&FAILED, failures.chain(unconnected())),
         Family::summed(&AT_CLIENT, durations()),
         Family::summed(&AT_SERVER, durations()),
     ]
@@ -97,11 +103,14 @@ mod tests {
             ("db", "tls", "unanswered", 1.0),
             ("default/web", "http", "failed", 3.0),
             ("a.example", "http", "ok", 4.0),
+            ("default/web", "", "refused", 1.0),
+            ("default/web", "", "established", 7.0),
             ("localhost", "http", "ok", 9.0),
         ];
         let series = calls.map(|(peer, protocol, result, count)| {
             let labels = [("service", "shop/api"), ("peer", peer), ("protocol", protocol), ("result", result)];
-            Series::new("warren_tcp_requests_total", &labels, Measurement::Counter(count))
+            let metric = if protocol.is_empty() { "warren_tcp_connects_total" } else { "warren_tcp_requests_total" };
+            Series::new(metric, &labels, Measurement::Counter(count))
         });
         let [all, failed, ..] = families(&assemble(Vec::new(), series, [], |_| true));
         let edges = all.iter().zip(failed.iter()).map(|(all, failed)| {
@@ -113,7 +122,7 @@ mod tests {
             [
                 "api shop database db shop: Number(8.0) Number(2.0)",
                 "api shop a.example: Number(4.0) Number(0.0)",
-                "api shop web: Number(3.0) Number(3.0)",
+                "api shop web: Number(4.0) Number(4.0)",
             ]
         );
     }
