@@ -90,6 +90,12 @@
             'A metric has too many series',
             '{{ $labels.instance }} has too many series of a metric: the rest is added up in one series with the label otel_metric_overflow.',
           ),
+          alert(
+            'WarrenLogLinesLost', 'warning', null,
+            'increase(warren_otlp_log_lines_total{%s, result!="exported"}[15m]) > 0' % c.agentSelector,
+            'Logs of containers do not reach the collector',
+            '{{ $value | humanize }} lines on {{ $labels.instance }} were {{ $labels.result }} in 15 minutes.',
+          ),
         ] + common.telemetry,
       },
       {

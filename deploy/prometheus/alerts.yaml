@@ -108,6 +108,14 @@ groups:
     for: "5m"
     labels:
       severity: "warning"
+  - alert: "WarrenLogLinesLost"
+    annotations:
+      description: "{{ $value | humanize }} lines on {{ $labels.instance }} were {{ $labels.result }} in 15 minutes."
+      summary: "Logs of containers do not reach the collector"
+    expr: |
+      increase(warren_otlp_log_lines_total{job="warren-agent", result!="exported"}[15m]) > 0
+    labels:
+      severity: "warning"
   - alert: "WarrenProbeEventsLost"
     annotations:
       description: "The {{ $labels.probe }} probe on {{ $labels.node }} loses {{ $value | humanize }} events a second ({{ $labels.reason }})."

@@ -2,10 +2,11 @@
 
 use std::ops::RangeInclusive;
 
+use axum::http::StatusCode;
 use rustix::process::Signal;
 use warren_tests::{Cli as _, EXIT_ON_SIGTERM, Process, World, free_port, until};
 
-use super::otlp::collector;
+use super::otlp::{Backend, collector};
 
 fn write(world: &World, numbers: RangeInclusive<u32>) {
     let script = format!("seq {} {} | sed 's/.*/line-&./' >/proc/1/fd/1", numbers.start(), numbers.end());
@@ -35,12 +36,16 @@ fn each_line_arrives_once_or_is_counted_through_outages_and_restarts() {
     let endpoint = format!("--otlp-endpoint=http://127.0.0.1:{port}");
     let options = [&endpoint, "--otlp-container-logs", "--otlp-signals=logs", "--log-max-mb=0.01"];
     world.start_manager();
-    world.start_agent(&options);
+    let guard = Backend::start(StatusCode::UNAUTHORIZED);
+    world.start_agent(&[&options[..], &["--otlp-endpoint", &format!("{}/v1/logs", guard.url), "--log=error"]].concat());
     world.wait_ready();
 
-    // There is no collector yet.
+    // First the token is wrong, and then there is no collector.
     world.create("web", 1, &[], &format!(r"printf 'caf\351\n' >&2; {EXIT_ON_SIGTERM}"));
     write(&world, 1..=100);
+    until("they are retried", || (guard.requests().len() > 2).then_some(()));
+    world.agent.take().expect("it runs").kill();
+    world.start_agent(&options);
     let collector = collector(&world, port);
     assert_eq!(received(&collector, 100), Vec::from_iter(1..=100));
     let printed = collector.log();

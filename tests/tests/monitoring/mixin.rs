@@ -122,7 +122,7 @@ fn dashboard_and_alert_queries_return_data() {
     );
     let panels = panels("warren.json");
     let alerts = alerts(&prometheus);
-    assert!(panels.len() > 30 && alerts.len() == 32, "{} queries, {} alerts", panels.len(), alerts.len());
+    assert!(panels.len() > 30 && alerts.len() == 33, "{} queries, {} alerts", panels.len(), alerts.len());
     panels.iter().chain(&alerts).for_each(uses_known_metrics);
     // Starts containers and stops one of them by SIGKILL, so that the metrics of these events have series.
     let site = format!("mkdir -p /tmp/site; echo site >/tmp/site/index.html; httpd -h /tmp/site; {EXIT_ON_SIGTERM}");

@@ -13,12 +13,13 @@ use warren_proto::v1::LogLine;
 use super::{
     entries::{self, Assembler, LONGEST, parse},
     index::{FileId, Index},
+    is_written,
 };
 
 /// File with the cursor of the export: its three numbers, in little-endian order.
 const EXPORTED: &str = "exported";
 /// How long the beginning of a line waits for its end.
-const PATIENCE: Duration = Duration::from_secs(2);
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The position of the next entry. The default is the beginning of a new log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,6 +62,8 @@ impl Cursor {
 
     /// Reads whole lines until their entries have `limit` bytes.
     pub(super) fn read(mut self, directory: &Path, limit: usize) -> io::Result<Excerpt> {
+        // Asked first, so that all that a writer has written before its end is read below.
+        let may_grow = is_written(directory);
         let (index, files) = open_all(directory)?;
         let mut excerpt = Excerpt { end: self, ..Excerpt::default() };
         let own = files.iter().position(|(id, _)| *id == self.file);
@@ -102,7 +105,7 @@ impl Cursor {
             }
         }
 
-        if assembler.waiting_since().is_some_and(|since| since.elapsed().is_ok_and(|age| age < PATIENCE)) {
+        if may_grow && assembler.waiting_since().is_some_and(|since| since.elapsed().is_ok_and(|age| age < PATIENCE)) {
             excerpt.lines.truncate(whole);
             return Ok(excerpt);
         }

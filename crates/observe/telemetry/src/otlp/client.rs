@@ -19,6 +19,7 @@ use tokio_rustls::rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
 use tonic::{
+    Code,
     codec::CompressionEncoding,
     metadata::MetadataMap,
     transport::{Channel, ClientTlsConfig, Endpoint, Identity},
@@ -47,17 +48,23 @@ const MAX_ANSWER: usize = 64 << 10;
 pub(crate) struct ExportError {
     reason: String,
     pub(crate) retry: Retry,
+    /// Whether the credentials or the address are wrong, rather than the data.
+    pub(super) is_misconfigured: bool,
 }
 
 impl ExportError {
     /// Creates a connection error.
     fn connection(error: &(dyn std::error::Error + 'static)) -> Self {
-        Self { reason: describe(error), retry: Retry::WITH_BACKOFF }
+        Self { reason: describe(error), retry: Retry::WITH_BACKOFF, is_misconfigured: false }
     }
 
     fn status(status: StatusCode, message: &str, retry: Retry) -> Self {
         let separator = if message.is_empty() { "" } else { ": " };
-        Self { reason: format!("the collector answers with HTTP status {status}{separator}{message}"), retry }
+        Self {
+            reason: format!("the collector answers with HTTP status {status}{separator}{message}"),
+            retry,
+            is_misconfigured: matches!(status.as_u16(), 401 | 403 | 404),
+        }
     }
 }
 
@@ -201,7 +208,7 @@ impl Client {
         let mut headers = self.settings.headers.clone();
         if let Some(path) = &self.settings.headers_file {
             let more = headers_of(path);
-            headers.extend(more.map_err(|error| ExportError { reason: describe(&error), retry: Retry::WITH_BACKOFF })?);
+            headers.extend(more.map_err(|error| ExportError::connection(&error))?);
         }
         match self.transport() {
             Transport::Grpc { channel, method } => {
@@ -259,6 +266,10 @@ fn refusal(status: &tonic::Status) -> ExportError {
         None => ExportError {
             reason: format!("the collector answers with {:?}: {}", status.code(), status.message()),
             retry: Retry::of_grpc(status),
+            is_misconfigured: matches!(
+                status.code(),
+                Code::Unauthenticated | Code::PermissionDenied | Code::Unimplemented
+            ),
         },
     }
 }

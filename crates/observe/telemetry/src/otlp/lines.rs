@@ -1,6 +1,6 @@
 //! Exports what containers have written. It has no queue: the lines wait in their files.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use futures::future::BoxFuture;
 use opentelemetry_proto::tonic::{
@@ -74,7 +74,12 @@ impl LineExporter {
                     Err(error) => error,
                 };
                 LOGS.count(Err(&error));
-                let Retry::After(requested) = error.retry else { return all };
+                let requested = match error.retry {
+                    Retry::After(requested) => requested,
+                    // OTLP would drop them, but they can wait in their files for a new token.
+                    Retry::Never if error.is_misconfigured => Duration::ZERO,
+                    Retry::Never => return all,
+                };
                 tokio::time::sleep(next_delay(&mut backoff, requested, rand::random())).await;
             }
         })
