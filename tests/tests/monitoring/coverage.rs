@@ -172,7 +172,7 @@ fn exactly_the_documented_metrics_are_exported() {
 }
 
 /// Metrics that this test does not trigger; other tests do.
-const UNTRIGGERED: [&str; 23] = [
+const UNTRIGGERED: [&str; 24] = [
     "warren_backups_total",
     "warren_container_listen_overflows_total",
     "warren_ingress_abandoned_requests_total",
@@ -187,6 +187,7 @@ const UNTRIGGERED: [&str; 23] = [
     "warren_network_repairs_total",
     "warren_container_out_of_memory_total",
     "warren_log_lines_lost_total",
+    "warren_otlp_log_lines_total",
     "warren_container_sigterm_ignored_total",
     "warren_container_start_failures_total",
     "warren_container_stop_escalations_total",
