@@ -134,6 +134,10 @@ const BENCH_TOOLS: &[Tool] = &[
     tool("caddy", "caddy", "is a baseline for the ingress benchmark"),
     tool("iptables", "iptables", "is what CNI's plugins and Docker make rules with"),
     tool(CNI_BRIDGE, "containernetworking-plugins", "is what the network of a container is compared with"),
+    tool("/usr/lib/python3/dist-packages/grpc/__init__.py", "python3-grpcio", "is a driver of the shop"),
+    tool("/usr/lib/python3/dist-packages/psycopg2/__init__.py", "python3-psycopg2", "is a driver of the shop"),
+    tool("/usr/lib/python3/dist-packages/pymysql/__init__.py", "python3-pymysql", "is a driver of the shop"),
+    tool("/usr/lib/python3/dist-packages/redis/__init__.py", "python3-redis", "is a driver of the shop"),
 ];
 
 const CNI_BRIDGE: &str = "/usr/lib/cni/bridge";

@@ -16,21 +16,19 @@ use rustix::{
     process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, set_child_subreaper, wait},
 };
 
-/// Several times as long as the slowest section takes on two cores.
-const TIME_LIMIT: Duration = Duration::from_secs(15 * 60);
 /// Time for an interrupted section to fail and clean up. Most of its waits give up after two minutes.
 const GRACE_PERIOD: Duration = Duration::from_secs(3 * 60);
 /// Time for killed processes to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a command, and fails unless it succeeds in time. This process must have no other children.
-pub(crate) fn run(command: &mut Command) -> io::Result<()> {
+pub(crate) fn run(command: &mut Command, time_limit: Duration) -> io::Result<()> {
     set_child_subreaper(Some(getpid()))?;
     let child = command.stdin(Stdio::null()).spawn()?;
     let section = Pid::from_child(&child);
 
     let (running, ended) = mpsc::channel();
-    let watchdog = thread::spawn(move || enforce_time_limit(section, &ended));
+    let watchdog = thread::spawn(move || enforce_time_limit(section, time_limit, &ended));
     let status = reap_until(section);
     drop(running);
     let in_time = watchdog.join().expect("the watchdog does not panic");
@@ -56,9 +54,9 @@ fn reap_until(section: Pid) -> io::Result<WaitStatus> {
 }
 
 /// Ends the section and fails, unless the sender of `ended` is dropped in time.
-fn enforce_time_limit(section: Pid, ended: &Receiver<()>) -> io::Result<()> {
+fn enforce_time_limit(section: Pid, time_limit: Duration, ended: &Receiver<()>) -> io::Result<()> {
     let ends_within = |time| ended.recv_timeout(time) != Err(RecvTimeoutError::Timeout);
-    if ends_within(TIME_LIMIT) {
+    if ends_within(time_limit) {
         return Ok(());
     }
 
@@ -67,7 +65,7 @@ fn enforce_time_limit(section: Pid, ended: &Receiver<()>) -> io::Result<()> {
     for program in children(section).into_iter().filter(|program| !is_containerd(*program)) {
         let _ = kill_process(program, Signal::TERM);
     }
-    let mut message = format!("it did not finish within {} minutes", TIME_LIMIT.as_secs() / 60);
+    let mut message = format!("it did not finish within {} minutes", time_limit.as_secs() / 60);
     if !ends_within(GRACE_PERIOD) {
         let _ = kill_process(section, Signal::KILL);
         message.push_str(" and was killed; eBPF programs that it left in /sys/fs/bpf may have slowed later sections");

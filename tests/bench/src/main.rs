@@ -9,6 +9,7 @@ mod backup;
 mod child;
 mod containers;
 mod deployments;
+mod diagnosis;
 mod export;
 mod failover;
 mod hundred;
@@ -37,7 +38,7 @@ use std::{
     env, fs, io,
     path::Path,
     process::{Command, ExitCode},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use crate::{pages::Reports, report::Report, section::Section};
@@ -68,6 +69,9 @@ const SECTIONS: &[Section] = &[
     ui::SECTION,
 ];
 
+/// These take half an hour each, and run only by name.
+const LONG_SECTIONS: &[Section] = &[diagnosis::SECTION, diagnosis::HEALTHY];
+
 /// Followed by a section's name and the file for its report, it makes this program that section's process.
 const CHILD_FLAG: &str = "--child";
 /// Directories of reports, beside this program. A run of some sections leaves those of the last whole run alone.
@@ -95,8 +99,8 @@ fn main() -> ExitCode {
 
 /// Finds a section, or exits with a usage error.
 fn section_named(name: &str) -> &'static Section {
-    SECTIONS.iter().find(|section| section.name == name).unwrap_or_else(|| {
-        let names: Vec<_> = SECTIONS.iter().map(|section| section.name).collect();
+    SECTIONS.iter().chain(LONG_SECTIONS).find(|section| section.name == name).unwrap_or_else(|| {
+        let names: Vec<_> = SECTIONS.iter().chain(LONG_SECTIONS).map(|section| section.name).collect();
         eprintln!("error: unknown section {name}; choose from {}", names.join(", "));
         std::process::exit(2)
     })
@@ -166,7 +170,8 @@ fn measure_in_child(program: &Path, section: &Section, file: &Path) -> io::Resul
     section.check_programs()?;
     // What the build or the previous section has written must not slow this one's disk.
     rustix::fs::sync();
-    child::run(Command::new(program).args([CHILD_FLAG, section.name]).arg(file))?;
+    let minutes = if LONG_SECTIONS.iter().any(|long| long.name == section.name) { 60 } else { 15 };
+    child::run(Command::new(program).args([CHILD_FLAG, section.name]).arg(file), Duration::from_secs(60 * minutes))?;
     Report::load(file)
 }
 
