@@ -119,6 +119,8 @@ pub struct Core {
     issuer: Issuer,
     monitor: Monitor,
     notifications: Notifications,
+    history: History,
+    feed: Feed,
     tasks: TaskTracker,
 }
 
@@ -269,7 +271,7 @@ impl Core {
             Box::new(context.admission.clone()),
         );
         tasks.spawn(vital(controller.run(shutdown.clone())));
-        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(feed.run())));
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(feed.clone().run())));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(transfers.clean_up())));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(reconcile_members(store.clone(), settings.id))));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(log_manager_changes(store.raft().clone()))));
@@ -288,6 +290,8 @@ impl Core {
             issuer,
             monitor,
             notifications: context.notifications,
+            history: context.history,
+            feed,
             tasks,
         })
     }
@@ -305,6 +309,14 @@ impl Core {
 
     pub(crate) fn notifications(&self) -> &Notifications {
         &self.notifications
+    }
+
+    pub(crate) fn history(&self) -> &History {
+        &self.history
+    }
+
+    pub(crate) fn feed(&self) -> &Feed {
+        &self.feed
     }
 
     /// Returns the API's routes.

@@ -1,4 +1,4 @@
-//! The measurements of the last day, in the leader's memory; see ADR 47.
+//! The measurements of the last day, in the leader's memory; see ADR 47. A [`Segment`] takes them to the next leader.
 //!
 //! Nodes report cumulative values. [`intake`] turns them into increases, [`recording`] attributes those to services
 //! and notes which times they cover, and [`archive`] keeps them by step. An [`Excerpt`] answers queries. Only this file
@@ -13,6 +13,7 @@ mod intake;
 mod map;
 mod recent;
 mod recording;
+mod segment;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ pub(crate) use self::{
     archive::Entity,
     intake::Readings,
     recent::{RequestCounts, Vantage},
+    segment::Segment,
 };
 use self::{
     archive::Tier,
@@ -109,8 +111,18 @@ impl History {
         })
     }
 
+    /// Returns what was recorded since the last call, if this manager has led. `is_last` says that it leads no longer.
+    pub(crate) fn take_segment(&self, is_last: bool) -> Option<Segment> {
+        self.with(|recording, present| recording.take_segment(present, is_last))
+    }
+
+    /// Adds the measurements of another process.
+    pub(crate) fn load_segment(&self, segment: Segment) {
+        self.with(|recording, present| recording.load_segment(present, segment));
+    }
+
     fn with<T>(&self, action: impl FnOnce(&mut Recording, Present<'_>) -> T) -> T {
-        let (state, term) = (self.store.view(), self.store.raft().status().term);
+        let (state, status) = (self.store.view(), self.store.raft().status());
         // A panic loses a part of one report.
         let mut recording = self.recording.lock().unwrap_or_else(PoisonError::into_inner);
         // The clock is read with the lock held, so that the recording never sees it go back.
@@ -118,7 +130,9 @@ impl History {
         // In whole seconds, so that steps do not jitter from one response to the next.
         let shift = (self.store.now().0 as i64 - now as i64) / 1000 * 1000;
         let present = Present { state: &state, now, shift };
-        recording.lead(present, term);
+        if status.is_leader {
+            recording.lead(present, status.term);
+        }
         action(&mut recording, present)
     }
 }

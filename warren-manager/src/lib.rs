@@ -2,7 +2,7 @@
 //! agents.
 //!
 //! The state machine, the scheduler and the reconciler are pure functions; the loops around them are thin. Liveness and
-//! telemetry stay in the leader's memory, so an idle cluster writes nothing.
+//! telemetry stay outside Raft, so an idle cluster writes nothing to its log.
 //!
 //! A module uses only modules below it in this list:
 //!

@@ -1,7 +1,9 @@
 //! The manager process: runs the core on the machine's clock and disk, and serves its sockets.
 
+mod keeper;
 mod membership;
 mod recovery;
+mod segment_files;
 
 use std::{
     fs, future, io,
@@ -21,7 +23,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::transport::Server;
 use warren_pki::{Asked, Credentials, Role, incoming};
-use warren_proto::v1::{self, cluster_client::ClusterClient};
+use warren_proto::v1::{self, cluster_client::ClusterClient, history_copies_server::HistoryCopiesServer};
 use warren_raft::{Files, Node, Profile};
 use warren_registry::Registries;
 use warren_telemetry::{
@@ -52,7 +54,9 @@ use crate::{
         vault::{self, Vault},
     },
 };
+use keeper::HistoryKeeper;
 use membership::{Advertised, Membership};
+use segment_files::SegmentFiles;
 
 /// Configuration of a manager process.
 #[derive(Clone, Debug)]
@@ -329,6 +333,11 @@ async fn serve(options: Options, asked_to_stop: CancellationToken, serving: ones
     let endpoint =
         Endpoint { meters, native_histograms: options.telemetry.native_histograms, health: core.health(), ready };
     tasks.spawn(endpoint.serve(metrics_listener, shutdown.clone().cancelled_owned()));
+    let segments = SegmentFiles::new(options.data_dir.join(data_dir::HISTORY), own.identity().cluster);
+    // With connections of its own, so that a segment delays no heartbeat.
+    let keeper = HistoryKeeper::new(&core, segments, Peers::new(own.clone()));
+    tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(keeper.clone().run())));
+    let routes = core.routes().add_service(HistoryCopiesServer::new(keeper.clone()));
     let front = Front::new(core.raft().clone(), core.watch(), peers.clone());
     let server = || {
         let server = Server::builder().max_concurrent_streams(STREAMS);
@@ -338,13 +347,13 @@ async fn serve(options: Options, asked_to_stop: CancellationToken, serving: ones
     tasks.spawn(vital(log_failure(
         "the API on TCP",
         server()
-            .add_routes(core.routes())
+            .add_routes(routes.clone())
             .serve_with_incoming_shutdown(incoming(tcp, credentials), shutdown.clone().cancelled_owned()),
     )));
     tasks.spawn(vital(log_failure(
         "the API on the socket",
         server()
-            .add_routes(core.routes())
+            .add_routes(routes)
             .serve_with_incoming_shutdown(UnixListenerStream::new(unix), shutdown.clone().cancelled_owned()),
     )));
     if core.raft().status().members.is_empty() {
@@ -383,7 +392,7 @@ async fn serve(options: Options, asked_to_stop: CancellationToken, serving: ones
     shutdown.cancel();
     tasks.close();
     // Streams like agents' sessions do not end by themselves.
-    let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.wait()).await;
+    let _ = tokio::join!(tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.wait()), keeper.finish());
     core.stop().await;
     // Keep the socket if a successor has already replaced it. If removal fails, the next manager does it.
     if inode(&options.socket) == socket_inode {

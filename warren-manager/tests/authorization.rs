@@ -243,12 +243,14 @@ const NODES: [&str; 7] = [
     "/warren.v1.Dispatcher/ServeExec",
     "/warren.v1.Dispatcher/ServeTransfer",
 ];
-const MANAGERS: [&str; 6] = [
+const MANAGERS: [&str; 8] = [
     "/warren.v1.BlobCopies/FindCopies",
     "/warren.v1.BlobCopies/GetLatestRevision",
     "/warren.v1.BlobCopies/MakeCopies",
     "/warren.v1.BlobCopies/ReadCopy",
     "/warren.v1.Cluster/EnterManager",
+    "/warren.v1.HistoryCopies/OfferSegments",
+    "/warren.v1.HistoryCopies/PutSegment",
     "/warren.v1.Raft/Exchange",
 ];
 

@@ -62,7 +62,7 @@ async fn starts(host: &Host) -> (u64, HistoryGapCause) {
 }
 
 #[tokio::test]
-async fn a_new_leader_names_its_gap_and_counts_from_its_election() {
+async fn a_new_leader_adds_to_the_counts_of_the_previous_one() {
     let mut first = Host::found().await;
     let node = json!({"nodeId": "node", "description": {"hostname": "node", "resources": {"cpuMillis": 1000}}});
     let node: v1::RegisterNodeRequest = serde_json::from_value(node).expect("a request");
@@ -78,7 +78,8 @@ async fn a_new_leader_names_its_gap_and_counts_from_its_election() {
     first.stop().await;
     let _reporting = agent(others[0].root(), 1010, 1012);
     for manager in &others {
-        assert_eq!(starts(manager).await, (2, HistoryGapCause::LeaderChanged));
+        until("it has the starts of both", async || starts(manager).await == (5, HistoryGapCause::ClusterCreated))
+            .await;
     }
 }
 

@@ -276,7 +276,8 @@ fn a_manager_names_its_damaged_file() {
     for file in files(&kept) {
         let whole = fs::read(&file).expect("readable");
         let relative = file.strip_prefix(&kept).expect("below").to_owned();
-        if whole.is_empty() {
+        // A damaged segment of the history is only a gap.
+        if whole.is_empty() || relative.starts_with("history") {
             continue;
         }
         // Changes a byte in the middle, and truncates the file. A log may be truncated: the missing end was never

@@ -21,6 +21,8 @@ const FILE: &str = "manager.json";
 pub(crate) const RAFT: &str = "raft";
 /// Directory of pushed images and files, in the data directory.
 pub(crate) const BLOBS: &str = "blobs";
+/// Directory of saved measurements and events, in the data directory.
+pub(crate) const HISTORY: &str = "history";
 
 /// Why the data directory cannot be used.
 #[derive(Debug, thiserror::Error)]

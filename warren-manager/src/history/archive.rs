@@ -1,7 +1,12 @@
 //! Tallies by entity, topic and step, within a bound of memory.
 
-use std::{collections::BTreeMap, mem::discriminant, ops::Range};
+use std::{
+    collections::BTreeMap,
+    mem::{self, discriminant},
+    ops::Range,
+};
 
+use serde::{Deserialize, Serialize};
 use warren_spec::Stack;
 
 use super::{
@@ -14,6 +19,8 @@ use crate::ids::{NodeId, ServiceId};
 pub(super) const MAX_TOPICS: usize = 256;
 /// Bytes of a track other than its buffers: its entry in a half-full tree, its entity's name, and the allocator's headers.
 const TRACK_OVERHEAD: usize = 2 * size_of::<(Entity, Track)>() + 160;
+/// Fine steps in a coarse one.
+const FINE_STEPS: u64 = Tier::Coarse.step() / Tier::Fine.step();
 
 /// A time on the history's clock, which never steps.
 pub(super) type Millis = u64;
@@ -21,7 +28,7 @@ pub(super) type Millis = u64;
 pub(super) type Increases = BTreeMap<Entity, BTreeMap<Topic, Tally>>;
 
 /// What has a history. Stacks and the cluster have their own sums, so that reading them reads no service.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Entity {
     Cluster,
     Stack(Stack),
@@ -52,6 +59,19 @@ struct Track {
     /// Each with the time of its last increase. The one at index `i` has the columns from `i * COLUMNS`.
     topics: Vec<(Topic, Millis)>,
     tiers: [Frames; 2],
+    /// The fine step from which nothing is saved or loaded. So most reports need no second copy for the next save.
+    unsaved_from: u64,
+    /// What is not saved of the fine steps before it.
+    unsaved: Frames,
+}
+
+/// What reports have added to a track between two saves, in fine steps.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct TrackDelta {
+    pub(super) entity: Entity,
+    /// Those that the frames use, by their index in the track.
+    topics: BTreeMap<usize, (Topic, Millis)>,
+    frames: Frames,
 }
 
 // === impl Tier ===
@@ -98,6 +118,52 @@ impl Archive {
                 self.evict(span.end);
             }
         }
+    }
+
+    /// Returns what reports have added since the last call.
+    pub(super) fn take_unsaved(&mut self, now: Millis) -> Vec<TrackDelta> {
+        let deltas = self.tracks.iter_mut().map(|(entity, track)| {
+            track.set_aside_unsaved(now);
+            let frames = mem::take(&mut track.unsaved);
+            let mut topics = BTreeMap::new();
+            for index in frames.since(0).map(|(_, (column, _))| column / COLUMNS) {
+                topics.entry(index).or_insert_with(|| track.topics[index].clone());
+            }
+            TrackDelta { entity: entity.clone(), topics, frames }
+        });
+        deltas.filter(|delta| !delta.topics.is_empty()).collect()
+    }
+
+    /// Adds what another process has saved. `own_time` converts its times, to `now` at the latest.
+    pub(super) fn load(&mut self, delta: TrackDelta, now: Millis, own_time: impl Fn(Millis) -> Millis) {
+        let TrackDelta { entity, topics, frames } = delta;
+        let horizons = self.horizons(now);
+        self.size -= self.tracks.get(&entity).map_or(0, Track::size);
+        let track = self.tracks.entry(entity).or_default();
+        track.set_aside_unsaved(now);
+        track.drop_before(horizons);
+        let indexes: BTreeMap<usize, usize> =
+            topics.into_iter().map(|(index, (topic, at))| (index, track.index(topic, own_time(at)))).collect();
+        for tier in Tier::ALL {
+            let cells = frames.since(0).filter_map(|(step, (column, amount))| {
+                let step = own_time(step * Tier::Fine.step()) / tier.step();
+                let column = indexes.get(&(column / COLUMNS))? * COLUMNS + column % COLUMNS;
+                (step >= horizons[tier as usize]).then_some((step, (column, amount)))
+            });
+            track.tiers[tier as usize].add_all(cells);
+        }
+        self.size += track.size();
+        while self.size > self.max_size {
+            self.evict(now);
+        }
+    }
+
+    /// Drops the fine steps up to a time.
+    pub(super) fn evict_fine(&mut self, until: Millis, now: Millis) {
+        self.tracks.values_mut().for_each(|track| track.set_aside_unsaved(now));
+        let before = &mut self.evicted_before[Tier::Fine as usize];
+        *before = (until / Tier::Fine.step() + 1).max(*before);
+        self.sweep(now, |_| true);
     }
 
     /// Drops what has expired, and the tracks of entities that no longer exist.
@@ -194,6 +260,9 @@ impl Track {
             let part = |amount| share_before(begin + length, span, amount) - share_before(begin, span, amount);
             let mut parts: Vec<_> = cells.iter().map(|(column, amount)| (*column, part(*amount))).collect();
             parts.retain(|(_, amount)| *amount > 0);
+            if !parts.is_empty() && begin / length < self.unsaved_from {
+                self.unsaved.add(begin / length, &parts);
+            }
             for tier in Tier::ALL {
                 let step = begin / tier.step();
                 if !parts.is_empty() && step >= horizons[tier as usize] {
@@ -201,6 +270,12 @@ impl Track {
                 }
             }
         }
+    }
+
+    /// Copies all that is not saved to `unsaved`, where it stays apart from what is loaded.
+    fn set_aside_unsaved(&mut self, now: Millis) {
+        self.unsaved.add_all(self.tiers[Tier::Fine as usize].since(self.unsaved_from));
+        self.unsaved_from = now / Tier::Fine.step() + 1;
     }
 
     /// Returns the index of a topic that increases now. A new one takes the place of one whose frames have expired.
@@ -211,7 +286,7 @@ impl Track {
         if known.is_none() && rivals.count() >= MAX_TOPICS && topic != topic.unnamed() {
             self.index(topic.unnamed(), now)
         } else if let Some(index) = known.or_else(|| self.topics.iter().position(has_expired)) {
-            self.topics[index] = (topic, now);
+            self.topics[index] = (topic, now.max(self.topics[index].1));
             index
         } else {
             self.topics.push((topic, now));
@@ -221,12 +296,23 @@ impl Track {
 
     fn drop_before(&mut self, horizons: [u64; 2]) {
         self.tiers.iter_mut().zip(horizons).for_each(|(frames, step)| frames.drop_before(step));
+        self.unsaved.drop_before(horizons[Tier::Coarse as usize] * FINE_STEPS);
     }
 
     fn size(&self) -> usize {
         let names: usize = self.topics.iter().map(|(topic, _)| topic.heap_size()).sum();
         let frames: usize = self.tiers.iter().map(Frames::heap_size).sum();
         TRACK_OVERHEAD + self.topics.capacity() * size_of::<(Topic, Millis)>() + names + frames
+    }
+}
+
+// === impl TrackDelta ===
+
+impl TrackDelta {
+    /// Moves all of each coarse step into its first fine one.
+    pub(super) fn coarsen(&mut self) {
+        let fine = mem::take(&mut self.frames);
+        self.frames.add_all(fine.since(0).map(|(step, cell)| (step - step % FINE_STEPS, cell)));
     }
 }
 

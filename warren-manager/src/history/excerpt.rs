@@ -7,6 +7,7 @@ use warren_spec::Stack;
 
 use super::{
     archive::{Entity, Millis, Tier},
+    coverage::GRACE,
     recording::{Present, Recording},
     tally::{Tally, Topic},
 };
@@ -65,13 +66,17 @@ impl Excerpt<'_> {
     pub(super) fn gaps(&self, entities: &[Entity]) -> Vec<v1::HistoryGap> {
         let mut gaps = Vec::new();
         let (mut recorded_from, leader) = (self.span().start, self.leader);
-        for absence in self.recording.not_leading.within(0..self.present.now) {
+        let created_at = self.present.state.cluster().map_or(0, |cluster| self.present.own_time(cluster.created_at));
+        let not_leading = self.recording.not_leading.within(0..self.present.now);
+        for absence in not_leading.flat_map(|span| self.recording.loaded.missing(span)) {
             let span = absence.start.max(self.span().start)..absence.end;
             if absence.start <= recorded_from {
                 recorded_from = recorded_from.max(absence.end);
             }
-            gaps.push(if absence.start == 0 && self.is_founder {
+            gaps.push(if absence.start == 0 && (self.is_founder || absence.end <= created_at + GRACE) {
                 (span, HistoryGapCause::ClusterCreated, "", "the cluster did not exist yet".to_owned())
+            } else if absence.end < self.recording.leads_since {
+                (span, HistoryGapCause::LeaderChanged, "", "not saved by an earlier leader".to_owned())
             } else {
                 (span, HistoryGapCause::LeaderChanged, leader, format!("{leader} became the leader, or restarted"))
             });

@@ -6,12 +6,13 @@
 use std::{collections::VecDeque, iter};
 
 use prost::encoding::{decode_varint, encode_varint};
+use serde::{Deserialize, Serialize};
 
 /// A column and its value.
 pub(super) type Cell = (usize, u64);
 
 /// The frames of consecutive steps. Access takes time in proportion to the distance from the newest.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Frames {
     first_step: u64,
     lengths: VecDeque<u32>,
@@ -36,6 +37,19 @@ impl Frames {
         }
         self.lengths[index] = frame.len() as u32;
         self.bytes.splice(old, frame);
+    }
+
+    /// Adds cells, each to its step. Neighbours of the same step are added at once.
+    pub(super) fn add_all(&mut self, cells: impl Iterator<Item = (u64, Cell)>) {
+        let mut cells = cells.peekable();
+        let mut frame = Vec::new();
+        while let Some((step, cell)) = cells.next() {
+            frame.push(cell);
+            if cells.peek().is_none_or(|(next, _)| *next != step) {
+                self.add(step, &frame);
+                frame.clear();
+            }
+        }
     }
 
     /// Returns the cells from a step on, each with its step.

@@ -39,12 +39,16 @@ pub(super) struct Recording {
     pub(super) with_telemetry: Spans,
     pub(super) with_probes: Spans,
     pub(super) with_usage: Spans,
-    /// The times that are lost because this manager did not lead.
+    /// The times in which this manager did not lead.
     pub(super) not_leading: Spans,
     /// The end of the last of them.
-    leads_since: Millis,
+    pub(super) leads_since: Millis,
     /// The Raft term in which it was last seen to lead, and when.
-    led: Option<(u64, Millis)>,
+    pub(super) led: Option<(u64, Millis)>,
+    /// The times of the segments that it has loaded.
+    pub(super) loaded: Spans,
+    /// The end of the last segment that it has made.
+    pub(super) saved_until: Millis,
     swept_at: Millis,
 }
 
@@ -57,7 +61,7 @@ pub(super) struct Reporter {
     pub(super) usage: Cadence,
     pub(super) machine: Consumption,
     pub(super) containers: BTreeMap<ContainerId, Consumption>,
-    silences: Spans,
+    pub(super) silences: Spans,
 }
 
 /// The latest usage of a container or a machine.
@@ -95,6 +99,8 @@ impl Recording {
             not_leading: Spans::default(),
             leads_since: 0,
             led: None,
+            loaded: Spans::default(),
+            saved_until: 0,
             swept_at: 0,
         }
     }
@@ -102,9 +108,14 @@ impl Recording {
     /// Notes that this manager leads. Call it before each report and query.
     ///
     /// A manager that is elected again keeps what it has, and the nodes' counters make up for a short interruption.
+    /// They must not if there was a term in between, whose leader has saved the same increases.
     pub(super) fn lead(&mut self, Present { state, now, .. }: Present<'_>, term: u64) {
         let before = self.led.replace((term, now));
-        if before.is_none_or(|(known, at)| known != term && now - at > MAX_PAUSE) {
+        if before.is_none_or(|(known, at)| term > known + 1 || (known != term && now - at > MAX_PAUSE)) {
+            for reporter in self.nodes.values_mut() {
+                reporter.telemetry = Cadence::default();
+                reporter.usage = Cadence::default();
+            }
             self.not_leading.push(before.map_or(0, |(_, at)| at)..now);
             self.leads_since = now;
             self.recent.inherit(state, now);
@@ -112,11 +123,7 @@ impl Recording {
         if now - self.swept_at >= Tier::Coarse.step() {
             self.swept_at = now;
             self.nodes.retain(|node, _| state.node(node).is_some());
-            self.archive.sweep(now, |entity| match entity {
-                Entity::Service(service) => state.service(service).is_some(),
-                Entity::Node(node) => state.node(node).is_some(),
-                Entity::Cluster | Entity::Stack(_) => true,
-            });
+            self.archive.sweep(now, |entity| exists(state, entity));
         }
     }
 
@@ -229,6 +236,14 @@ fn vantage(topic: &Topic) -> Option<Vantage> {
         Topic::Requests | Topic::Streams => Some(Vantage::Ingress),
         Topic::Served => Some(Vantage::Containers),
         _ => None,
+    }
+}
+
+pub(super) fn exists(state: &State, entity: &Entity) -> bool {
+    match entity {
+        Entity::Service(service) => state.service(service).is_some(),
+        Entity::Node(node) => state.node(node).is_some(),
+        Entity::Cluster | Entity::Stack(_) => true,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::ops::{Index, Range};
 
+use serde::{Deserialize, Serialize};
 use warren_measurements::Distribution;
 
 const BUCKETS: Range<i32> = Distribution::BUCKETS;
@@ -10,7 +11,7 @@ const COUNTERS: usize = Count::ReportedMillis as usize + 1;
 pub(super) const COLUMNS: usize = COUNTERS + (BUCKETS.end - BUCKETS.start) as usize;
 
 /// What a [`Tally`] is about.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Topic {
     Usage,
     Creates,
@@ -36,6 +37,8 @@ pub(super) enum Topic {
 }
 
 /// The counters of a [`Tally`]. Those that grow together are neighbours, which makes frames shorter.
+///
+/// Saved segments have their positions: another order needs another `KIND` of segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Count {
     SentBytes,

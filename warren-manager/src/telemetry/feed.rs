@@ -1,8 +1,8 @@
 //! The event feed. It contains changes to the cluster's objects, which are recorded in the state, and what happens to
-//! containers and nodes, which the leader observes and keeps in memory while it leads.
+//! containers and nodes, which the leader observes, and saves with the history.
 
 use std::{
-    collections::{BTreeSet, HashMap, VecDeque},
+    collections::{BTreeSet, HashMap, HashSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -34,6 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct FeedState {
     remembered: VecDeque<Arc<v1::Event>>,
+    unsaved: VecDeque<Arc<v1::Event>>,
     news: broadcast::Sender<Arc<v1::Event>>,
 }
 
@@ -271,6 +272,24 @@ impl Cursor {
     }
 }
 
+/// Adds the events that are not among the remembered ones, and keeps the latest.
+fn merge(remembered: &mut VecDeque<Arc<v1::Event>>, mut events: Vec<Arc<v1::Event>>) {
+    fn time(event: &v1::Event) -> Option<(i64, i32)> {
+        event.at.map(|at| (at.seconds, at.nanos))
+    }
+    let known: HashSet<_> =
+        remembered.iter().map(|event| (event.revision, time(event), &event.r#type, &event.object_id)).collect();
+    events.retain(|event| !known.contains(&(event.revision, time(event), &event.r#type, &event.object_id)));
+    remembered.extend(events);
+    // Only what is observed of nodes goes on within a revision. The times of containers are from their nodes' clocks.
+    remembered.make_contiguous().sort_by_key(|event| {
+        let is_observed = event.actor.is_none() && event.r#type.starts_with("node.");
+        (event.revision, time(event).filter(|_| is_observed))
+    });
+    let excess = remembered.len().saturating_sub(REMEMBERED);
+    remembered.drain(..excess);
+}
+
 impl Feed {
     pub(crate) fn new(
         store: Store,
@@ -280,7 +299,7 @@ impl Feed {
         explanations: Explanations,
     ) -> Self {
         let (news, _) = broadcast::channel(QUEUE);
-        let inner = FeedState { remembered: VecDeque::new(), news };
+        let inner = FeedState { remembered: VecDeque::new(), unsaved: VecDeque::new(), news };
         let (inner, begun) = (Arc::new(Mutex::new(inner)), watch::Sender::new(false));
         Self { store, liveness, metrics, leads, explanations, inner, begun }
     }
@@ -303,14 +322,27 @@ impl Feed {
         self.leads.clone()
     }
 
+    /// Returns the events that were recorded since the last call.
+    pub(crate) fn take_unsaved(&self) -> Vec<Arc<v1::Event>> {
+        std::mem::take(&mut self.inner().unsaved).into()
+    }
+
+    /// Adds past events. Clients that already follow do not receive them.
+    pub(crate) fn load(&self, events: Vec<Arc<v1::Event>>) {
+        merge(&mut self.inner().remembered, events);
+    }
+
     fn add(&self, events: Vec<v1::Event>) {
         let mut inner = self.inner();
         for event in events {
             self.metrics.events.add(1, &[KeyValue::new("type", event.r#type.clone())]);
             let event = Arc::new(event);
-            inner.remembered.push_back(Arc::clone(&event));
-            if inner.remembered.len() > REMEMBERED {
-                inner.remembered.pop_front();
+            let FeedState { remembered, unsaved, .. } = &mut *inner;
+            for queue in [remembered, unsaved] {
+                queue.push_back(Arc::clone(&event));
+                if queue.len() > REMEMBERED {
+                    queue.pop_front();
+                }
             }
             // This fails if there are no clients.
             let _ = inner.news.send(event);
@@ -327,9 +359,7 @@ impl Feed {
             }
             let mut view = state.borrow_and_update().clone();
             let mut position = Cursor::of(&view, &self.liveness);
-            // The events about containers and nodes that earlier leaders observed are lost. Changes to objects are in
-            // the state.
-            self.inner().remembered = view.events().map(|event| Arc::new(told(event))).collect();
+            self.load(view.events().map(|event| Arc::new(told(event))).collect());
             self.begun.send_replace(true);
             loop {
                 tokio::select! {
@@ -360,5 +390,24 @@ impl Feed {
                 self.add(position.observe(&view, &self.liveness, self.store.now()));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_that_are_merged_twice_are_listed_once_and_in_order() {
+        let all = [(1, 5, "service.created"), (1, 4, "container.created"), (1, 6, "node.down"), (1, 7, "node.ready")];
+        let all = all.map(|(revision, at, kind)| {
+            let at = Some(Timestamp(at).to_proto());
+            Arc::new(v1::Event { revision, at, r#type: kind.to_owned(), ..Default::default() })
+        });
+        let mut remembered = VecDeque::new();
+        for events in [&all[3..], &all[..3], &all[..]] {
+            merge(&mut remembered, events.to_vec());
+        }
+        assert_eq!(remembered, all);
     }
 }

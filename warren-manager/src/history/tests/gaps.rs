@@ -3,8 +3,23 @@
 use warren_proto::v1::HistoryGapCause::{self, LeaderChanged, MemoryBound, NodeSilent};
 
 use super::*;
+use crate::history::Segment;
 
 impl Scene {
+    fn save(&mut self) -> Vec<u8> {
+        let (recording, present) = self.lead();
+        recording.take_segment(present, false).unwrap().encode("own", usize::MAX).unwrap()
+    }
+
+    fn restart(&mut self) {
+        self.recording = Recording::new(MAX_MEMORY_SIZE);
+    }
+
+    fn load(&mut self, bytes: &[u8]) {
+        let (recording, present) = self.lead();
+        recording.load_segment(present, Segment::decode("own", bytes).unwrap());
+    }
+
     /// Lets nodes report every ten seconds. `a` has counted ten requests per second, whether it reported or not.
     fn run(&mut self, seconds: u64, nodes: &[&str]) {
         for _ in 0..seconds / 10 {
@@ -50,6 +65,79 @@ fn a_leader_that_is_elected_again_keeps_its_past() {
     let web = scene.charts("web", HOUR);
     assert_eq!(outline(&web.request_rate), "? 10 ? 10 ?");
     assert_eq!(gaps(&web), [(LeaderChanged, "m", 150, 760)]);
+}
+
+#[test]
+fn segments_add_up_in_any_order_and_a_lost_one_is_a_gap() {
+    let mut scene = Scene::new();
+    let segments = [(); 3].map(|()| {
+        scene.run(240, &["a", "b"]);
+        scene.save()
+    });
+    scene.restart();
+    scene.run(60, &["a", "b"]);
+    scene.load(&segments[2]);
+    scene.load(&segments[0]);
+    let web = scene.charts("web", HOUR);
+    assert_eq!(outline(&web.request_rate), "? 10 ? 10 ? 10 ?");
+    assert_eq!(gaps(&web), [(LeaderChanged, "", 240, 480), (LeaderChanged, "m", 720, 730)]);
+
+    scene.load(&segments[1]);
+    assert_eq!(gaps(&scene.charts("web", HOUR)), [(LeaderChanged, "m", 720, 730)]);
+    assert_eq!(outline(&scene.charts("web", DAY).request_rate), "? 10");
+}
+
+#[test]
+fn saves_and_loads_within_a_step_count_everything_once() {
+    let mut scene = Scene::new();
+    let mut segments: Vec<Vec<u8>> = Vec::new();
+    for earlier in [0, 3, 6] {
+        scene.restart();
+        scene.report(&[refused(100)]);
+        scene.report(&[refused(101)]);
+        segments.iter().for_each(|bytes| scene.load(bytes));
+        segments.push(scene.save());
+        scene.report(&[refused(103)]);
+        segments.push(scene.save());
+        assert_eq!(scene.failures("refused"), earlier + 3);
+    }
+}
+
+#[test]
+fn a_leader_does_not_count_the_term_of_another() {
+    let mut scene = Scene::new();
+    scene.run(60, &["a", "b"]);
+    scene.after(30 * SECOND).term += 2;
+    scene.run(60, &["a", "b"]);
+    assert_eq!(outline(&scene.charts("web", HOUR).request_rate), "? 10 ? 10 ?");
+}
+
+#[test]
+fn a_silence_is_saved_and_follows_the_wall_clock() {
+    let mut scene = Scene::new();
+    scene.run(60, &["a", "b"]);
+    scene.run(180, &["b"]);
+    let segment = scene.save();
+    scene.restart();
+    scene.now -= HOUR;
+    scene.shift = HOUR as i64;
+    scene.load(&segment);
+    let web = scene.charts("web", HOUR);
+    assert_eq!((outline(&web.request_rate).as_str(), gaps(&web)), ("? 10 ?", vec![(NodeSilent, "a", 60, 240)]));
+}
+
+#[test]
+fn a_segment_that_is_too_large_keeps_the_coarse_steps() {
+    let mut scene = Scene::new();
+    for count in 0..300_u64 {
+        scene.after(10 * SECOND).send("a", false, &[starts(count.pow(3))]);
+    }
+    let whole = scene.save();
+    let coarse = Segment::decode("own", &whole).unwrap().encode("own", whole.len() - 1).unwrap();
+    scene.restart();
+    scene.load(&coarse);
+    assert_eq!(scene.charts("web", DAY).start_times.unwrap().summary.unwrap().count, 299_u64.pow(3));
+    assert_eq!(gaps(&scene.charts("web", HOUR)), [(MemoryBound, "", 10, 3000)]);
 }
 
 #[test]
