@@ -161,7 +161,7 @@ enum Command {
     /// List events: changes to the cluster and who made them, and state changes of containers and nodes.
     ///
     /// The cluster stores the latest 10,000 changes. Events of containers, and those of the health and conditions of
-    /// nodes, are kept only in the leader's memory and are lost when the leader changes.
+    /// nodes, are saved for a day; a crash of the leader loses at most the last five minutes of them.
     Events(events::Arguments),
     /// Manage images: those pushed to the cluster, and this node's.
     #[command(subcommand)]

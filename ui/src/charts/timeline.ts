@@ -32,10 +32,7 @@ function explain(gap: HistoryGap, start: number): Gap {
     case HistoryGapCause.CLUSTER_CREATED:
       return because("no data", `The cluster was created at ${clock(to)}.`);
     case HistoryGapCause.LEADER_CHANGED:
-      return because(
-        "no data",
-        `No data ${period}, when ${gap.hostname || "this manager"} became the leader: only the leader keeps the history.`,
-      );
+      return because("no data", `No data ${period}: ${gap.message}.`);
     default:
       return because("incomplete", `Incomplete ${period}: ${gap.message}.`);
   }

@@ -101,8 +101,7 @@ export function EventsPage(): VNode {
     <Page title="Events" actions={actions}>
       <EventTable key={kind} eventTypes={eventTypes} filter={filter} paused={paused} />
       <p class="muted small">
-        Up to {count(KEPT)} of the latest events. What happened to containers and nodes under an earlier leader may be
-        missing.
+        Up to {count(KEPT)} of the latest events. Those of containers and nodes are saved for a day.
       </p>
     </Page>
   );

@@ -226,7 +226,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     Ok(())
 }
 
-/// Fetches the events of containers, by container ID. The leader has them in memory; after a change of the leader,
+/// Fetches the events of containers, by container ID. Where the leader no longer has them,
 /// [`recorded`] stands in for them.
 async fn events(client: &ClientArguments) -> Result<BTreeMap<String, Vec<v1::Event>>, Error> {
     let request = v1::StreamEventsRequest { event_types: vec!["container.".to_owned()], ..Default::default() };
