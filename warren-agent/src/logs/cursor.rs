@@ -79,6 +79,7 @@ impl Cursor {
         let mut assembler = Assembler::default();
         // The number of lines up to `excerpt.end`, where none is incomplete.
         let mut whole = 0;
+        let mut bytes = 0;
         let mut entry = Vec::new();
         for (id, mut file) in files.into_iter().skip(own.unwrap_or(0)) {
             if id != self.file {
@@ -90,13 +91,14 @@ impl Cursor {
             while next_entry(&mut file, &mut entry)? {
                 self.offset += entry.len() as u64;
                 self.entry += 1;
-                excerpt.bytes += entry.len();
+                bytes += entry.len();
                 excerpt.lines.extend(parse(&entry).and_then(|(time, part)| assembler.push(time, part)));
-                if excerpt.bytes >= LONGEST {
+                if bytes >= LONGEST {
                     excerpt.lines.extend(assembler.rest());
                 }
                 if assembler.waiting_since().is_none() {
                     excerpt.end = self;
+                    excerpt.bytes = bytes;
                     whole = excerpt.lines.len();
                     if excerpt.bytes >= limit {
                         return Ok(excerpt);
@@ -110,7 +112,7 @@ impl Cursor {
             return Ok(excerpt);
         }
         excerpt.lines.extend(assembler.rest());
-        Ok(Excerpt { end: self, is_all: true, ..excerpt })
+        Ok(Excerpt { end: self, is_all: true, bytes, ..excerpt })
     }
 
     /// Returns the number of lines that follow, including those that rotation has taken.
@@ -208,6 +210,7 @@ mod tests {
         }
         let first = Cursor::default().read(directory.path(), 1000).expect("readable");
         assert_eq!(texts(&first), ["one"]);
+        assert_eq!(first.end.read(directory.path(), 1000).expect("readable").bytes, 0, "it takes no room in a batch");
         write(&mut log, "stdout F ree");
         log.write(b"2020-01-01T00:00:00Z stdout P four\n");
         assert_eq!(texts(&first.end.read(directory.path(), 1000).expect("readable")), ["two", "three", "four"]);
