@@ -38,7 +38,7 @@ impl Attribution {
             containers.iter().map(|(.., workload)| (workload.to_string(), &workload.description)),
         );
         for (name, description) in newest {
-            self.descriptions.insert(name, Arc::clone(description));
+            self.descriptions.replace(name, Arc::clone(description));
         }
         self.aliases.update(&listed);
         listed

@@ -74,11 +74,20 @@ impl Default for Description {
 }
 
 impl Descriptions {
-    /// Adds or replaces one. It keeps the attributes that it lacks, like the name of an image whose tag has moved on.
-    pub fn insert(&self, workload: String, mut description: Arc<Description>) {
+    /// Adds or replaces one. It keeps the attributes that it lacks.
+    pub fn insert(&self, workload: String, description: Arc<Description>) {
+        self.insert_keeping(workload, description, |_| true);
+    }
+
+    /// Like [`Self::insert`], for one that is complete. It may only lack the name of an image whose tag has moved on.
+    pub fn replace(&self, workload: String, description: Arc<Description>) {
+        self.insert_keeping(workload, description, |attribute| attribute == "container.image.name");
+    }
+
+    fn insert_keeping(&self, workload: String, mut description: Arc<Description>, is_kept: fn(&str) -> bool) {
         let mut all = self.lock();
         for (name, value) in all.get(&workload).into_iter().flat_map(|known| &known.attributes) {
-            if !description.attributes.contains_key(name) {
+            if is_kept(name) && !description.attributes.contains_key(name) {
                 Arc::make_mut(&mut description).attributes.insert(name.clone(), value.clone());
             }
         }
@@ -116,5 +125,19 @@ pub fn split_image(reference: &str) -> (&str, Option<&str>) {
         // Otherwise it is the registry's port.
         Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
         _ => (tagged, None),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_annotation_that_was_removed_is_forgotten() {
+        let attributes = ["container.image.name", "service.name"].map(|name| (name.to_owned(), "x".to_owned())).into();
+        let all = Descriptions::default();
+        all.insert("web".to_owned(), Arc::new(Description { labels: None, attributes }));
+        all.replace("web".to_owned(), Arc::default());
+        assert_eq!(Vec::from_iter(all.named("web").unwrap().attributes.keys()), ["container.image.name"]);
     }
 }
