@@ -47,7 +47,7 @@ static REQUEST_SOCKETS: HashMap<u64, Socket> = HashMap::with_max_entries(MAX_SOC
 /// What clients have asked of their peers, and what servers were asked.
 #[map]
 static REQUESTS: HashMap<Edge, Requests> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
-/// What the servers of a cluster were asked, by cgroup. The agent removes them.
+/// What containers were asked, by cgroup. The agent removes them.
 #[map]
 static REQUESTS_SERVED: HashMap<u64, Requests> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
 /// The value from which new ones are inserted: it is too large for the stack.
@@ -126,7 +126,8 @@ fn established(ctx: &SockOpsContext) -> Option<()> {
         return None;
     } else {
         let cgroup = socket.cgroup();
-        (Edge { group: group_of(cgroup), kind: SERVED, peer: 0 }, if is_cluster { cgroup } else { 0 })
+        let group = group_of(cgroup);
+        (Edge { group, kind: SERVED, peer: 0 }, if is_cluster || group != group::HOST { cgroup } else { 0 })
     };
     // SAFETY: the program's own context. The verifier accepts only single words, hence volatile.
     let (sent_to, received_to) =
