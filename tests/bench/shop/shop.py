@@ -73,8 +73,8 @@ def prices_channel() -> grpc.Channel:
     return grpc.insecure_channel("prices:8000", [("grpc.max_reconnect_backoff_ms", 2000)])
 
 
-def fetch(host: str) -> None:
-    with urllib.request.urlopen(f"http://{host}:8000/", timeout=TIMEOUT) as response:
+def fetch(host: str, timeout: float = TIMEOUT) -> None:
+    with urllib.request.urlopen(f"http://{host}:8000/", timeout=timeout) as response:
         response.read()
 
 

@@ -14,7 +14,8 @@ open_shop() {
     create db $second --user demo --secret password
     create catalog $first
     create cache $second
-    create jobs $first
+    warren volume create jobs
+    create jobs $first --mount jobs:/data
     create rates $first
     create ledger --stack billing $second
     create pay --stack billing $first $http --allow-from shop

@@ -91,7 +91,7 @@ pub(super) const BUSY: &[Fault] = &[
     },
     Fault {
         name: "db-locked",
-        plant: "postgres 'BEGIN; LOCK orders; SELECT pg_sleep(600)' >/dev/null 2>&1 &",
+        plant: "exec >/dev/null 2>&1; postgres 'BEGIN; LOCK orders; SELECT pg_sleep(600)' &",
         mend: "disconnect",
         path: "api db",
         cause: &["idle"],
@@ -160,6 +160,13 @@ pub(super) const BUSY: &[Fault] = &[
         cause: &["prices takes"],
     },
     Fault {
+        name: "impatient-client",
+        plant: r#"hook 'time.sleep(0.7)' stock-1 stock-2; hook 'fetch("stock", 0.4)' api-1 api-2 api-3"#,
+        mend: "hook '' stock-1 stock-2 api-1 api-2 api-3",
+        path: "api stock",
+        cause: &["gives up"],
+    },
+    Fault {
         name: "wrong-host",
         plant: "warren service update api --env STOCK=nx-stock.example --wait",
         mend: "warren service rollback api --wait",
@@ -203,7 +210,7 @@ pub(super) const BUSY: &[Fault] = &[
     },
     Fault {
         name: "slow-dns",
-        plant: r#"hook 'with suppress(OSError): socket.gethostbyname(f"tardy{time.time_ns()}.example.")' stock-1 stock-2"#,
+        plant: r#"hook 'with suppress(OSError): random.random() < 0.12 and socket.gethostbyname(f"tardy{time.time_ns()}.example.")' stock-1 stock-2"#,
         mend: "hook '' stock-1 stock-2",
         path: "api stock",
         cause: &["DNS"],
