@@ -218,7 +218,7 @@ fn sensitive_paths(message: &MessageDescriptor) -> Vec<Vec<String>> {
     let of_field = |field: FieldDescriptor| {
         let within = match item_kind(&field) {
             _ if is_sensitive(&field) => vec![Vec::new()],
-            Kind::Message(inner) => sensitive_paths(&inner),
+            Kind::Message(inner) if inner != *message => sensitive_paths(&inner),
             _ => Vec::new(),
         };
         within.into_iter().map(move |path| [vec![field.name().to_owned()], path].concat())

@@ -1,12 +1,14 @@
 //! Keeps the last minutes of the node's measurements, for `warren why` and `warren-agent why`.
 
 use std::{
+    borrow::Cow,
+    collections::HashMap,
     sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use warren_findings::{INTERVAL, LENGTH, Reading, Summary, Window};
+use warren_findings::{Diagnosis, Evidence, INTERVAL, LENGTH, Reading, Summary, Window};
 use warren_proto::v1;
 use warren_telemetry::{Source, endpoint::Listener};
 
@@ -15,10 +17,15 @@ pub(crate) const PATH: &str = "/findings";
 /// Time from an incomplete reading to the next one.
 const RETRY: Duration = Duration::from_secs(1);
 
+/// The requests that each container has received, by the names of its workload and its own.
+pub(crate) type Replicas = HashMap<(String, String), v1::ServedTotals>;
+
 /// Records the series of sources in a [`Window`].
 pub(crate) struct Recorder {
     sources: Vec<Arc<dyn Source>>,
     is_complete: Box<dyn Fn() -> bool + Send + Sync>,
+    read_replicas: Box<dyn Fn() -> Replicas + Send + Sync>,
+    replicas: Mutex<Replicas>,
     window: Mutex<Window>,
 }
 
@@ -28,10 +35,17 @@ impl Recorder {
     pub(crate) async fn start(
         sources: Vec<Arc<dyn Source>>,
         is_complete: impl Fn() -> bool + Send + Sync + 'static,
+        read_replicas: impl Fn() -> Replicas + Send + Sync + 'static,
         tasks: &TaskTracker,
         shutdown: &CancellationToken,
     ) -> Arc<Self> {
-        let recorder = Arc::new(Self { sources, is_complete: Box::new(is_complete), window: Mutex::default() });
+        let recorder = Arc::new(Self {
+            sources,
+            is_complete: Box::new(is_complete),
+            read_replicas: Box::new(read_replicas),
+            replicas: Mutex::default(),
+            window: Mutex::default(),
+        });
         let mut pause = recorder.record().await;
         let recording = Arc::clone(&recorder);
         tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
@@ -54,7 +68,8 @@ impl Recorder {
             recorder.read(|window, reading| {
                 let mut summary = Summary::new(reading.workloads(), Duration::ZERO);
                 summary.add("this node", window.activity(reading, LENGTH, None));
-                let mut report = summary.report();
+                let mut report = summary.without_causes().report();
+                recorder.explain(&mut report, window, reading);
                 complete(&mut report);
                 report
             })
@@ -73,11 +88,46 @@ impl Recorder {
         let recorder = Arc::clone(self);
         let recorded = tokio::task::spawn_blocking(move || {
             recorder.read(|window, reading| {
+                recorder.record_replicas(window);
                 window.record(reading);
                 if reading.is_complete { INTERVAL } else { RETRY }
             })
         });
         recorded.await.unwrap_or(INTERVAL)
+    }
+
+    fn record_replicas(&self, window: &mut Window) {
+        let mut latest = self.replicas.lock().unwrap_or_else(PoisonError::into_inner);
+        for (key, before) in std::mem::replace(&mut *latest, (self.read_replicas)()) {
+            if let Some(after) = latest.get(&key) {
+                window.add_replica(key.0, &key.1, before, *after);
+            }
+        }
+    }
+
+    /// Sets the cause of each workload that is in trouble.
+    fn explain(&self, report: &mut v1::GetFindingsResponse, window: &mut Window, reading: &Reading) {
+        self.record_replicas(window);
+        let (signals, now) = window.signals(reading);
+        let replicas = self.replicas.lock().unwrap_or_else(PoisonError::into_inner);
+        let evidence = Evidence {
+            signals: Cow::Owned(signals),
+            now,
+            clock_offset: SystemTime::UNIX_EPOCH
+                .elapsed()
+                .unwrap_or_default()
+                .saturating_sub(window.uptime(Instant::now()))
+                .as_secs() as i64,
+            findings: report
+                .services
+                .iter()
+                .map(|workload| (workload.name.clone(), workload.findings.clone()))
+                .collect(),
+            running: replicas.keys().map(|(workload, _)| workload.clone()).collect(),
+            ..Evidence::default()
+        };
+        let diagnosis = Diagnosis::new(&evidence, None);
+        report.services.iter_mut().for_each(|workload| workload.cause = diagnosis.cause(&workload.name));
     }
 
     /// Reads the sources with the window locked: readings out of order would look like resets.

@@ -165,6 +165,7 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     let sources = vec![probes::Saturation::start(&maps, &groups, &tracker, &shutdown), Arc::new(source)];
     let descriptions = attribution.descriptions.clone();
     let aliases = attribution.aliases.clone();
+    let replicas = aliases.clone().replicas(Arc::clone(&maps));
     tracker.spawn(vital(attribution.run(to_name, cluster.clone(), shutdown.clone())));
     let reader = tracker.spawn(vital(report(events, (maps, groups), started, shutdown.clone()))).abort_handle();
 
@@ -174,7 +175,7 @@ pub async fn run(options: Options, shutdown: CancellationToken) -> anyhow::Resul
     });
     let node = options.hostname.clone();
     let listener =
-        Recorder::start(sources.clone(), || true, &tracker, &shutdown).await.serve(listener, move |report| {
+        Recorder::start(sources.clone(), || true, replicas, &tracker, &shutdown).await.serve(listener, move |report| {
             let mut containers = aliases.containers();
             for workload in &mut report.services {
                 workload.containers = containers.remove(&workload.name).unwrap_or_default();

@@ -318,7 +318,8 @@ impl Session<'_> {
         let _heartbeats =
             AbortOnDropHandle::new(tokio::spawn(heartbeats(sender.clone(), periods, Arc::clone(&message_sent))));
         let _usage = welcome.usage_interval.map(|interval| {
-            let reports = usage::report(sender.clone(), self.board.clone(), positive(Some(interval), period));
+            let maps = self.options.sampler.probes.as_ref().map(|(maps, _)| Arc::clone(maps));
+            let reports = usage::report(sender.clone(), self.board.clone(), maps, positive(Some(interval), period));
             AbortOnDropHandle::new(tokio::spawn(reports))
         });
         let mut sent_telemetry = SentTelemetry::default();

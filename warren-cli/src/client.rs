@@ -13,11 +13,11 @@ use warren_proto::v1::{
     self, backups_client::BackupsClient, blobs_client::BlobsClient, certificates_client::CertificatesClient,
     cluster_client::ClusterClient, containers_client::ContainersClient, deployments_client::DeploymentsClient,
     events_client::EventsClient, exec_client::ExecClient, images_client::ImagesClient,
-    ingresses_client::IngressesClient, jobs_client::JobsClient, lock_client::LockClient, logs_client::LogsClient,
-    nodes_client::NodesClient, notifiers_client::NotifiersClient, operators_client::OperatorsClient,
-    problems_client::ProblemsClient, secrets_client::SecretsClient, services_client::ServicesClient,
-    stacks_client::StacksClient, stats_client::StatsClient, volume_transfers_client::VolumeTransfersClient,
-    volumes_client::VolumesClient,
+    incidents_client::IncidentsClient, ingresses_client::IngressesClient, jobs_client::JobsClient,
+    lock_client::LockClient, logs_client::LogsClient, nodes_client::NodesClient, notifiers_client::NotifiersClient,
+    operators_client::OperatorsClient, problems_client::ProblemsClient, secrets_client::SecretsClient,
+    services_client::ServicesClient, stacks_client::StacksClient, stats_client::StatsClient,
+    volume_transfers_client::VolumeTransfersClient, volumes_client::VolumesClient,
 };
 use warren_spec::Stack;
 
@@ -292,6 +292,10 @@ impl ClientArguments {
 
     pub(crate) async fn notifiers(&self) -> Result<NotifiersClient<Connection>, Error> {
         Ok(NotifiersClient::new(self.connection().await?))
+    }
+
+    pub(crate) async fn incidents(&self) -> Result<IncidentsClient<Connection>, Error> {
+        Ok(IncidentsClient::new(self.connection().await?).max_decoding_message_size(MAX_MESSAGE))
     }
 
     pub(crate) async fn problems(&self) -> Result<ProblemsClient<Connection>, Error> {

@@ -13,6 +13,7 @@ pub(crate) mod delete;
 pub(crate) mod events;
 pub(crate) mod export;
 pub(crate) mod image;
+pub(crate) mod incident;
 pub(crate) mod ingress;
 pub(crate) mod job;
 pub(crate) mod login;

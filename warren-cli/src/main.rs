@@ -46,9 +46,9 @@ use crate::commands::{man, up};
 use crate::{
     client::ClientArguments,
     commands::{
-        apply, backup, certificate, cluster, completion, compose, container, delete, events, export, image, ingress,
-        job, login, logout, node, notifier, operator, problems, schema, secret, service, stack, top, ui, version,
-        volume, why,
+        apply, backup, certificate, cluster, completion, compose, container, delete, events, export, image, incident,
+        ingress, job, login, logout, node, notifier, operator, problems, schema, secret, service, stack, top, ui,
+        version, volume, why,
     },
     error::Error,
     options::complete,
@@ -127,6 +127,9 @@ enum Command {
     ///
     /// Covers the cluster and all stacks, or with --stack only that one.
     Problems(options::filter::ListArguments),
+    /// Show past and ongoing outages, each with its cause.
+    #[command(subcommand)]
+    Incident(incident::Command),
     /// Explain why containers are pending, not ready or failed, and how long each step took.
     ///
     /// The column TYPICAL is the median of the same step in the service's other containers.
@@ -330,6 +333,7 @@ async fn dispatch(command: Command, client: ClientArguments) -> Result<(), Error
         Command::Ui(arguments) => ui::run(arguments, &client).await,
         Command::Cluster(command) => cluster::run(command, &client).await,
         Command::Node(command) => node::run(command, &client).await,
+        Command::Incident(command) => incident::run(command, &client).await,
         Command::Notifier(command) => notifier::run(command, &client).await,
         Command::Operator(command) => operator::run(command, &client).await,
         Command::Login(arguments) => login::login(&arguments, &client.identity()?).await,

@@ -11,6 +11,7 @@ mod events;
 mod exec;
 mod history;
 mod images;
+mod incidents;
 mod ingresses;
 mod jobs;
 mod layer;
@@ -39,11 +40,11 @@ use warren_proto::v1::{
     certificates_server::CertificatesServer, cluster_server::ClusterServer, containers_server::ContainersServer,
     deployments_server::DeploymentsServer, dispatcher_server::DispatcherServer, events_server::EventsServer,
     exec_server::ExecServer, history_server::HistoryServer, images_server::ImagesServer,
-    ingresses_server::IngressesServer, jobs_server::JobsServer, lock_server::LockServer, logs_server::LogsServer,
-    nodes_server::NodesServer, notifiers_server::NotifiersServer, operators_server::OperatorsServer,
-    problems_server::ProblemsServer, raft_server::RaftServer, secrets_server::SecretsServer,
-    services_server::ServicesServer, stacks_server::StacksServer, stats_server::StatsServer,
-    volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
+    incidents_server::IncidentsServer, ingresses_server::IngressesServer, jobs_server::JobsServer,
+    lock_server::LockServer, logs_server::LogsServer, nodes_server::NodesServer, notifiers_server::NotifiersServer,
+    operators_server::OperatorsServer, problems_server::ProblemsServer, raft_server::RaftServer,
+    secrets_server::SecretsServer, services_server::ServicesServer, stacks_server::StacksServer,
+    stats_server::StatsServer, volume_transfers_server::VolumeTransfersServer, volumes_server::VolumesServer,
 };
 
 pub use layer::MetricsLayer;
@@ -204,6 +205,7 @@ pub(crate) fn router(
         .add_service(ClusterServer::new(cluster::ClusterApi(context.clone())).max_decoding_message_size(MAX_NEWCOMER))
         .add_service(OperatorsServer::new(operators::Operators(context.clone())))
         .add_service(ProblemsServer::new(problems::ProblemsApi(context.clone())))
+        .add_service(IncidentsServer::new(incidents::IncidentsApi(context.clone())))
         .add_service(NotifiersServer::new(notifiers::NotifiersApi(context.clone())))
         .add_service(LockServer::new(lock::Open))
         .add_service(EventsServer::new(events::Events(context.clone(), feed)))

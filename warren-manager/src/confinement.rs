@@ -158,6 +158,7 @@ impl<'a> Review<'a> {
             | Change::Inventory(_)
             | Change::Backup(_)
             | Change::Notifier(_)
+            | Change::Incident(_)
             | Change::CreateContainer(_)
             | Change::Create(_)
             | Change::CreateEarlier { .. }

@@ -219,6 +219,7 @@ impl Core {
         let backups = Backups::new(backup_context, transfers.clone(), leads.clone(), meters);
 
         let findings = FindingsCollector {
+            history: history.clone(),
             relay: relay.clone(),
             liveness: liveness.clone(),
             environment: Arc::clone(&environment),

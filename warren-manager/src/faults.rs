@@ -34,6 +34,8 @@ pub(crate) struct ServingFaults {
     pub(crate) messages: Vec<String>,
     /// Whether one of them turns clients away now, and shows in no count of a service's requests.
     pub(crate) is_outage: bool,
+    /// The service of each message that says that it has no ready container.
+    pub(crate) unready: Vec<String>,
 }
 
 impl ServingFaults {
@@ -330,6 +332,7 @@ pub(crate) fn of(
             faults.add(format!("service {name} does not declare port {port}"));
         } else if matches!(convert::status(service, state, health), v1::ServiceStatus { ready: 0, unknown: 0, .. }) {
             faults.add(format!("service {name} has no ready container"));
+            faults.unready.push(name.to_owned());
         }
     }
     if !spec.basic_auth_secret.is_empty() {

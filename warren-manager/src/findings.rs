@@ -1,23 +1,32 @@
-//! Asks the nodes what they have counted lately, and turns it into findings. Managers keep none of it.
+//! Asks the nodes what they have counted lately, and turns it into findings and their causes.
+
+mod causes;
+mod changes;
+mod log_lines;
 
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
-use warren_findings::{LENGTH, Summary};
+use warren_findings::{LENGTH, Summary, cause};
 use warren_proto::v1;
 use warren_spec::{AllowedClient, Stack};
 
+pub(crate) use self::{
+    causes::{Examiner, Explained, Explanations},
+    log_lines::LogLines,
+};
 use crate::{
     agents::Relay,
     clock::Environment,
     control::liveness::Liveness,
     error::Error,
+    history::History,
     ids::NodeId,
     lookup,
     messages::{convert, validate::Invalid},
-    state::{Service, State},
+    state::{Service, State, stack_named},
 };
 
 const MIN_WINDOW: Duration = Duration::from_secs(1);
@@ -30,6 +39,7 @@ const MAX_ACTIVITY: usize = 16 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct FindingsCollector {
+    pub(crate) history: History,
     pub(crate) relay: Relay,
     pub(crate) liveness: Liveness,
     pub(crate) environment: Arc<dyn Environment>,
@@ -42,26 +52,45 @@ impl FindingsCollector {
         request: &v1::GetFindingsRequest,
     ) -> Result<v1::GetFindingsResponse, Error> {
         let mut report = self.gather(state, request).await?;
-        // Only a service that has peers is worth asking the nodes about all others.
-        if !request.service.is_empty()
-            && let [service] = report.services.as_mut_slice()
-            && has_peers(service)
-        {
-            let stack = service.stack.clone();
-            let request =
-                v1::GetFindingsRequest { service: String::new(), stack, all_stacks: false, ..request.clone() };
-            let mut members = self.gather(state, &request).await?.services.into_iter();
-            if let Some(cause) = members.find(|member| member.name == service.name).and_then(|member| member.cause) {
-                service.cause = Some(cause);
-            }
+        let names =
+            Vec::from_iter(report.services.iter().map(|service| stack_named(&service.stack).qualify(&service.name)));
+        let mut examiner =
+            Examiner { state, history: &self.history, liveness: &self.liveness, findings: &report.services };
+        let mut explanations = examiner.explain(names.clone());
+
+        // Only trouble is worth asking the nodes about all other services.
+        let everything;
+        let has_everything = request.service.is_empty() && request.all_stacks;
+        if !has_everything && (request.with_evidence || !explanations.is_empty()) {
+            let request = v1::GetFindingsRequest { service: String::new(), all_stacks: true, ..request.clone() };
+            everything = self.gather(state, &request).await?;
+            examiner.findings = &everything.services;
+            explanations = examiner.explain(names.clone());
         }
-        for service in report.services.iter_mut().filter(|_| !request.all_kinds) {
-            service.findings.retain(|finding| finding.kind() <= v1::FindingKind::ClientNotAllowed);
+        if request.with_log_lines {
+            self.log_lines(state, explanations.clone()).await.add_to(&mut explanations);
+        }
+
+        let visible = lookup::Scope::visible();
+        if request.with_evidence {
+            report.evidence = examiner.export(|stack| visible.includes(stack));
+        }
+        for (service, name) in report.services.iter_mut().zip(names) {
+            let cause = explanations.remove(&name).filter(|_| request.node.is_empty()).map(|explained| explained.cause);
+            let cause = cause.or(service.cause.take());
+            service.cause = cause
+                .and_then(|cause| cause::confine(cause, &stack_named(&service.stack), |stack| visible.includes(stack)));
+            service.findings.retain(|finding| request.all_kinds || finding.kind() <= v1::FindingKind::ClientNotAllowed);
         }
         Ok(report)
     }
 
-    async fn gather(&self, state: &State, request: &v1::GetFindingsRequest) -> Result<v1::GetFindingsResponse, Error> {
+    /// Returns findings. They have causes only if they are of one node.
+    pub(crate) async fn gather(
+        &self,
+        state: &State,
+        request: &v1::GetFindingsRequest,
+    ) -> Result<v1::GetFindingsResponse, Error> {
         let window = request.window.as_ref().map_or(LENGTH, convert::duration);
         if !(MIN_WINDOW..=LENGTH).contains(&window) {
             return Err(Invalid::new("window", "must be between 1 s and 5 min").into());
@@ -97,11 +126,13 @@ impl FindingsCollector {
                 Err(_) => summary.add_missing(hostname, "the node does not answer"),
             }
         }
+        // The leader's signals are sums over all nodes.
+        let summary = if wanted.is_none() { summary.without_causes() } else { summary };
         Ok(summary.report_by_stack(|client, target| is_isolated(state, client, target)))
     }
 
     async fn activity(&self, node: &NodeId, query: v1::ActivityQuery) -> Result<v1::Activity, Status> {
-        let Self { relay, liveness, environment } = self;
+        let Self { relay, liveness, environment, .. } = self;
         relay.reach(node, liveness).await?;
         let id = format!("{:032x}", environment.random());
         let mut parts =
@@ -118,12 +149,6 @@ impl FindingsCollector {
         }
         Ok(whole)
     }
-}
-
-/// A name that does not resolve may be that of a peer, too.
-fn has_peers(service: &v1::ServiceFindings) -> bool {
-    service.peers.iter().any(|peer| peer != "localhost")
-        || service.dns_queries.is_some_and(|queries| queries.failures > 0)
 }
 
 /// Whether nodes refuse the connections of one service to another. Both names are qualified.

@@ -27,6 +27,7 @@ use std::{
 };
 
 use tokio::time::Instant;
+use warren_findings::{Seconds, Signals};
 use warren_proto::v1;
 
 pub(crate) use self::{
@@ -100,6 +101,11 @@ impl History {
     /// Returns the services whose outage no request has shown to be over, with the time since the last failure.
     pub(crate) fn unresolved_outages(&self) -> BTreeMap<ServiceId, Duration> {
         self.with(|recording, present| recording.recent.unresolved(present.now))
+    }
+
+    /// Reads the signals, with the time on their clock and the seconds from that to Unix time.
+    pub(crate) fn signals<T>(&self, read: impl FnOnce(&Signals, Seconds, i64) -> T) -> T {
+        self.with(|recording, present| read(&recording.signals, recording::seconds(present.now), present.shift / 1000))
     }
 
     /// Reads one of the [`WINDOWS`].

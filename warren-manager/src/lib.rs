@@ -13,6 +13,7 @@
 //! | [`api`] | the handlers of the gRPC API, one file per resource |
 //! | [`acme`] | the leader's client of the ACME server |
 //! | `problems` | the list of problems, and its monitor |
+//! | `incidents` | the records of outages |
 //! | `stacks` | plans and applies the objects of a stack |
 //! | `backups` | scheduled backups, and restores |
 //! | `transfers` | exports, imports and moves of volumes; the turns of all operations on them |
@@ -56,6 +57,7 @@ mod error;
 mod faults;
 mod findings;
 mod history;
+mod incidents;
 mod lookup;
 mod messages;
 mod metrics;

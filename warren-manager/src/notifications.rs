@@ -20,7 +20,7 @@ use warren_watchdog::vital;
 
 use self::receiver::Undelivered;
 pub(crate) use self::{
-    planner::stack_of,
+    planner::{confine, stack_of},
     receiver::{parse_url, trust},
 };
 use crate::{

@@ -5,6 +5,7 @@
 
 mod backups;
 mod blobs;
+mod explained;
 mod managers;
 mod measured;
 mod memory;
@@ -89,14 +90,21 @@ fn sections(sources: &ProblemSources, state: &State, scope: &Scope) -> Vec<Secti
     let failing = sources.history.failing_requests();
     let mut unresolved = sources.history.unresolved_outages();
     unresolved.retain(|service, _| !failing.contains_key(service));
-    services.problems.extend(measured::failing_requests(state, scope, &failing));
+    let explanations = memory.explanations();
+    services.problems.extend(measured::failing_requests(state, scope, &failing, &explanations));
     services.problems.extend(measured::unresolved_outages(state, scope, &unresolved, now));
     measured::add_findings(&mut services.problems, state, scope, &memory.findings());
+    explained::explain(&mut services.problems, state, scope, &explanations, |service| {
+        sources.history.signals(|signals, now, _| signals.is_silent(service, now))
+    });
 
     // Nodes run the ingresses, and report their problems.
     let unheard = state.nodes().filter(|node| health(&node.id) == Health::Unknown).count();
-    let ingresses =
-        objects::ingresses(state, scope, unheard, |ingress| faults::of(ingress, state, liveness, &sources.vault, now));
+    let ingresses = objects::ingresses(state, scope, unheard, |ingress| {
+        let mut faults = faults::of(ingress, state, liveness, &sources.vault, now);
+        faults.unready.retain(|name| services::is_starting(&ingress.stack, name, &services.problems));
+        faults
+    });
     let certificates = objects::certificates(state, scope, |certificate| {
         faults::of_certificate(certificate, state, &sources.vault, now)
     });

@@ -147,11 +147,14 @@ fn measure_healthy() -> Report {
             thread::sleep(end.saturating_duration_since(Instant::now()));
         }
     }
-    eprintln!("{}", shop.run("warren incident ls --all-stacks").stdout);
+    eprintln!("{}", shop.run("env -u WARREN_STACK warren incident ls").stdout);
 
     let visits = shop.visitors.since(began);
     let failed = visits.iter().filter(|visit| visit.has_failed).count();
-    let incidents = shop.json("incident ls --all-stacks").as_array().expect("a list").len();
+    let incidents = ["shop", "billing"]
+        .map(|stack| shop.json(&format!("incident ls --stack {stack}")).as_array().expect("a list").len())
+        .iter()
+        .sum();
     let mut table = Table::new("healthy", "", &["requests", "failed", "incidents"]);
     table.row("30 minutes", [visits.len(), failed, incidents].map(|count| count.to_string()));
     Report::new([table])

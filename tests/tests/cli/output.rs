@@ -11,6 +11,8 @@ const SESSION: &str = r#"
 warren version
 warren cluster info
 warren cluster health
+warren incident ls
+warren incident inspect nothing
 warren problems
 warren problems --filter colour=red
 warren cluster init --data-dir $DIRECTORY/new

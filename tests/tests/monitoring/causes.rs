@@ -106,7 +106,7 @@ fn a_hung_site_is_named_first() {
     let process = Pid::from_raw(Inside::only(&world, "api").pid as i32).expect("a process");
     kill_process(process, Signal::STOP).expect("it runs");
     let _visitors = Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], 80))), false, 4, Duration::ZERO);
-    until_told(&world, "why api", r"api: 100 % of \d+ requests got no answer before their clients gave up\n");
+    until_told(&world, "why api", r"api leaves 100 % of its requests unanswered since ");
     kill_process(process, Signal::CONT).expect("it runs");
 }
 
@@ -116,7 +116,7 @@ fn why_follows_the_example_application_from_its_front_to_its_database() {
     shop.sql("ALTER TABLE hits RENAME TO gone");
     let _visitor = shop.visit("hit", 1);
     for command in ["why front", "why"] {
-        let expected = r"api fails because \d+ % of \d+ requests to db failed(?s:.*)log of db.*\n.*does not exist(?s:.*)\ndb in the last";
+        let expected = r"front fails 100 % .* of api's requests to db fail(?s:.*)log of db.*\n.*does not exist";
         until_told(&shop.world, command, expected);
     }
 }

@@ -105,8 +105,11 @@ fn failed_requests_are_reported_across_restarts() {
         (0..count).for_each(|_| assert_eq!(world.get(80, path).expect("an answer").0, status));
     };
     let until_failing = |world: &World, percent: u32| {
-        let expected = format!("{percent} % of requests answered 500, p99 ");
-        until_told(|| why(world, "web"), |told| matches!(failures(told)[..], [only] if only.starts_with(&expected)))
+        let expected = format!("\"{percent} % of requests answered 500, p99 ");
+        until_told(
+            || world.warren_line("why web --findings --format json").succeeded(),
+            |told| told.contains(&expected),
+        )
     };
     request(&world, 44, "/", 200);
     assert_eq!(failures(&why(&world, "web")), [""; 0]);
@@ -120,8 +123,9 @@ fn failed_requests_are_reported_across_restarts() {
     let is_expected = |it: &Value| it["kind"] == "FINDING_KIND_REQUEST_FAILURES" && it["share"] == 0.12;
     assert!(stories[0]["findings"].as_array().expect("a list").iter().any(is_expected), "{stories}");
     let address = format!("127.0.0.1:{}", world.agent_port);
-    let local = World::run(World::binary("warren-agent").args(["why", "--metrics-addr", &address])).succeeded();
-    assert!(local.contains("   12 % of requests answered 500"), "{local}");
+    let local = World::run(World::binary("warren-agent").args(["why", "--format=json", "--metrics-addr", &address]))
+        .succeeded();
+    assert!(local.contains("\"12 % of requests answered 500"), "{local}");
 
     // A new leader has the whole window.
     world.manager.take().expect("a manager").kill();

@@ -10,6 +10,7 @@ mod few_series;
 mod findings;
 mod first_events;
 mod gateway;
+mod incidents;
 mod kept_history;
 pub(crate) mod mixin;
 mod notifiers;

@@ -38,7 +38,7 @@ fn failing_requests_come_first_and_each_problem_ends_with_its_cause() {
         let _ = visit();
         let worst = problems(&world).remove(0);
         let is_first = worst["message"] == "100 % of the requests to api through the ingress fail";
-        (is_first && worst["why"].to_string().contains("answered 500")).then_some(worst)
+        (is_first && worst["why"].to_string().contains("api fails 100 % of its requests since")).then_some(worst)
     });
     assert_eq!(worst["severity"], "SEVERITY_CRITICAL");
     assert!(world.warren_line("cluster health").succeeded().contains("% of the requests to api"));

@@ -9,6 +9,7 @@ use std::{
 };
 
 use aya::{Pod, maps::MapError};
+use warren_agent_ebpf::abi::requests::Ending;
 use warren_proto::v1;
 
 pub(super) use self::records::CgroupRecords;
@@ -61,6 +62,23 @@ impl Maps {
             }
         }
         samples
+    }
+
+    /// Returns the requests that the containers have received, by container id. Unlike samples, it lists no sockets.
+    pub fn served_totals(&self) -> HashMap<String, v1::ServedTotals> {
+        let mut all = HashMap::<_, v1::ServedTotals>::new();
+        let Ok(Some(maps)) = RequestMaps::if_up(self) else { return all };
+        for (id, cgroup) in self.in_group(|_| true) {
+            let totals = all.entry(id).or_default();
+            let Ok(requests) = maps.by_cgroup.get(&cgroup, 0) else { continue };
+            for counts in requests.counts {
+                totals.count += counts.iter().sum::<u64>();
+                totals.failures += counts[Ending::Failed as usize] + counts[Ending::Unanswered as usize];
+            }
+            totals.timed += requests.durations.count();
+            totals.micros += requests.durations.sum_ns / 1000;
+        }
+        all
     }
 
     /// Removes the counts of cgroups that are gone. `now` is `CLOCK_MONOTONIC` time.

@@ -102,6 +102,7 @@ impl Sources {
     ) -> Arc<Recorder> {
         let recorded = self.reported.iter().chain(&self.used).cloned().collect();
         let ingress = ingress.clone();
-        Recorder::start(recorded, move || ingress.has_reported(), tasks, shutdown).await
+        // The leader compares replicas, which are on several nodes.
+        Recorder::start(recorded, move || ingress.has_reported(), Default::default, tasks, shutdown).await
     }
 }

@@ -29,6 +29,9 @@ pub(crate) struct Arguments {
     /// Show only what the last minutes of measurements say about the service; in JSON and YAML, with its rates.
     #[arg(long)]
     findings: bool,
+    /// Print the measurements that causes are derived from, as JSON for a bug report.
+    #[arg(long, conflicts_with_all = ["findings", "format"])]
+    evidence: bool,
     #[command(flatten)]
     format: FormatArguments,
 }
@@ -64,6 +67,8 @@ struct Story<'a> {
     /// Where the trouble of its service comes from.
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<&'a v1::RootCause>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    last_incident: Option<&'a v1::IncidentSummary>,
     /// The latest one of its service.
     #[serde(skip_serializing_if = "Option::is_none")]
     deployment: Option<&'a v1::Deployment>,
@@ -87,9 +92,14 @@ struct Step {
 }
 
 pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Result<(), Error> {
+    let request = v1::GetFindingsRequest {
+        all_kinds: true,
+        with_log_lines: !arguments.evidence,
+        with_evidence: arguments.evidence,
+        ..Default::default()
+    };
     let Some(name) = &arguments.name else {
-        let request =
-            v1::GetFindingsRequest { stack: client.stack().to_proto(), all_kinds: true, ..Default::default() };
+        let request = v1::GetFindingsRequest { stack: client.stack().to_proto(), ..request };
         return report::show(client, request, arguments.format.format).await;
     };
     let is_unknown = |error: &Error| matches!(error, Error::Refused(status) if status.code() == Code::NotFound);
@@ -107,12 +117,8 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     // From here on, references are complete IDs, which need no stack.
     let client = &client.in_stack(Stack::DEFAULT);
     let of_service = service.as_ref().map(|found| &found.id).or(wanted.as_ref().map(|found| &found.service_id));
-    let request = v1::GetFindingsRequest {
-        service: of_service.cloned().unwrap_or_default(),
-        all_kinds: true,
-        ..Default::default()
-    };
-    if arguments.findings {
+    let request = v1::GetFindingsRequest { service: of_service.cloned().unwrap_or_default(), ..request };
+    if arguments.findings || arguments.evidence {
         return report::show(client, request, arguments.format.format).await;
     }
     let report = stats::findings(client, request);
@@ -162,6 +168,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
             last_output: Vec::new(),
             findings,
             cause: report.services.first().and_then(|service| service.cause.as_ref()),
+            last_incident: report.services.first().and_then(|service| service.last_incident.as_ref()),
             deployment: latest,
         });
     }
@@ -174,7 +181,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     if output::print_structured(arguments.format.format, &stories)? {
         return Ok(());
     }
-    report::print_causes(client, &report).await;
+    report::print_causes(&report);
     if let Some(owner) = owner.as_ref().filter(|_| containers.iter().any(|container| container.silent_node.is_some())) {
         for lost in volume::losses(client, owner).await.unwrap_or_default() {
             say!("{}\n", output::printable(&format!("{}: wait for the node, or {}", lost.message, lost.next_step)));
@@ -223,6 +230,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
         say!("");
         report::print_findings(&report);
     }
+    report::print_incident(&report);
     Ok(())
 }
 

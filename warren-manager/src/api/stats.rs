@@ -13,9 +13,9 @@ use crate::{
     agents::Relay,
     control::liveness::Health,
     ids::{ContainerId, NodeId, ServiceId, VolumeId},
-    lookup,
+    incidents, lookup,
     messages::{convert, validate::Invalid},
-    state::{Record as _, Service, State, Volume},
+    state::{Record as _, Service, State, Volume, stack_named},
 };
 
 #[derive(Clone, Debug)]
@@ -185,7 +185,11 @@ impl stats_server::Stats for Stats {
         request: Request<v1::GetFindingsRequest>,
     ) -> Result<Response<v1::GetFindingsResponse>, Status> {
         let state = self.0.store.read().await.map_err(super::status)?;
-        Ok(Response::new(self.0.findings.findings(&state, request.get_ref()).await?))
+        let mut report = self.0.findings.findings(&state, request.get_ref()).await?;
+        for service in report.services.iter_mut().filter(|_| !request.get_ref().service.is_empty()) {
+            service.last_incident = incidents::last_of(&state, &stack_named(&service.stack), &service.name);
+        }
+        Ok(Response::new(report))
     }
 
     async fn stream_stats(

@@ -310,6 +310,12 @@ impl Liveness {
         heartbeats.conditions.retain(|node, _| state.node(node).is_some());
     }
 
+    /// Returns the time since this leader last heard from a node, or else since it began to lead.
+    pub(crate) fn silence(&self, node: &NodeId) -> Duration {
+        let heartbeats = self.heartbeats();
+        heartbeats.heard.get(node).map_or(heartbeats.since, |heard| heard.last).elapsed()
+    }
+
     /// Returns a node's health.
     #[must_use]
     pub fn health(&self, node: &NodeId) -> Health {

@@ -11,7 +11,11 @@ use super::{
     excerpt::{Excerpt, includes},
     tally::{Count, Tally, Topic},
 };
+use crate::{clock::Timestamp, state::Service};
 
+/// The points of an incident's chart, and the milliseconds by which its beginning and its end may be off.
+const MAX_POINTS: usize = 60;
+const ONSET_ERROR: i64 = 4000;
 /// Heatmaps have `2^HEATMAP_SCALE` buckets for each power of two. Quantiles come from the finer ones.
 const HEATMAP_SCALE: i32 = 1;
 const MAX_FAILING_NAMES: usize = 20;
@@ -38,6 +42,8 @@ impl Excerpt<'_> {
         let settled = if is_node { 0 } else { recording.settled(now, |node| &node.telemetry) };
         let chart = |topic: Topic, reported| self.chart(entities, &topic, reported, settled, MIN_SECONDS);
         let requests = chart(Topic::Requests, &recording.with_telemetry);
+        let served = chart(Topic::Served, &recording.with_probes);
+        let is_service = matches!(entities, [Entity::Service(_)]);
         let queries = chart(Topic::Queries, &recording.with_probes);
         let connects = chart(Topic::Peer(Box::default()), &recording.with_probes);
 
@@ -59,6 +65,9 @@ impl Excerpt<'_> {
             memory_bytes: usage.rates(|tally| tally[Count::KibSeconds] as f64 * 1024.0),
             request_rate: requests.rates(Tally::attempts),
             request_failure_rate: requests.rates(Tally::failures),
+            served_rate: if is_service { served.rates(Tally::attempts) } else { Vec::new() },
+            served_failure_rate: if is_service { served.rates(Tally::failures) } else { Vec::new() },
+            served_times: is_service.then(|| durations(&served.all)),
             dns_query_rate: queries.rates(Tally::attempts),
             dns_failure_rate: queries.rates(Tally::failures),
             connect_rate: connects.rates(Tally::attempts),
@@ -73,6 +82,39 @@ impl Excerpt<'_> {
             failing_names: self.failing_names(entities),
             gaps: self.gaps(entities),
         }
+    }
+
+    /// Returns a chart of a service's requests, and how many have failed in a period.
+    pub(crate) fn outage(&self, service: &Service, period: &Range<Timestamp>) -> (v1::IncidentChart, u64) {
+        let entities = [Entity::Service(service.id.clone())];
+        let length = self.tier().step();
+        let settled = self.recording.settled(self.present.now, |node| &node.telemetry);
+        let [first, last] = [period.start.shifted(-ONSET_ERROR), period.end.shifted(ONSET_ERROR)]
+            .map(|time| (self.present.own_time(time) / length).saturating_sub(self.steps().start) as usize);
+        let during = |chart: &Chart| sum(chart.all.iter().take(last + 1).skip(first));
+
+        // The ingress has the users' view, unless it has missed what other clients have seen.
+        let [ingress, served] = [Topic::Requests, Topic::Served]
+            .map(|topic| self.chart(&entities, &topic, &self.recording.with_telemetry, settled, MIN_SECONDS));
+        let is_of_ingress =
+            !during(&ingress).is_empty() && 1.1 * during(&ingress).failures() >= during(&served).failures();
+        let chart = if is_of_ingress { ingress } else { served };
+
+        let joined = chart.all.len().div_ceil(MAX_POINTS);
+        let steps = chart.all.chunks(joined).zip(chart.settled.chunks(joined)).zip(chart.seconds.chunks(joined));
+        let points = steps.map(|((all, settled), seconds)| {
+            let seconds: f64 = seconds.iter().filter(|seconds| !seconds.is_nan()).sum();
+            let times = sum(all).durations.summary();
+            v1::IncidentPoint {
+                requests: (seconds > 0.0).then(|| (sum(settled).attempts() / seconds) as f32),
+                failures: (seconds > 0.0).then(|| (sum(settled).failures() / seconds) as f32),
+                p50: times.map(|times| times.p50 as f32),
+                p99: times.map(|times| times.p99 as f32),
+            }
+        });
+        let start = Some(self.present.wall_time(self.span().start).to_proto());
+        let step = Some(Duration::from_millis(length * joined as u64).into());
+        (v1::IncidentChart { start, step, points: points.collect() }, during(&chart).failures() as u64)
     }
 
     /// Whether the entities had containers on a node that reports no usage, as those with an earlier agent do.
@@ -148,6 +190,12 @@ impl Chart {
     fn rates(&self, amount: impl Fn(&Tally) -> f64) -> Vec<f32> {
         self.settled.iter().zip(&self.seconds).map(|(tally, seconds)| (amount(tally) / seconds) as f32).collect()
     }
+}
+
+fn sum<'a>(tallies: impl IntoIterator<Item = &'a Tally>) -> Tally {
+    let mut sum = Tally::default();
+    tallies.into_iter().for_each(|tally| sum.merge(tally));
+    sum
 }
 
 fn at_least(min: f64, seconds: f64) -> f64 {

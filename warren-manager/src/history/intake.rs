@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use warren_measurements::{Baselines, topic};
+use warren_findings::ServiceSignals;
+use warren_measurements::{Baselines, Increase, topic};
 use warren_proto::v1::ActivitySignal as Signal;
 use warren_spec::Stack;
 use warren_telemetry::{Labels, Series};
@@ -36,14 +37,27 @@ pub(super) struct Intake {
     pub(super) lacks_probes: bool,
 }
 
+/// What a series has grown by.
+pub(super) struct Growth {
+    pub(super) signal: Signal,
+    pub(super) subject: topic::Topic,
+    pub(super) increase: Increase,
+    archived: Option<(Topic, &'static [Count])>,
+}
+
+impl Growth {
+    /// Returns what the archive keeps of it.
+    pub(super) fn into_tally(self) -> Option<(Topic, Tally)> {
+        let (topic, counts) = self.archived?;
+        let mut tally = Tally::from(self.increase.durations);
+        counts.iter().for_each(|count| tally.add(*count as usize, self.increase.amount as u64));
+        Some((topic, tally))
+    }
+}
+
 impl Intake {
     /// Replaces the values, and calls `increased` for each series that has grown.
-    pub(super) fn advance(
-        &mut self,
-        readings: Readings,
-        now: Millis,
-        mut increased: impl FnMut(&Labels, Topic, &Tally),
-    ) {
+    pub(super) fn advance(&mut self, readings: Readings, now: Millis, mut increased: impl FnMut(Growth)) {
         if readings.epoch != self.epoch {
             self.baselines.reset_probes();
             self.epoch = readings.epoch;
@@ -58,11 +72,14 @@ impl Intake {
             if !was_complete {
                 self.knows_ingress_at = Some(now);
             }
-            let Some((topic, counts)) = meaning(series.metric, &series.labels) else { continue };
+            let Some(signal) = topic::signal(series.metric) else { continue };
+            let subject = topic::Topic::new(signal, &series.labels);
+            let archived = meaning(&subject, &series.labels);
+            if archived.is_none() && !ServiceSignals::follows(signal) {
+                continue;
+            }
             if let Some(increase) = self.baselines.increase(&series, was_complete, Duration::from_millis(now)) {
-                let mut tally = Tally::from(increase.durations);
-                counts.iter().for_each(|count| tally.add(*count as usize, increase.amount as u64));
-                increased(&series.labels, topic, &tally);
+                increased(Growth { signal, subject, increase, archived });
             }
             self.baselines.record(series);
         }
@@ -71,9 +88,11 @@ impl Intake {
     /// Returns the edges that have ever worked and still have series, which they do while a connection is open.
     pub(super) fn edges(&self) -> impl Iterator<Item = (&Labels, Topic)> {
         topic::EDGES.into_iter().flat_map(|metric| {
-            self.baselines.present(metric).filter_map(move |labels| match meaning(metric, labels)? {
-                (topic, [Count::Attempts]) => Some((labels, topic)),
-                _ => None,
+            self.baselines.present(metric).filter_map(move |labels| {
+                match meaning(&topic::Topic::new(topic::signal(metric)?, labels), labels)? {
+                    (topic, [Count::Attempts]) => Some((labels, topic)),
+                    _ => None,
+                }
             })
         })
     }
@@ -86,10 +105,13 @@ pub(super) fn service_of<'a>(state: &'a State, labels: &Labels) -> Option<&'a Ar
 }
 
 /// Returns the topic of a series that the history keeps and, for a counter, what it counts.
-fn meaning(metric: &str, labels: &Labels) -> Option<(Topic, &'static [Count])> {
+fn meaning(
+    topic::Topic { signal, subject, fault }: &topic::Topic,
+    labels: &Labels,
+) -> Option<(Topic, &'static [Count])> {
     use Count::{Attempts, Failed, ReceivedBytes, Refused, Retransmits, SentBytes, TimedOut, Unanswered, Unreachable};
-    let topic::Topic { signal, subject, fault } = topic::Topic::new(topic::signal(metric)?, labels);
-    let peer = || Topic::Peer(subject.as_str().into());
+    let subject = subject.as_str();
+    let peer = || Topic::Peer(subject.into());
     Some(match (signal, fault.as_str()) {
         (Signal::CreateDurations, _) => (Topic::Creates, &[]),
         (Signal::StartDurations, _) => (Topic::Starts, &[]),
@@ -105,6 +127,7 @@ fn meaning(metric: &str, labels: &Labels) -> Option<(Topic, &'static [Count])> {
         (Signal::RequestDurations, _) => (Topic::Requests, &[]),
         (Signal::Served, "" | topic::MAYBE_UNANSWERED) => (Topic::Served, &[Attempts]),
         (Signal::Served, _) => (Topic::Served, &[Attempts, Failed]),
+        (Signal::ServedDurations, _) => (Topic::Served, &[]),
         (Signal::Streams, "") => (Topic::Streams, &[Attempts]),
         (Signal::Streams, "unreachable") => (Topic::Streams, &[Attempts, Unreachable]),
         (Signal::Connects, "") => (peer(), &[Attempts]),

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use warren_findings::{Seconds, Signals};
 use warren_proto::v1;
+use warren_spec::Stack;
 
 use super::{
     archive::{Archive, Entity, Increases, Millis, Tier},
@@ -34,6 +36,7 @@ pub(super) struct Present<'a> {
 pub(super) struct Recording {
     pub(super) archive: Archive,
     pub(super) recent: RecentRequests,
+    pub(super) signals: Signals,
     pub(super) nodes: BTreeMap<NodeId, Reporter>,
     /// The times for which some node has reported telemetry, telemetry with kernel probes, and usage.
     pub(super) with_telemetry: Spans,
@@ -71,6 +74,7 @@ pub(super) struct Consumption {
     /// Unknown until there are two readings.
     pub(super) cpu_cores: Option<f64>,
     pub(super) memory_bytes: u64,
+    served: Option<v1::ServedTotals>,
 }
 
 // === impl Present ===
@@ -92,6 +96,7 @@ impl Recording {
         Self {
             archive: Archive::new(max_size),
             recent: RecentRequests::default(),
+            signals: Signals::default(),
             nodes: BTreeMap::new(),
             with_telemetry: Spans::default(),
             with_probes: Spans::default(),
@@ -120,9 +125,26 @@ impl Recording {
             self.leads_since = now;
             self.recent.inherit(state, now);
         }
+        if self.signals.is_due(seconds(now)) {
+            let spans = self
+                .nodes
+                .values()
+                .filter_map(|node| node.telemetry.span.as_ref().filter(|span| now - span.end < MAX_PAUSE));
+            let mut intervals = Vec::from_iter(spans.map(|span| seconds(span.end - span.start + 500)));
+            intervals.sort_unstable();
+            // Not the longest, which may be that of a node that was away.
+            let interval = intervals.get(intervals.len().saturating_sub(1) / 2).copied();
+            self.signals.learn(seconds(now), interval.unwrap_or(0).max(2));
+        }
         if now - self.swept_at >= Tier::Coarse.step() {
             self.swept_at = now;
             self.nodes.retain(|node, _| state.node(node).is_some());
+            // A service that was removed may be the culprit.
+            let open = Vec::from_iter(state.incidents().filter(|incident| incident.ended_at().is_none()));
+            self.signals.retain(|service| {
+                let (stack, name) = Stack::split(service);
+                state.service_named(&stack, name).is_some() || open.iter().any(|incident| incident.touches(service))
+            });
             self.archive.sweep(now, |entity| exists(state, entity));
         }
     }
@@ -139,15 +161,21 @@ impl Recording {
             add_silence(&mut reporter.silences, since.max(expected_since), now);
         }
         let mut increases = Increases::new();
-        reporter.intake.advance(readings, now, |labels, topic, tally| {
-            let Some(service) = service_of(state, labels) else { return };
-            if let Some(vantage) = vantage(&topic).filter(|_| reporter.telemetry.span.is_some()) {
+        reporter.intake.advance(readings, now, |growth| {
+            let service = service_of(state, &growth.increase.labels);
+            let Some(service) = service.filter(|_| reporter.telemetry.span.is_some()) else { return };
+            self.signals.of(service.qualified_name()).add(
+                seconds(now),
+                growth.signal,
+                &growth.subject,
+                &growth.increase,
+            );
+            let Some((topic, tally)) = growth.into_tally() else { return };
+            if let Some(vantage) = vantage(&topic) {
                 let counts = RequestCounts { all: tally[Count::Attempts] as f64, failed: tally.failures() };
                 self.recent.add(&service.id, vantage, counts, now);
             }
-            if topic != Topic::Served {
-                credit(&mut increases, service, topic, tally);
-            }
+            credit(&mut increases, service, topic, &tally);
         });
         let Some(span) = reporter.telemetry.span.as_ref().map(|span| span.start..now) else { return };
         self.archive.add(&span, increases);
@@ -185,6 +213,16 @@ impl Recording {
             let mut latest = known.get(&id).copied().unwrap_or(Consumption { cpu_micros, ..Consumption::default() });
             let tally = latest.advance(stats.cpu_usage_nanos, stats.memory_bytes, elapsed);
             credit(&mut increases, service, Topic::Usage, &tally);
+            let served = std::mem::replace(&mut latest.served, stats.served).zip(stats.served);
+            if !span.is_empty() {
+                let signals = self.signals.of(service.qualified_name());
+                signals.add_cpu(seconds(now), tally[Count::CpuMicros] as f32 / 1e6);
+                if let Some((before, after)) = served {
+                    let slot = if container.slot == 0 { String::new() } else { format!("-{}", container.slot) };
+                    let name = format_args!("{}{slot} on {}", container.service_name, node.description.hostname);
+                    signals.add_replica(seconds(span.start), name, before, after);
+                }
+            }
             reporter.containers.insert(id, latest);
         }
         if !span.is_empty() {
@@ -226,9 +264,18 @@ impl Consumption {
         let cpu_micros = cpu_nanos / 1000;
         // The counter begins at zero when a container restarts or a machine boots.
         let used = cpu_micros.checked_sub(self.cpu_micros).unwrap_or(cpu_micros);
-        *self = Self { cpu_micros, cpu_cores: (elapsed > 0).then(|| used as f64 / 1e3 / elapsed as f64), memory_bytes };
+        *self = Self {
+            cpu_micros,
+            cpu_cores: (elapsed > 0).then(|| used as f64 / 1e3 / elapsed as f64),
+            memory_bytes,
+            ..*self
+        };
         Tally::of(&[(Count::CpuMicros, used), (Count::KibSeconds, (memory_bytes >> 10).saturating_mul(elapsed) / 1000)])
     }
+}
+
+pub(super) fn seconds(time: Millis) -> Seconds {
+    (time / 1000) as Seconds
 }
 
 fn vantage(topic: &Topic) -> Option<Vantage> {
@@ -256,7 +303,7 @@ fn add_silence(silences: &mut Spans, since: Millis, now: Millis) {
 /// Adds a tally to a service and, without names, to its stack and the cluster.
 fn credit(increases: &mut Increases, service: &Service, topic: Topic, tally: &Tally) {
     let mut add = |entity, topic| increases.entry(entity).or_default().entry(topic).or_default().merge(tally);
-    if !matches!(topic, Topic::Name { .. } | Topic::Streams | Topic::Calls(_)) {
+    if !matches!(topic, Topic::Name { .. } | Topic::Streams | Topic::Served | Topic::Calls(_)) {
         add(Entity::Cluster, topic.unnamed());
         add(Entity::Stack(service.stack.clone()), topic.unnamed());
     }

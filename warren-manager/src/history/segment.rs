@@ -9,12 +9,13 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use warren_findings::UsualValues;
 use warren_proto::v1;
 
 use super::{
     archive::{Millis, Tier, TrackDelta},
     coverage::{MAX_PAUSE, Spans},
-    recording::{Present, Recording, exists},
+    recording::{Present, Recording, exists, seconds},
     tally::COLUMNS,
 };
 use crate::ids::NodeId;
@@ -34,13 +35,15 @@ pub(crate) struct Segment {
     is_coarse: bool,
     coverage: [Vec<Range<Millis>>; 3],
     silences: Vec<(NodeId, Range<Millis>)>,
+    #[serde(default)]
+    usual: UsualValues,
     pub(crate) events: Vec<Arc<v1::Event>>,
 }
 
 // === impl Segment ===
 
 impl Segment {
-    /// Returns at most `max_size` bytes, without the fine steps if necessary.
+    /// Returns at most `max_size` bytes, without the fine steps and the usual values if necessary.
     pub(crate) fn encode(mut self, cluster: &str, max_size: usize) -> io::Result<Vec<u8>> {
         let mut writer = BufWriter::new(zstd::Encoder::new(Vec::new(), COMPRESSION_LEVEL)?);
         serde_json::to_writer(&mut writer, &self)?;
@@ -52,6 +55,7 @@ impl Segment {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.is_coarse = true;
+        self.usual = UsualValues::default();
         self.tracks.iter_mut().for_each(TrackDelta::coarsen);
         self.encode(cluster, max_size)
     }
@@ -96,6 +100,7 @@ impl Recording {
             is_coarse: false,
             coverage: self.coverage().map(Spans::take_unsaved),
             silences,
+            usual: self.signals.usual_values(),
             events: Vec::new(),
         })
     }
@@ -108,6 +113,10 @@ impl Recording {
         let own_time = |time: Millis| time.saturating_add_signed(offset).min(now);
         let own_span = |span: Range<Millis>| own_time(span.start)..own_time(span.end);
 
+        // The latest segment comes first. Older ones have signals that are gone.
+        if own_time(segment.period.end) + Tier::Fine.retention() > now {
+            self.signals.adopt(segment.usual, seconds(now));
+        }
         if segment.is_coarse {
             self.archive.evict_fine(own_time(segment.period.end), now);
         }

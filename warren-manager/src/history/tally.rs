@@ -21,7 +21,7 @@ pub(super) enum Topic {
     Queries,
     /// HTTP requests from the ingress.
     Requests,
-    /// Requests from any client. Only the latest are kept.
+    /// Requests from any client.
     Served,
     /// TCP connections from the ingress.
     Streams,

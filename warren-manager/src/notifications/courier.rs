@@ -10,7 +10,7 @@ use warren_backoff::Backoff;
 
 use super::{
     LatestProblems, Notifications,
-    planner::{NotificationPlanner, Pacing},
+    planner::{NotificationPlanner, Pacing, confine},
 };
 use crate::{
     ids::NotifierId,
@@ -64,6 +64,13 @@ async fn tell(
             |problem: &warren_proto::v1::Problem| problem.object_kind == "notifier" && problem.name == notifier.name;
         if list.problems.iter().any(is_own) {
             Arc::make_mut(&mut list).problems.retain(|problem| !is_own(problem));
+        }
+        let stacks = &notifier.selection.stacks;
+        if !stacks.is_empty() {
+            Arc::make_mut(&mut list)
+                .problems
+                .iter_mut()
+                .for_each(|problem| confine(problem, |stack| stacks.contains(stack)));
         }
         ledger.send_if_modified(|ledger| planner.plan(ledger, &list, &store.view(), began.elapsed(), store.now()));
 

@@ -66,6 +66,7 @@ fn to_json(news: &Notification) -> Value {
         "message": news.message,
         "why": news.why,
         "nextStep": news.next_step,
+        "incident": Some(&news.incident).filter(|id| !id.is_empty()),
     })
 }
 

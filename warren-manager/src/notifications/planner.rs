@@ -9,6 +9,7 @@ use std::{
 };
 
 use warren_backoff::Backoff;
+use warren_findings::{cause, text};
 use warren_proto::v1::{self, Problem, Severity};
 use warren_spec::Stack;
 
@@ -117,7 +118,7 @@ impl NotificationPlanner {
         severity >= self.selection.severity && (stacks.is_empty() || stack.is_some_and(|stack| stacks.contains(stack)))
     }
 
-    /// Returns the problems that are new, or worse than they were told to be.
+    /// Returns the problems that are new, of another incident, or worse than they were told to be.
     fn beginnings(
         &mut self,
         ledger: &mut Ledger,
@@ -142,7 +143,20 @@ impl NotificationPlanner {
             sighting.last = uptime;
 
             let hold = if problem.severity() == Severity::Critical { CRITICAL_HOLD } else { HOLD };
-            let is_news = is_selected && told < Some(problem.severity());
+            // The end of one outage may still be held back when the next begins.
+            let known = ledger
+                .open
+                .get_mut(&problem.id)
+                .map(|open| &mut open.incident)
+                .filter(|_| !problem.incident.is_empty());
+            let is_another_outage = match known {
+                Some(known) if known.is_empty() => {
+                    known.clone_from(&problem.incident);
+                    false
+                }
+                known => known.is_some_and(|known| *known != problem.incident),
+            };
+            let is_news = is_selected && (told < Some(problem.severity()) || is_another_outage);
             if is_news && sighting.lasted >= hold && ledger.open.len() < MAX_OPEN {
                 let began = beginning(problem, now);
                 ledger.open.insert(
@@ -232,6 +246,7 @@ impl NotificationPlanner {
 fn hides(problem: &Problem, told: &Notification) -> bool {
     let is_hidden = match problem.kind.as_str() {
         "node_down" | "manager_down" => true,
+        "requests_failing" => told.problem.starts_with("incident:"),
         "service_degraded" => matches!(
             told.problem.split(':').next(),
             Some("rollout_failing" | "mixed_images" | "not_listening" | "crash_loop")
@@ -261,6 +276,15 @@ pub(crate) fn stack_of(problem: &Problem) -> Option<Stack> {
     problem.stack.parse().ok().filter(|_| is_in_stack)
 }
 
+/// Removes from the cause of a problem what its reader may not see.
+pub(crate) fn confine(problem: &mut Problem, may_read: impl Fn(&Stack) -> bool) {
+    if let Some((cause, stack)) = problem.cause.take().zip(stack_of(problem)) {
+        let lines = text::brief(&cause).len();
+        problem.cause = cause::confine(cause, &stack, may_read);
+        problem.why.splice(..lines, problem.cause.iter().flat_map(text::brief));
+    }
+}
+
 fn beginning(problem: &Problem, now: Timestamp) -> Notification {
     Notification {
         event: BEGAN.to_owned(),
@@ -273,6 +297,7 @@ fn beginning(problem: &Problem, now: Timestamp) -> Notification {
         message: shortened(&problem.message),
         why: problem.why.iter().map(|line| shortened(line)).collect(),
         next_step: shortened(&problem.next_step),
+        incident: problem.incident.clone(),
     }
 }
 
@@ -296,6 +321,7 @@ fn failure(event: &Event, problems: &[Problem]) -> Notification {
         message: shortened(&format!("{what}; {}", event.message)),
         why: explained.iter().flat_map(|problem| &problem.why).map(|line| shortened(line)).collect(),
         next_step: format!("run `warren {command} {name}`"),
+        incident: String::new(),
     }
 }
 

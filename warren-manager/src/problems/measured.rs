@@ -7,6 +7,7 @@ use warren_proto::v1::{self, FindingKind, Problem, Severity};
 use super::problem::{ProblemSubject, REQUESTS_FAILING};
 use crate::{
     clock::Timestamp,
+    findings::Explanations,
     history::{RequestCounts, Vantage},
     ids::ServiceId,
     lookup::Scope,
@@ -25,6 +26,7 @@ pub(super) fn failing_requests(
     state: &State,
     scope: &Scope,
     failing: &BTreeMap<ServiceId, (Vantage, RequestCounts)>,
+    explanations: &Explanations,
 ) -> Vec<Problem> {
     let mut failing = Vec::from_iter(failing);
     failing.sort_by(|(_, a), (_, b)| a.0.cmp(&b.0).then(b.1.failed.total_cmp(&a.1.failed)));
@@ -35,8 +37,10 @@ pub(super) fn failing_requests(
             Vantage::Containers if counts.share() >= MOST => (Severity::Critical, ""),
             Vantage::Containers => (Severity::Warning, ""),
         };
-        let percent = (counts.share() * 100.0).floor();
-        let message = format!("{percent} % of the requests to {}{way} fail", service.qualified_name());
+        // The same figure as in the line below it.
+        let explained = explanations.get(&service.qualified_name()).and_then(|explained| explained.cause.failed_share);
+        let share = warren_findings::text::percent(explained.unwrap_or(counts.share()));
+        let message = format!("{share} of the requests to {}{way} fail", service.qualified_name());
         Some(ProblemSubject::service(service).has(REQUESTS_FAILING, severity, message))
     });
     problems.collect()
@@ -101,11 +105,7 @@ pub(super) fn add_findings(problems: &mut Vec<Problem>, state: &State, scope: &S
                 .iter()
                 .filter(|finding| finding.over_for.is_none() || finding.kind() == FindingKind::OomKills)
         };
-        let why = || {
-            let cause = report.cause.as_ref().map_or("", |cause| &cause.message);
-            let others = ongoing().map(|finding| &*finding.message).filter(|message| !cause.contains(message));
-            [cause].into_iter().chain(others).filter(|line| !line.is_empty()).take(WHY_LINES).map(str::to_owned)
-        };
+        let why = || ongoing().map(|finding| finding.message.clone()).take(WHY_LINES);
         for problem in problems.iter_mut().filter(|problem| is_about(problem)) {
             problem.why = why().collect();
         }

@@ -10,7 +10,10 @@ use tokio::time::Instant;
 use warren_proto::v1::{self, Problem};
 
 use super::section::Section;
-use crate::clock::Timestamp;
+use crate::{
+    clock::Timestamp,
+    findings::{Explanations, LogLines},
+};
 
 /// A problem that is back within this time keeps its beginning.
 const GAP: Duration = Duration::from_secs(10);
@@ -26,6 +29,8 @@ struct Remembered {
     /// The applied index at which later entries were first seen to wait, and when.
     waiting: Option<(u64, Instant)>,
     findings: Arc<[v1::ServiceFindings]>,
+    log_lines: LogLines,
+    explanations: Arc<Explanations>,
     blobs: Option<Section>,
     has_reader: bool,
 }
@@ -71,8 +76,23 @@ impl ProblemMemory {
     }
 
     pub(super) fn set_findings(&self, mut reports: Vec<v1::ServiceFindings>) {
-        reports.retain(|report| !report.findings.is_empty() || report.cause.is_some());
+        reports.retain(|report| !report.findings.is_empty());
         self.lock().findings = reports.into();
+    }
+
+    pub(super) fn explanations(&self) -> Arc<Explanations> {
+        Arc::clone(&self.lock().explanations)
+    }
+
+    /// Completes them with the log lines that were last read.
+    pub(super) fn set_explanations(&self, mut explanations: Explanations) {
+        let mut remembered = self.lock();
+        remembered.log_lines.add_to(&mut explanations);
+        remembered.explanations = Arc::new(explanations);
+    }
+
+    pub(super) fn set_log_lines(&self, lines: LogLines) {
+        self.lock().log_lines = lines;
     }
 
     pub(super) fn blobs(&self) -> Option<Section> {

@@ -1,4 +1,4 @@
-//! Keeps the list of problems up to date while nobody reads it, for its metric and for notifiers.
+//! Keeps the list of problems up to date while nobody reads it, for its metric, for notifiers and for incidents.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,7 +11,15 @@ use warren_proto::v1::{self, Severity};
 use warren_telemetry::Meters;
 
 use super::{ProblemSources, list, managers, measured, problem::REQUESTS_FAILING, survey_blobs};
-use crate::{findings::FindingsCollector, lookup::Scope, notifications::LatestProblems, telemetry::leads};
+use crate::{
+    findings::{Examiner, Explanations, FindingsCollector},
+    ids::IncidentId,
+    incidents::{self, IncidentPlanner},
+    lookup::Scope,
+    notifications::LatestProblems,
+    state::{Change, SCHEMA_19},
+    telemetry::leads,
+};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// In a large cluster, the pause is this many times as long as the work, up to [`MAX_INTERVAL`].
@@ -20,8 +28,6 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// Intervals at which nodes are asked for findings, and managers for blobs: while these matter, and otherwise.
 const BUSY_INQUIRY: Duration = Duration::from_secs(10);
 const IDLE_INQUIRY: Duration = Duration::from_secs(60);
-/// How far findings look back while requests fail. Over a longer time, a new outage would be a small share.
-const WINDOW: Duration = Duration::from_secs(20);
 
 /// Cheap to clone.
 #[derive(Clone, Debug)]
@@ -58,6 +64,7 @@ impl Monitor {
         tokio::join!(
             self.keep_list(),
             self.keep_inquiring(),
+            self.keep_incidents(),
             self.sources.notifications.clone().run(self.latest.subscribe())
         );
     }
@@ -71,7 +78,7 @@ impl Monitor {
     }
 
     fn current(&self) -> Option<v1::ListProblemsResponse> {
-        let ProblemSources { store, memory, .. } = &self.sources;
+        let ProblemSources { store, memory, history, liveness, .. } = &self.sources;
         let status = store.raft().status();
         let now = store.now();
         if let Some(cause) = status.failure.as_ref().filter(|_| store.raft().is_alone()) {
@@ -83,9 +90,46 @@ impl Monitor {
             memory.clear();
             return None;
         }
-        let list = list(&self.sources, &store.view(), &Scope::Everything);
+        let state = &store.view();
+        let failing =
+            history.failing_requests().into_keys().filter_map(|id| Some(state.service(&id)?.qualified_name()));
+        memory.set_explanations(
+            Examiner { state, history, liveness, findings: &memory.findings() }.survey(failing.collect()),
+        );
+        let list = list(&self.sources, state, &Scope::Everything);
         memory.expire(now);
         Some(list)
+    }
+
+    /// Writes what each list of causes changes about the incidents.
+    async fn keep_incidents(&self) {
+        let ProblemSources { store, memory, history, .. } = &self.sources;
+        let mut lists = self.latest.subscribe();
+        // With the term that it was made in.
+        let mut current = None;
+        while lists.changed().await.is_ok() {
+            let term = store.raft().status().term;
+            current.take_if(|(known, _)| *known != term);
+            let Some(list) = lists.borrow_and_update().clone() else { continue };
+            // A new leader may not have applied all that the last one has written.
+            if store.view().schema() < SCHEMA_19 || (current.is_none() && store.read().await.is_err()) {
+                continue;
+            }
+
+            let state = store.view();
+            let now = store.now();
+            let (_, planner) = current.get_or_insert_with(|| (term, IncidentPlanner::new(&state, now)));
+            let new_id = || IncidentId::generate(&*self.collector.environment);
+            let changes = planner.plan(&state, &memory.explanations(), &list.problems, now, new_id, |part| {
+                incidents::measure(part, &state, history, now)
+            });
+            if !changes.is_empty()
+                && let Err(error) = store.transact_each(changes.into_iter().map(Change::Incident).collect()).await
+            {
+                tracing::debug!(%error, "cannot store an incident; retrying");
+                current = None;
+            }
+        }
     }
 
     async fn keep_inquiring(&self) {
@@ -94,7 +138,8 @@ impl Monitor {
         let mut explained = Vec::new();
         while lists.changed().await.is_ok() {
             let Some(list) = lists.borrow_and_update().clone() else { continue };
-            let failing = list.problems.iter().filter(|problem| problem.kind == REQUESTS_FAILING);
+            let failing =
+                list.problems.iter().filter(|problem| problem.kind == REQUESTS_FAILING || !problem.incident.is_empty());
             let failing: Vec<_> = failing.map(|problem| problem.id.clone()).collect();
             let is_serious =
                 |problem: &v1::Problem| problem.object_kind == "service" && problem.severity() > Severity::Info;
@@ -110,26 +155,30 @@ impl Monitor {
                 age => self.sources.memory.take_reader() || age >= IDLE_INQUIRY || list.problems.iter().any(is_serious),
             };
             if is_due {
-                self.inquire(if failing.is_empty() { IDLE_INQUIRY } else { WINDOW }).await;
+                self.inquire().await;
                 explained = failing;
                 last = Instant::now();
             }
         }
     }
 
-    async fn inquire(&self, window: Duration) {
+    async fn inquire(&self) {
         let state = self.sources.store.view();
         let request = v1::GetFindingsRequest {
             all_stacks: true,
             all_kinds: true,
-            window: Some(window.into()),
+            window: Some(IDLE_INQUIRY.into()),
             ..Default::default()
         };
         let findings = async {
             state.services().next()?;
-            self.collector.findings(&state, &request).await.ok()
+            self.collector.gather(&state, &request).await.ok()
         };
-        if let Some(mut found) = findings.await {
+        let log_lines = async {
+            let explanations = Explanations::clone(&self.sources.memory.explanations());
+            self.sources.memory.set_log_lines(self.collector.log_lines(&state, explanations).await);
+        };
+        if let (Some(mut found), ()) = tokio::join!(findings, log_lines) {
             measured::keep_unanswered(&mut found, &self.sources.memory.findings(), &state);
             self.sources.memory.set_findings(found.services);
         } else if state.services().next().is_none() {

@@ -11,7 +11,8 @@ use crate::{
     state::{Ingress, State, TlsCertificate},
 };
 
-/// `unheard` is the number of nodes that may know of more problems.
+/// `unheard` is the number of nodes that may know of more problems. The faults list as `unready` only the services
+/// that are starting, which is worth no warning.
 pub(super) fn ingresses(
     state: &State,
     scope: &Scope,
@@ -34,7 +35,7 @@ pub(super) fn certificates(
 ) -> Option<Section> {
     let visible = state.certificates().filter(|certificate| scope.includes(&certificate.stack));
     // An outage is that of the ingresses that use it.
-    let faults = |certificate| ServingFaults { messages: faults(certificate), is_outage: false };
+    let faults = |certificate| ServingFaults { messages: faults(certificate), ..Default::default() };
     let objects = visible.map(|certificate| (&certificate.stack, &*certificate.name, faults(certificate)));
     section("certificates", "certificate", objects, 0)
 }
@@ -63,14 +64,19 @@ pub(super) fn section<'a>(
 ) -> Option<Section> {
     let mut all = 0;
     let mut problems = Vec::new();
-    for (stack, name, ServingFaults { messages, is_outage }) in objects {
+    for (stack, name, ServingFaults { messages, is_outage, unready }) in objects {
         all += 1;
         if !messages.is_empty() {
             let each: Vec<_> =
                 messages.iter().map(|fault| format!("{kind} {}: {fault}", stack.qualify(name))).collect();
+            let severity = match is_outage {
+                true => Severity::Critical,
+                false if unready.len() == messages.len() => Severity::Info,
+                false => Severity::Warning,
+            };
             problems.push(ProblemSubject::new(kind, stack, name).has(
                 &format!("{kind}_faulty"),
-                if is_outage { Severity::Critical } else { Severity::Warning },
+                severity,
                 each.join("; "),
             ));
         }

@@ -6,6 +6,7 @@ use warren_proto::{
     legacy,
     v1::{self, JobRunState, Problem, Severity},
 };
+use warren_spec::Stack;
 
 use super::{problem::ProblemSubject, section::Section};
 use crate::{
@@ -62,6 +63,12 @@ pub(super) fn section(
     let not_yet = if unknown == 0 { String::new() } else { format!(", {unknown} on nodes not heard from yet") };
     let well = format!("{whole} of {} have all their containers{not_yet}", services().count());
     Section::new("services", well, unknown, troubles)
+}
+
+/// Whether these problems say that a service lacks containers only because they are starting.
+pub(super) fn is_starting(stack: &Stack, name: &str, problems: &[Problem]) -> bool {
+    let mut own = problems.iter().filter(|problem| problem.name == name && problem.stack == stack.to_proto());
+    own.any(|problem| problem.kind == DEGRADED && problem.severity() == Severity::Info)
 }
 
 /// Whether the latest failure in a container's slot is that of one that ran and left no exit code, as when its machine

@@ -247,7 +247,7 @@ fn failing_requests_come_before_other_outages_and_do_not_end_their_cause() {
     let scope = &Scope::Everything;
     let mut problems = services::section(&state, scope, Timestamp(9), |_| Health::Ready, |_| vec![]).problems;
     let failing = [("s1".into(), (Vantage::Ingress, RequestCounts { all: 9.0, failed: 9.0 }))];
-    problems.extend(measured::failing_requests(&state, scope, &failing.into()));
+    problems.extend(measured::failing_requests(&state, scope, &failing.into(), &Default::default()));
 
     use v1::FindingKind::{CpuThrottling, DiskFull, OomKills};
     let findings = [CpuThrottling, OomKills, DiskFull, DiskFull];

@@ -30,6 +30,8 @@ pub(crate) const REMEMBERED: usize = 10_000;
 const QUEUE: usize = 4096;
 /// Interval of the checks of the nodes' health: a node that goes silent causes no notification.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time without a quorum from which a leader doubts what it sees of nodes.
+const CUT_OFF: Duration = Duration::from_secs(4);
 
 #[derive(Debug)]
 struct FeedState {
@@ -387,7 +389,10 @@ impl Feed {
                     self.metrics.restarts.add(&name, restarts.into());
                 }
                 self.add(events);
-                self.add(position.observe(&view, &self.liveness, self.store.now()));
+                // To a leader that is cut off, all other nodes seem to be down.
+                if self.store.raft().status().quorum_age.is_some_and(|age| age < CUT_OFF) {
+                    self.add(position.observe(&view, &self.liveness, self.store.now()));
+                }
             }
         }
     }

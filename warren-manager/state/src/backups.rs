@@ -108,6 +108,11 @@ pub fn time_of(wire: Option<pbjson_types::Timestamp>) -> Timestamp {
     Timestamp::from_proto(&wire.unwrap_or_default())
 }
 
+/// Returns the stack that the field `stack` of a message names.
+pub fn stack_named(field: &str) -> Stack {
+    field.parse().unwrap_or_default()
+}
+
 /// Returns the stack in the qualified name of a volume or service, or in the name of a mount.
 pub fn stack_of(name: &str) -> Stack {
     name.split_once(':').map_or_else(|| Stack::split(name).0, |(stack, _)| stack.parse().unwrap_or_default())

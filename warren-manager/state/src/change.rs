@@ -7,10 +7,10 @@ use warren_spec::Stack;
 
 use super::{
     ADMITTED_HOSTNAMES, Availability, BackupChange, CERTIFICATES, Certification, Cluster, Container, DRAINING,
-    Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, Ingress, InventoryChange, JobChange,
-    JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object, Operator,
-    Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, Sealed, SealedAuthority, Secret, Service, StackChange,
-    Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
+    Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, IncidentChange, Ingress, InventoryChange,
+    JobChange, JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object,
+    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, Sealed, SealedAuthority, Secret, Service,
+    StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -223,6 +223,8 @@ pub enum Change {
     },
     /// Changes a notifier.
     Notifier(NotifierChange),
+    /// Changes the incidents.
+    Incident(IncidentChange),
     /// Changes the settings or the catalogue of backups.
     Backup(BackupChange),
     /// Changes the pushed images.
@@ -397,6 +399,7 @@ impl Change {
             Self::TransferVolume { step: TransferStep::Decide(..) | TransferStep::Abandon, .. }
             | Self::Backup(BackupChange::Mounts(_))
             | Self::Stack(_, StackChange::SetOrigin(_))
+            | Self::Incident(_)
             | Self::Inventory(InventoryChange::Detach(..)) => SCHEMA_19,
             Self::Job(_, JobChange::SucceedLate { run: _, at: _ })
             | Self::Inventory(_)

@@ -86,6 +86,10 @@ id!(
     NotifierId
 );
 id!(
+    /// Identifies an incident.
+    IncidentId
+);
+id!(
     /// Identifies an ingress for its whole lifetime.
     IngressId
 );

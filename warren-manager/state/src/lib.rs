@@ -25,6 +25,7 @@ mod events;
 mod grants;
 pub mod ids;
 mod images;
+mod incidents;
 mod ingresses;
 mod issuers;
 mod jobs;
@@ -63,7 +64,7 @@ mod tests;
 
 pub use backups::{
     BackupChange, BackupSetup, MountChange, MountRestore, MountStage, SavedMount, UnfinishedRestore, VolumeSource,
-    names_mount, names_volume, stack_of, time_of,
+    names_mount, names_volume, stack_named, stack_of, time_of,
 };
 pub use certificate_owner::CertificateOwner;
 pub use certificates::{Certification, TlsCertificate, is_in_wildcard};
@@ -80,6 +81,7 @@ pub use entry::{decode, encode};
 pub use events::{Actor, Event, Origin};
 pub use grants::{Grant, OperatorRole};
 pub use images::{Digest, ImageChange, ImageContent, InvalidDigest, NamedImage};
+pub use incidents::{Incident, IncidentChange};
 pub use ingresses::Ingress;
 pub use jobs::{JobChange, Run, RunOutcome};
 pub use managers::{JoinToken, Manager, TokenRole};
@@ -174,6 +176,8 @@ pub struct State {
     certificates: Table<TlsCertificate>,
     #[serde(default, skip_serializing_if = "Table::is_empty")]
     notifiers: Table<Notifier>,
+    #[serde(default, skip_serializing_if = "Table::is_empty")]
+    incidents: Table<Incident>,
     #[serde(default, skip_serializing_if = "backups::Catalogue::is_empty")]
     catalogue: backups::Catalogue,
     #[serde(default, skip_serializing_if = "images::PushedImages::is_empty")]

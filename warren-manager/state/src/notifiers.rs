@@ -83,6 +83,9 @@ pub struct Notification {
     pub why: Vec<String>,
     /// What to do about it.
     pub next_step: String,
+    /// The id of its incident, if any.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub incident: String,
 }
 
 /// A change of a notifier.

@@ -165,6 +165,10 @@ impl State {
             }
             Change::DeleteCertificate { id } => self.delete_certificate(id)?,
             Change::Backup(change) => return self.change_backups(change),
+            Change::Incident(change) => {
+                self.change_incident(change);
+                return Ok(None);
+            }
             Change::Notifier(change) => return self.change_notifier(change),
             Change::Image(change) => return self.change_images(change),
             Change::MarkApplied(ids) => {

@@ -8,7 +8,7 @@ use super::*;
 /// The methods that each role adds to those of the role before it, stated independently of the `.proto` files.
 const VIEWER: &str = "
     Check Watch ServerReflectionInfo JoinCluster RequestCertificate ConfirmAuthorities GetCaller
-    GetClusterInfo GetClusterHealth GetRevision GetNode ListNodes ListImages ListProblems
+    GetClusterInfo GetClusterHealth GetRevision GetNode ListNodes ListImages ListProblems ListIncidents GetIncident
     GetStack ListStacks ExportStack ListStackRevisions GetService ListServices GetRollout ListServiceRevisions
     ListBackups GetJob ListJobs GetContainer ListContainers WatchContainers GetSecretByName ListSecrets
     GetVolumeByName ListVolumes GetIngress ListIngresses GetTLSCertificate ListTLSCertificates

@@ -22,6 +22,8 @@ const LISTS: [&str; 8] = [
 const SUMMARIES: [&str; 5] = ["GetClusterHealth", "ListImages", "ListProblems", "ListStacks", "StreamEvents"];
 /// Methods that [`super::images`] tests.
 const OF_IMAGES: [&str; 4] = ["DeleteImage", "InspectImage", "PushBlob", "PutImage"];
+/// Methods that need an outage. The end-to-end tests `monitoring::incidents` have one.
+const OF_INCIDENTS: [&str; 2] = ["GetIncident", "ListIncidents"];
 /// Methods that concern no stack.
 const NEUTRAL: [&str; 8] = [
     "CheckBlobs",
@@ -122,7 +124,7 @@ fn every_method_that_needs_no_admin_has_a_case() {
     let open = Method::ALL.iter().filter(|it| matches!(it.role, OperatorRole::Viewer | OperatorRole::Deployer));
     let open: BTreeSet<_> = open.filter_map(|it| it.path.rsplit('/').next()).collect();
     let tested = cases("shop", |name| json!(name)).into_iter().map(|(method, _)| method);
-    let tested: BTreeSet<_> = tested.chain(SUMMARIES).chain(OF_IMAGES).chain(NEUTRAL).collect();
+    let tested: BTreeSet<_> = tested.chain(SUMMARIES).chain(OF_IMAGES).chain(OF_INCIDENTS).chain(NEUTRAL).collect();
     assert_eq!(open.symmetric_difference(&tested).next(), None);
 }
 

@@ -2,12 +2,14 @@
 
 use std::{cmp::Reverse, collections::HashMap, time::Duration};
 
-/// Lines of this age at most are recent. Their rate is compared with that of the older ones.
+/// The time within which [`frequent`] assumes an onset.
 pub const RECENT: Duration = Duration::from_secs(60);
-/// A frequent line has been written this often, and at least once recently.
+/// A frequent line has been written this often since the onset, unless it is a new error.
 const MIN_COUNT: usize = 3;
-/// The factor by which its rate must have risen, unless it reads like an error.
+/// The factor by which its rate must have risen.
 const RISE: f64 = 3.0;
+/// The least time before the onset from which a rate is taken.
+const MIN_EARLIER: Duration = Duration::from_secs(5);
 const SHOWN: usize = 3;
 
 /// Parts of the words with which programs report errors.
@@ -34,42 +36,51 @@ const ERROR_WORDS: [&str; 15] = [
 pub struct FrequentLine<'a> {
     /// The latest of them.
     pub text: &'a str,
-    /// How many are recent.
+    /// How many were written since the onset.
     pub count: usize,
     earlier: usize,
     first_age: Duration,
     last_age: Duration,
 }
 
-/// Returns the most telling of the frequent lines. Each line of the log comes with its age.
+/// Like [`frequent_since`], for an onset a minute ago.
 #[must_use]
 pub fn frequent(log: &[(Duration, String)]) -> Vec<FrequentLine<'_>> {
+    frequent_since(log, RECENT)
+}
+
+/// Returns the most telling of the lines that are new or more frequent since an onset. It and each line have their age.
+#[must_use]
+pub fn frequent_since(log: &[(Duration, String)], onset: Duration) -> Vec<FrequentLine<'_>> {
     let mut by_pattern = HashMap::new();
-    for (age, text) in log.iter().filter(|(_, text)| !text.trim().is_empty()) {
+    for (age, text) in log.iter().filter(|(_, text)| text.contains(char::is_alphabetic)) {
         let first = FrequentLine { text, count: 0, earlier: 0, first_age: *age, last_age: *age };
-        by_pattern.entry(pattern(text)).or_insert(first).add(*age, text);
+        by_pattern.entry(pattern(text)).or_insert(first).add(*age, text, onset);
     }
-    let earlier_span = log.iter().map(|(age, _)| age.saturating_sub(RECENT)).max().unwrap_or_default();
+    let earlier_span = log.iter().map(|(age, _)| age.saturating_sub(onset)).max().unwrap_or_default();
     let mut lines = Vec::from_iter(by_pattern.into_values());
     lines.retain(|line| {
-        line.count > 0
-            && line.count + line.earlier >= MIN_COUNT
-            && (is_error(line.text) || line.has_risen(earlier_span))
+        let is_new_error = line.earlier == 0 && is_error(line.text) && (earlier_span >= MIN_EARLIER || line.count > 1);
+        let has_risen =
+            line.count as f64 * earlier_span.as_secs_f64() > RISE * line.earlier as f64 * onset.as_secs_f64();
+        is_new_error || (line.count >= MIN_COUNT && earlier_span >= MIN_EARLIER && has_risen)
     });
     lines.sort_by_cached_key(|line| {
         // Of two faults in a row, the second matters.
         let has_ceased = line.last_age > RECENT / 4;
         // The frames of a stack trace are indented.
         let is_frame = line.text.starts_with(char::is_whitespace);
-        (is_frame, has_ceased, !is_error(line.text), !line.has_risen(earlier_span), Reverse(line.count), line.first_age)
+        // An access log only repeats that requests fail.
+        let is_access = server_error(line.text).is_some();
+        (is_frame, has_ceased, !is_error(line.text), is_access, Reverse(line.count), line.first_age)
     });
     lines.truncate(SHOWN);
     lines
 }
 
 impl<'a> FrequentLine<'a> {
-    fn add(&mut self, age: Duration, text: &'a str) {
-        if age <= RECENT {
+    fn add(&mut self, age: Duration, text: &'a str, onset: Duration) {
+        if age <= onset {
             self.count += 1;
         } else {
             self.earlier += 1;
@@ -80,16 +91,12 @@ impl<'a> FrequentLine<'a> {
             self.text = text;
         }
     }
-
-    /// Nothing has risen in a log that has only recent lines.
-    fn has_risen(&self, earlier_span: Duration) -> bool {
-        self.count as f64 * earlier_span.as_secs_f64() > RISE * self.earlier as f64 * RECENT.as_secs_f64()
-    }
 }
 
 /// Returns the words of a line that are not numbers or ids.
 fn pattern(text: &str) -> Vec<&str> {
-    let words = text.split(|character: char| !character.is_alphanumeric() && character != '-');
+    // With its colons, an IPv6 address is one word.
+    let words = text.split(|character: char| !character.is_alphanumeric() && !matches!(character, '-' | ':'));
     words
         .filter(|word| !word.is_empty() && !word.contains(|character: char| character.is_ascii_digit()))
         .chain(server_error(text))
@@ -120,11 +127,13 @@ mod tests {
             (50, "waiting for slot N"),
             (20, "GET /items/N 500"),
             (2, "fatal: twice"),
+            (30, ">"),
+            (1, "checkpoint complete"),
         ] {
             log.extend((0..since).map(|age| (Duration::from_secs(age), text.replace('N', &format!("a{age}")))));
         }
         let found = Vec::from_iter(frequent(&log).iter().map(|line| (line.count, line.text)));
-        assert_eq!(found, [(20, "GET /items/a0 500"), (61, "error: no metrics server"), (50, "waiting for slot a0")]);
+        assert_eq!(found, [(2, "fatal: twice"), (20, "GET /items/a0 500"), (50, "waiting for slot a0")]);
 
         log.retain(|(_, text)| text.ends_with("200"));
         assert!(frequent(&log).is_empty());

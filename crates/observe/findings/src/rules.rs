@@ -41,7 +41,7 @@ const PRESSURE: Threshold = Threshold { amount: 5.0, share: 0.25 };
 pub(crate) const LOCALHOST: &str = "localhost";
 
 /// Seconds without an increase after which a steady problem is over.
-const QUIET: f64 = 15.0;
+pub(crate) const QUIET: f64 = 15.0;
 /// A share of failed operations is as bad as this multiple of it in delayed operations, or in lost time.
 const FAILURE_WEIGHT: f64 = 10.0;
 /// Payload of a TCP segment on Ethernet, in bytes.
@@ -73,7 +73,7 @@ pub(crate) fn findings(workload: &str, tallies: &Tallies, is_isolated: IsIsolate
 }
 
 /// Whether this says that the clients of a service wait for it, rather than get an error at once.
-pub(crate) fn is_delay_of_clients(finding: &Finding) -> bool {
+fn is_delay_of_clients(finding: &Finding) -> bool {
     finding.kind() == Kind::SlowRequests || (finding.kind() == Kind::RequestFailures && finding.subject == UNANSWERED)
 }
 
@@ -121,6 +121,7 @@ impl Threshold {
             over_for: is_over.then(|| Duration::from_secs((bad.last_age as u32).into()).into()),
             fault: String::new(),
             tolerated: bad.is_tolerated,
+            last_age_seconds: bad.last_age.round(),
         })
     }
 
@@ -149,11 +150,7 @@ fn dns_failures(tallies: &Tallies) -> impl Iterator<Item = Finding> {
     let is_normal = |topic: &Topic| topic.fault == NXDOMAIN && topic.subject.rsplit('.').next() == Some("arpa");
     tallies.of(Signal::NameFailures).filter(move |(topic, _)| !is_normal(topic)).filter_map(move |(topic, failed)| {
         let name = if topic.subject == "other" { "DNS names that are not recorded" } else { &topic.subject };
-        let fault = match topic.fault.as_str() {
-            "timeout" => "DNS timeouts".to_owned(),
-            "other" => "DNS errors".to_owned(),
-            code => code.to_uppercase(),
-        };
+        let fault = dns_fault(&topic.fault);
         let word = |_| format!("{name}: {} {fault}", failed.amount);
         NAME_FAILURES.judge_fault(Kind::DnsFailures, topic, failed, queries, word)
     })
@@ -168,12 +165,9 @@ fn connect_failures(workload: &str, tallies: &Tallies, is_isolated: IsIsolated<'
         }
         // Clients try ::1 and then 127.0.0.1, so up to half of their attempts fail although all is well.
         let threshold = if topic.subject == LOCALHOST { Threshold { share: 0.6, ..OPERATIONS } } else { OPERATIONS };
-        let fault = match topic.fault.as_str() {
-            "timeout" => "timed out",
-            "unreachable" => "found no route",
-            fault => fault,
-        };
-        let word = |share| format!("{share} of connections to {} {fault} ({} of {all})", peer(topic), failed.amount);
+        let fault = connect_fault(&topic.fault);
+        let word =
+            |share| format!("{share} of connections to {} {fault} ({} of {all})", peer(&topic.subject), failed.amount);
         threshold.judge_fault(Kind::ConnectFailures, topic, failed, all, word)
     })
 }
@@ -212,13 +206,9 @@ fn throttling(tallies: &Tallies) -> Option<Finding> {
 fn contention(workload: &str, tallies: &Tallies) -> Option<Finding> {
     let waited = tallies.total(Signal::Preempted);
     let neighbours = leading(tallies.of(Signal::Preempted));
-    let names = neighbours.iter().map(|topic| match topic.subject.as_str() {
-        name if name == workload => "its own threads",
-        "host" => "processes of the host",
-        "other" => "other containers",
-        "unknown" => "unnamed containers",
-        name => name,
-    });
+    let names = neighbours
+        .iter()
+        .map(|topic| if topic.subject == workload { "its own threads" } else { neighbour(&topic.subject) });
     let word = |share| format!("waits for CPU behind {}, {share} of the time", Vec::from_iter(names).join(" and "));
     WAITING.judge(Kind::CpuContention, &neighbours.first()?.subject, &waited, waited.out_of, word)
 }
@@ -227,13 +217,10 @@ fn pressure(tallies: &Tallies) -> impl Iterator<Item = Finding> {
     // Both are parts of the pressure on CPUs, and say more.
     let is_cpu_explained = tallies.of(Signal::Throttled).chain(tallies.of(Signal::Preempted)).next().is_some();
     tallies.of(Signal::Pressure).filter_map(move |(topic, stalled)| {
-        let resource = match topic.subject.as_str() {
-            "cpu" if is_cpu_explained => return None,
-            "cpu" => "CPU",
-            "io" => "disk I/O",
-            resource => resource,
-        };
-        let word = |share| format!("waits for {resource} {share} of the time");
+        if topic.subject == "cpu" && is_cpu_explained {
+            return None;
+        }
+        let word = |share| format!("waits for {} {share} of the time", resource(&topic.subject));
         PRESSURE.judge(Kind::Pressure, &topic.subject, stalled, stalled.out_of, word)
     })
 }
@@ -243,7 +230,7 @@ fn slowness(tallies: &Tallies, kind: Kind, durations: Signal) -> impl Iterator<I
         let all = tallies.total_about(durations, &topic.subject);
         let operations = match kind {
             Kind::SlowDns => "DNS queries".to_owned(),
-            Kind::SlowConnects => format!("handshakes with {}", peer(topic)),
+            Kind::SlowConnects => format!("handshakes with {}", peer(&topic.subject)),
             _ => "requests".to_owned(),
         };
         let word = |share| format!("{share} of {operations} took over {}{}", seconds(topic.slow_from()), tail(&all));
@@ -264,7 +251,7 @@ fn retransmits(tallies: &Tallies) -> impl Iterator<Item = Finding> {
         // Segments are not counted. Their estimate only serves to excuse a busy connection.
         let total = |signal| tallies.total_about(signal, &topic.subject).amount;
         let segments = total(Signal::Bytes) / SEGMENT + total(Signal::Connects);
-        let word = |_| format!("{} segments to {} retransmitted", repeated.amount, peer(topic));
+        let word = |_| format!("{} segments to {} retransmitted", repeated.amount, peer(&topic.subject));
         RETRANSMITS.judge(Kind::Retransmits, &topic.subject, repeated, segments, word)
     })
 }
@@ -277,8 +264,41 @@ fn leading<'a>(tallies: impl Iterator<Item = (&'a Topic, &'a Tally)>) -> Vec<&'a
     sorted.into_iter().take(3).filter(|(_, tally)| tally.amount >= least).map(|(topic, _)| topic).collect()
 }
 
-fn peer(topic: &Topic) -> &str {
-    match topic.subject.as_str() {
+pub(crate) fn dns_fault(fault: &str) -> String {
+    match fault {
+        "timeout" => "DNS timeouts".to_owned(),
+        "other" => "DNS errors".to_owned(),
+        code => code.to_uppercase(),
+    }
+}
+
+pub(crate) fn connect_fault(fault: &str) -> &str {
+    match fault {
+        "timeout" => "timed out",
+        "unreachable" => "found no route",
+        fault => fault,
+    }
+}
+
+pub(crate) fn neighbour(subject: &str) -> &str {
+    match subject {
+        "host" => "processes of the host",
+        "other" => "other containers",
+        "unknown" => "unnamed containers",
+        name => name,
+    }
+}
+
+pub(crate) fn resource(subject: &str) -> &str {
+    match subject {
+        "cpu" => "CPU",
+        "io" => "disk I/O",
+        resource => resource,
+    }
+}
+
+pub(crate) fn peer(subject: &str) -> &str {
+    match subject {
         "external" => "external addresses",
         "other" => "other peers",
         name => name,

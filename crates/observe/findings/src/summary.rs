@@ -1,16 +1,22 @@
 //! Adds up the activity of nodes, and reports on services.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
+use warren_measurements::{
+    Increase,
+    topic::{SLOW, Topic},
+};
 use warren_proto::v1::{self, ActivitySignal as Signal};
 use warren_spec::Stack;
 
 use crate::{
-    chain,
+    diagnosis::{Diagnosis, Evidence},
     rules::{self, IsIsolated},
+    signals::{STEP, Signals},
     tally::Tallies,
     window::{INTERVAL, LENGTH},
 };
@@ -24,6 +30,7 @@ pub struct Summary {
     window: Duration,
     services: BTreeMap<String, Tallies>,
     gaps: Vec<v1::MeasurementGap>,
+    has_causes: bool,
 }
 
 impl Summary {
@@ -31,7 +38,13 @@ impl Summary {
     #[must_use]
     pub fn new(services: impl IntoIterator<Item = String>, expected: Duration) -> Self {
         let services = services.into_iter().map(|name| (name, Tallies::default())).collect();
-        Self { expected, window: Duration::ZERO, services, gaps: Vec::new() }
+        Self { expected, window: Duration::ZERO, services, gaps: Vec::new(), has_causes: true }
+    }
+
+    /// Leaves the causes to a [`Diagnosis`] that knows the past. Those of a summary come from fixed thresholds.
+    #[must_use]
+    pub fn without_causes(self) -> Self {
+        Self { has_causes: false, ..self }
     }
 
     /// Adds the activity of a node.
@@ -65,26 +78,46 @@ impl Summary {
     /// Returns the findings and rates of each workload, under its whole name.
     #[must_use]
     pub fn report(self) -> v1::GetFindingsResponse {
-        let mut report = self.judge(&|_, _| false);
-        chain::explain(&mut report.services);
-        report
+        self.judge(&|_, _| false, false)
     }
 
     /// Returns the findings and rates of a cluster's services, by stack and name. `is_isolated` gets the qualified names
     /// of a client and a target, and says whether the isolation of stacks refuses their connections.
     #[must_use]
     pub fn report_by_stack(self, is_isolated: impl Fn(&str, &str) -> bool) -> v1::GetFindingsResponse {
-        let mut report = self.judge(&is_isolated);
+        let mut report = self.judge(&is_isolated, true);
         for service in &mut report.services {
             let (stack, name) = Stack::split(&service.name);
             (service.stack, service.name) = (stack.to_proto(), name.to_owned());
         }
         report.services.sort_by(|a, b| (&a.stack, &a.name).cmp(&(&b.stack, &b.name)));
-        chain::explain(&mut report.services);
         report
     }
 
-    fn judge(mut self, is_isolated: IsIsolated<'_>) -> v1::GetFindingsResponse {
+    /// Returns the ongoing operations as three equal steps, the fewest that show a delay.
+    fn as_signals(&self) -> Signals {
+        let mut signals = Signals::default();
+        for at in [0, STEP, 2 * STEP] {
+            for (name, tallies) in &self.services {
+                for (topic, tally) in tallies
+                    .iter()
+                    .filter(|(_, tally)| tally.last_age <= rules::QUIET && tally.out_of == 0.0 && !tally.is_tolerated)
+                {
+                    let topic = Topic { fault: topic.fault.replace(SLOW, ""), ..topic.clone() };
+                    let increase = Increase {
+                        labels: Default::default(),
+                        amount: tally.amount,
+                        durations: tally.durations.clone(),
+                    };
+                    signals.of(name.clone()).add(at, topic.signal, &topic, &increase);
+                }
+            }
+        }
+        signals
+    }
+
+    fn judge(mut self, is_isolated: IsIsolated<'_>, has_stacks: bool) -> v1::GetFindingsResponse {
+        let signals = self.has_causes.then(|| self.as_signals());
         let services = self.services.into_iter().map(|(name, tallies)| v1::ServiceFindings {
             findings: rules::findings(&name, &tallies, is_isolated),
             requests: rates(
@@ -100,13 +133,24 @@ impl Summary {
             starts: rates(&tallies, Signal::StartDurations, &[], Signal::StartDurations),
             stops: rates(&tallies, Signal::StopDurations, &[], Signal::StopDurations),
             cause: None,
+            last_incident: None,
             containers: Vec::new(),
             peers: peers(&tallies),
             name,
             stack: String::new(),
         });
+        let mut services = Vec::from_iter(services);
+        if let Some(signals) = signals {
+            let findings = services.iter().map(|service| (service.name.clone(), service.findings.clone())).collect();
+            let evidence =
+                Evidence { signals: Cow::Owned(signals), now: 3 * STEP, findings, has_stacks, ..Default::default() };
+            let diagnosis = Diagnosis::without_past(&evidence);
+            for service in services.iter_mut().filter(|service| !service.findings.is_empty()) {
+                service.cause = diagnosis.cause(&service.name);
+            }
+        }
         self.gaps.sort_by(|a, b| a.hostname.cmp(&b.hostname));
-        v1::GetFindingsResponse { window: Some(self.window.into()), services: services.collect(), gaps: self.gaps }
+        v1::GetFindingsResponse { window: Some(self.window.into()), services, gaps: self.gaps, evidence: String::new() }
     }
 }
 

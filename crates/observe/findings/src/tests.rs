@@ -1,4 +1,5 @@
-mod chains;
+mod causes;
+mod recorded;
 
 use std::time::{Duration, Instant};
 
@@ -316,4 +317,33 @@ fn a_namesake_in_another_stack_is_a_neighbour() {
         findings_in_cluster("prod/web", &Node::new(Vec::new()).then(series.into())),
         ["waits for CPU behind its own threads and default/web, 50 % of the time"]
     );
+}
+
+#[test]
+fn waiting_behind_the_host_comes_last() {
+    let expected = ["100 % of requests answered 500", "waits for CPU behind processes of the host, 90 % of the time"];
+    assert_eq!(findings(vec![behind("host", 9.0), responses("500", 9)]), expected);
+}
+
+#[test]
+fn an_error_code_after_a_stop_signal_is_no_crash() {
+    let exits = counter("container_exits", &[("reason", "error")], 5);
+    assert_eq!(findings(vec![exits, durations("container_stop", &[], &[(5, 100)])]), [""; 0]);
+}
+
+#[test]
+fn a_worker_that_waits_for_an_encrypted_queue_has_no_findings() {
+    let calls = counter("tcp_requests", &[("peer", "db"), ("protocol", "tls"), ("result", "unanswered")], 100);
+    assert_eq!(findings(vec![calls, durations("tcp_request", &[("peer", "db")], &[(100, 30_000)])]), [""; 0]);
+}
+
+#[test]
+fn what_fails_while_requests_succeed_is_tolerated() {
+    let is_tolerated_after = |intervals: u32| {
+        let served = |count| counter("container_requests", &[("protocol", "http"), ("result", "ok")], count);
+        let node = (1..=intervals)
+            .fold(Node::new(Vec::new()), |node, n| node.then(vec![connects("refused", 9 * n), served(9 * n)]));
+        node.activity().increases.iter().any(|increase| increase.tolerated)
+    };
+    assert_eq!([1, 2].map(is_tolerated_after), [false, true]);
 }

@@ -14,6 +14,7 @@ use warren_proto::v1::{self, ActivitySignal as Signal};
 use warren_telemetry::{Labels, Measurement, Series};
 
 use crate::{
+    signals::{Seconds, ServiceSignals, Signals},
     tally::{Tallies, Tally},
     tolerance::{self, Tolerance},
 };
@@ -59,6 +60,7 @@ pub struct Window {
     /// Oldest first, without gaps.
     intervals: VecDeque<Interval>,
     tolerance: Tolerance,
+    signals: Signals,
 }
 
 /// What has changed between two readings.
@@ -111,8 +113,14 @@ impl Window {
     pub fn record(&mut self, reading: &Reading) {
         let now = reading.at;
         let uptime = now - *self.origin.get_or_insert(now);
-        match self.interval_until(reading) {
-            Some(interval) => {
+        match self.changes_until(reading) {
+            Some((begin, changes)) => {
+                let [begun, ended] = [begin, now].map(|time| self.seconds(time));
+                add_signals(&mut self.signals, begun, &changes);
+                if self.signals.is_due(ended) {
+                    self.signals.learn(ended, INTERVAL.as_secs() as Seconds);
+                }
+                let interval = Interval::new(begin, now, changes);
                 self.tolerance.record(interval.by_workload(&tolerance::SIGNALS), uptime);
                 self.intervals.push_back(interval);
             }
@@ -131,7 +139,7 @@ impl Window {
     /// length is rounded up to a whole interval.
     #[must_use]
     pub fn activity(&self, reading: &Reading, length: Duration, wanted: Option<&str>) -> v1::Activity {
-        let open = self.interval_until(reading);
+        let open = self.changes_until(reading).map(|(begin, changes)| Interval::new(begin, reading.at, changes));
         let closed = self.intervals.iter().filter(|interval| open.is_some() && reading.at - interval.end < length);
         let age = |at: Instant| (reading.at - at).as_secs_f64();
         let is_wanted = |workload: &str| wanted.is_none_or(|wanted| wanted == workload);
@@ -161,8 +169,35 @@ impl Window {
         }
     }
 
-    /// Compares a reading with the latest recorded one; `None` if there is no recent one.
-    fn interval_until(&self, reading: &Reading) -> Option<Interval> {
+    /// Returns the signals up to a reading that is not recorded, and its time on their clock.
+    #[must_use]
+    pub fn signals(&self, reading: &Reading) -> (Signals, Seconds) {
+        let mut signals = self.signals.clone();
+        if let Some((begin, changes)) = self.changes_until(reading) {
+            add_signals(&mut signals, self.seconds(begin), &changes);
+        }
+        (signals, self.seconds(reading.at))
+    }
+
+    /// Adds the requests that a container has received since the latest recorded reading.
+    pub fn add_replica(&mut self, workload: String, name: &str, before: v1::ServedTotals, after: v1::ServedTotals) {
+        if let Some(at) = self.latest.map(|(at, _)| self.seconds(at)) {
+            self.signals.of(workload).add_replica(at, name, before, after);
+        }
+    }
+
+    /// Returns the time on the clock of the signals, with its fraction of a second.
+    #[must_use]
+    pub fn uptime(&self, time: Instant) -> Duration {
+        self.origin.map_or(Duration::ZERO, |origin| time - origin)
+    }
+
+    fn seconds(&self, time: Instant) -> Seconds {
+        self.uptime(time).as_secs() as Seconds
+    }
+
+    /// Returns the time of the latest recorded reading, and the changes since then; `None` if there is no recent one.
+    fn changes_until(&self, reading: &Reading) -> Option<(Instant, Vec<Change>)> {
         let (begin, was_complete) = self.latest.filter(|(at, _)| reading.at - *at <= MAX_PAUSE)?;
         let now = reading.at - self.origin?;
         let seconds = (reading.at - begin).as_secs_f64();
@@ -177,7 +212,7 @@ impl Window {
         if self.intervals.len() < BACKLOG_INTERVALS {
             self.drop_backlog(&mut changes);
         }
-        Some(Interval { begin, end: reading.at, changes: weigh_waiting(changes, seconds) })
+        Some((begin, changes))
     }
 
     /// Drops failures by name that outnumber the failed queries in the window. The kernel counts a query at once, but
@@ -193,6 +228,15 @@ impl Window {
             }
         }
         changes.retain(|change| change.signal != Signal::NameFailures || unnamed[&account(change)] >= 0.0);
+    }
+}
+
+fn add_signals(signals: &mut Signals, at: Seconds, changes: &[Change]) {
+    for Change { signal, labels, amount, durations, .. } in
+        changes.iter().filter(|change| ServiceSignals::follows(change.signal))
+    {
+        let increase = Increase { labels: labels.clone(), amount: *amount, durations: durations.clone() };
+        signals.of(topic::workload(labels)).add(at, *signal, &Topic::new(*signal, labels), &increase);
     }
 }
 
@@ -229,6 +273,10 @@ fn weigh_waiting(mut changes: Vec<Change>, seconds: f64) -> Box<[Change]> {
 // === impl Interval ===
 
 impl Interval {
+    fn new(begin: Instant, end: Instant, changes: Vec<Change>) -> Self {
+        Self { begin, end, changes: weigh_waiting(changes, (end - begin).as_secs_f64()) }
+    }
+
     fn by_workload(&self, signals: &[Signal]) -> BTreeMap<String, Tallies> {
         let mut workloads = BTreeMap::<_, Tallies>::new();
         for change in self.changes.iter().filter(|change| signals.contains(&change.signal)) {

@@ -52,6 +52,12 @@ impl Distribution {
         self.buckets().map(|(_, count)| count).fold(0, u64::saturating_add)
     }
 
+    /// Estimates the sum of the observations in seconds. It is off by at most 4.5 %.
+    #[must_use]
+    pub fn sum(&self) -> f64 {
+        self.buckets().map(|(bucket, count)| seconds(f64::from(bucket) + 0.5) * count as f64).sum()
+    }
+
     /// Estimates a quantile in seconds; `None` without observations. Within a bucket it interpolates exponentially, as
     /// Prometheus 3 does for native histograms. It is off by at most 9 %.
     #[must_use]

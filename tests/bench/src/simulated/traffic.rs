@@ -183,10 +183,12 @@ impl Traffic {
     fn usage(&self) -> v1::StreamStatsResponse {
         let cpu_usage_nanos = self.heartbeats * HEARTBEAT.as_nanos() as u64 / 10;
         let memory_bytes = (100 + self.heartbeats % 10) << 20;
+        let served = self.heartbeats * SERVED;
         let containers = self.containers.keys().map(|id| v1::ContainerStats {
             container_id: id.clone(),
             cpu_usage_nanos,
             memory_bytes,
+            served: Some(v1::ServedTotals { count: served, failures: 0, timed: served, micros: 1000 * served }),
             ..Default::default()
         });
 

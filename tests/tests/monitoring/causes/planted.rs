@@ -19,8 +19,8 @@ use super::{
 };
 
 const DISCONNECT_API: &str = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE client_addr IS NOT NULL";
-const DB_FAILS: &str = r"api fails because \d+ % of \d+ requests to db failed";
-const API_FAILS: &str = r"\d+ % of \d+ requests to api failed";
+const DB_FAILS: &str = "front fails .* of api's requests to db fail";
+const API_FAILS: &str = ".* of front's requests to api fail";
 
 /// Answers HTTPS requests after 1.5 s.
 const SLOW_HOST: &str = "import http.server, ssl, sys, time
@@ -70,7 +70,7 @@ fn expect(shop: &Shop, path: &str, visitors: u32, pattern: &str) {
 
 /// Extends the pattern of a cause by a frequent line of a service.
 fn logged(cause: &str, service: &str, line: &str) -> String {
-    format!(r"{cause}.*\n\nfrequent in the log of {service},.*(\n .*)*{line}")
+    format!(r"{cause}.*(\n .*)*\n\nfrequent in the log of {service} .*(\n .*)*{line}")
 }
 
 fn set_hook(shop: &Shop, script: &str) {
@@ -97,6 +97,11 @@ fn why_of_the_front_names_each_cause_first() {
     // It must be unmounted before the test's directory is removed.
     let disk = { disk };
 
+    // Half a minute shows what is usual.
+    let visitor = shop.visit("hit", 1);
+    shop.world.wait_for_reports(25);
+    drop(visitor);
+
     in_the_api(&shop);
     outside(&shop);
     in_the_database(&shop);
@@ -105,16 +110,16 @@ fn why_of_the_front_names_each_cause_first() {
 
     let front = Inside::only(&shop.world, "front");
     assert_eq!(front.shell(&shop.world, "kill -STOP -1").0, 0);
-    expect(&shop, "hit", 16, r"front: .*\d+ % of \d+ requests got no answer before their clients gave up");
+    expect(&shop, "hit", 16, "front leaves .* of its requests unanswered");
 }
 
 fn in_the_api(shop: &Shop) {
     set_hook(shop, "echo no template for order $$ >&2; false");
-    expect(shop, "spare", 1, &logged(&format!("front: {API_FAILS}"), "api", "no template"));
-    expect(shop, "hook", 1, &logged(&format!("front fails because {API_FAILS}"), "api", "no template"));
-    expect(shop, "spin", 2, "front is slow because api takes .*; api: a thread uses a whole core");
+    expect(shop, "spare", 1, &logged(&format!("since {API_FAILS}"), "api", "no template"));
+    expect(shop, "hook", 1, &logged(&format!("front fails {API_FAILS}"), "api", "no template"));
+    expect(shop, "spin", 2, "front is slow .* because api takes .*; api: uses .* cores");
     expect(shop, "block", 40, "front .*; api: its accept queue is full");
-    expect(shop, "leak", 1, &logged(&format!("front fails because {API_FAILS}"), "api", "pool is exhausted"));
+    expect(shop, "leak", 1, &logged(&format!("front fails {API_FAILS}"), "api", "pool is exhausted"));
     let _ = shop.world.warren_line("service restart api --wait").succeeded();
 }
 
@@ -132,15 +137,15 @@ fn outside(shop: &Shop) {
         shop,
         "LD_LIBRARY_PATH=$(echo /machine/lib/*-linux-gnu | tr ' ' :) /machine/bin/curl -sSk https://there.example/",
     );
-    expect(shop, "hook", 1, r"api is slow because there.example takes [\d.]+ s");
+    expect(shop, "hook", 1, r"front is slow .* because there.example takes [\d.]+ s");
 
     set_hook(shop, "nslookup -type=a tardy$$.example.; true");
-    expect(shop, "hook", 1, r"front .*; api: \d+ % of DNS queries took over 500 ms");
+    expect(shop, "hook", 1, "front is slow .* because api's DNS queries take");
 }
 
 fn in_the_database(shop: &Shop) {
     shop.sql("ALTER TABLE hits ADD CONSTRAINT slow CHECK (pg_sleep(1.5)::text = '') NOT VALID");
-    expect(shop, "hit", 1, r"api is slow because db takes [\d.]+ s for \d+ % of \d+ requests");
+    expect(shop, "hit", 1, "front is slow .* because db takes ");
     shop.sql("ALTER TABLE hits DROP CONSTRAINT slow");
 
     shop.sql(&format!("ALTER ROLE app PASSWORD 'new'; {DISCONNECT_API}"));
@@ -160,7 +165,7 @@ fn in_the_database(shop: &Shop) {
 
 fn in_the_manifest(shop: &Shop) {
     for (image, fault, visitors, pattern) in [
-        ("/redis:7", "command: [redis-server, --no-such-option]", 1, r"api fails because .*; redis: crashed \d+ times"),
+        ("/redis:7", "command: [redis-server, --no-such-option]", 1, r"front fails .*; redis: crashed \d+ times"),
         ("/api:1", "resources: {limits: {cpus: 0.05}}", 4, "front .*; api: throttled .* by its CPU limit"),
     ] {
         let _ = shop.world.apply(&shop.manifest.replace(image, &format!("{image}\n  {fault}")), &[]).succeeded();
@@ -173,7 +178,7 @@ fn in_the_manifest(shop: &Shop) {
 fn on_the_disk(shop: &Shop, disk: &SmallDisk) {
     let cgroup = format!("{}/{}", shop.world.cgroup_parent(), Inside::only(&shop.world, "db").id);
     disk.throttle(&cgroup, 2);
-    expect(shop, "hit", 1, "api .*; db: waits for disk I/O");
+    expect(shop, "hit", 1, "front .*; db: waits for disk I/O");
     disk.throttle(&cgroup, 1_000_000);
 
     // So that the next row needs a new block.

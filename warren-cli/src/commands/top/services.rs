@@ -24,6 +24,7 @@ pub(super) async fn lines(client: &ClientArguments, watch: &WatchArguments) -> V
         stack: client.stack().to_proto(),
         all_stacks: watch.stacks.all_stacks,
         all_kinds: true,
+        ..Default::default()
     };
     let lines = match stats::findings(client, request).await {
         Ok(report) => table(report.unwrap_or_default(), watch),

@@ -141,3 +141,13 @@ fn a_problem_does_not_end_by_getting_worse() {
         assert_eq!(sent.concat(), ["problem.began a"; 2]);
     }
 }
+
+#[test]
+fn a_second_outage_is_told_while_the_end_of_the_first_is_held_back() {
+    let sent = messages(EVERYTHING, &mut Ledger::default(), 60, |second, _| {
+        // The first has its incident only after it was told.
+        let incident = ["", "first", "", "second", "second", "second"][second as usize / 10].to_owned();
+        Vec::from_iter(web_if(second / 10 != 2).pop().map(|problem| Problem { incident, ..problem }))
+    });
+    assert_eq!(sent, [["problem.began web"]; 2]);
+}

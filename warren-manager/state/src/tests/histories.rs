@@ -104,6 +104,14 @@ fn backup_change() -> impl Strategy<Value = BackupChange> {
     ]
 }
 
+fn incident_change() -> impl Strategy<Value = IncidentChange> {
+    let parts = vec![v1::Incident { failed_requests: 7, ..Default::default() }];
+    prop_oneof![
+        id("i", 3).prop_map(move |id| IncidentChange::Put(Incident { id: id.into(), parts: parts.clone() })),
+        id("i", 3).prop_map(|id| IncidentChange::Delete(id.into())),
+    ]
+}
+
 fn notifier_change() -> impl Strategy<Value = NotifierChange> {
     let notifier = (id("t", 3), id("notifier", 2)).prop_map(|(id, name)| Notifier {
         id: id.as_str().into(),
@@ -233,6 +241,7 @@ fn object_change() -> impl Strategy<Value = Change> {
         1 => (node_id.clone(), 0..20_u32)
             .prop_map(|(id, schema)| Change::SetAgentSchema { id: id.as_str().into(), schema: schema.try_into().ok() }),
         1 => backup_change().prop_map(Change::Backup),
+        1 => incident_change().prop_map(Change::Incident),
         1 => notifier_change().prop_map(Change::Notifier),
         1 => image_change().prop_map(Change::Image),
         2 => prop::collection::vec("[sxvi][012]", 1..6).prop_map(Change::MarkApplied),
@@ -446,6 +455,7 @@ fn kind_of(change: &Change) -> usize {
         Change::SetAgentSchema { .. } => 57,
         Change::Backup(_) => 58,
         Change::RemoveUnready { .. } => 59,
+        Change::Incident(_) => 60,
     }
 }
 
@@ -463,7 +473,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..60).collect());
+    assert_eq!(kinds, (0..61).collect());
 }
 
 proptest! {

@@ -74,7 +74,7 @@ fn peer_failures(tallies: &Tallies, with_doubtful: bool) -> impl Iterator<Item =
     // The commands of health checks ask `localhost`, and fail while a container starts.
     faults.filter(|(topic, _)| topic.subject != LOCALHOST).filter_map(|(topic, failed)| {
         let all = tallies.total_about(Signal::Calls, &topic.subject).amount;
-        let word = |share| format!("{share} of {all} requests to {} {}", peer(topic), verb(&topic.fault));
+        let word = |share| format!("{share} of {all} requests to {} {}", peer(&topic.subject), verb(&topic.fault));
         if topic.fault == MAYBE_UNANSWERED {
             OPERATIONS.judge(Kind::SlowPeer, &topic.subject, failed, all, word)
         } else {
@@ -87,8 +87,8 @@ fn slow_peers(tallies: &Tallies) -> impl Iterator<Item = Finding> {
     tallies.faults(Signal::CallDurations).filter(|(topic, _)| topic.subject != LOCALHOST).filter_map(|(topic, slow)| {
         let all = tallies.total_about(Signal::CallDurations, &topic.subject).amount;
         let median = seconds(slow.durations.quantile(0.5)?);
-        let takes = if peer(topic) == topic.subject { "takes" } else { "take" };
-        let word = |share| format!("{} {takes} {median} for {share} of {all} requests", peer(topic));
+        let takes = if peer(&topic.subject) == topic.subject { "takes" } else { "take" };
+        let word = |share| format!("{} {takes} {median} for {share} of {all} requests", peer(&topic.subject));
         OPERATIONS.judge(Kind::SlowPeer, &topic.subject, slow, all, word)
     })
 }
@@ -102,9 +102,9 @@ fn hung_peers(tallies: &Tallies, with_doubtful: bool) -> impl Iterator<Item = Fi
         let count = (waited.amount / waited.out_of).round();
         let word = |_| {
             if count > 1.0 {
-                format!("{count} requests to {} hang", peer(topic))
+                format!("{count} requests to {} hang", peer(&topic.subject))
             } else {
-                format!("a request to {} hangs", peer(topic))
+                format!("a request to {} hangs", peer(&topic.subject))
             }
         };
         let finding = HUNG.judge(Kind::HungPeer, &topic.subject, waited, waited.amount, word)?;

@@ -1,0 +1,73 @@
+//! What a signal has counted in some time.
+
+use std::{iter::Sum, ops::Add};
+
+use serde::{Deserialize, Serialize};
+use warren_proto::v1;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(from = "[f32; 6]", into = "[f32; 6]")]
+pub(crate) struct Counts {
+    /// Operations.
+    pub(crate) all: f32,
+    /// Those in a protocol whose results cannot be read.
+    pub(crate) unreadable: f32,
+    pub(crate) failed: f32,
+    /// The failed ones whose clients have waited in vain.
+    pub(crate) unanswered: f32,
+    pub(crate) timed: f32,
+    /// The time of the timed ones, or that of running or waiting.
+    pub(crate) seconds: f32,
+}
+
+impl Counts {
+    pub(super) fn between(before: v1::ServedTotals, after: v1::ServedTotals) -> Self {
+        Self {
+            all: after.count.saturating_sub(before.count) as f32,
+            failed: after.failures.saturating_sub(before.failures) as f32,
+            timed: after.timed.saturating_sub(before.timed) as f32,
+            seconds: after.micros.saturating_sub(before.micros) as f32 / 1e6,
+            ..Self::default()
+        }
+    }
+
+    /// Failures may be reported before their operations.
+    pub(crate) fn failed_share(self) -> f32 {
+        self.failed / self.all.max(self.failed).max(1.0)
+    }
+
+    pub(crate) fn mean(self) -> f32 {
+        if self.timed > 0.0 { self.seconds / self.timed } else { 0.0 }
+    }
+
+    pub(crate) fn is_unreadable(self) -> bool {
+        self.unreadable > self.all / 2.0
+    }
+}
+
+impl From<[f32; 6]> for Counts {
+    fn from([all, unreadable, failed, unanswered, timed, seconds]: [f32; 6]) -> Self {
+        Self { all, unreadable, failed, unanswered, timed, seconds }
+    }
+}
+
+impl From<Counts> for [f32; 6] {
+    fn from(Counts { all, unreadable, failed, unanswered, timed, seconds }: Counts) -> Self {
+        [all, unreadable, failed, unanswered, timed, seconds]
+    }
+}
+
+impl Add for Counts {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        let [own, other]: [[f32; 6]; 2] = [self.into(), other.into()];
+        std::array::from_fn(|field| own[field] + other[field]).into()
+    }
+}
+
+impl Sum for Counts {
+    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
+        all.fold(Self::default(), Self::add)
+    }
+}

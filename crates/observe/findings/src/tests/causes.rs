@@ -1,0 +1,208 @@
+//! Causes over times that are too long to plant, in a shop whose services each get 8 requests a second.
+
+use std::borrow::Cow;
+
+use warren_measurements::{Baselines, topic};
+
+use super::*;
+
+/// A client, its server, and the protocol, result and milliseconds of its requests.
+type Calls = (&'static str, &'static str, &'static str, &'static str, u64);
+
+/// The time of a call that waits for a job.
+const WAIT: u64 = 0;
+const WELL: [Calls; 2] = [("", "api", "http", "ok", 10), ("api", "db", "redis", "ok", 5)];
+const DB_IS_SLOW: [Calls; 2] = [("", "api", "http", "ok", 310), ("api", "db", "redis", "ok", 310)];
+const DB_FAILS: [Calls; 2] = [("", "api", "http", "failed", 10), ("api", "db", "redis", "failed", 5)];
+const API_FAILS: [Calls; 2] = [DB_FAILS[0], WELL[1]];
+
+/// Its node reports at an interval: 2 s to a leader, 10 s to its own window.
+struct Shop {
+    signals: Signals,
+    now: Seconds,
+    interval: Seconds,
+}
+
+impl Shop {
+    fn new(interval: Seconds) -> Self {
+        Self { signals: Signals::default(), now: 0, interval }
+    }
+
+    fn run(self, seconds: Seconds, calls: &[Calls]) -> Self {
+        let count = 8 * self.interval;
+        self.run_at(count, seconds, calls)
+    }
+
+    fn run_at(mut self, count: u32, seconds: Seconds, calls: &[Calls]) -> Self {
+        let mut increases = Vec::new();
+        for &(client, server, protocol, result, milliseconds) in calls {
+            let labels = [("peer", server), ("protocol", protocol), ("result", result)];
+            let series = [
+                (client, counter("tcp_requests", &labels, count)),
+                (
+                    client,
+                    durations(
+                        "tcp_request",
+                        &labels[..1],
+                        &[(if milliseconds == WAIT { 0 } else { count }, milliseconds)],
+                    ),
+                ),
+                (server, counter("container_requests", &labels[1..], count)),
+                (server, durations("container_request", &[], &[(count, milliseconds)])),
+            ];
+            // Visitors and hosts outside are not measured.
+            for (service, series) in series.iter().filter(|(service, _)| !service.is_empty() && !service.contains('.'))
+            {
+                let signal = topic::signal(series.metric).unwrap();
+                let Some(increase) = Baselines::default().increase(series, true, Duration::ZERO) else { continue };
+                increases.push((*service, signal, topic::Topic::new(signal, &series.labels), increase));
+            }
+        }
+        for _ in 0..seconds / self.interval {
+            for (service, signal, topic, increase) in &increases {
+                self.signals.of((*service).to_owned()).add(self.now, *signal, topic, increase);
+            }
+            self.now += self.interval;
+            if self.signals.is_due(self.now) {
+                self.signals.learn(self.now, self.interval);
+            }
+        }
+        self
+    }
+
+    fn evidence(&self) -> Evidence<'_> {
+        let running = ["worker".to_owned()].into();
+        Evidence {
+            signals: Cow::Borrowed(&self.signals),
+            now: self.now,
+            running,
+            has_stacks: true,
+            ..Default::default()
+        }
+    }
+
+    fn why(&self) -> String {
+        Diagnosis::new(&self.evidence(), None)
+            .cause("api")
+            .map(|cause| text::brief(&cause).join("\n"))
+            .unwrap_or_default()
+    }
+
+    fn has_incident(&self) -> bool {
+        Diagnosis::new(&self.evidence(), None).troubled().any(|(_, last)| last.is_some())
+    }
+}
+
+#[test]
+fn an_incident_moves_neither_its_onset_nor_the_usual_until_it_has_lasted_for_an_hour() {
+    const SLOW: &str =
+        "api is slow since 00:00:30 UTC (310 ms, usually 9.7 ms) because db takes 310 ms, usually 4.9 ms";
+    for interval in [2, 10] {
+        let mut shop = Shop::new(interval).run(30, &WELL);
+        for seconds in [20, 100, 3400] {
+            shop = shop.run(seconds, &DB_IS_SLOW);
+            assert_eq!(shop.why(), SLOW);
+        }
+        assert_eq!(shop.run(1200, &DB_IS_SLOW).why(), "");
+    }
+}
+
+#[test]
+fn an_outage_never_becomes_usual_and_needs_no_past() {
+    for (healthy, since) in [(0, "00:00:00"), (60, "00:01:00")] {
+        let shop = Shop::new(10).run(healthy, &WELL).run(7200, &DB_FAILS);
+        assert_eq!(
+            shop.why(),
+            format!("api fails 100 % of its requests since {since} UTC because 100 % of api's requests to db fail")
+        );
+        assert!(shop.has_incident());
+        assert_eq!(shop.run(20, &WELL).why(), "");
+    }
+}
+
+#[test]
+fn what_was_always_so_is_no_incident_and_explains_no_change() {
+    let always_slow = Shop::new(2).run(60, &[("", "api", "http", "ok", 2100), ("api", "db", "redis", "ok", 2100)]);
+    assert_eq!(always_slow.why(), "api is slow as usual (2.1 s) because db takes 2.1 s");
+    assert!(!always_slow.has_incident());
+
+    let collector = ("api", "collector.example", "http", "failed", 1);
+    let shop = Shop::new(2).run(60, &[WELL[0], collector]);
+    assert_eq!(shop.why(), "");
+    assert_eq!(shop.run(20, &[API_FAILS[0], collector]).why(), "api fails 100 % of its requests since 00:01:00 UTC");
+}
+
+#[test]
+fn what_is_mended_is_not_blamed_for_the_next_fault() {
+    let shop = Shop::new(2).run(60, &WELL).run(50, &DB_FAILS).run(10, &API_FAILS);
+    assert_eq!(shop.why(), "api fails 100 % of its requests since 00:01:00 UTC");
+}
+
+#[test]
+fn a_stray_error_does_not_bring_back_a_fault_that_is_over() {
+    let shop = Shop::new(2).run(60, &WELL).run(20, &DB_FAILS).run_at(2, 2, &DB_FAILS).run(30, &WELL);
+    assert_eq!(shop.run_at(1, 2, &DB_FAILS).why(), "");
+}
+
+#[test]
+fn a_fault_behind_a_fallback_is_told_apart_from_a_later_one() {
+    let shop = Shop::new(2).run(60, &WELL).run(60, &[WELL[0], DB_FAILS[1]]).run(20, &DB_FAILS);
+    let expected =
+        "api fails 100 % of its requests since 00:02:00 UTC\nsince 00:01:00 UTC, 100 % of api's requests to db fail";
+    assert_eq!(shop.why(), expected);
+}
+
+#[test]
+fn a_circle_of_calls_ends() {
+    let shop = Shop::new(2).run(20, &[("api", "db", "http", "failed", 1), ("db", "api", "http", "failed", 1)]);
+    assert_eq!(Diagnosis::new(&shop.evidence(), None).cause("api").unwrap().chain, ["api", "db"]);
+}
+
+#[test]
+fn a_worker_that_waits_longer_for_an_encrypted_queue_is_only_idle() {
+    let shop = Shop::new(2).run(60, &[("worker", "db", "tls", "answered", 125)]);
+    assert!(!shop.run_at(1, 60, &[("worker", "db", "tls", "answered", 2000)]).has_incident());
+}
+
+#[test]
+fn a_silent_worker_is_an_incident_only_while_its_queue_is_fed_and_after_steady_work() {
+    let working = [WELL[0], WELL[1], ("worker", "db", "redis", "ok", WAIT)];
+    let stalled = Shop::new(2).run(700, &working).run(70, &WELL);
+    assert_eq!(stalled.why(), "since 00:11:38 UTC, worker has made no request to db for 72 s, usually 8 a second");
+    assert!(stalled.has_incident());
+    let batch = [WELL[0], WELL[1], ("worker", "db", "redis", "ok", 1)];
+    assert!(!Shop::new(2).run(700, &batch).run(70, &WELL).has_incident());
+    assert!(!Shop::new(2).run(60, &working).run(70, &WELL).has_incident());
+    assert_eq!(Shop::new(2).run(700, &working).run(70, &[]).why(), "");
+}
+
+#[test]
+fn the_next_leader_knows_what_is_usual() {
+    let mut next = Shop::new(2);
+    next.signals.adopt(Shop::new(2).run(60, &WELL).signals.usual_values(), 0);
+    assert!(next.run(120, &DB_IS_SLOW).why().ends_with("db takes 310 ms, usually 4.9 ms"));
+}
+
+#[test]
+fn a_slow_peer_stays_the_culprit_when_its_client_begins_to_fail() {
+    let shop =
+        Shop::new(2).run(60, &WELL).run(30, &DB_IS_SLOW).run(20, &[("", "api", "http", "failed", 310), DB_IS_SLOW[1]]);
+    assert_eq!(
+        shop.why(),
+        "api fails 100 % of its requests since 00:01:30 UTC because db takes 310 ms, usually 4.9 ms"
+    );
+}
+
+#[test]
+fn the_pages_of_the_morning_are_not_compared_with_the_probes_of_the_night() {
+    let night = (0..20).fold(Shop::new(2), |shop, _| shop.run_at(1, 2, &WELL).run(28, &[]));
+    assert_eq!(night.run(40, &DB_IS_SLOW).why(), "");
+}
+
+#[test]
+fn a_summary_alone_has_causes_without_an_onset() {
+    let mut summary = Summary::new(["web".to_owned()], Duration::ZERO);
+    summary.add("n1", Node::new(Vec::new()).then(vec![responses("500", 9), connects("refused", 9)]).activity());
+    let expected = "web fails 100 % of its requests at present because 100 % of web's connections to redis are refused";
+    assert_eq!(text::causes(&summary.report()), [expected]);
+}

@@ -1,0 +1,62 @@
+//! gRPC service `Incidents`.
+
+use std::cmp::Reverse;
+
+use tonic::{Request, Response, Status};
+use warren_proto::v1::{self, incidents_server};
+
+use super::{Context, Error};
+use crate::{incidents, lookup::Scope, state::time_of};
+
+#[derive(Clone, Debug)]
+pub(super) struct IncidentsApi(pub(super) Context);
+
+impl IncidentsApi {
+    /// Returns those whose ids have a prefix. The figures of open ones are up to date.
+    async fn find(&self, stack: &str, prefix: &str) -> Result<Vec<v1::Incident>, Status> {
+        let Context { store, history, .. } = &self.0;
+        let scope = Scope::new(stack, stack.is_empty())?;
+        let state = store.read().await.map_err(super::status)?;
+        let records = state.incidents().filter(|incident| incident.id.as_str().starts_with(prefix));
+        let mut found = Vec::from_iter(records.filter_map(|incident| incidents::part_in(incident, &scope)));
+        for open in found.iter_mut().filter(|incident| incident.ended_at.is_none()) {
+            incidents::measure(open, &state, history, store.now());
+        }
+        Ok(found)
+    }
+}
+
+#[warren_handlers::handlers]
+impl incidents_server::Incidents for IncidentsApi {
+    async fn list_incidents(
+        &self,
+        request: Request<v1::ListIncidentsRequest>,
+    ) -> Result<Response<v1::ListIncidentsResponse>, Status> {
+        let mut incidents = self.find(&request.get_ref().stack, "").await?;
+        incidents.sort_by_key(|incident| Reverse(time_of(incident.started_at)));
+        for incident in &mut incidents {
+            incident.chart = None;
+            incident.earlier_causes.clear();
+        }
+        Ok(Response::new(v1::ListIncidentsResponse { incidents }))
+    }
+
+    async fn get_incident(
+        &self,
+        request: Request<v1::GetIncidentRequest>,
+    ) -> Result<Response<v1::GetIncidentResponse>, Status> {
+        let v1::GetIncidentRequest { incident: name, stack } = request.into_inner();
+        let mut found = self.find(&stack, &name).await?;
+        if found.is_empty() {
+            // The stack of a culprit that was down has no part.
+            found = self.find("", &name).await?;
+        }
+        if found.is_empty() || name.is_empty() {
+            return Err(Error::NotFound { kind: "incident", name }.into());
+        }
+        if found.len() > 1 {
+            return Err(Error::Ambiguous { kind: "incident", name }.into());
+        }
+        Ok(Response::new(v1::GetIncidentResponse { incident: found.pop() }))
+    }
+}

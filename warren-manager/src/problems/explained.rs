@@ -1,0 +1,60 @@
+//! Gives the problems of services their causes and their incidents.
+
+use warren_findings::text;
+use warren_proto::v1::{Problem, Severity};
+use warren_spec::short_id;
+
+use super::problem::{ProblemSubject, REQUESTS_FAILING};
+use crate::{
+    findings::Explanations,
+    lookup::Scope,
+    state::{State, stack_named},
+};
+
+const INCIDENT: &str = "incident";
+
+/// Also adds a problem for each open incident that no other rule sees. `is_silent` says whether a service makes no calls.
+pub(super) fn explain(
+    problems: &mut Vec<Problem>,
+    state: &State,
+    scope: &Scope,
+    explanations: &Explanations,
+    is_silent: impl Fn(&str) -> bool,
+) {
+    let open = Vec::from_iter(state.incidents().filter(|incident| incident.ended_at().is_none()));
+    for part in open.iter().flat_map(|incident| &incident.parts).filter(|part| scope.includes_named(&part.stack)) {
+        let Some(cause) = &part.cause else { continue };
+        let Some(service) = state.service_named(&stack_named(&part.stack), &cause.chain[0]) else { continue };
+        let name = service.qualified_name();
+        // A stalled worker is not well again just because its queue has got no job for a while.
+        let has_stalled = cause.chain.len() == 1 && cause.failed_share.or(cause.mean_seconds).is_none();
+        let goes_on = explanations.get(&name).is_some_and(|explained| explained.serious_at.is_some())
+            || (has_stalled && !service.spec.is_idle() && is_silent(&name));
+        let is_listed = problems
+            .iter()
+            .any(|problem| is_of_outage(problem) && problem.name == service.spec.name && problem.stack == part.stack);
+        if goes_on && !is_listed {
+            let how = if cause.mean_seconds.is_some() { "is slower than usual" } else { "does not work as usual" };
+            problems.push(ProblemSubject::service(service).has(INCIDENT, Severity::Warning, format!("{name} {how}")));
+        }
+    }
+
+    for problem in problems.iter_mut().filter(|problem| problem.object_kind == "service") {
+        let service = stack_named(&problem.stack).qualify(&problem.name);
+        if let Some(explained) = explanations.get(&service) {
+            // The shares of findings include the time before the onset.
+            let replaced = if is_of_outage(problem) { problem.why.len() } else { 0 };
+            problem.why.splice(..replaced, text::brief(&explained.cause));
+            problem.cause = Some(explained.cause.clone());
+        }
+        let mut of_stack = open.iter().filter(|incident| incident.parts.iter().any(|part| part.stack == problem.stack));
+        if let Some(incident) = of_stack.find(|incident| is_of_outage(problem) && incident.touches(&service)) {
+            problem.incident = incident.id.to_string();
+            problem.next_step += &format!(", or `warren incident inspect {}`", short_id(&problem.incident));
+        }
+    }
+}
+
+fn is_of_outage(problem: &Problem) -> bool {
+    matches!(problem.kind.as_str(), REQUESTS_FAILING | INCIDENT)
+}
