@@ -9,6 +9,7 @@ import { Cluster } from "#proto/cluster";
 import { Containers } from "#proto/container";
 import { Events } from "#proto/event";
 import { History } from "#proto/history";
+import { Incidents } from "#proto/incident";
 import { Ingresses } from "#proto/ingress";
 import { Jobs } from "#proto/job";
 import { Logs } from "#proto/logs";
@@ -32,6 +33,7 @@ export const api = {
   deployments: createClient(Deployments, transport),
   events: createClient(Events, transport),
   history: createClient(History, transport),
+  incidents: createClient(Incidents, transport),
   ingresses: createClient(Ingresses, transport),
   jobs: createClient(Jobs, transport),
   logs: createClient(Logs, transport),

@@ -4,12 +4,21 @@ import type { ComponentChildren, VNode } from "preact";
 
 import { usePath } from "./router";
 
-const SECTIONS = ["Overview", "Stacks", "Services", "Nodes", "Ingresses", "Jobs", "Volumes", "Backups", "Events"].map(
-  (title) => ({
-    title,
-    segment: title === "Overview" ? "" : title.toLowerCase(),
-  }),
-);
+const SECTIONS = [
+  "Overview",
+  "Stacks",
+  "Services",
+  "Nodes",
+  "Ingresses",
+  "Jobs",
+  "Volumes",
+  "Backups",
+  "Incidents",
+  "Events",
+].map((title) => ({
+  title,
+  segment: title === "Overview" ? "" : title.toLowerCase(),
+}));
 
 export function Frame({ account, children }: { account?: ComponentChildren; children: ComponentChildren }): VNode {
   const path = usePath();

@@ -17,6 +17,11 @@ export function jobPath(stack: string, name: string): string {
   return `/jobs?job=${encodeURIComponent(`${stackName(stack)}/${name}`)}`;
 }
 
+/** An incident has a part for each stack that it has touched. */
+export function incidentPath(stack: string, id: string): string {
+  return `/incidents/${encodeURIComponent(id)}?stack=${encodeURIComponent(stackName(stack))}`;
+}
+
 export function nodePath(id: string): string {
   return `/nodes/${encodeURIComponent(id)}`;
 }

@@ -6,6 +6,7 @@ import { Page } from "./components/layout";
 import { Empty } from "./components/states";
 import { BackupsPage } from "./pages/backups";
 import { EventsPage } from "./pages/events";
+import { IncidentPage, IncidentsPage } from "./pages/incidents";
 import { IngressesPage } from "./pages/ingresses";
 import { JobsPage } from "./pages/jobs";
 import { NodePage } from "./pages/node";
@@ -28,6 +29,7 @@ const INDEXES = new Map<string, ComponentType>([
   ["jobs", JobsPage],
   ["volumes", VolumesPage],
   ["backups", BackupsPage],
+  ["incidents", IncidentsPage],
   ["events", EventsPage],
 ]);
 
@@ -36,6 +38,7 @@ function match([first = "", object, kind, name, tab]: string[]): VNode | undefin
     const Index = INDEXES.get(first);
     return Index && <Index />;
   }
+  if (first === "incidents" && kind === undefined) return <IncidentPage key={object} id={object} />;
   if (first === "nodes" && kind === undefined) return <NodePage key={object} id={object} />;
   if (first === "stacks" && name === undefined) return <StackPage key={object} stack={object} tab={kind} />;
   if (first === "stacks" && kind === "services" && name !== undefined) {

@@ -83,6 +83,7 @@ scenario("an empty cluster", () => {
       jobs: /No jobs.* warren job run/,
       volumes: /No volumes.* warren volume create/,
       backups: /Backups are off.* warren backup enable/,
+      incidents: /No incidents/,
       events: /node-0/,
     };
     for (const [name, path] of await allPages("shop", "web")) {

@@ -110,7 +110,32 @@ scenario("a cluster in use", () => {
     await fitsPhone(page);
   });
 
-  test("its tabs have timelines, differences, and the logs of all replicas", async () => {
+  test("a service without an ingress has charts of the requests that it serves", async () => {
+    await visit(page, "/stacks/shop/services/cart?window=15m");
+    await shows(chart("Requests"), "from any client");
+    await shows(chart("Latency").locator(".chart-readout strong"), /[1-9]/);
+  });
+
+  test("an outage is listed as an incident, whose page has its cause and charts", async (context) => {
+    context.after(() => warren("service scale cache 1 --stack shop --wait --timeout 300"));
+    await warren("service scale cache 0 --stack shop");
+    await page.getByRole("banner").getByRole("link", { name: "Incidents" }).click();
+    const row = main.getByRole("row", { name: /ongoing.*cache/ }).first();
+    await shows(row, "cache");
+    await isAccessible(page);
+    await fitsPhone(page);
+    await row.getByRole("link").first().click();
+    await shows(card(page, "Cause"), /cache was scaled to 0/);
+    await shows(chart("Requests"), "total", "failed");
+    await shows(chart("Latency"), "p50", "p99");
+    await isAccessible(page);
+    await fitsPhone(page);
+    await visit(page, WEB);
+    await shows(card(page, "Findings"), "cache", "Ongoing incident");
+  });
+
+  test("a service's tabs have timelines, differences, and the logs of all replicas", async () => {
+    await visit(page, WEB);
     await main.getByRole("link", { name: "Containers", exact: true }).click();
     await shows(
       page.getByRole("table", { name: /^Timeline of web-/ }),

@@ -65,12 +65,12 @@ export function MemoryPanel({ history }: PanelProps): VNode {
   );
 }
 
-export function RequestsPanel({ history }: PanelProps): VNode {
+export function RequestsPanel({ history, hint = "through the ingress" }: PanelProps & { hint?: string }): VNode {
   return (
     <TimeChart
       history={history}
       title="Requests"
-      hint="through the ingress"
+      hint={hint}
       lines={({ requestRate, requestFailureRate }) =>
         [
           { label: "total", color: "--series-1", values: requestRate },

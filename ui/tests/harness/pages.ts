@@ -27,6 +27,7 @@ export async function allPages(stack: string, service: string): Promise<[string,
     jobs: "/jobs",
     volumes: "/volumes",
     backups: "/backups",
+    incidents: "/incidents",
     events: "/events",
   });
 }

@@ -47,7 +47,7 @@ function Group({ concerns }: ConcernGroup): VNode {
   const shown = concerns.length > limit + 1 ? concerns.slice(0, limit) : concerns;
   return (
     <>
-      {shown.map(({ subject, href, label, tone, lines }) => (
+      {shown.map(({ subject, href, label, tone, lines, incidentHref }) => (
         <li key={`${subject} ${label}`} class="concern">
           <Status tone={tone}>{label}</Status>
           <a href={href}>{subject}</a>
@@ -55,6 +55,11 @@ function Group({ concerns }: ConcernGroup): VNode {
             {lines.map((line) => (
               <div key={line}>{line}</div>
             ))}
+            {incidentHref && (
+              <p>
+                <a href={incidentHref}>Show the incident</a>
+              </p>
+            )}
           </div>
         </li>
       ))}

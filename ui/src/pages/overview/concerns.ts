@@ -5,7 +5,7 @@ import { Severity, type Problem } from "#proto/problem";
 import type { Tone } from "../../components/states";
 import { groupBy } from "../../group";
 import { nodeName, qualified } from "../../names";
-import { jobPath, nodePath, servicePath } from "../../paths";
+import { incidentPath, jobPath, nodePath, servicePath } from "../../paths";
 import type { State } from "../../status";
 
 export interface Concern extends State {
@@ -13,6 +13,7 @@ export interface Concern extends State {
   href: string;
   /** The problem's sentence, its causes and the next step. */
   lines: string[];
+  incidentHref?: string;
 }
 
 /** Concerns of one kind and severity. */
@@ -29,7 +30,7 @@ export function concernsOf(problems: Problem[], nodes: Node[]): ConcernGroup[] {
 }
 
 function concernOf(problem: Problem, nodes: Node[]): Concern {
-  const { kind, severity, objectKind, stack, name, message, why, nextStep } = problem;
+  const { kind, severity, objectKind, stack, name, message, why, nextStep, incident } = problem;
   const href = pageOf(problem, nodes);
   // The link takes the place of a command that would only show the object.
   const advice = href && nextStep.startsWith("run `warren ") ? [] : [`Next: ${nextStep}`];
@@ -39,6 +40,7 @@ function concernOf(problem: Problem, nodes: Node[]): Concern {
     subject: href ? qualified(stack, name) : `${objectKind} ${qualified(stack, name)}`.trim(),
     href: href ?? (["volume", "mount"].includes(objectKind) || kind.startsWith("backup_") ? "/backups" : "/nodes"),
     lines: [message, ...why, ...advice],
+    incidentHref: incident ? incidentPath(stack, incident) : undefined,
   };
 }
 

@@ -2,13 +2,16 @@
 
 import type { VNode } from "preact";
 
+import { FindingKind, type Finding } from "#proto/findings";
 import type { Service } from "#proto/service";
 import { api } from "../../api";
+import { Cause } from "../../components/cause";
 import { Card } from "../../components/layout";
 import { Notice, Status } from "../../components/states";
+import { Ago } from "../../components/time";
 import { count, duration, seconds } from "../../format";
 import { useNow, useQuery } from "../../live";
-import { servicePath } from "../../paths";
+import { incidentPath, servicePath } from "../../paths";
 import { containerState } from "../../status";
 import { FindingList } from "./findings";
 import { lastOutput, listContainers } from "./queries";
@@ -19,8 +22,19 @@ const REFRESH_MS = 5000;
 /** Number of replicas that are explained here. */
 const SHOWN = 5;
 
+/** Whether a finding repeats what a cause says, with a share that includes the time before the onset. */
+function isDiluted({ kind, overFor, subject }: Finding, chains: string[]): boolean {
+  const { REQUEST_FAILURES, SLOW_REQUESTS, PEER_FAILURES, SLOW_PEER } = FindingKind;
+  const isOfPeer = [PEER_FAILURES, SLOW_PEER].includes(kind) && chains.includes(subject);
+  return !overFor && chains.length > 0 && (isOfPeer || [REQUEST_FAILURES, SLOW_REQUESTS].includes(kind));
+}
+
 export function Diagnosis({ service }: { service: Service }): VNode {
-  const report = useQuery(api.stats.getFindings, { service: service.id, allKinds: true }, REFRESH_MS);
+  const report = useQuery(
+    api.stats.getFindings,
+    { service: service.id, allKinds: true, withLogLines: true },
+    REFRESH_MS,
+  );
   const listing = useQuery(listContainers, service.id);
   const now = useNow(1000) / 1000;
 
@@ -31,15 +45,16 @@ export function Diagnosis({ service }: { service: Service }): VNode {
   const quoted = shown.find(witness);
   const output = useQuery(lastOutput, quoted && witness(quoted)?.id, REFRESH_MS).data;
 
-  const findings = report.data?.services[0]?.findings ?? [];
-  const cause = report.data?.services[0]?.cause;
+  const { findings = [], cause, lastIncident } = report.data?.services[0] ?? {};
+  const chains = (cause ? [cause, ...cause.others] : []).flatMap(({ since, chain }) => (since ? chain : []));
+  const isHealthy = !cause && troubled.length === 0;
   const window = report.data?.window && duration(seconds(report.data.window));
   const error = listing.error ?? report.error;
   const isLoading = !error && !(report.data && listing.data);
   return (
     <Card title="Findings" hint={window && `in the last ${window}`}>
       {error && <Notice tone="warn">Findings may be missing: {error.rawMessage}</Notice>}
-      {cause && cause.chain.length > 1 && <Notice tone="warn">{cause.message}</Notice>}
+      {cause && <Cause cause={cause} tone="warn" />}
       <ul class="findings" aria-busy={isLoading}>
         {shown.map((replica) => {
           const { tone } = containerState(replica.latest);
@@ -68,7 +83,7 @@ export function Diagnosis({ service }: { service: Service }): VNode {
             <Status tone="idle">{remark}</Status>
           </li>
         ))}
-        {!error && troubled.length + findings.length === 0 && (
+        {!error && isHealthy && findings.length === 0 && (
           <li>
             {isLoading ? (
               <span class="muted loading">Loading…</span>
@@ -78,7 +93,16 @@ export function Diagnosis({ service }: { service: Service }): VNode {
           </li>
         )}
       </ul>
-      <FindingList findings={findings} gaps={report.data?.gaps} />
+      <FindingList findings={findings.filter((finding) => !isDiluted(finding, chains))} gaps={report.data?.gaps} />
+      {lastIncident && (isHealthy || !lastIncident.endedAt) && (
+        <p class="muted">
+          <a href={incidentPath(service.stack, lastIncident.id)}>
+            {lastIncident.endedAt ? "Last incident" : "Ongoing incident"}
+          </a>
+          , started <Ago at={lastIncident.startedAt} />
+          {!cause && lastIncident.message && `: ${lastIncident.message}`}
+        </p>
+      )}
     </Card>
   );
 }

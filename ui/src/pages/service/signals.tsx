@@ -1,11 +1,13 @@
 // The measurements of a service over time.
 
 import type { VNode } from "preact";
+import { useMemo } from "preact/hooks";
 
-import type { FailingName } from "#proto/history";
+import type { FailingName, GetHistoryResponse } from "#proto/history";
 import { Heatmap } from "../../charts/heatmap";
 import { useHistory } from "../../charts/history";
 import { Charts, CpuPanel, DnsPanel, ErrorsPanel, LatencyPanel, MemoryPanel, RequestsPanel } from "../../charts/panels";
+import { peak } from "../../charts/series";
 import { WindowPicker } from "../../charts/window";
 import { Card } from "../../components/layout";
 import { Table, type Column } from "../../components/table";
@@ -19,8 +21,21 @@ const NAME_COLUMNS: Column<FailingName>[] = [
   { title: "Last failed", numeric: true, minor: true, cell: ({ lastFailedAt }) => <Ago at={lastFailedAt} /> },
 ];
 
+/** Puts the requests from any client in the place of the ingress's, if a service has only those. */
+function asServed(data?: GetHistoryResponse): GetHistoryResponse | undefined {
+  if (!data || peak(data.requestRate) > 0 || peak(data.servedRate) === 0) return undefined;
+  return {
+    ...data,
+    requestRate: data.servedRate,
+    requestFailureRate: data.servedFailureRate,
+    requestTimes: data.servedTimes,
+  };
+}
+
 export function Signals({ stack, name }: { stack: string; name: string }): VNode {
   const history = useHistory({ service: `${stack}/${name}` });
+  const served = useMemo(() => asServed(history.data), [history.data]);
+  const requests = served ? { data: served } : history;
   const { createTimes, startTimes, stopTimes, failingNames = [] } = history.data ?? {};
   return (
     <>
@@ -31,9 +46,9 @@ export function Signals({ stack, name }: { stack: string; name: string }): VNode
         </div>
       </div>
       <Charts history={history}>
-        <RequestsPanel history={history} />
-        <ErrorsPanel history={history} />
-        <LatencyPanel history={history} />
+        <RequestsPanel history={requests} hint={served && "from any client"} />
+        <ErrorsPanel history={requests} />
+        <LatencyPanel history={requests} />
         <Heatmap
           history={history}
           title="Create time"

@@ -1,0 +1,129 @@
+// The list of incidents, and the page of one.
+
+import { Code } from "@connectrpc/connect";
+import type { VNode } from "preact";
+import { useMemo } from "preact/hooks";
+
+import type { Incident } from "#proto/incident";
+import { api } from "../api";
+import { Charts, LatencyPanel, RequestsPanel } from "../charts/panels";
+import { Cause } from "../components/cause";
+import { Card, Facts, Page } from "../components/layout";
+import { Empty, Loaded, Status } from "../components/states";
+import { Table, type Column } from "../components/table";
+import { Ago } from "../components/time";
+import { count, duration, seconds, UNKNOWN } from "../format";
+import { useQuery } from "../live";
+import { qualified, shortId } from "../names";
+import { incidentPath, servicePath } from "../paths";
+import { useParameter } from "../router";
+import { historyOf } from "./incidents/history";
+import { figureColumn, idOf, POLL_MS } from "./lists";
+
+const UNSUPPORTED = <Empty title="This cluster does not record incidents">Upgrade its managers.</Empty>;
+
+function lasted({ startedAt, endedAt }: Incident): VNode | string {
+  if (!endedAt) return <Status tone="bad">ongoing</Status>;
+  return duration(startedAt && seconds(endedAt) - seconds(startedAt));
+}
+
+function serviceLinks({ stack, services }: Incident): VNode {
+  return (
+    <div class="row">
+      {services.map((name) => (
+        <a key={name} href={servicePath(stack, name)}>
+          {qualified(stack, name)}
+        </a>
+      ))}
+    </div>
+  );
+}
+
+const COLUMNS: Column<Incident>[] = [
+  {
+    title: "Started",
+    cell: ({ stack, id, startedAt }) => (
+      <a href={incidentPath(stack, id)}>
+        <Ago at={startedAt} />
+      </a>
+    ),
+  },
+  { title: "Duration", cell: lasted },
+  { title: "Services", cell: serviceLinks, minor: true },
+  figureColumn("Failed requests", ({ failedRequests }) => Number(failedRequests), count),
+  { title: "Cause", cell: ({ cause }) => cause?.message ?? UNKNOWN },
+];
+
+export function IncidentsPage(): VNode {
+  const query = useQuery(api.incidents.listIncidents, {}, POLL_MS);
+  if (query.error?.code === Code.Unimplemented) return <Page title="Incidents">{UNSUPPORTED}</Page>;
+  const empty = <Empty title="No incidents" />;
+  return (
+    <Page title="Incidents" summary="in the last 30 days">
+      <div class="card">
+        <Loaded query={query}>
+          {({ incidents }) => (
+            <Table label="Incidents" columns={COLUMNS} rows={incidents} rowKey={idOf} empty={empty} />
+          )}
+        </Loaded>
+      </div>
+    </Page>
+  );
+}
+
+export function IncidentPage({ id }: { id: string }): VNode {
+  const [stack] = useParameter("stack");
+  const query = useQuery(api.incidents.getIncident, { incident: id, stack }, POLL_MS);
+  const incident = query.data?.incident;
+  return (
+    <Page
+      title={shortId(id)}
+      trail={[{ title: "Incidents", href: "/incidents" }]}
+      summary={incident && serviceLinks(incident)}
+    >
+      {whyMissing(query.error?.code) ?? (
+        <Loaded query={query}>{() => incident && <Details incident={incident} />}</Loaded>
+      )}
+    </Page>
+  );
+}
+
+function whyMissing(code?: Code): VNode | undefined {
+  if (code === Code.NotFound) return <Empty title="There is no such incident">Incidents are kept for 30 days.</Empty>;
+  return code === Code.Unimplemented ? UNSUPPORTED : undefined;
+}
+
+function Details({ incident }: { incident: Incident }): VNode {
+  const { services, startedAt, endedAt, failedRequests, cause, earlierCauses, chart } = incident;
+  const history = useMemo(() => ({ data: historyOf(chart) }), [chart]);
+  return (
+    <>
+      <Facts
+        large
+        facts={[
+          ["Started", <Ago at={startedAt} />],
+          ["Duration", lasted(incident)],
+          ["Failed requests", count(failedRequests)],
+        ]}
+      />
+      {cause && (
+        <Card title="Cause">
+          <Cause cause={cause} tone={endedAt ? "idle" : "warn"} />
+        </Card>
+      )}
+      {earlierCauses.length > 0 && (
+        <Card title="Earlier causes" hint="oldest first">
+          {earlierCauses.map((earlier, i) => (
+            <Cause key={i} cause={earlier} tone="idle" />
+          ))}
+        </Card>
+      )}
+      {history.data && (
+        <Charts history={history}>
+          <RequestsPanel history={history} hint={`to ${services[0] ?? UNKNOWN}`} />
+          <LatencyPanel history={history} />
+        </Charts>
+      )}
+    </>
+  );
+}
