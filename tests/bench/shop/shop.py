@@ -90,9 +90,9 @@ def burn(seconds: float) -> None:
 
 
 def suffer() -> None:
-    exec(os.environ.get("FAULT", ""))
+    exec(os.environ.get("FAULT", ""))  # noqa: S102 - a fault is code
     with suppress(FileNotFoundError):
-        exec(Path("/tmp/fault").read_text())
+        exec(Path("/tmp/fault").read_text())  # noqa: S102
 
 
 def api() -> None:
@@ -124,7 +124,7 @@ class Handler(BaseHTTPRequestHandler):
         try:
             suffer()
             {"api": api, "stock": stock, "pay": pay}[sys.argv[1]]()
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - as a web framework does
             print(f"request {random.getrandbits(32)}: {error!r}")
             status = 500
         with suppress(OSError):
