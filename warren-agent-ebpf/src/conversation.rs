@@ -19,6 +19,9 @@ use crate::abi::requests::{Ending, protocol};
 /// A client that leaves sooner than this after its last data has not been let down: it may have cancelled its request,
 /// or said goodbye.
 const PATIENCE_NS: u64 = 1_000_000_000;
+/// An HTTP request that is cancelled after this long is timed. Else a server that is too slow for all would seem idle.
+const NOTICEABLE_MS: u16 = 100;
+const MILLISECOND: u64 = 1_000_000;
 const HTTP2_PREFACE: &[u8; 8] = b"PRI * HT";
 
 /// The state of a connection.
@@ -41,7 +44,8 @@ pub struct Conversation {
     tls_stage: u8,
     /// 1 once the client has closed its direction.
     has_client_left: u8,
-    _reserved: u16,
+    /// How long it had waited by then, up to [`PATIENCE_NS`].
+    waited_ms: u16,
 }
 
 /// What a client waits for. Numbers, because a map may hold any value.
@@ -193,20 +197,36 @@ impl Conversation {
     #[inline(always)]
     pub fn client_left(&mut self, now: u64) -> Observation {
         self.has_client_left = 1;
-        if now >= self.asked_ns + PATIENCE_NS { self.give_up() } else { Observation::default() }
+        if self.end_wait(now) { self.give_up() } else { Observation::default() }
     }
 
     /// Handles the end of the connection by the client's reset.
     #[inline(always)]
     pub fn client_aborted(&mut self, now: u64) -> Observation {
-        if now >= self.asked_ns + PATIENCE_NS { self.give_up() } else { self.accept_possible_response() }
+        if self.end_wait(now) { self.give_up() } else { self.cancel() }
+    }
+
+    /// Notes how long a client that leaves has waited, and returns whether that was too long.
+    #[inline(always)]
+    fn end_wait(&mut self, now: u64) -> bool {
+        let waited = now.saturating_sub(self.asked_ns).min(PATIENCE_NS);
+        self.waited_ms = (waited / MILLISECOND) as u16;
+        waited == PATIENCE_NS
     }
 
     /// Handles any other end of the connection.
     #[inline(always)]
     pub fn closed(&mut self, now: u64) -> Observation {
         let is_cut_off = protocol::is_readable(self.protocol) || now >= self.asked_ns + PATIENCE_NS;
-        if is_cut_off && self.has_client_left == 0 { self.give_up() } else { self.accept_possible_response() }
+        if is_cut_off && self.has_client_left == 0 { self.give_up() } else { self.cancel() }
+    }
+
+    #[inline(always)]
+    fn cancel(&mut self) -> Observation {
+        if self.protocol == protocol::HTTP && self.awaits == awaits::RESPONSE && self.waited_ms >= NOTICEABLE_MS {
+            return Observation { ending: None, took_ns: u64::from(self.waited_ms) * MILLISECOND };
+        }
+        self.accept_possible_response()
     }
 
     /// Counts the pending request as unanswered. If its response comes after all, only its time is recorded.

@@ -119,6 +119,17 @@ fn requests_count_once_however_they_end() {
     assert_eq!(counted(&world), [[41, 20, 2, 0]; 2]);
     assert!(ENDS.iter().all(|end| seconds(&world.agent_metrics(), end) > 10.0), "the late response is timed");
 
+    let before = ENDS.map(|end| seconds(&world.agent_metrics(), end));
+    pass(&patient, &late, GET);
+    thread::sleep(Duration::from_millis(200));
+    drop(patient);
+    assert_eq!((&late).read(&mut [0]).expect("closed"), 0);
+    drop(late);
+    until("a cancelled request is timed", || {
+        let is_timed = |(end, before)| seconds(&world.agent_metrics(), end) >= before + 0.2;
+        ENDS.into_iter().zip(before).all(is_timed).then_some(())
+    });
+
     world.agent.take().expect("it runs").kill();
     Workload::observed(&mut world, &["--no-requests"]);
     assert_eq!(counted(&world), [[0; 4]; 2]);

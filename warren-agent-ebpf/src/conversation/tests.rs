@@ -2,7 +2,6 @@ use std::{format, string::String, vec, vec::Vec};
 
 use super::*;
 
-const MILLISECOND: u64 = 1_000_000;
 const GET: &[u8] = b"GET / HTTP/1.1\r\n\r\n";
 const OK: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
 const STARTUP: &[u8] = b"\0\0\0\x09\0\x03\0\0\0";
@@ -87,7 +86,8 @@ fn an_unanswered_request_counts_once_and_a_cancelled_one_does_not() {
     assert_eq!(counted(&[Client(GET), Wait(5000), Fin, Sweep]), "http Unanswered");
     assert_eq!(counted(&[Client(GET), Sweep, Sweep, Wait(20_000), Server(OK)]), "http Unanswered 20000");
     assert_eq!(counted(&[Client(GET)]), "http Unanswered", "the server has closed the connection");
-    assert_eq!(counted(&[Client(GET), Wait(100), Fin, Wait(2000)]), "http");
+    assert_eq!(counted(&[Client(GET), Wait(50), Fin, Wait(2000)]), "http");
+    assert_eq!(counted(&[Client(GET), Wait(500), Fin, Wait(2000)]), "http 500", "it is timed");
     assert_eq!(counted(&[Client(GET), Fin, Wait(5), Server(OK)]), "http Ok 5");
     assert_eq!(counted(&[Client(b"goodbye")]), "other");
 }
