@@ -9,11 +9,15 @@ use std::{
 };
 
 use aya::{Pod, maps::MapError};
-use warren_agent_ebpf::abi::requests::Ending;
 use warren_proto::v1;
 
 pub(super) use self::records::CgroupRecords;
-use super::{Error, LifecycleEvent, LifecycleEventKind, Maps, pinned::Hash, requests::RequestMaps, tcp::TcpMaps};
+use super::{
+    Error, LifecycleEvent, LifecycleEventKind, Maps,
+    pinned::Hash,
+    requests::{RequestMaps, readable_attempts},
+    tcp::TcpMaps,
+};
 
 /// How long the counts of an ended container are kept: its successor may have to be compared with them.
 const KEPT: Duration = Duration::from_secs(60);
@@ -71,10 +75,9 @@ impl Maps {
         for (id, cgroup) in self.in_group(|_| true) {
             let totals = all.entry(id).or_default();
             let Ok(requests) = maps.by_cgroup.get(&cgroup, 0) else { continue };
-            for counts in requests.counts {
-                totals.count += counts.iter().sum::<u64>();
-                totals.failures += counts[Ending::Failed as usize] + counts[Ending::Unanswered as usize];
-            }
+            let readable = readable_attempts(&requests);
+            totals.count += readable.count;
+            totals.failures += readable.failures;
             totals.timed += requests.durations.count();
             totals.micros += requests.durations.sum_ns / 1000;
         }

@@ -17,6 +17,7 @@ use warren_agent_ebpf::abi::{
 use warren_telemetry::{Measurement, Series, exponential};
 
 pub(super) use self::overdue::{count_overdue, remove_closed};
+pub(crate) use self::served::readable_attempts;
 use super::{
     Error, GroupLabels, Groups, Maps,
     pinned::{Hash, open, pinned_maps},

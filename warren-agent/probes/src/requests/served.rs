@@ -58,17 +58,20 @@ fn add_connection(sample: &mut v1::ServedSample, conversation: &Conversation, no
     }
 }
 
-fn sample(requests: &Requests) -> v1::ServedSample {
+/// Counts the requests whose results are known.
+pub(crate) fn readable_attempts(requests: &Requests) -> v1::Attempts {
     let mut readable = v1::Attempts::default();
-    let mut unreadable_responses = 0;
-    for (protocol, counts) in (0..).zip(requests.counts) {
-        if protocol::is_readable(protocol) {
-            readable.count += counts.iter().sum::<u64>();
-            readable.failures += counts[Ending::Failed as usize] + counts[Ending::Unanswered as usize];
-        } else {
-            unreadable_responses += counts[Ending::Answered as usize];
-        }
+    for (_, counts) in (0..).zip(requests.counts).filter(|(protocol, _)| protocol::is_readable(*protocol)) {
+        readable.count += counts.iter().sum::<u64>();
+        readable.failures += counts[Ending::Failed as usize] + counts[Ending::Unanswered as usize];
     }
+    readable
+}
+
+fn sample(requests: &Requests) -> v1::ServedSample {
+    let readable = readable_attempts(requests);
+    let unreadable = (0..).zip(requests.counts).filter(|(protocol, _)| !protocol::is_readable(*protocol));
+    let unreadable_responses = unreadable.map(|(_, counts)| counts[Ending::Answered as usize]).sum();
     let latency_buckets = Distribution::from(&requests.durations).buckets().collect();
     v1::ServedSample { requests: Some(readable), latency_buckets, unreadable_responses, ..Default::default() }
 }
