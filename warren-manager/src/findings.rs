@@ -54,9 +54,13 @@ impl FindingsCollector {
         let mut report = self.gather(state, request).await?;
         let names =
             Vec::from_iter(report.services.iter().map(|service| stack_named(&service.stack).qualify(&service.name)));
-        let mut examiner =
-            Examiner { state, history: &self.history, liveness: &self.liveness, findings: &report.services };
-        let mut explanations = examiner.explain(names.clone());
+        let window = request.window.as_ref().map(convert::duration);
+        let Self { history, liveness, .. } = self;
+        let mut examiner = Examiner { state, history, liveness, findings: &report.services, window };
+        let explain = |examiner: &Examiner<'_>| {
+            if request.node.is_empty() { examiner.explain(&names) } else { examiner.causes_of_node(&names) }
+        };
+        let mut explanations = explain(&examiner);
 
         // Only trouble is worth asking the nodes about all other services.
         let everything;
@@ -65,7 +69,7 @@ impl FindingsCollector {
             let request = v1::GetFindingsRequest { service: String::new(), all_stacks: true, ..request.clone() };
             everything = self.gather(state, &request).await?;
             examiner.findings = &everything.services;
-            explanations = examiner.explain(names.clone());
+            explanations = explain(&examiner);
         }
         if request.with_log_lines {
             self.log_lines(state, explanations.clone()).await.add_to(&mut explanations);
@@ -76,10 +80,9 @@ impl FindingsCollector {
             report.evidence = examiner.export(|stack| visible.includes(stack));
         }
         for (service, name) in report.services.iter_mut().zip(names) {
-            let cause = explanations.remove(&name).filter(|_| request.node.is_empty()).map(|explained| explained.cause);
-            let cause = cause.or(service.cause.take());
-            service.cause = cause
-                .and_then(|cause| cause::confine(cause, &stack_named(&service.stack), |stack| visible.includes(stack)));
+            let cause = explanations.remove(&name).map(|explained| explained.cause);
+            let confine = |cause| cause::confine(cause, &stack_named(&service.stack), |stack| visible.includes(stack));
+            service.cause = cause.and_then(confine);
             service.findings.retain(|finding| request.all_kinds || finding.kind() <= v1::FindingKind::ClientNotAllowed);
         }
         Ok(report)

@@ -5,10 +5,9 @@ use std::time::Duration;
 use clap::Subcommand;
 use warren_findings::{cause, text};
 use warren_proto::v1;
-use warren_spec::Stack;
 
 use crate::{
-    client::ClientArguments,
+    client::{ClientArguments, qualified},
     error::Error,
     options::filter::ListArguments,
     output::{self, FormatArguments, say},
@@ -87,6 +86,5 @@ fn lasted(incident: &v1::Incident) -> String {
 }
 
 fn services(incident: &v1::Incident) -> String {
-    let stack: Stack = incident.stack.parse().unwrap_or_default();
-    Vec::from_iter(incident.services.iter().map(|name| stack.qualify(name))).join(", ")
+    Vec::from_iter(incident.services.iter().map(|name| qualified(&incident.stack, name))).join(", ")
 }

@@ -4,6 +4,7 @@ use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
+    time::Duration,
 };
 
 use warren_findings::{Diagnosis, Evidence, cause};
@@ -29,6 +30,8 @@ pub(crate) struct Examiner<'a> {
     pub(crate) history: &'a History,
     pub(crate) liveness: &'a Liveness,
     pub(crate) findings: &'a [v1::ServiceFindings],
+    /// See [`Evidence::window`].
+    pub(crate) window: Option<Duration>,
 }
 
 /// The cause of a service's trouble, before it is [confined](cause::confine) to a reader.
@@ -44,8 +47,8 @@ pub(crate) type Explanations = BTreeMap<String, Explained>;
 
 impl Examiner<'_> {
     /// Explains these services, if there is anything to explain.
-    pub(crate) fn explain(&self, services: Vec<String>) -> Explanations {
-        self.diagnose(|_| services.into_iter().map(|name| (name, None)).collect())
+    pub(crate) fn explain(&self, services: &[String]) -> Explanations {
+        self.diagnose(|_| services.iter().map(|name| (name.clone(), None)).collect())
     }
 
     /// Also explains all at which something unusual shows.
@@ -59,6 +62,17 @@ impl Examiner<'_> {
             all.truncate(MAX_SURVEYED);
             all
         })
+    }
+
+    /// Returns the causes that come with the findings of a single node.
+    pub(super) fn causes_of_node(&self, services: &[String]) -> Explanations {
+        let causes = self.findings.iter().filter_map(|report| {
+            // They have only the services that the caller may see.
+            let cause = v1::RootCause { within_stack: report.cause.clone().map(Box::new), ..report.cause.clone()? };
+            let explained = Explained { cause, serious_at: None };
+            Some((stack_named(&report.stack).qualify(&report.name), explained))
+        });
+        causes.filter(|(name, _)| services.contains(name)).collect()
     }
 
     /// Returns the evidence about some stacks as JSON.
@@ -105,7 +119,7 @@ impl Examiner<'_> {
     fn inherited(&self, now: i64) -> BTreeMap<String, Range<i64>> {
         let elected = now - self.liveness.leads_for().as_secs() as i64;
         let mut inherited = BTreeMap::new();
-        for part in self.state.incidents().flat_map(|incident| &incident.parts).filter(|part| part.ended_at.is_none()) {
+        for part in self.state.open_incidents().flat_map(|incident| &incident.parts) {
             let Some(v1::RootCause { since: Some(since), chain, .. }) = &part.cause else { continue };
             for name in part.services.iter().chain(chain).filter(|_| since.seconds < elected) {
                 let (stack, name) = stack_named(&part.stack).resolve(name);
@@ -139,6 +153,7 @@ impl Examiner<'_> {
                 clock_offset,
                 findings,
                 running,
+                window: self.window.map(|window| window.as_secs() as u32),
                 has_stacks: true,
             })
         })

@@ -133,18 +133,16 @@ impl RecentChanges<'_> {
         let drains = Vec::from_iter(self.events(period).filter(|event| event.kind == "node.drained"));
         containers.filter_map(|container| self.state.node(container.node.as_ref()?)).find_map(|node| {
             let hostname = &node.description.hostname;
+            let of_node = |change| PrecedingChange { node: hostname.clone(), ..change };
             if let Some(drain) =
                 drains.iter().find(|drain| drain.id == node.id.as_str() && node.availability == Availability::Drained)
             {
-                return Some(made(
-                    drain,
-                    &format!("node {hostname} was drained"),
-                    Some(format!("node uncordon {hostname}")),
-                ));
+                let undo = format!("node uncordon {hostname}");
+                return Some(of_node(made(drain, &format!("node {hostname} was drained"), Some(undo))));
             }
             let lost_at = self.now.shifted(-(self.liveness.silence(&node.id).as_millis() as i64));
             (period.contains(&lost_at) && self.liveness.health(&node.id) == Health::Down)
-                .then(|| happened(lost_at, format!("node {hostname} went down")))
+                .then(|| of_node(happened(lost_at, format!("node {hostname} went down"))))
         })
     }
 
@@ -175,7 +173,7 @@ impl RecentChanges<'_> {
 }
 
 fn happened(at: Timestamp, message: String) -> PrecedingChange {
-    PrecedingChange { at: Some(at.to_proto()), message, undo: String::new() }
+    PrecedingChange { at: Some(at.to_proto()), message, ..Default::default() }
 }
 
 fn made(event: &Event, what: &str, undo: Option<String>) -> PrecedingChange {
@@ -186,3 +184,6 @@ fn made(event: &Event, what: &str, undo: Option<String>) -> PrecedingChange {
         ..happened(event.origin.at, message)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -27,7 +27,7 @@ const SIGHTINGS: usize = 6;
 /// A service that has had this many incidents within the time gets its last one reopened instead.
 const FLAPS: usize = 5;
 const FLAPPING: Duration = Duration::from_secs(3600);
-/// After a burst of writes, there is one per interval.
+/// After a burst of writes, there is one per interval. Each record is also deleted once.
 const BURST: u32 = 200;
 const WRITE_INTERVAL: Duration = Duration::from_secs(30);
 const MEASURE_INTERVAL: Duration = Duration::from_secs(6);
@@ -65,8 +65,7 @@ struct OpenIncident {
 impl IncidentPlanner {
     /// Takes over the open incidents of an earlier leader.
     pub(crate) fn new(state: &State, now: Timestamp) -> Self {
-        let open = state.incidents().filter(|incident| incident.ended_at().is_none());
-        let open = open.map(|incident| OpenIncident {
+        let open = state.open_incidents().map(|incident| OpenIncident {
             settles_at: None,
             is_unwritten: false,
             ..OpenIncident::new(Incident::clone(incident), now, now.after(WARM_UP))
@@ -108,7 +107,8 @@ impl IncidentPlanner {
                 let is_young = now.since(other.record.started_at()) <= WARM_UP;
                 is_young && other.record.parts.len() <= room && other.includes(&stack, cause)
             });
-            changes.extend(twins.map(|twin| IncidentChange::Delete(twin.record.id)));
+            let written = twins.map(|twin| twin.record.id).filter(|id| state.incidents().any(|known| known.id == *id));
+            changes.extend(written.map(IncidentChange::Delete));
             let open = &mut self.open[index];
             open.last_seen = open.last_seen.max(at);
             open.ends_at = now.after(QUIET);
@@ -234,9 +234,7 @@ fn includes(incident: &Incident, stack: &Stack, cause: &v1::RootCause) -> bool {
     let mut services = cause.chain.iter().map(|name| stack.resolve(name));
     let mut changes = incident.parts.iter().flat_map(|part| &part.cause).flat_map(|cause| &cause.changes);
     services.any(|(stack, name)| incident.touches(&stack.qualify(name)))
-        || changes.any(|change| {
-            cause.changes.iter().any(|own| own.message == change.message && own.message.starts_with("node "))
-        })
+        || changes.any(|change| cause.changes.iter().any(|own| own.node == change.node && !own.node.is_empty()))
 }
 
 /// Returns the last incident with the same chain, if there have been too many.

@@ -141,3 +141,13 @@ fn the_next_culprit_of_an_open_incident_gets_none_of_its_own() {
     assert_eq!(leader.told(), ["front 0..122 a,billing/pay"]);
     assert_eq!(leader.ids.get(), 2);
 }
+
+#[test]
+fn only_what_was_written_is_deleted() {
+    let mut leader = Leader::new();
+    for number in 0..400 {
+        let twin = format!("twin{number}");
+        leader.see(2, &["front db", &twin]).see(2, &["front db", &format!("other db {twin}")]);
+    }
+    assert!(leader.writes <= 2 * (200 + 54), "{}", leader.writes);
+}

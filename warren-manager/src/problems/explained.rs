@@ -21,15 +21,14 @@ pub(super) fn explain(
     explanations: &Explanations,
     is_silent: impl Fn(&str) -> bool,
 ) {
-    let open = Vec::from_iter(state.incidents().filter(|incident| incident.ended_at().is_none()));
+    let open = Vec::from_iter(state.open_incidents());
     for part in open.iter().flat_map(|incident| &incident.parts).filter(|part| scope.includes_named(&part.stack)) {
         let Some(cause) = &part.cause else { continue };
         let Some(service) = state.service_named(&stack_named(&part.stack), &cause.chain[0]) else { continue };
         let name = service.qualified_name();
         // A stalled worker is not well again just because its queue has got no job for a while.
-        let has_stalled = cause.chain.len() == 1 && cause.failed_share.or(cause.mean_seconds).is_none();
         let goes_on = explanations.get(&name).is_some_and(|explained| explained.serious_at.is_some())
-            || (has_stalled && !service.spec.is_idle() && is_silent(&name));
+            || (cause.stalled && !service.spec.is_idle() && is_silent(&name));
         let is_listed = problems
             .iter()
             .any(|problem| is_of_outage(problem) && problem.name == service.spec.name && problem.stack == part.stack);

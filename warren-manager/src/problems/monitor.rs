@@ -94,7 +94,7 @@ impl Monitor {
         let failing =
             history.failing_requests().into_keys().filter_map(|id| Some(state.service(&id)?.qualified_name()));
         memory.set_explanations(
-            Examiner { state, history, liveness, findings: &memory.findings() }.survey(failing.collect()),
+            Examiner { state, history, liveness, findings: &memory.findings(), window: None }.survey(failing.collect()),
         );
         let list = list(&self.sources, state, &Scope::Everything);
         memory.expire(now);

@@ -79,6 +79,11 @@ impl State {
         self.incidents.values()
     }
 
+    /// Those that have not ended.
+    pub fn open_incidents(&self) -> impl Iterator<Item = &Arc<Incident>> {
+        self.incidents().filter(|incident| incident.ended_at().is_none())
+    }
+
     pub(super) fn change_incident(&mut self, change: &IncidentChange) {
         match change {
             IncidentChange::Put(incident) => self.incidents.put(incident.clone(), self.revision),

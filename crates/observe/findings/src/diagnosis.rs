@@ -66,10 +66,12 @@ impl<'a> Diagnosis<'a> {
                 let matters = path.len() == 1 || (fault.is_marked && self.view.is_recent(fault.departure.last));
                 if matters && !named.contains(fault.chain.last()?) && causes.len() < MAX_FAULTS {
                     named.extend(fault.chain.iter().copied());
-                    causes.push(sentence::cause(self.view, &path, fault));
+                    causes.push((self.is_slight(fault), sentence::cause(self.view, &path, fault)));
                 }
             }
         }
+        causes.sort_by_key(|(is_slight, _)| *is_slight);
+        let mut causes = Vec::from_iter(causes.into_iter().map(|(_, cause)| cause));
         if !self.faults.contains_key(start.name) {
             // Nothing has changed for it, but it may always have been slow or failing.
             let view = View { knows_past: false, ..self.view };
@@ -79,6 +81,14 @@ impl<'a> Diagnosis<'a> {
         let mut causes = causes.into_iter();
         let first = causes.next()?;
         Some(v1::RootCause { others: causes.collect(), ..first })
+    }
+
+    /// Whether it is a delay that people do not notice, anywhere on its chain. A busy machine causes such.
+    fn is_slight(&self, fault: &Fault<'_>) -> bool {
+        let on_chain = fault.chain.iter().filter_map(|name| self.faults.get(name)).flatten();
+        let mut symptoms = on_chain.filter_map(|other| Some((other.symptom?, other.is_marked)));
+        fault.symptom.is_some_and(|symptom| self.view.usual(symptom.track).is_some())
+            && symptoms.all(|(symptom, is_marked)| !symptom.fails && !is_marked)
     }
 
     /// Returns the shortest path to a service itself and to each that it depends on, nearest first. It also depends on

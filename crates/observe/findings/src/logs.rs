@@ -1,6 +1,10 @@
 //! Finds the lines that have become frequent in a log.
 
+mod sample;
+
 use std::{cmp::Reverse, collections::HashMap, time::Duration};
+
+pub use self::sample::LogSample;
 
 /// The time within which [`frequent`] assumes an onset.
 pub const RECENT: Duration = Duration::from_secs(60);

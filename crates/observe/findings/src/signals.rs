@@ -41,7 +41,7 @@ const MAX_HOSTS: usize = 32;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Signals {
     pub(crate) services: BTreeMap<String, ServiceSignals>,
-    /// The longest time between two reports of a node.
+    /// The median time between two reports of a node.
     pub(crate) interval: Seconds,
     learned_at: Seconds,
 }
@@ -210,12 +210,18 @@ impl ServiceSignals {
         if counts.failed > 0.0 || counts.mean() > track::slow_from(usual) {
             self.compares_until = at + track::KEPT / 2;
         }
-        if counts.all > 0.0
+        if counts.begun() > 0.0
             && at < self.compares_until
             && let Some(track) = self.track(Measure::Replica, &name.to_string(), at)
         {
             track.add(at, counts);
         }
+    }
+
+    /// Whether the ingress has timed a request in the last two minutes.
+    #[must_use]
+    pub fn is_timed_at_ingress(&self) -> bool {
+        self.get(Measure::Ingress, "").is_some_and(|track| track.steps(..).any(|(_, counts)| counts.timed > 0.0))
     }
 
     pub(crate) fn get(&self, measure: Measure, subject: &str) -> Option<&Track> {
@@ -250,7 +256,7 @@ impl ServiceSignals {
         let mut has_traffic = false;
         for (measure, tracks) in &mut self.tracks {
             tracks.retain(|_, track| track.expire(now, *measure == Measure::Replica));
-            for track in tracks.values_mut().filter(|_| *measure != Measure::Replica) {
+            for track in tracks.values_mut().filter(|_| *measure != Measure::Replica && *measure < Measure::Cpu) {
                 track.note_onset(now, interval);
                 has_traffic |= track.since(now.saturating_sub(ROUND + STEP)).all > 0.0;
             }

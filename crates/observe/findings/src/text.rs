@@ -44,7 +44,8 @@ pub fn explanation(cause: &v1::RootCause) -> Vec<String> {
     let mut lines = vec![cause.message.clone()];
     lines.extend(changes(cause).map(|change| format!("  {change}")));
     for logged in cause.log_lines.chunk_by(|a, b| a.service == b.service) {
-        lines.extend([String::new(), format!("frequent in the log of {} since then:", logged[0].service)]);
+        let when = if cause.since.is_some() { " since then" } else { ", per minute" };
+        lines.extend([String::new(), format!("frequent in the log of {}{when}:", logged[0].service)]);
         lines.extend(logged.iter().map(|line| format!("{:>6}  {}", line.count, line.text)));
     }
     lines

@@ -24,7 +24,7 @@ const IDLE: f32 = 0.05;
 pub(super) fn replica(service: Service<'_>, harm: Harm) -> Option<(&str, Counts)> {
     let badness: fn(Counts) -> f32 = if harm.failed > 0.0 { Counts::failed_share } else { Counts::mean };
     let replicas = service.signals.all(Measure::Replica).map(|(name, track)| (name, track.since(harm.onset + 1)));
-    let mut replicas = Vec::from_iter(replicas.filter(|(_, counts)| counts.all > 0.0));
+    let mut replicas = Vec::from_iter(replicas.filter(|(_, counts)| counts.begun() > 0.0));
     replicas.sort_by(|(_, a), (_, b)| badness(*a).total_cmp(&badness(*b)));
     let (name, worst) = replicas.pop()?;
     let others: Counts = replicas.iter().map(|(_, counts)| *counts).sum();
@@ -32,7 +32,7 @@ pub(super) fn replica(service: Service<'_>, harm: Harm) -> Option<(&str, Counts)
     // The others must have had the chance to be as bad.
     let chances = others.all * if harm.failed > 0.0 { worst.failed_share() } else { 1.0 };
     let is_alone = badness(worst) > 5.0 * badness(replicas.last()?.1);
-    (is_alone && chances >= 5.0 && worst.all >= 3.0).then_some((name, worst))
+    (is_alone && chances >= 5.0 && worst.begun() >= 3.0).then_some((name, worst))
 }
 
 /// Says what else has happened to it since the onset.
@@ -76,7 +76,7 @@ pub(super) fn calls_per_request(view: View<'_>, service: Service<'_>, calls: &Tr
     let usual_rate = view.usual(calls)?.rate;
     let usual = usual_rate / view.usual(served)?.rate;
     let made = calls.since(harm.from).all;
-    let current = made / served.since(harm.from).all.max(1.0);
+    let current = made / served.since(harm.from).begun().max(1.0);
     (current > SURGE * usual.max(1.0) && made > usual_rate * view.seconds_since(harm.from)).then_some([current, usual])
 }
 

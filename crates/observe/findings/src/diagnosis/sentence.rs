@@ -28,6 +28,7 @@ pub(super) fn cause(view: View<'_>, path: &[&str], fault: &Fault<'_>) -> v1::Roo
     let mut cause = v1::RootCause {
         chain: path.iter().chain(&fault.chain[1..]).map(|name| telling.name(name)).collect(),
         since: telling.since().map(|seconds| pbjson_types::Timestamp { seconds, nanos: 0 }),
+        stalled: fault.queue.is_some(),
         ..Default::default()
     };
     if let Some((last, suspect)) = cause.chain.last_mut().zip(fault.suspect).filter(|_| culprit.is_none()) {
@@ -118,7 +119,7 @@ impl Telling<'_> {
         let client = self.name(suspect.client.name);
         let peer =
             view.peer(suspect.client, subject).map_or(rules::peer(subject).to_owned(), |peer| self.name(peer.name));
-        let own = view.failing(track).or_else(|| view.slow(track)).unwrap_or(fault.departure);
+        let own = view.departure(track).unwrap_or(fault.departure);
         let counts = during(track, Departure { onset: own.onset.max(fault.departure.onset).min(own.last), ..own });
         let share = percent(counts.failed_share().into());
         match (suspect.manner, suspect.measure) {

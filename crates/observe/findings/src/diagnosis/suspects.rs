@@ -89,6 +89,7 @@ pub(super) fn faults<'a>(view: View<'a>, service: Service<'a>) -> Vec<Fault<'a>>
     if faults.is_empty() {
         faults.extend(stall(view, service));
     }
+    faults.retain(|fault| view.is_in_window(fault.departure.last));
     faults
 }
 
@@ -247,7 +248,7 @@ impl<'a> Suspect<'a> {
 
     /// Sets for how much of its client's harm it accounts. `None` if it has been unusual for longer than that.
     fn weigh(self, view: View<'a>, harm: Harm) -> Option<Self> {
-        let departure = view.failing(self.track).or_else(|| view.slow(self.track));
+        let departure = view.departure(self.track);
         if departure.is_some_and(|departure| departure.onset + COINCIDENT < harm.began) {
             return None;
         }

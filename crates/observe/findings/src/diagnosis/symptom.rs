@@ -56,7 +56,7 @@ impl<'a> Symptom<'a> {
 
     pub(super) fn harm(self, view: View<'_>) -> Harm {
         let Departure { onset, last } = self.departure;
-        let is_enough = |at: &Seconds| *at + WEIGHED <= last && self.track.since(*at).all >= WEIGHED_REQUESTS;
+        let is_enough = |at: &Seconds| *at + WEIGHED <= last && self.track.since(*at).begun() >= WEIGHED_REQUESTS;
         let from = self.track.steps(onset..).map(|(at, _)| at).rfind(is_enough).unwrap_or(onset);
         // The node of a peer may have reported the same requests a step earlier.
         let mut harm = Harm::none(self.departure, from.saturating_sub(STEP)).at(view, self.track);
@@ -99,7 +99,7 @@ pub(super) fn during(track: &Track, Departure { onset, last }: Departure) -> Cou
     let mut sums = inner.into_iter().map(|times| track.sum(times));
     let whole = track.sum(onset..=last);
     let is_worse = |counts: &Counts| counts.failed_share() >= whole.failed_share() * 0.9;
-    let counts = sums.find(|counts| counts.all.max(counts.timed) >= 3.0 && is_worse(counts)).unwrap_or(whole);
+    let counts = sums.find(|counts| counts.begun() >= 3.0 && is_worse(counts)).unwrap_or(whole);
 
     // Slow requests may have become much slower or faster since.
     let latest = track.sum(last.saturating_sub(WEIGHED).max(onset)..last);

@@ -11,7 +11,7 @@ use warren_proto::v1;
 use warren_spec::Stack;
 use warren_telemetry::stacks;
 
-use crate::signals::{Departure, Measure, Seconds, ServiceSignals, Signals, Track, Usual};
+use crate::signals::{Departure, Measure, STEP, Seconds, ServiceSignals, Signals, Track, Usual};
 
 /// All that a diagnosis reads. Names are qualified.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -30,6 +30,8 @@ pub struct Evidence<'a> {
     /// had reports. An onset within them is that one.
     #[serde(default)]
     pub inherited: BTreeMap<String, Range<i64>>,
+    /// Faults that have not shown within this time are left out.
+    pub window: Option<Seconds>,
     /// Whether these are the services of a cluster, rather than the workloads of one machine.
     pub has_stacks: bool,
 }
@@ -116,6 +118,16 @@ impl<'a> View<'a> {
 
     pub(super) fn slow(self, track: &Track) -> Option<Departure> {
         track.slow(self.usual(track), self.evidence.now, self.evidence.signals.interval)
+    }
+
+    pub(super) fn departure(self, track: &Track) -> Option<Departure> {
+        track.departure(self.usual(track), self.evidence.now, self.evidence.signals.interval)
+    }
+
+    pub(super) fn is_in_window(self, time: Seconds) -> bool {
+        self.evidence
+            .window
+            .is_none_or(|window| self.evidence.now <= time + STEP + self.evidence.signals.interval + window)
     }
 
     /// Whether what was last seen at this time may well go on.

@@ -36,6 +36,11 @@ impl Counts {
         self.failed / self.all.max(self.failed).max(1.0)
     }
 
+    /// Also those that were cancelled, which are only timed.
+    pub(crate) fn begun(self) -> f32 {
+        self.all.max(self.timed)
+    }
+
     pub(crate) fn mean(self) -> f32 {
         if self.timed > 0.0 { self.seconds / self.timed } else { 0.0 }
     }

@@ -97,7 +97,7 @@ impl Track {
     }
 
     pub(crate) fn since(&self, time: Seconds) -> Counts {
-        self.sum(time..)
+        self.steps(..).rev().take_while(|(at, _)| *at >= time).map(|(_, counts)| counts).sum()
     }
 
     /// Returns since when more operations fail than is `usual`, if they still do.
@@ -142,9 +142,13 @@ impl Track {
         Departure { onset: remembered.unwrap_or(departure.onset), ..departure }
     }
 
+    /// Returns since when operations fail, or else are slow.
+    pub(crate) fn departure(&self, usual: Option<Usual>, now: Seconds, interval: Seconds) -> Option<Departure> {
+        self.failing(usual, now, interval).or_else(|| self.slow(usual, now, interval))
+    }
+
     pub(super) fn note_onset(&mut self, now: Seconds, interval: Seconds) {
-        let departure = self.failing(self.usual, now, interval).or_else(|| self.slow(self.usual, now, interval));
-        self.onset = departure.map(|departure| departure.onset);
+        self.onset = self.departure(self.usual, now, interval).map(|departure| departure.onset);
     }
 
     /// Drops old steps, and returns whether the track is worth keeping. Replicas are many, and only compared with each other.

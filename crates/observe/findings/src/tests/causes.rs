@@ -47,7 +47,7 @@ impl Shop {
                         &[(if milliseconds == WAIT { 0 } else { count }, milliseconds)],
                     ),
                 ),
-                (server, counter("container_requests", &labels[1..], count)),
+                (server, counter("container_requests", &labels[1..], if result == "cancelled" { 0 } else { count })),
                 (server, durations("container_request", &[], &[(count, milliseconds)])),
             ];
             // Visitors and hosts outside are not measured.
@@ -205,4 +205,23 @@ fn a_summary_alone_has_causes_without_an_onset() {
     summary.add("n1", Node::new(Vec::new()).then(vec![responses("500", 9), connects("refused", 9)]).activity());
     let expected = "web fails 100 % of its requests at present because 100 % of web's connections to redis are refused";
     assert_eq!(text::causes(&summary.report()), [expected]);
+}
+
+#[test]
+fn a_slight_delay_comes_after_a_stalled_worker() {
+    let shop = Shop::new(2).run(60, &[WELL[0], WELL[1], ("worker", "db", "redis", "ok", WAIT)]);
+    let why = shop.run(20, &[("", "api", "http", "ok", 40), WELL[1]]).why();
+    assert!(why.starts_with("since 00:00:58 UTC, worker has made no request") && why.contains("api is slow"), "{why}");
+}
+
+#[test]
+fn a_peer_without_signals_is_not_its_namesake_in_the_default_stack() {
+    let shop = Shop::new(2).run(20, &[("", "shop/api", "http", "failed", 1), ("shop/api", "db", "http", "failed", 1)]);
+    assert_eq!(Diagnosis::new(&shop.evidence(), None).cause("shop/api").unwrap().chain, ["api", "db"]);
+}
+
+#[test]
+fn a_service_whose_requests_are_all_cancelled_is_slow_and_not_blamed_for_its_calls() {
+    let shop = Shop::new(2).run(60, &WELL).run_at(18, 20, &[("", "api", "http", "cancelled", 310), DB_IS_SLOW[1]]);
+    assert!(shop.why().ends_with("because db takes 310 ms, usually 4.9 ms"), "{}", shop.why());
 }
