@@ -9,6 +9,7 @@ mod charts;
 mod coverage;
 mod excerpt;
 mod frames;
+mod handover;
 mod intake;
 mod map;
 mod recent;
@@ -32,8 +33,10 @@ use warren_proto::v1;
 
 pub(crate) use self::{
     archive::Entity,
+    handover::Handover,
     intake::Readings,
     recent::{RequestCounts, Vantage},
+    recording::replica_name,
     segment::Segment,
 };
 use self::{
@@ -78,7 +81,7 @@ impl History {
     /// Records a node's telemetry.
     pub(crate) fn add_telemetry(&self, node: &NodeId, readings: Readings) {
         self.with(|recording, present| {
-            if let Some(node) = present.state.node(node) {
+            if let Some(node) = present.state.node(node).filter(|_| !recording.is_closed) {
                 recording.add_telemetry(present, node, readings);
             }
         });
@@ -87,7 +90,7 @@ impl History {
     /// Records the CPU and memory of a node and its containers.
     pub(crate) fn add_usage(&self, node: &NodeId, stats: v1::StreamStatsResponse) {
         self.with(|recording, present| {
-            if let Some(node) = present.state.node(node) {
+            if let Some(node) = present.state.node(node).filter(|_| !recording.is_closed) {
                 recording.add_usage(present, node, stats);
             }
         });
@@ -120,6 +123,16 @@ impl History {
     /// Returns what was recorded since the last call, if this manager has led. `is_last` says that it leads no longer.
     pub(crate) fn take_segment(&self, is_last: bool) -> Option<Segment> {
         self.with(|recording, present| recording.take_segment(present, is_last))
+    }
+
+    /// Leaves all further reports to the next leader. Segments then have a [`Handover`].
+    pub(crate) fn close(&self) {
+        self.with(|recording, _| recording.is_closed = true);
+    }
+
+    /// Takes the counters of a leader that has stopped.
+    pub(crate) fn receive(&self, handover: Handover) {
+        self.with(|recording, _| recording.receive(handover));
     }
 
     /// Adds the measurements of another process.

@@ -54,7 +54,7 @@ use crate::{
         vault::{self, Vault},
     },
 };
-use keeper::HistoryKeeper;
+use keeper::{FINISH_TIMEOUT, HANDOVER_TIMEOUT, HistoryKeeper};
 use membership::{Advertised, Membership};
 use segment_files::SegmentFiles;
 
@@ -387,12 +387,16 @@ async fn serve(options: Options, asked_to_stop: CancellationToken, serving: ones
     if failure.is_some() && core.raft().is_alone() {
         recovery::leave_ledgers(&options.data_dir, &core.notifications().told());
     }
+    if core.raft().status().is_leader && !core.raft().is_alone() {
+        // The next leader needs the nodes' counters before their first reports.
+        keeper.finish(HANDOVER_TIMEOUT).await;
+    }
     // Before the API is shut down, so that calls can be forwarded to the new leader.
     core.transfer_leadership().await;
     shutdown.cancel();
     tasks.close();
     // Streams like agents' sessions do not end by themselves.
-    let _ = tokio::join!(tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.wait()), keeper.finish());
+    let _ = tokio::join!(tokio::time::timeout(SHUTDOWN_TIMEOUT, tasks.wait()), keeper.finish(FINISH_TIMEOUT));
     core.stop().await;
     // Keep the socket if a successor has already replaced it. If removal fails, the next manager does it.
     if inode(&options.socket) == socket_inode {

@@ -78,7 +78,7 @@ async fn a_new_leader_adds_to_the_counts_of_the_previous_one() {
     first.stop().await;
     let _reporting = agent(others[0].root(), 1010, 1012);
     for manager in &others {
-        until("it has the starts of both", async || starts(manager).await == (5, HistoryGapCause::ClusterCreated))
+        until("it has the starts of both", async || starts(manager).await == (12, HistoryGapCause::ClusterCreated))
             .await;
     }
 }

@@ -1,6 +1,9 @@
 //! Charts and events outlive the leader.
 
-use std::path::PathBuf;
+use std::{
+    ops::RangeInclusive,
+    path::{Path, PathBuf},
+};
 
 use warren_pki::Dialer;
 use warren_proto::v1::{self, history_client::HistoryClient};
@@ -22,8 +25,28 @@ fn until_charted(socket: PathBuf) {
     }
 }
 
+/// Starts a client that makes 100 requests in ten seconds, and returns when the leader has counted some.
+fn start_calls(world: &World, socket: &Path) {
+    world.create("api", 1, &[], "trap exit TERM; touch /tmp/index.html; httpd -f -h /tmp -p 8000 & wait");
+    let calls = "for i in $(seq 100); do until wget -qO- api:8000; do sleep 1; done; sleep 0.1; done";
+    world.create("client", 1, &[], &format!("{calls} & {EXIT_ON_SIGTERM}"));
+    until_counted(socket, 1..=100);
+}
+
+fn until_counted(socket: &Path, expected: RangeInclusive<u64>) {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let dialer = Dialer::socket(socket.to_owned()).expect("a path");
+    until(&format!("the map has {expected:?} requests"), || {
+        let request = v1::GetServiceMapRequest::default();
+        let map = runtime.block_on(async { HistoryClient::new(dialer.lazy()).get_service_map(request).await });
+        let count = map.ok()?.into_inner().edges.into_iter().find_map(|edge| edge.requests)?.count;
+        eprintln!("{count} requests");
+        expected.contains(&count).then_some(())
+    });
+}
+
 fn until_listed(events: impl Fn() -> String) {
-    until("both starts are listed once", || (events().matches("container.started").count() == 2).then_some(()));
+    until("each start is listed once", || (events().matches("container.started").count() == 4).then_some(()));
 }
 
 #[test]
@@ -33,12 +56,16 @@ fn a_restart_of_the_only_manager_keeps_charts_and_events() {
     world.wait_for_reports(1);
     world.create("web", 2, &[], EXIT_ON_SIGTERM);
     until_charted(world.path("w.sock"));
+    start_calls(&world, &world.path("w.sock"));
 
     // The second restart would show what is saved again after it was loaded.
     for _ in 0..2 {
         let _ = world.manager.take().expect("it runs").terminate();
+        let _ = world.agent.take().expect("it runs").terminate();
         world.start_manager();
+        world.start_agent(&[]);
         world.wait_for_reports(2);
+        until_counted(&world.path("w.sock"), 100..=100);
         until_charted(world.path("w.sock"));
         until_listed(|| world.warren(&STARTED).stdout);
     }
@@ -57,9 +84,28 @@ fn a_leader_that_stops_leaves_charts_and_events_to_the_next() {
     });
     site.world.create("web", 2, &[], EXIT_ON_SIGTERM);
     until_charted(site.managers[old].socket());
+    start_calls(&site.world, &site.managers[old].socket());
 
     site.managers[old].stop();
     let new = &site.managers[leader(&site.managers)];
     until_charted(new.socket());
+    until_counted(&new.socket(), 100..=100);
     until_listed(|| new.warren(&STARTED).stdout);
+}
+
+#[test]
+fn a_leader_that_was_cut_off_leaves_its_events_and_no_false_ones() {
+    let site = Site::of_three("kept-cut");
+    let old = leader(&site.managers);
+    site.world.create("web", 1, &[], EXIT_ON_SIGTERM);
+    let first_start =
+        until("it is listed", || site.managers[old].warren(&STARTED).stdout.lines().last().map(str::to_owned));
+
+    let other = (old + 1) % 3;
+    site.hosts.cut_off(old);
+    site.wait_for_nodes(other, "DOWN", 1);
+    site.hosts.heal();
+    let events = |kind| site.managers[other].warren(&["events", "--type", kind]).stdout;
+    until("the new leader has its segment", || events("container.started").contains(&first_start).then_some(()));
+    assert_eq!(events("node.down").matches("node.down").count(), 1, "{}", events("node.down"));
 }

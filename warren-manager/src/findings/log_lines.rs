@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use tokio::time::timeout;
-use warren_findings::logs;
+use warren_findings::logs::LogSample;
 use warren_proto::v1;
 use warren_spec::Stack;
 
@@ -14,22 +14,14 @@ use super::{
 };
 use crate::{
     clock::Timestamp,
+    history::replica_name,
     state::{Container, State, time_of},
 };
 
-/// The numbers of services whose logs are read, of containers of each, and of lines of each of those.
+/// The number of services whose logs are read.
 const MAX_SERVICES: usize = 8;
-const MAX_CONTAINERS: usize = 4;
-const TAIL: u32 = 2000;
-/// The time before an onset that shows which lines are usual.
-const BEFORE_MILLIS: i64 = 120_000;
-/// How much later than its first log line an onset may be.
-const DELAY: Duration = Duration::from_secs(4);
 /// Lines that were read for one onset also serve for another this close.
 const SAME_ONSET: Duration = Duration::from_secs(15);
-/// Maximum bytes of a line.
-const WIDTH: usize = 300;
-const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Frequent lines by stack and service, with the onset for which they were read.
 #[derive(Debug, Default)]
@@ -68,11 +60,12 @@ impl FindingsCollector {
                 .containers_of(&state.service_named(&key.0, &key.1)?.id)
                 .filter(|container| container.status.started_at.is_some());
             let mut containers = Vec::from_iter(started.map(|container| &**container));
-            containers.sort_by_key(|container| {
-                let is_named = replica.starts_with(&format!("{}-{} ", container.service_name, container.slot));
+            containers.sort_by_cached_key(|container| {
+                let node = container.node.as_ref().and_then(|node| state.node(node));
+                let is_named = node.is_some_and(|node| replica_name(container, node).to_string() == replica);
                 (!is_named, container.status.state.is_terminal(), Reverse(container.created_at))
             });
-            containers.truncate(MAX_CONTAINERS);
+            containers.truncate(LogSample::CONTAINERS);
             Some(async move { (key, (onset, self.frequent(containers, onset).await)) })
         });
         let read = Vec::from_iter(read.take(MAX_SERVICES));
@@ -80,41 +73,32 @@ impl FindingsCollector {
     }
 
     async fn frequent(&self, containers: Vec<&Container>, onset: Timestamp) -> Vec<v1::FrequentLogLine> {
-        let now = self.environment.now();
-        let onset = if onset == Timestamp::default() { now.shifted(-(logs::RECENT.as_millis() as i64)) } else { onset };
-        let logs =
-            Vec::from_iter(containers.into_iter().map(|container| timeout(TIMEOUT, self.log(container, onset, now))));
-        let log = Vec::from_iter(join_all(logs).await.into_iter().flatten().flatten().flatten());
-        let lines = logs::frequent_since(&log, now.since(onset) + DELAY).into_iter();
-        lines
-            .map(|line| v1::FrequentLogLine {
-                service: String::new(),
-                count: line.count as u32,
-                text: line.text.trim().to_owned(),
-            })
-            .collect()
+        let onset = (onset != Timestamp::default()).then(|| onset.to_proto());
+        let mut sample = LogSample::new(onset, self.environment.now().to_system());
+        let logs = containers.iter().map(|container| timeout(LogSample::TIMEOUT, self.log(container, &sample)));
+        let logs = Vec::from_iter(logs);
+        for (log, container) in join_all(logs).await.into_iter().zip(containers) {
+            if let Ok(Some(lines)) = log {
+                sample.add(&lines, Some(container.created_at.to_proto()));
+            }
+        }
+        sample.frequent("")
     }
 
-    /// Returns a container's last lines with their ages.
-    async fn log(&self, container: &Container, onset: Timestamp, now: Timestamp) -> Option<Vec<(Duration, String)>> {
+    async fn log(&self, container: &Container, sample: &LogSample) -> Option<Vec<v1::LogLine>> {
         let request = v1::LogRequest {
             id: format!("{:032x}", self.environment.random()),
             container_id: container.id.to_string(),
-            tail: Some(TAIL),
-            since: Some(onset.shifted(-BEFORE_MILLIS).to_proto()),
+            tail: Some(LogSample::TAIL),
+            since: Some(sample.begin()),
             ..Default::default()
         };
         let mut responses = self.relay.logs(container.node.as_ref()?, request).await.ok()?;
         let mut lines = Vec::new();
-        while lines.len() < TAIL as usize
+        while lines.len() < LogSample::TAIL as usize
             && let Some(Ok(v1::StreamLogsResponse { line: Some(line), .. })) = responses.recv().await
         {
-            let text = String::from_utf8_lossy(&line.text);
-            lines.push((now.since(time_of(line.time)), text[..text.floor_char_boundary(WIDTH)].to_owned()));
-        }
-        if lines.len() < TAIL as usize {
-            // An empty line shows for how long it was silent before.
-            lines.push((now.since(onset.shifted(-BEFORE_MILLIS).max(container.created_at)), String::new()));
+            lines.push(LogSample::shorten(line));
         }
         Some(lines)
     }

@@ -2,9 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use serde::{Deserialize, Serialize};
 use warren_findings::ServiceSignals;
 use warren_measurements::{Baselines, Increase, topic};
-use warren_proto::v1::ActivitySignal as Signal;
+use warren_proto::v1::{self, ActivitySignal as Signal};
 use warren_spec::Stack;
 use warren_telemetry::{Labels, Series};
 
@@ -35,6 +36,14 @@ pub(super) struct Intake {
     /// From when a new series of the ingress has begun at zero.
     knows_ingress_at: Option<Millis>,
     pub(super) lacks_probes: bool,
+}
+
+/// A series that it lacks counts from zero. So a release that begins to follow an existing metric must not trust it for that.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct SavedIntake {
+    epoch: String,
+    series: Vec<v1::Series>,
+    knows_ingress: bool,
 }
 
 /// What a series has grown by.
@@ -85,6 +94,18 @@ impl Intake {
         }
     }
 
+    pub(super) fn series(&self) -> impl Iterator<Item = Series> {
+        self.baselines.series()
+    }
+
+    pub(super) fn save(&self, now: Millis) -> SavedIntake {
+        SavedIntake {
+            epoch: self.epoch.clone(),
+            series: self.series().map(|series| series.to_proto()).collect(),
+            knows_ingress: self.knows_ingress_at.is_some_and(|at| at <= now),
+        }
+    }
+
     /// Returns the edges that have ever worked and still have series, which they do while a connection is open.
     pub(super) fn edges(&self) -> impl Iterator<Item = (&Labels, Topic)> {
         topic::EDGES.into_iter().flat_map(|metric| {
@@ -95,6 +116,20 @@ impl Intake {
                 }
             })
         })
+    }
+}
+
+impl From<SavedIntake> for Intake {
+    fn from(SavedIntake { epoch, series, knows_ingress }: SavedIntake) -> Self {
+        let mut intake = Self { epoch, knows_ingress_at: knows_ingress.then_some(0), ..Self::default() };
+        for mut series in series {
+            // Only managers may set it.
+            let node = series.labels.remove("node").unwrap_or_default();
+            if let Some(series) = Series::from_proto(series) {
+                intake.baselines.record(series.with_label("node", &node));
+            }
+        }
+        intake
     }
 }
 

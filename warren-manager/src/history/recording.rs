@@ -1,7 +1,8 @@
 //! Adds the nodes' reports to the archive, and notes which times they cover.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
+use serde::{Deserialize, Serialize};
 use warren_findings::{Seconds, Signals};
 use warren_proto::v1;
 use warren_spec::Stack;
@@ -9,6 +10,7 @@ use warren_spec::Stack;
 use super::{
     archive::{Archive, Entity, Increases, Millis, Tier},
     coverage::{Cadence, GRACE, MAX_PAUSE, Spans},
+    handover::Handover,
     intake::{Intake, Readings, service_of},
     recent::{RecentRequests, RequestCounts, Vantage},
     tally::{Count, Tally, Topic},
@@ -16,7 +18,7 @@ use super::{
 use crate::{
     clock::Timestamp,
     ids::{ContainerId, NodeId},
-    state::{Node, Service, State},
+    state::{Container, Node, Service, State},
 };
 
 /// Messages that a node makes within this time are parts of one snapshot. Snapshots are at least a second apart.
@@ -52,6 +54,10 @@ pub(super) struct Recording {
     pub(super) loaded: Spans,
     /// The end of the last segment that it has made.
     pub(super) saved_until: Millis,
+    /// What another process has left to the next leader.
+    pub(super) handover: Option<Handover>,
+    /// Whether reports are ignored, because this manager is about to stop.
+    pub(super) is_closed: bool,
     swept_at: Millis,
 }
 
@@ -68,7 +74,7 @@ pub(super) struct Reporter {
 }
 
 /// The latest usage of a container or a machine.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Consumption {
     cpu_micros: u64,
     /// Unknown until there are two readings.
@@ -106,6 +112,8 @@ impl Recording {
             led: None,
             loaded: Spans::default(),
             saved_until: 0,
+            handover: None,
+            is_closed: false,
             swept_at: 0,
         }
     }
@@ -114,7 +122,7 @@ impl Recording {
     ///
     /// A manager that is elected again keeps what it has, and the nodes' counters make up for a short interruption.
     /// They must not if there was a term in between, whose leader has saved the same increases.
-    pub(super) fn lead(&mut self, Present { state, now, .. }: Present<'_>, term: u64) {
+    pub(super) fn lead(&mut self, present @ Present { state, now, .. }: Present<'_>, term: u64) {
         let before = self.led.replace((term, now));
         if before.is_none_or(|(known, at)| term > known + 1 || (known != term && now - at > MAX_PAUSE)) {
             for reporter in self.nodes.values_mut() {
@@ -125,6 +133,7 @@ impl Recording {
             self.leads_since = now;
             self.recent.inherit(state, now);
         }
+        self.take_over(present, term);
         if self.signals.is_due(seconds(now)) {
             let spans = self
                 .nodes
@@ -140,7 +149,7 @@ impl Recording {
             self.swept_at = now;
             self.nodes.retain(|node, _| state.node(node).is_some());
             // A service that was removed may be the culprit.
-            let open = Vec::from_iter(state.incidents().filter(|incident| incident.ended_at().is_none()));
+            let open = Vec::from_iter(state.open_incidents());
             self.signals.retain(|service| {
                 let (stack, name) = Stack::split(service);
                 state.service_named(&stack, name).is_some() || open.iter().any(|incident| incident.touches(service))
@@ -160,18 +169,22 @@ impl Recording {
         if !is_part && let Some(since) = reporter.telemetry.advance(now) {
             add_silence(&mut reporter.silences, since.max(expected_since), now);
         }
+        // What was counted between two leaders has not happened now.
+        let is_current = reporter.telemetry.span.as_ref().is_some_and(|span| span.start >= self.leads_since);
         let mut increases = Increases::new();
         reporter.intake.advance(readings, now, |growth| {
             let service = service_of(state, &growth.increase.labels);
             let Some(service) = service.filter(|_| reporter.telemetry.span.is_some()) else { return };
-            self.signals.of(service.qualified_name()).add(
-                seconds(now),
-                growth.signal,
-                &growth.subject,
-                &growth.increase,
-            );
+            let signals = self.signals.of(service.qualified_name());
+            if is_current {
+                signals.add(seconds(now), growth.signal, &growth.subject, &growth.increase);
+            }
+            // Charts prefer the times at the ingress, and a day of both would not fit.
+            if growth.signal == v1::ActivitySignal::ServedDurations && signals.is_timed_at_ingress() {
+                return;
+            }
             let Some((topic, tally)) = growth.into_tally() else { return };
-            if let Some(vantage) = vantage(&topic) {
+            if let Some(vantage) = vantage(&topic).filter(|_| is_current) {
                 let counts = RequestCounts { all: tally[Count::Attempts] as f64, failed: tally.failures() };
                 self.recent.add(&service.id, vantage, counts, now);
             }
@@ -214,13 +227,11 @@ impl Recording {
             let tally = latest.advance(stats.cpu_usage_nanos, stats.memory_bytes, elapsed);
             credit(&mut increases, service, Topic::Usage, &tally);
             let served = std::mem::replace(&mut latest.served, stats.served).zip(stats.served);
-            if !span.is_empty() {
+            if !span.is_empty() && span.start >= self.leads_since {
                 let signals = self.signals.of(service.qualified_name());
                 signals.add_cpu(seconds(now), tally[Count::CpuMicros] as f32 / 1e6);
                 if let Some((before, after)) = served {
-                    let slot = if container.slot == 0 { String::new() } else { format!("-{}", container.slot) };
-                    let name = format_args!("{}{slot} on {}", container.service_name, node.description.hostname);
-                    signals.add_replica(seconds(span.start), name, before, after);
+                    signals.add_replica(seconds(span.start), replica_name(container, node), before, after);
                 }
             }
             reporter.containers.insert(id, latest);
@@ -272,6 +283,14 @@ impl Consumption {
         };
         Tally::of(&[(Count::CpuMicros, used), (Count::KibSeconds, (memory_bytes >> 10).saturating_mul(elapsed) / 1000)])
     }
+}
+
+/// Returns a name like `stock-2 on node-1`.
+pub(crate) fn replica_name(container: &Container, node: &Node) -> impl fmt::Display {
+    fmt::from_fn(|f| match container.slot {
+        0 => write!(f, "{} on {}", container.service_name, node.description.hostname),
+        slot => write!(f, "{}-{slot} on {}", container.service_name, node.description.hostname),
+    })
 }
 
 pub(super) fn seconds(time: Millis) -> Seconds {

@@ -3,7 +3,7 @@
 //! No increase is in two segments, so they add up in any order. Each must be loaded only once.
 
 use std::{
-    io::{self, BufWriter},
+    io::{self, BufReader, BufWriter},
     ops::Range,
     sync::Arc,
 };
@@ -15,6 +15,7 @@ use warren_proto::v1;
 use super::{
     archive::{Millis, Tier, TrackDelta},
     coverage::{MAX_PAUSE, Spans},
+    handover::Handover,
     recording::{Present, Recording, exists, seconds},
     tally::COLUMNS,
 };
@@ -37,19 +38,23 @@ pub(crate) struct Segment {
     silences: Vec<(NodeId, Range<Millis>)>,
     #[serde(default)]
     usual: UsualValues,
+    handover: Option<Handover>,
     pub(crate) events: Vec<Arc<v1::Event>>,
 }
 
 // === impl Segment ===
 
 impl Segment {
-    /// Returns at most `max_size` bytes, without the fine steps and the usual values if necessary.
+    /// Returns at most `max_size` bytes, if necessary without the handover, and then the fine steps and usual values.
     pub(crate) fn encode(mut self, cluster: &str, max_size: usize) -> io::Result<Vec<u8>> {
         let mut writer = BufWriter::new(zstd::Encoder::new(Vec::new(), COMPRESSION_LEVEL)?);
         serde_json::to_writer(&mut writer, &self)?;
         let bytes = warren_durable::pack(KIND, &head(cluster), &writer.into_inner()?.finish()?);
         if bytes.len() <= max_size {
             return Ok(bytes);
+        }
+        if self.handover.take().is_some() {
+            return self.encode(cluster, max_size);
         }
         if self.is_coarse {
             return Err(io::ErrorKind::FileTooLarge.into());
@@ -69,6 +74,16 @@ impl Segment {
     pub(crate) fn decode(cluster: &str, bytes: &[u8]) -> io::Result<Self> {
         Ok(serde_json::from_slice(&zstd::decode_all(Self::check(cluster, bytes)?)?)?)
     }
+
+    /// Skips the rest, for which only a leader spends memory.
+    pub(crate) fn decode_handover(cluster: &str, bytes: &[u8]) -> io::Result<Option<Handover>> {
+        #[derive(Deserialize)]
+        struct Part {
+            handover: Option<Handover>,
+        }
+        let json = BufReader::new(zstd::Decoder::new(Self::check(cluster, bytes)?)?);
+        Ok(serde_json::from_reader::<_, Part>(json)?.handover)
+    }
 }
 
 /// A release with other columns would misread the frames.
@@ -81,7 +96,7 @@ fn head(cluster: &str) -> Vec<u8> {
 impl Recording {
     /// Returns what was recorded since the last call, if this manager has led. `is_last` says that it leads no longer.
     pub(super) fn take_segment(&mut self, present: Present<'_>, is_last: bool) -> Option<Segment> {
-        let (_, end) = self.led.filter(|(_, at)| *at > self.saved_until)?;
+        let (_, end) = self.led.filter(|(_, at)| *at > self.saved_until || self.is_closed)?;
         let period = self.saved_until.max(self.leads_since)..end;
         self.saved_until = end;
         let mut silences = Vec::new();
@@ -101,6 +116,7 @@ impl Recording {
             coverage: self.coverage().map(Spans::take_unsaved),
             silences,
             usual: self.signals.usual_values(),
+            handover: self.hand_over(present),
             events: Vec::new(),
         })
     }

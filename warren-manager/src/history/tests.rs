@@ -60,7 +60,8 @@ impl Scene {
     }
 
     fn send(&mut self, node: &str, is_incremental: bool, series: &[Series]) {
-        let readings = Readings { epoch: self.epoch.into(), taken_at: None, is_incremental, series: series.to_vec() };
+        let series = series.iter().map(|series| series.clone().with_label("node", node)).collect();
+        let readings = Readings { epoch: self.epoch.into(), taken_at: None, is_incremental, series };
         let (recording, present) = self.lead();
         recording.add_telemetry(present, present.state.node(&node.into()).unwrap(), readings);
     }

@@ -21,7 +21,7 @@ use super::segment_files::{SegmentFiles, has_expired};
 use crate::{
     clock::{Environment as _, System},
     core::Core,
-    history::History,
+    history::{History, Segment},
     peers::Peers,
     telemetry::feed::Feed,
 };
@@ -31,8 +31,9 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(240);
 /// Interval between offers to the other managers, and their timeout.
 const OFFER_INTERVAL: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a slow disk or an unreachable manager may delay a shutdown.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a slow disk or an unreachable manager may delay the transfer of the leadership, and then the shutdown.
+pub(super) const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Keeps a manager's segments, and serves `HistoryCopies`. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -46,6 +47,9 @@ pub(super) struct HistoryKeeper {
 
 impl HistoryKeeper {
     pub(super) fn new(core: &Core, files: SegmentFiles, peers: Peers) -> Self {
+        if let Some(handover) = files.handover(System.now().0) {
+            core.history().receive(handover);
+        }
         let files = Arc::new(Mutex::new(files));
         Self { raft: core.raft().clone(), history: core.history().clone(), feed: core.feed().clone(), peers, files }
     }
@@ -55,8 +59,9 @@ impl HistoryKeeper {
         tokio::join!(self.save_and_load(&saved), self.keep_offering(&saved));
     }
 
-    /// Saves the rest, and hands it to the other managers.
-    pub(super) async fn finish(&self) {
+    /// Ends the recording, saves the rest, and hands it to the other managers.
+    pub(super) async fn finish(&self, limit: Duration) {
+        self.history.close();
         let finishing = async {
             self.save(true).await;
             let has_led = self.with_files(|files| Ok(!files.in_memory.is_empty())).await;
@@ -65,7 +70,7 @@ impl HistoryKeeper {
             }
         };
         // What is on the disk is offered again after the next start.
-        let _ = timeout(FINISH_TIMEOUT, finishing).await;
+        let _ = timeout(limit, finishing).await;
     }
 
     async fn save_and_load(&self, saved: &Notify) {
@@ -91,12 +96,12 @@ impl HistoryKeeper {
     async fn save(&self, is_last: bool) {
         let Self { history, feed, .. } = self.clone();
         let saving = self.with_files(move |files| {
-            let Some(mut segment) = history.take_segment(is_last) else { return Ok(()) };
+            let Some(mut segment) = history.take_segment(is_last) else { return files.flush() };
             segment.events = feed.take_unsaved();
             files.save(segment, System.now().0)
         });
         if let Err(error) = saving.await {
-            tracing::warn!(%error, "could not save the history; the next leader will have a gap");
+            tracing::warn!(%error, "could not save the history");
         }
     }
 
@@ -176,8 +181,14 @@ impl history_copies_server::HistoryCopies for HistoryKeeper {
         request: Request<v1::PutSegmentRequest>,
     ) -> Result<Response<v1::PutSegmentResponse>, Status> {
         let v1::PutSegmentRequest { name, content } = request.into_inner();
-        let written = self.with_files(move |files| files.write(name, &content)).await;
-        written.map_err(|error| Status::failed_precondition(format!("cannot store the segment: {error}")))?;
+        let history = self.history.clone();
+        let writing = self.with_files(move |files| {
+            if let Some(handover) = Segment::decode_handover(&files.cluster, &content)? {
+                history.receive(handover);
+            }
+            files.write(name, &content)
+        });
+        writing.await.map_err(|error| Status::failed_precondition(format!("cannot store the segment: {error}")))?;
         Ok(Response::new(v1::PutSegmentResponse {}))
     }
 }

@@ -87,6 +87,11 @@ impl Baselines {
         self.0.retain(|(metric, _), _| is_of_ingress(metric));
     }
 
+    /// Returns all series, also the missing ones.
+    pub fn series(&self) -> impl Iterator<Item = Series> {
+        self.0.iter().map(|(key, baseline)| Series::of_entry((key, &baseline.value)))
+    }
+
     /// Returns the labels of a metric's series that are neither zero nor missing.
     pub fn present(&self, metric: &'static str) -> impl Iterator<Item = &Labels> {
         let all = self.0.range((metric, Labels::default())..).take_while(move |((own, _), _)| *own == metric);

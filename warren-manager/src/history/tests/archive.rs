@@ -126,6 +126,7 @@ fn a_day_of_a_thousand_busy_services_fits() {
     let busy = size_of_a_day(&[
         (Topic::Usage, usage(200)),
         (Topic::Requests, traffic(100, 40, 0)),
+        (Topic::Served, traffic(100, 0, 0)),
         (Topic::Queries, traffic(2, 16, 0)),
         (Topic::Calls("1".into()), traffic(100, 24, 0)),
         (peer(1), traffic(1, 16, 100_000)),

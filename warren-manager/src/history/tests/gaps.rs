@@ -88,6 +88,40 @@ fn segments_add_up_in_any_order_and_a_lost_one_is_a_gap() {
 }
 
 #[test]
+fn only_the_very_next_leader_counts_on_from_one_that_was_stopped() {
+    for (terms, pause, is_whole) in [(0, 30, true), (1, 30, true), (2, 30, false), (1, 300, false)] {
+        let mut scene = Scene::new();
+        scene.run(60, &["a", "b"]);
+        scene.recording.is_closed = true;
+        let segment = scene.save();
+        scene.restart();
+        scene.after(pause * SECOND).term += terms;
+        for _ in 0..2 {
+            scene.recording.receive(Segment::decode_handover("own", &segment).unwrap().unwrap());
+            scene.run(30, &["a", "b"]);
+        }
+        scene.load(&segment);
+
+        let web = scene.charts("web", HOUR);
+        assert_eq!(outline(&web.request_rate), if is_whole { "? 10 ?" } else { "? 10 ? 10 ?" });
+        assert_eq!(gaps(&web).is_empty(), is_whole);
+    }
+}
+
+#[test]
+fn failures_between_two_leaders_are_counted_but_are_no_outage_now() {
+    let mut scene = Scene::new();
+    scene.run(60, &["a"]);
+    scene.after(SECOND).recording.is_closed = true;
+    let segment = scene.save();
+    scene.restart();
+    scene.recording.receive(Segment::decode_handover("own", &segment).unwrap().unwrap());
+    scene.after(60 * SECOND).report(&[responses("500", 50), refused(50)]);
+    assert_eq!(scene.failures("refused"), 50);
+    assert!(scene.recording.recent.failing(scene.now).is_empty());
+}
+
+#[test]
 fn saves_and_loads_within_a_step_count_everything_once() {
     let mut scene = Scene::new();
     let mut segments: Vec<Vec<u8>> = Vec::new();
