@@ -7,5 +7,6 @@
 pub(crate) mod docker_defaults;
 pub(crate) mod fallback;
 pub(crate) mod ingress_pause;
+pub(crate) mod log_lines;
 pub(crate) mod new_fields;
 pub(crate) mod stepwise;
