@@ -8,7 +8,7 @@ mod aliases;
 mod cgroups;
 mod containerd;
 mod cri;
-mod docker;
+pub(crate) mod docker;
 mod generated;
 mod history;
 pub(crate) mod kubernetes;
@@ -85,7 +85,7 @@ type Retried = HashMap<u64, u32>;
 
 /// Why an engine's containers cannot be listed.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub(crate) enum Error {
     /// The engine's API.
     #[error("{0}")]
     Api(String),

@@ -1,6 +1,7 @@
 //! The agent's command line.
 
 mod endpoint;
+mod engine_logs;
 mod privileges;
 mod reset;
 mod top;

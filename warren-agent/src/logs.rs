@@ -11,6 +11,7 @@ mod index;
 mod reader;
 mod writer;
 
+pub(crate) use entries::parse as parse_entry;
 pub(crate) use reader::{Query, read};
 pub use writer::{COMMAND, write};
 

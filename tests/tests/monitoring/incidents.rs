@@ -3,6 +3,8 @@
 use std::{fs, net::SocketAddr, time::Duration};
 
 use serde_json::Value;
+use warren_pki::Dialer;
+use warren_proto::v1::{self, stats_client::StatsClient};
 use warren_tests::{Cli as _, Docker, Requests, Target, Webhook, World, cluster::login_arguments, image_name, until};
 
 /// Returns the script of a server whose requests succeed if a command does.
@@ -104,6 +106,36 @@ fn an_outage_across_stacks_is_one_incident_that_outlives_the_leader_and_respects
 }
 
 #[test]
+fn a_cause_is_that_of_the_node_and_the_window_asked_for_and_keeps_its_onset_through_a_crash() {
+    let mut world = World::with_warren("scoped");
+    world.create("db", 1, &["--publish=target=8000"], &server("false"));
+    world.create("api", 1, &["--publish=target=8000"], &server("wget -qO- db:8000"));
+    world.create("web", 1, &["--publish=8080:8000"], &server("wget -qO- api:8000"));
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let dialer = Dialer::socket(world.path("w.sock")).expect("a path");
+    let cause = |node: &str, seconds| {
+        let window = Some(Duration::from_secs(seconds).into());
+        let request = v1::GetFindingsRequest { service: "web".into(), node: node.into(), window, ..Default::default() };
+        let report = runtime.block_on(async { StatsClient::new(dialer.lazy()).get_findings(request).await });
+        report.ok()?.into_inner().services.pop()?.cause
+    };
+    let visitors = visit(8080);
+    until("the node has the whole chain", || cause("node-1", 300).filter(|cause| cause.chain == ["web", "api", "db"]));
+
+    until_told(|| world.warren_line("incident ls").succeeded(), &["web fails"]);
+    let onset = cause("", 300).expect("a cause").since.expect("an onset");
+    world.wait_for_reports(2);
+    world.manager.take().expect("it runs").kill();
+    world.start_manager();
+    let inherited = until("the new leader has a cause", || cause("", 300)?.since);
+    assert!(inherited.seconds.abs_diff(onset.seconds) <= 2, "{inherited:?}, not {onset:?}");
+
+    let _ = visitors.stop();
+    until("nothing has failed in the last second", || cause("", 1).is_none().then_some(()));
+    assert!(cause("", 300).is_some());
+}
+
+#[test]
 fn a_replica_is_named_and_so_is_the_secret_that_has_broken_all() {
     let world = World::with_warren("replica");
     let set_key = |verb: &str, value: &str| {
@@ -146,7 +178,7 @@ fn an_observer_names_the_replica_that_has_become_slow() {
     let docker =
         Docker::start(&world, &["--bridge", "none", "--iptables=false", "--cgroup-parent", &world.cgroup_parent()]);
     world.start_observer(&["--docker-socket", &docker.socket]);
-    let script = server("{ [ ! -e /tmp/slow ] || sleep 0.8; }");
+    let script = server("{ [ ! -e /tmp/slow ] || { echo pool exhausted >&2; sleep 0.8; }; }");
     let _visitors = [8001, 8002].map(|port| {
         let labels = "-l com.docker.compose.project=store -l com.docker.compose.service=web";
         let run =
@@ -160,7 +192,33 @@ fn an_observer_names_the_replica_that_has_become_slow() {
 
     let _ = docker.run(&["exec", "web-8002", "touch", "/tmp/slow"]).succeeded();
     let address = format!("--metrics-addr=127.0.0.1:{}", world.agent_port);
-    let why = || World::run(World::binary("warren-agent").args(["why", "store/web", &address])).succeeded();
-    until_told(why, &["store/web is slow since ", "because web-8002 takes ", ", usually "]);
+    let why = || {
+        let mut agent = World::binary("warren-agent");
+        World::run(agent.args(["why", "store/web", &address]).env("WARREN_DOCKER_SOCKET", &docker.socket)).succeeded()
+    };
+    until_told(why, &["store/web is slow since ", "because web-8002 takes ", ", usually ", "  pool exhausted"]);
     let _ = docker.run(&["rm", "--force", "web-8001", "web-8002"]).succeeded();
+}
+
+/// `cargo xtask upgrade` runs this with the manager of an earlier release.
+mod upgrade {
+    use warren_tests::of_previous_release;
+
+    use super::*;
+
+    #[test]
+    fn why_shows_log_lines_with_a_released_manager() {
+        const SCHEMA_WITH_CAUSES: u64 = 18;
+        let mut world = World::with_containerd("why-released");
+        world.start_manager_as(of_previous_release(world.manager_command()));
+        world.start_agent(&[]);
+        world.wait_ready();
+        world.create("web", 1, &["--publish=8080:8000"], &server("{ echo pool exhausted >&2; false; }"));
+        let _visitors = visit(8080);
+
+        let info: Value =
+            serde_json::from_str(&world.warren_line("cluster info --format json").succeeded()).expect("JSON");
+        let expected = if info["schema"].as_u64() < Some(SCHEMA_WITH_CAUSES) { "running" } else { "  pool exhausted" };
+        until_told(|| world.warren_line("why web").succeeded(), &[expected]);
+    }
 }

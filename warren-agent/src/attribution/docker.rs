@@ -213,10 +213,13 @@ fn named_in_event(event: EngineEvent) -> Option<(String, Workload)> {
 }
 
 /// Sends a GET request over a socket and decodes the JSON response.
-pub(super) async fn get<Answer: DeserializeOwned>(socket: &Path, path: &str) -> Result<Answer, Error> {
+pub(crate) async fn get<Answer: DeserializeOwned>(socket: &Path, path: &str) -> Result<Answer, Error> {
+    serde_json::from_slice(&get_bytes(socket, path).await?).map_err(Error::api)
+}
+
+pub(crate) async fn get_bytes(socket: &Path, path: &str) -> Result<Bytes, Error> {
     let body = Limited::new(request(socket, path).await?, MAX_LIST).collect().await;
-    let body = body.map_err(|error| Error::Api(error.to_string()))?.to_bytes();
-    serde_json::from_slice(&body).map_err(Error::api)
+    Ok(body.map_err(|error| Error::Api(error.to_string()))?.to_bytes())
 }
 
 /// Sends a GET request over a socket. The connection is closed when the response's body is dropped.

@@ -1,10 +1,19 @@
 //! `warren-agent why`: prints the findings of the agent that runs on this machine.
 
+use std::cmp::Reverse;
+
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
+use futures::future::join_all;
 use warren_findings::text;
 
-use super::endpoint::{EndpointArguments, print};
+use super::{
+    endpoint::{EndpointArguments, print},
+    engine_logs::EngineLogs,
+};
+
+/// The number of workloads for whose causes logs are read.
+const MAX_LOGGED: usize = 10;
 
 #[derive(Args, Debug)]
 pub(super) struct WhyArguments {
@@ -16,6 +25,8 @@ pub(super) struct WhyArguments {
     format: ReportFormat,
     #[command(flatten)]
     endpoint: EndpointArguments,
+    #[command(flatten)]
+    logs: EngineLogs,
 }
 
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
@@ -30,6 +41,7 @@ enum ReportFormat {
 
 pub(super) async fn run(arguments: WhyArguments) -> anyhow::Result<()> {
     let mut report = arguments.endpoint.report().await?;
+    let containers = report.services.iter().map(|service| (service.name.clone(), service.containers.clone())).collect();
     if let Some(wanted) = &arguments.workload {
         report.services.retain(|service| is_part(wanted, &service.name) || service.containers.contains(wanted));
         ensure!(
@@ -37,11 +49,21 @@ pub(super) async fn run(arguments: WhyArguments) -> anyhow::Result<()> {
             "there is no workload {wanted:?} on this node; `--format json` without a name lists all"
         );
     }
+
+    let mut causes = Vec::from_iter(report.services.iter_mut().filter_map(|service| service.cause.as_mut()));
+    causes.sort_by_key(|cause| Reverse(cause.chain.len()));
+    let reading = causes.into_iter().take(MAX_LOGGED).map(async |cause| {
+        arguments.logs.add_to(cause, &containers).await;
+        join_all(cause.others.iter_mut().map(|other| arguments.logs.add_to(other, &containers))).await;
+    });
+    join_all(reading).await;
+
     let text = match arguments.format {
         ReportFormat::Json => serde_json::to_string_pretty(&report)?,
         ReportFormat::Text => {
-            let lines = [text::causes(&report), text::lines(&report)].concat();
-            Vec::from_iter(lines.iter().map(|line| line.replace(char::is_control, "?"))).join("\n")
+            let causes = text::distinct_causes(&report).into_iter().flat_map(text::explanation);
+            Vec::from_iter(causes.chain(text::lines(&report)).map(|line| line.replace(char::is_control, "?")))
+                .join("\n")
         }
     };
     print(&text)

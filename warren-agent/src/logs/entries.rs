@@ -14,7 +14,7 @@ use super::FILE;
 pub(super) const LONGEST: usize = 1 << 20;
 
 /// Parses a line of a log file; `None` if it is malformed.
-pub(super) fn parse(line: &[u8]) -> Option<(SystemTime, LogLine)> {
+pub(crate) fn parse(line: &[u8]) -> Option<(SystemTime, LogLine)> {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     let mut parts = line.splitn(4, |byte| *byte == b' ');
     let time: prost_types::Timestamp = std::str::from_utf8(parts.next()?).ok()?.parse().ok()?;
