@@ -35,6 +35,8 @@ pub(super) struct Intake {
     baselines: Baselines,
     /// From when a new series of the ingress has begun at zero.
     knows_ingress_at: Option<Millis>,
+    /// Whether the ingress's values are still those of another leader.
+    awaits_ingress: bool,
     pub(super) lacks_probes: bool,
 }
 
@@ -51,6 +53,8 @@ pub(super) struct Growth {
     pub(super) signal: Signal,
     pub(super) subject: topic::Topic,
     pub(super) increase: Increase,
+    /// Whether it is since another leader's time, although the node may have reported other series meanwhile.
+    pub(super) is_late: bool,
     archived: Option<(Topic, &'static [Count])>,
 }
 
@@ -75,7 +79,10 @@ impl Intake {
             self.baselines.begin_reading(Duration::from_millis(now));
         }
         let knows_ingress = now >= *self.knows_ingress_at.get_or_insert(now + INGRESS_DELAY);
+        let awaited_ingress = self.awaits_ingress;
         for series in readings.series {
+            let is_late = awaited_ingress && topic::is_of_ingress(series.metric);
+            self.awaits_ingress &= !is_late;
             self.lacks_probes = topic::lacks_probes(&series).unwrap_or(self.lacks_probes);
             let was_complete = knows_ingress || !topic::is_of_ingress(series.metric);
             if !was_complete {
@@ -88,7 +95,7 @@ impl Intake {
                 continue;
             }
             if let Some(increase) = self.baselines.increase(&series, was_complete, Duration::from_millis(now)) {
-                increased(Growth { signal, subject, increase, archived });
+                increased(Growth { signal, subject, increase, is_late, archived });
             }
             self.baselines.record(series);
         }
@@ -126,6 +133,7 @@ impl From<SavedIntake> for Intake {
             // Only managers may set it.
             let node = series.labels.remove("node").unwrap_or_default();
             if let Some(series) = Series::from_proto(series) {
+                intake.awaits_ingress |= topic::is_of_ingress(series.metric);
                 intake.baselines.record(series.with_label("node", &node));
             }
         }

@@ -169,12 +169,14 @@ impl Recording {
         if !is_part && let Some(since) = reporter.telemetry.advance(now) {
             add_silence(&mut reporter.silences, since.max(expected_since), now);
         }
-        // What was counted between two leaders has not happened now.
-        let is_current = reporter.telemetry.span.as_ref().is_some_and(|span| span.start >= self.leads_since);
+        let is_own = reporter.telemetry.span.as_ref().is_some_and(|span| span.start >= self.leads_since);
         let mut increases = Increases::new();
+        let mut late = Increases::new();
         reporter.intake.advance(readings, now, |growth| {
             let service = service_of(state, &growth.increase.labels);
             let Some(service) = service.filter(|_| reporter.telemetry.span.is_some()) else { return };
+            // What was counted between two leaders has not happened now.
+            let is_current = is_own && !growth.is_late;
             let signals = self.signals.of(service.qualified_name());
             if is_current {
                 signals.add(seconds(now), growth.signal, &growth.subject, &growth.increase);
@@ -188,10 +190,11 @@ impl Recording {
                 let counts = RequestCounts { all: tally[Count::Attempts] as f64, failed: tally.failures() };
                 self.recent.add(&service.id, vantage, counts, now);
             }
-            credit(&mut increases, service, topic, &tally);
+            credit(if is_own && !is_current { &mut late } else { &mut increases }, service, topic, &tally);
         });
         let Some(span) = reporter.telemetry.span.as_ref().map(|span| span.start..now) else { return };
         self.archive.add(&span, increases);
+        self.archive.add(&(self.leads_since.max(now.saturating_sub(MAX_PAUSE))..now), late);
         if !reporter.intake.lacks_probes {
             self.with_probes.push(span.clone());
         }

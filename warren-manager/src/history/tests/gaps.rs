@@ -116,9 +116,13 @@ fn failures_between_two_leaders_are_counted_but_are_no_outage_now() {
     let segment = scene.save();
     scene.restart();
     scene.recording.receive(Segment::decode_handover("own", &segment).unwrap().unwrap());
-    scene.after(60 * SECOND).report(&[responses("500", 50), refused(50)]);
+    scene.after(60 * SECOND).report(&[refused(50)]);
+    // A new agent gets the series of the ingress later.
+    scene.report(&[responses("500", 50), refused(50)]);
     assert_eq!(scene.failures("refused"), 50);
     assert!(scene.recording.recent.failing(scene.now).is_empty());
+    scene.report(&[responses("500", 60)]);
+    assert_eq!(scene.recording.recent.failing(scene.now).len(), 1);
 }
 
 #[test]
