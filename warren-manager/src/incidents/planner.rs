@@ -127,6 +127,7 @@ impl IncidentPlanner {
                 open.measured_at = now;
                 open.record.parts.iter_mut().for_each(&measure);
             }
+            open.is_unwritten |= has_last_count(&open.record, state);
             if !open.is_unwritten || self.rested_at > now.after(WRITE_INTERVAL * BURST) {
                 return true;
             }
@@ -227,6 +228,15 @@ impl OpenIncident {
         }
         part.services.sort_by_key(|service| *service != known.chain[0]);
     }
+}
+
+/// Whether only this record knows of some failures: they are not written, and their service is gone with its history.
+fn has_last_count(record: &Incident, state: &State) -> bool {
+    let written = state.open_incidents().filter(|known| known.id == record.id).flat_map(|known| &known.parts);
+    written.zip(&record.parts).any(|(written, part)| {
+        let is_gone = |name: &String| state.service_named(&stack_named(&part.stack), name).is_none();
+        written.failed_requests < part.failed_requests && part.services.iter().all(is_gone)
+    })
 }
 
 /// Whether a cause shares a service with an incident, or the loss or drain of a node.

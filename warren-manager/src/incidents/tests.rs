@@ -15,6 +15,7 @@ struct Leader {
     now: Timestamp,
     ids: Cell<u32>,
     writes: usize,
+    failed: u64,
     problems: Vec<v1::Problem>,
 }
 
@@ -28,6 +29,7 @@ impl Leader {
             now: Timestamp(0),
             ids: Cell::new(0),
             writes: 0,
+            failed: 0,
             problems: Vec::new(),
         }
     }
@@ -50,7 +52,8 @@ impl Leader {
                 )
             }));
             let new_id = || format!("{:04}", self.ids.replace(self.ids.get() + 1)).into();
-            for change in self.planner.plan(&self.state, &explanations, &self.problems, self.now, new_id, |_| ()) {
+            let measure = |part: &mut v1::Incident| part.failed_requests = self.failed;
+            for change in self.planner.plan(&self.state, &explanations, &self.problems, self.now, new_id, measure) {
                 apply(&mut self.state, [Change::Incident(change)]);
                 self.writes += 1;
             }
@@ -150,4 +153,11 @@ fn only_what_was_written_is_deleted() {
         leader.see(2, &["front db", &twin]).see(2, &["front db", &format!("other db {twin}")]);
     }
     assert!(leader.writes <= 2 * (200 + 54), "{}", leader.writes);
+}
+
+#[test]
+fn the_failures_of_a_removed_service_are_written_at_once() {
+    let mut leader = Leader::new();
+    leader.see(60, &["gone"]).failed = 158;
+    assert_eq!(leader.see(6, &["gone"]).state.incidents().next().unwrap().parts[0].failed_requests, 158);
 }

@@ -1,5 +1,7 @@
 //! Gives the problems of services their causes and their incidents.
 
+use std::time::Duration;
+
 use warren_findings::text;
 use warren_proto::v1::{Problem, Severity};
 use warren_spec::short_id;
@@ -12,6 +14,8 @@ use crate::{
 };
 
 const INCIDENT: &str = "incident";
+/// The time within which a new leader sees that a delay has lasted.
+const RELEARNING: Duration = Duration::from_secs(35);
 
 /// Also adds a problem for each open incident that no other rule sees. `is_silent` says whether a service makes no calls.
 pub(super) fn explain(
@@ -19,6 +23,7 @@ pub(super) fn explain(
     state: &State,
     scope: &Scope,
     explanations: &Explanations,
+    leads_for: Duration,
     is_silent: impl Fn(&str) -> bool,
 ) {
     let open = Vec::from_iter(state.open_incidents());
@@ -28,6 +33,7 @@ pub(super) fn explain(
         let name = service.qualified_name();
         // A stalled worker is not well again just because its queue has got no job for a while.
         let goes_on = explanations.get(&name).is_some_and(|explained| explained.serious_at.is_some())
+            || (cause.failed_share.is_none() && leads_for < RELEARNING)
             || (cause.stalled && !service.spec.is_idle() && is_silent(&name));
         let is_listed = problems
             .iter()
@@ -56,4 +62,26 @@ pub(super) fn explain(
 
 fn is_of_outage(problem: &Problem) -> bool {
     matches!(problem.kind.as_str(), REQUESTS_FAILING | INCIDENT)
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_proto::v1;
+
+    use super::*;
+    use crate::state::{Change, Incident, IncidentChange, SCHEMA, fixtures::*};
+
+    #[test]
+    fn a_slow_service_stays_a_problem_until_a_new_leader_can_tell() {
+        let cause = Some(v1::RootCause { chain: vec!["web".into()], mean_seconds: Some(1.0), ..Default::default() });
+        let incident = Incident { id: "1".into(), parts: vec![v1::Incident { cause, ..Default::default() }] };
+        let mut state = founded();
+        let open = Change::Incident(IncidentChange::Put(incident));
+        apply(&mut state, [Change::RaiseSchema(SCHEMA), put(service("web", "web", 1)), open]);
+        for (leads_for, count) in [(Duration::ZERO, 1), (RELEARNING, 0)] {
+            let mut problems = Vec::new();
+            explain(&mut problems, &state, &Scope::Everything, &Explanations::new(), leads_for, |_| false);
+            assert_eq!(problems.len(), count);
+        }
+    }
 }
