@@ -14,6 +14,8 @@ const MIN_COUNT: usize = 3;
 const RISE: f64 = 3.0;
 /// The least time before the onset from which a rate is taken.
 const MIN_EARLIER: Duration = Duration::from_secs(5);
+/// An error has come back if this many lines of it are missing just before the onset.
+const MISSING: f64 = 10.0;
 const SHOWN: usize = 3;
 
 /// Parts of the words with which programs report errors.
@@ -43,6 +45,8 @@ pub struct FrequentLine<'a> {
     /// How many were written since the onset.
     pub count: usize,
     earlier: usize,
+    /// The time from the last earlier one to the onset.
+    pause: Duration,
     first_age: Duration,
     last_age: Duration,
 }
@@ -58,7 +62,7 @@ pub fn frequent(log: &[(Duration, String)]) -> Vec<FrequentLine<'_>> {
 pub fn frequent_since(log: &[(Duration, String)], onset: Duration) -> Vec<FrequentLine<'_>> {
     let mut by_pattern = HashMap::new();
     for (age, text) in log.iter().filter(|(_, text)| text.contains(char::is_alphabetic)) {
-        let first = FrequentLine { text, count: 0, earlier: 0, first_age: *age, last_age: *age };
+        let first = FrequentLine { text, count: 0, earlier: 0, pause: Duration::MAX, first_age: *age, last_age: *age };
         by_pattern.entry(pattern(text)).or_insert(first).add(*age, text, onset);
     }
     let earlier_span = log.iter().map(|(age, _)| age.saturating_sub(onset)).max().unwrap_or_default();
@@ -67,7 +71,10 @@ pub fn frequent_since(log: &[(Duration, String)], onset: Duration) -> Vec<Freque
         let is_new_error = line.earlier == 0 && is_error(line.text) && (earlier_span >= MIN_EARLIER || line.count > 1);
         let has_risen =
             line.count as f64 * earlier_span.as_secs_f64() > RISE * line.earlier as f64 * onset.as_secs_f64();
-        is_new_error || (line.count >= MIN_COUNT && earlier_span >= MIN_EARLIER && has_risen)
+        let is_back = line.pause >= MIN_EARLIER
+            && line.count as f64 * line.pause.as_secs_f64() > MISSING * onset.as_secs_f64()
+            && is_error(line.text);
+        is_new_error || (line.count >= MIN_COUNT && earlier_span >= MIN_EARLIER && (has_risen || is_back))
     });
     lines.sort_by_cached_key(|line| {
         // Of two faults in a row, the second matters.
@@ -88,6 +95,7 @@ impl<'a> FrequentLine<'a> {
             self.count += 1;
         } else {
             self.earlier += 1;
+            self.pause = self.pause.min(age - onset);
         }
         self.first_age = self.first_age.max(age);
         if age <= self.last_age {
@@ -121,6 +129,12 @@ fn is_error(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_error_of_an_earlier_outage_is_shown_again() {
+        let log = Vec::from_iter((0..20).chain(60..140).map(|age| (Duration::from_secs(age), "timed out".to_owned())));
+        assert_eq!(frequent_since(&log, Duration::from_secs(20)).len(), 1);
+    }
 
     #[test]
     fn new_errors_come_first_and_steady_lines_never() {
