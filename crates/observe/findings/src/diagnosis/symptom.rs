@@ -101,8 +101,12 @@ pub(super) fn during(track: &Track, Departure { onset, last }: Departure) -> Cou
     let is_worse = |counts: &Counts| counts.failed_share() >= whole.failed_share() * 0.9;
     let counts = sums.find(|counts| counts.begun() >= 3.0 && is_worse(counts)).unwrap_or(whole);
 
+    // A queue that grows has its longest times in the last step.
+    let times = track.sum(onset + STEP..if track.last > last { last } else { last + 1 });
+    let times = if times.timed >= 3.0 { times } else { whole };
     // Slow requests may have become much slower or faster since.
     let latest = track.sum(last.saturating_sub(WEIGHED).max(onset)..last);
-    let has_moved = latest.timed >= WEIGHED_REQUESTS && !(0.5..2.0).contains(&(latest.mean() / counts.mean()));
-    if has_moved { Counts { timed: latest.timed, seconds: latest.seconds, ..counts } } else { counts }
+    let has_moved = latest.timed >= WEIGHED_REQUESTS && !(0.5..2.0).contains(&(latest.mean() / times.mean()));
+    let Counts { timed, seconds, .. } = if has_moved { latest } else { times };
+    Counts { timed, seconds, ..counts }
 }
