@@ -6,10 +6,11 @@ mod visitors;
 
 use std::{
     env, fs, thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use serde_json::Value;
+use warren_proto::v1;
 
 use self::{faults::Fault, shop::Shop, visitors::Visit};
 use crate::{
@@ -72,7 +73,7 @@ fn try_fault(shop: &Shop, fault: &Fault, wait: Duration) -> Answer {
     let planted = Instant::now();
     thread::sleep(wait);
 
-    let visits = shop.visitors.since(planted);
+    let mut visits = shop.visitors.since(planted);
     let report = shop.json("why front --findings");
     let text = shop.run("warren why front --findings").succeeded();
     let directory = env::current_exe().expect("a path").with_file_name("bench/evidence");
@@ -84,6 +85,10 @@ fn try_fault(shop: &Shop, fault: &Fault, wait: Duration) -> Answer {
     let cause = &report["services"][0]["cause"];
     let first_lines = Vec::from_iter(text.lines().take_while(|line| !line.contains(" in the last "))).join("\n");
     let score = score(fault, cause, &first_lines);
+    // A fault may take a while to show, and Warren's figures are since its onset.
+    if let Ok(v1::RootCause { since: Some(onset), .. }) = serde_json::from_value(cause.clone()) {
+        visits.retain(|visit| visit.ended >= SystemTime::UNIX_EPOCH + Duration::from_secs(onset.seconds as u64));
+    }
     let figures = figures(cause, &visits);
     eprintln!("--- {}: {score:?}; Warren's figure and the clients': {figures:.3?}\n{first_lines}", fault.name);
     shop.until_it_works();

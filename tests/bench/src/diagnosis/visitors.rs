@@ -6,7 +6,7 @@ use std::{
         atomic::{AtomicU32, Ordering},
     },
     thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -21,6 +21,7 @@ pub(super) struct Visitors {
 #[derive(Clone, Copy)]
 pub(super) struct Visit {
     began: Instant,
+    pub(super) ended: SystemTime,
     pub(super) seconds: f64,
     pub(super) has_failed: bool,
 }
@@ -55,6 +56,7 @@ impl Visitors {
         let request = ureq::get(url).config().proxy(None).timeout_global(Some(PATIENCE)).build();
         let began = Instant::now();
         let has_failed = request.call().is_err();
-        self.visits.lock().expect("no panic").push(Visit { began, seconds: began.elapsed().as_secs_f64(), has_failed });
+        let visit = Visit { began, ended: SystemTime::now(), seconds: began.elapsed().as_secs_f64(), has_failed };
+        self.visits.lock().expect("no panic").push(visit);
     }
 }
