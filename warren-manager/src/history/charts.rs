@@ -15,7 +15,7 @@ use crate::{clock::Timestamp, state::Service};
 
 /// The points of an incident's chart, and the milliseconds by which its beginning and its end may be off.
 const MAX_POINTS: usize = 60;
-const ONSET_ERROR: i64 = 4000;
+const ONSET_ERROR: Millis = 4000;
 /// Heatmaps have `2^HEATMAP_SCALE` buckets for each power of two. Quantiles come from the finer ones.
 const HEATMAP_SCALE: i32 = 1;
 const MAX_FAILING_NAMES: usize = 20;
@@ -89,8 +89,9 @@ impl Excerpt<'_> {
         let entities = [Entity::Service(service.id.clone())];
         let length = self.tier().step();
         let settled = self.recording.settled(self.present.now, |node| &node.telemetry);
-        let [first, last] = [period.start.shifted(-ONSET_ERROR), period.end.shifted(ONSET_ERROR)]
-            .map(|time| (self.present.own_time(time) / length).saturating_sub(self.steps().start) as usize);
+        let [begin, end] = [period.start, period.end].map(|time| self.present.own_time(time));
+        let [first, last] = [self.recording.earliest_onset(begin).saturating_sub(ONSET_ERROR), end + ONSET_ERROR]
+            .map(|time| (time / length).saturating_sub(self.steps().start) as usize);
         let during = |chart: &Chart| sum(chart.all.iter().take(last + 1).skip(first));
 
         // The ingress has the users' view, unless it has missed what other clients have seen.

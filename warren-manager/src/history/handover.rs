@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    archive::Tier,
-    coverage::{Cadence, MAX_PAUSE},
+    archive::{Millis, Tier},
+    coverage::{Cadence, GRACE, MAX_PAUSE},
     intake::{Intake, SavedIntake},
     recording::{Consumption, Present, Recording},
 };
@@ -52,6 +52,12 @@ impl Recording {
                 (id.clone(), counters)
             });
         Some(Handover { term, at: present.wall_time(at), nodes: nodes.collect() })
+    }
+
+    /// What shows in a leader's first reports may have begun as soon as the last one was stopped.
+    pub(super) fn earliest_onset(&self, seen_at: Millis) -> Millis {
+        let elected_at = self.not_leading.within(0..Millis::MAX).last().map_or(0, |absence| absence.end);
+        if seen_at <= elected_at + GRACE { seen_at.min(self.leads_since) } else { seen_at }
     }
 
     /// Keeps the latest counters, in case this manager is elected.

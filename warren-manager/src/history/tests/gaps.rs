@@ -123,6 +123,8 @@ fn failures_between_two_leaders_are_counted_but_are_no_outage_now() {
     assert!(scene.recording.recent.failing(scene.now).is_empty());
     scene.report(&[responses("500", 60)]);
     assert_eq!(scene.recording.recent.failing(scene.now).len(), 1);
+    let seen = Timestamp(scene.now)..Timestamp(scene.now);
+    assert_eq!(scene.read(HOUR).outage(&service("web", "web", 1), &seen).1, 60);
 }
 
 #[test]
