@@ -106,6 +106,11 @@ impl History {
         self.with(|recording, present| recording.recent.unresolved(present.now))
     }
 
+    /// Notes that the service with this qualified name has no ready container.
+    pub(crate) fn note_down(&self, service: String) {
+        self.with(|recording, present| recording.signals.of(service).note_down(recording::seconds(present.now)));
+    }
+
     /// Reads the signals, with the time on their clock and the seconds from that to Unix time.
     pub(crate) fn signals<T>(&self, read: impl FnOnce(&Signals, Seconds, i64) -> T) -> T {
         self.with(|recording, present| read(&recording.signals, recording::seconds(present.now), present.shift / 1000))

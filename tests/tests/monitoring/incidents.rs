@@ -164,6 +164,23 @@ fn a_replica_is_named_and_so_is_the_secret_that_has_broken_all() {
 }
 
 #[test]
+fn a_crash_loop_behind_a_published_port_is_an_incident() {
+    let world = World::with_warren("looping");
+    let script = format!("[ -e /data/broken ] && {{ echo fatal: bad index; exit 3; }}; {}", server("true"));
+    let _ = world.warren_line("volume create data").succeeded();
+    world.create("web", 1, &["--publish=8080:8000", "--mount=data:/data"], &script);
+    let _visitors = visit(8080);
+    until("its traffic is usual", || {
+        let evidence: Value = serde_json::from_str(&world.warren_line("why web --evidence").stdout).ok()?;
+        evidence["signals"]["services"]["web"]["tracks"]["Served"][""]["usual"].is_object().then_some(())
+    });
+
+    let _ = world.warren(&["container", "exec", "web-1", "--", "sh", "-c", "touch /data/broken; killall httpd"]);
+    until_told(|| world.warren_line("incident ls").succeeded(), &["web has no ready container"]);
+    until_told(|| world.warren_line("problems").succeeded(), &["incident inspect", "fatal: bad index"]);
+}
+
+#[test]
 fn a_slow_first_deployment_is_no_warning() {
     let world = World::with_warren("slow-start");
     let _ = world.try_create("web", &["--publish=target=8000"], "trap exit TERM; sleep 600 & wait").succeeded();

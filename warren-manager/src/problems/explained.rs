@@ -6,7 +6,10 @@ use warren_findings::text;
 use warren_proto::v1::{Problem, Severity};
 use warren_spec::short_id;
 
-use super::problem::{ProblemSubject, REQUESTS_FAILING};
+use super::{
+    problem::{ProblemSubject, REQUESTS_FAILING},
+    services::is_down,
+};
 use crate::{
     findings::Explanations,
     lookup::Scope,
@@ -38,7 +41,9 @@ pub(super) fn explain(
         let is_listed = problems
             .iter()
             .any(|problem| is_of_outage(problem) && problem.name == service.spec.name && problem.stack == part.stack);
-        if goes_on && !is_listed {
+        // That a service has no container is for the other rules to say.
+        let was_down = cause.chain.len() == 1 && !cause.stalled && cause.failed_share.or(cause.mean_seconds).is_none();
+        if goes_on && !is_listed && !was_down {
             let how = if cause.mean_seconds.is_some() { "is slower than usual" } else { "does not work as usual" };
             problems.push(ProblemSubject::service(service).has(INCIDENT, Severity::Warning, format!("{name} {how}")));
         }
@@ -48,7 +53,7 @@ pub(super) fn explain(
         let service = stack_named(&problem.stack).qualify(&problem.name);
         if let Some(explained) = explanations.get(&service) {
             // The shares of findings include the time before the onset.
-            let replaced = if is_of_outage(problem) { problem.why.len() } else { 0 };
+            let replaced = if is_of_outage(problem) && !is_down(problem) { problem.why.len() } else { 0 };
             problem.why.splice(..replaced, text::brief(&explained.cause));
             problem.cause = Some(explained.cause.clone());
         }
@@ -61,7 +66,7 @@ pub(super) fn explain(
 }
 
 fn is_of_outage(problem: &Problem) -> bool {
-    matches!(problem.kind.as_str(), REQUESTS_FAILING | INCIDENT)
+    matches!(problem.kind.as_str(), REQUESTS_FAILING | INCIDENT) || is_down(problem)
 }
 
 #[cfg(test)]

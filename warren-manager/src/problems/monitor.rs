@@ -10,14 +10,14 @@ use tokio::{
 use warren_proto::v1::{self, Severity};
 use warren_telemetry::Meters;
 
-use super::{ProblemSources, list, managers, measured, problem::REQUESTS_FAILING, survey_blobs};
+use super::{ProblemSources, list, managers, measured, problem::REQUESTS_FAILING, services::is_down, survey_blobs};
 use crate::{
     findings::{Examiner, Explanations, FindingsCollector},
     ids::IncidentId,
     incidents::{self, IncidentPlanner},
     lookup::Scope,
     notifications::LatestProblems,
-    state::{Change, SCHEMA_19},
+    state::{Change, SCHEMA_19, stack_named},
     telemetry::leads,
 };
 
@@ -91,6 +91,10 @@ impl Monitor {
             return None;
         }
         let state = &store.view();
+        let last = self.latest.borrow().clone();
+        for problem in last.iter().flat_map(|list| &list.problems).filter(|problem| is_down(problem)) {
+            history.note_down(stack_named(&problem.stack).qualify(&problem.name));
+        }
         let failing =
             history.failing_requests().into_keys().filter_map(|id| Some(state.service(&id)?.qualified_name()));
         memory.set_explanations(

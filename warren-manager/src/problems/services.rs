@@ -71,6 +71,11 @@ pub(super) fn is_starting(stack: &Stack, name: &str, problems: &[Problem]) -> bo
     own.any(|problem| problem.kind == DEGRADED && problem.severity() == Severity::Info)
 }
 
+/// Whether a problem says that a service has lost all its containers.
+pub(super) fn is_down(problem: &Problem) -> bool {
+    problem.kind == DEGRADED && problem.severity() == Severity::Critical
+}
+
 /// Whether the latest failure in a container's slot is that of one that ran and left no exit code, as when its machine
 /// restarts. That is no reason to doubt the application.
 fn follows_reboot(container: &Container, state: &State) -> bool {

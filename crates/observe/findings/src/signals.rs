@@ -84,6 +84,8 @@ pub(crate) enum Measure {
     Preempted,
     /// Waits for the resource that is the subject.
     Pressure,
+    /// Only the times at which it has had no ready container.
+    Down,
 }
 
 // === impl Signals ===
@@ -198,6 +200,13 @@ impl ServiceSignals {
     pub fn add_cpu(&mut self, at: Seconds, seconds: f32) {
         if let Some(track) = self.track(Measure::Cpu, "", at) {
             track.add(at, Counts { seconds, ..Counts::default() });
+        }
+    }
+
+    /// Notes that it has no ready container, so that nothing counts the requests of outside clients.
+    pub fn note_down(&mut self, at: Seconds) {
+        if let Some(track) = self.track(Measure::Down, "", at) {
+            track.add(at, Counts::default());
         }
     }
 

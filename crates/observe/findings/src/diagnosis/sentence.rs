@@ -98,9 +98,11 @@ impl Telling<'_> {
             None if fault.symptom.is_some_and(|symptom| symptom.track.usual.is_some()) => "as usual".to_owned(),
             None => "at present".to_owned(),
         };
-        let Some(symptom) = fault.symptom else { return format!("{since}, {}", reason.unwrap_or_default()) };
-
         let name = self.name(fault.chain[0]);
+        let Some(symptom) = fault.symptom else {
+            return format!("{since}, {}", reason.unwrap_or_else(|| format!("{name} has no ready container")));
+        };
+
         let counts = during(symptom.track, fault.departure);
         let share = percent(counts.failed_share().into());
         let because = reason.map(|reason| format!(" because {reason}")).unwrap_or_default();

@@ -7,7 +7,7 @@ use super::{
     symptom::{Harm, LASTING, Symptom},
     view::{Service, View},
 };
-use crate::signals::{Departure, Measure, Seconds, Track};
+use crate::signals::{Departure, Measure, STEP, Seconds, Track};
 
 /// Onsets within this time coincide. A call that hangs counts only after 10 s.
 const COINCIDENT: Seconds = 15;
@@ -87,7 +87,7 @@ pub(super) fn faults<'a>(view: View<'a>, service: Service<'a>) -> Vec<Fault<'a>>
         }
     }
     if faults.is_empty() {
-        faults.extend(stall(view, service));
+        faults.extend(absence(view, service).or_else(|| stall(view, service)));
     }
     faults.retain(|fault| view.is_in_window(fault.departure.last));
     faults
@@ -162,6 +162,18 @@ fn edges(client: Service<'_>) -> impl Iterator<Item = Suspect<'_>> {
             manner: Manner::Fails,
             portion: 0.0,
         })
+    })
+}
+
+/// Finds that a service that was in use has no ready container.
+fn absence<'a>(view: View<'a>, service: Service<'a>) -> Option<Fault<'a>> {
+    let down = service.signals.get(Measure::Down, "").filter(|down| view.evidence.now <= down.last + 2 * STEP)?;
+    let served = service.signals.get(Measure::Served, "").filter(|served| view.usual(served).is_some())?;
+    let departure = Departure { onset: down.steady_since, last: down.last };
+    let is_missed = served.last + STEADY >= departure.onset;
+    is_missed.then(|| Fault {
+        is_serious: departure.last >= departure.onset + LASTING / 2,
+        ..Fault::new(service, departure, Harm::none(departure, departure.onset))
     })
 }
 

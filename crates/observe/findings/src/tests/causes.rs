@@ -225,3 +225,16 @@ fn a_service_whose_requests_are_all_cancelled_is_slow_and_not_blamed_for_its_cal
     let shop = Shop::new(2).run(60, &WELL).run_at(18, 20, &[("", "api", "http", "cancelled", 310), DB_IS_SLOW[1]]);
     assert!(shop.why().ends_with("because db takes 310 ms, usually 4.9 ms"), "{}", shop.why());
 }
+
+#[test]
+fn a_service_without_a_container_is_an_incident_if_it_was_in_use() {
+    for (idle, is_incident) in [(0, true), (3600, false)] {
+        let mut shop = Shop::new(2).run(60, &WELL).run(idle, &[]);
+        for _ in 0..6 {
+            shop.signals.of("api".to_owned()).note_down(shop.now);
+            shop = shop.run(2, &[]);
+        }
+        assert_eq!(shop.has_incident(), is_incident);
+        assert_eq!(shop.run(4, &WELL).why(), "");
+    }
+}
