@@ -33,10 +33,9 @@ use warren_proto::v1;
 
 pub(crate) use self::{
     archive::Entity,
-    handover::Handover,
     intake::Readings,
     recent::{RequestCounts, Vantage},
-    recording::replica_name,
+    recording::{Handover, replica_name},
     segment::Segment,
 };
 use self::{

@@ -18,7 +18,7 @@ use crate::{
     objects::{container, deployment, node, service, volume},
     options::complete,
     output::{self, Format, FormatArguments, say},
-    views::{logs, stats},
+    views::logs,
 };
 
 #[derive(Args, Debug)]
@@ -121,7 +121,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     if arguments.findings || arguments.evidence {
         return report::show(client, request, arguments.format.format).await;
     }
-    let report = stats::findings(client, request);
+    let report = report::fetch(client, request);
     let max_pending = (wanted.is_some() || matches!(arguments.format.format, Format::Table)).then_some(PENDING_SHOWN);
     let listed = container::list_some(client, of_service.cloned().unwrap_or_default(), String::new(), max_pending);
     let (listed, events, nodes, report) = tokio::try_join!(listed, events(client), node::list(client), report.map(Ok))?;

@@ -14,7 +14,6 @@ use warren_proto::v1;
 
 use crate::{
     client::{AllStacks, ClientArguments},
-    compat,
     error::Error,
     objects::{container, node},
     output::{
@@ -253,15 +252,10 @@ pub(crate) async fn findings(
     client: &ClientArguments,
     request: v1::GetFindingsRequest,
 ) -> Result<Option<v1::GetFindingsResponse>, Error> {
-    let with_log_lines = request.with_log_lines;
-    let mut report = match client.stats().await?.get_findings(request).await {
-        Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-        answer => answer?.into_inner(),
-    };
-    if with_log_lines {
-        compat::log_lines::add(client, &mut report).await;
+    match client.stats().await?.get_findings(request).await {
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        answer => Ok(Some(answer?.into_inner())),
     }
-    Ok(Some(report))
 }
 
 async fn ready_nodes(client: &ClientArguments) -> Result<usize, Error> {

@@ -1,38 +1,14 @@
 //! The nodes' latest counters. A leader that is stopped leaves them to the next, which counts on from them (ADR 67).
 
-use std::collections::BTreeMap;
-
-use serde::{Deserialize, Serialize};
-
 use super::{
     archive::{Millis, Tier},
     coverage::{Cadence, GRACE, MAX_PAUSE},
-    intake::{Intake, SavedIntake},
-    recording::{Consumption, Present, Recording},
-};
-use crate::{
-    clock::Timestamp,
-    ids::{ContainerId, NodeId},
+    intake::Intake,
+    recording::{Handover, NodeCounters, Present, Recording},
 };
 
 /// More would delay the leader's stop, and not fit into a segment.
 const MAX_SERIES: usize = 20_000;
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Handover {
-    term: u64,
-    at: Timestamp,
-    nodes: BTreeMap<NodeId, NodeCounters>,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-struct NodeCounters {
-    telemetry_at: Option<Timestamp>,
-    intake: SavedIntake,
-    usage_at: Option<Timestamp>,
-    machine: Consumption,
-    containers: BTreeMap<ContainerId, Consumption>,
-}
 
 impl Recording {
     /// Returns the counters, once they no longer change.

@@ -10,8 +10,7 @@ use warren_spec::Stack;
 use super::{
     archive::{Archive, Entity, Increases, Millis, Tier},
     coverage::{Cadence, GRACE, MAX_PAUSE, Spans},
-    handover::Handover,
-    intake::{Intake, Readings, service_of},
+    intake::{Intake, Readings, SavedIntake, service_of},
     recent::{RecentRequests, RequestCounts, Vantage},
     tally::{Count, Tally, Topic},
 };
@@ -81,6 +80,23 @@ pub(super) struct Consumption {
     pub(super) cpu_cores: Option<f64>,
     pub(super) memory_bytes: u64,
     served: Option<v1::ServedTotals>,
+}
+
+/// What a leader that is stopped leaves to the next.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Handover {
+    pub(super) term: u64,
+    pub(super) at: Timestamp,
+    pub(super) nodes: BTreeMap<NodeId, NodeCounters>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct NodeCounters {
+    pub(super) telemetry_at: Option<Timestamp>,
+    pub(super) intake: SavedIntake,
+    pub(super) usage_at: Option<Timestamp>,
+    pub(super) machine: Consumption,
+    pub(super) containers: BTreeMap<ContainerId, Consumption>,
 }
 
 // === impl Present ===

@@ -15,8 +15,7 @@ use warren_proto::v1;
 use super::{
     archive::{Millis, Tier, TrackDelta},
     coverage::{MAX_PAUSE, Spans},
-    handover::Handover,
-    recording::{Present, Recording, exists, seconds},
+    recording::{Handover, Present, Recording, exists, seconds},
     tally::COLUMNS,
 };
 use crate::ids::NodeId;

@@ -6,10 +6,23 @@ use warren_proto::v1;
 
 use crate::{
     client::ClientArguments,
+    compat,
     error::Error,
     output::{self, Format, say},
     views::stats,
 };
+
+pub(super) async fn fetch(
+    client: &ClientArguments,
+    request: v1::GetFindingsRequest,
+) -> Result<Option<v1::GetFindingsResponse>, Error> {
+    let with_log_lines = request.with_log_lines;
+    let mut report = stats::findings(client, request).await?;
+    if let Some(report) = report.as_mut().filter(|_| with_log_lines) {
+        compat::log_lines::add(client, report).await;
+    }
+    Ok(report)
+}
 
 pub(super) async fn show(
     client: &ClientArguments,
@@ -17,7 +30,7 @@ pub(super) async fn show(
     format: Format,
 ) -> Result<(), Error> {
     let with_evidence = request.with_evidence;
-    let report = stats::findings(client, request).await?.filter(|report| !with_evidence || !report.evidence.is_empty());
+    let report = fetch(client, request).await?.filter(|report| !with_evidence || !report.evidence.is_empty());
     let report = report.ok_or_else(|| Status::unimplemented("the manager has no findings: upgrade it"))?;
     if with_evidence {
         output::document(&report.evidence);
