@@ -93,13 +93,12 @@ impl Harm {
 }
 
 /// Returns the counts of a departure. Its first steps, and the last of one that has ended, have healthy operations too;
-/// they are left out if enough remains.
+/// they are left out if that shows, and enough remains.
 pub(super) fn during(track: &Track, Departure { onset, last }: Departure) -> Counts {
     let inner = [onset + 2 * STEP..last.saturating_sub(STEP), onset + STEP..last, onset + STEP..last + 1];
     let mut sums = inner.into_iter().map(|times| track.sum(times));
     let whole = track.sum(onset..=last);
-    let is_worse = |counts: &Counts| counts.failed_share() >= whole.failed_share() * 0.9;
-    let counts = sums.find(|counts| counts.begun() >= 3.0 && is_worse(counts)).unwrap_or(whole);
+    let counts = sums.find(|counts| counts.begun() >= 3.0 && is_diluted(whole, *counts)).unwrap_or(whole);
 
     // A queue that grows has its longest times in the last step.
     let times = track.sum(onset + STEP..if track.last > last { last } else { last + 1 });
@@ -109,4 +108,11 @@ pub(super) fn during(track: &Track, Departure { onset, last }: Departure) -> Cou
     let has_moved = latest.timed >= WEIGHED_REQUESTS && !(0.5..2.0).contains(&(latest.mean() / times.mean()));
     let Counts { timed, seconds, .. } = if has_moved { latest } else { times };
     Counts { timed, seconds, ..counts }
+}
+
+/// Whether the rest of a whole fails less often than a part of it, by over two standard deviations.
+fn is_diluted(whole: Counts, part: Counts) -> bool {
+    let share = part.failed_share();
+    let variance = share * (1.0 - share) * (1.0 / part.begun() - 1.0 / whole.begun());
+    share - whole.failed_share() > 2.0 * variance.sqrt()
 }
