@@ -69,8 +69,9 @@ fn measure() -> Report {
 /// Plants a fault, asks about the front, saves the evidence beside this program, and mends the fault.
 fn try_fault(shop: &Shop, fault: &Fault, wait: Duration) -> Answer {
     thread::sleep(PAUSE);
-    let _ = shop.run(fault.plant).succeeded();
+    // A bad release shows before its rollout ends.
     let planted = Instant::now();
+    let _ = shop.run(fault.plant).succeeded();
     thread::sleep(wait);
 
     let mut visits = shop.visitors.since(planted);
