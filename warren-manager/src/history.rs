@@ -105,9 +105,9 @@ impl History {
         self.with(|recording, present| recording.recent.unresolved(present.now))
     }
 
-    /// Notes that the service with this qualified name has no ready container.
-    pub(crate) fn note_down(&self, service: String) {
-        self.with(|recording, present| recording.signals.of(service).note_down(recording::seconds(present.now)));
+    /// Notes the qualified names of all services without a ready container.
+    pub(crate) fn note_down(&self, services: impl Iterator<Item = String>) {
+        self.with(|recording, present| recording.signals.note_down(services, recording::seconds(present.now)));
     }
 
     /// Reads the signals, with the time on their clock and the seconds from that to Unix time.

@@ -13,8 +13,8 @@ const MAX_SERIES: usize = 20_000;
 impl Recording {
     /// Returns the counters, once they no longer change.
     pub(super) fn hand_over(&self, present: Present<'_>) -> Option<Handover> {
-        let series: usize = self.nodes.values().map(|reporter| reporter.intake.series().count()).sum();
-        let (term, at) = self.led.filter(|_| self.is_closed && series <= MAX_SERIES)?;
+        let series = self.nodes.values().flat_map(|reporter| reporter.intake.series());
+        let (term, at) = self.led.filter(|_| self.is_closed && series.count() <= MAX_SERIES)?;
         // Until its second report, a part of a node's series may be missing.
         let nodes =
             self.nodes.iter().filter(|(_, reporter)| reporter.telemetry.span.is_some()).map(|(id, reporter)| {

@@ -17,6 +17,7 @@ struct Leader {
     writes: usize,
     failed: u64,
     problems: Vec<v1::Problem>,
+    log_lines: Vec<v1::FrequentLogLine>,
 }
 
 impl Leader {
@@ -31,6 +32,7 @@ impl Leader {
             writes: 0,
             failed: 0,
             problems: Vec::new(),
+            log_lines: Vec::new(),
         }
     }
 
@@ -46,7 +48,7 @@ impl Leader {
                 (
                     name,
                     Explained {
-                        cause: v1::RootCause { chain, since, ..Default::default() },
+                        cause: v1::RootCause { chain, since, log_lines: self.log_lines.clone(), ..Default::default() },
                         serious_at: Some(self.now),
                     },
                 )
@@ -89,6 +91,17 @@ fn another_culprit_is_a_further_cause_and_another_outage_a_further_incident() {
     let mut leader = Leader::new();
     leader.see(60, &["front a"]).see(60, &["front b"]).see(20, &[]).see(10, &["front b"]);
     assert_eq!(leader.told(), ["front 0..120 a,b", "front 140.. b"]);
+}
+
+#[test]
+fn log_lines_outlive_their_logs_unless_the_witnesses_change() {
+    for (later, kept) in [("front api db", 1), ("front cache db", 0)] {
+        let mut leader = Leader { log_lines: vec![v1::FrequentLogLine::default()], ..Leader::new() };
+        leader.see(10, &["front api db"]).log_lines.clear();
+        leader.see(60, &[later]).see(60, &[]);
+        let incident = leader.state.incidents().next().unwrap();
+        assert_eq!(incident.parts[0].cause.as_ref().unwrap().log_lines.len(), kept);
+    }
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use warren_findings::text;
-use warren_proto::v1::{Problem, Severity};
+use warren_proto::v1::{CauseKind, Problem, Severity};
 use warren_spec::short_id;
 
 use super::{
@@ -37,13 +37,12 @@ pub(super) fn explain(
         // A stalled worker is not well again just because its queue has got no job for a while.
         let goes_on = explanations.get(&name).is_some_and(|explained| explained.serious_at.is_some())
             || (cause.failed_share.is_none() && leads_for < RELEARNING)
-            || (cause.stalled && !service.spec.is_idle() && is_silent(&name));
+            || (cause.kind() == CauseKind::Stalled && !service.spec.is_idle() && is_silent(&name));
         let is_listed = problems
             .iter()
             .any(|problem| is_of_outage(problem) && problem.name == service.spec.name && problem.stack == part.stack);
         // That a service has no container is for the other rules to say.
-        let was_down = cause.chain.len() == 1 && !cause.stalled && cause.failed_share.or(cause.mean_seconds).is_none();
-        if goes_on && !is_listed && !was_down {
+        if goes_on && !is_listed && cause.kind() != CauseKind::NoContainer {
             let how = if cause.mean_seconds.is_some() { "is slower than usual" } else { "does not work as usual" };
             problems.push(ProblemSubject::service(service).has(INCIDENT, Severity::Warning, format!("{name} {how}")));
         }

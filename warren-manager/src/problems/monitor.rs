@@ -92,9 +92,8 @@ impl Monitor {
         }
         let state = &store.view();
         let last = self.latest.borrow().clone();
-        for problem in last.iter().flat_map(|list| &list.problems).filter(|problem| is_down(problem)) {
-            history.note_down(stack_named(&problem.stack).qualify(&problem.name));
-        }
+        let down = last.iter().flat_map(|list| &list.problems).filter(|problem| is_down(problem));
+        history.note_down(down.map(|problem| stack_named(&problem.stack).qualify(&problem.name)));
         let failing =
             history.failing_requests().into_keys().filter_map(|id| Some(state.service(&id)?.qualified_name()));
         memory.set_explanations(

@@ -44,6 +44,9 @@ pub struct Signals {
     /// The median time between two reports of a node.
     pub(crate) interval: Seconds,
     learned_at: Seconds,
+    /// When it was last told which services are down.
+    #[serde(default)]
+    pub(crate) surveyed_at: Seconds,
 }
 
 /// The signals of one service.
@@ -94,6 +97,16 @@ impl Signals {
     /// Returns the signals of a service, to add to them.
     pub fn of(&mut self, service: String) -> &mut ServiceSignals {
         self.services.entry(service).or_default()
+    }
+
+    /// Notes all services without a ready container, at which nothing counts the requests of outside clients.
+    pub fn note_down(&mut self, services: impl IntoIterator<Item = String>, at: Seconds) {
+        self.surveyed_at = at;
+        for service in services {
+            if let Some(track) = self.of(service).track(Measure::Down, "", at) {
+                track.add(at, Counts::default());
+            }
+        }
     }
 
     /// Whether it is time to [learn](Self::learn).
@@ -200,13 +213,6 @@ impl ServiceSignals {
     pub fn add_cpu(&mut self, at: Seconds, seconds: f32) {
         if let Some(track) = self.track(Measure::Cpu, "", at) {
             track.add(at, Counts { seconds, ..Counts::default() });
-        }
-    }
-
-    /// Notes that it has no ready container, so that nothing counts the requests of outside clients.
-    pub fn note_down(&mut self, at: Seconds) {
-        if let Some(track) = self.track(Measure::Down, "", at) {
-            track.add(at, Counts::default());
         }
     }
 

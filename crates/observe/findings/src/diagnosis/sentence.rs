@@ -1,6 +1,6 @@
 //! Puts a fault into words.
 
-use warren_proto::v1::{self, FindingKind as Kind};
+use warren_proto::v1::{self, CauseKind, FindingKind as Kind};
 
 use super::{
     culprit,
@@ -28,7 +28,7 @@ pub(super) fn cause(view: View<'_>, path: &[&str], fault: &Fault<'_>) -> v1::Roo
     let mut cause = v1::RootCause {
         chain: path.iter().chain(&fault.chain[1..]).map(|name| telling.name(name)).collect(),
         since: telling.since().map(|seconds| pbjson_types::Timestamp { seconds, nanos: 0 }),
-        stalled: fault.queue.is_some(),
+        kind: fault.kind.into(),
         ..Default::default()
     };
     if let Some((last, suspect)) = cause.chain.last_mut().zip(fault.suspect).filter(|_| culprit.is_none()) {
@@ -99,9 +99,10 @@ impl Telling<'_> {
             None => "at present".to_owned(),
         };
         let name = self.name(fault.chain[0]);
-        let Some(symptom) = fault.symptom else {
-            return format!("{since}, {}", reason.unwrap_or_else(|| format!("{name} has no ready container")));
-        };
+        if fault.kind == CauseKind::NoContainer {
+            return format!("{since}, {name} has no ready container");
+        }
+        let Some(symptom) = fault.symptom else { return format!("{since}, {}", reason.unwrap_or_default()) };
 
         let counts = during(symptom.track, fault.departure);
         let share = percent(counts.failed_share().into());

@@ -1,6 +1,6 @@
 //! Follows the calls that account for a symptom, from service to service.
 
-use warren_proto::v1::FindingKind;
+use warren_proto::v1::{CauseKind, FindingKind};
 
 use super::{
     MAX_DEPTH, MAX_FAULTS, culprit,
@@ -25,6 +25,7 @@ const MAX_SILENCE: Seconds = 3600;
 /// Something unusual at one service, and where it comes from.
 #[derive(Clone, Debug)]
 pub(super) struct Fault<'a> {
+    pub(super) kind: CauseKind,
     /// `None` if the service's clients notice nothing of it.
     pub(super) symptom: Option<Symptom<'a>>,
     pub(super) departure: Departure,
@@ -67,7 +68,7 @@ pub(super) enum Manner {
 pub(super) fn faults<'a>(view: View<'a>, service: Service<'a>) -> Vec<Fault<'a>> {
     let mut faults = Vec::new();
     if let Some(symptom) = Symptom::of(view, service) {
-        let mut fault = Fault::new(service, symptom.departure, symptom.harm(view));
+        let mut fault = Fault::new(CauseKind::Requests, service, symptom.departure, symptom.harm(view));
         fault.symptom = Some(symptom);
         fault.is_marked = symptom.is_marked(view);
         fault.is_serious = fault.is_marked && (symptom.fails || fault.is_serious);
@@ -77,7 +78,7 @@ pub(super) fn faults<'a>(view: View<'a>, service: Service<'a>) -> Vec<Fault<'a>>
         let Some(departure) = suspect.outage(view) else { continue };
         if faults.iter().all(|fault| fault.chain.get(1).copied() != suspect.target(view)) {
             let harm = Harm::none(departure, departure.onset).at(view, suspect.track);
-            let mut fault = Fault::new(service, departure, harm);
+            let mut fault = Fault::new(CauseKind::Calls, service, departure, harm);
             // In a new stack, clients wait for their servers.
             let mut called = service.signals.all(Measure::Calls).filter(|(_, calls)| calls.usual.is_some());
             fault.is_serious &= called.any(|(subject, _)| {
@@ -167,13 +168,14 @@ fn edges(client: Service<'_>) -> impl Iterator<Item = Suspect<'_>> {
 
 /// Finds that a service that was in use has no ready container.
 fn absence<'a>(view: View<'a>, service: Service<'a>) -> Option<Fault<'a>> {
-    let down = service.signals.get(Measure::Down, "").filter(|down| view.evidence.now <= down.last + 2 * STEP)?;
+    let surveyed_at = view.evidence.signals.surveyed_at;
+    let down = service.signals.get(Measure::Down, "").filter(|down| surveyed_at <= down.last + 2 * STEP)?;
     let served = service.signals.get(Measure::Served, "").filter(|served| view.usual(served).is_some())?;
     let departure = Departure { onset: down.steady_since, last: down.last };
     let is_missed = served.last + STEADY >= departure.onset;
     is_missed.then(|| Fault {
         is_serious: departure.last >= departure.onset + LASTING / 2,
-        ..Fault::new(service, departure, Harm::none(departure, departure.onset))
+        ..Fault::new(CauseKind::NoContainer, service, departure, Harm::none(departure, departure.onset))
     })
 }
 
@@ -204,7 +206,7 @@ fn stall<'a>(view: View<'a>, worker: Service<'a>) -> Option<Fault<'a>> {
         queue: Some(queue.name),
         is_marked: edge.track.has_waits || steady >= LONG_SILENCE,
         is_serious: edge.track.has_waits && silence >= LONG_SILENCE && steady >= STEADY,
-        ..Fault::new(worker, departure, Harm::none(departure, now - MIN_SILENCE))
+        ..Fault::new(CauseKind::Stalled, worker, departure, Harm::none(departure, now - MIN_SILENCE))
     })
 }
 
@@ -219,9 +221,10 @@ impl<'a> Fault<'a> {
         view.service(self.chain.last()?).filter(|_| !self.suspect.is_some_and(is_unknown))
     }
 
-    fn new(service: Service<'a>, departure: Departure, harm: Harm) -> Self {
+    fn new(kind: CauseKind, service: Service<'a>, departure: Departure, harm: Harm) -> Self {
         let is_serious = departure.last >= departure.onset + LASTING;
         Self {
+            kind,
             symptom: None,
             departure,
             chain: vec![service.name],

@@ -221,6 +221,18 @@ fn a_peer_without_signals_is_not_its_namesake_in_the_default_stack() {
 }
 
 #[test]
+fn a_share_is_that_of_all_requests_since_the_onset_unless_the_first_were_healthy() {
+    for (failures, share) in [([6, 5, 7, 6, 6, 5, 7, 7, 2, 5], 35), ([5, 15, 16, 16, 16, 16, 16, 16, 16, 16], 100)] {
+        let mut shop = Shop::new(2).run(60, &WELL);
+        for failed in failures {
+            let calls = [vec![API_FAILS[0]; failed], vec![WELL[0]; 16 - failed]].concat();
+            shop = shop.run_at(1, 2, &calls);
+        }
+        assert!(shop.why().starts_with(&format!("api fails {share} % ")), "{}", shop.why());
+    }
+}
+
+#[test]
 fn a_service_whose_requests_are_all_cancelled_is_slow_and_not_blamed_for_its_calls() {
     let shop = Shop::new(2).run(60, &WELL).run_at(18, 20, &[("", "api", "http", "cancelled", 310), DB_IS_SLOW[1]]);
     assert!(shop.why().ends_with("because db takes 310 ms, usually 4.9 ms"), "{}", shop.why());
@@ -228,13 +240,16 @@ fn a_service_whose_requests_are_all_cancelled_is_slow_and_not_blamed_for_its_cal
 
 #[test]
 fn a_service_without_a_container_is_an_incident_if_it_was_in_use() {
-    for (idle, is_incident) in [(0, true), (3600, false)] {
+    for (idle, survey, is_incident) in [(0, 2, true), (0, 10, true), (3600, 2, false)] {
         let mut shop = Shop::new(2).run(60, &WELL).run(idle, &[]);
         for _ in 0..6 {
-            shop.signals.of("api".to_owned()).note_down(shop.now);
-            shop = shop.run(2, &[]);
+            shop.signals.note_down(["api".to_owned()], shop.now);
+            shop = shop.run(survey, &[]);
         }
         assert_eq!(shop.has_incident(), is_incident);
-        assert_eq!(shop.run(4, &WELL).why(), "");
+
+        shop = shop.run(4, &WELL);
+        shop.signals.note_down([], shop.now);
+        assert_eq!(shop.why(), "");
     }
 }
