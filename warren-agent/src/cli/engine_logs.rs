@@ -3,7 +3,6 @@
 //! The command reads them with its caller's permissions. The agent does not: its endpoint may be open to all.
 
 use std::{
-    collections::BTreeMap,
     fs::{self, File},
     io::{Read as _, Seek as _, SeekFrom},
     path::{Path, PathBuf},
@@ -13,7 +12,7 @@ use std::{
 use clap::Args;
 use serde::Deserialize;
 use tokio::time::timeout;
-use warren_findings::{cause, logs::LogSample};
+use warren_findings::logs::LogSample;
 use warren_proto::v1;
 
 use super::socket_path;
@@ -42,25 +41,25 @@ struct Inspected {
 }
 
 impl EngineLogs {
-    /// Adds the frequent lines, as far as they can be read. `containers` has the containers or pods of each workload.
-    pub(super) async fn add_to(&self, cause: &mut v1::RootCause, containers: &BTreeMap<String, Vec<String>>) {
-        let mut frequent = Vec::new();
-        for workload in cause::witnesses(cause) {
-            let mut names = Vec::from_iter(containers.get(workload).into_iter().flatten());
-            names.sort_by_key(|name| **name != cause.replica);
-            let mut sample = LogSample::new(cause.since, SystemTime::now());
-            let read = async {
-                for name in names.into_iter().take(LogSample::CONTAINERS) {
-                    let _ = read_pod(Path::new(POD_LOGS), workload, name, &mut sample).is_some()
-                        || read_container(&self.docker_socket, name, &mut sample).await.is_some()
-                        || read_container(&self.podman_socket, name, &mut sample).await.is_some();
-                }
-            };
-            // What has arrived will do.
-            let _ = timeout(LogSample::TIMEOUT, read).await;
-            frequent.extend(sample.frequent(workload));
-        }
-        cause.log_lines = frequent;
+    /// Returns the frequent lines of a workload's containers or pods, as far as they can be read.
+    pub(super) async fn frequent(
+        &self,
+        workload: &str,
+        mut names: Vec<String>,
+        cause: &v1::RootCause,
+    ) -> Vec<v1::FrequentLogLine> {
+        names.sort_by_key(|name| *name != cause.replica);
+        let mut sample = LogSample::new(cause.since, SystemTime::now());
+        let read = async {
+            for name in names.iter().take(LogSample::CONTAINERS) {
+                let _ = read_pod(Path::new(POD_LOGS), workload, name, &mut sample).is_some()
+                    || read_container(&self.docker_socket, name, &mut sample).await.is_some()
+                    || read_container(&self.podman_socket, name, &mut sample).await.is_some();
+            }
+        };
+        // What has arrived will do.
+        let _ = timeout(LogSample::TIMEOUT, read).await;
+        sample.frequent(workload)
     }
 }
 

@@ -1,19 +1,15 @@
 //! `warren-agent why`: prints the findings of the agent that runs on this machine.
 
-use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use clap::{Args, ValueEnum};
-use futures::future::join_all;
-use warren_findings::text;
+use warren_findings::{logs, text};
 
 use super::{
     endpoint::{EndpointArguments, print},
     engine_logs::EngineLogs,
 };
-
-/// The number of workloads for whose causes logs are read.
-const MAX_LOGGED: usize = 10;
 
 #[derive(Args, Debug)]
 pub(super) struct WhyArguments {
@@ -41,7 +37,8 @@ enum ReportFormat {
 
 pub(super) async fn run(arguments: WhyArguments) -> anyhow::Result<()> {
     let mut report = arguments.endpoint.report().await?;
-    let containers = report.services.iter().map(|service| (service.name.clone(), service.containers.clone())).collect();
+    let containers: BTreeMap<_, _> =
+        report.services.iter().map(|service| (service.name.clone(), service.containers.clone())).collect();
     if let Some(wanted) = &arguments.workload {
         report.services.retain(|service| is_part(wanted, &service.name) || service.containers.contains(wanted));
         ensure!(
@@ -50,13 +47,10 @@ pub(super) async fn run(arguments: WhyArguments) -> anyhow::Result<()> {
         );
     }
 
-    let mut causes = Vec::from_iter(report.services.iter_mut().filter_map(|service| service.cause.as_mut()));
-    causes.sort_by_key(|cause| Reverse(cause.chain.len()));
-    let reading = causes.into_iter().take(MAX_LOGGED).map(async |cause| {
-        arguments.logs.add_to(cause, &containers).await;
-        join_all(cause.others.iter_mut().map(|other| arguments.logs.add_to(other, &containers))).await;
-    });
-    join_all(reading).await;
+    logs::read_witnesses(&mut report, async |_, workload, cause| {
+        arguments.logs.frequent(workload, containers.get(workload).cloned().unwrap_or_default(), cause).await
+    })
+    .await;
 
     let text = match arguments.format {
         ReportFormat::Json => serde_json::to_string_pretty(&report)?,

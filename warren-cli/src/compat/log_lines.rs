@@ -1,28 +1,23 @@
 //! Reads the frequent log lines of causes, for a leader that does not.
 
-use std::{cmp::Reverse, time::SystemTime};
+use std::{collections::BTreeMap, time::SystemTime};
 
-use futures::future::join_all;
-use warren_findings::{cause, logs::LogSample};
+use warren_findings::logs::{self, LogSample};
 use warren_proto::v1;
 
 use crate::client::{ClientArguments, qualified};
 
-/// The numbers of causes whose logs are read, and of lines of each service.
-const MAX_CAUSES: usize = 6;
+/// The number of a service's lines that are read.
 const MAX_LINES: usize = 100_000;
 
-/// Such a leader's causes have no onset.
+/// Such a leader's causes have no kind.
 pub(crate) async fn add(client: &ClientArguments, report: &mut v1::GetFindingsResponse) {
-    let causes = report.services.iter_mut().filter_map(|service| Some((&service.stack, service.cause.as_mut()?)));
-    let mut causes = Vec::from_iter(causes.filter(|(_, cause)| cause.since.is_none() && cause.log_lines.is_empty()));
-    causes.sort_by_key(|(_, cause)| Reverse(cause.chain.len()));
-    let reading = causes.into_iter().take(MAX_CAUSES).map(async |(stack, cause)| {
+    logs::read_witnesses(report, async |stack, name, cause| {
         // Hosts outside and services of other stacks have longer names.
-        let names = cause::witnesses(cause).filter(|name| !name.contains(['.', '/']));
-        cause.log_lines = join_all(names.map(|name| frequent(client, stack, name))).await.concat();
-    });
-    join_all(reading).await;
+        let is_wanted = cause.kind() == v1::CauseKind::Unspecified && !name.contains(['.', '/']);
+        if is_wanted { frequent(client, stack, name).await } else { Vec::new() }
+    })
+    .await;
 }
 
 async fn frequent(client: &ClientArguments, stack: &str, name: &str) -> Vec<v1::FrequentLogLine> {
@@ -34,14 +29,17 @@ async fn frequent(client: &ClientArguments, stack: &str, name: &str) -> Vec<v1::
         tail: Some(LogSample::TAIL),
         ..Default::default()
     };
+    let mut containers = BTreeMap::<_, Vec<_>>::new();
     let read = async {
         let mut responses = client.logs().await.ok()?.stream_logs(request).await.ok()?.into_inner();
         for _ in 0..MAX_LINES {
-            sample.add(&[responses.message().await.ok()??.line?], None);
+            let response = responses.message().await.ok()??;
+            containers.entry(response.container_id).or_default().push(LogSample::shorten(response.line?));
         }
         Some(())
     };
     // What has arrived will do.
     let _ = tokio::time::timeout(LogSample::TIMEOUT, read).await;
+    containers.values().for_each(|lines| sample.add(lines, None));
     sample.frequent(name)
 }

@@ -1,10 +1,11 @@
 //! Finds the lines that have become frequent in a log.
 
 mod sample;
+mod witnesses;
 
 use std::{cmp::Reverse, collections::HashMap, time::Duration};
 
-pub use self::sample::LogSample;
+pub use self::{sample::LogSample, witnesses::read_witnesses};
 
 /// The time within which [`frequent`] assumes an onset.
 pub const RECENT: Duration = Duration::from_secs(60);
