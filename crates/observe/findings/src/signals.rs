@@ -61,9 +61,9 @@ pub struct ServiceSignals {
     compares_until: Seconds,
 }
 
-/// The usual value of each signal, with its service, measure and subject.
+/// The usual value of each signal, with its service, measure and subject, and for how long it has been idle.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct UsualValues(Vec<(String, Measure, String, Usual)>);
+pub struct UsualValues(Vec<(String, Measure, String, Usual, Seconds)>);
 
 /// What a track counts. Unless a variant says otherwise, its subject is empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -131,19 +131,20 @@ impl Signals {
         let tracks = self.services.iter().flat_map(|(name, service)| {
             let tracks =
                 service.tracks.iter().flat_map(|(measure, tracks)| tracks.iter().map(move |track| (*measure, track)));
-            tracks
-                .filter_map(|(measure, (subject, track))| Some((name.clone(), measure, subject.clone(), track.usual?)))
+            tracks.filter_map(|(measure, (subject, track))| {
+                Some((name.clone(), measure, subject.clone(), track.usual?, self.learned_at.saturating_sub(track.last)))
+            })
         });
         UsualValues(tracks.collect())
     }
 
     /// Takes what an earlier leader has found usual, for the signals without a past.
     pub fn adopt(&mut self, values: UsualValues, now: Seconds) {
-        for (name, measure, subject, usual) in values.0 {
+        for (name, measure, subject, usual, idle) in values.0 {
             let service = self.of(name);
             service.rounds = FIRST_ROUNDS;
             if let Some(track) = service.track(measure, &subject, now).filter(|track| track.usual.is_none()) {
-                track.adopt(usual, now);
+                track.adopt(usual, now.saturating_sub(idle));
             }
         }
     }

@@ -30,7 +30,7 @@ pub(super) fn replica(service: Service<'_>, harm: Harm) -> Option<(&str, Counts)
     let others: Counts = replicas.iter().map(|(_, counts)| *counts).sum();
 
     // The others must have had the chance to be as bad.
-    let chances = others.all * if harm.failed > 0.0 { worst.failed_share() } else { 1.0 };
+    let chances = if harm.failed > 0.0 { others.all * worst.failed_share() } else { others.begun() };
     let is_alone = badness(worst) > 5.0 * badness(replicas.last()?.1);
     (is_alone && chances >= 5.0 && worst.begun() >= 3.0).then_some((name, worst))
 }

@@ -88,9 +88,14 @@ pub(super) fn faults<'a>(view: View<'a>, service: Service<'a>) -> Vec<Fault<'a>>
         }
     }
     if faults.is_empty() {
-        faults.extend(absence(view, service).or_else(|| stall(view, service)));
+        faults.extend(stall(view, service));
     }
     faults.retain(|fault| view.is_in_window(fault.departure.last));
+    if let Some(absence) = absence(view, service).filter(|_| faults.iter().all(|fault| !fault.is_serious)) {
+        // A peer may have brought it down.
+        faults.retain(|fault| fault.suspect.is_some() && fault.kind != CauseKind::Stalled);
+        faults.push(absence);
+    }
     faults
 }
 

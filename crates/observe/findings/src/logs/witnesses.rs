@@ -7,11 +7,11 @@ use warren_proto::v1;
 
 use crate::cause;
 
-/// The number of services whose logs are read.
-const MAX_SERVICES: usize = 16;
+/// The number of logs that are read.
+const MAX_LOGS: usize = 16;
 
-/// Calls `read` once for each witness of the causes without log lines, with its stack, its name and the cause that
-/// begins nearest to the users.
+/// Calls `read` once for each witness and onset of the causes without log lines, with its stack, its name and the cause
+/// that begins nearest to the users.
 pub async fn read_witnesses(
     report: &mut v1::GetFindingsResponse,
     read: impl AsyncFn(&str, &str, &v1::RootCause) -> Vec<v1::FrequentLogLine>,
@@ -20,21 +20,22 @@ pub async fn read_witnesses(
     let mut firsts = Vec::from_iter(firsts.filter(|(_, first)| first.log_lines.is_empty()));
     firsts.sort_by_key(|(_, first)| Reverse(first.chain.len()));
 
+    let onset = |cause: &v1::RootCause| cause.since.map(|since| since.seconds);
     let mut wanted = BTreeMap::new();
     for (stack, first) in &firsts {
         for cause in cause::all(first) {
-            for name in cause::witnesses(cause).take(MAX_SERVICES - wanted.len()) {
-                wanted.entry((*stack, name.clone())).or_insert(cause);
+            for name in cause::witnesses(cause).take(MAX_LOGS - wanted.len()) {
+                wanted.entry((*stack, name.clone(), onset(cause))).or_insert(cause);
             }
         }
     }
-    let lines = join_all(wanted.iter().map(|((stack, name), cause)| read(stack, name, cause))).await;
+    let lines = join_all(wanted.iter().map(|((stack, name, _), cause)| read(stack, name, cause))).await;
     let lines = BTreeMap::from_iter(wanted.into_keys().zip(lines));
 
     for (stack, first) in firsts {
         let fill = |cause: &mut v1::RootCause| {
             if cause.log_lines.is_empty() {
-                let found = cause::witnesses(cause).filter_map(|name| lines.get(&(stack, name.clone())));
+                let found = cause::witnesses(cause).filter_map(|name| lines.get(&(stack, name.clone(), onset(cause))));
                 cause.log_lines = found.flatten().cloned().collect();
             }
         };
@@ -52,9 +53,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_log_is_read_once_for_all_causes_of_its_stack() {
-        let services = [("a", "api db"), ("a", "front api db"), ("b", "db")].map(|(stack, chain)| {
-            let cause = v1::RootCause { chain: chain.split(' ').map(str::to_owned).collect(), ..Default::default() };
+    fn each_log_is_read_once_for_all_causes_of_a_stack_and_an_onset() {
+        let services = [("a", "api db", 0), ("a", "front api db", 0), ("a", "db", 60), ("b", "db", 0)];
+        let services = services.map(|(stack, chain, seconds)| {
+            let since = Some(pbjson_types::Timestamp { seconds, nanos: 0 });
+            let cause =
+                v1::RootCause { chain: chain.split(' ').map(str::to_owned).collect(), since, ..Default::default() };
             v1::ServiceFindings { stack: stack.into(), cause: Some(cause), ..Default::default() }
         });
         let mut report = v1::GetFindingsResponse { services: services.into(), ..Default::default() };
@@ -65,8 +69,8 @@ mod tests {
         });
         reading.now_or_never().unwrap();
 
-        assert_eq!(read.take(), ["a/api for front", "a/db for front", "b/db for db"]);
+        assert_eq!(read.take(), ["a/api for front", "a/db for front", "a/db for db", "b/db for db"]);
         let counts = report.services.into_iter().map(|service| service.cause.unwrap().log_lines.len());
-        assert_eq!(Vec::from_iter(counts), [2, 2, 1]);
+        assert_eq!(Vec::from_iter(counts), [2, 2, 1, 1]);
     }
 }

@@ -69,11 +69,11 @@ impl Track {
         Self { period: at - at % STEP, ..Self::default() }
     }
 
-    pub(super) fn adopt(&mut self, usual: Usual, now: Seconds) {
+    pub(super) fn adopt(&mut self, usual: Usual, last: Seconds) {
         self.usual = Some(usual);
         self.past = [usual; MIN_PERIODS].into();
-        self.last = now;
-        self.steady_since = now;
+        self.last = self.last.max(last);
+        self.steady_since = self.last;
     }
 
     pub(super) fn add(&mut self, at: Seconds, counts: Counts) {

@@ -70,6 +70,15 @@ impl Shop {
         self
     }
 
+    /// Lets six surveys at an interval find no container.
+    fn lose_api(mut self, interval: Seconds) -> Self {
+        for _ in 0..6 {
+            self.signals.note_down(["api".to_owned()], self.now);
+            self = self.run(interval, &[]);
+        }
+        self
+    }
+
     fn evidence(&self) -> Evidence<'_> {
         let running = ["worker".to_owned()].into();
         Evidence {
@@ -242,14 +251,36 @@ fn a_service_whose_requests_are_all_cancelled_is_slow_and_not_blamed_for_its_cal
 fn a_service_without_a_container_is_an_incident_if_it_was_in_use() {
     for (idle, survey, is_incident) in [(0, 2, true), (0, 10, true), (3600, 2, false)] {
         let mut shop = Shop::new(2).run(60, &WELL).run(idle, &[]);
-        for _ in 0..6 {
-            shop.signals.note_down(["api".to_owned()], shop.now);
-            shop = shop.run(survey, &[]);
-        }
+        let mut next = Shop { now: shop.now, ..Shop::new(2) };
+        next.signals.adopt(shop.signals.usual_values(), next.now);
+        assert_eq!(next.lose_api(survey).has_incident(), is_incident, "under the next leader");
+
+        shop = shop.lose_api(survey);
         assert_eq!(shop.has_incident(), is_incident);
 
         shop = shop.run(4, &WELL);
         shop.signals.note_down([], shop.now);
         assert_eq!(shop.why(), "");
     }
+}
+
+#[test]
+fn the_last_delays_of_a_service_do_not_hide_that_it_is_gone() {
+    for (calls, words) in [(WELL[1], "api has no ready container"), (DB_IS_SLOW[1], "because db takes")] {
+        let shop = Shop::new(2).run(60, &WELL).run(10, &[DB_IS_SLOW[0], calls]).lose_api(2);
+        assert!(shop.has_incident() && shop.why().contains(words), "{}", shop.why());
+    }
+}
+
+#[test]
+fn a_slow_replica_is_named_although_its_results_cannot_be_read() {
+    let mut shop = Shop::new(2).run(60, &[("", "api", "tls", "answered", 10)]);
+    for _ in 0..10 {
+        for (name, micros) in [("api-1", 4_800_000), ("api-2", 80_000)] {
+            let totals = v1::ServedTotals { timed: 8, micros, ..Default::default() };
+            shop.signals.of("api".to_owned()).add_replica(shop.now, name, Default::default(), totals);
+        }
+        shop = shop.run(2, &[("", "api", "tls", "answered", 310)]);
+    }
+    assert!(shop.why().contains("because api-1 takes 600 ms"), "{}", shop.why());
 }
