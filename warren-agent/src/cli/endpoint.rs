@@ -2,7 +2,7 @@
 
 use std::{
     io::{self, Write as _},
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -41,6 +41,10 @@ pub(super) struct EndpointArguments {
 }
 
 impl EndpointArguments {
+    pub(super) fn is_on_this_machine(&self) -> bool {
+        UdpSocket::bind((self.metrics_addr.ip(), 0)).is_ok()
+    }
+
     pub(super) async fn report(&self) -> anyhow::Result<v1::GetFindingsResponse> {
         let mut address = self.metrics_addr;
         if address.ip().is_unspecified() {

@@ -47,10 +47,13 @@ pub(super) async fn run(arguments: WhyArguments) -> anyhow::Result<()> {
         );
     }
 
-    logs::read_witnesses(&mut report, async |_, workload, cause| {
-        arguments.logs.frequent(workload, containers.get(workload).cloned().unwrap_or_default(), cause).await
-    })
-    .await;
+    // Containers of another machine may have namesakes here.
+    if arguments.endpoint.is_on_this_machine() {
+        logs::read_witnesses(&mut report, async |_, workload, cause| {
+            arguments.logs.frequent(workload, containers.get(workload).cloned().unwrap_or_default(), cause).await
+        })
+        .await;
+    }
 
     let text = match arguments.format {
         ReportFormat::Json => serde_json::to_string_pretty(&report)?,

@@ -23,12 +23,8 @@ pub(crate) async fn add(client: &ClientArguments, report: &mut v1::GetFindingsRe
 async fn frequent(client: &ClientArguments, stack: &str, name: &str) -> Vec<v1::FrequentLogLine> {
     let mut sample = LogSample::new(None, SystemTime::now());
     let service = qualified(stack, name);
-    let request = v1::StreamLogsRequest {
-        service,
-        since: Some(sample.begin()),
-        tail: Some(LogSample::TAIL),
-        ..Default::default()
-    };
+    // Older lines show for how long it was silent.
+    let request = v1::StreamLogsRequest { service, tail: Some(LogSample::TAIL), ..Default::default() };
     let mut containers = BTreeMap::<_, Vec<_>>::new();
     let read = async {
         let mut responses = client.logs().await.ok()?.stream_logs(request).await.ok()?.into_inner();
