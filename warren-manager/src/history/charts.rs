@@ -99,13 +99,14 @@ impl Excerpt<'_> {
             .map(|topic| self.chart(&entities, &topic, &self.recording.with_telemetry, settled, MIN_SECONDS));
         let is_of_ingress =
             !during(&ingress).is_empty() && 1.1 * during(&ingress).failures() >= during(&served).failures();
-        let chart = if is_of_ingress { ingress } else { served };
+        let chart = if is_of_ingress { &ingress } else { &served };
 
         let joined = chart.all.len().div_ceil(MAX_POINTS);
         let steps = chart.all.chunks(joined).zip(chart.settled.chunks(joined)).zip(chart.seconds.chunks(joined));
-        let points = steps.map(|((all, settled), seconds)| {
+        let points = steps.zip(ingress.all.chunks(joined)).map(|(((all, settled), seconds), at_ingress)| {
             let seconds: f64 = seconds.iter().filter(|seconds| !seconds.is_nan()).sum();
-            let times = sum(all).durations.summary();
+            // While the ingress has times, those at the containers are not kept.
+            let times = sum(all).durations.summary().or_else(|| sum(at_ingress).durations.summary());
             v1::IncidentPoint {
                 requests: (seconds > 0.0).then(|| (sum(settled).attempts() / seconds) as f32),
                 failures: (seconds > 0.0).then(|| (sum(settled).failures() / seconds) as f32),
@@ -115,7 +116,7 @@ impl Excerpt<'_> {
         });
         let start = Some(self.present.wall_time(self.span().start).to_proto());
         let step = Some(Duration::from_millis(length * joined as u64).into());
-        (v1::IncidentChart { start, step, points: points.collect() }, during(&chart).failures() as u64)
+        (v1::IncidentChart { start, step, points: points.collect() }, during(chart).failures() as u64)
     }
 
     /// Whether the entities had containers on a node that reports no usage, as those with an earlier agent do.

@@ -214,6 +214,7 @@ impl OpenIncident {
             if is_alike && !known.log_lines.is_empty() && (cause.log_lines.is_empty() || self.settles_at.is_none()) {
                 cause.log_lines = std::mem::take(&mut known.log_lines);
             }
+            self.is_unwritten |= known.kind != cause.kind;
             *known = cause;
         } else if sightings.len() == SIGHTINGS && sightings.iter().all(|other| other.chain.last() == cause.chain.last())
         {

@@ -17,7 +17,8 @@ struct Leader {
     writes: usize,
     failed: u64,
     problems: Vec<v1::Problem>,
-    log_lines: Vec<v1::FrequentLogLine>,
+    /// All of each cause but its chain and onset.
+    details: v1::RootCause,
 }
 
 impl Leader {
@@ -32,7 +33,7 @@ impl Leader {
             writes: 0,
             failed: 0,
             problems: Vec::new(),
-            log_lines: Vec::new(),
+            details: v1::RootCause::default(),
         }
     }
 
@@ -48,7 +49,7 @@ impl Leader {
                 (
                     name,
                     Explained {
-                        cause: v1::RootCause { chain, since, log_lines: self.log_lines.clone(), ..Default::default() },
+                        cause: v1::RootCause { chain, since, ..self.details.clone() },
                         serious_at: Some(self.now),
                     },
                 )
@@ -96,11 +97,22 @@ fn another_culprit_is_a_further_cause_and_another_outage_a_further_incident() {
 #[test]
 fn log_lines_outlive_their_logs_unless_the_witnesses_change() {
     for (later, kept) in [("front api db", 1), ("front cache db", 0)] {
-        let mut leader = Leader { log_lines: vec![v1::FrequentLogLine::default()], ..Leader::new() };
-        leader.see(10, &["front api db"]).log_lines.clear();
+        let mut leader = Leader::new();
+        leader.details.log_lines.push(v1::FrequentLogLine::default());
+        leader.see(10, &["front api db"]).details.log_lines.clear();
         leader.see(60, &[later]).see(60, &[]);
         let incident = leader.state.incidents().next().unwrap();
         assert_eq!(incident.parts[0].cause.as_ref().unwrap().log_lines.len(), kept);
+    }
+}
+
+#[test]
+fn a_service_that_comes_back_slow_is_no_longer_recorded_as_gone() {
+    let mut leader = Leader::new();
+    for kind in [v1::CauseKind::NoContainer, v1::CauseKind::Requests] {
+        leader.details.set_kind(kind);
+        let incident = leader.see(120, &["web"]).state.incidents().next().unwrap();
+        assert_eq!(incident.parts[0].cause.as_ref().unwrap().kind(), kind);
     }
 }
 

@@ -214,3 +214,17 @@ fn what_a_node_does_not_measure_is_unknown() {
     assert_eq!([web.request_rate, web.dns_query_rate, web.cpu_cores].map(|it| outline(&it)), ["? 0 ?", "?", "?"]);
     assert_eq!(outline(&scene.charts("db", HOUR).cpu_cores), "? 0 ?");
 }
+
+#[test]
+fn an_outage_that_the_ingress_has_missed_has_its_times() {
+    let mut scene = Scene::new();
+    let labels = [("service", "web"), ("protocol", "http"), ("result", "failed")];
+    for count in 0..20 {
+        let times = Series::new("warren_ingress_upstream_duration_seconds", &[("backend", "web")], starts(count).value);
+        scene.report(&[responses("200", count), times, counter("warren_container_requests_total", &labels, count)]);
+    }
+    let period = Timestamp(0)..Timestamp(scene.now);
+    let (chart, failed) = scene.read(HOUR).outage(&service("web", "web", 1), &period);
+    assert_eq!(failed, 19);
+    assert!(chart.points.iter().any(|point| point.p50.is_some()));
+}
