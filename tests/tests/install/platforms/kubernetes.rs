@@ -99,14 +99,14 @@ impl Machine {
         Metrics::parse(&self.retry(&format!("curl --fail --silent http://{}/metrics", agent_address(node))))
     }
 
-    /// Waits until the first line of `why` on a node has this text.
-    fn until_why(&self, node: u8, workload: &str, expected: &str) {
+    /// Waits until the first line of `why` on a node has this text, and returns all lines.
+    fn until_why(&self, node: u8, workload: &str, expected: &str) -> String {
         let pod = of_agent(node, "metadata.name");
         until(expected, || {
             let answer = self.run(&format!("kubectl -n warren exec {pod} -- warren-agent why {workload}"));
             eprint!("{answer}");
-            answer.lines().next()?.contains(expected).then_some(())
-        });
+            answer.lines().next()?.contains(expected).then_some(answer)
+        })
     }
 
     /// Runs kubectl in the background, with a free port in place of `PORT`.
@@ -166,7 +166,10 @@ fn the_chart_measures_the_pods_of_a_node() {
 #[test]
 #[ignore = "run by `cargo xtask platforms`"]
 fn a_fault_is_followed_through_a_service_to_another_node() {
-    let machine = cluster("lean=true,peers=api");
+    let machine = cluster(
+        "lean=true,peers=api,extraVolumes[0].name=logs,extraVolumes[0].hostPath.path=/var/log/pods,\
+         extraVolumeMounts[0].name=logs,extraVolumeMounts[0].mountPath=/var/log/pods,extraVolumeMounts[0].readOnly=true",
+    );
     machine.create_shop();
     machine.create_workload("StatefulSet", "visitor", 1, json!({}), EXIT_ON_SIGTERM);
     machine.run(
@@ -186,8 +189,9 @@ fn a_fault_is_followed_through_a_service_to_another_node() {
     }
 
     machine.run("kubectl exec deploy/stock -- killall httpd");
-    machine.until_why(1, "front-0", "for shop/api, ask the agent on node-2");
-    machine.until_why(2, "shop/api", "connections to shop/stock refused");
+    let told = machine.until_why(1, "front-0", "for shop/api, ask the agent on node-2");
+    assert!(told.contains("wget: server returned error"), "{told}");
+    machine.until_why(2, "shop/api", "connections to shop/stock/app are refused");
 
     machine.upgrade("peers=dns");
     machine.run("kubectl exec visitor-0 -- wget -O - http://orders/");
