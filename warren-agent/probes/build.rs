@@ -25,21 +25,22 @@ fn probes(workspace: &Path, out_dir: &Path) -> Result<Vec<u8>, String> {
     println!("cargo:rerun-if-env-changed=WARREN_EBPF_OBJECT");
     let named = env::var_os("WARREN_EBPF_OBJECT").map(PathBuf::from);
     let is_named = named.is_some();
-    let mut object = named.unwrap_or_else(|| workspace.join("target/ebpf/warren-probes.o"));
+    let object = named.unwrap_or_else(|| workspace.join("target/ebpf/warren-probes.o"));
     // While this file is missing, cargo runs the script at every build, which then finds a new toolchain too.
     println!("cargo:rerun-if-changed={}", object.display());
     if !is_named && !object.exists() {
-        object = build_probes(workspace, &out_dir.join("ebpf"))?;
+        return build_probes(workspace, &out_dir.join("ebpf"));
     }
     fs::read(&object).map_err(|error| format!("{} cannot be read: {error}", object.display()))
 }
 
-fn build_probes(workspace: &Path, directory: &Path) -> Result<PathBuf, String> {
+fn build_probes(workspace: &Path, directory: &Path) -> Result<Vec<u8>, String> {
     const REMEDY: &str = "run `cargo xtask setup` in a clone of Warren, then build again";
     let compiler = Compiler::find().ok_or(format!("no nightly Rust with rust-src is installed; {REMEDY}"))?;
     let linker = warren_ebpf_build::linker().ok_or(format!("bpf-linker is not installed; {REMEDY}"))?;
     if !compiler.build(&linker, workspace, directory).status().is_ok_and(|status| status.success()) {
         return Err("the eBPF programs cannot be compiled; `cargo xtask build-ebpf` in a clone shows why".to_owned());
     }
-    Ok(warren_ebpf_build::object(directory))
+    let built = fs::read(warren_ebpf_build::object(directory)).unwrap_or_default();
+    warren_ebpf_build::without_dwarf(&built).ok_or_else(|| "bpf-linker has written no valid object".to_owned())
 }

@@ -4,11 +4,15 @@
 //! The toolchain is a Rust compiler with the sources of the standard library, and bpf-linker with an LLVM at least as
 //! new as the compiler's.
 
+mod strip;
+
 use std::{
     env,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
+
+pub use strip::without_dwarf;
 
 const TARGET: &str = "bpfel-unknown-none";
 /// Name of the binary target that contains the programs.
@@ -61,6 +65,7 @@ impl Compiler {
             .env("CARGO_INCREMENTAL", "0")
             .env("CARGO_TARGET_DIR", directory)
             .env("CARGO_BUILD_BUILD_DIR", directory)
+            .env("CARGO_TARGET_BPFEL_UNKNOWN_NONE_RUSTFLAGS", "-C link-arg=--btf")
             .env("CARGO_TARGET_BPFEL_UNKNOWN_NONE_LINKER", linker);
         cargo
     }
