@@ -21,7 +21,7 @@ function(c, nodes) {
     alert(
       'WarrenProbeEventsLost', 'warning', '5m',
       // Each upgrade of a busy node loses a few for these reasons.
-      rate('warren_probe_events_lost_total', 'node, probe, reason', ', reason!~"reload|abandoned"') + ' > 0',
+      rate('warren_probe_events_lost_total', 'node, probe, reason', ', reason!~"reload|abandoned|frames_missed"') + ' > 0',
       'Probes lose events',
       'The {{ $labels.probe }} probe on {{ $labels.node }} loses {{ $value | humanize }} events a second ({{ $labels.reason }}).',
     ),
@@ -95,7 +95,7 @@ function(c, nodes) {
 
   local connects(filter='') = rate('warren_tcp_connects_total', workload + ', peer', filter),
   // In other protocols, a message may expect no response.
-  local requests(filter='') = rate('warren_tcp_requests_total', workload + ', peer', ', protocol!~"tls|http2|other", peer!="localhost"' + filter),
+  local requests(filter='') = rate('warren_tcp_requests_total', workload + ', peer', ', protocol!~"tls|other", peer!="localhost"' + filter),
   connections: [
     alert(
       'WarrenConnectionsFail', 'warning', '5m',

@@ -121,7 +121,7 @@ groups:
       description: "The {{ $labels.probe }} probe on {{ $labels.node }} loses {{ $value | humanize }} events a second ({{ $labels.reason }})."
       summary: "Probes lose events"
     expr: |
-      sum by (node, probe, reason) (rate(max without (instance, host_name, service_instance_id) (warren_probe_events_lost_total{job="warren-manager", reason!~"reload|abandoned"})[5m:])) > 0
+      sum by (node, probe, reason) (rate(max without (instance, host_name, service_instance_id) (warren_probe_events_lost_total{job="warren-manager", reason!~"reload|abandoned|frames_missed"})[5m:])) > 0
     for: "5m"
     labels:
       severity: "warning"
@@ -315,8 +315,8 @@ groups:
       description: "{{ $value | humanizePercentage }} of the requests of {{ $labels.workload }}{{ with $labels.stack }}{{ . }}/{{ end }}{{ $labels.service }} on {{ $labels.node }} to {{ $labels.peer }} fail or get no answer."
       summary: "Requests to a peer fail"
     expr: |
-      sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance, host_name, service_instance_id) (warren_tcp_requests_total{job="warren-manager", protocol!~"tls|http2|other", peer!="localhost", result=~"failed|unanswered"})[5m:]))
-        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance, host_name, service_instance_id) (warren_tcp_requests_total{job="warren-manager", protocol!~"tls|http2|other", peer!="localhost"})[5m:])) > 0.05
+      sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance, host_name, service_instance_id) (warren_tcp_requests_total{job="warren-manager", protocol!~"tls|other", peer!="localhost", result=~"failed|unanswered"})[5m:]))
+        / sum by (node, namespace, workload, stack, service, peer) (rate(max without (instance, host_name, service_instance_id) (warren_tcp_requests_total{job="warren-manager", protocol!~"tls|other", peer!="localhost"})[5m:])) > 0.05
     for: "5m"
     labels:
       severity: "warning"

@@ -1,9 +1,10 @@
 //! Finds requests in the turns that a client and a server take on a connection; see ADR 52.
 //!
 //! A request ends when the server next sends data. The first bytes of a segment refine that rule for the protocols in
-//! the submodules. Nothing is reassembled, and nothing of a payload is kept.
+//! the submodules. Nothing is reassembled, and no content is kept. Only [`http2`] does not take turns.
 
 mod http;
+pub mod http2;
 mod mysql;
 mod payload;
 mod postgresql;
@@ -62,6 +63,8 @@ mod awaits {
     pub(super) const LATE_RESPONSE: u8 = 5;
     /// The connection carries no more requests.
     pub(super) const END_OF_STREAM: u8 = 6;
+    /// The rest of a response that is timed already, and may yet end with an error.
+    pub(super) const RESULT: u8 = 7;
 }
 
 /// What a client's segment is.
@@ -84,6 +87,8 @@ enum Question {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Reply {
     Response(Ending),
+    /// A part of a response, without an error so far.
+    Unfinished,
     /// A success, which a stream follows.
     Stream,
     /// Something that precedes the response.
@@ -119,6 +124,8 @@ impl Conversation {
             protocol::MYSQL
         } else if postgresql::is_statement(head) {
             protocol::POSTGRESQL
+        } else if http2::begins_with_frame(head, payload.size()) {
+            protocol::HTTP2
         } else {
             recognize(head, payload.size())
         };
@@ -185,6 +192,12 @@ impl Conversation {
         }
         let (ending, next) = match self.reply(payload) {
             Reply::Interim => return Observation::default(),
+            Reply::Unfinished if matches!(self.awaits, awaits::RESPONSE | awaits::RESULT) => {
+                let timed = self.answer(Ending::Ok, payload.time_ns());
+                self.awaits = awaits::RESULT;
+                return Observation { ending: None, ..timed };
+            }
+            Reply::Unfinished => (Ending::Ok, awaits::NOTHING),
             Reply::Response(ending) => (ending, awaits::NOTHING),
             Reply::Stream => (Ending::Ok, awaits::END_OF_STREAM),
         };
@@ -239,9 +252,13 @@ impl Conversation {
         Observation { ending: Some(Ending::Unanswered), took_ns: 0 }
     }
 
-    /// Takes a TLS record that might have been a ticket for the response, because nothing has followed it.
+    /// Takes what has arrived for the response, because nothing has followed it: an unfinished one, or a TLS record that
+    /// might have been a ticket.
     #[inline(always)]
     fn accept_possible_response(&mut self) -> Observation {
+        if self.awaits == awaits::RESULT {
+            return self.answer(Ending::Ok, 0);
+        }
         if self.maybe_answered_ns == 0 {
             return Observation::default();
         }
@@ -256,7 +273,7 @@ impl Conversation {
         match core::mem::replace(&mut self.awaits, awaits::NOTHING) {
             awaits::RESPONSE => Observation { ending: Some(ending), took_ns },
             awaits::LATE_RESPONSE => Observation { ending: None, took_ns },
-            awaits::EVENT => Observation { ending: Some(ending), took_ns: 0 },
+            awaits::EVENT | awaits::RESULT => Observation { ending: Some(ending), took_ns: 0 },
             awaits::HANDSHAKE if ending == Ending::Failed => Observation { ending: Some(Ending::Denied), took_ns: 0 },
             _ => Observation::default(),
         }
@@ -277,7 +294,7 @@ impl Conversation {
         match self.protocol {
             protocol::TLS => tls::question(self, head, payload),
             protocol::HTTP => http::question(head),
-            protocol::HTTP2 => Question::Blocking,
+            protocol::HTTP2 => Question::Stream,
             protocol::POSTGRESQL => postgresql::question(head, payload.size(), is_waiting),
             protocol::MYSQL if mysql::is_request_for_tls(head) => {
                 self.protocol = protocol::TLS;
@@ -307,8 +324,8 @@ impl Conversation {
         match self.protocol {
             protocol::TLS => tls::reply(self, head, payload),
             protocol::HTTP => http::reply(head, payload),
-            protocol::POSTGRESQL => postgresql::reply(head, payload),
-            protocol::MYSQL => mysql::reply(head),
+            protocol::POSTGRESQL => postgresql::reply(head, payload, self.awaits == awaits::RESULT),
+            protocol::MYSQL => mysql::reply(head, payload, self.awaits == awaits::RESULT),
             protocol::REDIS => redis::reply(head, payload),
             _ => Reply::Response(Ending::Answered),
         }

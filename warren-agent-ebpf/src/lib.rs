@@ -17,7 +17,7 @@
 //!   OTLP histograms are exported without conversion; classic ones have coarser buckets.
 //! - TCP connections are counted by a `sock_ops` program (ADR 35). Waits for a CPU are read at `sched_switch`; their
 //!   histogram has scale 1.
-//! - Requests are the turns of a connection (ADR 52), by the rules in `conversation.rs`.
+//! - Requests are the turns of a connection (ADR 52) or the streams of HTTP/2 (ADR 68), by the rules in `conversation.rs`.
 #![no_std]
 
 #[cfg(test)]

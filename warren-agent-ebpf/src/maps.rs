@@ -152,9 +152,14 @@ pub(crate) unsafe fn add(to: *mut u64, value: u64) {
 
 #[inline(always)]
 pub(crate) fn count(index: u32) {
+    count_many(index, 1);
+}
+
+#[inline(always)]
+pub(crate) fn count_many(index: u32, events: u64) {
     if let Some(counter) = COUNTERS.get_ptr_mut(index) {
         // SAFETY: a map value.
-        unsafe { add(counter, 1) };
+        unsafe { add(counter, events) };
     }
 }
 

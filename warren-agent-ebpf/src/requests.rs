@@ -3,7 +3,9 @@
 //! [`request_sockets`] lists the sockets, and two programs pass their data to a [`Conversation`].
 
 mod adoption;
+mod counts;
 mod segment;
+mod streams;
 
 use core::ptr::read_volatile;
 
@@ -15,23 +17,26 @@ use aya_ebpf::{
     },
     helpers::bpf_ktime_get_ns,
     macros::{cgroup_skb, classifier, map, sock_ops},
-    maps::{Array, HashMap},
+    maps::HashMap,
     programs::{SkBuffContext, SockOpsContext, TcContext},
 };
 use warren_agent_ebpf::{
     abi::{
         counter, group,
-        requests::{Ending, MAX_SOCKETS, Requests, SERVED, Socket, protocol::is_readable},
+        requests::{MAX_SOCKETS, SERVED, Socket, StreamKey, protocol},
         tcp::Edge,
     },
-    conversation::{Conversation, Observation},
+    conversation::{Conversation, http2::Side},
 };
 
-use self::segment::DataSegment;
+use self::{
+    counts::{lost, record},
+    segment::DataSegment,
+};
 use crate::{
     duty::is_paused,
     kernel::constant,
-    maps::{CONFIG, add, count, entry, group_of, observe},
+    maps::{CONFIG, group_of},
     tcp::{
         edge_of,
         socket::{TcpSocket, cookie, is_to_itself},
@@ -44,15 +49,6 @@ const PROCEED: u8 = 1;
 /// Established sockets, by cookie. Not socket storage, in which the agent could not look for pending requests.
 #[map]
 static REQUEST_SOCKETS: HashMap<u64, Socket> = HashMap::with_max_entries(MAX_SOCKETS, BPF_F_NO_PREALLOC);
-/// What clients have asked of their peers, and what servers were asked.
-#[map]
-static REQUESTS: HashMap<Edge, Requests> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
-/// What containers were asked, by cgroup. The agent removes them.
-#[map]
-static REQUESTS_SERVED: HashMap<u64, Requests> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
-/// The value from which new ones are inserted: it is too large for the stack.
-#[map]
-static NO_REQUESTS: Array<Requests> = Array::with_max_entries(1, 0);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Direction {
@@ -93,16 +89,19 @@ pub(crate) fn request_expire(ctx: TcContext) -> i32 {
     0
 }
 
+/// The same for a stream of HTTP/2, on a packet with its key.
+#[classifier]
+pub(crate) fn request_expire_stream(ctx: TcContext) -> i32 {
+    if let Ok(key) = ctx.load::<StreamKey>(0) {
+        streams::expire(key);
+    }
+    0
+}
+
 #[inline(always)]
 fn now() -> u64 {
     // SAFETY: no arguments, no requirements.
     unsafe { bpf_ktime_get_ns() }
-}
-
-#[inline(always)]
-fn lost(reason: u32) -> Option<()> {
-    count(reason);
-    None
 }
 
 #[inline(always)]
@@ -151,10 +150,15 @@ fn closing(ctx: &SockOpsContext) -> Option<()> {
     }
     let socket = listed(cookie(ctx))?;
     let after_clients_fin = if socket.edge.kind == SERVED { BPF_TCP_CLOSE_WAIT } else { BPF_TCP_FIN_WAIT1 };
+    let is_aborted = state == BPF_TCP_CLOSE && ctx.arg(0) == BPF_TCP_ESTABLISHED && is_reset_by_client(socket);
+    if socket.conversation.protocol == protocol::HTTP2 {
+        let side = if is_aborted || state == after_clients_fin { Side::Client } else { Side::Server };
+        streams::leave(cookie(ctx), side, now());
+        let is_settled = state == BPF_TCP_CLOSE && streams::close(cookie(ctx));
+        return if is_settled { REQUEST_SOCKETS.remove(cookie(ctx)).ok() } else { None };
+    }
     let observation = match state {
-        BPF_TCP_CLOSE if ctx.arg(0) == BPF_TCP_ESTABLISHED && is_reset_by_client(socket) => {
-            socket.conversation.client_aborted(now())
-        }
+        _ if is_aborted => socket.conversation.client_aborted(now()),
         BPF_TCP_CLOSE => socket.conversation.closed(now()),
         _ if state == after_clients_fin => socket.conversation.client_left(now()),
         _ => return None,
@@ -186,14 +190,18 @@ fn passing(packet: *mut __sk_buff, direction: Direction) -> Option<()> {
             listed(segment.cookie())?
         }
     };
-    if !segment.advances(if direction == Direction::Egress { &mut socket.sent_to } else { &mut socket.received_to }) {
-        return None;
+    let is_from_server = (socket.edge.kind == SERVED) == (direction == Direction::Egress);
+    let latest = if direction == Direction::Egress { &mut socket.sent_to } else { &mut socket.received_to };
+    if segment.advances(latest) && socket.conversation.protocol != protocol::HTTP2 {
+        let conversation = &mut socket.conversation;
+        let observation =
+            if is_from_server { conversation.server_sent(&segment) } else { conversation.client_sent(&segment) };
+        record(socket, observation);
     }
-    let from_server = if socket.edge.kind == SERVED { Direction::Egress } else { Direction::Ingress };
-    let conversation = &mut socket.conversation;
-    let observation =
-        if direction == from_server { conversation.server_sent(&segment) } else { conversation.client_sent(&segment) };
-    record(socket, observation)
+    if socket.conversation.protocol == protocol::HTTP2 {
+        streams::read_frames(packet, is_from_server.into());
+    }
+    Some(())
 }
 
 #[inline(always)]
@@ -201,6 +209,9 @@ fn expire(cookie: u64, asked_ns: u64) -> Option<()> {
     let socket = listed(cookie)?;
     let kernels = TcpSocket(socket.address);
     if kernels.state() == BPF_TCP_CLOSE || kernels.cookie() != cookie {
+        if socket.conversation.protocol == protocol::HTTP2 && !streams::close(cookie) {
+            return None;
+        }
         // Any other was closed during an upgrade, or another program has reset its flags.
         let is_expected = socket.is_adopted != 0;
         REQUEST_SOCKETS.remove(cookie).ok()?;
@@ -209,36 +220,4 @@ fn expire(cookie: u64, asked_ns: u64) -> Option<()> {
     // The client may be at its next request by now.
     let observation = (socket.conversation.asked_ns == asked_ns).then(|| socket.conversation.give_up())?;
     record(socket, observation)
-}
-
-#[inline(always)]
-fn record(socket: &Socket, observation: Observation) -> Option<()> {
-    let is_denied = observation.ending == Some(Ending::Denied);
-    // Health checks like `mysqladmin ping` take a refused login for a sign of life.
-    if observation == Observation::default() || (is_denied && socket.is_local != 0) {
-        return None;
-    }
-    let protocol = socket.conversation.protocol;
-    // Verdicts must not blame a new container for its start, nor for a client that waits for an event.
-    if socket.cgroup != 0 && !is_denied {
-        let took_ns = if is_readable(protocol) { observation.took_ns } else { 0 };
-        add_to(&REQUESTS_SERVED, &socket.cgroup, protocol, Observation { took_ns, ..observation });
-    }
-    add_to(&REQUESTS, &socket.edge, protocol, observation)
-}
-
-#[inline(always)]
-fn add_to<K>(map: &HashMap<K, Requests>, key: &K, protocol: u8, observation: Observation) -> Option<()> {
-    let Some(requests) = entry(map, key, NO_REQUESTS.get(0)?) else { return lost(counter::REQUESTS_MAP_FULL) };
-    // SAFETY: a map value. The volatile copy keeps the mask, by which the verifier knows that the index is in range.
-    unsafe {
-        if let Some(ending) = observation.ending {
-            let ending = read_volatile(&ending.column()) & 3;
-            add(&raw mut (*requests).counts[usize::from(protocol & 7)][ending], 1);
-        }
-        if observation.took_ns > 0 {
-            observe(&raw mut (*requests).durations, observation.took_ns);
-        }
-    }
-    Some(())
 }

@@ -159,7 +159,7 @@ const APPARMOR: Suite = Suite { name: "images::registries", tests: Tests::Only(&
 const FAILING_NAMES: Suite = Suite { name: "probes::failing_names", tests: Tests::Only(&["unanswered_names"]) };
 const CONNECTIONS: Suite =
     Suite { name: "probes::connections", tests: Tests::Only(&["bytes_are_exact", "peers_from_dns"]) };
-const REQUESTS: Suite = Suite { name: "probes::requests", tests: Tests::Only(&["however_they_end"]) };
+const REQUESTS: Suite = Suite { name: "probes::requests", tests: Tests::Only(&["however_they_end", "calls_of_tonic"]) };
 const CONTENTION: Suite =
     Suite { name: "probes::contention", tests: Tests::Only(&["observed_workload_that_run_out", "a_busy_observed"]) };
 const ANSWERS: Suite = Suite { name: "networking::answers", tests: Tests::Only(&["names_resolve_while"]) };

@@ -13,6 +13,7 @@ mod containerd;
 mod debian;
 mod deny;
 mod dist;
+mod drivers;
 mod fuzz;
 mod kernels;
 mod mixin;

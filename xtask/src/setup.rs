@@ -13,7 +13,7 @@ use crate::{
     architecture::Architecture,
     build_ebpf, conda, containerd,
     debian::Archive,
-    node,
+    drivers, node,
     run::{cargo, find, install, install_missing, output, step, tool_directory},
 };
 
@@ -184,6 +184,7 @@ pub(crate) fn tools(purpose: Purpose) -> Result<()> {
             package.program()?;
         }
         install_kubernetes_validate()?;
+        drivers::install()?;
         // That of Debian 12 does not receive OTLP.
         unpack_package("victoria-metrics", ("trixie", "victoria-metrics"))?;
         // Prometheus 3 evaluates ranges differently from Debian 12's.

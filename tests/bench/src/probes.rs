@@ -24,7 +24,7 @@ use crate::{
 pub(crate) const SECTION: Section = Section {
     name: "probes",
     measure,
-    programs: &["containerd", "nginx", "ab", "redis-server", "redis-benchmark"],
+    programs: &["containerd", "nginx", "ab", "h2load", "redis-server", "redis-benchmark"],
     keys: &["probes", "probes-time"],
     headline: None,
 };
@@ -35,7 +35,9 @@ const REQUESTS: u32 = 10_000;
 const ROUND_TRIPS: u32 = 50_000;
 const BULK_MIB: u32 = 1024;
 const NGINX: &str = "daemon off; master_process off; pid nginx.pid; error_log stderr; events {} \
-                     http { access_log off; server { listen 8000; return 200 ok; } }";
+                     http { access_log off; server { listen 8000; return 200 ok; } \
+                     server { listen 8002 http2; keepalive_requests 100000; return 200 ok; } }";
+const CALLS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../drivers/calls.py");
 
 fn measure() -> Report {
     let mut world = World::with_warren("bench-probes");
@@ -87,23 +89,34 @@ fn measure() -> Report {
     }
 
     restart_agent(&mut world, true);
-    let times = time_in_programs(&world, || in_cgroup(&cgroup(client.pid), || requests(&client, &["-k", &url])));
-    Report::new([table, times])
+    let _grpc = start(&world, &server, &["/usr/bin/python3", CALLS, "serve", "7000"]);
+    Report::new([table, time_in_programs(&world, &client, &server.addresses[0])])
 }
 
 /// Measures the time that the programs take for one request, by the kernel's statistics.
-fn time_in_programs(world: &World, send: impl FnOnce() -> f64) -> Table {
-    let mut table = Table::new("probes-time", "one request, at client and server together", &["time"]);
+fn time_in_programs(world: &World, client: &Inside, server: &str) -> Table {
+    let title = "one of 16 requests at once, at client and server together";
+    let mut table = Table::new("probes-time", title, &["in all programs", "in those for requests"]);
     let Ok(_statistics) = aya::sys::enable_stats(aya::sys::Stats::RunTime) else {
-        table.row("in all programs", ["not measured: the kernel keeps no statistics".to_owned()]);
+        table.row("the kernel keeps no statistics", ["-", "-"].map(str::to_owned));
         return table;
     };
-    send();
-    let metrics = world.agent_metrics();
-    let [all, own] = ["program=", "program=\"request_"]
-        .map(|programs| metrics.sum("warren_probe_run_seconds_total", &[programs]) * 1e6 / f64::from(REQUESTS));
-    table.row("in all programs", [format!("{all:.2} µs")]);
-    table.row("in those for requests", [format!("{own:.2} µs")]);
+    let count = &REQUESTS.to_string();
+    let loads: [(_, &[&str]); 3] = [
+        ("HTTP/1 to nginx", &["ab", "-qk", "-c", "16", "-n", count, &format!("http://{server}:8000/")]),
+        ("HTTP/2 to nginx", &["h2load", "-m", "16", "-n", count, &format!("http://{server}:8002/")]),
+        ("gRPC with grpcio", &["/usr/bin/python3", CALLS, &format!("{server}:7000"), "ok", count, "16"]),
+    ];
+    let seconds = || {
+        let metrics = world.agent_metrics();
+        ["program=", "program=\"request_"].map(|programs| metrics.sum("warren_probe_run_seconds_total", &[programs]))
+    };
+    for (load, command) in loads {
+        let before = seconds();
+        in_cgroup(&cgroup(client.pid), || client.enter(command));
+        let after = seconds();
+        table.row(load, [0, 1].map(|at| format!("{:.2} µs", (after[at] - before[at]) * 1e6 / f64::from(REQUESTS))));
+    }
     table
 }
 

@@ -1,5 +1,7 @@
 //! The kernel counts and times requests, at the client and at the server.
 
+mod streams;
+
 use std::{
     fs,
     io::{Read as _, Write as _},
@@ -10,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use warren_tests::{Docker, Metrics, Process, Workload, World, image_name, until};
+use warren_tests::{Docker, Metrics, Process, Workload, World, image_name, tool, until};
 
 use crate::stacks::application::postgres;
 
@@ -47,6 +49,39 @@ impl Observed {
         server
     }
 
+    fn run(&self, script: &str) -> String {
+        let mut command = self.shell(script);
+        self.workload.run(|| World::run(&mut command)).succeeded()
+    }
+
+    /// Returns the [`counts`] of both ends, each followed by its rejected requests.
+    fn totals(&self, protocol: &str) -> [[u32; 5]; 2] {
+        let metrics = self.world.agent_metrics();
+        ENDS.map(|end| {
+            let [ok, failed, unanswered, answered] = counts(&metrics, end, protocol);
+            let rejected =
+                metrics.sum(&format!("{end}_requests_rejected_total"), &[&format!("protocol=\"{protocol}\"")]);
+            [ok, failed, unanswered, answered, rejected as u32]
+        })
+    }
+
+    /// Returns what some work adds to the totals.
+    fn added<T>(&self, protocol: &str, work: impl FnOnce() -> T) -> [[u32; 5]; 2] {
+        let before = self.totals(protocol);
+        work();
+        let after = self.totals(protocol);
+        [0, 1].map(|end| std::array::from_fn(|at| after[end][at] - before[end][at]))
+    }
+
+    /// Runs each case of a program in `drivers` ten times, and checks how many requests have failed and were rejected.
+    #[track_caller]
+    fn expect_errors(&self, protocol: &str, program: &str, cases: &str, [failed, rejected]: [u32; 2]) {
+        for case in cases.split(' ') {
+            let added = self.added(protocol, || self.run(&format!("{} {case} 10", driver(program))));
+            assert_eq!(added.map(|[_ok, others @ ..]| others), [[failed, 0, 0, rejected]; 2], "{case}");
+        }
+    }
+
     /// Runs a client, and checks what both ends count of it: see [`counts`]. `slow` of its requests take [`DELAY`].
     #[track_caller]
     fn expect(&self, script: &str, protocol: &str, expected: [u32; 4], slow: u32) {
@@ -63,6 +98,16 @@ impl Observed {
             assert!(possible.contains(&took), "{end}: {script}: {took} s is not in {possible:?}");
         }
     }
+}
+
+/// Returns the command that runs a program in `drivers`.
+fn driver(file: &str) -> String {
+    let interpreter = if file.ends_with("py") { "/usr/bin/python3" } else { "node" };
+    let packages = tool("drivers").display().to_string();
+    format!(
+        "env PYTHONPATH={packages}/python NODE_PATH={packages}/node_modules {interpreter} {}/drivers/{file}",
+        env!("CARGO_MANIFEST_DIR")
+    )
 }
 
 /// Returns the requests that were ok, failed, were unanswered, and were answered with an unknown result.
@@ -199,6 +244,9 @@ fn requests_to_redis_are_counted_and_a_blocking_one_is_not_timed() {
     let before = timed();
     observed.expect("redis-cli brpop queue 0.2", "redis", [1, 0, 0, 0], 0);
     assert_eq!(timed(), before);
+
+    observed.expect_errors("redis", "databases.py", "redis-multi redis-pipeline redis-long-pipeline", [10, 0]);
+    observed.expect_errors("redis", "databases.cjs", "ioredis-multi ioredis-pipeline node-redis-multi", [10, 0]);
 }
 
 /// Returns six statements, of which two fail and one is slow. A violated constraint is no failure.
@@ -225,6 +273,10 @@ fn requests_to_postgresql_are_counted_and_logins_only_if_they_fail() {
         observed.expect(&psql("sesame"), "postgresql", [4, 2, 0, 0], 1);
         observed.expect(&psql("wrong"), "postgresql", [0, 1, 0, 0], 0);
     }
+    let cases = "psycopg-pipeline psycopg-slow-pipeline psycopg-many-rows psycopg-lock-timeout asyncpg-rows";
+    observed.expect_errors("postgresql", "databases.py", cases, [10, 0]);
+    observed.expect_errors("postgresql", "databases.py", "psycopg-nowait", [0, 10]);
+    observed.expect_errors("postgresql", "databases.cjs", "pg-rows", [10, 0]);
     let _ = server.terminate();
 }
 
@@ -240,6 +292,8 @@ fn requests_to_mariadb_are_counted_and_logins_only_if_they_fail() {
         observed.expect(&client("shop"), "mysql", [4, 2, 0, 0], 1);
         observed.expect(&client("missing"), "mysql", [0, 1, 0, 0], 0);
     }
+    observed.expect_errors("mysql", "databases.py", "pymysql-columns pymysql-many-rows", [10, 0]);
+    observed.expect_errors("mysql", "databases.cjs", "mysql2-execute mysql2-prepare", [10, 0]);
 }
 
 #[test]

@@ -68,6 +68,8 @@ counters! {
     REQUESTS_CLOSE_MISSED,
     /// Segments with data, and new sockets, that were missed while the programs were paused.
     REQUESTS_RELOAD,
+    /// Streams of HTTP/2 whose beginning or end was in frames that could not be read.
+    REQUESTS_FRAMES_MISSED,
 }
 
 /// The counters that programs add to while they are paused.

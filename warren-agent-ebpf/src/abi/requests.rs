@@ -4,10 +4,12 @@ mod socket;
 
 use warren_histogram::Histogram;
 
-pub use self::socket::Socket;
+pub use self::socket::{Socket, StreamKey};
 
 /// Maximum number of sockets that are followed.
 pub const MAX_SOCKETS: u32 = 131_072;
+/// Maximum number of HTTP/2 streams that await their responses.
+pub const MAX_STREAMS: u32 = 32_768;
 /// The [`super::tcp::Edge::kind`] under which a group's servers count. Such an edge has no peer.
 pub const SERVED: u32 = u32::MAX;
 
@@ -17,7 +19,7 @@ pub mod protocol {
     pub const OTHER: u8 = 0;
     /// Anything under TLS.
     pub const TLS: u8 = 1;
-    /// HTTP/2 in clear text. It multiplexes, so its turns are not requests.
+    /// HTTP/2 in clear text. Its requests are its streams, not its turns.
     pub const HTTP2: u8 = 2;
     /// HTTP/1.0 and 1.1.
     pub const HTTP: u8 = 3;
@@ -34,14 +36,14 @@ pub mod protocol {
     #[inline]
     #[must_use]
     pub const fn is_readable(protocol: u8) -> bool {
-        protocol >= HTTP
+        protocol >= HTTP2
     }
 }
 
 /// How a request has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// The response is a success, or an error that applications expect.
+    /// The response is a success.
     Ok,
     /// The response is an error.
     Failed,
@@ -51,6 +53,8 @@ pub enum Ending {
     Answered,
     /// The server does not admit the client: the login has failed, or the server is starting.
     Denied,
+    /// The response is an error that applications expect. It counts as a success, and in [`Rejections`].
+    Rejected,
 }
 
 impl Ending {
@@ -64,10 +68,14 @@ impl Ending {
     pub const fn column(self) -> usize {
         match self {
             Self::Denied => Self::Failed as usize,
+            Self::Rejected => Self::Ok as usize,
             _ => self as usize,
         }
     }
 }
+
+/// Rejected requests by [`protocol`]. Not a part of [`Requests`], whose layout all releases share.
+pub type Rejections = [u64; 8];
 
 /// Requests that have ended.
 #[repr(C)]
@@ -92,4 +100,4 @@ impl Requests {
     }
 }
 
-super::shared!(Requests, Socket);
+super::shared!(Requests, Socket, StreamKey, socket::Session, socket::Stream);

@@ -1,4 +1,4 @@
-//! HTTP/1 (RFC 9112). A status of 500 or above is a failure.
+//! HTTP/1 (RFC 9112). A status of 500 or above is a failure, and one from 400 a rejection.
 
 use super::{Ending, Payload, Question, Reply, Word};
 
@@ -44,7 +44,8 @@ pub(super) fn reply(head: Word, payload: &impl Payload) -> Reply {
     match status.byte(0) {
         b'1' if status.starts_with(b"101") => Reply::Stream,
         b'1' if status.starts_with(b"100") => Reply::Interim,
-        b'2'..=b'4' => Reply::Response(Ending::Ok),
+        b'2' | b'3' => Reply::Response(Ending::Ok),
+        b'4' => Reply::Response(Ending::Rejected),
         b'5' => Reply::Response(Ending::Failed),
         // The final response may be anywhere after Early Hints.
         _ => Reply::Response(Ending::Answered),

@@ -1,9 +1,11 @@
 //! The protocol of MySQL. A packet begins with three bytes of length, and its number within the exchange.
 
-use super::{Ending, Question, Reply, Word};
+use super::{Ending, Payload, Question, Reply, Word, payload::rfind};
 
 const HEADER_LEN: u32 = 4;
 const VERSION: u8 = 10;
+const OK: u8 = 0;
+const END_OF_ROWS: u8 = 0xfe;
 const ERROR: u8 = 0xff;
 
 const COM_QUIT: u8 = 0x01;
@@ -57,8 +59,48 @@ pub(super) fn question(head: Word, size: u32, is_waiting: bool) -> Question {
     }
 }
 
+/// A segment that `is_continued` may begin anywhere in a row.
 #[inline(always)]
-pub(super) fn reply(head: Word) -> Reply {
+pub(super) fn reply(head: Word, payload: &impl Payload, is_continued: bool) -> Reply {
+    let size = payload.size();
+    match head.byte(HEADER_LEN) {
+        _ if is_continued => {}
+        ERROR => return error(head),
+        OK if packet_len(head) == size => return Reply::Response(Ending::Ok),
+        _ => {}
+    }
+    // The packet after the rows has an old form and a new one.
+    if is_end_of_rows(payload, 9) || is_end_of_rows(payload, 11) {
+        return Reply::Response(Ending::Ok);
+    }
+    match last_error(payload) {
+        Some(last) => error(last),
+        None if !is_continued && head.byte(HEADER_LEN) == OK => Reply::Response(Ending::Ok),
+        None => Reply::Unfinished,
+    }
+}
+
+#[inline(always)]
+fn packet_len(head: Word) -> u32 {
+    HEADER_LEN + (head.little_endian() & 0xff_ffff)
+}
+
+#[inline(always)]
+fn is_end_of_rows(payload: &impl Payload, len: u32) -> bool {
+    let last = Word::before(payload, payload.size(), len);
+    packet_len(last) == len && matches!(last.byte(HEADER_LEN), END_OF_ROWS | OK)
+}
+
+/// Returns the head of an error that ends the segment. Its text is UTF-8, which never has the byte [`ERROR`].
+#[inline(always)]
+fn last_error(payload: &impl Payload) -> Option<Word> {
+    let offset = rfind(payload, payload.size(), |word| !word)?.wrapping_sub(HEADER_LEN);
+    let head = Word::at(payload, offset);
+    (head.byte(7) == b'#' && offset.wrapping_add(packet_len(head)) == payload.size()).then_some(head)
+}
+
+#[inline(always)]
+fn error(head: Word) -> Reply {
     let is_expected = matches!(
         head.skip(HEADER_LEN + 1).little_endian() as u16,
         ER_DUP_ENTRY
@@ -68,5 +110,5 @@ pub(super) fn reply(head: Word) -> Reply {
             | ER_SIGNAL_EXCEPTION
             | ER_LOCK_NOWAIT
     );
-    Reply::Response(if head.byte(HEADER_LEN) == ERROR && !is_expected { Ending::Failed } else { Ending::Ok })
+    Reply::Response(if is_expected { Ending::Rejected } else { Ending::Failed })
 }

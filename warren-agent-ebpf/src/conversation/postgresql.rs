@@ -1,8 +1,11 @@
 //! The protocol of PostgreSQL. A message is a letter and a length that includes itself; the first one has no letter.
 
-use super::{Ending, Payload, Question, Reply, Word};
+use super::{Ending, Payload, Question, Reply, Word, payload::rfind};
 
 const HEADER_LEN: u32 = 5;
+/// The message that ends a response, without its last byte.
+const READY: &[u8; 5] = b"Z\0\0\0\x05";
+const READY_LEN: u32 = 6;
 /// The length in the message that starts replication.
 const COPY_BOTH_LEN: u32 = 7;
 /// Number of messages in which an error is looked for. The extended protocol confirms each step before the one that fails.
@@ -26,7 +29,8 @@ pub(super) fn is_statement(head: Word) -> bool {
 #[inline(always)]
 pub(super) fn question(head: Word, size: u32, is_waiting: bool) -> Question {
     match head.byte(0) {
-        b'X' if size == HEADER_LEN => Question::Notice,
+        // `Terminate` and `Flush`.
+        b'X' | b'H' if size == HEADER_LEN => Question::Notice,
         _ if is_waiting => Question::Continuation,
         // The start-up message, or a password.
         0 | b'p' => Question::Handshake,
@@ -34,40 +38,83 @@ pub(super) fn question(head: Word, size: u32, is_waiting: bool) -> Question {
     }
 }
 
+/// A segment that `is_continued` may begin anywhere in a row.
 #[inline(always)]
-pub(super) fn reply(mut head: Word, payload: &impl Payload) -> Reply {
+pub(super) fn reply(head: Word, payload: &impl Payload, is_continued: bool) -> Reply {
+    let (offset, first) = if is_continued { (0, head) } else { after_confirmations(head, payload) };
+    if !is_continued && first.byte(0) == b'W' && first.skip(1).big_endian() == COPY_BOTH_LEN {
+        return Reply::Stream;
+    }
+    let is_ready = Word::before(payload, payload.size(), READY_LEN).starts_with(READY);
+    let error = if first.starts_with(b"E\0\0") && (!is_continued || first.byte(HEADER_LEN) == b'S') {
+        Some(offset)
+    } else {
+        error_before(payload, payload.size().wrapping_sub(if is_ready { READY_LEN } else { 0 }))
+    };
+    match error {
+        Some(offset) if is_expected(payload, offset) => Reply::Response(Ending::Rejected),
+        Some(_) => Reply::Response(Ending::Failed),
+        None if is_ready => Reply::Response(Ending::Ok),
+        None => Reply::Unfinished,
+    }
+}
+
+/// Returns the offset and the head of the first message that says more than that a step has succeeded.
+#[inline(always)]
+fn after_confirmations(mut head: Word, payload: &impl Payload) -> (u32, Word) {
     let mut offset = 0u32;
     for _ in 1..MAX_MESSAGES {
         // An error, a row, the end of the response or of the segment, or the start of replication.
         if matches!(head.byte(0), b'E' | b'D' | b'Z' | 0 | b'W') {
             break;
         }
-        offset = offset.wrapping_add(head.skip(1).big_endian()).wrapping_add(1);
+        offset = end_of(head, offset);
         head = Word::at(payload, offset);
     }
-    match head.byte(0) {
-        // Both are short. With pipelining, a segment may begin within an earlier row.
-        _ if !head.skip(1).starts_with(&[0, 0]) => Reply::Response(Ending::Ok),
-        b'W' if head.skip(1).big_endian() == COPY_BOTH_LEN => Reply::Stream,
-        b'E' if !is_expected(payload, offset.wrapping_add(HEADER_LEN)) => Reply::Response(Ending::Failed),
-        _ => Reply::Response(Ending::Ok),
-    }
+    (offset, head)
 }
 
-/// Whether the error with the fields at an offset is one that applications provoke: a violated constraint (SQLSTATE
+/// Finds an error that ends at an offset. The server sends each at once, so no row follows it in its segment.
+#[inline(always)]
+fn error_before(payload: &impl Payload, end: u32) -> Option<u32> {
+    // Text, and the ends of its field and of the list of fields.
+    let tail = Word::before(payload, end, 4);
+    if tail.position(0) != 2 || tail.byte(3) != 0 {
+        return None;
+    }
+    // Fields are not empty, so the last two zeros before that are in the length: its first bytes, or the next two.
+    let zeros = rfind(payload, end.wrapping_sub(2), |word| word | word << 8 | 0xff)?;
+    let offset = zeros.wrapping_sub(if Word::before(payload, zeros, 1).byte(0) == 0 { 2 } else { 1 });
+    let head = Word::at(payload, offset);
+    (head.byte(0) == b'E' && head.byte(HEADER_LEN) == b'S' && end_of(head, offset) == end).then_some(offset)
+}
+
+#[inline(always)]
+fn end_of(head: Word, offset: u32) -> u32 {
+    offset.wrapping_add(head.skip(1).big_endian()).wrapping_add(1)
+}
+
+/// Whether the error at an offset is one that applications provoke: a violated constraint (SQLSTATE
 /// class 23), a transaction that must be repeated (40), their own exception (P0), or a lock with `NOWAIT` (55P03).
 #[inline(always)]
-fn is_expected(payload: &impl Payload, fields: u32) -> bool {
+fn is_expected(payload: &impl Payload, error: u32) -> bool {
     const BEFORE_CODE: &[u8; 8] = b"VERROR\0C";
     for skipped in 0..MAX_SEVERITY_LEN {
-        let offset = fields.wrapping_add(skipped);
+        let offset = error.wrapping_add(HEADER_LEN + skipped);
         if Word::at(payload, offset).starts_with(BEFORE_CODE) {
             let code = Word::at(payload, offset.wrapping_add(BEFORE_CODE.len() as u32));
             return code.starts_with(b"23")
                 || code.starts_with(b"40")
                 || code.starts_with(b"P0")
-                || code.starts_with(b"55P03");
+                || (code.starts_with(b"55P03") && !is_timeout(payload, error));
         }
     }
     false
+}
+
+/// `lock_timeout` has the code of `NOWAIT`. But an error's last field names its function, here `ProcessInterrupts`.
+#[inline(always)]
+fn is_timeout(payload: &impl Payload, error: u32) -> bool {
+    let end = end_of(Word::at(payload, error), error);
+    Word::before(payload, end, 8).starts_with(b"rrupts\0\0")
 }

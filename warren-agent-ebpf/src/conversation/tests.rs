@@ -7,7 +7,7 @@ const OK: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
 const STARTUP: &[u8] = b"\0\0\0\x09\0\x03\0\0\0";
 const HELLO: &[u8] = &[22, 3, 1, 0, 1, 1];
 
-struct Bytes<'a>(&'a [u8], u64);
+pub(super) struct Bytes<'a>(pub(super) &'a [u8], pub(super) u64);
 
 impl Payload for Bytes<'_> {
     fn size(&self) -> u32 {
@@ -49,12 +49,16 @@ fn counted(steps: &[Step<'_>]) -> String {
         }
     }
     observations.push(conversation.closed(now));
-    let mut words = vec![protocol::NAMES[usize::from(conversation.protocol)].into()];
-    for Observation { ending, took_ns } in observations {
-        words.extend(ending.map(|ending| format!("{ending:?}")));
-        words.extend((took_ns > 0).then(|| format!("{}", took_ns / MILLISECOND)));
-    }
-    words.join(" ")
+    let mut all = vec![protocol::NAMES[usize::from(conversation.protocol)].into()];
+    all.extend(observations.into_iter().flat_map(words));
+    all.join(" ")
+}
+
+pub(super) fn words(Observation { ending, took_ns }: Observation) -> impl Iterator<Item = String> {
+    ending
+        .map(|ending| format!("{ending:?}"))
+        .into_iter()
+        .chain((took_ns > 0).then(|| format!("{}", took_ns / MILLISECOND)))
 }
 
 fn record(content_type: u8, len: u16) -> Vec<u8> {
@@ -77,7 +81,7 @@ fn http_counts_final_responses() {
     let go_on = b"HTTP/1.1 100 Continue\r\n\r\n";
     assert_eq!(counted(&[Client(GET), Server(go_on), Client(b"body"), Wait(5), Server(OK)]), "http Ok 5");
     assert_eq!(counted(&[Client(GET), Server(&[go_on, &b"HTTP/1.1 503"[..]].concat())]), "http Failed");
-    assert_eq!(counted(&[Client(b"PROPFIND /"), Server(b"HTTP/1.0 413"), Client(b"rest"), Sweep]), "http Ok");
+    assert_eq!(counted(&[Client(b"PROPFIND /"), Server(b"HTTP/1.0 413"), Client(b"rest"), Sweep]), "http Rejected");
     assert_eq!(counted(&[Wait(5), Server(OK)]), "http Ok 5", "a deferred accept");
 }
 
@@ -95,7 +99,6 @@ fn an_unanswered_request_counts_once_and_a_cancelled_one_does_not() {
 #[test]
 fn streams_and_blocking_commands_are_never_late() {
     assert_eq!(counted(&[Client(GET), Server(b"HTTP/1.1 101"), Client(b"PING"), Sweep]), "http Ok");
-    assert_eq!(counted(&[Client(b"PRI * HTTP/2.0"), Sweep, Wait(9000), Server(b"frame")]), "http2 Answered");
     for command in ["*3\r\n$5\r\nbrpop", "*12\r\n$5\r\nBLPOP", "*4\r\n$10\r\nBRPOPLPUSH", "*11\r\n$10\r\nXREADGROUP"] {
         assert_eq!(counted(&[Client(command.as_bytes()), Wait(9000), Sweep, Server(b"*-1")]), "redis Ok", "{command}");
     }
@@ -112,12 +115,42 @@ fn what_follows_a_request_does_not_hide_its_wait() {
 
 #[test]
 fn errors_of_postgresql_are_found_behind_confirmations_and_in_any_language() {
-    for (severity, code, ending) in [("ERROR", "53100", "Failed"), ("ERROR", "23505", "Ok"), ("ОШИБКА", "40001", "Ok")]
+    for (severity, code, ending) in
+        [("ERROR", "53100", "Failed"), ("ERROR", "23505", "Rejected"), ("ОШИБКА", "40001", "Rejected")]
     {
         let error = message(b'E', &format!("S{severity}\0VERROR\0C{code}\0"));
         let response = [message(b'1', ""), message(b'2', ""), message(b'T', "columns"), error].concat();
         let steps = [Client(STARTUP), Server(b"Z"), Client(b"P"), Server(&response)];
         assert_eq!(counted(&steps), format!("postgresql {ending}"));
+    }
+}
+
+#[test]
+fn an_error_of_any_length_is_found_after_rows() {
+    for (len, rest_of_row) in (0..480).zip((0..9).cycle()) {
+        let text = "x".repeat(len);
+        let rest = &[0; 9][..rest_of_row];
+        let last =
+            [rest, &message(b'E', &format!("SERROR\0VERROR\0C22012\0Mx{text}\0\0")), &message(b'Z', "I")].concat();
+        let steps = [Client(STARTUP), Server(b"Z"), Client(b"Q"), Wait(2), Server(b"D\0\0"), Wait(9), Server(&last)];
+        assert_eq!(counted(&steps), "postgresql 2 Failed", "{len}");
+
+        let last = [rest, &(len as u16 + 9).to_le_bytes(), b"\0\xff\xff\x9a\x06#22003", text.as_bytes()].concat();
+        let steps = [Server(&[1, 0, 0, 0, 10]), Client(&[1, 0, 0, 0, 3]), Server(&[1, 0, 0, 1, 1]), Server(&last)];
+        assert_eq!(counted(&steps), "mysql Failed", "{len}");
+    }
+}
+
+#[test]
+fn errors_of_redis_are_found_between_values_but_not_within_them() {
+    let long = format!("$12345\r\n{}", "\r\n-ER".repeat(2469));
+    for value in ["+QUEUED", "$-1", "$0\r\n", ":1234567", ":123456789012345", "+1234567-ERR", "*1\r\n$4\r\n-ERR", &long]
+    {
+        for (last, ending) in [("+OK", "Ok"), ("-OOM", "Failed"), ("-MOVED 1", "Rejected"), ("-NOPROTO", "Ok")] {
+            let replies = format!("{value}\r\n{value}\r\n{last}\r\n");
+            let steps = [Client(b"*2\r\n$3\r\nGET"), Server(replies.as_bytes())];
+            assert_eq!(counted(&steps), format!("redis {ending}"), "{value:.20}");
+        }
     }
 }
 

@@ -94,7 +94,9 @@ impl Maps {
             return Ok(());
         }
         retain(TcpMaps::open(self.directory())?.handshakes, is_kept).map_err(Error::map("TCP_HANDSHAKES"))?;
-        retain(RequestMaps::open(self.directory())?.by_cgroup, is_kept).map_err(Error::map("REQUESTS_SERVED"))
+        let requests = RequestMaps::open(self.directory())?;
+        retain(requests.rejected_by_cgroup, is_kept).map_err(Error::map("REJECTED_SERVED"))?;
+        retain(requests.by_cgroup, is_kept).map_err(Error::map("REQUESTS_SERVED"))
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod overdue;
 mod served;
+mod tally;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -9,23 +10,27 @@ use std::{
 };
 
 use aya::programs::CgroupSkbAttachType::{Egress, Ingress};
-use warren_agent_ebpf::abi::{
-    counter,
-    requests::{Ending, MAX_SOCKETS, Requests, SERVED, Socket, protocol},
-    tcp::{Connection, Edge},
+use warren_agent_ebpf::{
+    abi::{
+        counter,
+        requests::{Ending, MAX_SOCKETS, MAX_STREAMS, Rejections, Requests, SERVED, Socket, StreamKey, protocol},
+        tcp::{Connection, Edge},
+    },
+    conversation::http2::{Session, Stream},
 };
 use warren_telemetry::{Measurement, Series, exponential};
 
 pub(super) use self::overdue::{count_overdue, remove_closed};
-pub(crate) use self::served::readable_attempts;
+pub(crate) use self::{served::readable_attempts, tally::RequestTally};
 use super::{
     Error, GroupLabels, Groups, Maps,
     pinned::{Hash, open, pinned_maps},
     probe::{Hook, Probe, Program, with},
 };
 
-/// The program that counts a request as unanswered.
+/// The programs that count a request as unanswered.
 const EXPIRE: &str = "request_expire";
+const EXPIRE_STREAM: &str = "request_expire_stream";
 
 pub(super) const PROBE: Probe = Probe {
     programs: &[
@@ -33,6 +38,7 @@ pub(super) const PROBE: Probe = Probe {
         Program { name: "request_ingress", hook: Hook::Skb(Ingress) },
         // After those, so that no socket is listed while only one of its directions is seen.
         Program { name: "request_sockets", hook: Hook::SockOps },
+        Program { name: EXPIRE_STREAM, hook: Hook::Classifier },
         Program { name: EXPIRE, hook: Hook::Classifier },
     ],
     // The probe of connections names the peers.
@@ -42,6 +48,7 @@ pub(super) const PROBE: Probe = Probe {
         ("map_full", counter::REQUESTS_MAP_FULL),
         ("reload", counter::REQUESTS_RELOAD),
         ("close_missed", counter::REQUESTS_CLOSE_MISSED),
+        ("frames_missed", counter::REQUESTS_FRAMES_MISSED),
     ],
     series: served_series,
     ..Probe::optional("requests")
@@ -50,14 +57,19 @@ pub(super) const PROBE: Probe = Probe {
 /// The metrics of one end of connections.
 pub(super) struct RequestMetrics {
     counts: &'static str,
+    rejected: &'static str,
     durations: &'static str,
 }
 
 /// These are exported with the connections, whose limit of peers they share.
-pub(super) const OF_CLIENTS: RequestMetrics =
-    RequestMetrics { counts: "warren_tcp_requests_total", durations: "warren_tcp_request_duration_seconds" };
+pub(super) const OF_CLIENTS: RequestMetrics = RequestMetrics {
+    counts: "warren_tcp_requests_total",
+    rejected: "warren_tcp_requests_rejected_total",
+    durations: "warren_tcp_request_duration_seconds",
+};
 const OF_SERVERS: RequestMetrics = RequestMetrics {
     counts: "warren_container_requests_total",
+    rejected: "warren_container_requests_rejected_total",
     durations: "warren_container_request_duration_seconds",
 };
 
@@ -67,6 +79,10 @@ pinned_maps! {
         sockets: Hash<u64, Socket> = "REQUEST_SOCKETS".copied_with(copy_sockets),
         by_edge: Hash<Edge, Requests> = "REQUESTS".copied().merged(|edge| [&mut edge.group]).by_group(|edge| edge.group),
         by_cgroup: Hash<u64, Requests> = "REQUESTS_SERVED".copied(),
+        rejected_by_edge: Hash<Edge, Rejections> = "REJECTED".copied().merged(|edge| [&mut edge.group]).by_group(|edge| edge.group),
+        rejected_by_cgroup: Hash<u64, Rejections> = "REJECTED_SERVED".copied(),
+        sessions: Hash<u64, Session> = "HTTP2_SESSIONS",
+        streams: Hash<StreamKey, Stream> = "HTTP2_STREAMS",
     }
 }
 
@@ -76,10 +92,19 @@ impl RequestMaps {
         maps.program(EXPIRE).map(|_| Self::open(maps.directory())).transpose()
     }
 
+    pub(super) fn of_edge(&self, edge: &Edge) -> RequestTally {
+        RequestTally::read(&self.by_edge, &self.rejected_by_edge, edge)
+    }
+
     /// Returns the sockets by cookie.
     fn list_sockets(&self) -> HashMap<u64, Socket> {
         // A listing begins again whenever its latest key is removed, so it has duplicates and needs a limit.
         self.sockets.iter().take(2 * MAX_SOCKETS as usize).flatten().collect()
+    }
+
+    /// Returns the streams of HTTP/2 whose results are not known yet.
+    fn list_streams(&self) -> HashMap<StreamKey, Stream> {
+        self.streams.iter().take(2 * MAX_STREAMS as usize).flatten().collect()
     }
 }
 
@@ -99,7 +124,8 @@ impl Maps {
 
 impl RequestMetrics {
     /// Adds the series of the protocols that have had requests.
-    pub(super) fn export(&self, requests: &Requests, labels: &GroupLabels, series: &mut Vec<Series>) {
+    pub(super) fn export(&self, tally: &RequestTally, labels: &GroupLabels, series: &mut Vec<Series>) {
+        let requests = &tally.all;
         let protocols = (0..).zip(protocol::NAMES).zip(requests.counts);
         for ((protocol, name), counts) in protocols.filter(|(_, counts)| *counts != [0; 4]) {
             for (ending, result) in Ending::NAMED {
@@ -113,6 +139,10 @@ impl RequestMetrics {
                     series.push(Series::new(self.counts, &labels, Measurement::Counter(count as f64)));
                 }
             }
+            if protocol::is_readable(protocol) {
+                let rejected = Measurement::Counter(tally.rejected[usize::from(protocol)] as f64);
+                series.push(Series::new(self.rejected, &with(labels, &[("protocol", name)]), rejected));
+            }
         }
         if requests.durations.count() > 0 {
             series.push(Series::new(self.durations, &with(labels, &[]), exponential(&requests.durations).into()));
@@ -121,11 +151,11 @@ impl RequestMetrics {
 }
 
 fn served_series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), Error> {
-    let by_edge = RequestMaps::open(maps.directory())?.by_edge;
+    let requests = RequestMaps::open(maps.directory())?;
     let mut sums = BTreeMap::new();
-    for edge in by_edge.keys().flatten().filter(|edge| edge.kind == SERVED) {
-        if let (Some(group), Ok(requests)) = (groups.resolve(edge.group), by_edge.get(&edge, 0)) {
-            sums.entry(group).or_insert(Requests::NONE).merge(&requests);
+    for edge in requests.by_edge.keys().flatten().filter(|edge| edge.kind == SERVED) {
+        if let Some(group) = groups.resolve(edge.group) {
+            sums.entry(group).or_insert(RequestTally::NONE).merge(&requests.of_edge(&edge));
         }
     }
     for (group, requests) in &sums {

@@ -12,7 +12,7 @@ use aya::maps::{Array, MapData};
 use warren_agent_ebpf::abi::{
     attempts::Handshakes,
     counter,
-    requests::{Requests, protocol},
+    requests::protocol,
     tcp::{
         Address, Connection, Destination, Edge, MAX_CONNECTIONS, Peer, ResolvedKey, SocketOffsets, Totals, Traffic,
         kind, unnamed,
@@ -30,7 +30,7 @@ use super::{
     names,
     pinned::{Hash, pinned_maps},
     probe::{Constant, Hook, Probe, Program, with},
-    requests::{OF_CLIENTS, RequestMaps},
+    requests::{OF_CLIENTS, RequestMaps, RequestTally},
 };
 
 /// The program that reads the counters of an open connection.
@@ -97,15 +97,15 @@ fn series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), 
     let rows = edges.into_iter().filter_map(|(edge, totals)| {
         let key = (groups.resolve(edge.group)?, tcp.label(edge, groups, maps.options().signals.dns_names)?);
         let durations = tcp.durations.get(&edge, 0).unwrap_or(Histogram::EMPTY);
-        let requests = request_maps.as_ref().and_then(|maps| maps.by_edge.get(&edge, 0).ok()).unwrap_or(Requests::NONE);
+        let requests = request_maps.as_ref().map_or(RequestTally::NONE, |maps| maps.of_edge(&edge));
         Some((key, Counts { totals, durations, requests, overdue: overdue.get(&edge).copied().unwrap_or_default() }))
     });
     for ((group, peer), Counts { totals, durations, requests, overdue }) in exported.update(rows) {
         let mut labels = groups.labels(group);
         labels.push(("peer", peer));
         OF_CLIENTS.export(&requests, &labels, series);
-        let protocols = protocol::NAMES.into_iter().zip(overdue).zip(requests.counts);
-        for ((name, overdue), _) in protocols.filter(|(_, counts)| *counts != [0; 4]) {
+        let protocols = protocol::NAMES.into_iter().zip(overdue).zip(requests.all.counts);
+        for ((name, overdue), _) in protocols.filter(|((_, overdue), counts)| *overdue > 0 || *counts != [0; 4]) {
             let labels = with(&labels, &[("protocol", name)]);
             series.push(Series::new("warren_tcp_requests_overdue", &labels, Measurement::Gauge(overdue.into())));
         }
@@ -139,7 +139,7 @@ pub fn expire_peers(maps: &Maps, now: Duration) -> Result<(), Error> {
         return Ok(());
     }
     let mut tcp = TcpMaps::open(maps.directory())?;
-    let mut requests = RequestMaps::open(maps.directory())?.by_edge;
+    let mut requests = RequestMaps::open(maps.directory())?;
     let _no_scrape = maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner);
     let connected: HashSet<u64> = tcp.sample(maps)?.iter().map(|connection| connection.edge.peer).collect();
     let mut unused = HashSet::new();
@@ -158,7 +158,8 @@ pub fn expire_peers(maps: &Maps, now: Duration) -> Result<(), Error> {
         }
         // There are no durations or requests if all attempts have failed.
         let _ = tcp.durations.remove(&edge);
-        let _ = requests.remove(&edge);
+        let _ = requests.by_edge.remove(&edge);
+        let _ = requests.rejected_by_edge.remove(&edge);
         tcp.totals.remove(&edge).map_err(Error::map("TCP_TOTALS"))?;
     }
     unused.iter().try_for_each(|id| tcp.peers.remove(id)).map_err(Error::map("TCP_PEERS"))

@@ -82,9 +82,18 @@ impl Sampler {
         });
         let mut samples = kernel.await.unwrap_or_default();
         for forwarded in self.ingress.samples(services).await {
-            let v1::ContainerSample { container_id, requests, latency_buckets, open_requests, .. } = forwarded;
+            let v1::ContainerSample {
+                container_id, requests, latency_buckets, open_requests, rejected_requests, ..
+            } = forwarded;
             let kernel = samples.remove(&container_id).unwrap_or_default();
-            let sample = v1::ContainerSample { container_id, requests, latency_buckets, open_requests, ..kernel };
+            let sample = v1::ContainerSample {
+                container_id,
+                requests,
+                latency_buckets,
+                open_requests,
+                rejected_requests,
+                ..kernel
+            };
             samples.insert(sample.container_id.clone(), sample);
         }
         samples

@@ -47,6 +47,7 @@ struct Sampled {
 #[derive(Debug, Default)]
 struct Totals {
     requests: v1::Attempts,
+    rejected: u64,
     latencies: Distribution,
     /// Requests without a body that await their response. An upload may take any time.
     open: u64,
@@ -87,6 +88,7 @@ impl Samples {
                 requests: Some(totals.requests),
                 latency_buckets: totals.latencies.buckets().collect(),
                 open_requests: totals.open,
+                rejected_requests: Some(totals.rejected),
                 ..Default::default()
             }
         });
@@ -112,27 +114,26 @@ impl Tally {
 
     /// Counts a request whose response began after `took`.
     pub(crate) fn answered(&self, status: StatusCode, took: Duration) {
-        self.add(status.as_u16() >= 500, Some(took));
+        let slot = warren_histogram::slot(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX));
+        let mut totals = self.totals();
+        totals.count(status.as_u16() >= 500);
+        totals.rejected += u64::from(status.is_client_error());
+        totals.waited_in_vain = Duration::ZERO;
+        totals.latencies.add(Distribution::BUCKETS.start + slot as i32, 1);
     }
 
     /// Counts a request that got no response, through the container's fault.
     pub(crate) fn failed(&self) {
-        self.add(true, None);
-    }
-
-    fn add(&self, has_failed: bool, took: Option<Duration>) {
-        let slot = took.map(|took| warren_histogram::slot(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX)));
-        let mut totals = self.totals();
-        totals.requests.count += 1;
-        totals.requests.failures += u64::from(has_failed);
-        if let Some(slot) = slot {
-            totals.waited_in_vain = Duration::ZERO;
-            totals.latencies.add(Distribution::BUCKETS.start + slot as i32, 1);
-        }
+        self.totals().count(true);
     }
 }
 
 impl Totals {
+    fn count(&mut self, has_failed: bool) {
+        self.requests.count += 1;
+        self.requests.failures += u64::from(has_failed);
+    }
+
     /// Counts a request whose client has given up, and returns whether that is a failure. The waits of impatient clients
     /// add up until the container answers; those at the same time, like the requests of one page, count once.
     fn give_up(&mut self, began: Instant, now: Instant) -> bool {
@@ -141,8 +142,7 @@ impl Totals {
         // Visitors leave a site with long polls in the middle of one.
         let usual = Duration::from_secs_f64(self.latencies.quantile(0.99).unwrap_or(0.0));
         let has_failed = self.waited_in_vain.max(now - began) >= PATIENCE.max(usual);
-        self.requests.count += 1;
-        self.requests.failures += u64::from(has_failed);
+        self.count(has_failed);
         has_failed
     }
 }

@@ -206,9 +206,11 @@ metrics! {
     warren_tcp_bytes_total Counter Agent "By" ["node" "stack" "service" "peer" "direction"] &[]; "Payload of the TCP connections that containers opened, by direction: sent or received"
     // Requests on TCP connections, seen in the kernel at both ends
     warren_tcp_requests_total Counter Agent "{request}" ["node" "stack" "service" "peer" "protocol" "result"] &[]; "Requests that containers sent, by protocol (http, postgresql, mysql, redis, http2, tls or other) and result: ok, failed, unanswered, or answered if the response cannot be read"
-    warren_tcp_requests_overdue Gauge Agent "{request}" ["node" "stack" "service" "peer" "protocol"] &[]; "Requests that count as unanswered, and whose clients still wait"
+    warren_tcp_requests_rejected_total Counter Agent "{request}" ["node" "stack" "service" "peer" "protocol"] &[]; "Sent requests that count as ok, but got an HTTP status from 400 to 499, no gRPC message, or a database's expected error"
+    warren_tcp_requests_overdue Gauge Agent "{request}" ["node" "stack" "service" "peer" "protocol"] &[]; "Requests that count as unanswered, and gRPC calls without a response for 10 s, whose clients still wait"
     warren_tcp_request_duration_seconds Histogram Agent "s" ["node" "stack" "service" "peer"] KERNEL_FAST; "Time from sending the last byte of a request to receiving the first of its response, or until an HTTP client cancels it"
     warren_container_requests_total Counter Agent "{request}" ["node" "stack" "service" "protocol" "result"] &[]; "Requests that containers received from any client, with the protocols and results of `warren_tcp_requests_total`"
+    warren_container_requests_rejected_total Counter Agent "{request}" ["node" "stack" "service" "protocol"] &[]; "Received requests that containers rejected, as in `warren_tcp_requests_rejected_total`"
     warren_container_request_duration_seconds Histogram Agent "s" ["node" "stack" "service"] KERNEL_FAST; "Time from receiving the last byte of a request to sending the first of its response, or until an HTTP client cancels it"
     // Ingress
     warren_ingress_requests_total Counter Agent "{request}" ["node" "host" "stack" "backend"] &[]; "Requests through the node's ingress, by host and service (backend)"

@@ -1,5 +1,6 @@
 //! The sockets whose requests are followed.
 
+pub(super) use crate::conversation::http2::{Session, Stream};
 use crate::{abi::tcp::Edge, conversation::Conversation};
 
 /// One end of an established connection. Its key is the socket's cookie.
@@ -22,4 +23,14 @@ pub struct Socket {
     pub received_to: u32,
     /// Whose turn it is.
     pub conversation: Conversation,
+}
+
+/// Identifies a stream of HTTP/2 at one end of its connection.
+#[repr(C)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct StreamKey {
+    /// That of its socket.
+    pub cookie: u64,
+    /// Its number on the connection.
+    pub id: u64,
 }

@@ -9,12 +9,12 @@ use std::{
 };
 
 use warren_agent_ebpf::abi::{
-    requests::{Requests, SERVED, Socket, protocol},
+    requests::{MAX_STREAMS, Requests, SERVED, Socket, protocol},
     tcp::Edge,
 };
 use warren_measurements::Distribution;
 
-use super::{EXPIRE, RequestMaps};
+use super::{EXPIRE, EXPIRE_STREAM, RequestMaps};
 use crate::{Error, Maps, describe, invoke::Invoker, monotonic_now, tcp::Overdue};
 
 /// Time after which a request is unanswered, unless such waits are usual on its edge.
@@ -45,21 +45,54 @@ pub(crate) fn remove_closed(maps: &Maps) -> Result<(), Error> {
     sockets.into_keys().try_for_each(|cookie| program.run([cookie, NO_REQUEST]))
 }
 
-/// Counts the requests that are overdue at `now`, and returns the number of all sockets.
+/// Counts the requests that are overdue at `now`, and returns the number of all sockets and streams.
 fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
     let Some(program) = Invoker::open(maps, EXPIRE)? else { return Ok(0) };
-    let requests = RequestMaps::open(maps.directory())?;
+    let Some(stream_program) = Invoker::open(maps, EXPIRE_STREAM)? else { return Ok(0) };
+    let mut requests = RequestMaps::open(maps.directory())?;
+    // Sessions first: one that is closed by now gets no more streams.
+    let sessions = HashMap::<_, _>::from_iter(requests.sessions.iter().take(2 * MAX_STREAMS as usize).flatten());
+    let streams = requests.list_streams();
     let sockets = requests.list_sockets();
+
     let mut timeouts = HashMap::new();
-    for (cookie, socket) in sockets.iter().filter(|(_, socket)| socket.conversation.is_pending()) {
+    let mut is_late = |socket: &Socket, asked_ns| {
         let of_edge = || timeout(&requests.by_edge.get(&socket.edge, 0).unwrap_or(Requests::NONE));
-        let asked_ns = socket.conversation.asked_ns;
-        if Duration::from_nanos(asked_ns) + *timeouts.entry(socket.edge).or_insert_with(of_edge) < now {
-            program.run([*cookie, asked_ns])?;
+        Duration::from_nanos(asked_ns) + *timeouts.entry(socket.edge).or_insert_with(of_edge) < now
+    };
+    for (cookie, socket) in &sockets {
+        if socket.conversation.is_pending() && is_late(socket, socket.conversation.asked_ns) {
+            program.run([*cookie, socket.conversation.asked_ns])?;
         }
     }
-    maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner).overdue = still_awaited(sockets.values(), now);
-    Ok(sockets.len())
+
+    let mut overdue = still_awaited(sockets.values(), now);
+    for (key, stream) in &streams {
+        let socket = sockets.get(&key.cookie);
+        let is_due = match (sessions.get(&key.cookie), socket) {
+            (Some(session), Some(socket)) => {
+                session.is_closed != 0
+                    || ((stream.can_expire() || session.may_have_missed(stream)) && is_late(socket, stream.asked_ns))
+            }
+            _ => Duration::from_nanos(stream.asked_ns) + MIN_TIMEOUT < now,
+        };
+        if is_due {
+            stream_program.run([key.cookie, key.id])?;
+        } else if let Some(socket) = socket.filter(|_| stream.is_overdue(now.as_nanos() as u64)) {
+            overdue.entry(socket.edge).or_default()[usize::from(protocol::HTTP2)] += 1;
+        }
+    }
+    // Each may be gone already.
+    for (cookie, session) in &sessions {
+        if session.is_closed != 0 {
+            let _ = requests.sockets.remove(cookie);
+        }
+        if requests.sockets.get(cookie, 0).is_err() {
+            let _ = requests.sessions.remove(cookie);
+        }
+    }
+    maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner).overdue = overdue;
+    Ok(sockets.len() + streams.len())
 }
 
 /// Returns how many overdue requests the clients of each edge still wait for.

@@ -7,12 +7,12 @@ use std::{
 
 use warren_agent_ebpf::{
     abi::requests::{Ending, Requests, protocol},
-    conversation::Conversation,
+    conversation::{Conversation, http2::Stream},
 };
 use warren_measurements::Distribution;
 use warren_proto::v1;
 
-use super::RequestMaps;
+use super::{RequestMaps, RequestTally};
 use crate::monotonic_now;
 
 /// A request whose client has sent data more recently may be an upload in progress.
@@ -25,7 +25,8 @@ impl RequestMaps {
     pub(crate) fn served(&self, owners: &HashMap<u64, String>) -> BTreeMap<String, v1::ServedSample> {
         let mut sums = BTreeMap::new();
         for (cgroup, id) in owners {
-            sums.entry(id).or_insert(Requests::NONE).merge(&self.by_cgroup.get(cgroup, 0).unwrap_or(Requests::NONE));
+            let tally = RequestTally::read(&self.by_cgroup, &self.rejected_by_cgroup, cgroup);
+            sums.entry(id).or_insert(RequestTally::NONE).merge(&tally);
         }
         let mut samples: BTreeMap<_, _> =
             sums.iter().map(|(id, requests)| (String::clone(id), sample(requests))).collect();
@@ -33,9 +34,18 @@ impl RequestMaps {
             return samples;
         }
         let now = monotonic_now();
-        for socket in self.list_sockets().into_values() {
+        let mut sockets = self.list_sockets();
+        let is_closed = |cookie: &u64| self.sessions.get(cookie, 0).is_ok_and(|session| session.is_closed != 0);
+        sockets.retain(|cookie, socket| socket.conversation.protocol != protocol::HTTP2 || !is_closed(cookie));
+        for socket in sockets.values() {
             if let Some(sample) = owners.get(&socket.cgroup).and_then(|id| samples.get_mut(id)) {
                 add_connection(sample, &socket.conversation, now);
+            }
+        }
+        for (key, stream) in self.list_streams() {
+            let owner = sockets.get(&key.cookie).and_then(|socket| owners.get(&socket.cgroup));
+            if let Some(sample) = owner.and_then(|id| samples.get_mut(id)) {
+                add_stream(sample, &stream, now);
             }
         }
         samples
@@ -53,9 +63,23 @@ fn add_connection(sample: &mut v1::ServedSample, conversation: &Conversation, no
     }
     let age = now.saturating_sub(Duration::from_nanos(conversation.began_ns));
     if is_readable || age < MAX_UNREADABLE_AGE {
-        let oldest = sample.oldest_request_age.and_then(|age| age.try_into().ok()).unwrap_or_default();
-        sample.oldest_request_age = Some(age.max(oldest).into());
+        add_age(sample, age);
     }
+}
+
+fn add_stream(sample: &mut v1::ServedSample, stream: &Stream, now: Duration) {
+    sample.open_requests +=
+        u64::from(stream.is_awaited() && Duration::from_nanos(stream.asked_ns) + UPLOAD_PAUSE < now);
+    if stream.may_be_subscription(now.as_nanos() as u64) {
+        sample.has_silent_calls |= stream.is_awaited();
+    } else {
+        add_age(sample, now.saturating_sub(Duration::from_nanos(stream.began_ns)));
+    }
+}
+
+fn add_age(sample: &mut v1::ServedSample, age: Duration) {
+    let oldest = sample.oldest_request_age.and_then(|age| age.try_into().ok()).unwrap_or_default();
+    sample.oldest_request_age = Some(age.max(oldest).into());
 }
 
 /// Counts the requests whose results are known.
@@ -65,13 +89,20 @@ pub(crate) fn readable_attempts(requests: &Requests) -> v1::Attempts {
         readable.count += counts.iter().sum::<u64>();
         readable.failures += counts[Ending::Failed as usize] + counts[Ending::Unanswered as usize];
     }
+    readable.count -= requests.counts[usize::from(protocol::HTTP2)][Ending::Answered as usize];
     readable
 }
 
-fn sample(requests: &Requests) -> v1::ServedSample {
+fn sample(RequestTally { all: requests, rejected }: &RequestTally) -> v1::ServedSample {
     let readable = readable_attempts(requests);
-    let unreadable = (0..).zip(requests.counts).filter(|(protocol, _)| !protocol::is_readable(*protocol));
+    let unreadable = (0..).zip(requests.counts).filter(|(protocol, _)| *protocol <= protocol::HTTP2);
     let unreadable_responses = unreadable.map(|(_, counts)| counts[Ending::Answered as usize]).sum();
     let latency_buckets = Distribution::from(&requests.durations).buckets().collect();
-    v1::ServedSample { requests: Some(readable), latency_buckets, unreadable_responses, ..Default::default() }
+    v1::ServedSample {
+        requests: Some(readable),
+        latency_buckets,
+        unreadable_responses,
+        rejected_requests: Some(rejected.iter().sum()),
+        ..Default::default()
+    }
 }

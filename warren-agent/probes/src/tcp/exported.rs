@@ -6,10 +6,12 @@ use std::{
 };
 
 use warren_agent_ebpf::abi::{
-    requests::{Requests, protocol},
+    requests::protocol,
     tcp::{Edge, MAX_PEERS, Totals, Traffic},
 };
 use warren_histogram::Histogram;
+
+use crate::requests::RequestTally;
 
 pub(super) const EXTERNAL: &str = "external";
 pub(super) const LOCALHOST: &str = "localhost";
@@ -34,7 +36,7 @@ pub(super) struct Counts {
     /// Includes the traffic of open connections.
     pub(super) totals: Totals,
     pub(super) durations: Histogram,
-    pub(super) requests: Requests,
+    pub(super) requests: RequestTally,
     pub(super) overdue: Overdue,
 }
 
@@ -115,7 +117,7 @@ mod tests {
         let totals = Totals { refused: 1, traffic: Traffic { sent, ..Traffic::default() }, ..Totals::default() };
         (
             (group, peer.to_owned()),
-            Counts { totals, durations: Histogram::EMPTY, requests: Requests::NONE, overdue: Overdue::default() },
+            Counts { totals, durations: Histogram::EMPTY, requests: RequestTally::NONE, overdue: Overdue::default() },
         )
     }
 

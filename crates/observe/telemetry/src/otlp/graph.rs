@@ -37,8 +37,7 @@ const AT_SERVER: Metric = Metric { name: "traces_service_graph_request_server_se
 /// Derives the graph from the series of clients.
 pub(super) fn families(all: &[Family]) -> [Family; 4] {
     let of = |name| all.iter().filter(move |family| family.metric.name == name).flat_map(Family::iter);
-    // The turns of a connection that multiplexes are not requests.
-    let requests = || of("warren_tcp_requests_total").filter(|point| point.labels.get("protocol") != Some("http2"));
+    let requests = || of("warren_tcp_requests_total");
     let to_databases =
         requests().filter(|point| matches!(point.labels.get("protocol"), Some("postgresql" | "mysql" | "redis")));
     let databases: HashSet<_> = to_databases.filter_map(|point| ends(&point.labels)).collect();

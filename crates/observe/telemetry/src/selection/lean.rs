@@ -10,12 +10,14 @@ use crate::{
 const DNS_DURATION: &str = "warren_dns_query_duration_seconds";
 
 /// Metrics of workloads that no panel or alert needs.
-const OMITTED: [&str; 5] = [
+const OMITTED: [&str; 7] = [
     "warren_container_disk_usage_ratio",
     "warren_container_limit_usage_ratio",
     "warren_container_ready_duration_seconds",
+    "warren_container_requests_rejected_total",
     "warren_dns_failures_total",
     "warren_tcp_requests_overdue",
+    "warren_tcp_requests_rejected_total",
 ];
 
 const REQUEST: &[f64] = &[1.0 / 256.0, 1.0 / 32.0, 0.25, 1.0, 8.0];

@@ -1,0 +1,82 @@
+//! Adds requests to the counts of their edges and containers.
+
+use core::ptr::read_volatile;
+
+use aya_ebpf::{
+    bindings::BPF_F_NO_PREALLOC,
+    macros::map,
+    maps::{Array, HashMap},
+};
+use warren_agent_ebpf::{
+    abi::{
+        counter,
+        requests::{Ending, Rejections, Requests, Socket, protocol::is_readable},
+        tcp::Edge,
+    },
+    conversation::Observation,
+};
+
+use crate::maps::{add, count, entry, observe};
+
+/// What clients have asked of their peers, and what servers were asked.
+#[map]
+static REQUESTS: HashMap<Edge, Requests> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
+/// What containers were asked, by cgroup. The agent removes them.
+#[map]
+static REQUESTS_SERVED: HashMap<u64, Requests> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
+/// The rejected ones among those two.
+#[map]
+static REJECTED: HashMap<Edge, Rejections> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
+#[map]
+static REJECTED_SERVED: HashMap<u64, Rejections> = HashMap::with_max_entries(8192, BPF_F_NO_PREALLOC);
+/// The value from which new ones are inserted: it is too large for the stack.
+#[map]
+static NO_REQUESTS: Array<Requests> = Array::with_max_entries(1, 0);
+
+#[inline(always)]
+pub(super) fn lost(reason: u32) -> Option<()> {
+    count(reason);
+    None
+}
+
+#[inline(always)]
+pub(super) fn record(socket: &Socket, observation: Observation) -> Option<()> {
+    let is_denied = observation.ending == Some(Ending::Denied);
+    // Health checks like `mysqladmin ping` take a refused login for a sign of life.
+    if observation == Observation::default() || (is_denied && socket.is_local != 0) {
+        return None;
+    }
+    let protocol = socket.conversation.protocol;
+    // Verdicts must not blame a new container for its start, nor for a client that waits for an event.
+    if socket.cgroup != 0 && !is_denied {
+        let took_ns = if is_readable(protocol) { observation.took_ns } else { 0 };
+        add_to(&REQUESTS_SERVED, &REJECTED_SERVED, &socket.cgroup, protocol, Observation { took_ns, ..observation });
+    }
+    add_to(&REQUESTS, &REJECTED, &socket.edge, protocol, observation)
+}
+
+#[inline(always)]
+fn add_to<K>(
+    map: &HashMap<K, Requests>,
+    rejected: &HashMap<K, Rejections>,
+    key: &K,
+    protocol: u8,
+    observation: Observation,
+) -> Option<()> {
+    let Some(requests) = entry(map, key, NO_REQUESTS.get(0)?) else { return lost(counter::REQUESTS_MAP_FULL) };
+    // SAFETY: a map value. The volatile copy keeps the mask, by which the verifier knows that the index is in range.
+    unsafe {
+        if let Some(ending) = observation.ending {
+            let ending = read_volatile(&ending.column()) & 3;
+            add(&raw mut (*requests).counts[usize::from(protocol & 7)][ending], 1);
+        }
+        if observation.took_ns > 0 {
+            observe(&raw mut (*requests).durations, observation.took_ns);
+        }
+        if observation.ending == Some(Ending::Rejected) {
+            let Some(rejections) = entry(rejected, key, &[0; 8]) else { return lost(counter::REQUESTS_MAP_FULL) };
+            add(&raw mut (*rejections)[usize::from(protocol & 7)], 1);
+        }
+    }
+    Some(())
+}
