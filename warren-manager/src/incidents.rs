@@ -45,8 +45,9 @@ pub(crate) fn measure(part: &mut v1::Incident, state: &State, history: &History,
     let period = time_of(part.started_at)..part.ended_at.as_ref().map_or(now, Timestamp::from_proto);
     let window = (now.since(period.start) + LEAD).min(*WINDOWS.end());
     let services = part.services.iter().filter_map(|name| state.service_named(&stack_named(&part.stack), name));
+    let kind = part.cause.as_ref().map(v1::RootCause::kind).unwrap_or_default();
     let (charts, failed): (Vec<_>, Vec<u64>) =
-        history.read(window, |excerpt| services.map(|service| excerpt.outage(service, &period)).unzip());
+        history.read(window, |excerpt| services.map(|service| excerpt.outage(service, &period, kind)).unzip());
     if !charts.is_empty() && failed.iter().sum::<u64>() >= part.failed_requests {
         part.failed_requests = failed.iter().sum();
         part.chart = charts.into_iter().next();

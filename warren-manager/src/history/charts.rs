@@ -85,7 +85,12 @@ impl Excerpt<'_> {
     }
 
     /// Returns a chart of a service's requests, and how many have failed in a period.
-    pub(crate) fn outage(&self, service: &Service, period: &Range<Timestamp>) -> (v1::IncidentChart, u64) {
+    pub(crate) fn outage(
+        &self,
+        service: &Service,
+        period: &Range<Timestamp>,
+        kind: v1::CauseKind,
+    ) -> (v1::IncidentChart, u64) {
         let entities = [Entity::Service(service.id.clone())];
         let length = self.tier().step();
         let settled = self.recording.settled(self.present.now, |node| &node.telemetry);
@@ -95,8 +100,13 @@ impl Excerpt<'_> {
         let during = |chart: &Chart| sum(chart.all.iter().take(last + 1).skip(first));
 
         // The ingress has the users' view, unless it has missed what other clients have seen.
-        let [ingress, served] = [Topic::Requests, Topic::Served]
+        let [ingress, mut served, rejected] = [Topic::Requests, Topic::Served, Topic::Rejected]
             .map(|topic| self.chart(&entities, &topic, &self.recording.with_telemetry, settled, MIN_SECONDS));
+        if kind == v1::CauseKind::Rejections {
+            let steps =
+                served.all.iter_mut().zip(&rejected.all).chain(served.settled.iter_mut().zip(&rejected.settled));
+            steps.for_each(|(all, rejected)| all.add(Count::Failed as usize, rejected[Count::Attempts]));
+        }
         let is_of_ingress =
             !during(&ingress).is_empty() && 1.1 * during(&ingress).failures() >= during(&served).failures();
         let chart = if is_of_ingress { &ingress } else { &served };

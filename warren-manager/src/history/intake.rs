@@ -170,6 +170,7 @@ fn meaning(
         (Signal::RequestDurations, _) => (Topic::Requests, &[]),
         (Signal::Served, "" | topic::MAYBE_UNANSWERED) => (Topic::Served, &[Attempts]),
         (Signal::Served, _) => (Topic::Served, &[Attempts, Failed]),
+        (Signal::RejectedServed, _) => (Topic::Rejected, &[Attempts]),
         (Signal::ServedDurations, _) => (Topic::Served, &[]),
         (Signal::Streams, "") => (Topic::Streams, &[Attempts]),
         (Signal::Streams, "unreachable") => (Topic::Streams, &[Attempts, Unreachable]),

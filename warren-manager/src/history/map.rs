@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use warren_proto::v1::{self, MapVertexKind};
 use warren_spec::Stack;
+use warren_telemetry::stacks;
 
 use super::{
     archive::Entity,
@@ -32,14 +33,20 @@ struct EdgeSums {
 }
 
 impl Excerpt<'_> {
-    /// Returns the other services of its stack that have sent requests to a service.
+    /// Returns the other services that have sent requests to a service.
     pub(crate) fn callers(&self, callee: &Service) -> BTreeSet<ServiceId> {
-        let calls = Topic::Calls(callee.spec.name.as_str().into());
-        let others = self.present.state.services().filter(|other| other.stack == callee.stack && other.id != callee.id);
-        others
-            .filter(|other| !self.sums(other, |topic| *topic == calls).is_empty())
-            .map(|caller| caller.id.clone())
-            .collect()
+        let name = callee.qualified_name();
+        let is_open = !callee.spec.allow_from.is_empty();
+        let others = self
+            .present
+            .state
+            .services()
+            .filter(|other| (is_open || other.stack == callee.stack) && other.id != callee.id);
+        let callers = others.filter(|other| {
+            let calls = Topic::Calls(stacks::relative_name(&other.stack, &name).into());
+            !self.sums(other, |topic| *topic == calls).is_empty()
+        });
+        callers.map(|caller| caller.id.clone()).collect()
     }
 
     /// Returns the map of a stack.

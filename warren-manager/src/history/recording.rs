@@ -341,7 +341,7 @@ fn add_silence(silences: &mut Spans, since: Millis, now: Millis) {
 /// Adds a tally to a service and, without names, to its stack and the cluster.
 fn credit(increases: &mut Increases, service: &Service, topic: Topic, tally: &Tally) {
     let mut add = |entity, topic| increases.entry(entity).or_default().entry(topic).or_default().merge(tally);
-    if !matches!(topic, Topic::Name { .. } | Topic::Streams | Topic::Served | Topic::Calls(_)) {
+    if !matches!(topic, Topic::Name { .. } | Topic::Streams | Topic::Served | Topic::Rejected | Topic::Calls(_)) {
         add(Entity::Cluster, topic.unnamed());
         add(Entity::Stack(service.stack.clone()), topic.unnamed());
     }

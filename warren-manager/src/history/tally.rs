@@ -34,6 +34,8 @@ pub(super) enum Topic {
         name: Box<str>,
         reason: Box<str>,
     },
+    /// The part of `Served` that was rejected.
+    Rejected,
 }
 
 /// The counters of a [`Tally`]. Those that grow together are neighbours, which makes frames shorter.

@@ -3,6 +3,7 @@
 //! A [`symptom`] is what a service's clients notice. [`suspects`] follows the calls that account for it to a culprit,
 //! [`culprit`] says what is unusual about that one, and [`sentence`] puts it into words.
 
+mod complaints;
 mod culprit;
 mod sentence;
 mod suspects;
@@ -13,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use warren_proto::v1;
 
-pub use self::view::Evidence;
+pub use self::{complaints::complaints, view::Evidence};
 use self::{suspects::Fault, view::View};
 
 /// The number of faults in an answer, and of calls over which they are looked for.

@@ -15,7 +15,7 @@ pub mod text;
 mod tolerance;
 mod window;
 
-pub use diagnosis::{Diagnosis, Evidence};
+pub use diagnosis::{Diagnosis, Evidence, complaints};
 pub use signals::{Seconds, ServiceSignals, Signals, UsualValues};
 pub use summary::Summary;
 pub use window::{INTERVAL, LENGTH, Reading, Window};

@@ -195,6 +195,8 @@ impl ServiceSignals {
             counts.all = if measure == Measure::Queries { amount } else { 0.0 };
             counts.timed = amount;
             counts.seconds = increase.durations.sum() as f32;
+        } else if matches!(signal, Signal::RejectedCalls | Signal::RejectedServed) {
+            counts.rejected = amount;
         } else if signal != Signal::AbandonedRequests {
             counts.all = amount;
         }
@@ -203,8 +205,11 @@ impl ServiceSignals {
             counts.unanswered = if matches!(fault, UNANSWERED | MAYBE_UNANSWERED | "timeout") { amount } else { 0.0 };
             fault.clone_into(&mut track.fault);
         }
-        if matches!(signal, Signal::Calls | Signal::Served) && !increase.labels.get("protocol").is_none_or(is_readable)
-        {
+        // Earlier agents cannot read HTTP/2.
+        let is_unreadable = increase.labels.get("protocol").is_some_and(|protocol| {
+            !is_readable(protocol) || (protocol == "http2" && increase.labels.get("result") == Some("answered"))
+        });
+        if matches!(signal, Signal::Calls | Signal::Served) && is_unreadable {
             counts.unreadable = amount;
         }
         track.add(at, counts);
@@ -301,8 +306,8 @@ impl Measure {
     fn of(signal: Signal) -> Option<Self> {
         Some(match signal {
             Signal::Requests | Signal::AbandonedRequests | Signal::RequestDurations | Signal::Streams => Self::Ingress,
-            Signal::Served | Signal::ServedDurations => Self::Served,
-            Signal::Calls | Signal::CallDurations => Self::Calls,
+            Signal::Served | Signal::ServedDurations | Signal::RejectedServed => Self::Served,
+            Signal::Calls | Signal::CallDurations | Signal::RejectedCalls => Self::Calls,
             Signal::Connects | Signal::ConnectDurations => Self::Connects,
             Signal::NameFailures => Self::Name,
             Signal::QueryDurations => Self::Queries,

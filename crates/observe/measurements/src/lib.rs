@@ -4,10 +4,14 @@
 //! has the quantiles of durations. This crate does no I/O and reads no clock.
 
 mod baselines;
+mod complaint;
 mod cumulative;
 mod distribution;
+mod rejections;
 pub mod topic;
 
 pub use baselines::{Baselines, Increase};
+pub use complaint::Complaint;
 pub use cumulative::{Cumulative, Fall};
 pub use distribution::Distribution;
+pub use rejections::Acceptance;

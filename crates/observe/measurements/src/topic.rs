@@ -48,8 +48,10 @@ pub fn signal(metric: &str) -> Option<Signal> {
         CONNECTS => Signal::Connects,
         "warren_tcp_connect_duration_seconds" => Signal::ConnectDurations,
         "warren_tcp_requests_total" => Signal::Calls,
+        "warren_tcp_requests_rejected_total" => Signal::RejectedCalls,
         "warren_tcp_request_duration_seconds" => Signal::CallDurations,
         "warren_container_requests_total" => Signal::Served,
+        "warren_container_requests_rejected_total" => Signal::RejectedServed,
         "warren_container_request_duration_seconds" => Signal::ServedDurations,
         "warren_tcp_retransmits_total" => Signal::Retransmits,
         "warren_tcp_bytes_total" => Signal::Bytes,
@@ -111,7 +113,7 @@ pub fn lacks_probes(series: &Series) -> Option<bool> {
 /// Whether the kernel can tell the requests of a protocol from other messages, and failures from successes.
 #[must_use]
 pub fn is_readable(protocol: &str) -> bool {
-    !matches!(protocol, "other" | "tls" | "http2")
+    !matches!(protocol, "other" | "tls")
 }
 
 fn request_fault(labels: &Labels) -> Option<&str> {
@@ -135,8 +137,9 @@ impl Topic {
             Signal::Queries => labels.get("rcode").filter(|rcode| *rcode != "noerror"),
             Signal::AbandonedRequests => Some(UNANSWERED),
             Signal::Calls | Signal::Served => request_fault(labels),
+            // A gRPC call may be a subscription.
             Signal::OverdueCalls => {
-                labels.get("protocol").filter(|name| !is_readable(name)).and(Some(MAYBE_UNANSWERED))
+                labels.get("protocol").filter(|name| !is_readable(name) || *name == "http2").and(Some(MAYBE_UNANSWERED))
             }
             Signal::Exits => labels.get("reason").filter(|reason| matches!(*reason, "error" | "oom")),
             Signal::Pings => labels.get("result").filter(|result| *result != "answered"),
@@ -145,8 +148,6 @@ impl Topic {
         };
         let is_own_threads = signal == Signal::Preempted && subject == labels.get("service");
         let subject = if is_own_threads { workload(labels) } else { subject.unwrap_or_default().to_owned() };
-        // The turns of a connection that multiplexes are not requests.
-        let signal = if labels.get("protocol") == Some("http2") { Signal::Unspecified } else { signal };
         Self { signal, subject, fault: fault.unwrap_or_default().to_owned() }
     }
 

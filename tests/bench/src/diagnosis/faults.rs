@@ -209,6 +209,13 @@ pub(super) const BUSY: &[Fault] = &[
         cause: &["no price list"],
     },
     Fault {
+        name: "grpc-hangs",
+        plant: "hook 'while Path(\"/tmp/fault\").read_text().strip(): time.sleep(0.5)' prices-1",
+        mend: "hook '' prices-1",
+        path: "api prices",
+        cause: &["to prices get no answer"],
+    },
+    Fault {
         name: "slow-dns",
         plant: r#"hook 'with suppress(OSError): random.random() < 0.12 and socket.gethostbyname(f"tardy{time.time_ns()}.example.")' stock-1 stock-2"#,
         mend: "hook '' stock-1 stock-2",

@@ -124,7 +124,7 @@ fn failures_between_two_leaders_are_counted_but_are_no_outage_now() {
     scene.report(&[responses("500", 60)]);
     assert_eq!(scene.recording.recent.failing(scene.now).len(), 1);
     let seen = Timestamp(scene.now)..Timestamp(scene.now);
-    assert_eq!(scene.read(HOUR).outage(&service("web", "web", 1), &seen).1, 60);
+    assert_eq!(scene.read(HOUR).outage(&service("web", "web", 1), &seen, v1::CauseKind::Requests).1, 60);
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn an_outage_that_the_ingress_has_missed_has_its_times() {
         scene.report(&[responses("200", count), times, counter("warren_container_requests_total", &labels, count)]);
     }
     let period = Timestamp(0)..Timestamp(scene.now);
-    let (chart, failed) = scene.read(HOUR).outage(&service("web", "web", 1), &period);
+    let (chart, failed) = scene.read(HOUR).outage(&service("web", "web", 1), &period, v1::CauseKind::Requests);
     assert_eq!(failed, 19);
     assert!(chart.points.iter().any(|point| point.p50.is_some()));
 }

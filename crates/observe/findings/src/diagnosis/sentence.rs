@@ -109,6 +109,8 @@ impl Telling<'_> {
         let because = reason.map(|reason| format!(" because {reason}")).unwrap_or_default();
         if !symptom.fails {
             format!("{name} is slow {since} ({}){because}", self.time(symptom.track, counts))
+        } else if symptom.rejects() {
+            format!("{name} rejects {share} of its requests {since}{because}")
         } else if counts.unanswered > counts.failed / 2.0 {
             format!("{name} leaves {share} of its requests unanswered {since}{because}")
         } else {
@@ -138,6 +140,7 @@ impl Telling<'_> {
                     }
                 )
             }
+            (Manner::Fails, _) if track.rejects(counts) => format!("{peer} rejects {share} of {client}'s requests"),
             (Manner::Fails, _) if counts.unanswered > counts.failed / 2.0 => {
                 format!("{share} of {client}'s requests to {peer} get no answer")
             }
@@ -147,6 +150,9 @@ impl Telling<'_> {
                 format!("{client}'s handshakes with {peer} take {}", self.time(track, counts))
             }
             (Manner::IsSlow, _) => format!("{peer} takes {}", self.time(track, counts)),
+            (Manner::Rejects, _) => {
+                format!("{peer} rejects {} of {client}'s requests", percent(counts.rejected_share().into()))
+            }
             (Manner::Hangs, _) => format!("{client}'s requests to {peer} hang"),
             (Manner::IsAbandoned, _) => format!("{peer} does not answer before {client} gives up"),
             (Manner::IsSilent, _) => format!(

@@ -14,6 +14,8 @@ const COINCIDENT: Seconds = 15;
 /// The part of a harm for which a suspect must account, and all suspects together.
 const MIN_PORTION: f32 = 0.25;
 const MIN_EXPLAINED: f32 = 0.5;
+/// A client gives up after fewer attempts than these.
+const MAX_ATTEMPTS: f32 = 4.0;
 /// A worker has stalled if it has been silent for this long, in which it would have made this many calls.
 const MIN_SILENCE: Seconds = 12;
 const MISSED_CALLS: f32 = 20.0;
@@ -57,6 +59,8 @@ pub(super) struct Suspect<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Manner {
     Fails,
+    /// Its rejections are no fault by themselves, but match the failures of its client.
+    Rejects,
     IsSlow,
     Hangs,
     /// The calls are given up so soon that they are not counted.
@@ -68,10 +72,11 @@ pub(super) enum Manner {
 pub(super) fn faults<'a>(view: View<'a>, service: Service<'a>) -> Vec<Fault<'a>> {
     let mut faults = Vec::new();
     if let Some(symptom) = Symptom::of(view, service) {
-        let mut fault = Fault::new(CauseKind::Requests, service, symptom.departure, symptom.harm(view));
+        let kind = if symptom.rejects() { CauseKind::Rejections } else { CauseKind::Requests };
+        let mut fault = Fault::new(kind, service, symptom.departure, symptom.harm(view));
         fault.symptom = Some(symptom);
         fault.is_marked = symptom.is_marked(view);
-        fault.is_serious = fault.is_marked && (symptom.fails || fault.is_serious);
+        fault.is_serious = fault.is_marked && ((symptom.fails && !symptom.rejects()) || fault.is_serious);
         explain(view, service, fault, &mut faults);
     }
     for suspect in edges(service) {
@@ -279,6 +284,8 @@ impl<'a> Suspect<'a> {
 
         let (manner, portion) = if of_failures < MIN_EXPLAINED && self.hangs(view, harm) {
             (Manner::Hangs, 1.0)
+        } else if of_failures < MIN_EXPLAINED && self.rejects(view, harm) {
+            (Manner::Rejects, MIN_EXPLAINED)
         } else if of_failures < MIN_EXPLAINED && self.is_abandoned(view, harm) {
             (Manner::IsAbandoned, 1.0)
         } else if own.failed > 0.0
@@ -293,6 +300,14 @@ impl<'a> Suspect<'a> {
             (Manner::IsSlow, 0.9 * of_time)
         };
         Some(Self { manner, portion, ..self })
+    }
+
+    fn rejects(self, view: View<'a>, harm: Harm) -> bool {
+        let Some(departure) = self.track.rejecting(harm.last, view.evidence.signals.interval) else { return false };
+        let counts = self.track.since(harm.from);
+        let added = counts.rejected - view.usual(self.track).unwrap_or_default().rejected_share * counts.all;
+        departure.onset + COINCIDENT >= harm.began
+            && (MIN_EXPLAINED * harm.failed..MAX_ATTEMPTS * harm.failed).contains(&added)
     }
 
     fn hangs(self, view: View<'a>, harm: Harm) -> bool {

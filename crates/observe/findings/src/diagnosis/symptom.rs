@@ -6,6 +6,8 @@ use crate::signals::{Counts, Departure, STEP, Seconds, Track};
 /// The rises that people notice: of the share of failures, and of the mean time in seconds.
 const MARKED_SHARE: f32 = 0.05;
 const MARKED_DELAY: f32 = 0.1;
+/// A crawler that comes as visitors leave could explain a smaller share of rejections.
+const MARKED_REJECTIONS: f32 = 0.5;
 /// How long anything but failed requests must last to be an incident.
 pub(super) const LASTING: Seconds = 20;
 /// Suspects are weighed over this time, or as much more as has these many requests. What is over does not count.
@@ -45,12 +47,21 @@ impl<'a> Symptom<'a> {
         symptoms.min_by_key(|symptom| !symptom.fails)
     }
 
+    /// Whether it is of rejections, without a marked share of other failures.
+    pub(super) fn rejects(self) -> bool {
+        let counts = self.track.since(self.departure.onset);
+        let others =
+            counts.failed_share() - counts.rejected_share() - self.track.usual.unwrap_or_default().failed_share;
+        self.fails && self.track.rejects(counts) && others < MARKED_SHARE
+    }
+
     pub(super) fn is_marked(self, view: View<'_>) -> bool {
         let counts = during(self.track, self.departure);
         let usual = view.usual(self.track);
         let rise = counts.failed_share() - usual.unwrap_or_default().failed_share;
+        let least_rise = if self.rejects() { MARKED_REJECTIONS } else { MARKED_SHARE };
         let is_beyond_chance = self.track.since(self.departure.onset).failed >= 5.0 || rise >= 0.5;
-        (self.fails && rise >= MARKED_SHARE && is_beyond_chance)
+        (self.fails && rise >= least_rise && is_beyond_chance)
             || (self.is_slow && usual.is_some_and(|usual| counts.mean() >= usual.mean + MARKED_DELAY))
     }
 

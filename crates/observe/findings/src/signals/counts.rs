@@ -3,10 +3,11 @@
 use std::{iter::Sum, ops::Add};
 
 use serde::{Deserialize, Serialize};
+use warren_measurements::Acceptance;
 use warren_proto::v1;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(from = "[f32; 6]", into = "[f32; 6]")]
+#[serde(into = "[f32; 7]")]
 pub(crate) struct Counts {
     /// Operations.
     pub(crate) all: f32,
@@ -18,6 +19,8 @@ pub(crate) struct Counts {
     pub(crate) timed: f32,
     /// The time of the timed ones, or that of running or waiting.
     pub(crate) seconds: f32,
+    #[serde(default)]
+    pub(crate) rejected: f32,
 }
 
 impl Counts {
@@ -36,6 +39,14 @@ impl Counts {
         self.failed / self.all.max(self.failed).max(1.0)
     }
 
+    pub(crate) fn rejected_share(self) -> f32 {
+        self.rejected / self.all.max(self.rejected).max(1.0)
+    }
+
+    pub(super) fn acceptance(self) -> Acceptance {
+        Acceptance { accepted: (self.all - self.rejected).max(0.0), rejected: self.rejected }
+    }
+
     /// Also those that were cancelled, which are only timed.
     pub(crate) fn begun(self) -> f32 {
         self.all.max(self.timed)
@@ -50,15 +61,15 @@ impl Counts {
     }
 }
 
-impl From<[f32; 6]> for Counts {
-    fn from([all, unreadable, failed, unanswered, timed, seconds]: [f32; 6]) -> Self {
-        Self { all, unreadable, failed, unanswered, timed, seconds }
+impl From<[f32; 7]> for Counts {
+    fn from([all, unreadable, failed, unanswered, timed, seconds, rejected]: [f32; 7]) -> Self {
+        Self { all, unreadable, failed, unanswered, timed, seconds, rejected }
     }
 }
 
-impl From<Counts> for [f32; 6] {
-    fn from(Counts { all, unreadable, failed, unanswered, timed, seconds }: Counts) -> Self {
-        [all, unreadable, failed, unanswered, timed, seconds]
+impl From<Counts> for [f32; 7] {
+    fn from(Counts { all, unreadable, failed, unanswered, timed, seconds, rejected }: Counts) -> Self {
+        [all, unreadable, failed, unanswered, timed, seconds, rejected]
     }
 }
 
@@ -66,7 +77,7 @@ impl Add for Counts {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        let [own, other]: [[f32; 6]; 2] = [self.into(), other.into()];
+        let [own, other]: [[f32; 7]; 2] = [self.into(), other.into()];
         std::array::from_fn(|field| own[field] + other[field]).into()
     }
 }

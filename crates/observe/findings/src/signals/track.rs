@@ -1,9 +1,12 @@
 //! One signal: its latest steps, and a summary of its healthy past.
 
+mod rejections;
+
 use std::{collections::VecDeque, ops::RangeBounds};
 
 use serde::{Deserialize, Serialize};
 
+use self::rejections::Displacement;
 use super::{
     Counts, Departure, ROUND, STEP, Seconds,
     onset::{self, Mark},
@@ -48,6 +51,9 @@ pub(crate) struct Track {
     pub(crate) has_waits: bool,
     /// That of its departure at the last round. It may be older than the steps.
     pub(super) onset: Option<Seconds>,
+    /// Set while its rejections count as failures.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    displacement: Option<Displacement>,
 }
 
 /// The figures of a healthy period, or the medians of several.
@@ -56,6 +62,8 @@ pub(crate) struct Usual {
     /// Operations per second.
     pub(crate) rate: f32,
     pub(crate) failed_share: f32,
+    #[serde(default)]
+    pub(crate) rejected_share: f32,
     /// Seconds per operation.
     pub(crate) mean: f32,
     /// The mean that a fifth of the steps reach.
@@ -78,6 +86,10 @@ impl Track {
 
     pub(super) fn add(&mut self, at: Seconds, counts: Counts) {
         let at = at - at % STEP;
+        if at > self.last {
+            // The earlier steps are complete now.
+            self.judge_rejections(at);
+        }
         if at > self.last + ROUND + 2 * STEP {
             self.steady_since = at;
         }
@@ -89,7 +101,8 @@ impl Track {
     }
 
     pub(crate) fn steps(&self, times: impl RangeBounds<Seconds>) -> impl DoubleEndedIterator<Item = (Seconds, Counts)> {
-        self.steps.iter().copied().filter(move |(at, _)| times.contains(at))
+        let steps = self.steps.iter().filter(move |(at, _)| times.contains(at));
+        steps.map(|&(at, counts)| (at, Counts { failed: self.failures(at, counts), ..counts }))
     }
 
     pub(crate) fn sum(&self, times: impl RangeBounds<Seconds>) -> Counts {
@@ -103,14 +116,13 @@ impl Track {
     /// Returns since when more operations fail than is `usual`, if they still do.
     pub(crate) fn failing(&self, usual: Option<Usual>, now: Seconds, interval: Seconds) -> Option<Departure> {
         let share = usual.map_or(0.0, |usual| usual.failed_share);
-        let limit = (2.0 * share).min(share.midpoint(1.0)) + MIN_SHARE;
         let marks = self.steps.iter().rev().map(|&(at, counts)| Mark {
             at,
-            bad: counts.failed,
+            bad: self.failures(at, counts),
             all: counts.all.max(counts.failed),
         });
         let departure = onset::find(marks, share, 1, now, interval)?;
-        (self.since(departure.onset).failed_share() >= limit).then(|| self.dated(departure, now))
+        (self.since(departure.onset).failed_share() >= unusual_from(share)).then(|| self.dated(departure, now))
     }
 
     /// Returns since when operations take longer than is `usual`, if they still do.
@@ -148,6 +160,10 @@ impl Track {
     }
 
     pub(super) fn note_onset(&mut self, now: Seconds, interval: Seconds) {
+        if interval >= ROUND {
+            // The next step is far off.
+            self.judge_rejections(self.last + interval);
+        }
         self.onset = self.departure(self.usual, now, interval).map(|departure| departure.onset);
     }
 
@@ -183,6 +199,7 @@ impl Track {
         self.past.push_back(Usual {
             rate: counts.all / seconds,
             failed_share: counts.failed_share(),
+            rejected_share: counts.rejected_share(),
             mean: counts.mean(),
             high: quantile(0.8, self.steps(times).map(|(_, step)| step.mean())),
             load: counts.seconds / seconds,
@@ -191,11 +208,17 @@ impl Track {
         self.usual = (self.past.len() >= MIN_PERIODS).then(|| Usual {
             rate: median(|period| period.rate),
             failed_share: median(|period| period.failed_share),
+            rejected_share: median(|period| period.rejected_share),
             mean: median(|period| period.mean),
             high: median(|period| period.high),
             load: median(|period| period.load),
         });
     }
+}
+
+/// Returns the least share of failures or rejections that is unusual.
+fn unusual_from(usual: f32) -> f32 {
+    (2.0 * usual).min(usual.midpoint(1.0)) + MIN_SHARE
 }
 
 /// Returns the mean time in seconds above which a step is slow.

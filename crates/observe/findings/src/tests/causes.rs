@@ -36,8 +36,12 @@ impl Shop {
     fn run_at(mut self, count: u32, seconds: Seconds, calls: &[Calls]) -> Self {
         let mut increases = Vec::new();
         for &(client, server, protocol, result, milliseconds) in calls {
-            let labels = [("peer", server), ("protocol", protocol), ("result", result)];
+            let rejected = if result == "rejected" { count } else { 0 };
+            let labels =
+                [("peer", server), ("protocol", protocol), ("result", if rejected > 0 { "ok" } else { result })];
             let series = [
+                (client, counter("tcp_requests_rejected", &labels[..2], rejected)),
+                (server, counter("container_requests_rejected", &labels[1..2], rejected)),
                 (client, counter("tcp_requests", &labels, count)),
                 (
                     client,
@@ -283,4 +287,30 @@ fn a_slow_replica_is_named_although_its_results_cannot_be_read() {
         shop = shop.run(2, &[("", "api", "tls", "answered", 310)]);
     }
     assert!(shop.why().contains("because api-1 takes 600 ms"), "{}", shop.why());
+}
+
+#[test]
+fn rejections_are_a_fault_only_in_place_of_successes() {
+    const NOT_FOUND: Calls = ("", "api", "http", "rejected", 1);
+    for interval in [2, 10] {
+        let well = || Shop::new(interval).run(60, &WELL);
+        let mut broken = well();
+        for seconds in [30, 4000] {
+            broken = broken.run(seconds, &[NOT_FOUND]);
+            assert_eq!(broken.why(), "api rejects 100 % of its requests since 00:01:00 UTC");
+            assert!(broken.has_incident());
+        }
+        assert_eq!(broken.run(20, &WELL).why(), "");
+        let behind = well().run(20, &[API_FAILS[0], ("api", "db", "http2", "rejected", 1)]);
+        assert!(behind.why().ends_with("because db rejects 100 % of api's requests"), "{}", behind.why());
+
+        let mut a_tenth = [WELL; 9].concat();
+        a_tenth.extend([API_FAILS[0], ("api", "db", "http2", "rejected", 1)]);
+        assert!(well().run(20, &a_tenth).why().ends_with("because db rejects 10 % of api's requests"));
+
+        let crawled = well().run(40, &[WELL[0], NOT_FOUND, NOT_FOUND]);
+        assert_eq!(crawled.why(), "");
+        assert_eq!(crawled.run(30, &[NOT_FOUND; 2]).why(), "", "the visitors have left");
+        assert_eq!(well().run(60, &[]).run(30, &[NOT_FOUND]).why(), "", "a scan at night");
+    }
 }
