@@ -1,5 +1,7 @@
 //! Deployments compare their new containers with the old ones, by the counts of the ingress and the kernel.
 
+mod releases;
+
 use std::{net::SocketAddr, thread, time::Duration};
 
 use regex::Regex;

@@ -14,7 +14,7 @@ mod targets;
 
 use std::collections::BTreeMap;
 
-use warren_manager_state::{Baseline, Change, Deployment, SCHEMA_18, ids::ServiceId};
+use warren_manager_state::{Baseline, Change, Deployment, SCHEMA_18, SCHEMA_19, ids::ServiceId};
 use warren_proto::v1;
 
 use self::survey::Survey;
@@ -87,6 +87,9 @@ pub(super) fn plan<'a>(
         // Nor is the baseline: it goes with other writes.
         if next.is_judged() && view.state.schema() >= SCHEMA_18 {
             next.baseline = baseline(stored).map(Box::new).or(next.baseline);
+            if let Some(baseline) = next.baseline.as_mut().filter(|_| view.state.schema() < SCHEMA_19) {
+                baseline.rejections = None;
+            }
         }
         plan.deployments.push(stored.move_to(next, now));
     }

@@ -11,10 +11,12 @@ mod figures;
 mod growth;
 mod handover;
 mod judge;
+mod rejections;
 mod silence;
 #[cfg(test)]
 mod tests;
 mod traffic;
+mod witnesses;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -26,10 +28,14 @@ use warren_manager_state::{
     clock::Timestamp,
     ids::{ContainerId, NodeId, ServiceId},
 };
+use warren_measurements::Complaint;
 use warren_proto::v1::{self, DeploymentStrategy::Rolling};
 use warren_spec::Stack;
 
-use self::evidence::{Evidence, Subject};
+use self::{
+    evidence::{Evidence, Subject},
+    witnesses::Relation,
+};
 
 /// The evidence on the deployments that are being judged. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +46,8 @@ pub struct Verdicts(Arc<Mutex<BTreeMap<ServiceId, Evidence>>>);
 pub struct Doubts {
     /// The new containers look broken.
     pub(super) is_suspect: bool,
+    /// They look so, and have served without the old ones since this time.
+    pub(super) suspect_alone_since: Option<Timestamp>,
     /// Clients have stayed with the old containers until this time.
     pub(super) handed_over_at: Option<Timestamp>,
     /// This leader knows nothing about the new containers before this time.
@@ -62,6 +70,7 @@ impl Verdicts {
     pub fn doubts(&self, deployment: &Deployment) -> Doubts {
         let doubts = self.read(deployment, |evidence| Doubts {
             is_suspect: evidence.is_suspect(),
+            suspect_alone_since: evidence.witnesses.changed_at().filter(|_| evidence.looks_broken()),
             handed_over_at: evidence.handover.at,
             first_sample_at: evidence.first_sample_at,
         });
@@ -102,6 +111,44 @@ impl Verdicts {
         }
     }
 
+    /// Returns the qualified names of the services that are being judged, and of their callers.
+    pub fn witnesses(&self, state: &State) -> BTreeSet<String> {
+        let all = self.lock();
+        let services = all.iter().flat_map(|(id, evidence)| evidence.callers.services.iter().chain([id]));
+        services.filter_map(|id| Some(state.service(id)?.qualified_name())).collect()
+    }
+
+    /// Replaces the complaints of the [witnesses](Self::witnesses).
+    pub fn hear(&self, state: &State, complaints: &[Complaint], now: Timestamp) {
+        let mut all = self.lock();
+        let mut deployed_peers = BTreeMap::<_, usize>::new();
+        for caller in all.values().flat_map(|evidence| &evidence.callers.services) {
+            *deployed_peers.entry(caller.clone()).or_default() += 1;
+        }
+        for (id, evidence) in all.iter_mut() {
+            let Some(name) = state.service(id).map(|service| service.qualified_name()) else { continue };
+            let started_at = evidence.subject.started_at;
+            let heard = complaints.iter().filter_map(|complaint| {
+                let (stack, own_name) = Stack::split(&complaint.service);
+                let witness = &state.service_named(&stack, own_name)?.id;
+                let has_changed =
+                    state.containers_of(witness).any(|container| container.status.finished_at > Some(started_at));
+                let relation = if witness == id {
+                    Relation::Deployed
+                } else if !evidence.callers.services.contains(witness) {
+                    return None;
+                } else if has_changed || state.active_deployment(witness).is_some() || deployed_peers[witness] > 1 {
+                    Relation::DisturbedCaller
+                } else {
+                    Relation::Caller
+                };
+                Some((relation, complaint))
+            });
+            let heard = Vec::from_iter(heard);
+            evidence.hear(&name, &heard, state.containers_of(id).map(Arc::as_ref), now);
+        }
+    }
+
     /// Ignores the samples of a stack's deployments until a time, because a backup pauses one of its services.
     pub fn suspend(&self, state: &State, stack: &Stack, until: Timestamp) {
         for (id, evidence) in self.lock().iter_mut() {
@@ -124,7 +171,7 @@ impl Verdicts {
                 evidence.handover.wave_weight = rolling.and_then(|deployment| deployment.weight);
                 evidence.record(node, &container, sample, now);
             } else if container.node.as_ref() == Some(node)
-                && let Some(served) = sample.served.and_then(|served| served.requests)
+                && let Some(served) = sample.served
             {
                 let mut callees =
                     all.iter_mut().filter(|(_, evidence)| evidence.callers.services.contains(&container.service));

@@ -1,6 +1,7 @@
 //! Collects the nodes' samples for the verdicts, while this manager leads and deployments are judged.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
@@ -11,6 +12,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
+use warren_findings::{Evidence, complaints};
 use warren_proto::v1;
 
 use super::relay::Relay;
@@ -65,6 +67,7 @@ impl SampleCollector {
                 // Periods end half-way between the samples of a small cluster, so that each gets one of every node.
                 period_ends = Instant::now() + interval(&state) / if streams.is_empty() { 2 } else { 1 };
                 self.verdicts.end_period(&state);
+                self.hear_witnesses(&state);
                 streams.retain(|node, _| state.node(node).is_some());
                 for (turn, node) in (0..).zip(state.nodes()) {
                     streams.entry(node.id.clone()).or_insert_with(|| {
@@ -91,6 +94,16 @@ impl SampleCollector {
             self.verdicts.set_callers(&service.id, callers);
         }
         sampled.iter().filter_map(|id| Some(state.service(id)?.qualified_name())).collect()
+    }
+
+    fn hear_witnesses(&self, state: &State) {
+        let witnesses = self.verdicts.witnesses(state);
+        let heard: Vec<_> = self.history.signals(|signals, now, clock_offset| {
+            let evidence =
+                Evidence { signals: Cow::Borrowed(signals), now, clock_offset, has_stacks: true, ..Default::default() };
+            witnesses.iter().flat_map(|service| complaints(&evidence, service)).collect()
+        });
+        self.verdicts.hear(state, &heard, self.store.now());
     }
 
     /// Keeps a call of a node open, for the latest list of services.

@@ -417,6 +417,9 @@ impl Change {
             | Self::RestoreService { service: _ }
             | Self::Stack(..)
             | Self::SetStackSupport { id: _, supports_stacks: _ } => SCHEMA_17,
+            Self::MoveDeployment { to, .. } if to.baseline.as_ref().is_some_and(|old| old.rejections.is_some()) => {
+                SCHEMA_19
+            }
             Self::MoveDeployment { to, .. } if to.baseline.is_some() => SCHEMA_18,
             Self::CreateEarlier { container: _, revision: _ } | Self::MoveDeployment { from: _, to: _, at: _ } => {
                 SCHEMA_17

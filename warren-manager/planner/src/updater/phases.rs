@@ -124,14 +124,17 @@ fn roll(deployment: &mut Deployment, survey: &Survey<'_>) -> Awaited {
 }
 
 /// If clients have stayed with the old containers, the new ones are watched again once they have the requests. A
-/// leader that has taken the deployment over cannot know whether they have stayed.
+/// leader that has taken the deployment over cannot know whether they have stayed. A suspicion that has arisen after the
+/// first watch gets its time here too.
 fn end_of_last_watch(deployment: &Deployment, survey: &Survey<'_>) -> Option<Timestamp> {
     let (doubts, moment) = (survey.doubts, survey.view.moment);
     let usual = Watch::new(survey.policy.monitor).lasts.min(targets::OVERTIME);
     let lasts = if doubts.is_suspect { usual + targets::OVERTIME } else { usual };
 
+    let suspected_at =
+        doubts.suspect_alone_since.filter(|_| deployment.failure().is_none() && deployment.promoted_at.is_none());
     // After the clock was set back, that time may be far ahead.
-    let handed_over_at = doubts.handed_over_at.filter(|at| *at <= moment.now);
+    let handed_over_at = doubts.handed_over_at.max(suspected_at).filter(|at| *at <= moment.now);
 
     let has_clients = deployment.baseline.as_ref().is_some_and(|baseline| baseline.has_requests());
     let is_taken_over = (deployment.started_at..=moment.now).contains(&moment.leads_since);

@@ -17,6 +17,8 @@ const FALSE_ALARMS: f64 = 1e-4;
 pub(super) const SEVERAL: u64 = 3;
 /// A difference between the shares of failures that is worth waiting for its proof.
 const GROSS_DIFFERENCE: f64 = 0.5;
+/// So is this one for requests, on top of twice the old share.
+const MARKED_DIFFERENCE: f64 = 0.05;
 
 /// Old or new containers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +97,14 @@ impl Ratio {
     /// Returns the share of failures; 0 without operations.
     pub(super) fn share(self) -> f64 {
         if self.count > 0.0 { self.failures / self.count } else { 0.0 }
+    }
+
+    pub(super) fn exceeds_markedly(self, old: Self) -> bool {
+        self.exceeds(old, (old.share() + MARKED_DIFFERENCE).min((1.0 - old.share()) / 2.0))
+    }
+
+    fn exceeds(self, old: Self, difference: f64) -> bool {
+        old.count > 0.0 && self.failures >= SEVERAL as f64 && self.share() > old.share() + difference
     }
 
     fn with_share(count: f64, share: f64) -> Self {
@@ -193,7 +203,13 @@ impl Comparison {
     /// Whether the new containers look broken, proven or not.
     pub(super) fn differs_grossly(&self) -> bool {
         let [old, new] = [Cohort::Old, Cohort::New].map(|cohort| self.clone().counted(cohort));
-        old.count > 0.0 && new.failures >= SEVERAL as f64 && new.share() > old.share() + GROSS_DIFFERENCE
+        new.exceeds(old, GROSS_DIFFERENCE)
+    }
+
+    /// The same, also if only a part of them is broken.
+    pub(super) fn differs_markedly(&self) -> bool {
+        let [old, new] = [Cohort::Old, Cohort::New].map(|cohort| self.clone().counted(cohort));
+        new.exceeds_markedly(old)
     }
 
     /// Concludes from all counts so far. `threshold` is the difference between the shares that is tolerated.

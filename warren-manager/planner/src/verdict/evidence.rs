@@ -7,15 +7,16 @@ use warren_manager_state::{
     clock::Timestamp,
     ids::{ContainerId, NodeId},
 };
-use warren_measurements::Fall;
+use warren_measurements::{Complaint, Fall};
 use warren_proto::v1;
 
 use super::{
     callers::Callers,
-    comparison::{Cohort, Comparison},
+    comparison::{Cohort, Comparison, MIN_SAMPLES, SEVERAL},
     growth::Growth,
     handover::Handover,
     traffic::{Provenance, RequestSample, Traffic},
+    witnesses::{Census, Corroboration, Relation, Witnesses},
 };
 
 /// How long after a container has become ready its node may still report connections and DNS queries of its start.
@@ -45,6 +46,7 @@ pub(super) struct Evidence {
     /// Requests from anywhere, as the containers' kernels have seen them.
     pub(super) served: Traffic,
     pub(super) callers: Callers,
+    pub(super) witnesses: Witnesses,
     pub(super) handover: Handover,
     pub(super) dns_queries: Comparison,
     pub(super) connects: Comparison,
@@ -53,8 +55,12 @@ pub(super) struct Evidence {
     pub(super) since: Timestamp,
     /// The responses of each cohort since then, in protocols that do not tell their result.
     pub(super) unreadable_responses: [u64; 2],
+    /// Whether a new container has responded or kept a request waiting.
+    is_called: bool,
     /// Whether a new container has kept a request waiting, in any protocol.
     has_kept_waiting: bool,
+    /// The most requests that an old container has kept waiting.
+    old_backlog: u64,
     /// The end of the last pause for a backup.
     suspended_until: Option<Timestamp>,
     /// That of the previous leader, until it is needed.
@@ -71,6 +77,8 @@ struct Sampled {
     dns_queries: Option<v1::Attempts>,
     connects: Option<v1::Attempts>,
     oom_kills: u64,
+    /// Of a new one: the requests that it keeps waiting.
+    open_requests: u64,
 }
 
 // === impl Subject ===
@@ -97,13 +105,16 @@ impl Evidence {
             forwarded: Traffic::new(Fall::Reset),
             served: Traffic::new(Fall::LostPart),
             callers: Callers::new(),
+            witnesses: Witnesses::default(),
             handover: Handover::default(),
             dns_queries: Comparison::outgoing(),
             connects: Comparison::outgoing(),
             first_sample_at: None,
             since: now,
             unreadable_responses: [0; 2],
+            is_called: false,
             has_kept_waiting: false,
+            old_backlog: 0,
             suspended_until: None,
             stored_baseline: None,
             sampled: BTreeMap::new(),
@@ -118,6 +129,7 @@ impl Evidence {
             unreadable_responses: self.unreadable_responses[Cohort::Old as usize],
             dns_queries: self.dns_queries.baseline().map(Into::into),
             connects: self.connects.baseline().map(Into::into),
+            rejections: self.served.rejections.shares.baseline().map(Into::into),
         };
         self.stored_baseline.filter(|_| !own.has_requests()).unwrap_or(own)
     }
@@ -132,6 +144,7 @@ impl Evidence {
         if let Some(baseline) = self.stored_baseline.take_if(|_| !old.any(|it| it.is_live() && it.status.serves())) {
             self.forwarded.inherit(baseline.forwarded);
             self.served.inherit(baseline.served);
+            self.served.rejections.shares.inherit(baseline.rejections);
             self.dns_queries.inherit(baseline.dns_queries);
             self.connects.inherit(baseline.connects);
             let unreadable = &mut self.unreadable_responses[Cohort::Old as usize];
@@ -149,7 +162,9 @@ impl Evidence {
         let provenance = Provenance { node, container: &container.id, cohort, began_at_zero };
         if let Some(requests) = sample.requests {
             let durations = sample.latency_buckets.into_iter().collect();
-            self.forwarded.record(provenance, RequestSample { requests, durations, open: sample.open_requests }, now);
+            let counts =
+                RequestSample { requests, rejected: sample.rejected_requests, durations, open: sample.open_requests };
+            self.forwarded.record(provenance, counts, now);
         }
 
         if container.node.as_ref() != Some(node) {
@@ -164,15 +179,24 @@ impl Evidence {
             let before = sampled.responses.replace(responses).unwrap_or(responses);
             self.handover.count(cohort, responses.saturating_sub(before), now);
             let durations = served.latency_buckets.into_iter().collect();
-            self.served.record(provenance, RequestSample { requests, durations, open: served.open_requests }, now);
+            let counts =
+                RequestSample { requests, rejected: served.rejected_requests, durations, open: served.open_requests };
+            self.served.record(provenance, counts, now);
+            self.served.had_silent_calls |=
+                served.has_silent_calls && (cohort == Cohort::Old || self.handover.old == 0);
 
             let unreadable = served.unreadable_responses;
             let at_start = if cohort == Cohort::New { 0 } else { unreadable };
             let before = sampled.unreadable_responses.replace(unreadable).unwrap_or(at_start);
             let sum = &mut self.unreadable_responses[cohort as usize];
             *sum = sum.saturating_add(unreadable.saturating_sub(before));
+            match cohort {
+                Cohort::Old => self.old_backlog = self.old_backlog.max(served.open_requests),
+                Cohort::New => sampled.open_requests = served.open_requests,
+            }
             let waited = served.oldest_request_age.and_then(|age| Duration::try_from(age).ok());
             self.has_kept_waiting |= cohort == Cohort::New && waited >= Some(WAIT);
+            self.is_called |= cohort == Cohort::New && (responses > 0 || self.has_kept_waiting);
         }
         sampled.oom_kills = sampled.oom_kills.max(sample.oom_kills);
         for (comparison, last, current, lag) in [
@@ -219,19 +243,75 @@ impl Evidence {
         self.inherit_baseline();
         self.forwarded.end_period();
         self.served.end_period();
-        self.callers.failures.end_period();
+        self.callers.end_period();
         self.dns_queries.end_period();
         self.connects.end_period();
     }
 
-    /// Whether the new containers look broken, proven or not, or have gone unwatched for a while.
+    /// Replaces the complaints of the service with this qualified name, and of its callers.
+    pub(super) fn hear<'a>(
+        &mut self,
+        service: &str,
+        heard: &[(Relation, &Complaint)],
+        containers: impl IntoIterator<Item = &'a Container>,
+        now: Timestamp,
+    ) {
+        let counts = Corroboration {
+            may_be_worse: self.is_blind()
+                || !self.is_called
+                || self.has_backlog()
+                || self.forwarded.is_suspect()
+                || self.served.is_suspect(),
+            may_delay: self.has_kept_waiting || self.is_blind(),
+        };
+        let mut census =
+            Census { is_called: self.is_called, is_suspended: self.is_suspended(now), ..Census::default() };
+        for container in containers.into_iter().filter(|container| !container.status.state.is_terminal()) {
+            match self.subject.cohort(container) {
+                Some(Cohort::New) => census.does_new_serve |= container.status.serves(),
+                _ => {
+                    census.old_running += 1;
+                    census.old_leaving += usize::from(!container.is_live());
+                }
+            }
+        }
+        self.witnesses.follow(census, now);
+        self.witnesses.hear(service, heard, counts);
+    }
+
+    /// Whether the new containers look broken, or have gone unwatched for a while.
     pub(super) fn is_suspect(&self) -> bool {
-        let comparisons = [&self.dns_queries, &self.connects, &self.callers.failures];
+        self.looks_broken() || self.suspended_until.is_some()
+    }
+
+    /// Whether anything speaks against the new containers, proven or not.
+    pub(super) fn looks_broken(&self) -> bool {
+        let do_callers_suffer =
+            self.callers.failures.differs_markedly() || (self.is_blind() && self.callers.have_slowed());
         self.forwarded.is_suspect()
             || self.served.is_suspect()
-            || self.suspended_until.is_some()
             || self.may_hang_unreadably()
-            || comparisons.iter().any(|comparison| comparison.differs_grossly())
+            || self.has_backlog()
+            || self.witnesses.accuse()
+            || (self.witnesses.miss_clients() && self.handover.old as f64 >= MIN_SAMPLES)
+            || (do_callers_suffer && !self.witnesses.has_other_culprit)
+            || self.dns_queries.differs_grossly()
+            || self.connects.differs_grossly()
+    }
+
+    /// Whether requests pile up at a new container. If only some hang, nothing counts them for a while.
+    fn has_backlog(&self) -> bool {
+        self.sampled
+            .values()
+            .any(|sampled| sampled.open_requests >= self.old_backlog.saturating_mul(2).saturating_add(SEVERAL))
+    }
+
+    /// Whether the results of most requests to the new containers cannot be seen. Until these respond, the old ones tell.
+    pub(super) fn is_blind(&self) -> bool {
+        let seen = self.main_traffic().failures.clone().counted(Cohort::New).count;
+        let is_forwarded = self.forwarded.times[Cohort::New as usize].count() > 0;
+        let unreadable = |cohort: Cohort| self.unreadable_responses[cohort as usize] as f64;
+        !is_forwarded && (unreadable(Cohort::New) > seen || (seen == 0.0 && unreadable(Cohort::Old) > 0.0))
     }
 
     /// Whether the new containers have only kept requests waiting, where the old ones gave responses that cannot be read.
@@ -255,7 +335,7 @@ impl Evidence {
         containers: impl IntoIterator<Item = &'a Container>,
         now: Timestamp,
     ) -> Option<Cohort> {
-        if self.unreadable_responses[Cohort::New as usize] > 0 || self.may_hang_unreadably() {
+        if self.is_called {
             return Some(Cohort::New);
         }
         let (new, old): (Vec<_>, Vec<_>) =

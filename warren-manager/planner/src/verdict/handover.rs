@@ -13,7 +13,7 @@ const MIN_UPTAKE: f64 = 0.75;
 /// The responses of both cohorts during a deployment, in any protocol.
 #[derive(Debug, Default)]
 pub(super) struct Handover {
-    old: u64,
+    pub(super) old: u64,
     new: u64,
     /// The percentage of the traffic that a wave of new containers is limited to, while it is watched.
     pub(super) wave_weight: Option<u32>,

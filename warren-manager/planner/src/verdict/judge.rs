@@ -3,13 +3,17 @@
 use std::cmp::Reverse;
 
 use warren_manager_state::Container;
+use warren_measurements::Complaint;
 use warren_proto::v1::{self, VerdictOutcome, VerdictReason};
 
 use super::{
-    comparison::{Cohort, Compared, Conclusion, MIN_SAMPLES, Ratio},
+    comparison::{Compared, Conclusion, MIN_SAMPLES, Ratio},
     crashes,
     evidence::Evidence,
+    witnesses::Relation,
 };
+
+const BLIND: &str = "the results of its requests cannot be seen: they are encrypted, or in another protocol";
 
 /// Returns the verdict on a deployment. `containers` are those of its service, including the ended ones.
 /// The reasons that an operator has `accepted` come last, so that they hide no other.
@@ -44,34 +48,39 @@ pub(super) fn judge(
     .map(|(comparison, reason, operations, fault)| {
         let compared = comparison.clone().conclude(threshold);
         (compared, describe(compared, reason, operations, fault))
-    });
+    })
+    .to_vec();
+    for compared in [forwarded, served].into_iter().filter_map(|traffic| traffic.rejections.conclude(threshold)) {
+        signals.push((compared, describe(compared, VerdictReason::RequestFailures, "requests", "were rejected")));
+    }
     signals.sort_by_key(|(compared, _)| Reverse((compared.conclusion, compared.new.count > 0.0)));
 
     let (compared, leading) = &mut signals[0];
-    if compared.conclusion != Conclusion::Worse
-        && let Some(remark) = blind_spot(evidence)
-    {
-        let callers = evidence.callers.failures.clone().conclude(threshold);
+    if compared.conclusion != Conclusion::Worse && evidence.is_blind() {
+        let mut callers = evidence.callers.failures.clone().conclude(threshold);
+        if evidence.witnesses.has_other_culprit || !evidence.callers.are_heard() {
+            callers.conclusion = callers.conclusion.min(Conclusion::Doubtful);
+        }
         if callers.conclusion < compared.conclusion.max(Conclusion::NoWorse) {
             leading.set_outcome(VerdictOutcome::Inconclusive);
-            leading.message = if compared.new.count > 0.0 { format!("{}; {remark}", leading.message) } else { remark };
+            leading.message =
+                if compared.new.count > 0.0 { format!("{}; {BLIND}", leading.message) } else { BLIND.to_owned() };
         } else {
             *leading = describe(callers, VerdictReason::RequestFailures, "requests to its callers", "failed");
         }
     }
 
-    let all = oom_kills.into_iter().chain(restarts).chain(hang).chain(signals.map(|(_, verdict)| verdict));
+    let incident = evidence.witnesses.incident(threshold).map(describe_incident);
+    let signals = signals.into_iter().map(|(_, verdict)| verdict);
+    let all = oom_kills.into_iter().chain(restarts).chain(hang).chain(signals).chain(incident);
     all.min_by_key(|it| (it.outcome() != VerdictOutcome::Worse, accepted.contains(&it.reason()))).unwrap_or_default()
 }
 
-/// Says so if the results of most requests to the new containers cannot be seen. Until these respond, the old ones tell.
-fn blind_spot(evidence: &Evidence) -> Option<String> {
-    let seen = evidence.main_traffic().failures.clone().counted(Cohort::New).count;
-    let is_forwarded = evidence.forwarded.times[Cohort::New as usize].count() > 0;
-    let unreadable = |cohort: Cohort| evidence.unreadable_responses[cohort as usize] as f64;
-    let is_unreadable = unreadable(Cohort::New) > seen || (seen == 0.0 && unreadable(Cohort::Old) > 0.0);
-    (!is_forwarded && is_unreadable)
-        .then(|| "the results of its requests cannot be seen: they are encrypted, or in another protocol".to_owned())
+/// Names no caller: it may be of another stack.
+fn describe_incident((relation, complaint): &(Relation, Complaint)) -> v1::Verdict {
+    let reason = if complaint.failure_rise.is_some() { VerdictReason::RequestFailures } else { VerdictReason::Latency };
+    let whose = if *relation == Relation::Deployed { "its" } else { "a caller's" };
+    worse(reason, format!("an incident began for {whose} requests: {}", complaint.figures))
 }
 
 fn describe(compared: Compared, reason: VerdictReason, operations: &str, fault: &str) -> v1::Verdict {

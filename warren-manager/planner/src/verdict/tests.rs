@@ -1,3 +1,5 @@
+mod releases;
+
 use std::time::Duration;
 
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
@@ -35,6 +37,8 @@ struct Trial {
     containers: Vec<Container>,
     samples: [v1::ContainerSample; 2],
     field: Field,
+    /// Whether its failures are rejections.
+    rejects: bool,
     /// How long the requests of each take.
     millis: [f64; 2],
     now: Timestamp,
@@ -55,8 +59,15 @@ impl Trial {
     /// Begins with what the old container has counted before.
     fn new(field: Field, earlier: Counts) -> Self {
         let (evidence, containers) = (Evidence::new(SUBJECT, [], START), vec![running(2, 1), running(3, 1)]);
-        let mut trial =
-            Self { evidence, containers, samples: Default::default(), field, millis: [10.0; 2], now: START };
+        let mut trial = Self {
+            evidence,
+            containers,
+            samples: Default::default(),
+            field,
+            rejects: false,
+            millis: [10.0; 2],
+            now: START,
+        };
         trial.run(1, earlier, IDLE);
         trial
     }
@@ -70,7 +81,11 @@ impl Trial {
                 let sample = &mut self.samples[which];
                 let attempts = (self.field)(sample).get_or_insert_default();
                 attempts.count += count;
-                attempts.failures += failures;
+                if self.rejects {
+                    *sample.served.as_mut().unwrap().rejected_requests.get_or_insert(0) += failures;
+                } else {
+                    attempts.failures += failures;
+                }
                 let bucket = ((self.millis[which] / 1000.0).log2() * 8.0).floor() as i32;
                 *sample.latency_buckets.entry(bucket).or_default() += count;
                 self.evidence.record(&"n".into(), &self.containers[which], sample.clone(), self.now);
@@ -153,7 +168,8 @@ fn callers_judge_an_encrypted_version_that_never_responds() {
     let called = called(&trial, 0);
     assert_eq!((called, trial.evidence.is_suspect()), (Some(Cohort::New), true));
     for second in 0..10 {
-        let served = v1::Attempts { count: 100 * (second + 1), failures: 100 * second };
+        let requests = Some(v1::Attempts { count: 100 * (second + 1), failures: 100 * second });
+        let served = v1::ServedSample { requests, ..Default::default() };
         trial.evidence.callers.record(&"caller".into(), served, called);
         trial.run(1, IDLE, IDLE);
     }

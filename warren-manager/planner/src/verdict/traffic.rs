@@ -13,6 +13,7 @@ use warren_proto::v1;
 use super::{
     comparison::{Cohort, Comparison, MIN_SAMPLES, Ratio, SEVERAL},
     growth::Growth,
+    rejections::Rejections,
     silence::Silence,
 };
 
@@ -28,12 +29,15 @@ const MAX_USUAL: f64 = 10.0;
 #[derive(Debug)]
 pub(super) struct Traffic {
     pub(super) failures: Comparison,
+    pub(super) rejections: Rejections,
     pub(super) latency: Latency,
     /// By cohort.
     pub(super) times: [Distribution; 2],
     silences: [Silence; 2],
     /// Whether the previous leader has seen the old containers answer promptly.
     was_prompt: bool,
+    /// Whether silent calls may be subscriptions: the old containers had such too, or no others.
+    pub(super) had_silent_calls: bool,
     fall: Fall,
     containers: BTreeMap<ContainerId, Received>,
 }
@@ -41,6 +45,7 @@ pub(super) struct Traffic {
 /// What one node has counted of the requests to one container.
 pub(super) struct RequestSample {
     pub(super) requests: v1::Attempts,
+    pub(super) rejected: Option<u64>,
     pub(super) durations: Distribution,
     pub(super) open: u64,
 }
@@ -68,8 +73,15 @@ pub(super) struct Latency {
 /// The latest counts of a container.
 #[derive(Debug, Default)]
 struct Received {
-    by_node: BTreeMap<NodeId, (Option<v1::Attempts>, Distribution)>,
+    by_node: BTreeMap<NodeId, Reading>,
     first_request_at: Option<Timestamp>,
+}
+
+#[derive(Debug)]
+struct Reading {
+    failures: Option<v1::Attempts>,
+    rejections: Option<v1::Attempts>,
+    durations: Distribution,
 }
 
 // === impl Traffic ===
@@ -78,10 +90,12 @@ impl Traffic {
     pub(super) fn new(fall: Fall) -> Self {
         Self {
             failures: Comparison::incoming(),
+            rejections: Rejections::new(),
             latency: Latency { slow: Comparison::incoming(), limit: None, usual: Distribution::EMPTY },
             times: Default::default(),
             silences: Default::default(),
             was_prompt: false,
+            had_silent_calls: false,
             fall,
             containers: BTreeMap::new(),
         }
@@ -100,15 +114,21 @@ impl Traffic {
     pub(super) fn record(&mut self, provenance: Provenance<'_>, sample: RequestSample, now: Timestamp) {
         let Provenance { node, container, cohort, began_at_zero } = provenance;
         let received = self.containers.entry(container.clone()).or_default();
-        let first = (began_at_zero.then(v1::Attempts::default), Distribution::EMPTY);
-        let (last, durations) = received.by_node.entry(node.clone()).or_insert(first);
-        let growth = Growth::read(last, sample.requests, self.fall);
+        let start = began_at_zero.then(v1::Attempts::default);
+        let first = Reading { failures: start, rejections: start, durations: Distribution::EMPTY };
+        let Reading { failures, rejections, durations } = received.by_node.entry(node.clone()).or_insert(first);
+        let growth = Growth::read(failures, sample.requests, self.fall);
         growth.add_to(&mut self.failures, cohort);
+        if let Some(rejected) = sample.rejected {
+            let current = v1::Attempts { failures: rejected, ..sample.requests };
+            self.rejections.add(cohort, Growth::read(rejections, current, self.fall));
+        }
 
         let added = sample.durations.since(durations, self.fall);
         *durations = sample.durations;
         self.times[cohort as usize].merge(&added);
-        let is_warm = sample.requests.count > 0 && now.since(*received.first_request_at.get_or_insert(now)) >= WARM_UP;
+        let is_called = sample.requests.count > 0 || durations.count() > 0;
+        let is_warm = is_called && now.since(*received.first_request_at.get_or_insert(now)) >= WARM_UP;
         if cohort == Cohort::Old || is_warm {
             self.latency.add(cohort, growth, &added);
         }
@@ -124,6 +144,7 @@ impl Traffic {
 
     pub(super) fn end_period(&mut self) {
         self.failures.end_period();
+        self.rejections.end_period();
         self.latency.slow.end_period();
         self.silences.iter_mut().for_each(Silence::end_period);
     }
@@ -147,7 +168,19 @@ impl Traffic {
 
     /// Whether the new containers look broken, proven or not.
     pub(super) fn is_suspect(&self) -> bool {
-        self.failures.differs_grossly() || self.unusual_silence().is_some()
+        self.failures.differs_markedly()
+            || self.rejections.shares.differs_markedly()
+            || self.looks_slow()
+            || self.unusual_silence().is_some()
+    }
+
+    /// A cold start looks so too, until enough requests have followed it.
+    fn looks_slow(&self) -> bool {
+        if self.latency.slow.clone().counted(Cohort::New).count >= MIN_SAMPLES {
+            self.latency.slow.differs_markedly()
+        } else {
+            has_slowed(&self.times)
+        }
     }
 
     /// Returns the silence of the new containers, unless the old ones are silent too, or known for long waits.
@@ -157,7 +190,8 @@ impl Traffic {
     }
 
     fn is_prompt(&self) -> bool {
-        self.times[Cohort::Old as usize].quantile(0.999).map_or(self.was_prompt, |usual| usual < MAX_USUAL)
+        !self.had_silent_calls
+            && self.times[Cohort::Old as usize].quantile(0.999).map_or(self.was_prompt, |usual| usual < MAX_USUAL)
     }
 }
 
@@ -179,11 +213,25 @@ impl Latency {
 
     /// Derives the limit from the old containers' requests, if there are enough.
     fn fix_limit(&mut self) {
-        if let Some(usual) = self.usual.quantile(USUAL_QUANTILE).filter(|_| self.usual.count() as f64 >= MIN_SAMPLES) {
-            let limit = *self.limit.insert(usual + usual.max(MIN_SLOWDOWN.as_secs_f64()));
+        self.limit = slow_from(&self.usual);
+        if let Some(limit) = self.limit {
             self.slow.count_earlier(slower_than(limit, &self.usual));
         }
     }
+}
+
+/// Whether markedly more of the new cohort's times are slow than of the old one's, and more than a tail.
+pub(super) fn has_slowed([old, new]: &[Distribution; 2]) -> bool {
+    slow_from(old).is_some_and(|limit| {
+        let slow = slower_than(limit, new);
+        slow.share() > 1.0 - USUAL_QUANTILE && slow.exceeds_markedly(slower_than(limit, old))
+    })
+}
+
+/// Returns the seconds from which a request is slow, if there are enough usual ones.
+fn slow_from(usual: &Distribution) -> Option<f64> {
+    let high = usual.quantile(USUAL_QUANTILE).filter(|_| usual.count() as f64 >= MIN_SAMPLES)?;
+    Some(high + high.max(MIN_SLOWDOWN.as_secs_f64()))
 }
 
 fn slower_than(limit: f64, durations: &Distribution) -> Ratio {

@@ -16,6 +16,9 @@ pub struct Baseline {
     pub dns_queries: Option<Attempts>,
     /// The connections that they have opened.
     pub connects: Option<Attempts>,
+    /// Requests, with the rejected ones as their failures. Since schema 19.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejections: Option<Attempts>,
 }
 
 /// The requests to the old containers.

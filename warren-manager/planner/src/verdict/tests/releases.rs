@@ -1,0 +1,115 @@
+//! Releases whose own requests do not fail.
+
+use super::*;
+
+fn rejecting() -> Trial {
+    let mut trial = Trial { rejects: true, ..Trial::new(SERVED, GOOD) };
+    trial.run(4, (8, 0), IDLE);
+    trial
+}
+
+#[test]
+fn rejections_are_worse_if_they_replace_successes() {
+    let mut beside = rejecting();
+    beside.run(10, (4, 0), (4, 4));
+    beside.assert_worse(VerdictReason::RequestFailures, "100 % of 40 requests were rejected, before 0 %");
+    assert_eq!(rejecting().run(10, IDLE, (8, 8)), Worse, "after the old ones");
+    assert_eq!(rejecting().run(10, IDLE, (800, 800)), Worse, "with retries");
+    assert_eq!(rejecting().run(35, IDLE, (8, 3)), Worse, "a part of them");
+    let mut crawled = rejecting();
+    crawled.run(35, (12, 8), (12, 12));
+    assert_eq!(crawled.run(15, IDLE, (24, 24)), Worse, "beside a crawler");
+
+    let first = rejecting();
+    let evidence = Evidence::new(SUBJECT, [], first.now).with_baseline(Some(first.evidence.baseline()));
+    assert_eq!(
+        Trial { evidence, samples: Default::default(), ..first }.run(10, IDLE, (8, 8)),
+        Worse,
+        "under another leader"
+    );
+}
+
+#[test]
+fn a_crawler_is_not_held_against_the_new_containers() {
+    assert_eq!(rejecting().run(60, (24, 20), (24, 20)), NoWorse);
+    assert_ne!(rejecting().run(60, (12, 4), (4, 4)), Worse, "a pool stays with the old ones");
+    assert_ne!(rejecting().run(60, IDLE, (48, 40)), Worse, "it comes after they have stopped");
+    assert_ne!(rejecting().run(60, (4, 0), (24, 20)), Worse, "it keeps one connection");
+    let mut moving = rejecting();
+    moving.run(5, (24, 20), (4, 0));
+    assert_ne!(moving.run(60, (4, 0), (24, 20)), Worse, "its one connection moves");
+}
+
+#[test]
+fn slow_requests_are_suspect_until_they_prove_a_cold_start() {
+    let mut trial = Trial::new(REQUESTS, GOOD);
+    trial.millis[NEW] = 300.0;
+    trial.run(2, (6, 0), (2, 0));
+    assert!(trial.evidence.is_suspect());
+    trial.run(12, (6, 0), (2, 0));
+    trial.millis[NEW] = 10.0;
+    trial.run(12, (6, 0), (2, 0));
+    assert!(!trial.evidence.is_suspect());
+}
+
+#[test]
+fn a_backlog_is_suspect_and_so_are_rejections_beside_a_crawler() {
+    let mut hanging = Trial::new(SERVED, GOOD);
+    hanging.samples[NEW].served.as_mut().unwrap().open_requests = 5;
+    hanging.run(3, IDLE, GOOD);
+    assert!(hanging.evidence.is_suspect());
+
+    let mut crawled = rejecting();
+    crawled.run(3, (12, 8), (4, 4));
+    assert!(crawled.evidence.is_suspect());
+}
+
+#[test]
+fn it_is_suspect_if_the_clients_of_the_old_containers_do_not_arrive() {
+    let mut trial = Trial::new(SERVED, GOOD);
+    for (old, new, is_suspect) in [(GOOD, IDLE, true), (IDLE, GOOD, false)] {
+        trial.run(1, old, new);
+        trial.evidence.hear("web", &[], &trial.containers[NEW..], trial.now);
+        assert_eq!(trial.evidence.is_suspect(), is_suspect);
+    }
+}
+
+#[test]
+fn subscriptions_that_move_to_the_new_containers_are_no_hang() {
+    for (has_silent_calls, outcome) in [(false, Worse), (true, Inconclusive)] {
+        let mut trial = Trial::new(SERVED, GOOD);
+        let [old, new] = trial.samples.each_mut().map(|sample| sample.served.as_mut().unwrap());
+        old.latency_buckets.insert(-50, 100);
+        old.has_silent_calls = has_silent_calls;
+        new.open_requests = 5;
+        assert_eq!(trial.run(30, IDLE, IDLE), outcome);
+    }
+}
+
+#[test]
+fn an_incident_counts_if_it_begins_with_the_deployment_lasts_and_has_no_other_culprit() {
+    let outcome = |relation, culprit: Option<&str>, seconds: std::ops::Range<i64>| {
+        let mut trial = Trial::new(SERVED, GOOD);
+        let outcomes = (0..100).map(|second| {
+            let complaint = Complaint {
+                culprit: culprit.map(Into::into),
+                onset: 3600 + seconds.start,
+                last: 3600 + second,
+                is_serious: true,
+                failure_rise: Some(0.37),
+                ..Default::default()
+            };
+            let heard = seconds.contains(&second).then_some((relation, &complaint));
+            trial.evidence.hear("web", heard.as_slice(), &trial.containers, trial.now);
+            trial.run(1, GOOD, GOOD)
+        });
+        outcomes.max().unwrap()
+    };
+    assert_eq!(outcome(Relation::Caller, None, 1..30), Worse);
+    assert_eq!(outcome(Relation::Caller, None, 1..12), NoWorse, "clients reconnect");
+    assert_eq!(outcome(Relation::Caller, None, -10..100), NoWorse);
+    assert_eq!(outcome(Relation::Caller, None, 60..100), NoWorse);
+    assert_eq!(outcome(Relation::Caller, Some("db"), 1..100), NoWorse);
+    assert_eq!(outcome(Relation::DisturbedCaller, None, 1..100), NoWorse);
+    assert_eq!(outcome(Relation::Deployed, None, 1..100), NoWorse, "old and new containers do alike");
+}
