@@ -41,6 +41,5 @@ fn build_probes(workspace: &Path, directory: &Path) -> Result<Vec<u8>, String> {
     if !compiler.build(&linker, workspace, directory).status().is_ok_and(|status| status.success()) {
         return Err("the eBPF programs cannot be compiled; `cargo xtask build-ebpf` in a clone shows why".to_owned());
     }
-    let built = fs::read(warren_ebpf_build::object(directory)).unwrap_or_default();
-    warren_ebpf_build::without_dwarf(&built).ok_or_else(|| "bpf-linker has written no valid object".to_owned())
+    warren_ebpf_build::read_object(directory).map_err(|error| error.to_string())
 }

@@ -21,6 +21,7 @@ mod tests;
 mod usage;
 
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     ops::RangeInclusive,
     sync::{Arc, Mutex, PoisonError},
@@ -28,7 +29,7 @@ use std::{
 };
 
 use tokio::time::Instant;
-use warren_findings::{Seconds, Signals};
+use warren_findings::Evidence;
 use warren_proto::v1;
 
 pub(crate) use self::{
@@ -110,9 +111,17 @@ impl History {
         self.with(|recording, present| recording.signals.note_down(services, recording::seconds(present.now)));
     }
 
-    /// Reads the signals, with the time on their clock and the seconds from that to Unix time.
-    pub(crate) fn signals<T>(&self, read: impl FnOnce(&Signals, Seconds, i64) -> T) -> T {
-        self.with(|recording, present| read(&recording.signals, recording::seconds(present.now), present.shift / 1000))
+    /// Reads the part of a diagnosis's evidence that is measured.
+    pub(crate) fn evidence<T>(&self, read: impl FnOnce(Evidence<'_>) -> T) -> T {
+        self.with(|recording, present| {
+            read(Evidence {
+                signals: Cow::Borrowed(&recording.signals),
+                now: recording::seconds(present.now),
+                clock_offset: present.shift / 1000,
+                has_stacks: true,
+                ..Default::default()
+            })
+        })
     }
 
     /// Reads one of the [`WINDOWS`].

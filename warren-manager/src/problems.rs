@@ -95,7 +95,7 @@ fn sections(sources: &ProblemSources, state: &State, scope: &Scope) -> Vec<Secti
     services.problems.extend(measured::unresolved_outages(state, scope, &unresolved, now));
     measured::add_findings(&mut services.problems, state, scope, &memory.findings());
     explained::explain(&mut services.problems, state, scope, &explanations, liveness.leads_for(), |service| {
-        sources.history.signals(|signals, now, _| signals.is_silent(service, now))
+        sources.history.evidence(|evidence| evidence.signals.is_silent(service, evidence.now))
     });
 
     // Nodes run the ingresses, and report their problems.

@@ -68,9 +68,8 @@ pub(crate) fn build(workspace: &Path) -> Result<()> {
         &format!("building the kernel programs with {}", compiler.name()),
         &mut compiler.build(&linker, workspace, &directory),
     )?;
-    let (built, object) = (warren_ebpf_build::object(&directory), directory.join(format!("{BINARY}.o")));
-    let bytes = fs::read(&built).with_context(|| format!("reading {}", built.display()))?;
-    let bytes = warren_ebpf_build::without_dwarf(&bytes).context("bpf-linker has written no valid object")?;
+    let bytes = warren_ebpf_build::read_object(&directory)?;
+    let object = directory.join(format!("{BINARY}.o"));
     // Write only on changes: a new modification time causes a rebuild of the agent.
     if fs::read(&object).ok().as_deref() != Some(&bytes) {
         fs::write(&object, &bytes).with_context(|| format!("writing {}", object.display()))?;

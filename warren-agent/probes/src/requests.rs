@@ -9,7 +9,10 @@ use std::{
     path::Path,
 };
 
-use aya::programs::CgroupSkbAttachType::{Egress, Ingress};
+use aya::{
+    Pod,
+    programs::CgroupSkbAttachType::{Egress, Ingress},
+};
 use warren_agent_ebpf::{
     abi::{
         counter,
@@ -98,13 +101,17 @@ impl RequestMaps {
 
     /// Returns the sockets by cookie.
     fn list_sockets(&self) -> HashMap<u64, Socket> {
-        // A listing begins again whenever its latest key is removed, so it has duplicates and needs a limit.
-        self.sockets.iter().take(2 * MAX_SOCKETS as usize).flatten().collect()
+        list(&self.sockets, MAX_SOCKETS)
+    }
+
+    /// Returns the sessions of HTTP/2 by cookie.
+    fn list_sessions(&self) -> HashMap<u64, Session> {
+        list(&self.sessions, MAX_STREAMS)
     }
 
     /// Returns the streams of HTTP/2 whose results are not known yet.
     fn list_streams(&self) -> HashMap<StreamKey, Stream> {
-        self.streams.iter().take(2 * MAX_STREAMS as usize).flatten().collect()
+        list(&self.streams, MAX_STREAMS)
     }
 }
 
@@ -148,6 +155,11 @@ impl RequestMetrics {
             series.push(Series::new(self.durations, &with(labels, &[]), exponential(&requests.durations).into()));
         }
     }
+}
+
+/// A listing begins again whenever its latest key is removed, so it has duplicates and needs a limit.
+fn list<K: Pod + Eq + std::hash::Hash, V: Pod>(map: &Hash<K, V>, capacity: u32) -> HashMap<K, V> {
+    map.iter().take(2 * capacity as usize).flatten().collect()
 }
 
 fn served_series(maps: &Maps, groups: &Groups, series: &mut Vec<Series>) -> Result<(), Error> {

@@ -121,30 +121,29 @@ impl Verdicts {
     /// Replaces the complaints of the [witnesses](Self::witnesses).
     pub fn hear(&self, state: &State, complaints: &[Complaint], now: Timestamp) {
         let mut all = self.lock();
-        let mut deployed_peers = BTreeMap::<_, usize>::new();
-        for caller in all.values().flat_map(|evidence| &evidence.callers.services) {
-            *deployed_peers.entry(caller.clone()).or_default() += 1;
-        }
+        let witnesses = Vec::from_iter(complaints.iter().filter_map(|complaint| {
+            let (stack, name) = Stack::split(&complaint.service);
+            let witness = &state.service_named(&stack, name)?.id;
+            Some((witness, sole_callee(&mut all, witness).is_some(), complaint))
+        }));
         for (id, evidence) in all.iter_mut() {
             let Some(name) = state.service(id).map(|service| service.qualified_name()) else { continue };
-            let started_at = evidence.subject.started_at;
-            let heard = complaints.iter().filter_map(|complaint| {
-                let (stack, own_name) = Stack::split(&complaint.service);
-                let witness = &state.service_named(&stack, own_name)?.id;
-                let has_changed =
-                    state.containers_of(witness).any(|container| container.status.finished_at > Some(started_at));
+            let has_changed = |caller| {
+                let mut ends = state.containers_of(caller).map(|container| container.status.finished_at);
+                state.active_deployment(caller).is_some() || ends.any(|at| at > Some(evidence.subject.started_at))
+            };
+            let heard = Vec::from_iter(witnesses.iter().filter_map(|&(witness, has_sole_callee, complaint)| {
                 let relation = if witness == id {
                     Relation::Deployed
                 } else if !evidence.callers.services.contains(witness) {
                     return None;
-                } else if has_changed || state.active_deployment(witness).is_some() || deployed_peers[witness] > 1 {
-                    Relation::DisturbedCaller
-                } else {
+                } else if has_sole_callee && !has_changed(witness) {
                     Relation::Caller
+                } else {
+                    Relation::DisturbedCaller
                 };
                 Some((relation, complaint))
-            });
-            let heard = Vec::from_iter(heard);
+            }));
             evidence.hear(&name, &heard, state.containers_of(id).map(Arc::as_ref), now);
         }
     }
@@ -172,16 +171,11 @@ impl Verdicts {
                 evidence.record(node, &container, sample, now);
             } else if container.node.as_ref() == Some(node)
                 && let Some(served) = sample.served
+                && let Some((callee, evidence)) = sole_callee(&mut all, &container.service)
+                && !evidence.is_suspended(now)
             {
-                let mut callees =
-                    all.iter_mut().filter(|(_, evidence)| evidence.callers.services.contains(&container.service));
-                // Of several that are being deployed, any may be at fault.
-                if let (Some((callee, evidence)), None) = (callees.next(), callees.next())
-                    && !evidence.is_suspended(now)
-                {
-                    let cohort = evidence.called_cohort(state.containers_of(callee).map(Arc::as_ref), now);
-                    evidence.callers.record(&id, served, cohort);
-                }
+                let cohort = evidence.called_cohort(state.containers_of(callee).map(Arc::as_ref), now);
+                evidence.callers.record(&id, served, cohort);
             }
         }
     }
@@ -202,6 +196,15 @@ impl Verdicts {
         // A panic loses counts, and missing counts decide nothing.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the only judged service that a caller calls. Of several, any may be at fault.
+fn sole_callee<'a>(
+    all: &'a mut BTreeMap<ServiceId, Evidence>,
+    caller: &ServiceId,
+) -> Option<(&'a ServiceId, &'a mut Evidence)> {
+    let mut callees = all.iter_mut().filter(|(_, evidence)| evidence.callers.services.contains(caller));
+    callees.next().filter(|_| callees.next().is_none())
 }
 
 /// Returns a service's containers, and the original ones that the state has dropped.

@@ -1,18 +1,13 @@
 //! Collects the nodes' samples for the verdicts, while this manager leads and deployments are judged.
 
-use std::{
-    borrow::Cow,
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until, timeout},
 };
 use tokio_util::task::AbortOnDropHandle;
-use warren_findings::{Evidence, complaints};
+use warren_findings::complaints;
 use warren_proto::v1;
 
 use super::relay::Relay;
@@ -87,22 +82,18 @@ impl SampleCollector {
 
     /// Tells the verdicts who calls the services of these deployments, and returns the names of both.
     fn with_callers(&self, state: &State, deployments: &[&Arc<Deployment>]) -> Vec<String> {
-        let mut sampled = BTreeSet::new();
         for service in deployments.iter().filter_map(|deployment| state.service(&deployment.service)) {
             let callers = self.history.read(CALLERS_WINDOW, |excerpt| excerpt.callers(service));
-            sampled.extend(callers.iter().chain([&service.id]).cloned());
             self.verdicts.set_callers(&service.id, callers);
         }
-        sampled.iter().filter_map(|id| Some(state.service(id)?.qualified_name())).collect()
+        Vec::from_iter(self.verdicts.witnesses(state))
     }
 
     fn hear_witnesses(&self, state: &State) {
         let witnesses = self.verdicts.witnesses(state);
-        let heard: Vec<_> = self.history.signals(|signals, now, clock_offset| {
-            let evidence =
-                Evidence { signals: Cow::Borrowed(signals), now, clock_offset, has_stacks: true, ..Default::default() };
-            witnesses.iter().flat_map(|service| complaints(&evidence, service)).collect()
-        });
+        let heard: Vec<_> = self
+            .history
+            .evidence(|evidence| witnesses.iter().flat_map(|service| complaints(&evidence, service)).collect());
         self.verdicts.hear(state, &heard, self.store.now());
     }
 

@@ -1,7 +1,6 @@
 //! Gives the diagnosis its evidence, and completes its causes.
 
 use std::{
-    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     ops::Range,
     time::Duration,
@@ -144,17 +143,13 @@ impl Examiner<'_> {
             .iter()
             .map(|report| (stack_named(&report.stack).qualify(&report.name), report.findings.clone()));
         let findings = findings.collect();
-        self.history.signals(|signals, now, clock_offset| {
-            let inherited = self.inherited(i64::from(now) + clock_offset);
+        self.history.evidence(|measured| {
             read(Evidence {
-                inherited,
-                signals: Cow::Borrowed(signals),
-                now,
-                clock_offset,
+                inherited: self.inherited(i64::from(measured.now) + measured.clock_offset),
                 findings,
                 running,
                 window: self.window.map(|window| window.as_secs() as u32),
-                has_stacks: true,
+                ..measured
             })
         })
     }

@@ -7,12 +7,10 @@
 mod strip;
 
 use std::{
-    env,
+    env, fs, io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
-
-pub use strip::without_dwarf;
 
 const TARGET: &str = "bpfel-unknown-none";
 /// Name of the binary target that contains the programs.
@@ -116,4 +114,11 @@ pub fn linker() -> Option<PathBuf> {
 #[must_use]
 pub fn object(directory: &Path) -> PathBuf {
     directory.join(TARGET).join("ebpf").join(BINARY)
+}
+
+/// Reads that file, without its sections for debuggers.
+pub fn read_object(directory: &Path) -> io::Result<Vec<u8>> {
+    let path = object(directory);
+    let stripped = |built: Vec<u8>| strip::without_dwarf(&built).ok_or_else(|| io::Error::other("not a valid object"));
+    fs::read(&path).and_then(stripped).map_err(|error| io::Error::other(format!("reading {}: {error}", path.display())))
 }

@@ -13,8 +13,7 @@ const SHT_NOBITS: usize = 8;
 
 /// Returns an object whose sections for debuggers are empty, so that all others keep their numbers. `None` if it is
 /// not valid.
-#[must_use]
-pub fn without_dwarf(object: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn without_dwarf(object: &[u8]) -> Option<Vec<u8>> {
     let table = object.get(field(object, E_SHOFF, 8)?..)?.as_chunks::<HEADER_LEN>().0;
     let mut sections = table.get(..field(object, E_SHNUM, 2)?)?.to_vec();
     let names = content(object, sections.get(field(object, E_SHSTRNDX, 2)?)?)?;

@@ -8,9 +8,12 @@ use std::{
     time::Duration,
 };
 
-use warren_agent_ebpf::abi::{
-    requests::{MAX_STREAMS, Requests, SERVED, Socket, protocol},
-    tcp::Edge,
+use warren_agent_ebpf::{
+    abi::{
+        requests::{Requests, SERVED, Socket, protocol},
+        tcp::Edge,
+    },
+    conversation::http2::Session,
 };
 use warren_measurements::Distribution;
 
@@ -51,7 +54,7 @@ fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
     let Some(stream_program) = Invoker::open(maps, EXPIRE_STREAM)? else { return Ok(0) };
     let mut requests = RequestMaps::open(maps.directory())?;
     // Sessions first: one that is closed by now gets no more streams.
-    let sessions = HashMap::<_, _>::from_iter(requests.sessions.iter().take(2 * MAX_STREAMS as usize).flatten());
+    let sessions = requests.list_sessions();
     let streams = requests.list_streams();
     let sockets = requests.list_sockets();
 
@@ -82,8 +85,14 @@ fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
             overdue.entry(socket.edge).or_default()[usize::from(protocol::HTTP2)] += 1;
         }
     }
-    // Each may be gone already.
-    for (cookie, session) in &sessions {
+    remove_ended(&mut requests, &sessions);
+    maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner).overdue = overdue;
+    Ok(sockets.len() + streams.len())
+}
+
+/// Removes the sockets that were kept for their streams, and the sessions without a socket. Each may be gone already.
+fn remove_ended(requests: &mut RequestMaps, sessions: &HashMap<u64, Session>) {
+    for (cookie, session) in sessions {
         if session.is_closed != 0 {
             let _ = requests.sockets.remove(cookie);
         }
@@ -91,8 +100,6 @@ fn expire(maps: &Maps, now: Duration) -> Result<usize, Error> {
             let _ = requests.sessions.remove(cookie);
         }
     }
-    maps.tcp_exported.lock().unwrap_or_else(PoisonError::into_inner).overdue = overdue;
-    Ok(sockets.len() + streams.len())
 }
 
 /// Returns how many overdue requests the clients of each edge still wait for.

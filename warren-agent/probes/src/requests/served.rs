@@ -35,8 +35,8 @@ impl RequestMaps {
         }
         let now = monotonic_now();
         let mut sockets = self.list_sockets();
-        let is_closed = |cookie: &u64| self.sessions.get(cookie, 0).is_ok_and(|session| session.is_closed != 0);
-        sockets.retain(|cookie, socket| socket.conversation.protocol != protocol::HTTP2 || !is_closed(cookie));
+        let sessions = self.list_sessions();
+        sockets.retain(|cookie, _| sessions.get(cookie).is_none_or(|session| session.is_closed == 0));
         for socket in sockets.values() {
             if let Some(sample) = owners.get(&socket.cgroup).and_then(|id| samples.get_mut(id)) {
                 add_connection(sample, &socket.conversation, now);
@@ -85,23 +85,27 @@ fn add_age(sample: &mut v1::ServedSample, age: Duration) {
 /// Counts the requests whose results are known.
 pub(crate) fn readable_attempts(requests: &Requests) -> v1::Attempts {
     let mut readable = v1::Attempts::default();
-    for (_, counts) in (0..).zip(requests.counts).filter(|(protocol, _)| protocol::is_readable(*protocol)) {
-        readable.count += counts.iter().sum::<u64>();
+    for (protocol, counts) in (0..).zip(requests.counts).filter(|(protocol, _)| protocol::is_readable(*protocol)) {
+        readable.count += counts.iter().sum::<u64>() - unreadable_responses(protocol, counts);
         readable.failures += counts[Ending::Failed as usize] + counts[Ending::Unanswered as usize];
     }
-    readable.count -= requests.counts[usize::from(protocol::HTTP2)][Ending::Answered as usize];
     readable
+}
+
+/// In HTTP/2, a status may be hidden in the table of its compression.
+fn unreadable_responses(protocol: u8, counts: [u64; 4]) -> u64 {
+    let hides_results = !protocol::is_readable(protocol) || protocol == protocol::HTTP2;
+    if hides_results { counts[Ending::Answered as usize] } else { 0 }
 }
 
 fn sample(RequestTally { all: requests, rejected }: &RequestTally) -> v1::ServedSample {
     let readable = readable_attempts(requests);
-    let unreadable = (0..).zip(requests.counts).filter(|(protocol, _)| *protocol <= protocol::HTTP2);
-    let unreadable_responses = unreadable.map(|(_, counts)| counts[Ending::Answered as usize]).sum();
+    let unreadable = (0..).zip(requests.counts).map(|(protocol, counts)| unreadable_responses(protocol, counts));
     let latency_buckets = Distribution::from(&requests.durations).buckets().collect();
     v1::ServedSample {
         requests: Some(readable),
         latency_buckets,
-        unreadable_responses,
+        unreadable_responses: unreadable.sum(),
         rejected_requests: Some(rejected.iter().sum()),
         ..Default::default()
     }
