@@ -309,6 +309,9 @@ impl Conversation {
 
     #[inline(always)]
     fn reply(&mut self, payload: &impl Payload) -> Reply {
+        if self.protocol == protocol::HTTP && http::is_usual_success(payload) {
+            return Reply::Response(Ending::Ok);
+        }
         let head = Word::at(payload, 0);
         let is_first = self.awaits == awaits::FIRST_DATA;
         if self.protocol == protocol::OTHER && http::is_response(head) {

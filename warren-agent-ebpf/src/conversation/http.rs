@@ -22,6 +22,12 @@ pub(super) fn is_response(head: Word) -> bool {
     head.starts_with(b"HTTP/1.")
 }
 
+/// Tells most responses by one word, where [`reply`] needs two.
+#[inline(always)]
+pub(super) fn is_usual_success(payload: &impl Payload) -> bool {
+    Word::at(payload, 2).starts_with(b"TP/1.1 2")
+}
+
 #[inline(always)]
 pub(super) fn question(head: Word) -> Question {
     // A body may go on after an early response.
