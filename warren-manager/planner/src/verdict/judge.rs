@@ -58,7 +58,7 @@ pub(super) fn judge(
     let (compared, leading) = &mut signals[0];
     if compared.conclusion != Conclusion::Worse && evidence.is_blind() {
         let mut callers = evidence.callers.failures.clone().conclude(threshold);
-        if evidence.witnesses.has_other_culprit || !evidence.callers.are_heard() {
+        if evidence.witnesses.excuses_failures || !evidence.callers.are_heard() {
             callers.conclusion = callers.conclusion.min(Conclusion::Doubtful);
         }
         if callers.conclusion < compared.conclusion.max(Conclusion::NoWorse) {

@@ -49,8 +49,9 @@ pub(super) struct Witnesses {
     /// The complaints that did not begin with a change. They are remembered, because onsets move and changes follow.
     unrelated: BTreeSet<(String, Option<String>)>,
     accusations: Vec<(Relation, Complaint)>,
-    /// Whether the callers' trouble leads only to others.
-    pub(super) has_other_culprit: bool,
+    /// Whether the callers' trouble leads only to others, and whether failures are a part of it.
+    pub(super) excuses_delays: bool,
+    pub(super) excuses_failures: bool,
 }
 
 impl Witnesses {
@@ -65,7 +66,7 @@ impl Witnesses {
     pub(super) fn hear(&mut self, service: &str, heard: &[(Relation, &Complaint)], counts: Corroboration) {
         self.unrelated.retain(|known| heard.iter().any(|(_, complaint)| identity(complaint) == *known));
         self.accusations.clear();
-        let mut blames_others = Vec::new();
+        let mut of_callers = Vec::new();
         let census = self.census.unwrap_or_default();
         let is_exposed = census.does_new_serve && !census.is_suspended && (census.is_called || census.old_running == 0);
         for &(relation, complaint) in heard {
@@ -87,10 +88,12 @@ impl Witnesses {
             if relation != Relation::Deployed && !is_older {
                 let is_involved =
                     [&complaint.culprit, &complaint.sole_victim].into_iter().flatten().any(|name| name == service);
-                blames_others.push(complaint.culprit.is_some() && !is_involved);
+                of_callers.push((complaint, complaint.culprit.is_some() && !is_involved));
             }
         }
-        self.has_other_culprit = !blames_others.is_empty() && !blames_others.contains(&false);
+        self.excuses_delays = !of_callers.is_empty() && of_callers.iter().all(|(_, blames_others)| *blames_others);
+        self.excuses_failures =
+            self.excuses_delays && of_callers.iter().any(|(complaint, _)| complaint.failure_rise.is_some());
     }
 
     pub(super) fn changed_at(&self) -> Option<Timestamp> {

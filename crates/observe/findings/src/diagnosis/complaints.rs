@@ -4,7 +4,7 @@ use warren_measurements::Complaint;
 
 use super::{
     culprit,
-    suspects::{self, Fault},
+    suspects::{self, Fault, Manner},
     view::{Evidence, Service, View},
 };
 use crate::{
@@ -14,6 +14,8 @@ use crate::{
 
 /// The figures are those of this time: a deployment may have begun with a gap that is over.
 const LATEST: Seconds = 10;
+/// A service's own waits, as for CPU or for DNS, do not explain errors that come within these seconds.
+const MIN_TIMEOUT: f32 = 1.0;
 
 /// Returns the trouble that a service's requests and calls have at present.
 #[must_use]
@@ -31,7 +33,12 @@ fn complaint(view: View<'_>, service: Service<'_>, fault: &Fault<'_>) -> Option<
     let counts = track.since(fault.departure.last.saturating_sub(LATEST).max(fault.departure.onset));
     let usual = track.usual.unwrap_or_default();
     let fails = fault.symptom.is_none_or(|symptom| symptom.fails);
-    let is_explained = fault.suspect.is_some() || culprit::condition(view, service, fault.harm).is_some();
+    let has_waits = !fails || counts.unanswered > counts.failed / 2.0;
+    let may_be_delay = has_waits || counts.mean() >= MIN_TIMEOUT;
+    let is_explained = match fault.suspect {
+        Some(suspect) => may_be_delay || suspect.manner != Manner::IsSlow || fault.chain.len() > 1,
+        None => may_be_delay && culprit::condition(view, service, fault.harm).is_some(),
+    };
     Some(Complaint {
         service: service.name.to_owned(),
         culprit: fault.chain.last().filter(|_| is_explained).map(|name| (*name).to_owned()),
@@ -40,7 +47,7 @@ fn complaint(view: View<'_>, service: Service<'_>, fault: &Fault<'_>) -> Option<
         last: view.unix_time(fault.departure.last),
         is_serious: fault.is_serious,
         failure_rise: fails.then(|| (counts.failed_share() - usual.failed_share).into()),
-        has_waits: !fails || counts.unanswered > counts.failed / 2.0,
+        has_waits,
         figures: if fails {
             format!("{} failed, usually {}", percent(counts.failed_share().into()), percent(usual.failed_share.into()))
         } else {

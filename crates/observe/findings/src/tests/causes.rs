@@ -314,3 +314,17 @@ fn rejections_are_a_fault_only_in_place_of_successes() {
         assert_eq!(well().run(60, &[]).run(30, &[NOT_FOUND]).why(), "", "a scan at night");
     }
 }
+
+#[test]
+fn load_explains_a_delay_and_late_errors_to_a_verdict_but_no_prompt_ones() {
+    for (result, milliseconds, culprit) in
+        [("ok", 200, Some("api")), ("failed", 2000, Some("api")), ("failed", 200, None)]
+    {
+        let shop = Shop::new(2).run(60, &WELL).run_at(100, 20, &[("", "api", "http", result, milliseconds)]);
+        assert_eq!(
+            crate::complaints(&shop.evidence(), "api")[0].culprit.as_deref(),
+            culprit,
+            "{result} {milliseconds}"
+        );
+    }
+}

@@ -16,7 +16,7 @@ pub(super) struct Rig {
     pub(super) is_unheard: bool,
     pub(super) verdict: VerdictOutcome,
     pub(super) baseline: Option<Baseline>,
-    pub(super) first_sample_at: Option<Timestamp>,
+    pub(super) doubts: Doubts,
     /// The most containers that have had a node at a time, and the fewest slots that have served, since the update.
     pub(super) extremes: (usize, usize),
 }
@@ -39,7 +39,7 @@ impl Rig {
             is_unheard: false,
             verdict,
             baseline: None,
-            first_sample_at: None,
+            doubts: Doubts::default(),
             extremes: (0, 0),
         };
         rig.run(10);
@@ -120,7 +120,7 @@ impl Rig {
         let standing = |node: &NodeId| self.health(node).into();
         let insight = Insight {
             judge: &|_| Some(verdict.clone()),
-            doubts: &|_| Doubts { first_sample_at: self.first_sample_at, ..Default::default() },
+            doubts: &|_| self.doubts,
             baseline: &|_| self.baseline,
             lost_blobs: &BTreeMap::new(),
         };

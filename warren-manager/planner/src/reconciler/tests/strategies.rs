@@ -169,10 +169,22 @@ fn a_new_leader_watches_a_service_with_clients_before_its_deployment_succeeds() 
         rig.change_leader();
         if let Some(seconds) = silence {
             rig.run(seconds);
-            rig.first_sample_at = Some(Timestamp(rig.world.now));
+            rig.doubts.first_sample_at = Some(Timestamp(rig.world.now));
         }
         assert_eq!(rig.reach(Succeeded), watch, "{unreadable_responses} {silence:?}");
         assert_eq!(rig.deployment().baseline, None);
+    }
+}
+
+#[test]
+fn a_suspicion_from_after_the_start_of_a_round_is_watched_unless_the_clock_was_set_back() {
+    for (ahead, watch) in [(0, 35), (3, 38), (3600, 0)] {
+        let mut rig = Rig::new(1, "");
+        rig.update("next");
+        rig.reach(Rolling);
+        rig.doubts.is_suspect = true;
+        rig.doubts.suspect_alone_since = Some(Timestamp(rig.world.now + ahead * 1000));
+        assert_eq!(rig.reach(Succeeded), watch, "{ahead}");
     }
 }
 

@@ -48,15 +48,14 @@ impl Evidence {
 
     /// Whether anything speaks against the new containers, proven or not.
     pub(in crate::verdict) fn looks_broken(&self) -> bool {
-        let do_callers_suffer =
-            self.callers.failures.differs_markedly() || (self.is_blind() && self.callers.have_slowed());
         self.forwarded.is_suspect()
             || self.served.is_suspect()
             || self.may_hang_unreadably()
             || self.has_backlog()
             || self.witnesses.accuse()
             || (self.witnesses.miss_clients() && self.handover.old as f64 >= MIN_SAMPLES)
-            || (do_callers_suffer && !self.witnesses.has_other_culprit)
+            || (self.callers.failures.differs_markedly() && !self.witnesses.excuses_failures)
+            || (self.is_blind() && self.callers.have_slowed() && !self.witnesses.excuses_delays)
             || self.dns_queries.differs_grossly()
             || self.connects.differs_grossly()
     }

@@ -113,3 +113,30 @@ fn an_incident_counts_if_it_begins_with_the_deployment_lasts_and_has_no_other_cu
     assert_eq!(outcome(Relation::DisturbedCaller, None, 1..100), NoWorse);
     assert_eq!(outcome(Relation::Deployed, None, 1..100), NoWorse, "old and new containers do alike");
 }
+
+#[test]
+fn the_cause_of_a_callers_delay_does_not_excuse_its_failures() {
+    for (failure_rise, is_suspect) in [(None, true), (Some(0.13), false)] {
+        let mut trial = Trial::new(SERVED, GOOD);
+        for (count, failures) in [(300, 0), (413, 15)] {
+            let served = v1::ServedSample { requests: Some(v1::Attempts { count, failures }), ..Default::default() };
+            trial.evidence.callers.record(&"front".into(), served, Some(Cohort::New));
+        }
+        let complaint = Complaint { culprit: Some("db".into()), onset: 3601, failure_rise, ..Default::default() };
+        trial.evidence.hear("web", &[(Relation::Caller, &complaint)], &trial.containers, trial.now);
+        assert_eq!(trial.evidence.is_suspect(), is_suspect);
+    }
+}
+
+#[test]
+fn a_callers_delay_counts_if_the_times_of_the_new_containers_cannot_be_seen() {
+    // Under TLS, the frames that keep a gRPC connection going look like prompt responses.
+    for (unreadable_responses, is_worse) in [(0, false), (1000, true)] {
+        let mut trial = Trial::new(SERVED, IDLE);
+        trial.samples[NEW].served.as_mut().unwrap().unreadable_responses = unreadable_responses;
+        trial.run(1, IDLE, (1, 0));
+        let complaint = Complaint { onset: 3602, last: 3630, is_serious: true, has_waits: true, ..Default::default() };
+        trial.evidence.hear("web", &[(Relation::Caller, &complaint)], &trial.containers, trial.now);
+        assert_eq!(trial.verdict(5).outcome() == Worse, is_worse);
+    }
+}
