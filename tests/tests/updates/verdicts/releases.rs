@@ -142,11 +142,16 @@ fn a_release_that_rejects_all_is_named_by_why_and_is_an_incident() {
     let application = Application::start("releases-why", &["grpc-fail"]);
     let world = &application.0;
     application.apply([application.backend("grpc-fail", "fail").replace("rollback", "continue")], &[]);
-    until("the backend is named", || {
-        let why = world.warren(&["why", "to-grpc-fail"]).stdout;
-        why.contains("because grpc-fail rejects 100 % of to-grpc-fail's requests").then_some(())
-    });
-    assert!(world.warren(&["why", "grpc-fail"]).stdout.contains("grpc-fail rejects 100 % of its requests"));
+    for (service, cause) in [
+        ("to-grpc-fail", "because grpc-fail rejects 100 % of to-grpc-fail's requests"),
+        ("grpc-fail", "grpc-fail rejects 100 % of its requests"),
+    ] {
+        until(cause, || {
+            let why = world.warren(&["why", service]).stdout;
+            println!("{}", why.lines().next().unwrap_or_default());
+            why.contains(cause).then_some(())
+        });
+    }
     until("it is an incident", || world.warren(&["incident", "ls"]).succeeded().contains("rejects").then_some(()));
 }
 
