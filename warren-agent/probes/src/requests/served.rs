@@ -45,8 +45,7 @@ impl RequestMaps {
         for (key, stream) in self.list_streams() {
             let owner = sockets.get(&key.cookie).and_then(|socket| owners.get(&socket.cgroup));
             if let Some(sample) = owner.and_then(|id| samples.get_mut(id)) {
-                let may_be_over = sessions.get(&key.cookie).is_some_and(|session| session.may_have_missed(&stream));
-                add_stream(sample, &stream, may_be_over, now);
+                add_stream(sample, &stream, now);
             }
         }
         samples
@@ -68,10 +67,9 @@ fn add_connection(sample: &mut v1::ServedSample, conversation: &Conversation, no
     }
 }
 
-/// A drain waits for a stream that `may_be_over`, but no verdict takes it for a hang.
-fn add_stream(sample: &mut v1::ServedSample, stream: &Stream, may_be_over: bool, now: Duration) {
+fn add_stream(sample: &mut v1::ServedSample, stream: &Stream, now: Duration) {
     sample.open_requests +=
-        u64::from(!may_be_over && stream.is_awaited() && Duration::from_nanos(stream.asked_ns) + UPLOAD_PAUSE < now);
+        u64::from(stream.is_awaited() && Duration::from_nanos(stream.asked_ns) + UPLOAD_PAUSE < now);
     if stream.may_be_subscription(now.as_nanos() as u64) {
         sample.has_silent_calls |= stream.is_awaited();
     } else {
