@@ -18,9 +18,9 @@ const PROGRAMS: [&str; 7] =
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
     /// Any of containers, hundred, network, names, observe, probes, ingress, packets, raft, scale, apply, scrapes,
-    /// agents, size, failover, updates, deployments, push, backup, ui, memory, export. Named sections are only printed;
-    /// without any, all run, and their figures are written into docs/reference/benchmarks.md and README.md. The
-    /// sections diagnosis and healthy run only by name.
+    /// agents, size, failover, updates, deployments, push, backup, ui, memory, export, datapath.
+    /// Named sections are only printed; without any, all run, and their figures are written into
+    /// docs/reference/benchmarks.md and README.md. The sections diagnosis and healthy run only by name.
     sections: Vec<String>,
     /// Write the saved figures of the last whole run into the docs, without building or measuring.
     #[arg(long, conflicts_with = "sections")]

@@ -131,6 +131,8 @@ const BENCH_TOOLS: &[Tool] = &[
     tool("docker-compose", "docker-compose", "is what updates are compared with"),
     tool("unbound", "unbound", "is what the resolver is compared with"),
     tool("haproxy", "haproxy", "is what the ingress is compared with"),
+    tool("wrk", "wrk", "loads the data path"),
+    tool("perf", "linux-perf", "profiles the data path"),
     tool("caddy", "caddy", "is a baseline for the ingress benchmark"),
     tool("iptables", "iptables", "is what CNI's plugins and Docker make rules with"),
     tool(CNI_BRIDGE, "containernetworking-plugins", "is what the network of a container is compared with"),

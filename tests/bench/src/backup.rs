@@ -48,7 +48,7 @@ fn measure() -> Report {
         let [restic, warren, pause] =
             [0, 1, 2].map(|at| median(&mut Vec::from_iter(rounds.iter().map(|round| round[at]))));
         times.row(&format!("first backup, {what}"), [millis(warren), millis(restic), ratio(warren, restic)]);
-        times.row("its pause", [millis(pause), millis(restic), ratio(pause, restic)]);
+        times.row("its pause", [millis(pause)]);
         let _ = world.warren_line("container exec db-1 touch /busy").succeeded();
     }
     times.row("the pause of a later backup, with the same changes", [millis(later_pause(&world))]);

@@ -43,6 +43,7 @@ fn measure() -> Report {
         };
         let own = row(kind, &[Connections::New, Connections::Kept]);
         row(&format!("{kind}, if no client keeps its connection"), &[Connections::New]);
+        row(&format!("{kind}, without traffic"), &[]);
 
         own_times.push(format!("{own:.1} s"));
         swarm_times.push(format!("{theirs:.1} s"));

@@ -38,8 +38,8 @@ const HOST: &str = "bench.test";
 const BODY: usize = 1024;
 /// Size of `/large` in bytes.
 const LARGE: usize = 4 << 20;
-/// Number of idle connections whose memory is measured. The ingress keeps an eighth of its limit of open files.
-const IDLE: usize = 2000;
+/// Number of idle connections in each of two batches. The ingress keeps an eighth of its limit of open files.
+const IDLE: usize = 1000;
 
 /// A kind of requests.
 struct Workload {
@@ -222,8 +222,8 @@ impl HttpServer {
         self.processes().into_iter().map(processor_time).sum()
     }
 
-    /// Returns the memory of its processes in MiB, before and with [`IDLE`] connections that have each had a request.
-    fn idle_memory(&self) -> [f64; 2] {
+    /// Returns the memory of its processes in MiB, before and after each batch of connections that have had a request.
+    fn idle_memory(&self) -> [f64; 3] {
         let memory = || self.processes().into_iter().map(resident_mib).sum();
         let before = memory();
         let connect = |i: usize| {
@@ -237,7 +237,10 @@ impl HttpServer {
             stream
         };
         let _connections: Vec<_> = (0..IDLE).map(connect).collect();
-        [before, memory()]
+        let with = memory();
+        std::thread::sleep(std::time::Duration::from_secs(2));
+        let _more: Vec<_> = (0..IDLE).map(connect).collect();
+        [before, with, memory()]
     }
 
     fn h2load(&self, load: &Workload, arguments: &[&str]) -> String {
@@ -375,12 +378,13 @@ fn measure() -> Report {
 /// Measures the memory that each proxy needs for idle connections.
 fn memory_table(proxies: &[HttpServer; 4]) -> Table {
     let sizes = proxies.each_ref().map(HttpServer::idle_memory);
-    let each = sizes.map(|[before, with]| (with - before) * 1024.0 / IDLE as f64);
+    let each = |from: usize| sizes.map(|mib| format!("{:.1} KiB", (mib[from + 1] - mib[from]) * 1024.0 / IDLE as f64));
 
     let mut table = Table::new("ingress", "memory", &proxies.each_ref().map(|proxy| proxy.name));
-    table.row("without connections", sizes.map(|[before, _]| mib(before)));
-    table.row(&format!("with {} idle connections", count(IDLE as f64)), sizes.map(|[_, with]| mib(with)));
-    table.row("for each of them", each.map(|size| format!("{size:.1} KiB")));
+    table.row("without connections", sizes.map(|[before, ..]| mib(before)));
+    table.row(&format!("with {} idle connections", count(IDLE as f64)), sizes.map(|[_, with, _]| mib(with)));
+    table.row("for each of them", each(0));
+    table.row("for each of as many more, 2 s later", each(1));
     table
 }
 

@@ -8,6 +8,7 @@ mod apply;
 mod backup;
 mod child;
 mod containers;
+mod datapath;
 mod deployments;
 mod diagnosis;
 mod export;
@@ -50,6 +51,7 @@ const SECTIONS: &[Section] = &[
     failover::SECTION,
     deployments::SECTION,
     updates::SECTION,
+    datapath::SECTION,
     ingress::SECTION,
     memory::SECTION,
     observe::SECTION,

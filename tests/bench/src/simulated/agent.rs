@@ -1,6 +1,7 @@
 //! One simulated agent, which immediately reports every assigned container as running.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -31,6 +32,8 @@ pub(crate) struct Agent {
     pub(crate) series: Vec<v1::Series>,
     /// What its containers do; `None` for an idle agent.
     pub(crate) traffic: Option<Traffic>,
+    /// The last byte of each container's address; `None` if they get none.
+    pub(crate) addresses: Option<BTreeMap<String, usize>>,
     /// Counts the messages that it receives.
     messages: Arc<AtomicUsize>,
 }
@@ -47,16 +50,22 @@ impl Agent {
             hostname: hostname(number),
             series: series::idle(),
             traffic: None,
+            addresses: None,
             messages,
         }
     }
 
     /// Registers its node, and runs a session. Returns `None` when that fails or ends.
     pub(crate) async fn run_session(&mut self, channel: Channel) -> Option<()> {
-        NodesClient::new(channel.clone()).register_node(self.registration()).await.ok()?;
+        let node = NodesClient::new(channel.clone()).register_node(self.registration()).await.ok()?.into_inner().node?;
 
         let (sender, outgoing) = mpsc::channel(16);
-        let hello = v1::Hello { node_id: self.id.clone(), boot_id: "bench".to_owned(), ..Default::default() };
+        let hello = v1::Hello {
+            node_id: self.id.clone(),
+            boot_id: "bench".to_owned(),
+            supports_stacks: self.addresses.is_some(),
+            ..Default::default()
+        };
         send(&sender, agent_message::Message::Hello(hello)).await?;
         let mut dispatcher = DispatcherClient::new(channel.clone());
         let mut incoming = dispatcher.session(ReceiverStream::new(outgoing)).await.ok()?.into_inner();
@@ -81,7 +90,7 @@ impl Agent {
                             if let Some(traffic) = &mut self.traffic {
                                 traffic.assign(&assigned);
                             }
-                            send(&sender, all_running(assigned)).await?;
+                            send(&sender, self.all_running(&node, assigned)).await?;
                         }
                         Some(manager_message::Message::Stats(request)) => self.upload_activity(&dispatcher, request),
                         Some(manager_message::Message::Welcome(v1::Welcome { heartbeat_period: Some(period), .. }))
@@ -105,6 +114,19 @@ impl Agent {
                 }
             }
         }
+    }
+
+    fn all_running(&mut self, node: &v1::Node, assigned: v1::Assignments) -> agent_message::Message {
+        let statuses = assigned.changed.into_iter().map(|v1::Assignment { container_id, .. }| {
+            let mut status = v1::ContainerStatus { state: v1::ContainerState::Running.into(), ..Default::default() };
+            if let Some(addresses) = &mut self.addresses {
+                let next = addresses.len() + 2;
+                let host = addresses.entry(container_id.clone()).or_insert(next);
+                status.addresses.push(node.subnets[0].replace("0/24", &host.to_string()));
+            }
+            v1::ReportedStatus { container_id, status: Some(status) }
+        });
+        agent_message::Message::Status(v1::StatusReport { statuses: statuses.collect(), sent_at: None })
     }
 
     fn registration(&self) -> v1::RegisterNodeRequest {
@@ -143,11 +165,4 @@ impl Agent {
 
 async fn send(sender: &mpsc::Sender<v1::AgentMessage>, message: agent_message::Message) -> Option<()> {
     sender.send(v1::AgentMessage { message: Some(message) }).await.ok()
-}
-
-fn all_running(assigned: v1::Assignments) -> agent_message::Message {
-    let status = v1::ContainerStatus { state: v1::ContainerState::Running.into(), ..Default::default() };
-    let ids = assigned.changed.into_iter().map(|assignment| assignment.container_id);
-    let statuses = ids.map(|container_id| v1::ReportedStatus { container_id, status: Some(status.clone()) }).collect();
-    agent_message::Message::Status(v1::StatusReport { statuses, sent_at: None })
 }

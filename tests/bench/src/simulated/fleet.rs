@@ -2,6 +2,7 @@
 //! each.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -102,6 +103,16 @@ impl Fleet {
         let used = core_percent(period, || self.managers.each_ref().map(process_id).map(processor_time));
         assert_eq!(cluster::leader(&self.managers), leader, "the leader has changed during the measurement");
         [used[leader], used.iter().sum::<f64>() - used[leader]]
+    }
+}
+
+/// Adds a few nodes to a real cluster. Their containers have addresses, so its other nodes get rules for them.
+pub(crate) fn join_with_addresses(runtime: &Runtime, manager: &str, token: &Token, nodes: usize) {
+    for (number, (id, credentials)) in runtime.block_on(join_batch(manager, token, &Vec::from_iter(0..nodes))) {
+        let mut agent = Agent::new(number, Arc::default());
+        agent.id = id;
+        agent.addresses = Some(BTreeMap::new());
+        runtime.spawn(stay(agent, vec![manager.to_owned()], credentials));
     }
 }
 

@@ -1,0 +1,138 @@
+//! The three paths to nginx under Warren, and on machines without it.
+
+use std::process::Command;
+
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+use warren_tests::{Cli as _, Docker, Inside, Process, Site, image_name, run, until, until_within};
+
+use super::load::{Route, serve};
+use crate::simulated::{MAX_WAIT, fleet, named_runtime};
+
+const STACKS: usize = 100;
+const SERVICES: usize = 1000;
+/// Each has addresses for 253 containers.
+const SIMULATED_NODES: usize = 5;
+
+/// The fields are dropped in their order.
+pub(super) struct Routes {
+    /// In the order of [`super::PATHS`].
+    pub(super) by_path: [Route; 3],
+    _processes: Vec<Process>,
+    _docker: Option<Docker>,
+    simulated: Option<Runtime>,
+    site: Site,
+}
+
+impl Routes {
+    /// Containers reach the server at its virtual address, as they do by its name.
+    pub(super) fn of_warren() -> Self {
+        let site = Site::new("bench-datapath", 1, 1).and_cluster();
+        let world = &site.world;
+        let server = Inside::of(
+            world,
+            "server",
+            &["--constraint=node.hostname==node-0", "--publish=8000:8000", "--readiness=running"],
+        );
+        let nginx = serve(server.pid, world.directory.path());
+        world.create("client", 2, &["--max-per-node=1"], "exec sleep 86400");
+        let mut clients = Inside::all(world, "client");
+        clients.sort_by_key(|client| client.node != server.node);
+        assert_ne!(clients[0].node, clients[1].node);
+
+        let service = world.warren_line("service inspect server --format json").succeeded();
+        let service: Value = serde_json::from_str(&service).expect("JSON");
+        let address = service["virtualAddresses"][0].as_str().expect("an address");
+        let by_path = [
+            Route::new(&clients[0].pid, address),
+            Route::new(&"thread-self", site.address(0)),
+            Route::new(&clients[1].pid, address),
+        ];
+        Self { by_path, _processes: vec![nginx], _docker: None, simulated: None, site }
+    }
+
+    /// Docker on one machine, with a network like those of Compose, and a VXLAN link between two others.
+    pub(super) fn of_alternatives() -> Self {
+        let site = Site::new("bench-datapath-others", 1, 2);
+        let docker = site.inside(0, || Docker::start(&site.machines[0], &[]));
+        let call = |line: &str| docker.run(&Vec::from_iter(line.split(' '))).succeeded();
+        call("network create --subnet=172.30.0.0/24 app");
+        let [server, client] = ["--ip=172.30.0.2 --publish=8000:8000", "--ip=172.30.0.3"].map(|options| {
+            let id =
+                call(&format!("run --detach --stop-signal=KILL --network=app {options} {} sleep 86400", image_name()));
+            call(&format!("inspect --format={{{{.State.Pid}}}} {}", id.trim())).trim().parse::<u32>().expect("a pid")
+        });
+        let [near, far] = [1, 2].map(|at| behind_vxlan(&site, at, 3 - at));
+        let mut processes =
+            vec![serve(server, site.machines[0].directory.path()), serve(far.id(), site.machines[2].directory.path())];
+        let by_path = [
+            Route::new(&client, "172.30.0.2"),
+            Route::new(&"thread-self", site.address(0)),
+            Route::new(&near.id(), "10.0.2.2"),
+        ];
+        processes.extend([near, far]);
+        Self { by_path, _processes: processes, _docker: Some(docker), simulated: None, site }
+    }
+
+    /// Checks that the probes have done the work whose cost is measured.
+    pub(super) fn assert_counted(&self) {
+        let metrics = self.site.inside(0, || self.site.machines[0].agent_metrics());
+        for metric in ["warren_tcp_connects_total", "warren_tcp_requests_total", "warren_container_requests_total"] {
+            assert!(metrics.sum(metric, &[]) > 1000.0, "{metric} has hardly counted");
+        }
+    }
+
+    /// Runs further services on simulated nodes, and waits until the real ones have rules for them.
+    pub(super) fn add_services(&mut self) {
+        let site = &self.site;
+        let token = site.world.warren_line("cluster token create --role=worker").succeeded();
+        let runtime = self.simulated.insert(named_runtime("agents"));
+        fleet::join_with_addresses(
+            runtime,
+            &site.managers[0].address(),
+            &token.trim().parse().expect("a token"),
+            SIMULATED_NODES,
+        );
+        site.wait_for_nodes(0, "READY", 2 + SIMULATED_NODES);
+        for at in 0..2 {
+            let _ = site.world.warren(&["node", "cordon", &Site::hostname(at)]).succeeded();
+        }
+        let spec = json!({"image": image_name()});
+        let manifest = String::from_iter((0..SERVICES / STACKS).map(|number| {
+            format!("---\napiVersion: warren.io/v1\nkind: Service\nmetadata: {{name: s{number}}}\nspec: {spec}\n")
+        }));
+        for stack in 0..STACKS {
+            let _ = site.world.apply(&manifest, &["--stack", &format!("stack-{stack}")]).succeeded();
+        }
+        for at in 0..2 {
+            until_within(MAX_WAIT, "the node has rules for all services", || {
+                let listed = site.inside(at, || run("nft", &["list map inet warren virtual4"])).stdout;
+                (listed.matches("goto").count() > SERVICES).then_some(())
+            });
+        }
+    }
+}
+
+/// Starts a process in a network namespace with the address 10.0.`at`.2. Its machine routes to that of `other` over
+/// VXLAN, without rules or connection tracking.
+fn behind_vxlan(site: &Site, at: usize, other: usize) -> Process {
+    let mut unshare = Command::new("unshare");
+    let process =
+        Process::start("sleep", unshare.args(["--net", "sleep", "86400"]), site.machines[at].directory.path());
+    let pid = process.id();
+    until("it has its namespace", || std::fs::read(format!("/proc/{pid}/comm")).ok().filter(|name| name == b"sleep\n"));
+    let script = format!(
+        "echo 1 >/proc/sys/net/ipv4/ip_forward
+         ip link add tunnel mtu 1450 up type vxlan id 1 dstport 4789 nolearning remote {remote}
+         ip address add 10.0.0.{at}/24 dev tunnel
+         ip route add 10.0.{other}.0/24 via 10.0.0.{other}
+         ip link add inner mtu 1450 up type veth peer eth0 mtu 1450 netns {pid}
+         ip address add 10.0.{at}.1/24 dev inner
+         nsenter --net --target {pid} sh -ec 'ip link set eth0 up
+             ip address add 10.0.{at}.2/24 dev eth0
+             ip route add default via 10.0.{at}.1'",
+        remote = site.address(other),
+    );
+    let _ = site.inside(at, || run("sh", &["-ec", &script])).succeeded();
+    process
+}
