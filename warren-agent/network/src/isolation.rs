@@ -24,7 +24,7 @@ use warren_spec::{AllowedClient, Stack, is_network_name};
 use super::{
     PROBE_LINKS, RESOLVER,
     pool::NODE,
-    ruleset::{INTERNAL, ISOLATION, PUBLISHED, SUBNET, outside},
+    ruleset::{ESTABLISHED, INTERNAL, ISOLATION, PUBLISHED, SUBNET, outside},
     table::Rules,
 };
 use crate::directory::{Addressing, Tables, addresses};
@@ -72,13 +72,13 @@ pub(super) fn add(
     let mut entry = vec![
         // Flows of other protocols are checked for every packet: they outlive a container, whose address may pass to
         // another stack.
-        "tcp flags & (syn | ack) != syn ct state established accept".to_owned(),
+        format!("{ESTABLISHED} accept"),
         "ct state related accept".to_owned(),
         format!("ct mark and {PUBLISHED} == {PUBLISHED} accept"),
         format!("iifname \"{PROBE_LINKS}\" accept"),
         // Other hosts may have addresses in the container network.
-        format!("{}ip daddr {SUBNET} != @subnets4 accept", outside("oifname", overlay)),
-        format!("{}ip saddr {SUBNET} != @subnets4 accept", outside("iifname", overlay)),
+        format!("ip daddr {SUBNET} != @subnets4 {}accept", outside("oifname", overlay)),
+        format!("ip saddr {SUBNET} != @subnets4 {}accept", outside("iifname", overlay)),
     ];
     let (services, internal) = (ListedServices::new(tables), internal(tables, local));
     if !internal.is_empty() {
@@ -177,8 +177,7 @@ impl Family<'_> {
             // Only the client's node knows whether it has connected to the published port.
             format!("{remote} ct direction original {ip} daddr . meta l4proto . th dport @open{v} accept"),
             format!("{remote} ct direction reply {ip} saddr . meta l4proto . th sport @open{v} accept"),
-            "meta l4proto tcp reject with tcp reset".to_owned(),
-            "reject".to_owned(),
+            "goto refuse".to_owned(),
         ];
         self.rules.chains.insert(format!("between{v}"), checks);
     }
@@ -279,7 +278,7 @@ impl Family<'_> {
             true => format!("ct original ip daddr {SUBNET} == @subnets4 return"),
             false => format!("ct original {ip} daddr {network} return"),
         }));
-        checks.extend(["meta l4proto tcp reject with tcp reset", "reject"].map(str::to_owned));
+        checks.push("goto refuse".to_owned());
         self.rules.chains.entry(INTERNAL.to_owned()).or_default().push(format!("{ip} saddr @{set} jump {chain}"));
         self.rules.chains.insert(chain, checks);
         self.rules.sets.insert(set, format!("ipv{v}_addr"));

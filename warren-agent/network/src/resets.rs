@@ -43,13 +43,14 @@ fn render_with(setting: impl Fn(&str) -> Option<u32>) -> String {
         // To containers of this node and, through the overlay, of others.
         for links in [CONTAINER_LINKS, "warren-", "wg-"] {
             rules += &format!(
-                "    oifname \"{links}*\" ct state new ct status dnat meta nfproto {family} meta l4proto tcp ct timeout set \"{name}\"\n"
+                "    ct status dnat meta nfproto {family} meta l4proto tcp oifname \"{links}*\" ct timeout set \"{name}\" accept\n"
             );
         }
     }
+    // A chain of this type sees only a connection's first packet, unless an earlier one has translated its source.
     format!(
         "table inet {TABLE}\ndelete table inet {TABLE}\ntable inet {TABLE} {{\n{timeouts}  chain postrouting {{\n    \
-         type filter hook postrouting priority srcnat; policy accept;\n{rules}  }}\n}}\n"
+         type nat hook postrouting priority 0; policy accept;\n{rules}  }}\n}}\n"
     )
 }
 

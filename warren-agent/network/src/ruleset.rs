@@ -4,12 +4,9 @@
 //! - So do connections to published ports: in `host` mode only to endpoints on the same node, in `ingress` mode on
 //!   every node to all endpoints. Ports on a loopback address apply only to the node's own connections.
 //! - Containers' connections to destinations outside the cluster get the node's address as their source.
-//! - DNS traffic with the node's resolver is excluded from connection tracking: it needs no translation, and would fill
-//!   the kernel's connection table.
-//! - Containers cannot use other source addresses than their own, nor connect to the node's loopback addresses or,
-//!   unless `--containers-reach` allows it, to the managers' API and the metrics ports ([`BlockedEndpoints`]).
-//! - Traffic from outside the cluster reaches published ports, and nothing else in the cluster's network.
 //! - An IPv4 address of the container network that is in no node's subnet is outside the cluster.
+
+mod guards;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,12 +31,10 @@ pub(super) const ISOLATION: &str = "isolation";
 pub(super) const INTERNAL: &str = "internal";
 /// Connection mark for published ports: replies must leave through the node at which the connection came in.
 pub(super) const PUBLISHED: &str = "0x57000000";
+/// Matches the packets of a TCP connection that has been let through. A SYN may begin another one with the same ports.
+pub(super) const ESTABLISHED: &str = "tcp flags & (syn | ack) != syn ct state established";
 /// Follows an IPv4 address, and is followed by `==` or `!=` and `@subnets4`: whether a node has the address's subnet.
 pub(super) const SUBNET: &str = "& 255.255.255.0";
-/// DSCP of a container's SYN to a port that is closed to it on some machine, from the values for local use (RFC 2474,
-/// section 6). Only the sender's node knows that it comes from a container, and only the receiver knows all its own
-/// addresses.
-const FROM_CONTAINER: u8 = 3;
 
 /// TCP endpoints of the cluster itself to which containers cannot connect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,7 +43,7 @@ pub(super) struct BlockedEndpoints {
     pub(super) here: BTreeSet<u16>,
     /// Endpoints on other machines.
     pub(super) elsewhere: BTreeSet<SocketAddr>,
-    /// Ports of this machine that other nodes may close to their containers, with [`FROM_CONTAINER`].
+    /// Ports of this machine that other nodes may close to their containers, by marking their SYNs.
     pub(super) served: BTreeSet<u16>,
 }
 
@@ -192,9 +187,7 @@ pub(super) fn render(
         rules.add("closed-elsewhere", at.port().to_string(), None);
         rules.add(if at.is_ipv4() { "closed4" } else { "closed6" }, format!("{} . {}", at.ip(), at.port()), None);
     }
-    guards(&mut out, addressing, &rules, overlay);
-    containers_guard(&mut out, overlay);
-    untracked(&mut out);
+    out.push_str(&guards::render(addressing, &rules, overlay));
     rules.chains.extend([ISOLATION, INTERNAL].map(|chain| (chain.to_owned(), Vec::new())));
     rules.static_chains = out;
     (rules, conflicts)
@@ -222,7 +215,7 @@ fn postrouting(out: &mut String, addressing: &Addressing, node: &[IpAddr], overl
             );
         }
         let loopback = if is_v4 { "127.0.0.0/8" } else { "::1" };
-        let _ = writeln!(out, "    oifname \"{CONTAINER_LINKS}*\" {word} saddr {loopback} snat {word} to {own}");
+        let _ = writeln!(out, "    {word} saddr {loopback} oifname \"{CONTAINER_LINKS}*\" snat {word} to {own}");
         let subnets = networks(&addressing.subnets, is_v4);
         let _ = writeln!(
             out,
@@ -232,7 +225,7 @@ fn postrouting(out: &mut String, addressing: &Addressing, node: &[IpAddr], overl
         if is_v4 {
             // The link matters too: the route to a new node exists before its subnet is in the set.
             let outwards = outside("oifname", overlay);
-            let _ = writeln!(out, "    ip saddr {subnets} {outwards}ip daddr {SUBNET} != @subnets4 masquerade");
+            let _ = writeln!(out, "    ip saddr {subnets} ip daddr {SUBNET} != @subnets4 {outwards}masquerade");
         }
     }
     out.push_str("  }\n");
@@ -248,125 +241,6 @@ pub(super) fn outside(direction: &str, overlay: Option<&str>) -> String {
 fn networks(all: &[IpNet], is_v4: bool) -> String {
     let of_family: Vec<_> = all.iter().filter(|net| net.addr().is_ipv4() == is_v4).map(ToString::to_string).collect();
     format!("{{ {} }}", of_family.join(", "))
-}
-
-/// Adds the rules that drop or reject traffic.
-fn guards(out: &mut String, addressing: &Addressing, rules: &Rules, overlay: Option<&str>) {
-    // Other VXLAN networks may use the same port, so the rules also match the VNI.
-    let (port, vni) = (super::overlay::VXLAN_PORT, super::overlay::VXLAN_ID);
-    let has_v6 = addressing.subnets.iter().any(|subnet| subnet.addr().is_ipv6());
-    let _ = write!(
-        out,
-        "  chain guard {{
-    type filter hook prerouting priority raw; policy accept;
-    iifname \"{CONTAINER_LINKS}*\" ip daddr 127.0.0.0/8 drop
-    iifname \"{CONTAINER_LINKS}*\" udp dport {port} @th,96,24 {vni} drop comment \"not into other nodes' overlay\"
-    iifname != \"lo\" iifname != \"{CONTAINER_LINKS}*\" ip daddr {RESOLVER} drop comment \"only containers of this node\"
-    iifname \"{CONTAINER_LINKS}*\" meta nfproto ipv4 fib saddr . iif oif missing drop
-"
-    );
-    if let Some(overlay) = overlay {
-        let _ = writeln!(out, "    iifname \"{overlay}\" ip daddr 127.0.0.0/8 drop");
-        // Source addresses must be routed over the overlay, that is, belong to other nodes' containers.
-        let _ = writeln!(out, "    iifname \"{overlay}\" ip6 saddr != fe80::/10 fib saddr . iif oif missing drop");
-        let _ = writeln!(out, "    iifname \"{overlay}\" meta nfproto ipv4 fib saddr . iif oif missing drop");
-    }
-    if has_v6 {
-        let _ = write!(
-            out,
-            "    iifname \"{CONTAINER_LINKS}*\" icmpv6 type {{ nd-router-advert, nd-redirect }} drop comment \"a container is no router\"
-    iifname \"{CONTAINER_LINKS}*\" meta nfproto ipv6 ip6 saddr != fe80::/10 fib saddr . iif oif missing drop
-"
-        );
-    } else {
-        let _ =
-            writeln!(out, "    iifname \"{CONTAINER_LINKS}*\" meta nfproto ipv6 drop comment \"they have no address\"");
-    }
-    let from_outside = outside("iifname", overlay);
-    for network in &addressing.cluster {
-        let is_virtual = virtual_networks(addressing).any(|other| other == network);
-        let (word, used) = match network {
-            IpNet::V4(_) if is_virtual => ("ip", network.to_string()),
-            IpNet::V4(_) => ("ip", format!("{SUBNET} == @subnets4")),
-            // The cluster's random prefix is nobody else's.
-            IpNet::V6(_) => ("ip6", network.to_string()),
-        };
-        let _ = writeln!(out, "    {from_outside}{word} daddr {used} drop comment \"not published\"");
-        let _ = writeln!(out, "    {from_outside}{word} saddr {used} drop comment \"not a container's\"");
-    }
-    for (word, set) in [("ip", "members4"), ("ip6", "members6")] {
-        // Only the cluster's nodes may send packets into its overlay. An empty set means that they are not known yet.
-        if rules.elements.contains_key(set) {
-            let _ = writeln!(out, "    udp dport {port} @th,96,24 {vni} {word} saddr != @{set} drop");
-        }
-    }
-    out.push_str("  }\n");
-    // Connections to a virtual address without healthy endpoints, and to a container of this node that is gone, are
-    // rejected at once, instead of being routed out of the cluster.
-    let gone = format!("oifname != \"lo\" oifname != \"{CONTAINER_LINKS}*\" ");
-    let refuse = |out: &mut String, hook: &str| {
-        let _ = writeln!(out, "  chain refuse-{hook} {{\n    type filter hook {hook} priority filter; policy accept;");
-        let virtuals = virtual_networks(addressing).map(|network| (network, ""));
-        for (network, condition) in virtuals.chain(addressing.subnets.iter().map(|subnet| (subnet, &*gone))) {
-            let word = if network.addr().is_ipv4() { "ip" } else { "ip6" };
-            let _ = writeln!(out, "    {word} daddr {network} {condition}meta l4proto tcp reject with tcp reset");
-            let _ = writeln!(out, "    {word} daddr {network} {condition}reject");
-        }
-        out.push_str("  }\n");
-    };
-    refuse(out, "forward");
-    refuse(out, "output");
-}
-
-/// Adds the rules for what containers cannot connect to. They apply to the destination after translation.
-fn containers_guard(out: &mut String, overlay: Option<&str>) {
-    let containers = format!("{CONTAINER_LINKS}*");
-    let links: Vec<&str> = [Some(&*containers), overlay].into_iter().flatten().collect();
-    // Packets outside of the TCP window are invalid for conntrack, and are not translated back. Their receiver would
-    // not recognise the address, and reset the connection.
-    let invalid = |out: &mut String| {
-        for link in &links {
-            let _ = writeln!(out, "    iifname \"{link}\" meta l4proto tcp ct state invalid drop");
-        }
-    };
-    out.push_str("  chain guard-input {\n    type filter hook input priority filter; policy accept;\n");
-    invalid(out);
-    for link in &links {
-        // Only the original direction: replies to connections to published ports on loopback addresses must pass.
-        let _ = writeln!(out, "    iifname \"{link}\" ip daddr 127.0.0.0/8 ct direction original drop");
-    }
-    let new = format!("iifname \"{containers}\" ct direction original");
-    let _ = writeln!(out, "    {new} tcp dport @closed-here reject with tcp reset");
-    let syn = "tcp flags & (syn | ack) == syn";
-    for word in ["ip", "ip6"] {
-        let _ = writeln!(out, "    {word} dscp {FROM_CONTAINER} {syn} tcp dport @served reject with tcp reset");
-    }
-    let _ = writeln!(out, "    iifname \"{containers}\" jump {INTERNAL}");
-    out.push_str("  }\n  chain guard-forward {\n    type filter hook forward priority filter; policy accept;\n");
-    invalid(out);
-    for (word, set) in [("ip", "closed4"), ("ip6", "closed6")] {
-        let _ = writeln!(out, "    {new} {word} daddr . tcp dport @{set} reject with tcp reset");
-        let _ = writeln!(
-            out,
-            "    iifname \"{containers}\" {syn} tcp dport @closed-elsewhere {word} dscp set {FROM_CONTAINER}"
-        );
-    }
-    let _ = writeln!(out, "    jump {ISOLATION}\n  }}");
-}
-
-/// Adds the rules that exclude DNS traffic with the node's resolver from connection tracking.
-fn untracked(out: &mut String) {
-    for hook in ["prerouting", "output"] {
-        let _ = write!(
-            out,
-            "  chain untracked-{hook} {{
-    type filter hook {hook} priority raw; policy accept;
-    ip daddr {RESOLVER} meta l4proto {{ tcp, udp }} th dport 53 notrack
-    ip saddr {RESOLVER} meta l4proto {{ tcp, udp }} th sport 53 notrack
-  }}
-"
-        );
-    }
 }
 
 /// Returns the networks of virtual addresses: those of the cluster's networks that contain none of this node's subnets.
@@ -441,10 +315,10 @@ mod tests {
             "meta nfproto ipv6 meta l4proto tcp dnat ip6 to [fd00::2]:80\n",
             "10.128.0.2 . 10.128.0.2",
             "ip saddr { 10.128.0.0/24 } ip daddr != { 10.128.0.0/10, 10.127.0.0/16 } masquerade",
-            "ip daddr 10.127.0.0/16 meta l4proto tcp reject with tcp reset",
-            "iifname != \"lo\" iifname != \"wrn*\" iifname != \"overlay\" ip daddr & 255.255.255.0 == @subnets4 drop",
-            "iifname \"overlay\" meta nfproto ipv4 fib saddr . iif oif missing drop",
-            "ip daddr 10.128.0.0/24 oifname != \"lo\" oifname != \"wrn*\" meta l4proto tcp reject with tcp reset",
+            "ip daddr 10.127.0.0/16 goto refuse",
+            "ip daddr & 255.255.255.0 == @subnets4 drop",
+            "iifname \"overlay\" goto from-overlay",
+            "ip daddr 10.128.0.0/24 oifname != \"wrn*\" oif != lo goto refuse",
             "elements = { 7443 }",
             "elements = { 192.0.2.1 . 7443 }",
             "elements = { 2001:db8::1 . 7443 }",

@@ -1,0 +1,170 @@
+//! Renders the chains that every packet passes; see ADR 70. Pure functions.
+//!
+//! - Containers cannot use other source addresses than their own, nor connect to the node's loopback addresses or,
+//!   unless `--containers-reach` allows it, to the managers' API and the metrics ports.
+//! - Traffic from outside the cluster reaches published ports, and nothing else in the cluster's network.
+//! - DNS traffic with the node's resolver is not tracked: it needs no translation, and would fill the kernel's table.
+//!
+//! The name of a link is costly to compare, so it either selects a chain or comes last in its rule.
+
+use ipnet::IpNet;
+
+use super::{ESTABLISHED, INTERNAL, ISOLATION, SUBNET, virtual_networks};
+use crate::{
+    CONTAINER_LINKS, RESOLVER,
+    directory::Addressing,
+    overlay::{VXLAN_ID, VXLAN_PORT},
+    table::Rules,
+};
+
+/// DSCP of a container's SYN to a port that is closed to it on some machine, from the values for local use (RFC 2474,
+/// section 6). Only the sender's node knows that it comes from a container, and only the receiver knows all its own
+/// addresses.
+const FROM_CONTAINER: u8 = 3;
+const SYN: &str = "tcp flags & (syn | ack) == syn";
+/// The source address is not routed over the link at which the packet has arrived.
+const FORGED: &str = "fib saddr . iif oif missing";
+/// Packets outside of the TCP window are not translated back. Their receiver would not recognise the address, and reset
+/// the connection.
+const INVALID: &str = "ct state invalid meta l4proto tcp";
+
+struct Guards<'a> {
+    addressing: &'a Addressing,
+    /// The names of links, in quotes.
+    containers: String,
+    overlay: Option<String>,
+}
+
+pub(super) fn render(addressing: &Addressing, rules: &Rules, overlay: Option<&str>) -> String {
+    let guards = Guards {
+        addressing,
+        containers: format!("\"{CONTAINER_LINKS}*\""),
+        overlay: overlay.map(|link| format!("\"{link}\"")),
+    };
+    [
+        chain("refuse", &["meta l4proto tcp reject with tcp reset", "reject"].map(str::to_owned)),
+        chain("from-container", &guards.sent_by_container()),
+        chain("from-overlay", &sent_over_overlay()),
+        base_chain("guard", "prerouting priority raw", guards.arriving(rules)),
+        base_chain("guard-input", "input priority filter", guards.input()),
+        base_chain("guard-forward", "forward priority filter", guards.forward()),
+        base_chain("untracked-output", "output priority raw", vec![untracked('d'), untracked('s')]),
+        base_chain("refuse-output", "output priority filter", guards.refusals()),
+    ]
+    .concat()
+}
+
+impl Guards<'_> {
+    fn own_links(&self) -> impl Iterator<Item = &String> {
+        [&self.containers].into_iter().chain(&self.overlay)
+    }
+
+    fn arriving(&self, table: &Rules) -> Vec<String> {
+        let mut rules = vec![format!("iifname {} goto from-container", self.containers)];
+        for (ip, set) in [("ip", "members4"), ("ip6", "members6")] {
+            // Only the cluster's nodes may send packets into its overlay. An empty set means that they are not known yet.
+            if table.elements.contains_key(set) {
+                rules.push(format!("{} {ip} saddr != @{set} drop", into_overlay()));
+            }
+        }
+        rules.push("iif lo accept".to_owned());
+        rules.push(format!("ip daddr {RESOLVER} drop comment \"only containers of this node\""));
+        rules.extend(self.overlay.iter().map(|link| format!("iifname {link} goto from-overlay")));
+
+        for network in &self.addressing.cluster {
+            // The cluster's random IPv6 prefix is nobody else's.
+            let is_whole = network.addr().is_ipv6() || virtual_networks(self.addressing).any(|other| other == network);
+            let used = if is_whole { network.to_string() } else { format!("{SUBNET} == @subnets4") };
+            rules.push(format!("{} daddr {used} drop comment \"not published\"", family(network)));
+            rules.push(format!("{} saddr {used} drop comment \"not a container's\"", family(network)));
+        }
+        rules
+    }
+
+    fn sent_by_container(&self) -> Vec<String> {
+        let mut rules = vec![
+            "ip daddr 127.0.0.0/8 drop".to_owned(),
+            format!("{} drop comment \"not into other nodes' overlay\"", into_overlay()),
+            untracked('d'),
+        ];
+        if self.addressing.subnets.iter().any(|subnet| subnet.addr().is_ipv6()) {
+            rules.extend([
+                "icmpv6 type { nd-router-advert, nd-redirect } drop comment \"a container is no router\"".to_owned(),
+                "ip6 saddr fe80::/10 accept".to_owned(),
+            ]);
+        } else {
+            rules.push("meta nfproto ipv6 drop comment \"they have no address\"".to_owned());
+        }
+        rules.push(format!("{FORGED} drop"));
+        rules
+    }
+
+    fn input(&self) -> Vec<String> {
+        let containers = &self.containers;
+        // Also those of published ports on loopback addresses.
+        let mut rules = vec!["ct direction reply accept".to_owned()];
+        for link in self.own_links() {
+            rules.push(format!("{INVALID} iifname {link} drop"));
+            rules.push(format!("ip daddr 127.0.0.0/8 ct direction original iifname {link} drop"));
+        }
+        rules.push(format!("tcp dport @closed-here ct direction original iifname {containers} goto refuse"));
+        rules.extend(["ip", "ip6"].map(|ip| format!("{SYN} {ip} dscp {FROM_CONTAINER} tcp dport @served goto refuse")));
+        rules.push(format!("iifname {containers} goto {INTERNAL}"));
+        rules
+    }
+
+    /// These rules see the destination after its translation.
+    fn forward(&self) -> Vec<String> {
+        let containers = &self.containers;
+        // No later rule would stop these: they go to a container, and isolation leaves open TCP connections alone.
+        let mut rules =
+            Vec::from_iter(self.own_links().map(|link| format!("{ESTABLISHED} oifname {link} goto {INTERNAL}")));
+        rules.extend(self.own_links().map(|link| format!("{INVALID} iifname {link} drop")));
+        rules.extend(self.refusals());
+        for (ip, set) in [("ip", "closed4"), ("ip6", "closed6")] {
+            rules.push(format!("ct direction original {ip} daddr . tcp dport @{set} iifname {containers} goto refuse"));
+            rules
+                .push(format!("{SYN} tcp dport @closed-elsewhere iifname {containers} {ip} dscp set {FROM_CONTAINER}"));
+        }
+        rules.push(format!("goto {ISOLATION}"));
+        rules
+    }
+
+    /// Refuses what would be routed out of the cluster: packets to a virtual address without healthy endpoints, and to a
+    /// container of this node that is gone.
+    fn refusals(&self) -> Vec<String> {
+        let gone = format!("oifname != {} oif != lo ", self.containers);
+        let virtuals = virtual_networks(self.addressing).map(|network| (network, ""));
+        let networks = virtuals.chain(self.addressing.subnets.iter().map(|subnet| (subnet, &*gone)));
+        networks
+            .map(|(network, condition)| format!("{} daddr {network} {condition}goto refuse", family(network)))
+            .collect()
+    }
+}
+
+fn sent_over_overlay() -> [String; 3] {
+    ["ip daddr 127.0.0.0/8 drop".to_owned(), "ip6 saddr fe80::/10 accept".to_owned(), format!("{FORGED} drop")]
+}
+
+/// Other VXLAN networks may use the same port, so this also matches the VNI.
+fn into_overlay() -> String {
+    format!("udp dport {VXLAN_PORT} @th,96,24 {VXLAN_ID}")
+}
+
+/// The resolver's `end` is `s` for the source, or `d` for the destination.
+fn untracked(end: char) -> String {
+    format!("ip {end}addr {RESOLVER} meta l4proto {{ tcp, udp }} th {end}port 53 notrack")
+}
+
+fn family(network: &IpNet) -> &'static str {
+    if network.addr().is_ipv4() { "ip" } else { "ip6" }
+}
+
+fn base_chain(name: &str, hook: &str, mut rules: Vec<String>) -> String {
+    rules.insert(0, format!("type filter hook {hook}; policy accept;"));
+    chain(name, &rules)
+}
+
+fn chain(name: &str, rules: &[String]) -> String {
+    format!("  chain {name} {{\n    {}\n  }}\n", rules.join("\n    "))
+}
