@@ -295,15 +295,19 @@ impl Connection {
         }
     }
 
+    /// Returns when the last request has ended, unless one is in progress.
+    pub(crate) fn unused_since(&self) -> Option<time::Instant> {
+        (self.requests.load(Ordering::Relaxed) == 0).then(|| *self.used.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Resolves when there has been no request for this long.
     pub(crate) async fn unused_for(&self, longest: Duration) {
         loop {
-            let used = *self.used.lock().unwrap_or_else(PoisonError::into_inner);
-            let is_unused = self.requests.load(Ordering::Relaxed) == 0;
-            match longest.checked_sub(used.elapsed()).filter(|left| !left.is_zero()) {
-                None if is_unused => return,
-                left => time::sleep(left.unwrap_or(longest)).await,
+            let left = longest.saturating_sub(self.unused_since().map_or(Duration::ZERO, |since| since.elapsed()));
+            if left.is_zero() {
+                return;
             }
+            time::sleep(left).await;
         }
     }
 

@@ -1,5 +1,7 @@
 //! Accepts clients' connections, and serves the agent's requests.
 
+mod parking;
+
 use std::{
     collections::HashMap,
     convert::Infallible,
@@ -14,11 +16,7 @@ use std::{
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use http::Request;
-use hyper::{
-    body::Incoming,
-    server::conn::{http1, http2},
-    service::service_fn,
-};
+use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::fs::{Mode, OFlags};
 use rustls::{ServerConfig, server::WebPkiClientVerifier};
@@ -38,6 +36,7 @@ use warren_connections::{Connections, Permit, at_most};
 use warren_proto::v1::{IngressControl, IngressReport};
 use zeroize::Zeroize;
 
+use self::parking::Parking;
 use crate::{
     abort::{StreamExecutor, abortable},
     client::Client,
@@ -345,7 +344,9 @@ impl Server {
         };
         match greeted {
             Greeted::Requests { stream, client, is_h2 } => self.serve(stream, client, is_h2, permit).await,
-            Greeted::Bytes(passed) => passed.forward(&self.proxy, &Connection::new(&self.proxy.metrics, permit)).await,
+            Greeted::Bytes(passed) => {
+                Box::pin(passed.forward(&self.proxy, &Connection::new(&self.proxy.metrics, permit))).await
+            }
             Greeted::Done => Ok(()),
         }
     }
@@ -434,15 +435,11 @@ impl Server {
             let mut builder = http2::Builder::new(StreamExecutor);
             builder.timer(TokioTimer::new()).max_concurrent_streams(MAX_STREAMS).keep_alive_interval(PING);
             builder.max_header_list_size(MAX_HEADERS_SIZE);
-            let connection = builder.serve_connection(TokioIo::new(Coalesce::new(stream)), service);
+            let connection = Box::pin(builder.serve_connection(TokioIo::new(Coalesce::new(stream)), service));
             self.finish(connection, http2::Connection::graceful_shutdown, &state).await
         } else {
-            let mut builder = http1::Builder::new();
-            // `finish` has the same timeout. Hyper's would set and remove a timer for each request.
-            builder.header_read_timeout(None::<Duration>);
-            builder.max_headers(MAX_HEADERS).max_header_size(MAX_HEADERS_SIZE as usize);
-            let connection = builder.serve_connection(TokioIo::new(stream), service).with_upgrades();
-            let finished = self.finish(connection, http1::UpgradeableConnection::graceful_shutdown, &state);
+            let connection = Box::pin(Parking::new(stream, service, Arc::clone(&state)));
+            let finished = self.finish(connection, Parking::graceful_shutdown, &state);
             abortable(finished).await.unwrap_or(Ok(()))
         };
         ended.map_err(io::Error::other)
@@ -453,32 +450,30 @@ impl Server {
     /// because a client might never finish its request.
     async fn finish<C: Future<Output = hyper::Result<()>>>(
         &self,
-        connection: C,
+        mut connection: Pin<Box<C>>,
         shut_down: impl Fn(Pin<&mut C>),
         state: &Connection,
     ) -> hyper::Result<()> {
-        let mut connection = std::pin::pin!(connection);
         let drained = async {
             self.drain.cancelled().await;
             state.in_use(LAST_REQUEST).await;
         };
+        // Yields the timeout of the graceful shutdown, which could wait forever for the rest of a request's head or body.
         let interruption = async {
             tokio::select! {
-                () = drained => Some(false),
-                () = state.retired() => Some(false),
-                // `true` adds a timeout to the graceful shutdown below, which could wait forever for the rest of a
-                // request's head or body.
-                () = state.unused_for(REQUEST_HEAD) => Some(true),
+                () = drained => Some(REQUEST_HEAD),
+                () = state.retired() => Some(REQUEST_HEAD),
+                () = state.unused_for(REQUEST_HEAD) => Some(HANDSHAKE),
                 () = state.must_close() => None,
             }
         };
         // Polled only when it is woken itself: it takes locks, and each request wakes the connection several times.
         let mut interruption = FuturesUnordered::from_iter([interruption]);
-        let is_unused = tokio::select! {
+        let patience = tokio::select! {
             biased;
             ended = &mut connection => return ended,
             interrupted = interruption.next() => match interrupted.flatten() {
-                Some(is_unused) => is_unused,
+                Some(patience) => patience,
                 None => return Ok(()),
             },
         };
@@ -486,7 +481,7 @@ impl Server {
         tokio::select! {
             ended = connection => ended,
             () = state.must_close() => Ok(()),
-            () = async { tokio::time::sleep(HANDSHAKE).await; state.unused_for(HANDSHAKE).await }, if is_unused => Ok(()),
+            () = async { tokio::time::sleep(patience).await; state.unused_for(patience).await } => Ok(()),
         }
     }
 }

@@ -2,6 +2,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use http::Response;
 use http_body_util::BodyExt as _;
+use hyper::server::conn::http1;
 use tokio::{
     io::{AsyncWriteExt as _, DuplexStream},
     task::JoinHandle,
@@ -92,6 +93,16 @@ async fn silent_clients_are_disconnected() {
     stream.set_nonblocking(true).expect("a socket");
     let permit = Connections::new(10, 10).enter(peer.ip());
     assert_eq!(seconds_until_end(server(1).connection(stream, peer, Protocol::Http, permit)).await, Some(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn half_a_request_does_not_keep_a_replaced_process() {
+    let server = server(1);
+    let (mut client, served) = connect(server.clone());
+    client.write_all(b"GET /admin HTTP/1.1\r\nhost: a\r\n\r\nGET").await.expect("it fits");
+    tokio::time::sleep(HANDSHAKE).await;
+    server.drain.cancel();
+    assert!(seconds_until_end(served).await.is_some());
 }
 
 #[tokio::test(start_paused = true)]
