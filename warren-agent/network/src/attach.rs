@@ -16,6 +16,7 @@ use super::{
     CONTAINER_LINKS, DEFAULT_MTU, Error, Isolated, Network, RESOLVER, host, isolation, namespace,
     netlink::{self, Netlink, Veth},
     pool::NoAddress,
+    sockets,
 };
 
 /// Characters of a container's id in its link's name. The kernel allows 15 characters in all.
@@ -107,6 +108,13 @@ impl Network {
     /// Returns a container's addresses; none if it does not have its own network.
     pub fn addresses_of(&self, container: &str) -> Vec<IpAddr> {
         self.changing().owners.get(container).cloned().unwrap_or_default()
+    }
+
+    /// Whether a container with its own network waits for TCP connections, and has no other socket. Blocks.
+    #[must_use]
+    pub fn only_listens(&self, container: &str) -> bool {
+        let file = fs::File::open(self.namespace(container));
+        file.and_then(|file| namespace::inside(file, sockets::only_listens)).unwrap_or(false)
     }
 
     /// Returns the stack of the container on this node that has this address.

@@ -62,6 +62,17 @@ pub(super) fn here() -> io::Result<Vec<Socket>> {
     dump().or_else(|_| from_files("thread-self"))
 }
 
+/// Whether this thread's network namespace has TCP listeners, and no other TCP or UDP socket.
+pub(super) fn only_listens() -> io::Result<bool> {
+    let read = |file| fs::read_to_string(format!("/proc/thread-self/net/{file}"));
+    // The second is missing without IPv6.
+    let counts = read("sockstat")? + &read("sockstat6").unwrap_or_default();
+    // Like `TCP6: inuse 2`, which leaves out those in TIME_WAIT.
+    let lines = counts.lines().filter(|line| line.starts_with("TCP") || line.starts_with("UDP"));
+    let in_use: usize = lines.filter_map(|line| line.split(' ').nth(2)?.parse::<usize>().ok()).sum();
+    Ok(in_use > 0 && in_use == here()?.len())
+}
+
 /// Returns the listening sockets in a process's network namespace. With `owners`, only sockets that these processes
 /// have open. Blocks while the kernel lists them.
 ///
@@ -167,9 +178,26 @@ fn sockets_of(process: u32) -> Vec<u32> {
 
 #[cfg(test)]
 mod tests {
-    use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
+    use std::net::{Ipv4Addr, Ipv6Addr, TcpListener, TcpStream, UdpSocket};
 
     use super::*;
+
+    #[test]
+    #[ignore = "needs root"]
+    fn any_socket_besides_listeners_may_have_a_client() {
+        // SAFETY: only the network of this test's thread changes.
+        unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNET) }.unwrap();
+        assert!(std::process::Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+        assert!(!only_listens().unwrap(), "a sandbox may have a network stack of its own");
+        let _listeners = ["0.0.0.0:80", "[::]:81"].map(|address| TcpListener::bind(address).unwrap());
+        for address in ["0.0.0.0:53", "[::]:53"] {
+            assert!(only_listens().unwrap());
+            let _socket = UdpSocket::bind(address).unwrap();
+            assert!(!only_listens().unwrap());
+        }
+        let _client = TcpStream::connect("127.0.0.1:81").unwrap();
+        assert!(!only_listens().unwrap());
+    }
 
     #[test]
     fn sockets_of_this_process_are_found() {

@@ -178,7 +178,11 @@ impl Components {
             telemetry_interval: options.telemetry_interval,
             sources,
             recorder,
-            sampler: stats::Sampler { ingress: self.ingress.clone(), probes: self.probing.kernel() },
+            sampler: stats::Sampler {
+                ingress: self.ingress.clone(),
+                network: self.network.clone(),
+                probes: self.probing.kernel(),
+            },
             data_dir: options.data_dir.clone(),
             volumes: self.volumes.clone(),
             backups: Backups {

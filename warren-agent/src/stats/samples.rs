@@ -13,6 +13,7 @@ use warren_proto::v1::{self, dispatcher_client::DispatcherClient};
 
 use crate::{
     ingress::Ingress,
+    network::Network,
     probes::{Groups, Maps},
 };
 
@@ -23,6 +24,7 @@ const PART: usize = 500;
 #[derive(Clone, Debug)]
 pub(crate) struct Sampler {
     pub(crate) ingress: Ingress,
+    pub(crate) network: Network,
     pub(crate) probes: Option<(Arc<Maps>, Arc<Mutex<Groups>>)>,
 }
 
@@ -75,10 +77,17 @@ impl Sampler {
     /// Returns the samples of some services' containers, by container id.
     async fn read(&self, services: &[String]) -> BTreeMap<String, v1::ContainerSample> {
         let (probes, names) = (self.probes.clone(), services.to_vec());
+        let network = self.network.clone();
         let kernel = tokio::task::spawn_blocking(move || {
             let Some((maps, groups)) = probes else { return BTreeMap::new() };
             let find = |name: &String| groups.lock().unwrap_or_else(PoisonError::into_inner).find(name);
-            maps.samples(&names.iter().filter_map(find).collect::<Vec<_>>())
+            let mut samples = maps.samples(&names.iter().filter_map(find).collect::<Vec<_>>());
+            for (id, sample) in &mut samples {
+                if let Some(served) = sample.served.as_mut().filter(|served| is_unused(served)) {
+                    served.only_listens = network.only_listens(id);
+                }
+            }
+            samples
         });
         let mut samples = kernel.await.unwrap_or_default();
         for forwarded in self.ingress.samples(services).await {
@@ -98,6 +107,10 @@ impl Sampler {
         }
         samples
     }
+}
+
+fn is_unused(served: &v1::ServedSample) -> bool {
+    served.requests.unwrap_or_default().count + served.unreadable_responses + served.open_connections == 0
 }
 
 fn has_open_requests(sample: &v1::ContainerSample) -> bool {

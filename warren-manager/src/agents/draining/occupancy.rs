@@ -89,9 +89,10 @@ impl Occupancies {
         let Some(at) = latest.received_at else { return Occupancy::Awaited };
         let Some(served) = latest.by_container.get(container.id.as_str()) else { return Occupancy::Unknown };
         let oldest_request = served.oldest_request_age.and_then(|age| at.checked_sub(duration(&age)));
-        // Only a counted request proves that the kernel sees the container's clients.
+        // Only a counted request proves that the probes see the container's clients.
         let is_seen = served.requests.is_some_and(|requests| requests.count > 0) || served.unreadable_responses > 0;
-        Occupancy::Reported { at, may_have_clients: served.open_connections > 0 || !is_seen, oldest_request }
+        let may_have_clients = served.open_connections > 0 || !(is_seen || served.only_listens);
+        Occupancy::Reported { at, may_have_clients, oldest_request }
     }
 }
 
