@@ -133,9 +133,10 @@ fn end_of_last_watch(deployment: &Deployment, survey: &Survey<'_>) -> Option<Tim
 
     let suspected_at =
         doubts.suspect_alone_since.filter(|_| deployment.failure().is_none() && deployment.promoted_at.is_none());
+    let is_settled = doubts.is_handover_complete && !doubts.is_suspect && survey.policy.monitor.is_none();
     // Samples arrive during a round, so that time may be just ahead. If it is far ahead, the clock was set back.
     let handed_over_at =
-        doubts.handed_over_at.max(suspected_at).filter(|at| *at <= moment.now.after(targets::OVERTIME));
+        doubts.handed_over_at.max(suspected_at).filter(|at| !is_settled && *at <= moment.now.after(targets::OVERTIME));
 
     let has_clients = deployment.baseline.as_ref().is_some_and(|baseline| baseline.has_requests());
     let is_taken_over = (deployment.started_at..=moment.now).contains(&moment.leads_since);

@@ -1,5 +1,7 @@
 //! Finds out whether clients stay with the old containers until these stop, as those with open connections do.
 
+use std::time::Duration;
+
 use warren_manager_state::clock::Timestamp;
 
 use super::comparison::{Cohort, ENOUGH_SAMPLES};
@@ -9,6 +11,9 @@ const IMBALANCE: u64 = 4;
 /// A wave with this part of the traffic that its weight allows has had all of it: of a watch's five samples, the first is
 /// incomplete.
 const MIN_UPTAKE: f64 = 0.75;
+/// After the handover, so many responses in at least two samples show what would raise a suspicion.
+const AMPLE_RESPONSES: u64 = 1000;
+const MIN_TRIAL: Duration = Duration::from_millis(1500);
 
 /// The responses of both cohorts during a deployment, in any protocol.
 #[derive(Debug, Default)]
@@ -22,10 +27,23 @@ pub(super) struct Handover {
     wave_due: f64,
     /// When the old containers have last responded, if the new ones had hardly been tried by then.
     pub(super) at: Option<Timestamp>,
+    /// The most responses a second in any window, and the start and the responses of the current one.
+    peak_rate: f64,
+    window: (Timestamp, f64),
+    new_before: u64,
+    /// Whether the new ones have been amply tried since then, at about the peak rate.
+    pub(super) is_complete: bool,
 }
 
 impl Handover {
     pub(super) fn count(&mut self, cohort: Cohort, responses: u64, now: Timestamp) {
+        let (since, count) = self.window;
+        if now.since(since) >= MIN_TRIAL {
+            self.peak_rate = self.peak_rate.max(count / now.since(since).as_secs_f64());
+            self.window = (now, 0.0);
+        }
+        self.window.1 += responses as f64;
+
         if cohort == Cohort::New {
             self.new = self.new.saturating_add(responses);
         }
@@ -37,7 +55,12 @@ impl Handover {
         if cohort == Cohort::Old && responses > 0 {
             self.old = self.old.saturating_add(responses);
             self.at = (self.old / IMBALANCE > self.new && !self.is_explained_by_weight()).then_some(now);
+            self.new_before = self.new;
         }
+        self.is_complete = self.at.is_some_and(|at| {
+            let due = (MIN_UPTAKE * self.peak_rate * now.since(at).as_secs_f64()) as u64;
+            now.since(at) >= MIN_TRIAL && self.new - self.new_before >= due.max(AMPLE_RESPONSES)
+        });
     }
 
     /// Whether the old containers have served more because the deployment wanted it so, and not because clients stayed.
@@ -59,6 +82,20 @@ mod tests {
         handover.count(Cohort::New, 100, Timestamp(2));
         handover.count(Cohort::Old, 500, Timestamp(2));
         handover.at.is_some()
+    }
+
+    #[test]
+    fn a_handover_is_complete_when_all_clients_have_amply_tried_the_new_containers() {
+        let seconds = |before, after| {
+            let mut handover = Handover::default();
+            (0..10).for_each(|second| handover.count(Cohort::Old, before, Timestamp(1000 * second)));
+            (1..=5).find(|second| {
+                handover.count(Cohort::New, after, Timestamp(9000 + 1000 * second));
+                handover.is_complete
+            })
+        };
+        assert_eq!([5000, 300, 8].map(|rate| seconds(rate, rate)), [Some(2), Some(4), None]);
+        assert_eq!(seconds(5000, 2500), None, "half of the clients have not arrived");
     }
 
     #[test]
