@@ -81,6 +81,7 @@ const SHORT: Boot = Boot {
         CONTENTION,
         ANSWERS,
         ISOLATION,
+        GUARDS,
         Suite {
             name: "install::machines",
             tests: Tests::Only(&["a_container_and_its_dns_query", "chosen_oci_runtime", "a_small_board"]),
@@ -164,7 +165,12 @@ const CONTENTION: Suite =
     Suite { name: "probes::contention", tests: Tests::Only(&["observed_workload_that_run_out", "a_busy_observed"]) };
 const ANSWERS: Suite = Suite { name: "networking::answers", tests: Tests::Only(&["names_resolve_while"]) };
 const ISOLATION: Suite = Suite { name: "security::isolation", tests: Tests::Only(&["before_it_is_listed"]) };
-const SUITES: [Suite; 14] = [
+const GUARDS: Suite = Suite {
+    name: "networking::connectivity",
+    tests: Tests::Only(&["container_addresses_are", "other_hosts_reach_only"]),
+};
+const SUITES: [Suite; 15] = [
+    GUARDS,
     REQUESTS,
     ISOLATION,
     FAILING_NAMES,
