@@ -31,16 +31,17 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
         let _ = world.warren(&["ingress", "create", "api", "--service", "api", "--port", "8000"]).succeeded();
         until("the ingress answers", || (curl(&["http://a.example/"]).stdout == "version=1\n").then_some(()));
     };
-    let client = |port: u16| {
-        Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], port))), false, 1, Duration::from_millis(20))
+    let client = |port: u16, keeps: bool| {
+        Requests::start(&Target::Address(SocketAddr::from(([127, 0, 0, 1], port))), keeps, 1, Duration::from_millis(20))
     };
     let direct = format!("http://127.0.0.1:{}/", server.port);
     // The first release does not wait until containers listen.
     until("both containers listen", || (0..10).all(|_| curl(&[&direct]).code == 0).then_some(()));
-    let mut clients = vec![client(server.port)];
+    let mut clients = vec![client(server.port, false)];
+    let kept = client(server.port, true);
     if !is_first_release() {
         create_ingress(&world);
-        clients.push(client(80));
+        clients.push(client(80, false));
     }
     let starts = |world: &World| world.agent_metrics().sum("warren_container_start_duration_seconds_count", &[]);
     let before = (world.tasks(), starts(&world));
@@ -65,6 +66,10 @@ fn a_cluster_of_the_previous_release_is_upgraded_under_load() {
     world.wait_ready();
     assert_all_in_default(&managers[0]);
     assert_eq!((world.tasks(), starts(&world)), before, "containers and counts stay");
+    let answered = kept.answered();
+    until("the open connection passes the new rules", || (kept.answered() > answered + 10).then_some(()));
+    let outcome = kept.stop();
+    assert!(outcome.failed.is_empty() && outcome.repeated == 0, "it was cut: {outcome:?}");
 
     if is_first_release() {
         create_ingress(&world);
