@@ -316,14 +316,29 @@ mod tests {
             "10.128.0.2 . 10.128.0.2",
             "ip saddr { 10.128.0.0/24 } ip daddr != { 10.128.0.0/10, 10.127.0.0/16 } masquerade",
             "ip daddr 10.127.0.0/16 goto refuse",
-            "ip daddr & 255.255.255.0 == @subnets4 drop",
-            "iifname \"overlay\" goto from-overlay",
             "ip daddr 10.128.0.0/24 oifname != \"wrn*\" oif != lo goto refuse",
             "elements = { 7443 }",
             "elements = { 192.0.2.1 . 7443 }",
             "elements = { 2001:db8::1 . 7443 }",
         ] {
             assert!(rules.contains(expected), "{expected} is not in\n{rules}");
+        }
+        let guard = [
+            "\"wrn*\" goto from-container",
+            "iif lo accept",
+            "\"overlay\" goto from-overlay",
+            "daddr & 255.255.255.0 == @subnets4 drop",
+        ];
+        for (chain, expected) in [
+            ("guard", &guard[..]),
+            ("from-overlay", &["\n    fib saddr . iif oif missing drop"]),
+            ("refuse", &["meta l4proto tcp reject with tcp reset", "reject"]),
+        ] {
+            let mut rest = rules.split("  chain ").find_map(|it| it.strip_prefix(&format!("{chain} {{"))).expect(chain);
+            for rule in expected {
+                (_, rest) =
+                    rest.split_once(rule).unwrap_or_else(|| panic!("{chain} does not go on with {rule}: {rest}"));
+            }
         }
         // An endpoint that was created when the service had another container port is reached at that port.
         let mut older = tables();

@@ -49,13 +49,18 @@ pub(super) struct Rules {
     pub(super) static_chains: String,
 }
 
+/// Declares a chain inside the table.
+pub(super) fn chain(name: &str, rules: &[String]) -> String {
+    format!("  chain {name} {{\n    {}\n  }}\n", rules.join("\n    "))
+}
+
 impl fmt::Display for Rules {
     /// Formats the table as one transaction that replaces an existing table.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Declared first, so that deleting it cannot fail.
         writeln!(f, "table inet {TABLE}\ndelete table inet {TABLE}\ntable inet {TABLE} {{")?;
-        for (chain, rules) in &self.chains {
-            writeln!(f, "  chain {chain} {{\n    {}\n  }}", rules.join("\n    "))?;
+        for (name, rules) in &self.chains {
+            f.write_str(&chain(name, rules))?;
         }
         for (set, kind, r#type) in self.all_sets() {
             writeln!(f, "  {kind} {set} {{\n    type {type}")?;

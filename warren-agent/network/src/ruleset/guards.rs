@@ -14,7 +14,7 @@ use crate::{
     CONTAINER_LINKS, RESOLVER,
     directory::Addressing,
     overlay::{VXLAN_ID, VXLAN_PORT},
-    table::Rules,
+    table::{Rules, chain},
 };
 
 /// DSCP of a container's SYN to a port that is closed to it on some machine, from the values for local use (RFC 2474,
@@ -163,8 +163,4 @@ fn family(network: &IpNet) -> &'static str {
 fn base_chain(name: &str, hook: &str, mut rules: Vec<String>) -> String {
     rules.insert(0, format!("type filter hook {hook}; policy accept;"));
     chain(name, &rules)
-}
-
-fn chain(name: &str, rules: &[String]) -> String {
-    format!("  chain {name} {{\n    {}\n  }}\n", rules.join("\n    "))
 }
