@@ -35,8 +35,8 @@ impl RequestMaps {
         }
         let now = monotonic_now();
         let mut sockets = self.list_sockets();
-        let sessions = self.list_sessions();
-        sockets.retain(|cookie, _| sessions.get(cookie).is_none_or(|session| session.is_closed == 0));
+        let is_closed = |cookie: &u64| self.sessions.get(cookie, 0).is_ok_and(|session| session.is_closed != 0);
+        sockets.retain(|cookie, socket| socket.conversation.protocol != protocol::HTTP2 || !is_closed(cookie));
         for socket in sockets.values() {
             if let Some(sample) = owners.get(&socket.cgroup).and_then(|id| samples.get_mut(id)) {
                 add_connection(sample, &socket.conversation, now);
