@@ -15,7 +15,7 @@ use warren_agent::probes::Maps;
 use warren_tests::{Inside, Process, Workload, World, until};
 
 use crate::{
-    measuring::median,
+    measuring::{median, percentile},
     observe::{cgroup, in_cgroup},
     report::{Report, Table, per_second},
     section::Section,
@@ -82,8 +82,7 @@ fn measure() -> Report {
     ];
     for (at, load) in loads.into_iter().enumerate() {
         let mut ratios: Vec<_> = with.iter().zip(&without).map(|(with, without)| with[at] / without[at]).collect();
-        let ratio = median(&mut ratios);
-        let (low, high) = (ratios[ROUNDS / 4], ratios[ROUNDS * 3 / 4]);
+        let [low, ratio, high] = [25, 50, 75].map(|percent| percentile(&mut ratios, percent));
         let rate = median(&mut without.iter().map(|rates| rates[at]).collect::<Vec<_>>());
         table.row(load, [per_second(rate), format!("{ratio:.2}"), format!("{low:.2} to {high:.2}")]);
     }
@@ -141,9 +140,9 @@ fn assert_measured(world: &World) {
 /// Starts a program of the machine with the network and cgroup of a container.
 fn start(world: &World, container: &Inside, words: &[&str]) -> Process {
     let directory = world.directory.path();
-    let mut command = Command::new("nsenter");
-    command.args(["--net", "--target", &container.pid.to_string()]).args(words).current_dir(directory);
-    in_cgroup(&cgroup(container.pid), || Process::start(words[0], &mut command, directory))
+    let mut command = Command::new(words[0]);
+    command.args(&words[1..]).current_dir(directory);
+    Workload::of(&container.pid.to_string()).run(|| Process::start(words[0], &mut command, directory))
 }
 
 /// Returns the requests per second of `ab` with these further arguments.
