@@ -252,7 +252,7 @@ impl Track {
             let first = self.index(topic, span.end) * COLUMNS;
             cells.extend(tally.cells().map(|(column, amount)| (first + column, amount)));
         }
-        // Then each frame only has to merge two sorted lists.
+        // Then one pass over a frame finds them all.
         cells.sort_by_key(|(column, _)| *column);
 
         let length = Tier::Fine.step();

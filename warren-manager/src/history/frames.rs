@@ -3,7 +3,7 @@
 //! A frame is a list of runs of neighbouring columns. A run is its distance from the previous one, its length, and its
 //! values, all as varints. A histogram is usually one run, with a byte or two for each bucket.
 
-use std::{collections::VecDeque, iter};
+use std::{collections::VecDeque, iter, ops::Range};
 
 use prost::encoding::{decode_varint, encode_varint};
 use serde::{Deserialize, Serialize};
@@ -19,24 +19,29 @@ pub(super) struct Frames {
     bytes: Vec<u8>,
 }
 
+/// A position in a frame.
+#[derive(Default)]
+struct FrameCursor {
+    offset: usize,
+    /// The columns of the current run that are not read yet.
+    run: Range<usize>,
+}
+
+// === impl Frames ===
+
 impl Frames {
-    /// Adds to the values of a step. The cells may be in any order.
+    /// Adds to the values of a step. The cells may be in any order, but ascending columns are fastest.
     pub(super) fn add(&mut self, step: u64, cells: &[Cell]) {
         let index = self.extend_to(step);
-        let begin = self.offset(index);
-        let old = begin..begin + self.lengths[index] as usize;
-
-        // Each cell takes at least a byte.
-        let mut all = Vec::with_capacity(old.len() + cells.len());
-        all.extend(decode(&self.bytes[old.clone()]));
-        all.extend_from_slice(cells);
-        let frame = encode(all);
-
-        if self.bytes.capacity() - self.bytes.len() < frame.len() {
-            self.bytes.reserve_exact(frame.len() + slack(self.bytes.len()));
+        let mut others = self.add_in_place(index, cells);
+        if !others.is_empty() {
+            let begin = self.offset(index);
+            let old = begin..begin + self.lengths[index] as usize;
+            // Each cell takes at least a byte.
+            others.reserve(old.len());
+            others.extend(decode(&self.bytes[old.clone()]));
+            self.replace(index, old, &encode(others));
         }
-        self.lengths[index] = frame.len() as u32;
-        self.bytes.splice(old, frame);
     }
 
     /// Adds cells, each to its step. Neighbours of the same step are added at once.
@@ -83,6 +88,44 @@ impl Frames {
         self.bytes.capacity() + self.lengths.capacity() * size_of::<u32>()
     }
 
+    /// Adds the cells whose columns it finds in one pass over a frame, and returns the others.
+    fn add_in_place(&mut self, index: usize, cells: &[Cell]) -> Vec<Cell> {
+        let begin = self.offset(index);
+        let mut cursor = FrameCursor::default();
+        let mut others = Vec::new();
+        let mut sum = Vec::new();
+        for &(column, amount) in cells {
+            let frame = &self.bytes[begin..][..self.lengths[index] as usize];
+            let Some((offset, value)) = cursor.find(frame, column) else {
+                others.push((column, amount));
+                continue;
+            };
+
+            sum.clear();
+            encode_varint(value.saturating_add(amount), &mut sum);
+            self.replace(index, begin + offset..begin + cursor.offset, &sum);
+            cursor.offset = offset + sum.len();
+        }
+        others
+    }
+
+    /// Replaces bytes of a frame. `Vec::splice` would move them one by one.
+    fn replace(&mut self, index: usize, old: Range<usize>, new: &[u8]) {
+        if new.len() == old.len() {
+            return self.bytes[old].copy_from_slice(new);
+        }
+
+        if self.bytes.capacity() - self.bytes.len() < new.len() {
+            self.bytes.reserve_exact(new.len() + slack(self.bytes.len()));
+        }
+        let length = self.bytes.len();
+        self.bytes.resize(length + new.len(), 0);
+        self.bytes.copy_within(old.end..length, old.start + new.len());
+        self.bytes[old.start..][..new.len()].copy_from_slice(new);
+        self.bytes.truncate(length + new.len() - old.len());
+        self.lengths[index] = self.lengths[index] + new.len() as u32 - old.len() as u32;
+    }
+
     /// Adds empty frames until there is one for a step, and returns its index.
     fn extend_to(&mut self, step: u64) -> usize {
         self.first_step = self.first_step().unwrap_or(step);
@@ -105,6 +148,43 @@ impl Frames {
 
     fn offset(&self, index: usize) -> usize {
         self.bytes.len() - self.lengths.range(index..).map(|length| *length as usize).sum::<usize>()
+    }
+}
+
+// === impl FrameCursor ===
+
+impl FrameCursor {
+    /// Reads up to a column. If the frame has it, reads that too, and returns its offset and value.
+    fn find(&mut self, frame: &[u8], column: usize) -> Option<(usize, u64)> {
+        while self.column(frame)? < column {
+            // Skips values without decoding them: only their last byte is below 128.
+            while self.run.start < column.min(self.run.end) {
+                self.run.start += usize::from(*frame.get(self.offset)? < 128);
+                self.offset += 1;
+            }
+        }
+        if self.run.start == column { Some((self.offset, self.value(frame)?)) } else { None }
+    }
+
+    /// Returns the column of the next value.
+    fn column(&mut self, frame: &[u8]) -> Option<usize> {
+        if self.run.is_empty() {
+            let first = self.run.end + self.number(frame)? as usize;
+            self.run = first..first + self.number(frame)? as usize;
+        }
+        Some(self.run.start)
+    }
+
+    fn value(&mut self, frame: &[u8]) -> Option<u64> {
+        self.run.start += 1;
+        self.number(frame)
+    }
+
+    fn number(&mut self, frame: &[u8]) -> Option<u64> {
+        let mut rest = frame.get(self.offset..).filter(|rest| !rest.is_empty())?;
+        let number = decode_varint(&mut rest).ok()?;
+        self.offset = frame.len() - rest.len();
+        Some(number)
     }
 }
 
@@ -133,14 +213,29 @@ fn encode(mut cells: Vec<Cell>) -> Vec<u8> {
     frame
 }
 
-fn decode(mut frame: &[u8]) -> impl Iterator<Item = Cell> {
-    let mut number = move || if frame.is_empty() { None } else { decode_varint(&mut frame).ok() };
-    let mut run = 0..0;
-    iter::from_fn(move || {
-        if run.start == run.end {
-            let first = run.end + number()? as usize;
-            run = first..first + number()? as usize;
+fn decode(frame: &[u8]) -> impl Iterator<Item = Cell> {
+    let mut cursor = FrameCursor::default();
+    iter::from_fn(move || Some((cursor.column(frame)?, cursor.value(frame)?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn adding_in_parts_gives_the_bytes_of_adding_at_once(
+            parts in vec((0..3_u64, vec((0..12_usize, prop_oneof![1..100_u64, 1..20_000_u64, 1_u64..]), 1..6)), 1..30),
+        ) {
+            let mut frames = Frames::default();
+            let mut whole = <[Vec<Cell>; 3]>::default();
+            for (step, cells) in parts {
+                frames.add(step, &cells);
+                whole[step as usize].extend(cells);
+            }
+            prop_assert_eq!(frames.bytes, whole.map(encode).concat());
         }
-        run.next().zip(number())
-    })
+    }
 }
