@@ -8,6 +8,10 @@ use tokio_util::sync::CancellationToken;
 use warren_manager::cli::ManagerArguments;
 use warren_telemetry::build;
 
+/// glibc's allocator takes a fifth of a busy leader's CPU time.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Warren's manager: stores the cluster's state with Raft, and schedules containers on nodes.
 #[derive(Debug, Parser)]
 #[command(name = "warren-manager", args_override_self = true, version = build::LONG_VERSION)]

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The latest values of series, for example of an agent. Cheap to clone: a scrape shares them instead of copying them.
-/// The series of a metric are only copied if one changes during a scrape.
+/// The series of a metric are only copied if one is inserted during a scrape.
 #[derive(Clone, Debug, Default)]
 pub struct SeriesSet {
     by_metric: BTreeMap<&'static str, Arc<Points>>,
@@ -20,20 +20,19 @@ impl SeriesSet {
     /// Adds or replaces a series, unless the set would then use more than about `limit` bytes. Returns whether it did.
     pub fn insert(&mut self, series: Series, limit: usize) -> bool {
         let (metric, point) = (series.metric, from_series(series));
-        let known = self.by_metric.get(metric).and_then(|points| points.get(&point.labels));
-        let total = self.memory_size - known.map_or(0, memory_size) + memory_size(&point);
+        let known = self.by_metric.get_mut(metric).and_then(|points| Arc::make_mut(points).get_mut(&point.labels));
+        let total = self.memory_size - known.as_deref().map_or(0, memory_size) + memory_size(&point);
         if total > limit {
             return false;
         }
         self.memory_size = total;
-        let points = Arc::make_mut(self.by_metric.entry(metric).or_default());
-        match points.get_mut(&point.labels) {
+        match known {
             // The stored labels stay: they share their allocation with the map's key.
             Some(known) => {
                 known.value = point.value;
                 known.start = point.start;
             }
-            None => drop(points.insert(point.labels.clone(), point)),
+            None => drop(Arc::make_mut(self.by_metric.entry(metric).or_default()).insert(point.labels.clone(), point)),
         }
         true
     }
