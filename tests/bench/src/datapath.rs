@@ -18,7 +18,7 @@ pub(crate) const SECTION: Section = Section {
     measure,
     programs: &["containerd", "dockerd", "nginx", "wrk", "curl", "perf"],
     keys: &["datapath"],
-    headline: Some("requests between containers, with all probes; the probes' share of the CPU"),
+    headline: Some("request rate between containers, with all probes and kept connections: on one node; on two"),
 };
 
 /// Many short ones, because a virtual machine's speed changes from second to second.
@@ -57,8 +57,9 @@ fn measure() -> Report {
         ];
         rates.row(if at % LOADS.len() == 0 { PATHS[at / LOADS.len()] } else { "" }, cells);
     }
-    let headline = format!("{:.2}; {probes_share:.1} %", few[0].quartiles[1]);
-    Report::new([rates, profiles]).with_headline(headline, "Docker: 1.00".to_owned())
+    let [local, remote] = [0, 2].map(|path| few[path * LOADS.len()].quartiles[1]);
+    let headline = format!("{local:.2}, with {probes_share:.1} % of the CPU in the probes; {remote:.2}");
+    Report::new([rates, profiles]).with_headline(headline, "Docker: 1; bare VXLAN without rules: 1".to_owned())
 }
 
 /// Measures each load on each path.

@@ -37,7 +37,8 @@ fn measure() -> Report {
         let mut row = |label: &str, connections: &[Connections]| {
             let (own, failed, requests) = warren(settings, connections);
             assert_eq!(failed, 0, "some of {requests} requests have failed in updates {label}, of {own:.1} s each");
-            let failures = format!("{failed} of {}", count(requests as f64));
+            let failures =
+                if connections.is_empty() { String::new() } else { format!("{failed} of {}", count(requests as f64)) };
             table.row(label, [format!("{own:.1} s"), failures, format!("{theirs:.1} s"), ratio(own, theirs)]);
             own
         };
