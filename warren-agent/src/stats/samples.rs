@@ -57,7 +57,7 @@ impl Sampler {
         loop {
             tick.tick().await;
             let began = tokio::time::Instant::now();
-            let current = self.read(&request.sample_services).await;
+            let current = self.read(&request.sample_services, request.is_for_drain).await;
             let took = began.elapsed();
             // The leader must tell a container that hangs from a node that no longer reports.
             let is_news = |sample: &&v1::ContainerSample| {
@@ -75,15 +75,15 @@ impl Sampler {
     }
 
     /// Returns the samples of some services' containers, by container id.
-    async fn read(&self, services: &[String]) -> BTreeMap<String, v1::ContainerSample> {
+    async fn read(&self, services: &[String], is_for_drain: bool) -> BTreeMap<String, v1::ContainerSample> {
         let (probes, names) = (self.probes.clone(), services.to_vec());
         let network = self.network.clone();
         let kernel = tokio::task::spawn_blocking(move || {
             let Some((maps, groups)) = probes else { return BTreeMap::new() };
             let find = |name: &String| groups.lock().unwrap_or_else(PoisonError::into_inner).find(name);
             let mut samples = maps.samples(&names.iter().filter_map(find).collect::<Vec<_>>());
-            for (id, sample) in &mut samples {
-                if let Some(served) = sample.served.as_mut().filter(|served| is_unused(served)) {
+            for (id, sample) in samples.iter_mut().filter(|_| is_for_drain) {
+                if let Some(served) = sample.served.as_mut().filter(|served| served.open_connections == 0) {
                     served.only_listens = network.only_listens(id);
                 }
             }
@@ -107,10 +107,6 @@ impl Sampler {
         }
         samples
     }
-}
-
-fn is_unused(served: &v1::ServedSample) -> bool {
-    served.requests.unwrap_or_default().count + served.unreadable_responses + served.open_connections == 0
 }
 
 fn has_open_requests(sample: &v1::ContainerSample) -> bool {

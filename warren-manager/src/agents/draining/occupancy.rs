@@ -66,6 +66,7 @@ impl Occupancies {
                     id: format!("drain-{}", self.opened),
                     interval: Some(INTERVAL.into()),
                     sample_services: vec![container.qualified_service_name()],
+                    is_for_drain: true,
                     ..Default::default()
                 };
                 let (sender, latest) = watch::channel(LatestSamples::default());
