@@ -15,7 +15,7 @@ mod targets;
 use std::collections::BTreeMap;
 
 use warren_manager_state::{Baseline, Change, Deployment, SCHEMA_18, SCHEMA_19, ids::ServiceId};
-use warren_proto::v1;
+use warren_proto::v1::{self, VerdictOutcome::NoWorse};
 
 use self::survey::Survey;
 use super::{
@@ -54,6 +54,8 @@ pub(super) fn plan<'a>(
         survey.doubts = doubts(stored);
     }
     let measured = stored.is_judged().then(|| failure::dead_end(stored, &survey).or_else(|| judge(stored))).flatten();
+    // A difference too small for a suspicion takes the whole watch to prove. The stored verdict may be an earlier one.
+    survey.doubts.is_handover_complete &= measured.as_ref().is_some_and(|verdict| verdict.outcome() == NoWorse);
     let mut next = Deployment::clone(stored);
     if view.service.spec.stopped {
         // Without slots it would count as complete, and an unproven revision would have succeeded.

@@ -50,7 +50,7 @@ pub struct Doubts {
     pub(super) suspect_alone_since: Option<Timestamp>,
     /// Clients have stayed with the old containers until this time.
     pub(super) handed_over_at: Option<Timestamp>,
-    /// Since then, they have sent the new ones ample requests whose results can be seen, and no caller is to be heard.
+    /// Since then, they have sent the new ones ample requests, and no caller is to be heard.
     pub(super) is_handover_complete: bool,
     /// This leader knows nothing about the new containers before this time.
     pub(super) first_sample_at: Option<Timestamp>,
@@ -74,9 +74,7 @@ impl Verdicts {
             is_suspect: evidence.is_suspect(),
             suspect_alone_since: evidence.witnesses.changed_at().filter(|_| evidence.looks_broken()),
             handed_over_at: evidence.handover.at,
-            is_handover_complete: evidence.handover.is_complete
-                && !evidence.is_blind()
-                && evidence.callers.services.is_empty(),
+            is_handover_complete: evidence.handover.is_complete && evidence.callers.services.is_empty(),
             first_sample_at: evidence.first_sample_at,
         });
         doubts.unwrap_or_default()

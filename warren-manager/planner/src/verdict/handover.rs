@@ -59,7 +59,9 @@ impl Handover {
         }
         self.is_complete = self.at.is_some_and(|at| {
             let due = (MIN_UPTAKE * self.peak_rate * now.since(at).as_secs_f64()) as u64;
-            now.since(at) >= MIN_TRIAL && self.new - self.new_before >= due.max(AMPLE_RESPONSES)
+            // A comparison rests on the responses beside the old containers, until those without them are more.
+            let needed = due.max(AMPLE_RESPONSES).max(self.new_before + 1);
+            now.since(at) >= MIN_TRIAL && self.new - self.new_before >= needed
         });
     }
 
@@ -96,6 +98,20 @@ mod tests {
         };
         assert_eq!([5000, 300, 8].map(|rate| seconds(rate, rate)), [Some(2), Some(4), None]);
         assert_eq!(seconds(5000, 2500), None, "half of the clients have not arrived");
+    }
+
+    #[test]
+    fn a_handover_is_not_complete_before_the_verdict_rests_on_the_requests_since() {
+        let mut handover = Handover::default();
+        for second in 0..20 {
+            handover.count(Cohort::New, 150, Timestamp(1000 * second));
+            handover.count(Cohort::Old, 850, Timestamp(1000 * second));
+        }
+        let complete_after = (1..=5).find(|second| {
+            handover.count(Cohort::New, 1000, Timestamp(19_000 + 1000 * second));
+            handover.is_complete
+        });
+        assert_eq!(complete_after, Some(4));
     }
 
     #[test]

@@ -189,15 +189,23 @@ fn a_suspicion_from_after_the_start_of_a_round_is_watched_unless_the_clock_was_s
 }
 
 #[test]
-fn ample_requests_end_the_last_watch_unless_it_is_asked_for_or_suspect() {
-    for (config, is_suspect, watch) in [("", false, 0), (r#""monitor": "5s""#, false, 5), ("", true, 35)] {
+fn ample_requests_end_the_last_watch_unless_it_is_asked_for_or_in_doubt() {
+    for (config, verdict, is_suspect, watch) in [
+        ("", VerdictOutcome::NoWorse, false, 0),
+        (r#""monitor": "5s""#, VerdictOutcome::NoWorse, false, 5),
+        ("", VerdictOutcome::Inconclusive, false, 5),
+        ("", VerdictOutcome::NoWorse, true, 35),
+    ] {
         let mut rig = Rig::new(1, config);
+        // The deployment keeps this verdict when a later one is inconclusive.
+        rig.verdict = VerdictOutcome::NoWorse;
         rig.update("next");
         rig.reach(Rolling);
         rig.doubts.handed_over_at = Some(Timestamp(rig.world.now));
         rig.doubts.is_handover_complete = true;
         rig.doubts.is_suspect = is_suspect;
-        assert_eq!(rig.reach(Succeeded), watch, "{config} {is_suspect}");
+        rig.verdict = verdict;
+        assert_eq!(rig.reach(Succeeded), watch, "{config} {verdict:?} {is_suspect}");
     }
 }
 
