@@ -224,17 +224,24 @@ mod tests {
 
     use super::*;
 
+    /// Columns and amounts whose varints have several lengths.
+    fn cell() -> impl Strategy<Value = Cell> {
+        (
+            prop_oneof![0..12_usize, 125..135_usize, 20_000..20_004_usize],
+            prop_oneof![0..100_u64, 1..20_000_u64, 1_u64..],
+        )
+    }
+
     proptest! {
         #[test]
-        fn adding_in_parts_gives_the_bytes_of_adding_at_once(
-            parts in vec((0..3_u64, vec((0..12_usize, prop_oneof![1..100_u64, 1..20_000_u64, 1_u64..]), 1..6)), 1..30),
-        ) {
+        fn adding_in_parts_gives_the_bytes_of_adding_at_once(parts in vec((0..3_u64, vec(cell(), 1..6)), 1..30)) {
             let mut frames = Frames::default();
             let mut whole = <[Vec<Cell>; 3]>::default();
             for (step, cells) in parts {
                 frames.add(step, &cells);
                 whole[step as usize].extend(cells);
             }
+            prop_assert_eq!(frames.lengths.iter().sum::<u32>() as usize, frames.bytes.len());
             prop_assert_eq!(frames.bytes, whole.map(encode).concat());
         }
     }
