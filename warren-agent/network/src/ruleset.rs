@@ -327,10 +327,12 @@ mod tests {
             "\"wrn*\" goto from-container",
             "iif lo accept",
             "\"overlay\" goto from-overlay",
+            "ip daddr != 10.128.0.0/10 ip saddr != 10.128.0.0/10 ip daddr != 10.127.0.0/16 ip saddr != 10.127.0.0/16 accept",
             "daddr & 255.255.255.0 == @subnets4 drop",
         ];
         for (chain, expected) in [
             ("guard", &guard[..]),
+            ("guard-input", &["iifname != \"wrn*\" iifname != \"overlay\" goto refuse-marked", "jump refuse-marked"]),
             ("from-overlay", &["\n    fib saddr . iif oif missing drop"]),
             ("refuse", &["meta l4proto tcp reject with tcp reset", "reject"]),
         ] {

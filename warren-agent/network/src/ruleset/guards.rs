@@ -45,6 +45,7 @@ pub(super) fn render(addressing: &Addressing, rules: &Rules, overlay: Option<&st
         chain("refuse", &["meta l4proto tcp reject with tcp reset", "reject"].map(str::to_owned)),
         chain("from-container", &guards.sent_by_container()),
         chain("from-overlay", &sent_over_overlay()),
+        chain("refuse-marked", &["ip", "ip6"].map(refuse_marked)),
         base_chain("guard", "prerouting priority raw", guards.arriving(rules)),
         base_chain("guard-input", "input priority filter", guards.input()),
         base_chain("guard-forward", "forward priority filter", guards.forward()),
@@ -71,6 +72,10 @@ impl Guards<'_> {
         rules.push(format!("ip daddr {RESOLVER} drop comment \"only containers of this node\""));
         rules.extend(self.overlay.iter().map(|link| format!("iifname {link} goto from-overlay")));
 
+        // One rule instead of all that follow, for VXLAN's own packets and for the clients of published ports.
+        let ipv4 = self.addressing.cluster.iter().filter(|network| network.addr().is_ipv4());
+        let is_foreign = String::from_iter(ipv4.map(|network| format!("ip daddr != {network} ip saddr != {network} ")));
+        rules.push(format!("meta nfproto ipv4 {is_foreign}accept"));
         for network in &self.addressing.cluster {
             // The cluster's random IPv6 prefix is nobody else's.
             let is_whole = network.addr().is_ipv6() || virtual_networks(self.addressing).any(|other| other == network);
@@ -101,16 +106,17 @@ impl Guards<'_> {
 
     fn input(&self) -> Vec<String> {
         let containers = &self.containers;
-        // Also those of published ports on loopback addresses.
-        let mut rules = vec!["ct direction reply accept".to_owned()];
-        for link in self.own_links() {
-            rules.push(format!("{INVALID} iifname {link} drop"));
-            rules.push(format!("ip daddr 127.0.0.0/8 ct direction original iifname {link} drop"));
-        }
-        rules.push(format!("tcp dport @closed-here ct direction original iifname {containers} goto refuse"));
-        rules.extend(["ip", "ip6"].map(|ip| format!("{SYN} {ip} dscp {FROM_CONTAINER} tcp dport @served goto refuse")));
-        rules.push(format!("iifname {containers} goto {INTERNAL}"));
-        rules
+        let is_foreign = String::from_iter(self.own_links().map(|link| format!("iifname != {link} ")));
+        vec![
+            // Also those of published ports on loopback addresses.
+            "ct direction reply accept".to_owned(),
+            format!("{is_foreign}goto refuse-marked"),
+            format!("{INVALID} drop"),
+            "ip daddr 127.0.0.0/8 ct direction original drop".to_owned(),
+            format!("tcp dport @closed-here ct direction original iifname {containers} goto refuse"),
+            "jump refuse-marked".to_owned(),
+            format!("iifname {containers} goto {INTERNAL}"),
+        ]
     }
 
     /// These rules see the destination after its translation.
@@ -144,6 +150,10 @@ impl Guards<'_> {
 
 fn sent_over_overlay() -> [String; 3] {
     ["ip daddr 127.0.0.0/8 drop".to_owned(), "ip6 saddr fe80::/10 accept".to_owned(), format!("{FORGED} drop")]
+}
+
+fn refuse_marked(ip: &str) -> String {
+    format!("{SYN} {ip} dscp {FROM_CONTAINER} tcp dport @served goto refuse")
 }
 
 /// Other VXLAN networks may use the same port, so this also matches the VNI.
