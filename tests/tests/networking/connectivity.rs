@@ -223,6 +223,14 @@ fn containers_of_two_nodes_reach_each_other() {
     std::io::Read::read_to_string(&mut said, &mut heard).expect("it ends");
     let _ = listening.wait();
     assert_eq!(heard, "own\n");
+    // Many flows take few entries for their VXLAN packets, which would otherwise fill the connection tracking.
+    let flows = format!(
+        "import socket\nfor port in range(10000, 12000): socket.socket(type=socket.SOCK_DGRAM).sendto(b'', ('{address}', port))"
+    );
+    let _ = World::run(other.command("python3").args(["-c", &flows])).succeeded();
+    let tracked = fs::read_to_string("/proc/thread-self/net/nf_conntrack").expect("readable");
+    let outer = tracked.lines().filter(|line| line.contains(" dport=4789 ")).count();
+    assert!((100..=512).contains(&outer), "{outer} entries");
     // The routes to a removed node are deleted.
     let routes = || run("ip", &["route", "show", "dev", "warren-vxlan"]).succeeded();
     assert_eq!(routes().lines().count(), 1, "{}", routes());
