@@ -149,6 +149,22 @@ fn a_version_that_clients_reach_only_when_the_old_one_stops_is_rolled_back() {
 }
 
 #[test]
+fn the_requests_that_a_stop_cuts_off_excuse_no_new_version() {
+    let world = World::with_warren("verdict-cut-off");
+    let more = "  updateConfig: {onFailure: rollback, maxSurge: 100%}\n";
+    let good = Server { delay_ms: 0, env: ", LATENCY_MS: \"50\"", more, ..Server::new(2) };
+    let bad = Server { env: ", LATENCY_MS: \"50\", FAIL_PERCENT: \"20\"", ..good.clone() };
+    let _ = world.apply(&good.manifest(), &WAIT).succeeded();
+    let port = Target::Address(SocketAddr::from(([127, 0, 0, 1], good.port)));
+    let pool = Requests::start(&port, true, 8, Duration::ZERO);
+    until("the pool is in use", || (pool.answered() >= 200).then_some(()));
+
+    let _ = world.apply(&bad.manifest(), &[]).succeeded();
+    let ended = deployment_when(&world, "api", 2, has_ended);
+    assert!(matches("^rolled back: .* failed, before 0 %$", &ended["message"]), "{ended}");
+}
+
+#[test]
 fn a_leader_that_comes_after_the_old_container_has_stopped_rolls_back_too() {
     roll_back_for_pooled_clients("verdict-leader", |world| {
         let has_stopped = |old: &str| world.tasks().iter().all(|(id, _)| id != old);

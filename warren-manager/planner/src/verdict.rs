@@ -24,7 +24,7 @@ use std::{
 };
 
 use warren_manager_state::{
-    Baseline, Container, Deployment, State,
+    Baseline, Container, Deployment, Desired, State,
     clock::Timestamp,
     ids::{ContainerId, NodeId, ServiceId},
 };
@@ -165,8 +165,11 @@ impl Verdicts {
         let mut all = self.lock();
         for sample in samples {
             let id = ContainerId::from(sample.container_id.as_str());
-            let container = state.container(&id).or_else(|| all.values().find_map(|it| it.originals.get(&id))).cloned();
-            let Some(container) = container else { continue };
+            let dropped = || {
+                let last_seen = all.values().find_map(|it| it.originals.get(&id))?;
+                Some(Arc::new(Container { desired: Desired::Removed, ..Container::clone(last_seen) }))
+            };
+            let Some(container) = state.container(&id).cloned().or_else(dropped) else { continue };
             // The failures of a caller that is being deployed itself may be its own.
             if let Some(evidence) = all.get_mut(&container.service) {
                 let rolling = state.active_deployment(&container.service).filter(|it| it.strategy == Rolling);

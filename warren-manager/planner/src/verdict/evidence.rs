@@ -5,7 +5,7 @@ mod suspicion;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use warren_manager_state::{
-    Baseline, Container, State,
+    Baseline, Container, Desired, State,
     clock::Timestamp,
     ids::{ContainerId, NodeId},
 };
@@ -179,7 +179,14 @@ impl Evidence {
             let requests = served.requests.unwrap_or_default();
             let responses = requests.count.saturating_add(served.unreadable_responses);
             let before = sampled.responses.replace(responses).unwrap_or(responses);
+            let has_recent_counts = self.handover.old > 0;
             self.handover.count(cohort, responses.saturating_sub(before), now);
+            // A stop cuts requests off, and an application may refuse them while it shuts down. That would pass for an
+            // outage, and excuse the new version.
+            if cohort == Cohort::Old && container.desired == Desired::Removed && has_recent_counts {
+                return;
+            }
+
             let durations = served.latency_buckets.into_iter().collect();
             let counts =
                 RequestSample { requests, rejected: served.rejected_requests, durations, open: served.open_requests };

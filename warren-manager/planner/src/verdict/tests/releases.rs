@@ -1,5 +1,7 @@
 //! Releases whose own requests do not fail.
 
+use warren_manager_state::Desired;
+
 use super::*;
 
 fn rejecting() -> Trial {
@@ -139,4 +141,27 @@ fn a_callers_delay_counts_if_the_times_of_the_new_containers_cannot_be_seen() {
         trial.evidence.hear("web", &[(Relation::Caller, &complaint)], &trial.containers, trial.now);
         assert_eq!(trial.verdict(5).outcome() == Worse, is_worse);
     }
+}
+
+#[test]
+fn what_fails_while_the_old_containers_stop_excuses_no_new_version() {
+    for (field, while_stopping, new) in
+        [(SERVED, (30, 6), (400, 60)), (SERVED, DOWN, DOWN), (QUERIES, DOWN, DOWN), (CONNECTS, DOWN, DOWN)]
+    {
+        let mut trial = Trial::new(SERVED, GOOD);
+        trial.run(1, GOOD, IDLE);
+        trial.field = field;
+        trial.run(5, (400, 0), IDLE);
+        trial.containers[OLD].desired = Desired::Removed;
+        trial.run(1, while_stopping, IDLE);
+        assert_eq!(trial.run(8, IDLE, new), Worse, "{while_stopping:?}");
+    }
+}
+
+#[test]
+fn an_old_container_that_stops_at_once_still_shows_an_outage() {
+    let mut trial = Trial::new(SERVED, (100_000, 300));
+    trial.containers[OLD].desired = Desired::Removed;
+    trial.run(1, DOWN, IDLE);
+    assert_ne!(trial.run(8, IDLE, DOWN), Worse);
 }
