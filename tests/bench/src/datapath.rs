@@ -4,7 +4,7 @@ mod load;
 mod routes;
 
 use self::{
-    load::{Load, Route},
+    load::{Load, Route, Shares},
     routes::Routes,
 };
 use crate::{
@@ -23,7 +23,12 @@ pub(crate) const SECTION: Section = Section {
 
 /// Many short ones, because a virtual machine's speed changes from second to second.
 const PAIRS: usize = 31;
-const PATHS: [&str; 3] = ["container to container; Docker", "published port; Docker", "between nodes; bare VXLAN"];
+const PATHS: [&str; 4] = [
+    "container to container; Docker",
+    "the same; Docker without `br_netfilter`",
+    "published port; Docker",
+    "between nodes; bare VXLAN",
+];
 const LOADS: [(&str, Load); 3] =
     [("kept connections", Load::Kept), ("new connections", Load::New), ("bulk, MiB", Load::Bulk)];
 
@@ -38,10 +43,11 @@ fn measure() -> Report {
     let theirs = Routes::of_alternatives();
     let mut own = Routes::of_warren();
     let few = compare(&own, &theirs);
-    let (profiles, probes_share) = profiles(&own, &theirs);
+    let [own_shares, their_shares] = [&own, &theirs].map(profile);
     own.assert_counted();
     own.add_services();
     let many = compare(&own, &theirs);
+    let profiles = profile_table(&own_shares, &profile(&own), &their_shares);
 
     let columns = ["", "their rate", "Warren's ratio", "quartiles", "with 1000 services", "against 2"];
     let mut rates = Table::new("datapath", &format!("median of {PAIRS} pairs"), &columns);
@@ -57,9 +63,11 @@ fn measure() -> Report {
         ];
         rates.row(if at % LOADS.len() == 0 { PATHS[at / LOADS.len()] } else { "" }, cells);
     }
-    let [local, remote] = [0, 2].map(|path| few[path * LOADS.len()].quartiles[1]);
-    let headline = format!("{local:.2}, with {probes_share:.1} % of the CPU in the probes; {remote:.2}");
-    Report::new([rates, profiles]).with_headline(headline, "Docker: 1; bare VXLAN without rules: 1".to_owned())
+    let [local, plain, remote] = [0, 1, 3].map(|path| few[path * LOADS.len()].quartiles[1]);
+    let probes = own_shares[0].probes;
+    let headline = format!("{local:.2}, with {probes:.1} % of the CPU in the probes; {remote:.2}");
+    let others = format!("Docker: 1, without `br_netfilter` {:.2}; bare VXLAN: 1", local / plain);
+    Report::new([rates, profiles]).with_headline(headline, others)
 }
 
 /// Measures each load on each path.
@@ -80,17 +88,19 @@ fn in_turns(routes: [&Route; 2], load: Load) -> Paired {
     Paired { their_rate: median(&mut rates), quartiles: [25, 50, 75].map(|percent| percentile(&mut ratios, percent)) }
 }
 
-/// Also returns the share of the eBPF programs in the first row.
-fn profiles(own: &Routes, theirs: &Routes) -> (Table, f64) {
-    let columns = ["", "Warren: netfilter", "eBPF", "theirs: netfilter", "eBPF"];
+/// Profiles kept and new connections on each path.
+fn profile(routes: &Routes) -> Vec<Shares> {
+    routes.by_path.iter().flat_map(|route| [Load::Kept, Load::New].map(|load| route.shares(load))).collect()
+}
+
+fn profile_table(own: &[Shares], with_many: &[Shares], theirs: &[Shares]) -> Table {
+    let columns = ["", "Warren: netfilter", "with 1000 services", "eBPF", "theirs: netfilter", "eBPF"];
     let mut table = Table::new("datapath", "CPU samples of client and server", &columns);
-    let mut first = None;
-    for (at, path) in PATHS.into_iter().enumerate() {
-        for (label, (name, load)) in [(path, LOADS[0]), ("", LOADS[1])] {
-            let shares = [own, theirs].map(|routes| routes.by_path[at].shares(load)).concat();
-            first.get_or_insert(shares[1]);
-            table.row(label, [name.to_owned()].into_iter().chain(shares.iter().map(|share| format!("{share:.1} %"))));
-        }
+    let rows = PATHS.into_iter().flat_map(|path| [(path, LOADS[0].0), ("", LOADS[1].0)]);
+    for (at, (path, load)) in rows.enumerate() {
+        let shares =
+            [own[at].netfilter, with_many[at].netfilter, own[at].probes, theirs[at].netfilter, theirs[at].probes];
+        table.row(path, [load.to_owned()].into_iter().chain(shares.map(|share| format!("{share:.1} %"))));
     }
-    (table, first.expect("a row"))
+    table
 }

@@ -23,6 +23,12 @@ pub(super) struct Route {
     url: String,
 }
 
+/// Percentages of the CPU samples of client and server.
+pub(super) struct Shares {
+    pub(super) netfilter: f64,
+    pub(super) probes: f64,
+}
+
 /// Starts nginx with the network and the cgroup of a process.
 pub(super) fn serve(pid: u32, directory: &Path) -> Process {
     fs::write(directory.join("nginx.conf"), NGINX).expect("writable");
@@ -55,8 +61,7 @@ impl Route {
         })
     }
 
-    /// Returns the percentages of the CPU's samples that are in netfilter, and in eBPF programs.
-    pub(super) fn shares(&self, load: Load) -> [f64; 2] {
+    pub(super) fn shares(&self, load: Load) -> Shares {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("samples").display().to_string();
         let _ = self
@@ -66,8 +71,9 @@ impl Route {
             run("perf", &["script", "--input", &file, "--comms", "wrk,nginx", "--fields", "ip,sym"]).succeeded();
         let owners = Vec::from_iter(script.trim().split("\n\n").map(owner));
         assert!(owners.len() > 1000, "perf has taken only {} samples", owners.len());
-        [Owner::Netfilter, Owner::Probes]
-            .map(|wanted| 100.0 * owners.iter().filter(|owner| **owner == wanted).count() as f64 / owners.len() as f64)
+        let share =
+            |wanted| 100.0 * owners.iter().filter(|owner| **owner == wanted).count() as f64 / owners.len() as f64;
+        Shares { netfilter: share(Owner::Netfilter), probes: share(Owner::Probes) }
     }
 
     fn wrk(&self, wrapper: &str, load: Load) -> Output {

@@ -1,4 +1,4 @@
-//! The three paths to nginx under Warren, and on machines without it.
+//! The paths to nginx under Warren, and on machines without it.
 
 use std::process::Command;
 
@@ -17,7 +17,7 @@ const SIMULATED_NODES: usize = 5;
 /// The fields are dropped in their order.
 pub(super) struct Routes {
     /// In the order of [`super::PATHS`].
-    pub(super) by_path: [Route; 3],
+    pub(super) by_path: [Route; 4],
     _processes: Vec<Process>,
     _docker: Option<Docker>,
     simulated: Option<Runtime>,
@@ -45,28 +45,30 @@ impl Routes {
         let address = service["virtualAddresses"][0].as_str().expect("an address");
         let by_path = [
             Route::new(&clients[0].pid, address),
+            Route::new(&clients[0].pid, address),
             Route::new(&"thread-self", site.address(0)),
             Route::new(&clients[1].pid, address),
         ];
         Self { by_path, _processes: vec![nginx], _docker: None, simulated: None, site }
     }
 
-    /// Docker on one machine, with a network like those of Compose, and a VXLAN link between two others.
+    /// Docker on one machine, with two networks like those of Compose, and a VXLAN link between two others.
     pub(super) fn of_alternatives() -> Self {
         let site = Site::new("bench-datapath-others", 1, 2);
         let docker = site.inside(0, || Docker::start(&site.machines[0], &[]));
-        let call = |line: &str| docker.run(&Vec::from_iter(line.split(' '))).succeeded();
-        call("network create --subnet=172.30.0.0/24 app");
-        let [server, client] = ["--ip=172.30.0.2 --publish=8000:8000", "--ip=172.30.0.3"].map(|options| {
-            let id =
-                call(&format!("run --detach --stop-signal=KILL --network=app {options} {} sleep 86400", image_name()));
-            call(&format!("inspect --format={{{{.State.Pid}}}} {}", id.trim())).trim().parse::<u32>().expect("a pid")
-        });
+        let [server, client] = docker_pair(&docker, "filtered", "172.30.0", "--publish=8000:8000");
+        let [plain_server, plain_client] = docker_pair(&docker, "plain", "172.30.1", "");
+        // Either setting passes a bridge's packets through netfilter.
+        let only_first = "echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables
+                          ip link set filtered type bridge nf_call_iptables 1";
+        let _ = site.inside(0, || run("sh", &["-ec", only_first])).succeeded();
         let [near, far] = [1, 2].map(|at| behind_vxlan(&site, at, 3 - at));
-        let mut processes =
-            vec![serve(server, site.machines[0].directory.path()), serve(far.id(), site.machines[2].directory.path())];
+
+        let servers = [server, plain_server, far.id()].into_iter().zip(&site.machines);
+        let mut processes = Vec::from_iter(servers.map(|(pid, machine)| serve(pid, machine.directory.path())));
         let by_path = [
             Route::new(&client, "172.30.0.2"),
+            Route::new(&plain_client, "172.30.1.2"),
             Route::new(&"thread-self", site.address(0)),
             Route::new(&near.id(), "10.0.2.2"),
         ];
@@ -111,6 +113,17 @@ impl Routes {
             });
         }
     }
+}
+
+/// Creates a network whose bridge has its name, with a server at `prefix`.2 and a client. Returns their process ids.
+fn docker_pair(docker: &Docker, network: &str, prefix: &str, server_options: &str) -> [u32; 2] {
+    let call = |line: String| docker.run(&Vec::from_iter(line.split_whitespace())).succeeded();
+    call(format!("network create --subnet={prefix}.0/24 --opt=com.docker.network.bridge.name={network} {network}"));
+    [format!("--ip={prefix}.2 {server_options}"), format!("--ip={prefix}.3")].map(|options| {
+        let id =
+            call(format!("run --detach --stop-signal=KILL --network={network} {options} {} sleep 86400", image_name()));
+        call(format!("inspect --format={{{{.State.Pid}}}} {id}")).trim().parse().expect("a pid")
+    })
 }
 
 /// Starts a process in a network namespace with the address 10.0.`at`.2. Its machine routes to that of `other` over
