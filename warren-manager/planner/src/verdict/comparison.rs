@@ -159,6 +159,11 @@ impl Comparison {
         self.earlier = Some(self.earlier.unwrap_or_default() + ratio);
     }
 
+    /// Whether the old containers have had operations in one of the periods.
+    pub(super) fn has_recent_counts(&self) -> bool {
+        self.latest.count > 0.0
+    }
+
     /// Takes over what [`Self::baseline`] has returned to another leader.
     pub(super) fn inherit(&mut self, baseline: Option<v1::Attempts>) {
         self.inherited = baseline.map(Ratio::from);

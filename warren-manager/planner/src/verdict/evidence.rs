@@ -175,15 +175,16 @@ impl Evidence {
         if cohort == Cohort::New {
             self.first_sample_at.get_or_insert(now);
         }
+        // A stop cuts operations off, and an application may fail them while it shuts down. That would pass for an
+        // outage, and excuse the new version. But without recent counts, only these could show a real one.
+        let is_stopping = cohort == Cohort::Old && container.desired == Desired::Removed;
         if let Some(served) = sample.served {
             let requests = served.requests.unwrap_or_default();
             let responses = requests.count.saturating_add(served.unreadable_responses);
             let before = sampled.responses.replace(responses).unwrap_or(responses);
             let has_recent_counts = self.handover.old > 0;
             self.handover.count(cohort, responses.saturating_sub(before), now);
-            // A stop cuts requests off, and an application may refuse them while it shuts down. That would pass for an
-            // outage, and excuse the new version.
-            if cohort == Cohort::Old && container.desired == Desired::Removed && has_recent_counts {
+            if is_stopping && has_recent_counts {
                 return;
             }
 
@@ -213,6 +214,9 @@ impl Evidence {
             (&mut self.connects, &mut sampled.connects, sample.connects, CONNECT_LAG),
         ] {
             let Some(growth) = current.map(|current| Growth::read(last, current, Fall::LostPart)) else { continue };
+            if is_stopping && comparison.has_recent_counts() {
+                continue;
+            }
             // It is no fault to wait for a dependency while starting.
             if cohort == Cohort::Old || status.serves() && now.since(status.serves_since()) >= lag {
                 growth.add_to(comparison, cohort);

@@ -159,9 +159,22 @@ fn what_fails_while_the_old_containers_stop_excuses_no_new_version() {
 }
 
 #[test]
+fn the_same_holds_for_a_worker_that_serves_nothing() {
+    for field in [QUERIES, CONNECTS] {
+        let mut trial = Trial::new(field, GOOD);
+        trial.run(5, GOOD, IDLE);
+        trial.containers[OLD].desired = Desired::Removed;
+        trial.run(1, DOWN, IDLE);
+        assert_eq!(trial.run(8, IDLE, (100, 70)), Worse);
+    }
+}
+
+#[test]
 fn an_old_container_that_stops_at_once_still_shows_an_outage() {
-    let mut trial = Trial::new(SERVED, (100_000, 300));
-    trial.containers[OLD].desired = Desired::Removed;
-    trial.run(1, DOWN, IDLE);
-    assert_ne!(trial.run(8, IDLE, DOWN), Worse);
+    for field in [SERVED, QUERIES, CONNECTS] {
+        let mut trial = Trial::new(field, (100_000, 300));
+        trial.containers[OLD].desired = Desired::Removed;
+        trial.run(1, DOWN, IDLE);
+        assert_ne!(trial.run(8, IDLE, DOWN), Worse);
+    }
 }
