@@ -52,6 +52,9 @@ pub(super) struct Comparison {
     earlier: Option<Ratio>,
     /// The same with most weight on the latest, which show an outage that has just begun.
     latest: Ratio,
+    /// Those since their stop signal, which are no baseline: a stop cuts operations off, and an application may fail
+    /// them while it shuts down.
+    stopping: Ratio,
     /// The baseline of the previous leader.
     inherited: Option<Ratio>,
 }
@@ -159,6 +162,11 @@ impl Comparison {
         self.earlier = Some(self.earlier.unwrap_or_default() + ratio);
     }
 
+    /// Adds counts of old containers that have been told to stop.
+    pub(super) fn count_stopping(&mut self, ratio: Ratio) {
+        self.stopping = self.stopping + ratio;
+    }
+
     /// Whether the old containers have had operations in one of the periods.
     pub(super) fn has_recent_counts(&self) -> bool {
         self.latest.count > 0.0
@@ -225,7 +233,12 @@ impl Comparison {
             return together;
         }
         let baseline = self.baseline().map(|it| Ratio::with_share(it.count.max(self.min_baseline), it.share()));
-        self.alone.against(baseline.unwrap_or_default()).conclude(threshold)
+        let mut alone = self.alone.against(baseline.unwrap_or_default()).conclude(threshold);
+        // Without recent counts, nothing tells the failures of a stop from those of an outage.
+        if !self.has_recent_counts() && alone.new.share() <= self.stopping.share() + threshold {
+            alone.conclusion = alone.conclusion.min(Conclusion::Doubtful);
+        }
+        alone
     }
 }
 

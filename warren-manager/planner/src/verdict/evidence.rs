@@ -161,7 +161,8 @@ impl Evidence {
         let status = &container.status;
 
         let began_at_zero = cohort == Cohort::New && status.serves_since() >= self.since;
-        let provenance = Provenance { node, container: &container.id, cohort, began_at_zero };
+        let is_stopping = cohort == Cohort::Old && container.desired == Desired::Removed;
+        let provenance = Provenance { node, container: &container.id, cohort, began_at_zero, is_stopping };
         if let Some(requests) = sample.requests {
             let durations = sample.latency_buckets.into_iter().collect();
             let counts =
@@ -175,23 +176,21 @@ impl Evidence {
         if cohort == Cohort::New {
             self.first_sample_at.get_or_insert(now);
         }
-        // A stop cuts operations off, and an application may fail them while it shuts down. That would pass for an
-        // outage, and excuse the new version. But without recent counts, only these could show a real one.
-        let is_stopping = cohort == Cohort::Old && container.desired == Desired::Removed;
         if let Some(served) = sample.served {
             let requests = served.requests.unwrap_or_default();
             let responses = requests.count.saturating_add(served.unreadable_responses);
             let before = sampled.responses.replace(responses).unwrap_or(responses);
             let has_recent_counts = self.handover.old > 0;
             self.handover.count(cohort, responses.saturating_sub(before), now);
-            if is_stopping && has_recent_counts {
-                return;
-            }
 
             let durations = served.latency_buckets.into_iter().collect();
             let counts =
                 RequestSample { requests, rejected: served.rejected_requests, durations, open: served.open_requests };
             self.served.record(provenance, counts, now);
+            // Its responses up to the stop have shown whether there is an outage.
+            if is_stopping && has_recent_counts {
+                return;
+            }
             self.served.had_silent_calls |=
                 served.has_silent_calls && (cohort == Cohort::Old || self.handover.old == 0);
 
@@ -213,13 +212,12 @@ impl Evidence {
             (&mut self.dns_queries, &mut sampled.dns_queries, sample.dns_queries, QUERY_LAG),
             (&mut self.connects, &mut sampled.connects, sample.connects, CONNECT_LAG),
         ] {
-            let Some(growth) = current.map(|current| Growth::read(last, current, Fall::LostPart)) else { continue };
-            if is_stopping && comparison.has_recent_counts() {
-                continue;
-            }
             // It is no fault to wait for a dependency while starting.
-            if cohort == Cohort::Old || status.serves() && now.since(status.serves_since()) >= lag {
-                growth.add_to(comparison, cohort);
+            let counts = cohort == Cohort::Old || status.serves() && now.since(status.serves_since()) >= lag;
+            match current.map(|current| Growth::read(last, current, Fall::LostPart)) {
+                Some(Growth::Grown(ratio)) if is_stopping => comparison.count_stopping(ratio),
+                Some(growth) if counts => growth.add_to(comparison, cohort),
+                _ => {}
             }
         }
     }

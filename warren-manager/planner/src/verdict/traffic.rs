@@ -58,6 +58,8 @@ pub(super) struct Provenance<'a> {
     pub(super) cohort: Cohort,
     /// Whether the container has begun to serve under observation, so that its first counts are recent.
     pub(super) began_at_zero: bool,
+    /// Whether it is an old container that has been told to stop.
+    pub(super) is_stopping: bool,
 }
 
 /// Compares the shares of slow requests.
@@ -112,33 +114,47 @@ impl Traffic {
 
     /// Adds what a node has counted since its previous sample.
     pub(super) fn record(&mut self, provenance: Provenance<'_>, sample: RequestSample, now: Timestamp) {
-        let Provenance { node, container, cohort, began_at_zero } = provenance;
+        let Provenance { node, container, cohort, began_at_zero, is_stopping } = provenance;
         let received = self.containers.entry(container.clone()).or_default();
         let start = began_at_zero.then(v1::Attempts::default);
         let first = Reading { failures: start, rejections: start, durations: Distribution::EMPTY };
         let Reading { failures, rejections, durations } = received.by_node.entry(node.clone()).or_insert(first);
         let growth = Growth::read(failures, sample.requests, self.fall);
-        growth.add_to(&mut self.failures, cohort);
-        if let Some(rejected) = sample.rejected {
-            let current = v1::Attempts { failures: rejected, ..sample.requests };
-            self.rejections.add(cohort, Growth::read(rejections, current, self.fall));
-        }
-
+        let rejected = sample.rejected.map(|failures| v1::Attempts { failures, ..sample.requests });
+        let rejected = rejected.map(|current| Growth::read(rejections, current, self.fall));
         let added = sample.durations.since(durations, self.fall);
         *durations = sample.durations;
+
+        // What a stopping container answers still shows that it has clients and does not hang.
+        if let Some(rejected) = rejected {
+            self.rejections.add_to_rates(cohort, rejected);
+        }
+        let silence = &mut self.silences[cohort as usize];
+        match growth {
+            Growth::Grown(ratio) if added.count() == 0 && ratio.failures == ratio.count => {
+                if !(is_stopping && self.failures.has_recent_counts()) {
+                    silence.note_waiting((container, node), sample.open, ratio.failures as u64);
+                }
+            }
+            _ => silence.note_response(),
+        }
+        if let (true, Growth::Grown(ratio)) = (is_stopping, growth) {
+            self.failures.count_stopping(ratio);
+            if let Some(Growth::Grown(rejected)) = rejected {
+                self.rejections.shares.count_stopping(rejected);
+            }
+            return;
+        }
+
+        growth.add_to(&mut self.failures, cohort);
+        if let Some(rejected) = rejected {
+            rejected.add_to(&mut self.rejections.shares, cohort);
+        }
         self.times[cohort as usize].merge(&added);
         let is_called = sample.requests.count > 0 || durations.count() > 0;
         let is_warm = is_called && now.since(*received.first_request_at.get_or_insert(now)) >= WARM_UP;
         if cohort == Cohort::Old || is_warm {
             self.latency.add(cohort, growth, &added);
-        }
-
-        let silence = &mut self.silences[cohort as usize];
-        match growth {
-            Growth::Grown(ratio) if added.count() == 0 && ratio.failures == ratio.count => {
-                silence.note_waiting((container, node), sample.open, ratio.failures as u64);
-            }
-            _ => silence.note_response(),
         }
     }
 

@@ -145,9 +145,13 @@ fn a_callers_delay_counts_if_the_times_of_the_new_containers_cannot_be_seen() {
 
 #[test]
 fn what_fails_while_the_old_containers_stop_excuses_no_new_version() {
-    for (field, while_stopping, new) in
-        [(SERVED, (30, 6), (400, 60)), (SERVED, DOWN, DOWN), (QUERIES, DOWN, DOWN), (CONNECTS, DOWN, DOWN)]
-    {
+    for (field, while_stopping, new) in [
+        (SERVED, (30, 6), (400, 60)),
+        (SERVED, DOWN, DOWN),
+        (REQUESTS, (30, 6), (400, 60)),
+        (QUERIES, DOWN, DOWN),
+        (CONNECTS, DOWN, DOWN),
+    ] {
         let mut trial = Trial::new(SERVED, GOOD);
         trial.run(1, GOOD, IDLE);
         trial.field = field;
@@ -159,7 +163,27 @@ fn what_fails_while_the_old_containers_stop_excuses_no_new_version() {
 }
 
 #[test]
-fn the_same_holds_for_a_worker_that_serves_nothing() {
+fn a_stopping_container_still_accepts_requests_beside_a_crawler() {
+    let mut trial = rejecting();
+    trial.containers[OLD].desired = Desired::Removed;
+    assert_ne!(trial.run(60, (12, 4), (4, 4)), Worse);
+}
+
+#[test]
+fn a_response_of_a_stopping_container_ends_its_silence() {
+    let mut trial = Trial::new(SERVED, GOOD);
+    trial.run(1, GOOD, IDLE);
+    let [old, new] = trial.samples.each_mut().map(|sample| sample.served.as_mut().unwrap());
+    old.latency_buckets.insert(-50, 100);
+    (old.open_requests, new.open_requests) = (1, 5);
+    trial.run(4, IDLE, IDLE);
+    trial.containers[OLD].desired = Desired::Removed;
+    trial.run(1, (1, 0), IDLE);
+    assert_eq!(trial.run(30, IDLE, IDLE), Worse);
+}
+
+#[test]
+fn what_a_worker_fails_while_it_stops_excuses_no_new_version() {
     for field in [QUERIES, CONNECTS] {
         let mut trial = Trial::new(field, GOOD);
         trial.run(5, GOOD, IDLE);
@@ -170,11 +194,17 @@ fn the_same_holds_for_a_worker_that_serves_nothing() {
 }
 
 #[test]
-fn an_old_container_that_stops_at_once_still_shows_an_outage() {
+fn an_old_container_that_stops_at_once_may_show_an_outage_but_vouches_for_nothing() {
     for field in [SERVED, QUERIES, CONNECTS] {
         let mut trial = Trial::new(field, (100_000, 300));
         trial.containers[OLD].desired = Desired::Removed;
         trial.run(1, DOWN, IDLE);
-        assert_ne!(trial.run(8, IDLE, DOWN), Worse);
+        assert_eq!(trial.run(8, IDLE, DOWN), Inconclusive);
+    }
+    for (new, outcome) in [((400, 0), NoWorse), ((400, 60), Inconclusive), (DOWN, Worse)] {
+        let mut trial = Trial::new(SERVED, (100_000, 0));
+        trial.containers[OLD].desired = Desired::Removed;
+        trial.run(1, (30, 6), IDLE);
+        assert_eq!(trial.run(8, IDLE, new), outcome);
     }
 }
