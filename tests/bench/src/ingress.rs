@@ -38,8 +38,9 @@ const HOST: &str = "bench.test";
 const BODY: usize = 1024;
 /// Size of `/large` in bytes.
 const LARGE: usize = 4 << 20;
-/// Number of idle connections in each of two batches. The ingress keeps an eighth of its limit of open files.
-const IDLE: usize = 1000;
+/// Idle connections arrive in batches. The ingress keeps only an eighth as many as it may open files.
+const BATCH: usize = 200;
+const BATCHES: usize = 11;
 
 /// A kind of requests.
 struct Workload {
@@ -222,7 +223,7 @@ impl HttpServer {
         self.processes().into_iter().map(processor_time).sum()
     }
 
-    /// Returns the memory of its processes in MiB, before and after each batch of connections that have had a request.
+    /// Returns the memory of its processes in MiB, without connections, and after the first and the last batch.
     fn idle_memory(&self) -> [f64; 3] {
         let memory = || self.processes().into_iter().map(resident_mib).sum();
         let before = memory();
@@ -236,10 +237,12 @@ impl HttpServer {
             stream.read_exact(&mut [0; BODY]).expect("it responds");
             stream
         };
-        let _connections: Vec<_> = (0..IDLE).map(connect).collect();
+        let mut connections: Vec<_> = (0..BATCH).map(connect).collect();
         let with = memory();
-        std::thread::sleep(std::time::Duration::from_secs(2));
-        let _more: Vec<_> = (0..IDLE).map(connect).collect();
+        for _ in 1..BATCHES {
+            std::thread::sleep(std::time::Duration::from_secs(2));
+            connections.extend((0..BATCH).map(connect));
+        }
         [before, with, memory()]
     }
 
@@ -378,13 +381,16 @@ fn measure() -> Report {
 /// Measures the memory that each proxy needs for idle connections.
 fn memory_table(proxies: &[HttpServer; 4]) -> Table {
     let sizes = proxies.each_ref().map(HttpServer::idle_memory);
-    let each = |from: usize| sizes.map(|mib| format!("{:.1} KiB", (mib[from + 1] - mib[from]) * 1024.0 / IDLE as f64));
+    let all = BATCH * BATCHES;
+    let each = |from: usize, added: usize| {
+        sizes.map(|mib| format!("{:.1} KiB", (mib[from + 1] - mib[from]) * 1024.0 / added as f64))
+    };
 
     let mut table = Table::new("ingress", "memory", &proxies.each_ref().map(|proxy| proxy.name));
     table.row("without connections", sizes.map(|[before, ..]| mib(before)));
-    table.row(&format!("with {} idle connections", count(IDLE as f64)), sizes.map(|[_, with, _]| mib(with)));
-    table.row("for each of them", each(0));
-    table.row("for each of as many more, 2 s later", each(1));
+    table.row(&format!("with {} idle connections", count(all as f64)), sizes.map(|[.., with]| mib(with)));
+    table.row(&format!("for each of the first {BATCH}, just after its request"), each(0, BATCH));
+    table.row(&format!("for each further one, with {BATCH} more every 2 s"), each(1, all - BATCH));
     table
 }
 
