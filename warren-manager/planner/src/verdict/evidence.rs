@@ -180,7 +180,7 @@ impl Evidence {
             let requests = served.requests.unwrap_or_default();
             let responses = requests.count.saturating_add(served.unreadable_responses);
             let before = sampled.responses.replace(responses).unwrap_or(responses);
-            let has_recent_counts = self.handover.old > 0;
+            let have_old_responded = self.handover.old > 0;
             self.handover.count(cohort, responses.saturating_sub(before), now);
 
             let durations = served.latency_buckets.into_iter().collect();
@@ -188,7 +188,7 @@ impl Evidence {
                 RequestSample { requests, rejected: served.rejected_requests, durations, open: served.open_requests };
             self.served.record(provenance, counts, now);
             // Its responses up to the stop have shown whether there is an outage.
-            if is_stopping && has_recent_counts {
+            if is_stopping && have_old_responded {
                 return;
             }
             self.served.had_silent_calls |=
@@ -214,10 +214,9 @@ impl Evidence {
         ] {
             // It is no fault to wait for a dependency while starting.
             let counts = cohort == Cohort::Old || status.serves() && now.since(status.serves_since()) >= lag;
-            match current.map(|current| Growth::read(last, current, Fall::LostPart)) {
-                Some(Growth::Grown(ratio)) if is_stopping => comparison.count_stopping(ratio),
-                Some(growth) if counts => growth.add_to(comparison, cohort),
-                _ => {}
+            let growth = current.map(|current| Growth::read(last, current, Fall::LostPart).stopping_if(is_stopping));
+            if let Some(growth) = growth.filter(|_| counts) {
+                growth.add_to(comparison, cohort);
             }
         }
     }

@@ -11,6 +11,8 @@ pub(super) enum Growth {
     /// There is no previous reading, so the counts have no time.
     Undated(Ratio),
     Grown(Ratio),
+    /// It has grown in an old container that has been told to stop.
+    Stopping(Ratio),
 }
 
 impl Growth {
@@ -22,8 +24,16 @@ impl Growth {
         }
     }
 
+    pub(super) fn stopping_if(self, is_stopping: bool) -> Self {
+        match self {
+            Self::Grown(ratio) if is_stopping => Self::Stopping(ratio),
+            other => other,
+        }
+    }
+
     pub(super) fn add_to(self, comparison: &mut Comparison, cohort: Cohort) {
         match (self, cohort) {
+            (Self::Stopping(ratio), _) => comparison.count_stopping(ratio),
             (Self::Grown(ratio), _) => comparison.count(cohort, ratio),
             (Self::Undated(ratio), Cohort::Old) => comparison.count_earlier(ratio),
             // These may be from an outage that the old containers have had too.

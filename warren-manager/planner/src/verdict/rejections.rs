@@ -50,8 +50,9 @@ impl Rejections {
     }
 
     /// Adds requests, with the rejected ones as their failures.
-    pub(super) fn add_to_rates(&mut self, cohort: Cohort, growth: Growth) {
-        if let Growth::Grown(ratio) = growth {
+    pub(super) fn add(&mut self, cohort: Cohort, growth: Growth) {
+        growth.add_to(&mut self.shares, cohort);
+        if let Growth::Grown(ratio) | Growth::Stopping(ratio) = growth {
             let sum = &mut self.current[cohort as usize];
             sum.accepted += (ratio.count - ratio.failures) as f32;
             sum.rejected += ratio.failures as f32;

@@ -119,37 +119,30 @@ impl Traffic {
         let start = began_at_zero.then(v1::Attempts::default);
         let first = Reading { failures: start, rejections: start, durations: Distribution::EMPTY };
         let Reading { failures, rejections, durations } = received.by_node.entry(node.clone()).or_insert(first);
-        let growth = Growth::read(failures, sample.requests, self.fall);
+        let growth = Growth::read(failures, sample.requests, self.fall).stopping_if(is_stopping);
         let rejected = sample.rejected.map(|failures| v1::Attempts { failures, ..sample.requests });
-        let rejected = rejected.map(|current| Growth::read(rejections, current, self.fall));
+        let rejected = rejected.map(|current| Growth::read(rejections, current, self.fall).stopping_if(is_stopping));
         let added = sample.durations.since(durations, self.fall);
         *durations = sample.durations;
 
-        // What a stopping container answers still shows that it has clients and does not hang.
+        growth.add_to(&mut self.failures, cohort);
         if let Some(rejected) = rejected {
-            self.rejections.add_to_rates(cohort, rejected);
+            self.rejections.add(cohort, rejected);
         }
+        // What a stopping container answers still shows that it has clients and does not hang.
         let silence = &mut self.silences[cohort as usize];
         match growth {
-            Growth::Grown(ratio) if added.count() == 0 && ratio.failures == ratio.count => {
+            Growth::Grown(ratio) | Growth::Stopping(ratio) if added.count() == 0 && ratio.failures == ratio.count => {
                 if !(is_stopping && self.failures.has_recent_counts()) {
                     silence.note_waiting((container, node), sample.open, ratio.failures as u64);
                 }
             }
             _ => silence.note_response(),
         }
-        if let (true, Growth::Grown(ratio)) = (is_stopping, growth) {
-            self.failures.count_stopping(ratio);
-            if let Some(Growth::Grown(rejected)) = rejected {
-                self.rejections.shares.count_stopping(rejected);
-            }
+        if let Growth::Stopping(_) = growth {
             return;
         }
 
-        growth.add_to(&mut self.failures, cohort);
-        if let Some(rejected) = rejected {
-            rejected.add_to(&mut self.rejections.shares, cohort);
-        }
         self.times[cohort as usize].merge(&added);
         let is_called = sample.requests.count > 0 || durations.count() > 0;
         let is_warm = is_called && now.since(*received.first_request_at.get_or_insert(now)) >= WARM_UP;
