@@ -70,6 +70,16 @@ impl v1::ServiceEntry {
         let uses_unready = self.serve_unready && !self.endpoints.iter().any(|endpoint| endpoint.healthy);
         self.endpoints.iter().filter(move |endpoint| endpoint.healthy || (uses_unready && endpoint.weight != Some(0)))
     }
+
+    /// Whether new clients must wait, because it is asleep or has not woken yet.
+    pub fn holds_clients(&self) -> bool {
+        self.scaling_duty() == v1::ScalingDuty::HoldClients && self.serving().next().is_none()
+    }
+
+    /// Whether it sleeps when it is idle.
+    pub fn may_sleep(&self) -> bool {
+        self.scaling_duty() >= v1::ScalingDuty::ReportIdleness
+    }
 }
 
 impl v1::Endpoint {

@@ -9,6 +9,7 @@ pub(crate) mod ingress;
 pub(crate) mod job;
 pub(crate) mod manager;
 pub(crate) mod node;
+pub(crate) mod scaling;
 pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod stack;

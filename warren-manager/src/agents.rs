@@ -8,6 +8,7 @@ pub(crate) mod pace;
 mod relay;
 mod reports;
 mod samples;
+mod scaling;
 mod telemetry_queue;
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
@@ -44,6 +45,7 @@ use hello::Unrecorded;
 pub(crate) use relay::{Relay, TransferCall};
 use reports::Reports;
 pub(crate) use samples::SampleCollector;
+pub(crate) use scaling::{ScalingDesk, ScalingLoop, WakeLock};
 use telemetry_queue::TelemetryQueue;
 
 /// Capacity of the queue of messages to one agent.
@@ -89,6 +91,7 @@ pub(crate) struct Dispatcher {
     leads: watch::Receiver<bool>,
     seen: Arc<Mutex<HashSet<NodeId>>>,
     confirmations: Confirmations,
+    scaling: ScalingDesk,
 }
 
 impl Dispatcher {
@@ -115,6 +118,7 @@ impl Dispatcher {
         )));
         Self {
             managers: follow_managers(store.raft().clone()),
+            scaling: ScalingDesk::new(store.clone()),
             store,
             liveness,
             collected,
@@ -135,6 +139,16 @@ impl Dispatcher {
     /// Returns the record of how far each node has applied the network directory.
     pub(crate) fn confirmations(&self) -> Confirmations {
         self.confirmations.clone()
+    }
+
+    /// Returns the loop that follows the loads which agents report.
+    pub(crate) fn scaling_loop(&self) -> ScalingLoop {
+        ScalingLoop {
+            desk: self.scaling.clone(),
+            liveness: self.liveness.clone(),
+            confirmations: self.confirmations(),
+            metrics: Arc::clone(&self.metrics),
+        }
     }
 
     /// Decrypts a secret for a node that needs it.
@@ -308,6 +322,8 @@ impl Dispatcher {
                     telemetry.send(snapshot).await.ok()?;
                 }
                 Some(agent_message::Message::Usage(usage)) => self.history.add_usage(node, usage),
+                Some(agent_message::Message::Load(report)) => self.scaling.add_load(node, report),
+                Some(agent_message::Message::Wake(request)) => self.scaling.add_clients(hostname, request),
                 Some(agent_message::Message::Conditions(report)) => self.set_conditions(node, report),
                 Some(agent_message::Message::NetworkApplied(applied)) => {
                     self.confirmations.confirmed(node, session, applied.version);

@@ -55,7 +55,7 @@ pub use crate::{
 };
 use crate::{
     admission::{Admission, digests::DigestResolver, second_writers, written_files},
-    agents::{Confirmations, Dispatcher, Relay},
+    agents::{Confirmations, Dispatcher, Relay, ScalingDesk},
     backups::Backups,
     blobs::BlobStore,
     clock::Environment,
@@ -102,6 +102,8 @@ pub struct Context {
     pub(crate) blobs: Option<BlobStore>,
     /// Which changes of the network directory the nodes have applied.
     pub(crate) confirmations: Confirmations,
+    /// Wakes services that sleep.
+    pub(crate) scaling: ScalingDesk,
     /// How the new containers of deployments compare with the old ones.
     pub(crate) verdicts: Verdicts,
     /// The measurements of the last day.
@@ -133,6 +135,9 @@ impl Context {
             && undone.phase == v1::DeploymentPhase::RolledBack
         {
             shown.message = format!("revision {} was {}; {}", undone.to, undone.message(), shown.message);
+        }
+        if let Some(scaling) = &mut shown.scaling {
+            scaling.remark = self.scaling.remark(&service.id);
         }
         shown.written_files = written_files::warnings(state, service);
         if service.spec.is_single() {

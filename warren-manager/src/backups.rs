@@ -36,6 +36,7 @@ use warren_spec::Stack;
 use warren_telemetry::Meters;
 
 use crate::{
+    agents::ScalingDesk,
     blobs::BlobStore,
     caller::Caller,
     clock::Environment,
@@ -65,6 +66,8 @@ pub(crate) struct BackupContext {
     pub(crate) blobs: Option<BlobStore>,
     /// A pause must not count against a deployment.
     pub(crate) verdicts: Verdicts,
+    /// A dump needs a running container.
+    pub(crate) scaling: ScalingDesk,
     /// For the volumes that a restore creates.
     pub(crate) policy: warren_spec::Policy,
 }

@@ -103,6 +103,7 @@ impl<'a> Review<'a> {
             }
             Change::DeleteService { id, .. } => self.delete_service(id),
             Change::RebalanceService { id, .. } | Change::Job(id, _) => self.owns::<Service>(id),
+            Change::Scale(step) => self.owns::<Service>(&step.service),
             Change::MoveDeployment { to, .. } => self.owns::<Service>(&to.service),
             Change::Remove { id } => state.container(id).map_or(Ok(()), |it| check_stack(self.grant, it.stack())),
 

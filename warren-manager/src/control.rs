@@ -3,5 +3,5 @@
 pub(crate) mod controller;
 pub mod liveness;
 
-pub(crate) use warren_manager_planner::{dependencies, drain, jobs, schedule, verdict};
+pub(crate) use warren_manager_planner::{autoscaler, dependencies, drain, jobs, schedule, verdict};
 pub use warren_manager_planner::{reconciler, scheduler};

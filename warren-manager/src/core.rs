@@ -188,6 +188,7 @@ impl Core {
             relay.clone(),
             leads.clone(),
         );
+        let scaling = dispatcher.scaling_loop();
         let verdicts = Verdicts::default();
         let vault = settings.vault;
         let blobs = blobs.map(|storage| BlobStore::new(storage, store.clone()));
@@ -214,6 +215,7 @@ impl Core {
             vault: vault.clone(),
             blobs: blobs.clone(),
             verdicts: verdicts.clone(),
+            scaling: scaling.desk.clone(),
             policy: settings.policy.containers.clone(),
         };
         let backups = Backups::new(backup_context, transfers.clone(), leads.clone(), meters);
@@ -245,6 +247,7 @@ impl Core {
             vault,
             blobs,
             confirmations: dispatcher.confirmations(),
+            scaling: scaling.desk.clone(),
             verdicts: verdicts.clone(),
             history,
             admission,
@@ -261,6 +264,7 @@ impl Core {
             verdicts: verdicts.clone(),
             environment: Arc::clone(&environment),
         };
+        tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(scaling.run(leads.clone()))));
         tasks.spawn(vital(shutdown.clone().run_until_cancelled_owned(collector.run(leads))));
         let controller = Controller::new(
             store.clone(),

@@ -330,7 +330,9 @@ pub(crate) fn of(
         let mut declared = service.spec.ports.iter().filter(|port| port.protocol() != v1::Protocol::Udp).peekable();
         if declared.peek().is_some() && !declared.any(|known| known.container_port == port) {
             faults.add(format!("service {name} does not declare port {port}"));
-        } else if matches!(convert::status(service, state, health), v1::ServiceStatus { ready: 0, unknown: 0, .. }) {
+        } else if state.phase_of(&service.id) == v1::ScalingPhase::Awake
+            && matches!(convert::status(service, state, health), v1::ServiceStatus { ready: 0, unknown: 0, .. })
+        {
             faults.add(format!("service {name} has no ready container"));
             faults.unready.push(name.to_owned());
         }

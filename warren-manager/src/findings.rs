@@ -131,7 +131,9 @@ impl FindingsCollector {
         }
         // The leader's signals are sums over all nodes.
         let summary = if wanted.is_none() { summary.without_causes() } else { summary };
-        Ok(summary.report_by_stack(|client, target| is_isolated(state, client, target)))
+        let mut report = summary.report_by_stack(|client, target| is_isolated(state, client, target));
+        report.services.iter_mut().for_each(|service| excuse_wakes(state, service));
+        Ok(report)
     }
 
     async fn activity(&self, node: &NodeId, query: v1::ActivityQuery) -> Result<v1::Activity, Status> {
@@ -151,6 +153,19 @@ impl FindingsCollector {
             whole = v1::Activity { increases: whole.increases, ..part };
         }
         Ok(whole)
+    }
+}
+
+/// Drops the findings of a client that has waited for a service to wake, as have its own clients.
+fn excuse_wakes(state: &State, client: &mut v1::ServiceFindings) {
+    let stack = stack_named(&client.stack);
+    let is_wake = |finding: &v1::Finding| {
+        let (stack, peer) = stack.resolve(&finding.subject);
+        finding.kind() == v1::FindingKind::SlowConnects
+            && state.service_named(&stack, peer).is_some_and(|peer| peer.spec.may_sleep())
+    };
+    if client.findings.iter().any(is_wake) {
+        client.findings.retain(|finding| !is_wake(finding) && finding.kind() != v1::FindingKind::SlowRequests);
     }
 }
 

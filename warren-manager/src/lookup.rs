@@ -166,7 +166,7 @@ fn any_container(state: &State, reference: &str) -> Result<Arc<Container>, Error
     let (stack, name) = Stack::split(reference);
     let by_slot =
         warren_spec::slot(name).and_then(|(service, slot)| Some((state.service_named(&stack, service)?, slot)));
-    let single = state.service_named(&stack, name).filter(|service| service.spec.mode == Mode::Replicated(1));
+    let single = state.service_named(&stack, name).filter(|service| state.mode_of(service) == Mode::Replicated(1));
     for (service, slot) in by_slot.into_iter().chain(single.map(|service| (service, 1))) {
         let of_slot = state.containers_of(&service.id).filter(|container| container.slot == slot);
         let rank = |container: &Container| {

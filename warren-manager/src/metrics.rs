@@ -2,6 +2,7 @@
 
 pub(crate) mod deployments;
 mod per_object;
+mod scaling;
 
 use std::{sync::Mutex, time::Duration};
 
@@ -13,7 +14,7 @@ use opentelemetry::{
     metrics::{BoundCounter, BoundHistogram, Counter, Histogram},
 };
 
-use self::{deployments::DeploymentMetrics, per_object::PerObject};
+use self::{deployments::DeploymentMetrics, per_object::PerObject, scaling::ScalingMetrics};
 
 /// The manager's counters and histograms. Those with fixed labels are bound to them in advance, which saves a lookup
 /// per observation. Gauges are read from the state on each scrape.
@@ -46,6 +47,7 @@ pub struct ManagerMetrics {
     pub(crate) secret_deliveries: Counter<u64>,
     pub(crate) events: Counter<u64>,
     pub(crate) deployments: DeploymentMetrics,
+    pub(crate) scaling: ScalingMetrics,
     acme: (Counter<u64>, Histogram<f64>),
     apply_duration: BoundHistogram<f64>,
     log_sync_duration: BoundHistogram<f64>,
@@ -86,6 +88,7 @@ impl ManagerMetrics {
             secret_deliveries: meters.counter("warren_secret_deliveries_total"),
             events: meters.counter("warren_events_total"),
             deployments: DeploymentMetrics::new(meters),
+            scaling: ScalingMetrics::new(),
             acme: (
                 meters.counter("warren_acme_operations_total"),
                 meters.histogram("warren_acme_operation_duration_seconds"),

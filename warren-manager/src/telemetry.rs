@@ -212,7 +212,8 @@ impl Source for ObjectCounters {
             (&metrics.sent_notifications, &notifiers),
             (&metrics.failed_notifications, &notifiers),
         ];
-        counters.into_iter().flat_map(|(counter, existing)| counter.series(existing, is_leader)).collect()
+        let counters = counters.into_iter().flat_map(|(counter, existing)| counter.series(existing, is_leader));
+        counters.chain(metrics.scaling.series(&view, is_leader)).collect()
     }
 }
 

@@ -18,7 +18,7 @@ use crate::{
     objects::{
         self, deployment,
         follower::Follower,
-        request_id,
+        request_id, scaling,
         service::{get, list, port, uncounted},
     },
     options::{complete, filter::ListArguments},
@@ -176,7 +176,7 @@ async fn ls(client: &ClientArguments, wanted: &ListArguments) -> Result<(), Erro
             output::short(&service.id),
             spec.name,
             mode(spec.mode.as_ref()),
-            format!("{}/{}{}", status.ready, status.desired, uncounted(&status)),
+            format!("{}/{}{}{}", status.ready, status.desired, uncounted(&status), scaling::suffix(service)),
             format!("{}/{}{}", status.updated, status.desired, mixed_images(&status)),
             objects::container::image_cell(&spec.container.unwrap_or_default()),
             output::ago(service.created_at.as_ref()),
@@ -231,6 +231,7 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
         return Ok(());
     }
     let advice = deployment::advice(&service);
+    let phase = scaling::suffix(&service);
     let spec = service.spec.unwrap_or_default();
     let status = service.status.unwrap_or_default();
     let container = spec.container.unwrap_or_default();
@@ -252,7 +253,7 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
         ("name", qualified(&service.stack, &spec.name)),
         ("mode", mode(spec.mode.as_ref())),
         ("running", format!("{} of {}", status.running, status.desired)),
-        ("ready", format!("{} of {}{}{why}", status.ready, status.desired, uncounted(&status))),
+        ("ready", format!("{} of {}{}{phase}{why}", status.ready, status.desired, uncounted(&status))),
         ("addresses", service.virtual_addresses.join(", ")),
         ("ports", spec.ports.iter().map(port).collect::<Vec<_>>().join(", ")),
         ("image", container.image),
@@ -272,6 +273,8 @@ async fn inspect(client: &ClientArguments, service: String, format: Format) -> R
         ("object version", service.version.to_string()),
         ("revision", service.revision.to_string()),
     ];
+    fields.extend(spec.autoscale.map(|autoscale| ("autoscale", scaling::settings(&autoscale))));
+    fields.extend(service.scaling.as_ref().and_then(scaling::summary).map(|summary| ("scaling", summary)));
     fields.extend((!spec.allow_from.is_empty()).then(|| ("allow from", spec.allow_from.join(", "))));
     if !spec.depends_on.is_empty() {
         let names: Vec<_> = spec.depends_on.iter().map(|dependency| dependency.name.as_str()).collect();
@@ -297,6 +300,17 @@ async fn scale(client: &ClientArguments, service: String, replicas: i64, wait: W
     let mut spec = known.spec.unwrap_or_default();
     if let Some(Mode::Global(_)) = spec.mode {
         return Err(Error::Usage(format!("{} is a global service: it has one container on every node", spec.name)));
+    }
+    if let Some((autoscale, replicas)) = spec.autoscale.zip(u32::try_from(replicas).ok()) {
+        let request = v1::ScaleServiceRequest { service: known.id, replicas: Some(replicas), request_id: request_id() };
+        let updated = client.deployments().await?.scale_service(request).await?.into_inner();
+        output::warn_all(&updated.warnings);
+        say!("{} scaled to {replicas}", spec.name);
+        match replicas {
+            0 => eprintln!("no connection wakes it: autoscaling is off until it is scaled up again"),
+            _ => eprintln!("autoscaling goes on from there: {}", scaling::settings(&autoscale)),
+        }
+        return waiting::ready(client, Vec::from_iter(updated.service), wait).await;
     }
     spec.mode = Some(Mode::Replicated(v1::Replicated { replicas }));
     let request = v1::UpdateServiceRequest {

@@ -15,7 +15,7 @@ use warren_spec::Stack;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{container, deployment, node, service, volume},
+    objects::{container, deployment, node, scaling, service, volume},
     options::complete,
     output::{self, Format, FormatArguments, say},
     views::logs,
@@ -72,6 +72,9 @@ struct Story<'a> {
     /// The latest one of its service.
     #[serde(skip_serializing_if = "Option::is_none")]
     deployment: Option<&'a v1::Deployment>,
+    /// That of its service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scaling: Option<&'a v1::Scaling>,
 }
 
 /// An event of a container, or something that was done for it.
@@ -155,6 +158,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
     };
     let latest = owner.as_ref().and_then(|owner| owner.deployment.as_ref());
     let remark = owner.as_ref().and_then(deployment::remark);
+    let scaling = owner.as_ref().and_then(|owner| owner.scaling.as_ref());
     let (mut stories, mut troubled) = (Vec::new(), Vec::new());
     for (it, slot) in selected {
         let (steps, before) = (steps(it, hostname(it), &sample, &events), last_failure(it, slot));
@@ -170,6 +174,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
             cause: report.services.first().and_then(|service| service.cause.as_ref()),
             last_incident: report.services.first().and_then(|service| service.last_incident.as_ref()),
             deployment: latest,
+            scaling,
         });
     }
     let outputs = troubled.into_iter().take(OUTPUTS_SHOWN);
@@ -187,7 +192,7 @@ pub(crate) async fn run(arguments: Arguments, client: &ClientArguments) -> Resul
             say!("{}\n", output::printable(&format!("{}: wait for the node, or {}", lost.message, lost.next_step)));
         }
     }
-    if let Some(remark) = &remark {
+    for remark in remark.iter().chain(&scaling.and_then(scaling::summary)) {
         let name = owner.as_ref().and_then(|owner| owner.spec.as_ref()).map_or("", |spec| &spec.name);
         say!("{name}: {}\n", output::printable(remark));
     }

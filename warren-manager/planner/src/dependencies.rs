@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use warren_manager_state::{Container, ContainerState, Desired, Mode, Service, State};
-use warren_proto::v1::{Dependency, DependencyCondition, DeploymentPhase, JobRunState, VerdictReason};
+use warren_proto::v1::{Dependency, DependencyCondition, DeploymentPhase, JobRunState, ScalingPhase, VerdictReason};
 
 /// A dependency that has not reached its condition.
 #[derive(Clone, Debug)]
@@ -78,15 +78,25 @@ fn unmet_among(state: &State, service: &Service, dependencies: &[Dependency]) ->
 pub fn holding_up(state: &State, service: &Service) -> Option<Unmet> {
     let waits = match (service.spec.mode, state.deployment(&service.id)) {
         (Mode::Job, _) => state.latest_run(&service.id).is_some_and(|run| run.is_active() && run.attempts.is_empty()),
+        _ if state.phase_of(&service.id) == ScalingPhase::Asleep => return None,
         _ if service.spec.is_idle() => false,
         (_, Some(it)) if it.is_active() => it.phase == DeploymentPhase::Waiting,
         _ => state.is_unstarted(&service.id),
     };
-    if waits {
-        unmet(state, service)
-    } else {
-        unmet_among(state, service, state.catalogue().start_order.get(&service.id)?)
-    }
+    if waits { unmet(state, service) } else { holding_up_return(state, service) }
+}
+
+/// Returns the dependency that must be back first, after a restore or a sleep.
+pub(crate) fn holding_up_return(state: &State, service: &Service) -> Option<Unmet> {
+    let mut awaited = state.catalogue().start_order.get(&service.id)?.clone();
+    // Any revision will do: a deployment may take long, or be paused.
+    awaited.retain(|dependency| {
+        let other = state.service_named(&service.stack, &dependency.name);
+        let mut containers = other.into_iter().flat_map(|other| state.containers_of(&other.id));
+        dependency.condition() == DependencyCondition::Completed
+            || !containers.any(|it| it.is_live() && it.status.serves())
+    });
+    unmet_among(state, service, &awaited)
 }
 
 /// Whether a service is being restarted after a failure, which may go on for ever.

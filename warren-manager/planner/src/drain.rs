@@ -17,7 +17,8 @@ pub fn unmovable<'a>(
 ) -> Vec<(&'a Arc<Container>, String)> {
     // A drain lets the runs of jobs finish.
     let is_run = |it: &Container| state.service(&it.service).is_some_and(|service| service.spec.mode == Mode::Job);
-    let leaving: Vec<_> = state.containers_on(node).filter(|it| it.is_live() && !is_run(it)).collect();
+    let leaving: Vec<_> =
+        state.containers_on(node).filter(|it| (it.is_live() || state.sleeps(it)) && !is_run(it)).collect();
     let refusals = schedule(&drained(state, node, &leaving, now)).refusals;
     let refusals: BTreeMap<_, _> = refusals.into_iter().map(|(id, why, _)| (id, why)).collect();
     let reason = |container: &Container| {

@@ -3,8 +3,10 @@
 //!
 //! [`reconciler`] has `updater` move a service's deployment (ADR 39) and `slots` replace its containers, or [`jobs`]
 //! plan a job's runs (ADR 42). [`verdict`] compares revisions (ADR 40). [`scheduler`] places containers, with one
-//! writer of a volume after another (ADR 48), and rebalances them (ADR 31).
+//! writer of a volume after another (ADR 48), and rebalances them (ADR 31). [`autoscaler`] decides how many replicas
+//! there are, and when a service sleeps (ADR 71).
 
+pub mod autoscaler;
 pub mod dependencies;
 pub mod drain;
 mod fencing;

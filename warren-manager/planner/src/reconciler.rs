@@ -14,6 +14,7 @@ use warren_manager_state::{
     clock::Timestamp,
     ids::{NodeId, ServiceId},
 };
+use warren_proto::v1::ScalingPhase;
 
 use super::{
     dependencies,
@@ -91,8 +92,11 @@ pub fn plan_stale(
 fn plan_service(plan: &mut ReconcilePlan, view: &ServiceView<'_>, insight: Insight<'_>) {
     let (service, state) = (view.service, view.state);
     state.cut_off(service).for_each(|container| plan.remove(container));
-    let is_held_up =
-        state.active_deployment(&service.id).is_none() && dependencies::holding_up(state, service).is_some();
+    let is_held_up = match (state.active_deployment(&service.id), state.phase_of(&service.id)) {
+        (None, _) => dependencies::holding_up(state, service).is_some(),
+        (Some(_), ScalingPhase::Waking) => dependencies::holding_up_return(state, service).is_some(),
+        (Some(_), _) => false,
+    };
     let (wanted, surplus) = slots::wanted_and_surplus(view);
     let groups = if is_held_up { Vec::new() } else { updater::plan(plan, view, wanted, insight) };
     slots::reconcile(plan, view, &groups, &surplus);
@@ -107,7 +111,7 @@ pub fn next_try(service: &Service, container: &Container, moment: impl Into<Mome
         && container.desired == Desired::Running
         && container.revision.number == service.generation;
     let is_wanted = match service.spec.mode {
-        Mode::Replicated(replicas) => container.slot <= replicas,
+        Mode::Replicated(_) => container.slot <= service.spec.max_slots(),
         Mode::Global => true,
         Mode::Job => false,
     };

@@ -117,7 +117,7 @@ enum Outlook {
 impl Outlook {
     fn of(state: &State, container: &Container) -> Self {
         let Some(service) = state.service(&container.service) else { return Self::Leaving };
-        if !container.is_live() || !service.spec.mode.has_slot(container.slot) {
+        if !container.is_live() || !state.mode_of(service).has_slot(container.slot) {
             Self::Leaving
         } else if container.revision.number == service.generation || service.spec.mode == Mode::Job {
             Self::Current
@@ -414,7 +414,7 @@ pub fn has_room_without(
     others().for_each(|other| candidate.add(other));
     let limit = by_slot::service_of(state, waiting).and_then(|service| {
         let own = others().filter(|other| other.service == service.id).map(Arc::as_ref);
-        Replicas::new(service, own, |_| Some(0)).limit_reached(0, Some(waiting.slot))
+        Replicas::new(state, service, own, |_| Some(0)).limit_reached(0, Some(waiting.slot))
     });
     let is_eligible = waiting.pinned.as_ref().is_none_or(|pinned| *pinned == node.id);
     is_eligible

@@ -44,8 +44,8 @@ pub(super) fn wanted_and_surplus<'a>(view: &ServiceView<'a>) -> (Vec<Slot<'a>>, 
         containers.sort_by_key(|&it| Reverse((it.created_in, view.moment.past(it.created_at), it.created_at, &it.id)));
         Slot { number, pinned, containers, target: service.generation }
     };
-    let keys = match service.spec.mode {
-        _ if service.spec.stopped => Vec::new(),
+    let keys = match state.mode_of(service) {
+        _ if state.is_stopped(service) => Vec::new(),
         Mode::Replicated(replicas) => (1..=replicas).map(|number| (number, None)).collect(),
         Mode::Global => {
             let own = state.nodes().filter(|node| is_eligible(node, &service.spec.constraints));
@@ -85,7 +85,7 @@ pub(super) fn reconcile(
                 free_volumes(plan, view.state, container, (view.standing)(node), view.moment.now);
             }
         }
-        let returns = view.service.spec.stopped && view.service.spec.mode.has_slot(slot.number);
+        let returns = view.state.is_stopped(view.service) && view.state.mode_of(view.service).has_slot(slot.number);
         slot.tidy(plan, if returns { KEPT_PER_SLOT } else { 0 });
     }
 }

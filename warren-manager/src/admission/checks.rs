@@ -39,6 +39,7 @@ pub(crate) fn check(
     check_schema(state, spec)?;
     check_kind(state, stack, spec, before)?;
     check_strategy(state, stack, spec)?;
+    check_replicas(state, stack, spec)?;
     check_networks(stack, spec)?;
     check_shared_network(state, stack, spec)?;
     check_volumes(state, stack, spec, before)?;
@@ -73,6 +74,17 @@ fn check_strategy(state: &State, stack: &Stack, spec: &ServiceSpec) -> Result<()
             Err(Invalid::new("spec.update_config.strategy", why))
         }
         _ => Ok(()),
+    }
+}
+
+/// Checks that the autoscaler would not give data a second writer.
+fn check_replicas(state: &State, stack: &Stack, spec: &ServiceSpec) -> Result<(), Invalid> {
+    match state.single_writer_of(stack, spec).filter(|_| spec.autoscale.is_some() && spec.max_slots() > 1) {
+        Some(storage) => Err(Invalid::new(
+            "spec.autoscale.max_replicas",
+            format!("must be 1, because the service is the single writer of {storage}"),
+        )),
+        None => Ok(()),
     }
 }
 
@@ -155,9 +167,8 @@ fn check_names(state: &State, stack: &Stack, spec: &ServiceSpec, before: Option<
     const FIELD: &str = "spec.name";
     /// The maximum length of a DNS label.
     const MAX_LABEL: usize = 63;
-    let slots = |mode: Mode| if let Mode::Replicated(replicas) = mode { replicas } else { 0 };
-    let replicas = slots(spec.mode);
-    if before.is_some_and(|before| before.name == spec.name && slots(before.mode) >= replicas) {
+    let replicas = spec.max_slots();
+    if before.is_some_and(|before| before.name == spec.name && before.max_slots() >= replicas) {
         return Ok(());
     }
     let longest = spec.name.len() + 1 + replicas.to_string().len();
@@ -171,7 +182,7 @@ fn check_names(state: &State, stack: &Stack, spec: &ServiceSpec, before: Option<
     let own = before.and_then(|before| state.service_named(stack, &before.name)).map(|own| own.id.clone());
     if let Some((service, slot)) = warren_spec::slot(&spec.name)
         && let Some(other) = state.service_named(stack, service).filter(|other| Some(&other.id) != own.as_ref())
-        && slot <= slots(other.spec.mode)
+        && slot <= other.spec.max_slots()
     {
         let why = format!("{:?} is already the name of a container of service {service:?}", spec.name);
         return Err(Invalid::new(FIELD, why).into());
@@ -198,7 +209,7 @@ fn check_hostname(state: &State, stack: &Stack, spec: &ServiceSpec, before: Opti
     if is_new
         && let Some((service, slot)) = warren_spec::slot(hostname)
         && let Some(other) = state.service_named(stack, service).filter(|other| other.spec.name != spec.name)
-        && matches!(other.spec.mode, Mode::Replicated(replicas) if slot <= replicas)
+        && slot <= other.spec.max_slots()
     {
         let why = format!("{hostname:?} is a container of service {service:?}");
         return Err(Invalid::new("spec.container.hostname", why).into());

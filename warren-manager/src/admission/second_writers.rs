@@ -1,7 +1,7 @@
 //! Warnings for changes that give a volume or host path a second writer. Many applications share files on purpose, so
 //! these changes are not refused.
 
-use crate::state::{Mode, Service, State, Storage};
+use crate::state::{Service, State, Storage};
 
 const RISK: &str = "which corrupts a database";
 
@@ -16,7 +16,7 @@ pub(crate) fn warnings(
     let name = &service.spec.name;
     let known = before.service(&service.id);
     let mut warnings = Vec::new();
-    if known.is_some_and(|known| known.spec.is_single()) && matches!(service.spec.mode, Mode::Replicated(2..)) {
+    if known.is_some_and(|known| known.spec.is_single()) && service.spec.max_slots() > 1 {
         warnings.extend(of_more_replicas(after, service));
     }
     for storage in unguarded(after, service).filter(|storage| writes(after, service, storage)) {

@@ -17,7 +17,7 @@ pub(crate) fn with_moves(admission: &Admission, change: Change) -> Vec<Change> {
 /// Returns the moves that keep a service spread if `change`, which was made between the two states, scales it down.
 pub(crate) fn moves_after(admission: &Admission, change: &Change, before: &State, after: &State) -> Option<Change> {
     let Change::PutService { service, .. } = change else { return None };
-    let modes = (before.service(&service.id)?.spec.mode, service.spec.mode);
+    let modes = (before.mode_of(before.service(&service.id)?), after.mode_of(service));
     // A single container is spread evenly anywhere.
     let shrinks = matches!(modes, (Mode::Replicated(old), Mode::Replicated(new)) if (2..old).contains(&new));
     if !shrinks || before.schema() < SCHEMA_17 {

@@ -98,7 +98,7 @@ impl Directory {
                 .collect(),
             None => self.services.keys().cloned().collect(),
         };
-        let changed = |service: &&Arc<Service>| self.versions.get(&service.id) != Some(&service.version);
+        let changed = |service: &&Arc<Service>| self.versions.get(&service.id) != Some(&new.version_of(service));
         stale.extend(new.services().filter(changed).map(|service| service.id.clone()));
         stale.extend(self.services.keys().filter(|id| new.service(id).is_none()).cloned());
         stale.extend(Split::changed(old, new).cloned());
@@ -201,7 +201,7 @@ impl Directory {
                 }
                 continue;
             };
-            self.versions.insert(id.clone(), service.version);
+            self.versions.insert(id.clone(), new.version_of(service));
             let mut entry = service_entry(new, service, &self.down);
             if self.has_stacks {
                 entry.other_addresses = other_addresses(new, service, &entry);
@@ -302,7 +302,9 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         return isolation;
     }
     let is_up = |container: &&Arc<Container>| !container.node.as_ref().is_some_and(|node| down.contains(node));
-    let reached = state.containers_of(&service.id).filter(is_up);
+    let phase = state.phase_of(&service.id);
+    let takes_clients = matches!(phase, v1::ScalingPhase::Awake | v1::ScalingPhase::Waking);
+    let reached = state.containers_of(&service.id).filter(|container| takes_clients && is_up(container));
     let mut endpoints: Vec<_> =
         reached.filter_map(|it| Some((it.revision.number, endpoint(state, service, it)?))).collect();
     if let Some(split) = Split::of(state, &service.id) {
@@ -330,11 +332,21 @@ fn service_entry(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> v
         endpoints,
         standby,
         aliases: service.spec.aliases.clone(),
-        serve_unready: service.spec.serve_unready,
+        // A waking container would refuse the clients that have waited for it.
+        serve_unready: service.spec.serve_unready && phase == v1::ScalingPhase::Awake,
+        scaling_duty: scaling_duty(service, phase).map(Into::into),
         prefer_local: service.spec.prefer_local,
         ipv6_for_ports: ipv6_for_ports(state, &service.spec.container, &service.spec.ports),
         ..isolation
     }
+}
+
+fn scaling_duty(service: &Service, phase: v1::ScalingPhase) -> Option<v1::ScalingDuty> {
+    service.spec.autoscale.map(|_| match phase {
+        v1::ScalingPhase::Awake if service.spec.may_sleep() => v1::ScalingDuty::ReportIdleness,
+        v1::ScalingPhase::Awake => v1::ScalingDuty::ReportLoad,
+        _ => v1::ScalingDuty::HoldClients,
+    })
 }
 
 /// Returns the addresses that a service's containers may be using besides those of its endpoints.

@@ -80,8 +80,13 @@ impl Confirmations {
         silent
     }
 
+    /// Returns the revision of the state that the directory reflects now, and its position.
+    pub(super) fn latest(&self) -> Followed {
+        *self.followed.borrow()
+    }
+
     /// Returns the nodes that are not known to be down and have not confirmed this position.
-    fn silent<'a>(&self, state: &'a State, position: Position) -> impl Iterator<Item = &'a Arc<Node>> {
+    pub(super) fn silent<'a>(&self, state: &'a State, position: Position) -> impl Iterator<Item = &'a Arc<Node>> {
         state
             .nodes()
             .filter(move |node| self.liveness.health(&node.id) != Health::Down && !self.has(&node.id, position))

@@ -1,6 +1,6 @@
 //! gRPC service `Exec`: runs a command in a container, or sends it a signal, through the agent of its node.
 
-use std::pin::Pin;
+use std::{pin::Pin, sync::Arc};
 
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
@@ -8,13 +8,13 @@ use warren_proto::v1::{self, exec_request, exec_server};
 
 use super::{Context, Error};
 use crate::{
-    agents::Relay,
+    agents::{Relay, WakeLock},
     caller::Caller,
     confinement,
     ids::NodeId,
     lookup,
     messages::validate::Invalid,
-    state::{ContainerState, State},
+    state::{Container, ContainerState, State},
 };
 
 #[derive(Clone, Debug)]
@@ -59,12 +59,27 @@ fn check(start: &v1::ExecStart) -> Result<(), Invalid> {
     Ok(())
 }
 
+/// Finds a container that the caller may enter.
+fn allowed(state: &State, name: &str) -> Result<Arc<Container>, Error> {
+    let container = lookup::container(state, name)?;
+    let protected = confinement::protected(state, container.stack());
+    protected.check_service(&container.service, "run commands in this container or signal it")?;
+    Ok(container)
+}
+
 impl Exec {
+    /// Wakes the container's service for a command.
+    async fn wake(&self, start: &v1::ExecStart) -> Result<Option<WakeLock>, Error> {
+        let container = allowed(&self.0.store.read().await?, &start.container)?;
+        if start.command.is_empty() {
+            return Ok(None);
+        }
+        Ok(self.0.scaling.wake(&container.service, "a command runs in it").await)
+    }
+
     /// Finds the container, which must be running or wait to be attached to, and its node.
     fn find(state: &State, start: v1::ExecStart) -> Result<(NodeId, v1::ExecStart), Error> {
-        let container = lookup::container(state, &start.container)?;
-        let protected = confinement::protected(state, container.stack());
-        protected.check_service(&container.service, "run commands in this container or signal it")?;
+        let container = allowed(state, &start.container)?;
         let console = if start.terminal.is_some() { v1::Console::Terminal } else { v1::Console::Pipes };
         let waits = container.revision.spec.console() == console && container.status.state == ContainerState::Starting;
         if start.attach && !waits {
@@ -95,7 +110,8 @@ impl exec_server::Exec for Exec {
             return Err(Error::from(invalid).into());
         };
         check(&start).map_err(Error::from)?;
-        let state = self.0.store.read().await.map_err(super::status)?;
+        let awake = self.wake(&start).await?;
+        let state = self.0.store.view();
         let name = start.container.clone();
         let (node, start) = Self::find(&state, start)?;
         // Only the program is logged, because arguments may contain secrets.
@@ -117,7 +133,10 @@ impl exec_server::Exec for Exec {
         };
         self.1.reach(&node, &self.0.liveness).await.map_err(&named)?;
         let responses = self.1.exec(node, agent_request, requests).await.map_err(&named)?;
-        Ok(Response::new(Box::pin(responses.map(move |response| response.map_err(&named)))))
+        Ok(Response::new(Box::pin(responses.map(move |response| {
+            let _awake_until_the_end = &awake;
+            response.map_err(&named)
+        }))))
     }
 }
 

@@ -19,7 +19,7 @@ use crate::{
     confinement, lookup,
     messages::validate,
     stacks::applier::Applier,
-    state::{Change, Expected, Service, Transaction},
+    state::{Change, Expected, Service, State, Transaction},
 };
 
 #[derive(Clone, Debug)]
@@ -85,7 +85,8 @@ impl Services {
         let change = changes::update(&self.0.admission, &known, spec, request.version, request.restart);
         self.write(request.request_id, change, began).await?;
         let service = self.shown(known.id.as_str())?;
-        let warnings = second_writers::warnings_alone(&state, &self.0.store.view(), &service.id);
+        let mut warnings = second_writers::warnings_alone(&state, &self.0.store.view(), &service.id);
+        warnings.extend(unheeded_replicas(&known, &self.0.store.view()));
         Ok(v1::UpdateServiceResponse { service: Some(service), warnings })
     }
 
@@ -99,6 +100,13 @@ impl Services {
         let change = Change::DeleteService { id: known.id.clone(), expected: Expected::Any, ports_stay: true };
         self.write(request.request_id, change, began).await
     }
+}
+
+/// Warns a client that has changed the replicas of a service, if the autoscaler keeps another number.
+fn unheeded_replicas(known: &Service, after: &State) -> Option<String> {
+    let service = after.service(&known.id).filter(|service| service.spec.mode != known.spec.mode)?;
+    let (name, mode) = (&service.spec.name, after.mode_of(service));
+    (mode != service.spec.mode).then(|| format!("{name} is autoscaled, and has {mode} replicas"))
 }
 
 #[warren_handlers::handlers]

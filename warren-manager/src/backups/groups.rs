@@ -117,8 +117,8 @@ impl VolumeGroup {
         mount.services.iter().any(|service| self.mode_of(service) == BackupMode::Live)
     }
 
-    pub(super) fn has_command(&self) -> bool {
-        self.services.iter().flat_map(|service| &service.spec.backup).any(|config| !config.command.is_empty())
+    pub(super) fn with_command(&self) -> impl Iterator<Item = &Arc<Service>> {
+        self.services.iter().filter(|service| service.spec.backup.iter().any(|config| !config.command.is_empty()))
     }
 
     /// Returns the shortest limit that one of its services sets.

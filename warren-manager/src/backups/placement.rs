@@ -107,7 +107,7 @@ pub(super) fn restarted<'a>(
 ) -> Vec<&'a Arc<Service>> {
     users(state, volumes, mounts)
         .into_iter()
-        .filter(|service| !service.spec.runs_once() && !service.spec.is_idle())
+        .filter(|service| !service.spec.runs_once() && !state.is_idle(service))
         .collect()
 }
 

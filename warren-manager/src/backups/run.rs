@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, future::join_all, stream};
 use tonic::Status;
 use warren_proto::v1::{self, BackupState, backup_task::Work, serve_transfer_request::Message as Answer};
 use warren_restic::{BackupOptions, Repository};
@@ -235,6 +235,9 @@ impl BackupRun {
             return Err(Status::failed_precondition(format!("the restore of {} has not finished", restore.name())));
         }
         let backups = &self.operation.backups;
+        let dumping =
+            group.with_command().map(|service| backups.context.scaling.wake(&service.id, "a backup runs its command"));
+        let _awake = join_all(Vec::from_iter(dumping)).await;
         let hostname = &node.description.hostname;
         let task = v1::BackupTask {
             repository: Some(self.keys.for_nodes(&backups.context.vault)),
@@ -400,7 +403,7 @@ fn queues(state: &State, turns: BTreeMap<Stack, Arc<Turn>>) -> impl Iterator<Ite
             queue.push((group, turn));
         }
         // A command that hangs must not delay the others.
-        queue.sort_by_key(|(group, _)| group.has_command());
+        queue.sort_by_key(|(group, _)| group.with_command().next().is_some());
         (node, queue)
     })
 }

@@ -36,6 +36,7 @@ pub(super) fn check_service(
         prefer_local: _,
         // Where, when and how often its containers run. There are no quotas.
         mode: _,
+        autoscale: _,
         stopped: _,
         backup: _,
         job: _,

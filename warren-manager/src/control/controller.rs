@@ -77,7 +77,7 @@ fn is_within(interval: Duration, at: Timestamp, now: Timestamp) -> bool {
 struct LastRound {
     revision: u64,
     all_at: Option<Timestamp>,
-    /// The versions of the services, or of their runs if those are later.
+    /// The versions of the services, or of their runs or scalings if those are later.
     services: HashMap<ServiceId, u64>,
     /// The versions of the active deployments.
     deployments: BTreeMap<ServiceId, u64>,
@@ -112,7 +112,7 @@ impl LastRound {
             is_there
         });
         for service in state.services() {
-            let version = service.version.max(state.runs_version(&service.id));
+            let version = state.version_of(service).max(state.runs_version(&service.id));
             if self.services.insert(service.id.clone(), version) != Some(version) {
                 stale.insert(service.id.clone());
             }

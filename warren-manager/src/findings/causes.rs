@@ -136,7 +136,8 @@ impl Examiner<'_> {
         let running = self
             .state
             .services_without_jobs()
-            .filter(|service| !service.spec.runs_once() && !service.spec.is_idle() && !unheard.contains(&service.id));
+            .filter(|service| !service.spec.runs_once() && !service.spec.is_idle() && !unheard.contains(&service.id))
+            .filter(|service| self.state.phase_of(&service.id) == v1::ScalingPhase::Awake);
         let running = running.map(|service| service.qualified_name()).collect();
         let findings = self
             .findings

@@ -44,8 +44,8 @@ pub(crate) fn actor(actor: &Actor) -> Option<v1::Actor> {
 /// Returns how many containers a service should have.
 #[must_use]
 pub(crate) fn desired(service: &Service, state: &State) -> u32 {
-    match service.spec.mode {
-        _ if service.spec.stopped => 0,
+    match state.mode_of(service) {
+        _ if state.is_stopped(service) => 0,
         Mode::Replicated(replicas) => replicas,
         Mode::Job => 0,
         Mode::Global => {
@@ -182,6 +182,12 @@ pub(crate) fn service(service: &Service, state: &State, health: impl Fn(&NodeId)
         deployment: state.deployment(&service.id).map(|deployment| deployment.to_proto()),
         scale_warning: String::new(),
         written_files: Vec::new(),
+        scaling: state.scaling(&service.id).map(|scaling| v1::Scaling {
+            phase: scaling.phase.into(),
+            last_change: scaling.last_change.clone(),
+            changed_at: Some(scaling.changed_at.to_proto()),
+            remark: String::new(),
+        }),
     }
 }
 

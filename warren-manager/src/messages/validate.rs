@@ -1,5 +1,6 @@
 //! Validation of requests. Errors name the field and say what would be valid.
 
+mod autoscale;
 mod backup;
 mod certificate;
 mod container;
@@ -217,6 +218,7 @@ pub(crate) fn service_spec(spec: Option<v1::ServiceSpec>, policy: &Policy) -> Re
     faults.take(rollout::depends_on(&spec.depends_on));
     faults.take(network::check(&spec));
     faults.take(spec.backup.iter_mut().try_for_each(backup::config));
+    faults.take(autoscale::check(&mut spec));
     faults.end()?;
     with_defaults(spec).try_into().map_err(|why: &str| Invalid::new("spec.constraints", why))
 }

@@ -37,7 +37,7 @@ pub(super) fn explain(
         // A stalled worker is not well again just because its queue has got no job for a while.
         let goes_on = explanations.get(&name).is_some_and(|explained| explained.serious_at.is_some())
             || (cause.failed_share.is_none() && leads_for < RELEARNING)
-            || (cause.kind() == CauseKind::Stalled && !service.spec.is_idle() && is_silent(&name));
+            || (cause.kind() == CauseKind::Stalled && !state.is_idle(service) && is_silent(&name));
         let is_listed = problems
             .iter()
             .any(|problem| is_of_outage(problem) && problem.name == service.spec.name && problem.stack == part.stack);

@@ -58,7 +58,7 @@ pub(super) fn unresolved_outages(
         let serving = state.containers_of(id).filter(|container| container.status.serves());
         let newest = serving.map(|container| container.status.serves_since()).max();
         newest
-            .map_or(!service.spec.is_idle() && !service.spec.runs_once(), |newest| {
+            .map_or(!state.is_idle(service) && !service.spec.runs_once(), |newest| {
                 now.since(newest) > *age + REPORT_DELAY
             })
             .then(|| {

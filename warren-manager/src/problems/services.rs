@@ -6,7 +6,7 @@ use warren_proto::{
     legacy,
     v1::{self, JobRunState, Problem, Severity},
 };
-use warren_spec::Stack;
+use warren_spec::{Stack, WAKE_TIMEOUT};
 
 use super::{problem::ProblemSubject, section::Section};
 use crate::{
@@ -97,6 +97,11 @@ fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State,
     let name = service.qualified_name();
     let subject = ProblemSubject::service(service);
     let warning = |kind, message| Some(subject.has(kind, Severity::Warning, message));
+    if state.phase_of(&service.id) == v1::ScalingPhase::Asleep
+        && let Some(why) = state.obstacle_to_waking(service)
+    {
+        return Some(subject.has(DEGRADED, Severity::Critical, format!("{name} is asleep and cannot wake ({why})")));
+    }
     let may_end = service.spec.restart.condition() != v1::RestartCondition::Any;
     let is_done = |it: &Container| may_end && it.status.state == ContainerState::Complete;
     let newest = convert::newest(service, state).into_values();
@@ -117,8 +122,13 @@ fn service_trouble(service: &Service, status: &v1::ServiceStatus, state: &State,
         let is_pulling = others.iter().any(|it| it.status.downloading || legacy::is_downloading(&it.status.message));
         let is_new = now.since(service.updated_at) < STARTING || is_pulling || follows_restore(&name, state, now);
         let has_lost_some = serving.len() > (status.ready + status.unknown) as usize;
+        let is_on_its_way = !has_lost_some && !others.iter().any(|it| is_stuck(it));
+        let scaled_at = state.scaling(&service.id).map(|scaling| scaling.changed_at);
+        let is_just_scaled = scaled_at.is_some_and(|at| service.updated_at < at && now.since(at) < WAKE_TIMEOUT);
         let severity = match well + status.unknown {
-            _ if is_new && !has_lost_some && !others.iter().any(|it| is_stuck(it)) => Severity::Info,
+            // That happens all day, and nobody has asked for it.
+            _ if is_on_its_way && is_just_scaled => return None,
+            _ if is_on_its_way && is_new => Severity::Info,
             0 => Severity::Critical,
             _ => Severity::Warning,
         };

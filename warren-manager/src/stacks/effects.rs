@@ -119,7 +119,7 @@ impl Outcome<'_> {
         }
         let (mut all, mut kept) = (BTreeSet::new(), BTreeSet::new());
         let own = self.after.containers_of(&new.id);
-        for container in own.filter(|it| it.desired == Desired::Running && new.spec.mode.has_slot(it.slot)) {
+        for container in own.filter(|it| it.desired == Desired::Running && self.after.mode_of(new).has_slot(it.slot)) {
             let slot = (container.slot, &container.pinned);
             // A container of a global service has no replacement on another node.
             let node = container.node.as_ref().filter(|_| container.is_live() && container.pinned.is_none());

@@ -51,7 +51,7 @@ pub struct Catalogue {
     pub backups: Vector<Arc<v1::Backup>>,
     pub restores: Vector<Arc<v1::BackupRestore>>,
     pub last_check: Option<Arc<v1::BackupCheck>>,
-    /// The services that a restore has stopped and that have no new container yet, with what each waits for.
+    /// The services that a restore or a sleep has stopped and that have no new container yet, with what each waits for.
     pub start_order: OrdMap<ServiceId, Vec<v1::Dependency>>,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub unfinished: OrdMap<VolumeId, UnfinishedRestore>,

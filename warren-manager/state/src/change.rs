@@ -9,8 +9,8 @@ use super::{
     ADMITTED_HOSTNAMES, Availability, BackupChange, CERTIFICATES, Certification, Cluster, Container, DRAINING,
     Deployment, DeploymentStage, Expected, Grant, INGRESSES, ImageChange, IncidentChange, Ingress, InventoryChange,
     JobChange, JoinToken, Manager, NODES_DOWN, NewContainer, Node, NotifierChange, OLDEST_WRITTEN_SCHEMA, Object,
-    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, Sealed, SealedAuthority, Secret, Service,
-    StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
+    Operator, Rollback, RotationPhase, SCHEMA_17, SCHEMA_18, SCHEMA_19, ScalingStep, Sealed, SealedAuthority, Secret,
+    Service, StackChange, Status, TRACES, TlsCertificate, TokenRole, TransferStep, Volume, schema_of,
 };
 use crate::{
     clock::Timestamp,
@@ -133,6 +133,8 @@ pub enum Change {
         /// The containers to replace.
         moved: BTreeSet<ContainerId>,
     },
+    /// Scales a service with `autoscale`, puts it to sleep or wakes it.
+    Scale(ScalingStep),
     /// Changes the runs of a job.
     Job(ServiceId, JobChange),
     /// Deletes a service's record; the reconciler then removes its containers.
@@ -400,6 +402,7 @@ impl Change {
             | Self::Backup(BackupChange::Mounts(_))
             | Self::Stack(_, StackChange::SetOrigin(_))
             | Self::Incident(_)
+            | Self::Scale(_)
             | Self::Inventory(InventoryChange::Detach(..)) => SCHEMA_19,
             Self::Job(_, JobChange::SucceedLate { run: _, at: _ })
             | Self::Inventory(_)

@@ -41,6 +41,7 @@ mod resources;
 mod revise;
 mod revisions;
 mod rollback;
+mod scaling;
 mod secrets;
 mod services;
 mod shared_networks;
@@ -95,6 +96,7 @@ pub use rejection::Rejection;
 pub use resources::{Amounts, Resources};
 pub use revisions::Revision;
 pub use rollback::Rollback;
+pub use scaling::{Scaling, ScalingStep};
 pub use secrets::{ACME_ACCOUNT, Secret, kind_name, needed_secrets, secret_mounts, secret_mounts_mut};
 pub use services::Service;
 use spec::node_ports;
@@ -150,6 +152,8 @@ pub struct State {
     /// The runs of each job.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     runs: OrdMap<ServiceId, jobs::Runs>,
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    scalings: OrdMap<ServiceId, Scaling>,
     /// Services with dependencies whose current revision has never had a container.
     #[serde(default, skip_serializing_if = "OrdSet::is_empty")]
     unstarted: OrdSet<ServiceId>,

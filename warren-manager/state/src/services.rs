@@ -248,6 +248,7 @@ impl State {
         let id = service.id.clone();
         self.revise_runs(known.as_deref(), &service);
         self.record_attachments(known.as_deref(), &service);
+        self.fit_scaling(known.as_deref(), &service);
         self.services.put(service, self.revision);
         if let Some(previous) = previous {
             self.open_deployment(&id, previous, trigger);
@@ -270,6 +271,7 @@ impl State {
         }
         self.virtual_addresses.taken.remove(&known.virtual_index);
         self.runs.remove(id);
+        self.scalings.remove(id);
         self.services.remove(id)?;
         self.prune_revisions(id);
         let kind = format!("{}.deleted", known.spec.kind().word());

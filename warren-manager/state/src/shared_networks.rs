@@ -12,7 +12,7 @@ use super::{Container, ContainerState, Mode, Revision, Service, ServiceSpec, Sta
 impl ServiceSpec {
     /// Whether it has at most one container, so that it is clear which two containers share a namespace.
     pub fn is_single(&self) -> bool {
-        matches!(self.mode, Mode::Replicated(0 | 1))
+        matches!(self.mode, Mode::Replicated(_)) && self.max_slots() <= 1
     }
 
     /// Whether other services can join its network namespace.

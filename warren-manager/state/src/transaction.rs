@@ -147,6 +147,7 @@ impl State {
             Change::RestoreService { service } => self.restore_service(service)?,
             Change::Stack(stack, change) => return self.change_stack(stack, change),
             Change::RebalanceService { id, moved } => self.rebalance(id, moved)?,
+            Change::Scale(step) => return self.scale(step).map(|()| None),
             Change::Job(id, change) => return self.change_job(id, change).map(|()| None),
             Change::PutSecret { secret, expected } => self.put_secret(secret, *expected)?,
             Change::DeleteSecret { id } => self.delete_secret(id)?,

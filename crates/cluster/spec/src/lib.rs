@@ -64,3 +64,6 @@ pub const MAX_OBJECTS: usize = 10_000;
 
 /// Maximum number of ports of a service.
 pub const MAX_PORTS: usize = 1024;
+
+/// How long clients wait for a sleeping service to wake.
+pub const WAKE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(60);

@@ -179,8 +179,11 @@ impl Draft<'_> {
     }
 
     pub(crate) fn has_several_containers(&self) -> bool {
+        // The fields of `x-warren` are set last, and an invalid one is refused then.
+        let max = self.source.peek("x-warren.autoscale.max").map(|max| max.node);
+        let max = max.and_then(|max| max.as_i64().or_else(|| max.as_str()?.parse().ok()));
         match self.spec.mode {
-            Some(v1::service_spec::Mode::Replicated(it)) => it.replicas > 1,
+            Some(v1::service_spec::Mode::Replicated(it)) => max.unwrap_or(it.replicas) > 1,
             Some(v1::service_spec::Mode::Global(_)) => true,
             None => false,
         }

@@ -172,6 +172,8 @@ workload! {
         replicas: Option<i64>,
         /// `global` runs one container on every eligible node.
         mode: Option<ServiceMode>,
+        /// Makes the number of containers follow the load.
+        autoscale: Option<Autoscale> => autoscale,
         /// Whether it runs no containers for now, as after `warren compose stop`.
         stopped: Option<bool> => stopped,
         /// Ports that the containers listen on: `80` declares one, `"8080:80"` also publishes it.
@@ -223,6 +225,21 @@ workload! {
         suspended | "suspend": Option<bool> => job.suspended,
         /// Set by `warren compose run`: the container starts when a client attaches to it.
         console: Option<Console> => container.console,
+    }
+}
+
+shape! {
+    struct Autoscale for v1::Autoscale {
+        /// With 0, the service sleeps while it is idle. Default: 0 with `idleAfter`, otherwise 1.
+        min: Option<u32> => min_replicas,
+        /// Needed with a target. Default: 1.
+        max: Option<u32> => max_replicas,
+        /// Target for each container in cores, like `0.5` or `500m`.
+        cpu: Option<Cores> => cpu_millis,
+        /// Target for each container.
+        requests_per_second: Option<u32> => requests_per_second,
+        /// Time without a request or an open connection after which it sleeps. Default: 15m.
+        idle_after: Option<Duration> => idle_after,
     }
 }
 

@@ -150,6 +150,8 @@ metrics! {
     warren_deployments_total Counter Manager "{deployment}" ["strategy" "status"] &[]; "Deployments that have ended, by status: succeeded, rolled_back or superseded; a rollback is a deployment of its own"
     warren_deployments_rolled_back_total Counter Manager "{deployment}" ["strategy" "reason"] &[]; "Deployments that were undone, also after their end, by the reason of their verdict: request_failures, latency, restarts, oom_kills, dns_failures, connect_failures or deadline; manual if it was not worse"
     warren_deployment_duration_seconds Histogram Manager "s" ["strategy"] DEPLOYMENT; "Time from the start of a deployment to its end, with any status"
+    warren_autoscale_changes_total Counter Manager "{change}" ["stack" "service" "direction"] &[]; "Changes of the number of replicas of services with `autoscale`, by direction: up (also waking) or down (also falling asleep)"
+    warren_service_wake_duration_seconds Histogram Manager "s" ["stack" "service"] KERNEL_SLOW; "Time from the decision to wake a service until it has a ready container; a minute if it has none by then"
     warren_container_restarts_total Counter Manager "{restart}" ["stack" "service"] &[]; "Restarts of containers that had ended, by service; includes those that a node made on its own while no manager answered"
     warren_container_out_of_memory_total Counter Manager "{container}" ["stack" "service"] &[]; "Containers that the kernel's OOM killer ended, by service, counted by the leader"
     // Raft

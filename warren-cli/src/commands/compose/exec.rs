@@ -13,7 +13,7 @@ use crate::{
         self,
         copy::{self, CopyPath},
     },
-    objects::{container, service},
+    objects::{container, scaling, service},
     output::terminal,
     signals::interruptible,
     waiting::containers,
@@ -172,7 +172,12 @@ async fn running(
     };
     let began = Instant::now();
     let containers = loop {
-        let revision = service::get(client, name).await?.revision;
+        let known = service::get(client, name).await?;
+        if scaling::phase(&known) != v1::ScalingPhase::Awake {
+            // The manager wakes it, and finds the container that the slot has then.
+            return Ok(vec![container::name_of(name, index.unwrap_or(1))]);
+        }
+        let revision = known.revision;
         let found = list().await?;
         if found.first().is_some_and(|container| container.revision >= revision) {
             break found;

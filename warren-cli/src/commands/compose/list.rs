@@ -11,7 +11,7 @@ use super::{deployed::Deployed, project::ProjectArguments};
 use crate::{
     client::{ClientArguments, stack_of},
     error::Error,
-    objects::{container, job, service},
+    objects::{container, job, scaling, service},
     options::filter::ListArguments,
     output::{self, FormatArguments, printable, say},
     views::container::{HEADER, leave_out_replaced, rows},
@@ -67,6 +67,14 @@ struct ListedProject {
     stack: String,
 }
 
+/// What the services of a project do.
+#[derive(Default)]
+struct Activity {
+    /// Number of containers.
+    running: u32,
+    has_sleeper: bool,
+}
+
 impl DockerStatus {
     fn of(container: &v1::Container) -> Self {
         match container::status(container).state() {
@@ -120,6 +128,13 @@ pub(super) async fn ps(
             with_ports(&HEADER, &"PORTS"),
             rows.map(|(row, container)| with_ports(&row, &ports(&deployed, container))),
         );
+        for service in service::list(&client).await?.iter().filter(|it| scaling::phase(it) == v1::ScalingPhase::Asleep)
+        {
+            let name = service.spec.as_ref().map_or("", |spec| &spec.name);
+            if containers.iter().any(|container| container.service_name == name) {
+                eprintln!("{name} is asleep: a connection wakes it");
+            }
+        }
     }
     Ok(())
 }
@@ -141,19 +156,27 @@ fn ports(deployed: &Deployed, container: &v1::Container) -> String {
 
 pub(super) async fn ls(arguments: &LsArguments, client: &ClientArguments) -> Result<(), Error> {
     let client = &client.cluster_wide();
-    let services =
-        service::list(client).await?.into_iter().map(|it| (it.stack, it.spec, it.status.unwrap_or_default().running));
-    let jobs = job::list(client).await?.into_iter().map(|job| (job.stack, job.spec, 0));
-    let mut running = BTreeMap::<_, u32>::new();
-    for (stack, spec, containers) in services.chain(jobs) {
-        if let Some(project) = spec.and_then(|mut spec| spec.labels.remove(PROJECT_LABEL)) {
-            *running.entry((project, stack_of(&stack).to_string())).or_default() += containers;
+    let mut activities = BTreeMap::<_, Activity>::new();
+    let key = |stack: &str, spec: &Option<v1::ServiceSpec>| {
+        Some((spec.as_ref()?.labels.get(PROJECT_LABEL)?.clone(), stack_of(stack).to_string()))
+    };
+    for service in service::list(client).await? {
+        if let Some(key) = key(&service.stack, &service.spec) {
+            let activity = activities.entry(key).or_default();
+            activity.running += service.status.unwrap_or_default().running;
+            activity.has_sleeper |= scaling::phase(&service) != v1::ScalingPhase::Awake;
         }
     }
-    running.retain(|_, containers| arguments.all || *containers > 0);
-    let listed = running.into_iter().map(|((name, stack), containers)| {
-        let status = if containers > 0 { format!("running({containers})") } else { "exited".to_owned() };
-        ListedProject { name, status, stack }
+    for key in job::list(client).await?.iter().filter_map(|job| key(&job.stack, &job.spec)) {
+        activities.entry(key).or_default();
+    }
+    let listed = activities.into_iter().filter_map(|((name, stack), activity)| {
+        let status = match activity {
+            Activity { running: 0, has_sleeper: true } => "asleep".to_owned(),
+            Activity { running: 0, .. } => arguments.all.then(|| "exited".to_owned())?,
+            Activity { running, .. } => format!("running({running})"),
+        };
+        Some(ListedProject { name, status, stack })
     });
     let projects: Vec<_> = listed.collect();
 

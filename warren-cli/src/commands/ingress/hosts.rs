@@ -9,7 +9,7 @@ use warren_proto::v1;
 use crate::{
     client::ClientArguments,
     error::Error,
-    objects::{certificate, node, service},
+    objects::{certificate, node, scaling, service},
     output,
 };
 
@@ -66,6 +66,8 @@ struct Backend {
     /// Numbers of containers.
     ready: u32,
     desired: u32,
+    #[serde(skip)]
+    suffix: &'static str,
 }
 
 impl Address {
@@ -131,7 +133,13 @@ impl Backend {
         let backend = |name: &str| {
             let service = services.iter().find(|service| service.spec.as_ref().is_some_and(|spec| spec.name == name));
             let v1::ServiceStatus { ready, desired, .. } = service.and_then(|it| it.status).unwrap_or_default();
-            Self { name: name.to_owned(), exists: service.is_some(), ready, desired }
+            Self {
+                name: name.to_owned(),
+                exists: service.is_some(),
+                ready,
+                desired,
+                suffix: service.map_or("", scaling::suffix),
+            }
         };
         names.into_iter().map(backend).collect()
     }
@@ -140,8 +148,8 @@ impl Backend {
 /// Like `web 2/3`.
 impl fmt::Display for Backend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, exists, ready, desired } = self;
-        if *exists { write!(f, "{name} {ready}/{desired}") } else { write!(f, "{name} missing") }
+        let Self { name, exists, ready, desired, suffix } = self;
+        if *exists { write!(f, "{name} {ready}/{desired}{suffix}") } else { write!(f, "{name} missing") }
     }
 }
 

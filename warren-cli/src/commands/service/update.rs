@@ -3,7 +3,7 @@
 use clap::{Arg, Args};
 use tonic::Code;
 use warren_manifest::{Object, changes_in_manifest, named_changes};
-use warren_proto::v1;
+use warren_proto::{fields, v1};
 
 use crate::{
     client::ClientArguments,
@@ -94,7 +94,8 @@ async fn update(client: &ClientArguments, known: &v1::Service, arguments: &Argum
         version,
         request_id: request_id(),
         restart,
-        schema: new_fields::SCHEMA,
+        // What was read is written back whole, so only a removed field needs its schema stated.
+        schema: fields::since(&before).0.max(new_fields::SCHEMA),
     };
     let response = client.services().await?.update_service(request).await.map_err(flags::named)?;
     warn_all(&response.get_ref().warnings);

@@ -22,6 +22,8 @@ enum Setting {
     Lease,
     /// Reset the strategy, its settings and --drain-delay.
     Updates,
+    /// Stop autoscaling, and return to --replicas.
+    Autoscale,
 }
 
 #[derive(Args, Debug)]
@@ -86,6 +88,7 @@ impl Removals {
                 Setting::Args => container.args.clear(),
                 Setting::Health => container.health_check = None,
                 Setting::Readiness => (container.readiness, container.ready_timeout) = Default::default(),
+                Setting::Autoscale => spec.autoscale = None,
                 Setting::Lease => container.lease = None,
                 Setting::Updates => (spec.update_config, spec.drain_delay) = (None, None),
             }

@@ -5,6 +5,7 @@ use warren_manifest::parse;
 use warren_proto::v1::{self, service_spec::Mode};
 
 use super::{
+    autoscale::AutoscaleOptions,
     container::ContainerOptions,
     merge::{merge, port_key, set},
     updates::UpdateOptions,
@@ -126,6 +127,8 @@ pub(crate) struct ServiceOptions {
     drain_delay: Option<pbjson_types::Duration>,
     #[command(flatten)]
     updates: UpdateOptions,
+    #[command(flatten)]
+    autoscale: AutoscaleOptions,
 }
 
 impl ServiceOptions {
@@ -133,6 +136,7 @@ impl ServiceOptions {
     pub(crate) fn apply(self, spec: &mut v1::ServiceSpec) {
         self.container.apply(spec);
         self.updates.apply(spec);
+        self.autoscale.apply(spec);
         set(&mut spec.mode, self.replicas.map(|replicas| Mode::Replicated(v1::Replicated { replicas })));
         set(&mut spec.mode, self.global.then_some(Mode::Global(v1::Global {})));
         set(&mut spec.endpoint_mode, self.endpoint_mode);

@@ -38,7 +38,7 @@ impl Round {
         for service in waiting.iter().filter_map(|container| service_of(state, container)) {
             self.replicas.entry(service.id.clone()).or_insert_with(|| {
                 let containers = state.containers_of(&service.id).map(Arc::as_ref);
-                Replicas::new(service, containers, |it| self.by_id.get(it.node.as_ref()?).copied())
+                Replicas::new(state, service, containers, |it| self.by_id.get(it.node.as_ref()?).copied())
             });
         }
     }

@@ -88,7 +88,8 @@ pub fn after_scale_down(
     }
     let movable = movable(state, service, &standing).unwrap_or_default();
     let Some(&(most, sample)) = movable.first() else { return BTreeSet::new() };
-    let surplus = state.containers_of(&service.id).filter(|it| it.is_live() && !spec.mode.has_slot(it.slot));
+    let surplus =
+        state.containers_of(&service.id).filter(|it| it.is_live() && !state.mode_of(service).has_slot(it.slot));
     let left: Vec<_> = surplus.filter_map(|container| container.node.as_ref()).collect();
     // A round looks at all containers of the cluster, and one apply may scale down many services.
     let fullest = movable.iter().take_while(|(count, _)| count + 1 >= most);

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use warren_manager_state::{Container, Service, clock::Timestamp};
+use warren_manager_state::{Container, Service, State, clock::Timestamp};
 
 /// The placed containers of a service that should run.
 #[derive(Debug, Default)]
@@ -25,13 +25,14 @@ struct Replica {
 impl Replicas {
     /// Collects those of the service's containers for which `node_of` returns a node.
     pub(super) fn new<'a>(
+        state: &State,
         service: &Service,
         containers: impl Iterator<Item = &'a Container>,
         node_of: impl Fn(&Container) -> Option<usize>,
     ) -> Self {
         let max_per_node = service.spec.placement.as_ref().map(|it| it.max_per_node).filter(|max| *max > 0);
         let mut replicas = Self { max_per_node, ..Self::default() };
-        for container in containers.filter(|it| it.is_live() && service.spec.mode.has_slot(it.slot)) {
+        for container in containers.filter(|it| it.is_live() && state.mode_of(service).has_slot(it.slot)) {
             if let Some(node) = node_of(container) {
                 replicas.add(container, node);
             }

@@ -78,7 +78,7 @@ impl<'a> Writers<'a> {
     fn is_superseded(&self, writer: &Writer<'_>, rival: &Container) -> bool {
         let Some(service) = self.state.service(&writer.container.service) else { return true };
         if service.id == rival.service {
-            return !service.spec.mode.has_slot(writer.container.slot);
+            return !self.state.mode_of(service).has_slot(writer.container.slot);
         }
         if service.spec.is_idle() {
             return true;

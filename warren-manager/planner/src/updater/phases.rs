@@ -1,7 +1,7 @@
 //! When a deployment moves from one phase to the next.
 
 use warren_manager_state::{Deployment, clock::Timestamp};
-use warren_proto::v1::{DeploymentPhase, DeploymentStrategy, Promotion};
+use warren_proto::v1::{DeploymentPhase, DeploymentStrategy, Promotion, ScalingPhase};
 
 use super::{survey::Survey, targets};
 use crate::{dependencies, slots::slot::Watch};
@@ -33,6 +33,10 @@ fn await_dependencies(deployment: &mut Deployment, survey: &Survey<'_>) -> Await
     deployment.obstacle = unmet.as_ref().map(ToString::to_string);
     if let Some(unmet) = unmet {
         return if unmet.is_under_way(survey.view.state) { Awaited::Others } else { Awaited::Progress };
+    }
+    if survey.view.state.phase_of(&deployment.service) == ScalingPhase::Waking {
+        deployment.obstacle = Some("waits until the old version is awake".to_owned());
+        return Awaited::Others;
     }
     deployment.enter(DeploymentPhase::Starting, survey.view.moment.now);
     deployment.note_progress();

@@ -4,12 +4,13 @@ use warren_proto::v1::{self, service_spec::Mode};
 
 use crate::{
     api::{Error, services::Services},
+    clock::Timestamp,
     lookup,
     messages::{
         convert,
         validate::{self, Invalid},
     },
-    state::{Change, Container, Desired, Record as _, SCHEMA, Service, Transaction},
+    state::{self, Change, Container, Desired, Record as _, SCHEMA, ScalingStep, Service, State, Transaction},
 };
 
 pub(super) async fn scale(
@@ -17,7 +18,14 @@ pub(super) async fn scale(
     request: v1::ScaleServiceRequest,
 ) -> Result<v1::UpdateServiceResponse, Error> {
     let replicas = request.replicas.ok_or_else(|| Invalid::new("replicas", "is missing"))?;
-    let known = lookup::find::<Service>(&services.0.store.read().await?, &request.service)?;
+    let state = services.0.store.read().await?;
+    let known = lookup::find::<Service>(&state, &request.service)?;
+    if let Some(step) = scaling_step(&state, &known, replicas, services.0.store.now())? {
+        services.0.commit_once(request.request_id, vec![Change::Scale(step)]).await?;
+        let state = services.0.store.view();
+        let service = services.0.show(&*lookup::find::<Service>(&state, known.id.as_str())?, &state);
+        return Ok(v1::UpdateServiceResponse { service: Some(service), warnings: Vec::new() });
+    }
     let mut update = unchanged(&known, request.request_id)?;
     let mode = &mut update.spec.get_or_insert_default().mode;
     if let Some(Mode::Global(_)) = mode {
@@ -25,6 +33,26 @@ pub(super) async fn scale(
     }
     *mode = Some(Mode::Replicated(v1::Replicated { replicas: replicas.into() }));
     services.update(update).await
+}
+
+/// Returns the step that scales a service with `autoscale`. To and from 0 replicas, which stop it, its spec changes instead.
+fn scaling_step(state: &State, known: &Service, replicas: u32, at: Timestamp) -> Result<Option<ScalingStep>, Error> {
+    let both = state.scaling(&known.id).zip(state.replica_bounds(known));
+    let Some((scaling, bounds)) = both.filter(|_| replicas > 0) else { return Ok(None) };
+    if !bounds.contains(&replicas) {
+        let (label, min, max) = (known.label(), bounds.start(), bounds.end());
+        return Err(Error::Precondition(format!(
+            "{label} is autoscaled between {min} and {max} replicas: change these bounds for {replicas}"
+        )));
+    }
+    Ok((known.spec.mode != state::Mode::Replicated(0)).then(|| ScalingStep {
+        service: known.id.clone(),
+        version: scaling.version,
+        phase: scaling.woken(),
+        replicas,
+        why: "on request".to_owned(),
+        at,
+    }))
 }
 
 pub(super) async fn restart(
@@ -56,6 +84,11 @@ pub(super) async fn restart_containers(
     let changes: Vec<_> = chosen.map(|container| Change::Remove { id: container.id.clone() }).collect();
     if !changes.is_empty() {
         store.transact(&Transaction { request_id, changes, ..Transaction::default() }).await?;
+    }
+    // The rollout that the caller waits for next would be complete while the service sleeps.
+    if state.phase_of(&service.id) == v1::ScalingPhase::Asleep {
+        let step = scaling_step(&state, &service, 1, store.now())?;
+        store.transact_each(step.into_iter().map(Change::Scale).collect()).await?;
     }
     Ok(())
 }

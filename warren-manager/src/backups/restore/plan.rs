@@ -116,7 +116,7 @@ impl RestoreRun {
 
     fn begin_record(&mut self, state: &State) {
         let of_mounts = self.mounts.iter().flat_map(|target| state.services_with(&target.record.mount));
-        let of_mounts = of_mounts.filter(|service| !service.spec.runs_once() && !service.spec.is_idle());
+        let of_mounts = of_mounts.filter(|service| !service.spec.runs_once() && !state.is_idle(service));
         let services: BTreeSet<_> =
             self.restarted(state).into_iter().chain(of_mounts).map(|service| service.qualified_name()).collect();
         // A bind volume is shown as its host path.

@@ -31,7 +31,7 @@ pub(crate) const RESTIC_MISSING: &str = "restic_missing";
 const REFUSED_FOR: Duration = Duration::from_secs(600);
 
 /// The types of conditions that this version supports; see `NodeCondition` in the API.
-pub const CONDITIONS: [&str; 18] = [
+pub const CONDITIONS: [&str; 19] = [
     "clock_skewed",
     "containerd_unavailable",
     Controller::Cpu.condition(),
@@ -50,6 +50,7 @@ pub const CONDITIONS: [&str; 18] = [
     "probes_absent",
     "reports_refused",
     RESTIC_MISSING,
+    "wake_unavailable",
 ];
 
 /// A problem of a node.

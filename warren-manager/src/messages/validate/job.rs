@@ -34,6 +34,7 @@ pub(super) fn check(spec: &v1::ServiceSpec) -> Result<(), Invalid> {
         ("spec.ports", !spec.ports.is_empty()),
         ("spec.stopped", spec.stopped),
         ("spec.backup", spec.backup.is_some()),
+        ("spec.autoscale", spec.autoscale.is_some()),
     ];
     for (field, _) in of_services.into_iter().filter(|(_, is_set)| *is_set) {
         faults.take(invalid(field, "is for services, not for jobs"))

@@ -46,7 +46,7 @@ fn ended_for_good<'a>(state: &'a State, service: &'a Service) -> Vec<&'a Contain
     let newest: BTreeMap<_, _> = own.into_iter().map(|it| ((it.slot, &it.pinned), it)).collect();
     let is_final = |it: &&Container| {
         (it.desired, it.revision.number) == (Desired::Running, service.generation)
-            && service.spec.mode.has_slot(it.slot)
+            && state.mode_of(service).has_slot(it.slot)
             && it.status.state.is_terminal()
             && it.exit().restart_after(&service.spec.restart).is_none()
     };

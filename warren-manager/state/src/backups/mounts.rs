@@ -130,7 +130,7 @@ impl State {
         let service_of = |replica: &v1::BackupReplica| {
             let service = self.service_named(&stack, &replica.service)?;
             let spec = &service.spec;
-            let exists = spec.mode == Mode::Job || spec.is_idle() || spec.mode.has_slot(replica.slot);
+            let exists = spec.mode == Mode::Job || spec.is_idle() || self.mode_of(service).has_slot(replica.slot);
             let has_it = self.writable_mounts(&stack, &spec.container).iter().any(|own| own.source == mount.source);
             (exists && has_it).then_some(service)
         };

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use warren_proto::v1::ScalingPhase;
 use warren_spec::PROJECT_LABEL;
 
 use super::{Container, ContainerState, Desired};
@@ -34,8 +35,9 @@ impl State {
         let may_restart = |container: &Container| {
             let is_current =
                 self.service(&container.service).is_some_and(|service| service.generation == container.revision.number);
-            let is_updating =
-                container.desired == Desired::Running && self.active_deployment(&container.service).is_some();
+            let is_wanted =
+                container.desired == Desired::Running || self.phase_of(&container.service) == ScalingPhase::Waking;
+            let is_updating = is_wanted && self.active_deployment(&container.service).is_some();
             (is_current || is_updating) && (has_ended_by_itself(container) || self.awaits_successor(container))
         };
         let with_root = self.containers_on(node).filter_map(|container| Some((container, container.root.as_ref()?)));

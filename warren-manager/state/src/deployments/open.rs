@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use warren_proto::v1::{DeploymentPhase, DeploymentStrategy};
+use warren_proto::v1::{DeploymentPhase, DeploymentStrategy, ScalingPhase};
 
 use super::{Deployment, DeploymentProgress, Trigger};
 use crate::{Container, Desired, Mode, SCHEMA_17, Service, State, ids::ServiceId};
@@ -33,6 +33,8 @@ impl State {
         } else if is_return {
             self.unstarted.remove(id);
         }
+        // A broken revision must fail now, and not when the next client comes.
+        let is_woken = (is_trial || matches!(trigger, Trigger::Rollback { .. })) && self.wake_for_update(&service);
         // A new value does not change the spec that was paused.
         let paused = matches!(trigger, Trigger::Value { .. }) && active.as_ref().is_some_and(|it| it.paused);
         let from = match (active, &trigger) {
@@ -44,7 +46,7 @@ impl State {
             }
             (Some(active), _) => self.supersede(active, to, &trigger),
         };
-        if matches!(trigger, Trigger::Rollback { .. }) || replaces_any {
+        if matches!(trigger, Trigger::Rollback { .. }) || replaces_any || is_woken {
             self.put_deployment(Deployment { paused, ..self.new_deployment(&service, from, &trigger, is_trial) });
         }
     }
@@ -63,13 +65,15 @@ impl State {
 
     fn new_deployment(&self, service: &Service, from: u64, trigger: &Trigger, is_trial: bool) -> Deployment {
         let (policy, to) = (service.spec.update_policy(), service.generation);
-        let served = self.serving(&service.id).count();
+        // It wakes in the revision that it has slept in, and is then updated like any other.
+        let wakes_first = is_trial && self.phase_of(&service.id) == ScalingPhase::Waking;
+        let served = self.serving(&service.id).count().max(wakes_first.into());
         let can_divide_traffic = self.starts_first(&service.stack, &service.spec) && served > 0;
         let strategy = if is_trial && can_divide_traffic { policy.strategy } else { DeploymentStrategy::Rolling };
         let is_canary = strategy == DeploymentStrategy::Canary;
         let (phase, restores) = match trigger {
             Trigger::Rollback { restores, .. } => (DeploymentPhase::Rolling, Some(*restores)),
-            _ if is_trial && !service.spec.depends_on.is_empty() => (DeploymentPhase::Waiting, None),
+            _ if wakes_first || (is_trial && !service.spec.depends_on.is_empty()) => (DeploymentPhase::Waiting, None),
             _ => (DeploymentPhase::Starting, None),
         };
         Deployment {

@@ -74,6 +74,8 @@ fn any_service() -> impl Strategy<Value = Service> {
             ..Default::default()
         });
         made.spec.ports = vec![v1::Port { container_port: 80 + port, host_port: 80, ..Default::default() }];
+        let sleeping = v1::Autoscale { min_replicas: Some(0), max_replicas: Some(2), ..Default::default() };
+        made.spec.autoscale = (port == 0 && replicas > 0).then_some(sleeping);
         if id == "s1" && replicas == 0 {
             let spec =
                 v1::ServiceSpec { job: Some(v1::JobConfig::default()), ports: Vec::new(), ..made.spec.to_proto() };
@@ -322,6 +324,10 @@ fn follow_ups(state: &State) -> Vec<Change> {
             let steps = [JobChange::Start(at), due, JobChange::Running(run), end, JobChange::Settle];
             changes.extend(steps.map(|step| Change::Job(id.clone(), step)));
         }
+        if let Some(Scaling { version, .. }) = state.scaling(id).cloned() {
+            let step = |phase| ScalingStep { service: id.clone(), version, phase, replicas: 2, why: String::new(), at };
+            changes.extend([v1::ScalingPhase::Asleep, v1::ScalingPhase::Awake].map(step).map(Change::Scale));
+        }
         for to in 1..generation {
             changes.push(Change::RollBack(Rollback { service: id.clone(), generation, to, verdict: None, at }));
             changes.push(Change::CreateEarlier { container: new.clone(), revision: to });
@@ -456,6 +462,7 @@ fn kind_of(change: &Change) -> usize {
         Change::Backup(_) => 58,
         Change::RemoveUnready { .. } => 59,
         Change::Incident(_) => 60,
+        Change::Scale(_) => 61,
     }
 }
 
@@ -473,7 +480,7 @@ fn generated_histories_contain_every_kind_of_change() {
             kinds.extend(apply(&mut state, [change])[0].is_ok().then_some(kind));
         }
     }
-    assert_eq!(kinds, (0..61).collect());
+    assert_eq!(kinds, (0..62).collect());
 }
 
 proptest! {

@@ -44,6 +44,7 @@ spec:
   readiness: listening
   readyTimeout: 1m
   drainDelay: 250ms
+  autoscale: {min: 0, max: 4, cpu: 0.5, requestsPerSecond: 100, idleAfter: 10m}
   placement: {spread: [node.labels.zone], maxPerNode: 2}
   dependsOn: [db, {name: report, condition: completed}]
   updateConfig:

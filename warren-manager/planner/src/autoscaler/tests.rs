@@ -1,0 +1,268 @@
+use warren_manager_state::{
+    Change, ContainerState, SCHEMA,
+    fixtures::{apply, container, founded, node, observe, put, service},
+};
+use warren_proto::v1::ScalingPhase::*;
+
+use super::*;
+
+/// A leader with one node, on which containers are ready as soon as they are wanted.
+struct Leader {
+    state: State,
+    autoscaler: Autoscaler,
+    seconds: u64,
+    loads: BTreeMap<NodeId, NodeLoad>,
+    calls: BTreeMap<ServiceId, String>,
+    obstacle: Option<&'static str>,
+    is_confirming: bool,
+    is_starting: bool,
+    /// The second of the last request.
+    used_at: u64,
+    /// The times and numbers of the changes of `web`.
+    changes: Vec<(u64, u32)>,
+}
+
+fn following(max: u32) -> v1::Autoscale {
+    let requests_per_second = Some(100);
+    v1::Autoscale { min_replicas: Some(1), max_replicas: Some(max), requests_per_second, ..Default::default() }
+}
+
+fn sleeping() -> v1::Autoscale {
+    let idle_after = Some(Duration::from_secs(30).into());
+    v1::Autoscale { min_replicas: Some(0), max_replicas: Some(1), idle_after, ..Default::default() }
+}
+
+fn named(name: &str, autoscale: v1::Autoscale) -> Service {
+    let mut service = service(name, name, 1);
+    service.spec.autoscale = Some(autoscale);
+    service
+}
+
+impl Leader {
+    fn with(services: impl IntoIterator<Item = Service>) -> Self {
+        let mut state = founded();
+        apply(&mut state, [Change::RaiseSchema(SCHEMA), Change::PutNode(Box::new(node("n", 1, 1)))]);
+        apply(&mut state, services.into_iter().map(put));
+        Self {
+            state,
+            autoscaler: Autoscaler::default(),
+            seconds: 0,
+            loads: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            obstacle: None,
+            is_confirming: true,
+            is_starting: true,
+            used_at: 0,
+            changes: Vec::new(),
+        }
+    }
+
+    fn of(autoscale: v1::Autoscale) -> Self {
+        Self::with([named("web", autoscale)])
+    }
+
+    /// Runs with this total of requests per second, each of which takes 10 ms of CPU; `None` is a silent node.
+    fn run(&mut self, seconds: u64, rate: impl Fn(u64) -> Option<f64>) {
+        for _ in 0..seconds {
+            self.seconds += 1;
+            self.reconcile();
+            if let Some(rate) = rate(self.seconds) {
+                self.report(rate);
+            }
+            let observed = Observed {
+                now: Timestamp(self.seconds * 1000),
+                uptime: Duration::from_secs(self.seconds),
+                loads: &self.loads,
+                calls: &self.calls,
+                obstacle: self.obstacle,
+                confirmed: if self.is_confirming { self.state.revision() } else { 0 },
+            };
+            let before = self.desired();
+            let steps = self.autoscaler.plan(&self.state, &observed).steps;
+            assert!(apply(&mut self.state, steps.into_iter().map(Change::Scale)).iter().all(Result::is_ok));
+            self.changes.extend(Some((self.seconds, self.desired())).filter(|(_, after)| *after != before));
+            self.calls.clear();
+        }
+    }
+
+    fn idle(&mut self, seconds: u64) {
+        self.run(seconds, |_| Some(0.0));
+    }
+
+    fn reconcile(&mut self) {
+        let (mut changes, now) = (Vec::new(), self.seconds * 1000);
+        for (service, scaling) in self.state.autoscaled() {
+            let own = Vec::from_iter(self.state.containers_of(&service.id));
+            let surplus = own.iter().filter(|it| it.slot > scaling.desired());
+            changes.extend(surplus.map(|it| Change::DeleteContainer { id: it.id.clone() }));
+            for slot in (own.len() as u32 + 1..=scaling.desired()).filter(|_| self.is_starting) {
+                let id = format!("{}-{slot}", service.spec.name);
+                changes.push(Change::CreateContainer(Box::new(container(&id, service, slot, now))));
+                changes.push(Change::Assign { id: id.as_str().into(), node: "n".into(), at: Timestamp(now) });
+                changes.push(observe(&id, "n", ContainerState::Running, now));
+            }
+        }
+        apply(&mut self.state, changes);
+    }
+
+    fn report(&mut self, rate: f64) {
+        if rate > 0.0 {
+            self.used_at = self.seconds;
+        }
+        let each = rate / self.state.containers().count() as f64;
+        let load = v1::ContainerLoad {
+            cpu_millis: each * 10.0,
+            requests_per_second: Some(each),
+            idle_for: Some(Duration::from_secs(self.seconds - self.used_at).into()),
+            ..Default::default()
+        };
+        let containers = self.state.containers().map(|it| (it.id.to_string(), load.clone())).collect();
+        self.loads.insert("n".into(), NodeLoad { at: Duration::from_secs(self.seconds), containers });
+    }
+
+    fn desired(&self) -> u32 {
+        self.state.scaling(&"web".into()).unwrap().desired()
+    }
+
+    fn phase(&self, service: &str) -> ScalingPhase {
+        self.state.phase_of(&service.into())
+    }
+
+    fn until(&mut self, phase: ScalingPhase) {
+        while self.phase("web") != phase {
+            assert!(self.seconds < 1000, "it stays {:?}", self.phase("web"));
+            self.idle(1);
+        }
+    }
+}
+
+#[test]
+fn a_tenfold_load_is_followed_up_in_15_s_and_down_after_5_min() {
+    let mut leader = Leader::of(following(20));
+    let noisy = |rate: f64| move |second: u64| Some(rate * (0.7 + (second * 7 % 13) as f64 / 20.0));
+    leader.run(60, noisy(85.0));
+    leader.run(900, noisy(850.0));
+    let rises = std::mem::take(&mut leader.changes);
+    assert!(rises.is_sorted_by_key(|(_, replicas)| *replicas), "{rises:?}");
+    assert!(matches!(rises.last(), Some((..=75, 8..=9))), "{rises:?}");
+
+    leader.run(900, noisy(85.0));
+    let falls = &leader.changes;
+    assert!(falls.iter().rev().is_sorted_by_key(|(_, replicas)| *replicas), "{falls:?}");
+    assert!(matches!(falls[..], [(1260.., _), .., (..=1280, 1)]), "{falls:?}");
+}
+
+#[test]
+fn a_load_near_the_target_or_above_the_maximum_changes_nothing() {
+    for (rate, max, expected) in [(109.0, 5, 1), (111.0, 5, 2), (5000.0, 5, 5)] {
+        let mut leader = Leader::of(following(max));
+        leader.run(700, |_| Some(rate));
+        assert_eq!(leader.desired(), expected, "{rate}");
+    }
+}
+
+#[test]
+fn bursts_every_few_minutes_keep_their_replicas() {
+    let mut leader = Leader::of(following(10));
+    leader.run(3000, |second| Some(if second % 240 < 30 { 400.0 } else { 10.0 }));
+    assert!(leader.changes.iter().all(|(at, _)| *at < 300) && leader.desired() == 4, "{:?}", leader.changes);
+}
+
+#[test]
+fn the_higher_demand_decides_and_a_starting_container_has_none() {
+    let mut leader = Leader::of(v1::Autoscale { cpu_millis: Some(500), ..following(10) });
+    leader.run(WARM_UP.as_secs(), |_| Some(90.0));
+    assert_eq!(leader.desired(), 1);
+    leader.run(60, |_| Some(90.0));
+    let last_change = &leader.state.scaling(&"web".into()).unwrap().last_change;
+    assert!(last_change.starts_with("scaled from 1 to 2: 0.") && last_change.ends_with("cores, target 0.5 for each"));
+}
+
+#[test]
+fn without_reports_nothing_is_scaled_down_or_put_to_sleep() {
+    let mut leader =
+        Leader::of(v1::Autoscale { min_replicas: Some(0), idle_after: sleeping().idle_after, ..following(4) });
+    leader.run(30, |_| Some(400.0));
+    leader.run(2000, |_| None);
+    assert_eq!((leader.phase("web"), leader.desired()), (Awake, 4));
+    // One low figure says nothing about the time before it.
+    leader.run(200, |_| Some(1.0));
+    assert_eq!(leader.desired(), 4);
+}
+
+#[test]
+fn a_service_sleeps_only_after_all_nodes_hold_its_clients() {
+    let mut leader = Leader::of(sleeping());
+    leader.is_confirming = false;
+    leader.idle(30);
+    assert_eq!(leader.phase("web"), Awake);
+    leader.idle(PROOF_TIMEOUT.as_secs());
+    assert_eq!(leader.phase("web"), FallingAsleep);
+    leader.idle(2);
+    assert_eq!(leader.phase("web"), Awake, "it gives up");
+    leader.until(FallingAsleep);
+    leader.is_confirming = true;
+    leader.idle(1);
+    assert_eq!(leader.phase("web"), FallingAsleep, "that report may be from before the last connection");
+    leader.idle(1);
+    assert_eq!(leader.phase("web"), Asleep);
+}
+
+#[test]
+fn a_client_keeps_the_containers_of_a_service_that_falls_asleep() {
+    for got_through in [true, false] {
+        let mut leader = Leader::of(sleeping());
+        leader.until(FallingAsleep);
+        leader.calls.extend((!got_through).then(|| ("web".into(), "a client".to_owned())));
+        leader.run(1, |_| Some(u8::from(got_through).into()));
+        leader.idle(29);
+        assert_eq!((leader.phase("web"), &leader.changes), (Awake, &vec![]));
+    }
+}
+
+#[test]
+fn a_dependency_wakes_with_its_dependant_and_sleeps_after_it() {
+    let mut web = named("web", sleeping());
+    web.spec.depends_on = vec![v1::Dependency { name: "db".to_owned(), ..Default::default() }];
+    let mut leader = Leader::with([named("db", sleeping()), web.clone()]);
+    leader.until(Asleep);
+    assert_eq!(leader.phase("db"), Awake);
+    leader.idle(40);
+    assert_eq!(leader.phase("db"), Asleep);
+
+    leader.is_starting = false;
+    leader.calls.insert("web".into(), "a client".to_owned());
+    leader.idle(2);
+    assert_eq!([leader.phase("web"), leader.phase("db")], [Waking; 2]);
+    let unmet = crate::dependencies::holding_up(&leader.state, &web).unwrap();
+    assert_eq!(unmet.to_string(), "waits for service db to be ready");
+}
+
+#[test]
+fn a_dependant_that_has_completed_keeps_nothing_awake() {
+    let mut seed = service("seed", "seed", 1);
+    seed.spec.depends_on = vec![v1::Dependency { name: "web".to_owned(), ..Default::default() }];
+    seed.spec.restart.set_condition(v1::RestartCondition::Never);
+    let mut leader = Leader::with([named("web", sleeping()), seed.clone()]);
+    let assign = Change::Assign { id: "s".into(), node: "n".into(), at: Timestamp(1) };
+    apply(&mut leader.state, [Change::CreateContainer(Box::new(container("s", &seed, 1, 1))), assign]);
+    leader.idle(100);
+    assert_eq!(leader.phase("web"), Awake);
+
+    apply(&mut leader.state, [observe("s", "n", ContainerState::Complete, 100_000)]);
+    leader.until(Asleep);
+}
+
+#[test]
+fn a_service_that_cannot_wake_stops_holding_clients_and_does_not_sleep() {
+    let mut leader = Leader::of(sleeping());
+    leader.until(Asleep);
+    leader.idle(1);
+    leader.is_starting = false;
+    leader.obstacle = Some("a node cannot wake it");
+    leader.idle(WAKE_TIMEOUT.as_secs());
+    assert_eq!(leader.phase("web"), Waking);
+    leader.obstacle = None;
+    leader.idle(500);
+    assert_eq!(leader.phase("web"), Awake);
+}
